@@ -97,7 +97,8 @@ impl Shelf {
         if method.starts_with("VolumeDriver.") && (name.contains('/') || name.starts_with('.')) {
             return Err(io::Error::other("no name for a volume"));
         }
-        let (kept, shown) = (self.kept.join(&name), self.shown.join(&name));
+        let kept = self.kept.join(&name);
+        let shown = self.shown.join(&name);
         match method {
             "Plugin.Activate" => Ok("{\"Implements\": [\"VolumeDriver\"]}".into()),
             "VolumeDriver.Create" => {
@@ -162,7 +163,8 @@ fn field(json: &str, name: &str) -> String {
 }
 
 fn bind(from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (text(from)?, text(to)?);
+    let from = text(from)?;
+    let to = text(to)?;
     // SAFETY: both paths stay valid until the call returns; a bind mount ignores the type and data arguments.
     check(unsafe { mount(from.as_ptr(), to.as_ptr(), std::ptr::null(), MS_BIND, std::ptr::null()) })
 }

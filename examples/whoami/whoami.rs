@@ -79,7 +79,8 @@ fn main() {
     let count = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     let threads: Vec<_> = (0..count)
         .filter_map(|_| {
-            let (listener, identity) = (Arc::clone(&listener), Arc::clone(&identity));
+            let listener = Arc::clone(&listener);
+            let identity = Arc::clone(&identity);
             let told = told.as_raw_fd();
             thread::Builder::new().stack_size(STACK_BYTES).spawn(move || serve(&listener, told, &identity)).ok()
         })
@@ -179,7 +180,8 @@ struct Connection {
 
 impl Connection {
     fn new(stream: TcpStream, peer: SocketAddr, now: Instant) -> Self {
-        let (input, output) = (Vec::new(), Vec::new());
+        let input = Vec::new();
+        let output = Vec::new();
         Self { stream, peer, input, output, body_left: 0, closes: false, closes_next: false, last_used: now }
     }
 

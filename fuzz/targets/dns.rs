@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use skep_netd::desired::Desired;
-use skep_netd::dns::message::{Transport, answer, is_denial, server_failure};
+use skep_netd::dns::message::{Transport, answer, is_nxdomain, server_failure};
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -22,5 +22,5 @@ fuzz_target!(|query: &[u8]| {
             let _ = answer(&WORLD, Path::new(namespace), query, transport);
         }
     }
-    let _ = (server_failure(query), is_denial(query));
+    let _ = (server_failure(query), is_nxdomain(query));
 });

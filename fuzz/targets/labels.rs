@@ -8,7 +8,8 @@ use skep_model::Timestamp;
 use skep_model::https::{ROUTES_LABEL, Route};
 
 fuzz_target!(|input: (i64, &str)| {
-    let (at, text) = (Timestamp(input.0 & i64::MAX), input.1);
+    let at = Timestamp(input.0 & i64::MAX);
+    let text = input.1;
     if let Ok(timetable) = Timetable::parse(text, "Europe/Berlin") {
         assert!(timetable.after(at).is_none_or(|next| next > at));
     }

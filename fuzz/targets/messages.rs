@@ -5,7 +5,7 @@
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
 use skep_model::id::AttachmentId;
-use skep_model::node::{AttachmentWish, NodeDescription};
+use skep_model::node::{AttachmentRequest, NodeDescription};
 use skep_model::task::TaskStatus;
 use skep_proto::{ca, codec, dispatcher};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fuzz_target!(|bytes: &[u8]| {
     message::<dispatcher::TunnelPiece>(bytes);
     message::<ca::IssueNodeCertificateRequest>(bytes);
     let _ = codec::decode::<NodeDescription>(bytes);
-    let _ = codec::decode::<BTreeMap<AttachmentId, AttachmentWish>>(bytes);
+    let _ = codec::decode::<BTreeMap<AttachmentId, AttachmentRequest>>(bytes);
     if let Ok(status) = codec::decode::<TaskStatus>(bytes) {
         let again = codec::decode::<TaskStatus>(&codec::encode(&status));
         assert_eq!(again.expect("what we write we read"), status);

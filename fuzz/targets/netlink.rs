@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use skep_netd::ipvs::message;
-use skep_netd::kernel::netlink::Answer;
+use skep_netd::kernel::netlink::Response;
 use skep_netd::kernel::{neighbour, route, xfrm};
 use skep_netd::nft::compare;
 use skep_netd::nlattr::{attribute_list, attributes};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 fuzz_target!(|input: (u16, &[u8], &[u8])| {
     let (message_type, body, other) = input;
     let _ = (attribute_list(body), attributes(body, 4));
-    let answers = [Answer { message_type, body: body.to_vec() }, Answer { message_type, body: other.to_vec() }];
+    let answers = [Response { message_type, body: body.to_vec() }, Response { message_type, body: other.to_vec() }];
     let _ = (route::link_index(&answers[0]), route::read_links(&answers));
     let _ = (xfrm::association_of(&answers[0]), xfrm::policy_of(&answers[0]));
     let _ = (route::read_addresses(&answers), route::read_default_routes(&answers));

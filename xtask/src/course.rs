@@ -8,7 +8,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 /// Packages that base images omit even though other packages depend on them.
-const LEFT_OUT: [&str; 17] = [
+const EXCLUDED_PACKAGES: [&str; 17] = [
     "perl",
     "libperl",
     "dpkg",
@@ -115,7 +115,7 @@ fn unpack(packages: &[&str], root: &Path) -> Result<()> {
     for entry in fs::read_dir(archives.path())? {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name.ends_with(".deb") && !LEFT_OUT.iter().any(|left| name.starts_with(left)) {
+        if name.ends_with(".deb") && !EXCLUDED_PACKAGES.iter().any(|left| name.starts_with(left)) {
             let tar = root.join("package.tar");
             run(cmd("dpkg-deb", ["--fsys-tarfile"]).arg(&path).stdout(fs::File::create(&tar)?))?;
             run(cmd("tar", ["--keep-directory-symlink", "-xf"]).arg(&tar).arg("-C").arg(root))?;

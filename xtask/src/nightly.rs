@@ -43,7 +43,8 @@ pub(crate) fn run() -> Result<()> {
 fn parts() -> Vec<Part> {
     let part = |name: String, run: Box<dyn Fn() -> Result<()>>| (name, run);
     let turmoil = |name: &str, words: &'static [&'static str], seeds: u64| {
-        let (first, count) = (first_seed(seeds).to_string(), seeds.to_string());
+        let first = first_seed(seeds).to_string();
+        let count = seeds.to_string();
         let run = move || test::turmoil(&[words, &["--from", &first, "--seeds", &count]].concat());
         part(format!("simulated network, {seeds} seeds{name}"), Box::new(run))
     };

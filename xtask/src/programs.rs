@@ -52,7 +52,8 @@ fn program(message: &Value) -> Option<Program> {
 /// Runs all test binaries with `arguments`, `at_once` in parallel. Prints one line for each, and the full output of any
 /// that fails.
 pub(crate) fn run(programs: &[Program], arguments: &[&str], at_once: usize) -> Result<()> {
-    let (next, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let failed = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..at_once {
             scope.spawn(|| {

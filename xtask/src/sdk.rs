@@ -58,7 +58,9 @@ fn modules(
     install: impl FnOnce(&Path, &Path) -> Result<()>,
 ) -> Result<PathBuf> {
     let folder = target().join("tools/sdk").join(language);
-    let (modules, pinned, wanted) = (folder.join("modules"), folder.join(pins), root().join(source).join(pins));
+    let modules = folder.join("modules");
+    let pinned = folder.join(pins);
+    let wanted = root().join(source).join(pins);
     if modules.exists() && fs::read(&pinned).ok() == fs::read(&wanted).ok() {
         return Ok(modules);
     }

@@ -18,7 +18,7 @@ const STOCK_KERNEL_MEMORY_MIB: u32 = 6144;
 /// Timeout for the stock kernel tests. Emulation is ten to twenty times slower.
 const STOCK_KERNEL_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The deadlines of the lab are multiplied by this for the emulated Debian 13.
-const EMULATOR_PATIENCE: &str = "4";
+const EMULATOR_TIMEOUT_FACTOR: &str = "4";
 /// Number of test binaries run in parallel. A single one leaves two CPUs idle for a third of the time.
 const UNITS_AT_ONCE: usize = 2;
 /// Unit tests that run with `--all`, with `cargo xtask units`, or when a filter is given.
@@ -230,7 +230,11 @@ pub(crate) fn debian_13(filter: Option<&str>) -> Result<()> {
     let image = guest::image()?;
     let fixtures = debug_fixtures()?;
     let mut command = programs::build_test("debian_13")?.command();
-    command.args(filter).envs(fixtures).env("SKEP_TEST_GUEST", image).env("SKEP_TEST_PATIENCE", EMULATOR_PATIENCE);
+    command
+        .args(filter)
+        .envs(fixtures)
+        .env("SKEP_TEST_GUEST", image)
+        .env("SKEP_TEST_PATIENCE", EMULATOR_TIMEOUT_FACTOR);
     crate::sh::run(&mut command)
 }
 
@@ -242,7 +246,8 @@ pub(crate) fn build_all() -> Result<()> {
 /// Runs the simulation with `seeds` seeds, starting at `first`. The simulation prints its own summary.
 pub(crate) fn simulation(first: u64, seeds: u64) -> Result<()> {
     say(&format!("simulation, {seeds} seeds from {first}"));
-    let (first, seeds) = (first.to_string(), seeds.to_string());
+    let first = first.to_string();
+    let seeds = seeds.to_string();
     let run = ["run", "--locked", "--quiet", "--release", "--package", "skep-sim", "--bin", "skep-sim"];
     cargo(&[run.as_slice(), &["--", "--from", &first, "--seeds", &seeds]].concat())
 }

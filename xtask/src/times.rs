@@ -42,10 +42,12 @@ impl Times {
     /// Runs a stage and returns whether it passed. Its error is kept for [`Self::finish`], so that one run shows all
     /// failures.
     pub(crate) fn measure(&mut self, name: &'static str, stage: impl FnOnce() -> Result<()>) -> Result<bool> {
-        let (begin, idle) = (Instant::now(), idle_seconds()?);
+        let begin = Instant::now();
+        let idle = idle_seconds()?;
         let result = stage();
         let passed = result.is_ok();
-        let (seconds, idle_seconds) = (begin.elapsed().as_secs_f64(), idle_seconds()? - idle);
+        let seconds = begin.elapsed().as_secs_f64();
+        let idle_seconds = idle_seconds()? - idle;
         self.0.push(Stage { name, result, seconds, idle_seconds });
         Ok(passed)
     }

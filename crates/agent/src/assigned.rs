@@ -1,6 +1,6 @@
 //! The node's current assignments, and how assignment messages update them.
 
-use crate::contents::{Kind as ContentKind, Named};
+use crate::contents::{ContentVersions, Kind as ContentKind};
 use crate::files::Dependencies;
 use skep_model::https::ProxyTable;
 use skep_model::netstate::ClusterNetState;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Why an assignments message was rejected. The session then reconnects to get a complete set.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum AssignmentError {
     #[error("assignments apply to generation {applies_to}, but this node is at {generation}")]
     Gap { applies_to: u64, generation: u64 },
     #[error("assignments of generation {offered} are older than {generation}")]
@@ -37,7 +37,7 @@ pub(crate) struct AssignedSet {
     pub(crate) tasks: BTreeMap<String, Arc<Task>>,
     pub(crate) dependencies: Dependencies,
     /// Secrets and configs that are assigned by id and version only; their content is fetched separately.
-    pub(crate) named: Named,
+    pub(crate) named: ContentVersions,
     pub(crate) network: Option<ClusterNetState>,
     pub(crate) proxy: Arc<ProxyTable>,
 }
@@ -53,15 +53,15 @@ impl AssignedSet {
     }
 
     /// Applies a message. On error, the set is unchanged.
-    pub(crate) fn apply(&mut self, message: &AssignmentsMessage) -> Result<(), Refused> {
-        let kind = Kind::try_from(message.kind).map_err(|_| Refused::Malformed("unknown kind"))?;
+    pub(crate) fn apply(&mut self, message: &AssignmentsMessage) -> Result<(), AssignmentError> {
+        let kind = Kind::try_from(message.kind).map_err(|_| AssignmentError::Malformed("unknown kind"))?;
         if message.results_in < self.generation {
-            return Err(Refused::Older { offered: message.results_in, generation: self.generation });
+            return Err(AssignmentError::Older { offered: message.results_in, generation: self.generation });
         }
         let mut next = match kind {
             Kind::Complete => Self { complete: true, ..Self::default() },
             Kind::Incremental if !self.complete || message.applies_to != self.generation => {
-                return Err(Refused::Gap { applies_to: message.applies_to, generation: self.generation });
+                return Err(AssignmentError::Gap { applies_to: message.applies_to, generation: self.generation });
             }
             Kind::Incremental => self.clone(),
         };
@@ -77,7 +77,7 @@ impl AssignedSet {
         Ok(())
     }
 
-    fn change(&mut self, change: &AssignmentChange) -> Result<(), Refused> {
+    fn change(&mut self, change: &AssignmentChange) -> Result<(), AssignmentError> {
         let (Ok(action), Some(item)) = (Action::try_from(change.action), &change.item) else {
             tracing::debug!("skipping an assignment that a newer version has added");
             return Ok(());
@@ -114,8 +114,9 @@ impl AssignedSet {
             Item::ProxyTable(bytes) => self.proxy = Arc::new(decode(bytes)?),
             Item::NetworkState(bytes) => self.network = if update { Some(decode(bytes)?) } else { None },
             Item::NetworkChange(bytes) => {
-                let network = self.network.as_mut().ok_or(Refused::Malformed("a change of no network state"))?;
-                network.change(&decode(bytes)?).map_err(Refused::Network)?;
+                let network =
+                    self.network.as_mut().ok_or(AssignmentError::Malformed("a change of no network state"))?;
+                network.change(&decode(bytes)?).map_err(AssignmentError::Network)?;
             }
         }
         Ok(())
@@ -161,13 +162,13 @@ mod tests {
     fn gaps_and_older_sets_are_refused_and_change_nothing() {
         let mut set = AssignedSet::default();
         let early = message(Kind::Incremental, 0, 1, Vec::new());
-        assert!(matches!(set.apply(&early), Err(Refused::Gap { .. })), "nothing to build on");
+        assert!(matches!(set.apply(&early), Err(AssignmentError::Gap { .. })), "nothing to build on");
         set.apply(&message(Kind::Complete, 0, 5, vec![updated(&task("a", 1))])).unwrap();
         let before = set.clone();
         let gap = message(Kind::Incremental, 6, 7, vec![removed(&task("a", 1))]);
-        assert!(matches!(set.apply(&gap), Err(Refused::Gap { applies_to: 6, generation: 5 })));
+        assert!(matches!(set.apply(&gap), Err(AssignmentError::Gap { applies_to: 6, generation: 5 })));
         let older = message(Kind::Complete, 0, 4, Vec::new());
-        assert!(matches!(set.apply(&older), Err(Refused::Older { offered: 4, generation: 5 })));
+        assert!(matches!(set.apply(&older), Err(AssignmentError::Older { offered: 4, generation: 5 })));
         assert_eq!(set, before);
     }
 

@@ -4,11 +4,11 @@
 //! managers its full list of requests whenever the list changes.
 
 use crate::executor::Executor;
-use crate::network::NetworkKeeper;
+use crate::network::NetworkReconciler;
 use ipnet::IpNet;
 use skep_engine::events::Event;
 use skep_model::id::{AttachmentId, NetworkId, swarm_id};
-use skep_model::node::{AttachmentWish, GrantedAttachments};
+use skep_model::node::{AttachmentRequest, GrantedAttachments};
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
 /// Timeout for the managers to grant an attachment.
-const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
+const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before retrying a request that cannot be granted yet.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-type Wishes = BTreeMap<AttachmentId, AttachmentWish>;
+type AttachmentRequests = BTreeMap<AttachmentId, AttachmentRequest>;
 
 /// The attachments of this node's containers; cheap to clone.
 #[derive(Clone)]
 pub struct Attachments {
     executor: Arc<dyn Executor>,
-    network: Arc<NetworkKeeper>,
+    network: Arc<NetworkReconciler>,
     /// Requests for containers that are being created.
-    pending: Arc<watch::Sender<Wishes>>,
+    pending: Arc<watch::Sender<AttachmentRequests>>,
     /// The managers' most recent response.
     attached: Arc<watch::Sender<GrantedAttachments>>,
 }
@@ -39,7 +39,7 @@ pub struct Attachment {
     pub id: AttachmentId,
     pub network: NetworkId,
     pub addresses: Vec<IpNet>,
-    pending: Arc<watch::Sender<Wishes>>,
+    pending: Arc<watch::Sender<AttachmentRequests>>,
 }
 
 impl Drop for Attachment {
@@ -49,7 +49,7 @@ impl Drop for Attachment {
 }
 
 impl Attachments {
-    pub(crate) fn new(executor: Arc<dyn Executor>, network: Arc<NetworkKeeper>) -> Self {
+    pub(crate) fn new(executor: Arc<dyn Executor>, network: Arc<NetworkReconciler>) -> Self {
         Self { executor, network, pending: Arc::default(), attached: Arc::default() }
     }
 
@@ -58,7 +58,7 @@ impl Attachments {
     /// # Errors
     /// The network does not exist, is not attachable, or does not have the requested address. `Unavailable` if no
     /// manager responds.
-    pub async fn request(&self, wish: AttachmentWish) -> Result<Attachment> {
+    pub async fn request(&self, wish: AttachmentRequest) -> Result<Attachment> {
         let id = AttachmentId(swarm_id(rand::random()));
         let mut attached = self.attached.subscribe();
         self.pending.send_modify(|pending| drop(pending.insert(id.clone(), wish.clone())));
@@ -69,19 +69,20 @@ impl Attachments {
             attached.attachments.contains_key(&id) || attached.refused.get(&id).is_some_and(is_final)
         });
         // Use the latest response, whether or not the wait timed out.
-        let _ = tokio::time::timeout(ANSWER_WAIT_MAX, answer).await;
+        let _ = tokio::time::timeout(GRANT_TIMEOUT, answer).await;
         let last = self.attached.borrow().clone();
         let attachment = last.attachments.get(&id).cloned().ok_or_else(|| {
             let silence = || Error::unavailable(format!("no manager answers for network {}", wish.network));
             last.refused.get(&id).cloned().unwrap_or_else(silence)
         })?;
-        (given.network, given.addresses) = (attachment.network, attachment.addresses);
+        given.network = attachment.network;
+        given.addresses = attachment.addresses;
         self.network.wait_for_network(&given.network).await?;
         Ok(given)
     }
 
     /// Returns all attachments that this node currently needs.
-    pub(crate) fn wishes(&self) -> Wishes {
+    pub(crate) fn wishes(&self) -> AttachmentRequests {
         // Read the pending ones first: a container may take over its attachment between the two reads.
         let mut wishes = self.pending.borrow().clone();
         wishes.extend(self.executor.attachments());
@@ -104,7 +105,7 @@ impl Attachments {
 
 /// A subscription returned by [`Attachments::changes`].
 pub(crate) struct Changes {
-    pending: watch::Receiver<Wishes>,
+    pending: watch::Receiver<AttachmentRequests>,
     events: Option<broadcast::Receiver<Event>>,
 }
 

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 /// Timeout for each chunk. A broken connection is detected sooner by the transport.
-const PIECE_MAX: Duration = Duration::from_secs(30);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum accepted size of a secret or config.
 const CONTENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
@@ -32,7 +32,7 @@ pub(crate) enum Kind {
 pub(crate) type Key = (Kind, String);
 
 /// The secrets and configs that assignments reference, with their versions.
-pub(crate) type Named = BTreeMap<Key, u64>;
+pub(crate) type ContentVersions = BTreeMap<Key, u64>;
 
 #[derive(Debug, Clone)]
 enum Object {
@@ -50,15 +50,15 @@ impl Object {
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    named: Named,
+struct ContentCache {
+    named: ContentVersions,
     /// Fetched objects. A newer version than the referenced one is accepted, since the assignment for it is on its way.
     objects: BTreeMap<Key, Object>,
     /// Objects that the managers no longer had when asked. Their next assignment will drop them.
     gone: BTreeSet<Key>,
 }
 
-impl Known {
+impl ContentCache {
     fn has(&self, key: &Key, version: u64) -> bool {
         self.objects.get(key).is_some_and(|object| object.version() >= version)
     }
@@ -78,7 +78,7 @@ impl Known {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotFetched {
+pub(crate) enum FetchError {
     #[error(transparent)]
     Call(#[from] Status),
     #[error("malformed content: {0}")]
@@ -88,7 +88,7 @@ pub(crate) enum NotFetched {
 /// Handle to the cache of referenced and fetched secrets and configs. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Contents {
-    known: watch::Sender<Known>,
+    known: watch::Sender<ContentCache>,
     /// When the last chunk arrived. Shows that the connection is alive even if other responses are slow.
     arrival: watch::Sender<Instant>,
 }
@@ -101,7 +101,7 @@ impl Default for Contents {
 
 impl Contents {
     /// Replaces the set of referenced objects, dropping cached objects that are no longer referenced.
-    pub(crate) fn want(&self, named: &Named) {
+    pub(crate) fn want(&self, named: &ContentVersions) {
         self.known.send_if_modified(|known| {
             let is_new = known.named != *named;
             if is_new {
@@ -136,7 +136,7 @@ impl Contents {
         &self,
         mut client: DispatcherClient<Channel>,
         session_id: &str,
-    ) -> Result<Infallible, NotFetched> {
+    ) -> Result<Infallible, FetchError> {
         let mut known = self.known.subscribe();
         let mut call = None;
         loop {
@@ -184,7 +184,7 @@ impl Contents {
 
     /// Awaits `call`, and returns `None` only after no chunk has arrived for `silence_max`. On a slow connection,
     /// responses queue behind content downloads.
-    pub(crate) async fn patiently<T>(&self, silence_max: Duration, call: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn with_idle_timeout<T>(&self, silence_max: Duration, call: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(call);
         let begin = Instant::now();
         loop {
@@ -208,7 +208,7 @@ struct Call {
 impl Call {
     async fn open(client: &mut DispatcherClient<Channel>, session_id: &str) -> Result<Self, Status> {
         let (requests, receiver) = mpsc::channel(1);
-        let pieces = within(client.contents(ReceiverStream::new(receiver))).await?.into_inner();
+        let pieces = with_chunk_timeout(client.contents(ReceiverStream::new(receiver))).await?.into_inner();
         Ok(Self { session_id: session_id.to_owned(), requests, pieces })
     }
 
@@ -222,12 +222,12 @@ impl Call {
         // If the stream is closed, the read below returns the reason.
         let _ = self.requests.send(request).await;
         let closed = || Status::unavailable("the manager sends no more secrets and configs");
-        within(self.pieces.message()).await?.ok_or_else(closed)
+        with_chunk_timeout(self.pieces.message()).await?.ok_or_else(closed)
     }
 }
 
-async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let answer = tokio::time::timeout(PIECE_MAX, call).await;
+async fn with_chunk_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let answer = tokio::time::timeout(CHUNK_TIMEOUT, call).await;
     answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no piece of a secret or config came in time")))
 }
 
@@ -241,7 +241,7 @@ mod tests {
         const MAX: Duration = Duration::from_millis(500);
         let contents = Contents::default();
         let late = || tokio::time::sleep(3 * MAX);
-        assert!(contents.patiently(MAX, late()).await.is_none());
+        assert!(contents.with_idle_timeout(MAX, late()).await.is_none());
         let busy = contents.clone();
         tokio::spawn(async move {
             for _ in 0..15 {
@@ -249,8 +249,8 @@ mod tests {
                 busy.arrival.send_replace(Instant::now());
             }
         });
-        assert!(contents.patiently(MAX, late()).await.is_some());
-        assert!(contents.patiently(MAX, late()).await.is_none(), "it has become silent");
+        assert!(contents.with_idle_timeout(MAX, late()).await.is_some());
+        assert!(contents.with_idle_timeout(MAX, late()).await.is_none(), "it has become silent");
     }
 
     #[test]
@@ -277,7 +277,7 @@ mod tests {
 
         contents.want(&[(key("c"), 5)].into());
         assert_eq!(missing(), Some(key("c")), "it has new content");
-        contents.want(&Named::new());
+        contents.want(&ContentVersions::new());
         assert!(contents.known.borrow().objects.is_empty());
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::images::Images;
 use crate::network_info::network_info;
-use crate::proxy::{ProxyCommand, ProxyKeeper};
-use crate::serving;
+use crate::proxy::{ProxyCommand, ProxySupervisor};
+use crate::readiness;
 use crate::sharing::{Sharing, check_copies};
 use crate::spec::{TASK_ID_LABEL, TASK_LABEL, container_spec, needs_gateway};
 use crate::step::Started;
@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use skep_engine::Engine;
 use skep_engine::container::{RemoveOptions, WaitCondition};
 use skep_engine::events::Event;
-use skep_engine::image::Granted;
+use skep_engine::image::ImageGrant;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_identity::Identity;
 use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
@@ -21,7 +21,7 @@ use skep_model::https::{ProxyTable, Route};
 use skep_model::id::{AttachmentId, ContainerId, NetworkId, NodeId, TaskId};
 use skep_model::netstate::ClusterNetState;
 use skep_model::network::{NetworkInfo, NetworkScope};
-use skep_model::node::{AttachmentWish, NodeDescription};
+use skep_model::node::{AttachmentRequest, NodeDescription};
 use skep_model::service::{PortConfig, PublishMode};
 use skep_model::stored::Unknown;
 use skep_model::task::{Task, TaskContainerStatus};
@@ -37,14 +37,14 @@ use tokio_util::sync::CancellationToken;
 
 /// The condition that `watch` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Until {
+pub enum WatchUntil {
     Healthy,
     Exit,
 }
 
 /// The event that ended a `watch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Seen {
+pub enum WatchEvent {
     Healthy,
     Unhealthy,
     Exited { container: TaskContainerStatus, cause: String },
@@ -61,7 +61,7 @@ pub trait Executor: Send + Sync + 'static {
     async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<Started>;
 
     /// Waits for the condition `until`, or until the container becomes unhealthy or exits. Cancel-safe.
-    async fn watch(&self, task: &Task, until: Until) -> Result<Seen>;
+    async fn watch(&self, task: &Task, until: WatchUntil) -> Result<WatchEvent>;
 
     /// Stops the container with the task's grace period. Returns `None` if there is no container.
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>>;
@@ -84,16 +84,16 @@ pub trait Executor: Send + Sync + 'static {
     }
 
     /// Sets the routing table for the node's HTTPS proxy.
-    fn want_proxy(&self, _table: &Arc<ProxyTable>) {}
+    fn set_proxy_table(&self, _table: &Arc<ProxyTable>) {}
 
     /// Sends an image to the node at the other end of a tunnel. The leader has already authorised the transfer.
-    async fn send_image(&self, _granted: Granted<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
+    async fn send_image(&self, _granted: ImageGrant<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
 
     /// Runs the executor's background work until the future is dropped.
     async fn run(&self, _view: watch::Receiver<SwarmView>) {}
 
     /// Returns the network attachments of standalone containers.
-    fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentWish> {
+    fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentRequest> {
         BTreeMap::new()
     }
 
@@ -116,13 +116,14 @@ pub struct EngineExecutor {
     /// Containers created by this process, whose secrets are therefore in the engine's memory.
     created: Mutex<BTreeSet<ContainerId>>,
     images: Images,
-    proxy: ProxyKeeper,
+    proxy: ProxySupervisor,
     description: Option<watch::Receiver<NodeDescription>>,
 }
 
 impl EngineExecutor {
     pub fn new(engine: Engine, netd: NetdClient, node: NodeFacts, proxy: ProxyCommand) -> Self {
-        let (images, proxy) = (Images::new(engine.clone()), ProxyKeeper::new(engine.clone(), proxy));
+        let images = Images::new(engine.clone());
+        let proxy = ProxySupervisor::new(engine.clone(), proxy);
         Self { engine, netd, node, created: Mutex::default(), images, proxy, description: None }
     }
 
@@ -183,7 +184,7 @@ impl EngineExecutor {
         let options = RemoveOptions { force: true, volumes: true };
         let removed = self.engine.remove(id.as_str(), options).await;
         self.created.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
-        unless(removed, &[ErrorKind::NotFound])
+        ignore_kinds(removed, &[ErrorKind::NotFound])
     }
 
     /// Rejects a task that needs host access the node's operator has not allowed, regardless of the managers' decision.
@@ -208,7 +209,7 @@ impl EngineExecutor {
 
     fn note_volume_user(&self, task: &Task) {
         for volume in SlotMounts::of_task(task).names() {
-            if let Err(error) = self.engine.volume_note_user(&volume, &task.slot_name()) {
+            if let Err(error) = self.engine.volume_set_used_by(&volume, &task.slot_name()) {
                 tracing::warn!(volume, %error, "cannot note which task uses a volume");
             }
         }
@@ -217,8 +218,9 @@ impl EngineExecutor {
     /// Disconnects standalone containers, which remain when the node leaves the swarm, from the swarm's networks.
     async fn disconnect_containers(&self) {
         for info in self.engine.list() {
-            for leg in legs_with_attachment(&info) {
-                let (network, container) = (leg.network_id.as_str(), info.id.as_str());
+            for leg in attached_endpoints(&info) {
+                let network = leg.network_id.as_str();
+                let container = info.id.as_str();
                 if let Err(error) = self.engine.network_disconnect(network, container, true).await {
                     tracing::warn!(container, network, %error, "cannot take a container off a network of the swarm");
                 }
@@ -272,12 +274,12 @@ impl Executor for EngineExecutor {
             {
                 sharing.report_new_volumes().await?;
             }
-            unless(self.engine.start(info.id.as_str()).await, &[ErrorKind::NotModified])?;
+            ignore_kinds(self.engine.start(info.id.as_str()).await, &[ErrorKind::NotModified])?;
         }
         let info = self.engine.inspect(info.id.as_str())?;
         let healthy = match health_of(&info) {
             HealthStatus::None => {
-                serving::is_ready_soon(info.state.pid, &served_ports(task), info.state.started_at).await
+                readiness::is_ready_soon(info.state.pid, &served_ports(task), info.state.started_at).await
             }
             health => health == HealthStatus::Healthy,
         };
@@ -286,7 +288,7 @@ impl Executor for EngineExecutor {
         Ok(Started { container, ports: bound_ports(task, &info), healthy })
     }
 
-    async fn watch(&self, task: &Task, until: Until) -> Result<Seen> {
+    async fn watch(&self, task: &Task, until: WatchUntil) -> Result<WatchEvent> {
         let (_, mut events) = self.engine.events().subscribe(None);
         let id = self.require(task)?.id.clone();
         // Done here rather than at start, so that tasks started by an earlier version are recorded too.
@@ -298,21 +300,21 @@ impl Executor for EngineExecutor {
             let info = self.engine.inspect(id.as_str())?;
             let health = info.state.status.is_running().then(|| health_of(&info));
             match health {
-                Some(HealthStatus::Unhealthy) => return Ok(Seen::Unhealthy),
-                Some(HealthStatus::Healthy) if until == Until::Healthy => return Ok(Seen::Healthy),
+                Some(HealthStatus::Unhealthy) => return Ok(WatchEvent::Unhealthy),
+                Some(HealthStatus::Healthy) if until == WatchUntil::Healthy => return Ok(WatchEvent::Healthy),
                 _ => {}
             }
-            let is_awaited = until == Until::Healthy && health == Some(HealthStatus::None);
+            let is_awaited = until == WatchUntil::Healthy && health == Some(HealthStatus::None);
             tokio::select! {
                 result = &mut exited => {
                     let info = self.engine.inspect(id.as_str())?;
                     let mut container = container_status(&info);
                     container.exit_code = result.exit_code;
-                    return Ok(Seen::Exited { container, cause: result.error });
+                    return Ok(WatchEvent::Exited { container, cause: result.error });
                 }
                 () = health_change(&mut events, &id) => {}
-                () = serving::ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
-                    return Ok(Seen::Healthy);
+                () = readiness::ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
+                    return Ok(WatchEvent::Healthy);
                 }
             }
         }
@@ -321,10 +323,10 @@ impl Executor for EngineExecutor {
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>> {
         let Some(info) = self.find_task(task) else { return Ok(None) };
         if info.state.status.is_running() {
-            self.proxy.drain(&task.id, serving::drain_max(task)).await;
+            self.proxy.drain(&task.id, readiness::drain_max(task)).await;
         }
         let stopped = self.engine.stop(info.id.as_str(), None, None).await;
-        unless(stopped, &[ErrorKind::NotModified, ErrorKind::NotFound])?;
+        ignore_kinds(stopped, &[ErrorKind::NotModified, ErrorKind::NotFound])?;
         let after = self.engine.inspect(info.id.as_str()).unwrap_or(info);
         if after.state.status.is_running() {
             return Err(Error::internal(format!("container {} did not stop", after.id)));
@@ -360,11 +362,11 @@ impl Executor for EngineExecutor {
         self.netd.set_silence(managers_are_silent).await
     }
 
-    fn want_proxy(&self, table: &Arc<ProxyTable>) {
+    fn set_proxy_table(&self, table: &Arc<ProxyTable>) {
         self.proxy.want(table);
     }
 
-    async fn send_image(&self, granted: Granted<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    async fn send_image(&self, granted: ImageGrant<'_>, receiver: NodeId, tunnel: DuplexStream) {
         if let Some(sharing) = &self.images.sharing {
             sharing.send(granted, receiver, tunnel).await;
         }
@@ -380,10 +382,10 @@ impl Executor for EngineExecutor {
         }
     }
 
-    fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentWish> {
+    fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentRequest> {
         let containers = self.engine.list();
-        let legs = containers.iter().flat_map(|info| legs_with_attachment(info).map(move |leg| (info, leg)));
-        legs.map(|(info, leg)| (leg.config.attachment.clone(), wish(info, leg))).collect()
+        let legs = containers.iter().flat_map(|info| attached_endpoints(info).map(move |leg| (info, leg)));
+        legs.map(|(info, leg)| (leg.config.attachment.clone(), attachment_request(info, leg))).collect()
     }
 
     fn container_events(&self) -> Option<broadcast::Receiver<Event>> {
@@ -406,15 +408,15 @@ fn with_reason(error: Error, not_pulled: Option<Error>) -> Error {
 }
 
 /// Returns a standalone container's endpoints on swarm networks.
-fn legs_with_attachment(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
+fn attached_endpoints(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
     info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty())
 }
 
-fn wish(info: &ContainerInfo, leg: &EndpointInfo) -> AttachmentWish {
+fn attachment_request(info: &ContainerInfo, leg: &EndpointInfo) -> AttachmentRequest {
     let addresses = leg.config.ipv4_address.into_iter().chain(leg.config.ipv6_address);
     // DNS names must not resolve to a stopped container.
     let names = if leg.endpoint_id.is_empty() { Vec::new() } else { dns_names(info, &leg.config) };
-    AttachmentWish { network: leg.network_id.0.clone(), addresses: addresses.collect(), names }
+    AttachmentRequest { network: leg.network_id.0.clone(), addresses: addresses.collect(), names }
 }
 
 /// Lists the ports on which a task's process is to listen: the published ones, and those of its HTTPS routes.
@@ -438,7 +440,7 @@ async fn health_change(events: &mut tokio::sync::broadcast::Receiver<skep_engine
 }
 
 /// Maps errors of the kinds in `fine`, which mean that the desired state already holds, to `Ok`.
-fn unless(result: Result<()>, fine: &[ErrorKind]) -> Result<()> {
+fn ignore_kinds(result: Result<()>, fine: &[ErrorKind]) -> Result<()> {
     match result {
         Err(error) if fine.contains(&error.kind) => Ok(()),
         other => other,
@@ -537,9 +539,9 @@ mod tests {
     fn a_container_has_names_on_the_swarms_networks_while_it_runs() {
         let info = ContainerInfo { name: "one".into(), ..ContainerInfo::default() };
         let mut leg = EndpointInfo { endpoint_id: "e1".into(), ..EndpointInfo::default() };
-        assert_eq!(wish(&info, &leg).names, ["one"]);
+        assert_eq!(attachment_request(&info, &leg).names, ["one"]);
         leg.endpoint_id = Default::default();
-        assert!(wish(&info, &leg).names.is_empty());
+        assert!(attachment_request(&info, &leg).names.is_empty());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Turns the secrets and configs of this node's tasks, which are held only in memory, into container files.
 
-use crate::template::{AtHand, NodeFacts, expand, expand_file};
+use crate::template::{NodeFacts, TemplateValues, expand, expand_file};
 use skep_model::container::InjectedFile;
 use skep_model::id::TaskId;
 use skep_model::secret::{Config, Secret};
@@ -32,10 +32,10 @@ impl Dependencies {
         let configs = self.configs_of(task)?;
         let templates = secrets.iter().any(|(_, secret)| !secret.spec.template_driver.is_empty())
             || configs.iter().any(|(_, config)| !config.spec.template_driver.is_empty());
-        let at_hand = if templates { Some(at_hand(task, node, &secrets, &configs)?) } else { None };
-        let content = |kind: &str, name: &str, driver: &str, data: &[u8]| match (driver, &at_hand) {
+        let template_values = if templates { Some(template_values(task, node, &secrets, &configs)?) } else { None };
+        let content = |kind: &str, name: &str, driver: &str, data: &[u8]| match (driver, &template_values) {
             ("", _) | (_, None) => Ok(data.to_vec()),
-            ("golang", Some(at_hand)) => expand_file(data, task, node, at_hand)
+            ("golang", Some(template_values)) => expand_file(data, task, node, template_values)
                 .map_err(|error| error.context(format!("expanding {kind} {name} failed"))),
             (other, Some(_)) => Err(Error::invalid(format!("{kind} {name}: unknown template driver \"{other}\""))),
         };
@@ -72,12 +72,12 @@ impl Dependencies {
 
 /// Collects the values available to templates: the container's expanded environment, and the unexpanded secrets and
 /// configs by target name.
-fn at_hand(
+fn template_values(
     task: &Task,
     node: &NodeFacts,
     secrets: &[(&SecretReference, &Secret)],
     configs: &[(&ConfigReference, &Config)],
-) -> Result<AtHand> {
+) -> Result<TemplateValues> {
     let mut env = BTreeMap::new();
     for pair in &task.spec.container.env {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -89,7 +89,7 @@ fn at_hand(
     let configs = configs.iter().map(|(reference, config)| {
         (target(&reference.file, &reference.config_name).to_owned(), config.spec.data.clone())
     });
-    Ok(AtHand { env, secrets: secrets.collect(), configs: configs.collect() })
+    Ok(TemplateValues { env, secrets: secrets.collect(), configs: configs.collect() })
 }
 
 fn missing(kind: &str, id: &str) -> Error {

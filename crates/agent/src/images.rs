@@ -1,6 +1,6 @@
 //! Brings the images of a task to this node: from another node if one has them, else from their registry.
 
-use crate::sharing::{Fetched, Sharing, SwarmLayers};
+use crate::sharing::{FetchOutcome, Sharing, SwarmLayers};
 use skep_engine::Engine;
 use skep_engine::image::{LayerSource, RegistryAuth};
 use skep_engine::progress::Progress;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for asking the registry whether a tag has moved. After that the local image is used.
-const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3);
 const PULL_PROGRESS_QUEUE: usize = 64;
 
 pub(crate) struct Images {
@@ -27,7 +27,7 @@ pub(crate) struct Images {
     pulls: RecurringEach<String>,
 }
 
-fn given_up() -> Error {
+fn pull_cancelled() -> Error {
     Error::unavailable("the pull was given up")
 }
 
@@ -52,11 +52,11 @@ impl Images {
         };
         let is_here = || self.find(pin).is_some();
         let fetch = Box::pin(sharing.fetch(task, &container.image, Some(pin), false, &is_here));
-        match cancel.run_until_cancelled(fetch).await.ok_or_else(given_up)? {
-            Fetched::Here => Ok(None),
-            Fetched::OldLeader => self.ensure(task, &container.image, cancel).await,
-            Fetched::Pull(_) => Err(Error::internal("the leader has a pinned image pulled")),
-            Fetched::Failed(error) => {
+        match cancel.run_until_cancelled(fetch).await.ok_or_else(pull_cancelled)? {
+            FetchOutcome::Here => Ok(None),
+            FetchOutcome::OldLeader => self.ensure(task, &container.image, cancel).await,
+            FetchOutcome::Pull(_) => Err(Error::internal("the leader has a pinned image pulled")),
+            FetchOutcome::Failed(error) => {
                 let name = Reference::parse(&container.image)?.with_default_tag().familiar();
                 Err(error.context(format!("No such image: {name} ({})", pin.id.get(7..19).unwrap_or(&pin.id))))
             }
@@ -71,13 +71,13 @@ impl Images {
     pub(crate) async fn ensure(&self, task: &Task, image: &str, cancel: &CancellationToken) -> Result<Option<Error>> {
         let reference = Reference::parse(image)?.with_default_tag();
         let brought = cancel.run_until_cancelled(Box::pin(self.bring(task, image, reference))).await;
-        let failed = brought.unwrap_or_else(|| Err(given_up())).err();
+        let failed = brought.unwrap_or_else(|| Err(pull_cancelled())).err();
         if let Some(error) = &failed
             && self.pulls.failed(&image.to_owned(), error, Instant::now()).is_some()
         {
             tracing::warn!(image, %error, "pulling the image of a task failed");
         }
-        cancel.run_until_cancelled(Box::pin(self.check_copy(task, image))).await.ok_or_else(given_up)??;
+        cancel.run_until_cancelled(Box::pin(self.check_copy(task, image))).await.ok_or_else(pull_cancelled)??;
         Ok(failed)
     }
 
@@ -91,7 +91,7 @@ impl Images {
         let Some(sharing) = self.sharing.as_ref().filter(|_| is_unproven) else { return Ok(()) };
         // Only missing layers are transferred, so this is cheap if the copy is the right one.
         match sharing.fetch(task, image, None, false, &|| false).await {
-            Fetched::Failed(error) if error.kind == ErrorKind::Forbidden => {
+            FetchOutcome::Failed(error) if error.kind == ErrorKind::Forbidden => {
                 Err(error.context(format!("No such image: {image}")))
             }
             // If a manager has the tag but cannot send it now, the copy keeps the task running.
@@ -100,7 +100,8 @@ impl Images {
     }
 
     async fn bring(&self, task: &Task, image: &str, mut reference: Reference) -> Result<()> {
-        let (images, auth) = (self.engine.images(), pull_auth(task, image));
+        let images = self.engine.images();
+        let auth = pull_auth(task, image);
         let local = images.resolve(image).ok();
         let is_tag = reference.digest.is_none();
         if let Some(local) = &local {
@@ -110,7 +111,7 @@ impl Images {
             }
         }
         if is_tag {
-            let asked = tokio::time::timeout(REGISTRY_ANSWER_MAX, images.tag_digest(image, auth.clone())).await;
+            let asked = tokio::time::timeout(REGISTRY_TIMEOUT, images.tag_digest(image, auth.clone())).await;
             reference.digest = asked.ok().and_then(Result::ok);
         }
         let is_current =
@@ -125,25 +126,27 @@ impl Images {
             // The registry may just be slow, and it is more authoritative about the tag than any node.
             let Err(error) = self.pull(image, None, auth).await else { return Ok(()) };
             return match sharing.fetch(task, &exact, None, false, &is_here).await {
-                Fetched::Here => Ok(()),
+                FetchOutcome::Here => Ok(()),
                 _ => Err(error),
             };
         }
         match sharing.fetch(task, &exact, None, true, &is_here).await {
-            Fetched::Here if is_tag => {
-                let (images, exact, tag) = (images.clone(), exact.clone(), image.to_owned());
+            FetchOutcome::Here if is_tag => {
+                let images = images.clone();
+                let exact = exact.clone();
+                let tag = image.to_owned();
                 let tagged = tokio::task::spawn_blocking(move || images.tag(&exact, &tag)).await;
                 tagged.map_err(|error| Error::internal(error.to_string()))?
             }
-            Fetched::Here => Ok(()),
-            Fetched::Pull(_turn) => {
+            FetchOutcome::Here => Ok(()),
+            FetchOutcome::Pull(_turn) => {
                 let layers = SwarmLayers::new(sharing, task, &exact);
                 self.pull(image, (!is_tag).then_some(&layers), auth).await?;
                 // Report before releasing the turn, or the next node would pull too.
                 sharing.report_now().await;
                 Ok(())
             }
-            Fetched::OldLeader | Fetched::Failed(_) => self.pull(image, None, auth).await,
+            FetchOutcome::OldLeader | FetchOutcome::Failed(_) => self.pull(image, None, auth).await,
         }
     }
 
@@ -178,7 +181,8 @@ mod tests {
     fn credentials_go_to_their_own_registry_only() {
         let mut task = Task::default();
         let container = &mut Arc::make_mut(&mut task.spec).container;
-        (container.image, container.pull_auth.password) = ("a.example/web".into(), "p".into());
+        container.image = "a.example/web".into();
+        container.pull_auth.password = "p".into();
         assert!(pull_auth(&task, "a.example/tools").is_some() && pull_auth(&task, "b.example/tools").is_none());
     }
 }

@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// Issuing writes to the replicated store, so it takes longer than a plain call.
-const ISSUE_MAX: Duration = Duration::from_secs(20);
+const ISSUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Gets a certificate from one of the managers at `addresses`, saves it in `store`, and returns the resulting identity.
 ///
@@ -61,7 +61,7 @@ pub(crate) async fn renew(store: &CertStore, channel: Channel, identity: &Identi
         chain_pem: issued.certificate_chain_pem,
         key_pem: request.key_pem().to_owned().into(),
     };
-    take(store, identity, &parts)
+    install_identity(store, identity, &parts)
 }
 
 /// Replaces the node's trusted roots.
@@ -70,11 +70,11 @@ pub(crate) async fn renew(store: &CertStore, channel: Channel, identity: &Identi
 /// The node's certificate was not issued by any of the new roots, and must be renewed first.
 pub(crate) fn trust(store: &CertStore, root_pem: &str, identity: &Identity) -> Result<()> {
     let stored = store.load()?.ok_or_else(|| Error::internal("this node's certificate is gone"))?;
-    take(store, identity, &StoredIdentity { root_pem: root_pem.to_owned(), ..stored })
+    install_identity(store, identity, &StoredIdentity { root_pem: root_pem.to_owned(), ..stored })
 }
 
 /// Validates, saves and then activates the identity, so that a crash at any point leaves a valid one.
-fn take(store: &CertStore, identity: &Identity, parts: &StoredIdentity) -> Result<()> {
+fn install_identity(store: &CertStore, identity: &Identity, parts: &StoredIdentity) -> Result<()> {
     identity.check(parts)?;
     store.save(parts)?;
     identity.replace(parts)?;
@@ -129,15 +129,15 @@ fn save(
 }
 
 async fn deadline<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T> {
-    match tokio::time::timeout(ISSUE_MAX, call).await {
+    match tokio::time::timeout(ISSUE_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(refused(&status)),
+        Ok(Err(status)) => Err(status_to_error(&status)),
         Err(_) => Err(Error::unavailable("the manager did not answer in time")),
     }
 }
 
 /// Converts a gRPC status to an error with Docker's wording: `rpc error: code = ... desc = ...`.
-fn refused(status: &Status) -> Error {
+fn status_to_error(status: &Status) -> Error {
     let text = format!("rpc error: code = {:?} desc = {}", status.code(), status.message());
     match status.code() {
         Code::InvalidArgument => Error::invalid(text),

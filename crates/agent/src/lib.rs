@@ -21,9 +21,9 @@ mod network;
 mod network_info;
 mod notices;
 mod proxy;
+mod readiness;
 mod renew;
 mod report;
-mod serving;
 mod session;
 mod sharing;
 mod spec;
@@ -38,7 +38,7 @@ mod tunnel;
 mod worker;
 
 pub use attachments::{Attachment, Attachments};
-pub use executor::{EngineExecutor, Executor, Seen, Until};
+pub use executor::{EngineExecutor, Executor, WatchEvent, WatchUntil};
 pub use host_shutdown::HostShutdown;
 pub use join::join;
 pub use proxy::ProxyCommand;
@@ -53,7 +53,7 @@ use dial::Dial;
 use futures_util::future::BoxFuture;
 use local_db::LocalDb;
 use manager_addresses::ManagerAddresses;
-use network::{NetworkKeeper, SILENCE_MAX};
+use network::{NetworkReconciler, SILENCE_MAX};
 use report::Reporter;
 use session::{Apply, Sessions};
 use skep_identity::{CertStore, Identity};
@@ -102,7 +102,7 @@ pub struct Agent {
     loops: TaskTracker,
     worker: JoinHandle<Worker>,
     reporter: Arc<Reporter>,
-    network: Arc<NetworkKeeper>,
+    network: Arc<NetworkReconciler>,
     executor: Arc<dyn Executor>,
     db: LocalDb,
     view: watch::Receiver<SwarmView>,
@@ -120,7 +120,8 @@ impl Agent {
         Box::pin(async move {
             let dial: Arc<dyn Dial> = Arc::new(config.identity.clone());
             let agent = Self::start_with(&config, dial).await?;
-            let (identity, store) = (config.identity, config.certificates);
+            let identity = config.identity;
+            let store = config.certificates;
             agent.loops.spawn(renew::run(identity, store, agent.view.clone(), agent.stop.clone()));
             Ok(agent)
         })
@@ -131,7 +132,7 @@ impl Agent {
         let opened = tokio::task::spawn_blocking(move || LocalDb::open(&directory)).await;
         let db = opened.map_err(|e| Error::internal(e.to_string()))??;
         let reporter = Arc::new(Reporter::default());
-        let network = Arc::new(NetworkKeeper::new());
+        let network = Arc::new(NetworkReconciler::new());
         let contents = Contents::default();
         let host_shutdown = HostShutdown::default();
         let shared = Arc::new(Shared {
@@ -176,13 +177,17 @@ impl Agent {
             contents,
         };
         let keeper = network.clone();
-        let (executor, keeper_stop) = (config.executor.clone(), stop.clone());
+        let executor = config.executor.clone();
+        let keeper_stop = stop.clone();
         loops.spawn(async move { keeper.run(executor, keeper_stop).await });
-        let (keeper, executor, sessions_view) = (network.clone(), config.executor.clone(), view.clone());
+        let keeper = network.clone();
+        let executor = config.executor.clone();
+        let sessions_view = view.clone();
         loops.spawn(stop.clone().run_until_cancelled_owned(async move {
             keeper.watch_silence(executor.as_ref(), sessions_view, SILENCE_MAX).await;
         }));
-        let (executor, executor_view) = (config.executor.clone(), view.clone());
+        let executor = config.executor.clone();
+        let executor_view = view.clone();
         loops.spawn(stop.clone().run_until_cancelled_owned(async move { executor.run(executor_view).await }));
         loops.spawn(sessions.run(stop.clone()));
         let worker = tokio::spawn(work(worker, receiver, stop.clone()));
@@ -227,7 +232,8 @@ impl Agent {
     /// # Errors
     /// Something could not be removed. Everything else is still removed.
     pub async fn leave(self) -> Result<()> {
-        let (executor, network_db) = (self.executor.clone(), self.db.clone());
+        let executor = self.executor.clone();
+        let network_db = self.db.clone();
         let removed = match self.end().await {
             Some(mut worker) => worker.remove_all().await,
             None => Err(Error::internal("the agent's worker did not end")),

@@ -34,10 +34,10 @@ impl LocalDb {
             tables: &["tasks", "meta"],
             cache_bytes: CACHE_BYTES,
             segment_bytes: SEGMENT_BYTES,
-            changes_a_flush: CHANGES_A_FLUSH,
-            goes_on_after_errors: true,
+            changes_per_flush: CHANGES_A_FLUSH,
+            reopens_after_errors: true,
             #[cfg(skep_simulated)]
-            answers_early: || false,
+            acknowledges_early: || false,
         };
         let records = match Records::open(directory, settings.clone()) {
             Err(error @ OpenError::Damaged { .. }) => {

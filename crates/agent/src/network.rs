@@ -1,7 +1,7 @@
 //! Reconciles the node's network with the swarm's desired state, and lets tasks wait for the networks they need.
 
 use crate::executor::Executor;
-use crate::serving::drain_max;
+use crate::readiness::drain_max;
 use crate::swarm_view::SwarmView;
 use skep_model::id::{NetworkId, TaskId};
 use skep_model::netstate::{ClusterNetState, IngressBackend};
@@ -30,7 +30,7 @@ struct Applied {
 
 /// Handle to the network reconciler, whose loop is `run`.
 #[derive(Debug)]
-pub(crate) struct NetworkKeeper {
+pub(crate) struct NetworkReconciler {
     wanted: watch::Sender<Option<Arc<ClusterNetState>>>,
     /// This node's tasks that have ended, while the managers still list them as backends.
     ended: Mutex<BTreeSet<TaskId>>,
@@ -44,7 +44,7 @@ pub(crate) struct NetworkKeeper {
     resync: Notify,
 }
 
-impl NetworkKeeper {
+impl NetworkReconciler {
     pub(crate) fn new() -> Self {
         Self {
             wanted: watch::Sender::new(None),
@@ -84,7 +84,7 @@ impl NetworkKeeper {
     }
 
     /// Records that all nodes have applied the network state of `generation`.
-    pub(crate) fn note_everywhere(&self, generation: u64) {
+    pub(crate) fn note_applied_everywhere(&self, generation: u64) {
         self.everywhere.send_if_modified(|known| {
             let newer = generation > *known;
             *known = generation.max(*known);
@@ -302,10 +302,12 @@ mod tests {
     async fn tasks_wait_for_their_networks_and_failures_are_retried() {
         let executor = Arc::new(FakeExecutor::default());
         executor.fail_network(2);
-        let keeper = Arc::new(NetworkKeeper::new());
+        let keeper = Arc::new(NetworkReconciler::new());
         let stop = CancellationToken::new();
         let running = tokio::spawn({
-            let (keeper, executor, stop) = (keeper.clone(), executor.clone(), stop.clone());
+            let keeper = keeper.clone();
+            let executor = executor.clone();
+            let stop = stop.clone();
             async move { keeper.run(executor, stop).await }
         });
         keeper.want(state(1, &["n1"]));
@@ -327,7 +329,8 @@ mod tests {
 
     #[tokio::test]
     async fn name_servers_know_when_managers_are_silent_until_the_next_assignments() {
-        let (executor, keeper) = (FakeExecutor::default(), NetworkKeeper::new());
+        let executor = FakeExecutor::default();
+        let keeper = NetworkReconciler::new();
         let session = watch::Sender::new(SwarmView::default());
         let connect = |connected| drop(session.send_replace(SwarmView { connected, ..SwarmView::default() }));
         let test = async {
@@ -348,7 +351,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_task_in_balancers_waits_for_all_nodes_and_not_for_ever() {
-        let keeper = NetworkKeeper::new();
+        let keeper = NetworkReconciler::new();
         keeper.note_assigned(7);
         keeper.drain(&Task::default()).await;
         assert_eq!(*keeper.awaited.borrow(), 0, "nobody balances to a task without networks and ports");
@@ -359,9 +362,9 @@ mod tests {
         };
         let manager = async {
             assert_eq!(keeper.next_awaited().await, 7);
-            keeper.note_everywhere(6);
+            keeper.note_applied_everywhere(6);
             assert_eq!(keeper.next_awaited().await, 7, "older news is no answer");
-            keeper.note_everywhere(8);
+            keeper.note_applied_everywhere(8);
         };
         assert_eq!(tokio::join!(drained, manager).0, 8);
         keeper.drain(&task).await;
@@ -389,7 +392,7 @@ mod tests {
             };
             ClusterNetState { generation, ingress: vec![port], ..ClusterNetState::default() }
         };
-        let keeper = NetworkKeeper::new();
+        let keeper = NetworkReconciler::new();
         keeper.want(listing(1, &["a", "b"]));
         keeper.note_ended(&"a".into());
         assert_eq!(keeper.wanted.borrow().as_deref(), Some(&listing(1, &["b"])));

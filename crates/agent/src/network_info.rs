@@ -38,13 +38,13 @@ pub(crate) fn network_info(state: &ClusterNetState, network: &DesiredNetwork) ->
             ..NetworkSpec::default()
         },
         vni,
-        balancer: balancer_leg(state, network),
+        balancer: balancer_endpoint(state, network),
         peers: peers(state, network),
         ..NetworkInfo::default()
     })
 }
 
-fn balancer_leg(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkContainer> {
+fn balancer_endpoint(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkContainer> {
     let own = *state.load_balancer_addresses.get(&network.id)?;
     Some(NetworkContainer {
         name: format!("{}-endpoint", network.name),

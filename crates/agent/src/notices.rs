@@ -46,7 +46,8 @@ async fn listen(identity: &Identity, address: SocketAddr, heard: &mpsc::Sender<S
     loop {
         tokio::select! {
             accepted = listener.accept(), if callers.len() < CALLERS_MAX => {
-                let (identity, (stream, _)) = (identity.clone(), accepted?);
+                let identity = identity.clone();
+                let (stream, _) = accepted?;
                 callers.spawn(async move { notice::receive(&identity, stream).await });
             }
             Some(Ok(received)) = callers.join_next() => match received {

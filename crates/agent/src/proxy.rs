@@ -29,7 +29,7 @@ use tokio::time::timeout;
 
 const START_MAX: Duration = Duration::from_secs(30);
 /// Timeout for sending a table to the proxy, after which the proxy is considered hung.
-const ORDER_MAX: Duration = Duration::from_secs(10);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for a manager to send the table with which an older proxy is replaced, and the pause between checks after it.
 const FIRST_TABLE_MAX: Duration = Duration::from_secs(5);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -51,7 +51,7 @@ impl ProxyCommand {
     }
 }
 
-pub(crate) struct ProxyKeeper {
+pub(crate) struct ProxySupervisor {
     engine: Engine,
     command: ProxyCommand,
     /// The desired table. `None` until a manager has sent one; a running proxy keeps its current table meanwhile.
@@ -60,7 +60,7 @@ pub(crate) struct ProxyKeeper {
     status: watch::Sender<Option<ProxyStatus>>,
 }
 
-impl ProxyKeeper {
+impl ProxySupervisor {
     pub(crate) fn new(engine: Engine, command: ProxyCommand) -> Self {
         Self { engine, command, wanted: watch::Sender::default(), status: watch::Sender::default() }
     }
@@ -84,10 +84,11 @@ impl ProxyKeeper {
     }
 
     pub(crate) async fn run(&self) {
-        let (mut backoff, troubles) = (RESTART_BACKOFF, Recurring::default());
+        let mut backoff = RESTART_BACKOFF;
+        let troubles = Recurring::default();
         loop {
             let began = Instant::now();
-            let kept = self.keep().await;
+            let kept = self.supervise().await;
             self.status.send_replace(Some(ProxyStatus::default()));
             if let Err(error) = kept {
                 if troubles.failed(&error, Instant::now()).is_some() {
@@ -102,10 +103,10 @@ impl ProxyKeeper {
     }
 
     /// Supervises one proxy process until it dies or is stopped.
-    async fn keep(&self) -> io::Result<()> {
+    async fn supervise(&self) -> io::Result<()> {
         let mut wanted = self.wanted.subscribe();
         let (proxy, former) = match self.connect().await {
-            Ok(proxy) if is_this_program(&proxy) => (proxy, None),
+            Ok(proxy) if runs_same_binary(&proxy) => (proxy, None),
             former => {
                 self.status.send_replace(Some(ProxyStatus::default()));
                 let has_sites =
@@ -126,11 +127,12 @@ impl ProxyKeeper {
         };
         let (mut reports, mut orders) = proxy.into_split();
         let ordering = async {
-            let (mut former, mut events) = (former, self.engine.events().subscribe(None).1);
+            let mut former = former;
+            let mut events = self.engine.events().subscribe(None).1;
             loop {
                 let table = wanted.borrow_and_update().clone();
                 if let Some(table) = &table {
-                    timeout(ORDER_MAX, control::write(&mut orders, &self.with_addresses(table))).await??;
+                    timeout(CONTROL_TIMEOUT, control::write(&mut orders, &self.with_addresses(table))).await??;
                     if let Some(former) = former.take() {
                         retire(former).await;
                     }
@@ -165,7 +167,7 @@ impl ProxyKeeper {
             tokio::time::sleep(FIRST_TABLE_MAX).await;
             let asked = async { control::read::<ProxyStatus>(&mut self.connect().await?).await };
             // A proxy that is gone or hangs serves nothing.
-            let Ok(Ok(status)) = timeout(ORDER_MAX, asked).await else { continue };
+            let Ok(Ok(status)) = timeout(CONTROL_TIMEOUT, asked).await else { continue };
             if status.watches_tasks {
                 return std::future::pending().await;
             }
@@ -246,12 +248,12 @@ fn address(info: &ContainerInfo) -> Option<IpAddr> {
 
 async fn retire(mut proxy: UnixStream) {
     // If the write fails, the proxy is dead or hung and nothing more can be done.
-    drop(timeout(ORDER_MAX, control::write(&mut proxy, &ProxyTable::default())).await);
+    drop(timeout(CONTROL_TIMEOUT, control::write(&mut proxy, &ProxyTable::default())).await);
 }
 
 /// Whether the proxy runs the same executable as this process. Compares inodes rather than paths, since an upgrade
 /// replaces the file.
-fn is_this_program(proxy: &UnixStream) -> bool {
+fn runs_same_binary(proxy: &UnixStream) -> bool {
     let file =
         |process: &str| std::fs::metadata(format!("/proc/{process}/exe")).ok().map(|file| (file.dev(), file.ino()));
     proxy

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum sleep before the renewal time is recomputed, in case the clock was changed.
-const LOOK_AGAIN: Duration = Duration::from_secs(3600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Renews the certificate after 50 to 80 percent of its lifetime, when the node's role changes, or when the swarm asks
 /// for it. Also updates the trusted roots from the managers. Runs until `stop` is cancelled.
@@ -28,24 +28,24 @@ pub(crate) async fn run(
         let now = skep_os::now();
         let todo = next(&identity, &view.borrow_and_update(), now, random);
         let done = match &todo {
-            Todo::Wait(_) => Ok(()),
+            RenewalAction::Wait(_) => Ok(()),
             // If none of the new roots issued the certificate, renew it instead, which also installs the roots.
-            Todo::Trust(root_pem) => match join::trust(&store, root_pem, &identity) {
+            RenewalAction::Trust(root_pem) => match join::trust(&store, root_pem, &identity) {
                 Ok(()) => Ok(()),
                 Err(_) => renew(&identity, &store, &view).await,
             },
-            Todo::Renew => renew(&identity, &store, &view).await,
+            RenewalAction::Renew => renew(&identity, &store, &view).await,
         };
         let pause = match (&todo, done) {
-            (Todo::Wait(pause), _) => {
+            (RenewalAction::Wait(pause), _) => {
                 backoff.reset();
                 *pause
             }
-            (Todo::Trust(_), Ok(())) => {
+            (RenewalAction::Trust(_), Ok(())) => {
                 tracing::info!("this node trusts other roots from now on");
                 Duration::ZERO
             }
-            (Todo::Renew, Ok(())) => {
+            (RenewalAction::Renew, Ok(())) => {
                 tracing::info!(role = identity.role().as_str(), "node certificate renewed");
                 random = rand::random();
                 // Back off in case something still differs and needs another renewal.
@@ -61,30 +61,30 @@ pub(crate) async fn run(
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
-            () = news(&mut view), if matches!(todo, Todo::Wait(_)) => {}
+            () = view_changed(&mut view), if matches!(todo, RenewalAction::Wait(_)) => {}
         }
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Todo {
+enum RenewalAction {
     Trust(String),
     Renew,
     Wait(Duration),
 }
 
 /// Decides the next action. `random` selects the renewal time within the certificate's lifetime.
-fn next(identity: &Identity, view: &SwarmView, now: Timestamp, random: u64) -> Todo {
+fn next(identity: &Identity, view: &SwarmView, now: Timestamp, random: u64) -> RenewalAction {
     let roots = &view.trust_root_pem;
     if !roots.is_empty() && **roots != *identity.root_pem() {
-        return Todo::Trust(roots.clone());
+        return RenewalAction::Trust(roots.clone());
     }
     let wanted = view.node.as_ref().is_some_and(|node| node.role != identity.role() || node.certificate.renewal_due);
     let at = renew_at(identity.validity(), random);
-    if wanted || now >= at { Todo::Renew } else { Todo::Wait(at.since(now).min(LOOK_AGAIN)) }
+    if wanted || now >= at { RenewalAction::Renew } else { RenewalAction::Wait(at.since(now).min(RECHECK_INTERVAL)) }
 }
 
-async fn news(view: &mut watch::Receiver<SwarmView>) {
+async fn view_changed(view: &mut watch::Receiver<SwarmView>) {
     if view.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
@@ -124,28 +124,28 @@ mod tests {
     #[test]
     fn what_is_to_be_done_next() {
         let identity = identity();
-        let check = |view: &SwarmView, hours: u32, random: u64, expect: Todo| {
+        let check = |view: &SwarmView, hours: u32, random: u64, expect: RenewalAction| {
             assert_eq!(next(&identity, view, NOW.plus(HOUR * hours), random), expect, "after {hours} hours");
         };
         let quiet = SwarmView::default();
         // The certificate lives for 100 hours, the first of which is in the past.
-        check(&quiet, 0, 0, Todo::Wait(HOUR));
-        check(&quiet, 48, 0, Todo::Wait(HOUR));
-        check(&quiet, 49, 0, Todo::Renew);
-        check(&quiet, 78, u64::MAX, Todo::Wait(HOUR));
-        check(&quiet, 79, u64::MAX, Todo::Renew);
+        check(&quiet, 0, 0, RenewalAction::Wait(HOUR));
+        check(&quiet, 48, 0, RenewalAction::Wait(HOUR));
+        check(&quiet, 49, 0, RenewalAction::Renew);
+        check(&quiet, 78, u64::MAX, RenewalAction::Wait(HOUR));
+        check(&quiet, 79, u64::MAX, RenewalAction::Renew);
         // The clock jumped past the certificate's expiry: try to renew anyway.
-        check(&quiet, 1000, 0, Todo::Renew);
+        check(&quiet, 1000, 0, RenewalAction::Renew);
 
         let view = |change: fn(&mut Node)| {
             let mut node = Node::default();
             change(&mut node);
             SwarmView { node: Some(node), trust_root_pem: identity.root_pem().to_string(), ..SwarmView::default() }
         };
-        check(&view(|_| {}), 0, 0, Todo::Wait(HOUR));
-        check(&view(|node| node.role = Role::Manager), 0, 0, Todo::Renew);
-        check(&view(|node| node.certificate.renewal_due = true), 0, 0, Todo::Renew);
+        check(&view(|_| {}), 0, 0, RenewalAction::Wait(HOUR));
+        check(&view(|node| node.role = Role::Manager), 0, 0, RenewalAction::Renew);
+        check(&view(|node| node.certificate.renewal_due = true), 0, 0, RenewalAction::Renew);
         let other = SwarmView { trust_root_pem: "other roots".into(), ..SwarmView::default() };
-        check(&other, 0, 0, Todo::Trust("other roots".into()));
+        check(&other, 0, 0, RenewalAction::Trust("other roots".into()));
     }
 }

@@ -1,17 +1,17 @@
 //! Maintains one session with a manager at a time, reconnecting indefinitely. Tasks keep running without a session.
 
-use crate::assigned::Refused;
+use crate::assigned::AssignmentError;
 use crate::attachments::Attachments;
 use crate::backoff::JitteredBackoff;
-use crate::contents::{Contents, NotFetched};
+use crate::contents::{Contents, FetchError};
 use crate::dial::Dial;
 use crate::local_db::LocalDb;
 use crate::manager_addresses::ManagerAddresses;
-use crate::network::NetworkKeeper;
+use crate::network::NetworkReconciler;
 use crate::report::Reporter;
 use crate::swarm_view::SwarmView;
 use crate::tunnel::Tunnels;
-use skep_identity::innermost_text;
+use skep_identity::root_cause_message;
 use skep_model::node::{GrantedAttachments, Node, NodeDescription};
 use skep_model::{Error, ErrorKind};
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
@@ -31,7 +31,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// Timeout for a single call to a manager.
-const CALL_MAX: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const HEARTBEAT_PERIOD_DEFAULT: Duration = Duration::from_secs(5);
 /// Range of the heartbeat interval as a fraction of the period. Sending early keeps heartbeats from being late.
 const HEARTBEAT_SHARE: (f64, f64) = (0.8, 0.95);
@@ -43,26 +43,26 @@ const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// An assignments message for the worker, with a channel for the result of applying it.
 pub(crate) struct Apply {
     pub(crate) message: AssignmentsMessage,
-    pub(crate) answer: oneshot::Sender<Result<(), Refused>>,
+    pub(crate) answer: oneshot::Sender<Result<(), AssignmentError>>,
 }
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum SessionEnd {
     #[error("no manager is known")]
     NoManager,
     #[error("{0}")]
     Connect(Error),
-    #[error("no answer within {CALL_MAX:?}")]
+    #[error("no answer within {CALL_TIMEOUT:?}")]
     Deadline,
     #[error("{}: {}", code_name(.0), reason(.0))]
     Call(#[from] Status),
     #[error("the manager closed the session")]
     Closed,
     #[error(transparent)]
-    Refused(#[from] Refused),
+    AssignmentError(#[from] AssignmentError),
     #[error("a secret or config did not come: {0}")]
-    Content(#[from] NotFetched),
+    Content(#[from] FetchError),
     #[error("malformed session message: {0}")]
     Malformed(#[from] codec::DecodeError),
     #[error("the worker is gone")]
@@ -71,7 +71,7 @@ enum Ended {
     Renewed,
 }
 
-impl Ended {
+impl SessionEnd {
     /// Returns the leader's address if the session ended with a redirect.
     fn leader(&self) -> Option<String> {
         let Self::Call(status) = self else { return None };
@@ -85,7 +85,7 @@ fn code_name(status: &Status) -> String {
 
 /// Returns the innermost cause of a status, which says why a connection broke, such as an expired certificate.
 fn reason(status: &Status) -> String {
-    status.source().map_or_else(|| status.message().to_owned(), innermost_text)
+    status.source().map_or_else(|| status.message().to_owned(), root_cause_message)
 }
 
 /// Everything a session needs; `run` is its loop.
@@ -100,7 +100,7 @@ pub(crate) struct Sessions {
     pub(crate) data_path_address: String,
     pub(crate) worker: mpsc::Sender<Apply>,
     pub(crate) reporter: Arc<Reporter>,
-    pub(crate) network: Arc<NetworkKeeper>,
+    pub(crate) network: Arc<NetworkReconciler>,
     pub(crate) db: LocalDb,
     pub(crate) view: watch::Sender<SwarmView>,
     pub(crate) tunnels: Arc<Tunnels>,
@@ -113,17 +113,18 @@ impl Sessions {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut backoff = JitteredBackoff::default();
         let troubles = RecurringEach::default();
-        let (mut leader, mut redirects) = (self.first.take(), 0);
+        let mut leader = self.first.take();
+        let mut redirects = 0;
         loop {
             let Some(address) = leader.take().or_else(|| self.managers.pick(&mut rand::rng())) else {
-                self.lost(&Ended::NoManager);
+                self.lost(&SessionEnd::NoManager);
                 return;
             };
             let ended = tokio::select! {
                 ended = self.session(&address, &mut backoff) => ended,
                 () = stop.cancelled() => return,
             };
-            if matches!(ended, Ended::Renewed) {
+            if matches!(ended, SessionEnd::Renewed) {
                 tracing::debug!("beginning a new session to tell what has changed here");
                 leader = Some(address);
                 continue;
@@ -152,7 +153,7 @@ impl Sessions {
         }
     }
 
-    fn lost(&self, ended: &Ended) {
+    fn lost(&self, ended: &SessionEnd) {
         self.view.send_modify(|view| {
             view.connected = false;
             view.error = ended.to_string();
@@ -160,7 +161,7 @@ impl Sessions {
     }
 
     /// Runs one session, and returns why it ended.
-    async fn session(&mut self, address: &str, backoff: &mut JitteredBackoff) -> Ended {
+    async fn session(&mut self, address: &str, backoff: &mut JitteredBackoff) -> SessionEnd {
         match self.try_session(address, backoff).await {
             Ok(never) => match never {},
             Err(ended) => ended,
@@ -171,9 +172,9 @@ impl Sessions {
         &mut self,
         address: &str,
         backoff: &mut JitteredBackoff,
-    ) -> Result<std::convert::Infallible, Ended> {
+    ) -> Result<std::convert::Infallible, SessionEnd> {
         let mut identity = self.dial.changed();
-        let channel = deadline(self.dial.dial(address)).await?.map_err(Ended::Connect)?;
+        let channel = deadline(self.dial.dial(address)).await?.map_err(SessionEnd::Connect)?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut described = self.description.clone();
         let mut description = described.borrow_and_update().clone();
@@ -184,7 +185,7 @@ impl Sessions {
             data_path_address: self.data_path_address.clone(),
         };
         let mut messages = deadline(client.session(request)).await??.into_inner();
-        let first = deadline(messages.message()).await??.ok_or(Ended::Closed)?;
+        let first = deadline(messages.message()).await??.ok_or(SessionEnd::Closed)?;
         let session_id = first.session_id.clone();
         let period = Duration::from_millis(first.heartbeat_period_ms);
         let period = if period.is_zero() { HEARTBEAT_PERIOD_DEFAULT } else { period };
@@ -206,26 +207,26 @@ impl Sessions {
             tokio::select! {
                 ended = heartbeats(client.clone(), &session_id, period, &contents) => ended,
                 ended = assignments(client.clone(), &session_id, worker, backoff) => ended,
-                fetched = contents.fetch(client.clone(), &session_id) => fetched.map_err(Ended::from),
+                fetched = contents.fetch(client.clone(), &session_id) => fetched.map_err(SessionEnd::from),
                 ended = reports(client.clone(), &session_id, &reporter, &contents) => ended,
                 ended = tunnels(client.clone(), &session_id, address, &opener) => ended,
                 ended = network_reports(client.clone(), &session_id, &network, &contents) => ended,
-                ended = network_questions(client.clone(), &session_id, &network, &contents) => ended,
+                ended = await_network_generations(client.clone(), &session_id, &network, &contents) => ended,
                 ended = sync_attachments(client.clone(), &session_id, (&attachments, has_attachments), &contents) => ended,
             }
         });
         loop {
             tokio::select! {
                 ended = &mut work => return ended,
-                message = messages.message() => self.take(message?.ok_or(Ended::Closed)?).await?,
-                () = renewed(identity.as_mut()) => return Err(Ended::Renewed),
-                () = renewed(Some(&mut described)) => return Err(Ended::Renewed),
+                message = messages.message() => self.take(message?.ok_or(SessionEnd::Closed)?).await?,
+                () = wait_for_change(identity.as_mut()) => return Err(SessionEnd::Renewed),
+                () = wait_for_change(Some(&mut described)) => return Err(SessionEnd::Renewed),
             }
         }
     }
 
     /// Applies a session message about this node and the managers.
-    async fn take(&mut self, message: SessionMessage) -> Result<(), Ended> {
+    async fn take(&mut self, message: SessionMessage) -> Result<(), SessionEnd> {
         let node: Option<Node> = if message.node.is_empty() { None } else { Some(codec::decode(&message.node)?) };
         let before = self.managers.addresses();
         self.managers.replace(&message.managers);
@@ -251,7 +252,7 @@ impl Sessions {
 }
 
 /// Waits until a value that was sent at the start of the session changes.
-async fn renewed<T>(told: Option<&mut watch::Receiver<T>>) {
+async fn wait_for_change<T>(told: Option<&mut watch::Receiver<T>>) {
     let changed = match told {
         Some(told) => told.changed().await.is_ok(),
         None => false,
@@ -261,13 +262,13 @@ async fn renewed<T>(told: Option<&mut watch::Receiver<T>>) {
     }
 }
 
-async fn deadline<T>(call: impl Future<Output = T>) -> Result<T, Ended> {
-    tokio::time::timeout(CALL_MAX, call).await.map_err(|_| Ended::Deadline)
+async fn deadline<T>(call: impl Future<Output = T>) -> Result<T, SessionEnd> {
+    tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(|_| SessionEnd::Deadline)
 }
 
 /// Awaits a call with a timeout that is extended while secret or config chunks are arriving.
-async fn answer<T>(contents: &Contents, call: impl Future<Output = T>) -> Result<T, Ended> {
-    contents.patiently(CALL_MAX, call).await.ok_or(Ended::Deadline)
+async fn answer<T>(contents: &Contents, call: impl Future<Output = T>) -> Result<T, SessionEnd> {
+    contents.with_idle_timeout(CALL_TIMEOUT, call).await.ok_or(SessionEnd::Deadline)
 }
 
 async fn heartbeats(
@@ -275,7 +276,7 @@ async fn heartbeats(
     session_id: &str,
     mut period: Duration,
     contents: &Contents,
-) -> Result<std::convert::Infallible, Ended> {
+) -> Result<std::convert::Infallible, SessionEnd> {
     loop {
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
         tokio::time::sleep(period.mul_f64(share)).await;
@@ -294,14 +295,14 @@ async fn assignments(
     session_id: &str,
     worker: mpsc::Sender<Apply>,
     backoff: &mut JitteredBackoff,
-) -> Result<std::convert::Infallible, Ended> {
+) -> Result<std::convert::Infallible, SessionEnd> {
     let request = AssignmentsRequest { session_id: session_id.to_owned(), asks_for_contents: true };
     let mut stream = deadline(client.assignments(request)).await??.into_inner();
     loop {
-        let message = stream.message().await?.ok_or(Ended::Closed)?;
+        let message = stream.message().await?.ok_or(SessionEnd::Closed)?;
         let (answer, taken) = oneshot::channel();
-        worker.send(Apply { message, answer }).await.map_err(|_| Ended::Worker)?;
-        taken.await.map_err(|_| Ended::Worker)??;
+        worker.send(Apply { message, answer }).await.map_err(|_| SessionEnd::Worker)?;
+        taken.await.map_err(|_| SessionEnd::Worker)??;
         backoff.reset();
     }
 }
@@ -311,7 +312,7 @@ async fn reports(
     session_id: &str,
     reporter: &Reporter,
     contents: &Contents,
-) -> Result<std::convert::Infallible, Ended> {
+) -> Result<std::convert::Infallible, SessionEnd> {
     loop {
         let batch = reporter.next_batch().await;
         match answer(contents, client.update_task_status(batch.to_request(session_id))).await? {
@@ -331,7 +332,7 @@ async fn tunnels(
     session_id: &str,
     address: &str,
     opener: &Tunnels,
-) -> Result<std::convert::Infallible, Ended> {
+) -> Result<std::convert::Infallible, SessionEnd> {
     let request = TunnelRequestsRequest { session_id: session_id.to_owned() };
     let mut requests = match deadline(client.tunnel_requests(request)).await? {
         Ok(answer) => answer.into_inner(),
@@ -340,7 +341,7 @@ async fn tunnels(
         Err(status) => return Err(status.into()),
     };
     loop {
-        opener.open(address, requests.message().await?.ok_or(Ended::Closed)?);
+        opener.open(address, requests.message().await?.ok_or(SessionEnd::Closed)?);
     }
 }
 
@@ -349,9 +350,9 @@ async fn tunnels(
 async fn network_reports(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
-    network: &NetworkKeeper,
+    network: &NetworkReconciler,
     contents: &Contents,
-) -> Result<std::convert::Infallible, Ended> {
+) -> Result<std::convert::Infallible, SessionEnd> {
     let mut told = None;
     loop {
         let generation = network.next_applied(told).await;
@@ -362,17 +363,17 @@ async fn network_reports(
 }
 
 /// Asks the manager whether all other nodes have applied a generation that stopping tasks are waiting for.
-async fn network_questions(
+async fn await_network_generations(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
-    network: &NetworkKeeper,
+    network: &NetworkReconciler,
     contents: &Contents,
-) -> Result<std::convert::Infallible, Ended> {
+) -> Result<std::convert::Infallible, SessionEnd> {
     loop {
         let generation = network.next_awaited().await;
         let request = AwaitNetworkRequest { session_id: session_id.to_owned(), generation };
         if answer(contents, client.await_network(request)).await??.into_inner().reached {
-            network.note_everywhere(generation);
+            network.note_applied_everywhere(generation);
         }
     }
 }
@@ -384,7 +385,7 @@ async fn sync_attachments(
     session_id: &str,
     (attachments, any): (&Attachments, bool),
     contents: &Contents,
-) -> Result<std::convert::Infallible, Ended> {
+) -> Result<std::convert::Infallible, SessionEnd> {
     let mut changes = attachments.changes();
     let mut told = if any { None } else { Some(BTreeMap::new()) };
     loop {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use skep_identity::Identity;
 use skep_model::id::AttachmentId;
 use skep_model::netstate::ClusterNetState;
-use skep_model::node::{AttachmentWish, ContainerAttachment};
+use skep_model::node::{AttachmentRequest, ContainerAttachment};
 use skep_model::secret::{Config, ConfigSpec};
 use skep_model::task::{TaskState, TaskStatus};
 use skep_proto::dispatcher::assignment_change::Item;
@@ -143,7 +143,8 @@ impl Dispatcher for FakeManager {
     /// Sends a word through the tunnel and records the reply.
     async fn open_tunnel(&self, request: Request<tonic::Streaming<TunnelPiece>>) -> Answer<Self::OpenTunnelStream> {
         let (sender, receiver) = mpsc::channel(4);
-        let (state, mut pieces) = (self.state.clone(), request.into_inner());
+        let state = self.state.clone();
+        let mut pieces = request.into_inner();
         tokio::spawn(async move {
             let first = pieces.message().await.unwrap().unwrap();
             state.lock().unwrap().tunnelled.push(first.target);
@@ -171,7 +172,7 @@ impl Dispatcher for FakeManager {
 
     /// Grants each request a subnet's first address, but only on the second attempt.
     async fn attach_containers(&self, request: Request<AttachContainersRequest>) -> Answer<AttachContainersResponse> {
-        let wishes: BTreeMap<AttachmentId, AttachmentWish> = codec::decode(&request.into_inner().wishes).unwrap();
+        let wishes: BTreeMap<AttachmentId, AttachmentRequest> = codec::decode(&request.into_inner().wishes).unwrap();
         let mut state = self.state.lock().unwrap();
         state.attached.push(wishes.len());
         let early = state.attached.len() == 1;
@@ -475,7 +476,7 @@ async fn an_attachment_is_asked_for_until_it_is_there_and_given_back_when_nobody
     let directory = tempfile::tempdir().unwrap();
     let agent = agent(directory.path(), Arc::new(FakeExecutor::default()), address).await;
     let attachments = agent.attachments();
-    let wish = |network: &str| AttachmentWish { network: network.into(), ..AttachmentWish::default() };
+    let wish = |network: &str| AttachmentRequest { network: network.into(), ..AttachmentRequest::default() };
     let given = attachments.request(wish("open")).await.unwrap();
     assert_eq!(given.addresses, ["10.0.1.2/24".parse().unwrap()]);
     assert_eq!(attachments.request(wish("closed")).await.err(), Some(Error::forbidden("not attachable")));

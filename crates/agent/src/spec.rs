@@ -50,7 +50,7 @@ pub(crate) fn container_spec(
     if let Some(field) = task.unknown_variant() {
         return Err(Error::invalid(format!("skep {} does not know the task's {field}: upgrade this node", Level::OWN)));
     }
-    let networks = legs(task, node, gateway)?;
+    let networks = endpoints(task, node, gateway)?;
     let network_mode = match local_network(task) {
         Some(name) => name.to_owned(),
         None => networks.keys().next().cloned().unwrap_or_else(|| "default".to_owned()),
@@ -66,8 +66,8 @@ pub(crate) fn container_spec(
 }
 
 /// Builds one endpoint per attachment, with the addresses allocated by the swarm, plus one on the gateway network.
-fn legs(task: &Task, node: &NodeFacts, gateway: Option<&str>) -> Result<BTreeMap<String, EndpointConfig>> {
-    let mut legs = BTreeMap::new();
+fn endpoints(task: &Task, node: &NodeFacts, gateway: Option<&str>) -> Result<BTreeMap<String, EndpointConfig>> {
+    let mut endpoints = BTreeMap::new();
     for attachment in task.attachments.iter().filter(|leg| !leg.addresses.is_empty()) {
         let address = |v4: bool| attachment.addresses.iter().map(ipnet::IpNet::addr).find(|ip| ip.is_ipv4() == v4);
         let leg = EndpointConfig {
@@ -76,12 +76,12 @@ fn legs(task: &Task, node: &NodeFacts, gateway: Option<&str>) -> Result<BTreeMap
             driver_opts: driver_options(task, node, attachment.network.as_str())?,
             ..EndpointConfig::default()
         };
-        legs.insert(attachment.network.to_string(), leg);
+        endpoints.insert(attachment.network.to_string(), leg);
     }
     if let Some(gateway) = gateway {
-        legs.insert(gateway.to_owned(), EndpointConfig::default());
+        endpoints.insert(gateway.to_owned(), EndpointConfig::default());
     }
-    Ok(legs)
+    Ok(endpoints)
 }
 
 fn driver_options(task: &Task, node: &NodeFacts, network: &str) -> Result<BTreeMap<String, String>> {

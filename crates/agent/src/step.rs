@@ -11,7 +11,7 @@ use skep_recurring::Backoff;
 use std::time::Duration;
 
 /// Maximum number of transient failures while preparing or starting.
-const PASSING_FAILURES_MAX: u32 = 10;
+const TRANSIENT_FAILURES_MAX: u32 = 10;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// Docker's error text for an unhealthy container.
 const UNHEALTHY: &str = "dockerexec: unhealthy container";
@@ -104,7 +104,7 @@ pub(crate) fn step(situation: &Situation<'_>) -> Step {
     }
     let action = next_action(situation, &status);
     match action {
-        Action::Again => Step { status: climb(situation, &status), action },
+        Action::Again => Step { status: advance_one_state(situation, &status), action },
         action => Step { status, action },
     }
 }
@@ -114,18 +114,18 @@ fn after_outcome(situation: &Situation<'_>, outcome: &Outcome) -> Result<TaskSta
     let status = situation.status;
     let now = situation.now;
     match outcome {
-        Outcome::Prepared => Ok(reach(status, TaskState::Ready, "prepared", now)),
+        Outcome::Prepared => Ok(advance_to(status, TaskState::Ready, "prepared", now)),
         Outcome::Started(started) => {
             let mut next =
-                if started.healthy { reach(status, TaskState::Running, "started", now) } else { status.clone() };
+                if started.healthy { advance_to(status, TaskState::Running, "started", now) } else { status.clone() };
             next.container = Some(started.container.clone());
             next.ports.clone_from(&started.ports);
             Ok(next)
         }
-        Outcome::Healthy => Ok(reach(status, TaskState::Running, "started", now)),
+        Outcome::Healthy => Ok(advance_to(status, TaskState::Running, "started", now)),
         Outcome::Unhealthy => Ok(TaskStatus { draining: true, ..status.clone() }),
         Outcome::Exited { container, .. } if container.exit_code == 0 => {
-            Ok(with_container(reach(status, TaskState::Complete, "finished", now), Some(container)))
+            Ok(with_container(advance_to(status, TaskState::Complete, "finished", now), Some(container)))
         }
         Outcome::Exited { container, cause } => {
             let mut message = format!("task: non-zero exit ({})", container.exit_code);
@@ -135,7 +135,7 @@ fn after_outcome(situation: &Situation<'_>, outcome: &Outcome) -> Result<TaskSta
             Ok(with_container(fail(status, &message, now), Some(container)))
         }
         Outcome::Stopped(container) => {
-            Ok(with_container(reach(status, TaskState::Shutdown, "shutdown", now), container.as_ref()))
+            Ok(with_container(advance_to(status, TaskState::Shutdown, "shutdown", now), container.as_ref()))
         }
         Outcome::StoppedUnhealthy(container) => {
             let code = container.as_ref().map_or(0, |container| container.exit_code);
@@ -152,7 +152,7 @@ fn after_outcome(situation: &Situation<'_>, outcome: &Outcome) -> Result<TaskSta
 /// Other failures terminate the task unless they are transient.
 fn after_failure(situation: &Situation<'_>, message: &str, passing: bool) -> Result<TaskStatus, Step> {
     let ending = situation.desired >= TaskState::Shutdown || situation.status.draining;
-    let again = ending || (passing && situation.failures < PASSING_FAILURES_MAX);
+    let again = ending || (passing && situation.failures < TRANSIENT_FAILURES_MAX);
     if !again {
         return Ok(fail(situation.status, message, situation.now));
     }
@@ -196,13 +196,13 @@ fn next_action(situation: &Situation<'_>, status: &TaskStatus) -> Action {
 }
 
 /// Advances by one state, for states that can be left without any side effect.
-fn climb(situation: &Situation<'_>, status: &TaskStatus) -> TaskStatus {
+fn advance_one_state(situation: &Situation<'_>, status: &TaskStatus) -> TaskStatus {
     match status.state {
         TaskState::New | TaskState::Pending | TaskState::Assigned => {
-            reach(status, TaskState::Accepted, "accepted", situation.now)
+            advance_to(status, TaskState::Accepted, "accepted", situation.now)
         }
-        TaskState::Accepted => reach(status, TaskState::Preparing, "preparing", situation.now),
-        TaskState::Ready => reach(status, TaskState::Starting, "starting", situation.now),
+        TaskState::Accepted => advance_to(status, TaskState::Preparing, "preparing", situation.now),
+        TaskState::Ready => advance_to(status, TaskState::Starting, "starting", situation.now),
         TaskState::Preparing
         | TaskState::Starting
         | TaskState::Running
@@ -216,7 +216,7 @@ fn climb(situation: &Situation<'_>, status: &TaskStatus) -> TaskStatus {
 }
 
 /// Advances `status` to `state`. Returns it unchanged if that would not be forward, or if it is terminal.
-fn reach(status: &TaskStatus, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
+fn advance_to(status: &TaskStatus, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
     if state <= status.state || status.state.is_terminal() {
         return status.clone();
     }

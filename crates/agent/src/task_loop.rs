@@ -1,13 +1,13 @@
 //! The per-task loop: asks [`crate::step`] for the next action, performs it and records the outcome.
 
 use crate::contents::Contents;
-use crate::executor::{Executor, Seen, Until};
+use crate::executor::{Executor, WatchEvent, WatchUntil};
 use crate::files::Dependencies;
 use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdown, Phases};
 use crate::local_db::LocalDb;
-use crate::network::{NetworkKeeper, takes_connections};
+use crate::network::{NetworkReconciler, takes_connections};
+use crate::readiness::drain_max;
 use crate::report::Reporter;
-use crate::serving::drain_max;
 use crate::step::{Action, Outcome, Situation, step};
 use crate::stopping_tasks::StoppingTasks;
 use futures_util::FutureExt;
@@ -26,7 +26,7 @@ pub(crate) struct Shared {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) db: LocalDb,
     pub(crate) reporter: Arc<Reporter>,
-    pub(crate) network: Arc<NetworkKeeper>,
+    pub(crate) network: Arc<NetworkReconciler>,
     pub(crate) dependencies: RwLock<Dependencies>,
     pub(crate) contents: Contents,
     /// Whether assignments have been received since startup. Until then no task is prepared or started, since it may
@@ -40,7 +40,7 @@ pub(crate) struct Shared {
 
 /// The mutable part of a task's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct DesiredTask {
     pub(crate) desired: TaskState,
     /// Whether the managers know that the task is draining.
     pub(crate) draining: bool,
@@ -48,7 +48,7 @@ pub(crate) struct Wanted {
     pub(crate) assigned: bool,
 }
 
-impl Wanted {
+impl DesiredTask {
     pub(crate) fn of(task: &Task) -> Self {
         Self { desired: task.desired_state, draining: task.status.draining, assigned: true }
     }
@@ -62,7 +62,7 @@ impl Wanted {
 pub(crate) struct TaskLoop {
     shared: Arc<Shared>,
     task: Task,
-    wanted: watch::Receiver<Wanted>,
+    wanted: watch::Receiver<DesiredTask>,
     status: watch::Sender<TaskStatus>,
     failures: u32,
     removed: bool,
@@ -73,7 +73,7 @@ impl TaskLoop {
     pub(crate) fn new(
         shared: Arc<Shared>,
         task: Task,
-        wanted: watch::Receiver<Wanted>,
+        wanted: watch::Receiver<DesiredTask>,
         status: watch::Sender<TaskStatus>,
     ) -> Self {
         Self { shared, task, wanted, status, failures: 0, removed: false }
@@ -146,8 +146,8 @@ impl TaskLoop {
     }
 
     async fn drain_and_stop(&mut self, draining: TaskTrackerToken) -> Outcome {
-        let seen = self.shared.executor.watch(&self.task, Until::Exit).now_or_never();
-        if let Some(Ok(Seen::Exited { container, cause })) = seen {
+        let seen = self.shared.executor.watch(&self.task, WatchUntil::Exit).now_or_never();
+        if let Some(Ok(WatchEvent::Exited { container, cause })) = seen {
             // The container had already exited, and a completed job must not run again.
             return Outcome::Exited { container, cause };
         }
@@ -212,8 +212,8 @@ impl TaskLoop {
             }
             Action::Prepare => self.prepare().await,
             Action::Start => self.start().await,
-            Action::AwaitHealthy => self.watch(Until::Healthy).await,
-            Action::AwaitExit => self.watch(Until::Exit).await,
+            Action::AwaitHealthy => self.watch(WatchUntil::Healthy).await,
+            Action::AwaitExit => self.watch(WatchUntil::Exit).await,
             Action::Stop => {
                 // Remove the task from the swarm's load balancers before stopping it.
                 if self.task.status.state == TaskState::Running {
@@ -293,16 +293,16 @@ impl TaskLoop {
         Some(Some(started.await.map_or_else(named, Outcome::Started)))
     }
 
-    async fn watch(&mut self, until: Until) -> Option<Option<Outcome>> {
+    async fn watch(&mut self, until: WatchUntil) -> Option<Option<Outcome>> {
         let shared = self.shared.clone();
         let seen = tokio::select! {
             seen = shared.executor.watch(&self.task, until) => seen,
             changed = self.wanted.changed() => return changed.ok().map(|()| None),
         };
         Some(Some(match seen {
-            Ok(Seen::Healthy) => Outcome::Healthy,
-            Ok(Seen::Unhealthy) => Outcome::Unhealthy,
-            Ok(Seen::Exited { container, cause }) => Outcome::Exited { container, cause },
+            Ok(WatchEvent::Healthy) => Outcome::Healthy,
+            Ok(WatchEvent::Unhealthy) => Outcome::Unhealthy,
+            Ok(WatchEvent::Exited { container, cause }) => Outcome::Exited { container, cause },
             Err(error) => failed(error),
         }))
     }

@@ -30,7 +30,7 @@ pub struct NodeFacts {
 
 /// Values of the functions `env`, `secret` and `config`, by name. No `Debug`: it holds secrets.
 #[derive(Clone, Default)]
-pub(crate) struct AtHand {
+pub(crate) struct TemplateValues {
     pub(crate) env: BTreeMap<String, String>,
     /// Secrets by target file name.
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
@@ -52,19 +52,24 @@ pub(crate) fn expand(text: &str, task: &Task, node: &NodeFacts) -> Result<String
 ///
 /// # Errors
 /// As for [`expand`]. The message never quotes the template, which may be secret.
-pub(crate) fn expand_file(data: &[u8], task: &Task, node: &NodeFacts, at_hand: &AtHand) -> Result<Vec<u8>> {
+pub(crate) fn expand_file(
+    data: &[u8],
+    task: &Task,
+    node: &NodeFacts,
+    template_values: &TemplateValues,
+) -> Result<Vec<u8>> {
     let text = std::str::from_utf8(data).map_err(|_| Error::invalid("the template is not text"))?;
-    render(text, task, node, Some(at_hand.clone())).map(String::into_bytes)
+    render(text, task, node, Some(template_values.clone())).map(String::into_bytes)
 }
 
-fn render(text: &str, task: &Task, node: &NodeFacts, at_hand: Option<AtHand>) -> Result<String> {
+fn render(text: &str, task: &Task, node: &NodeFacts, template_values: Option<TemplateValues>) -> Result<String> {
     check_closed(text)?;
     check_actions(text)?;
-    let with_files = at_hand.is_some();
-    AT_HAND.set(at_hand);
+    let with_files = template_values.is_some();
+    TEMPLATE_VALUES.set(template_values);
     // Templates are untrusted input, and a task must not crash its node.
     let rendered = catch_unwind(AssertUnwindSafe(|| evaluate(text, &facts(task, node), with_files)));
-    AT_HAND.set(None);
+    TEMPLATE_VALUES.set(None);
     let rendered = rendered.unwrap_or_else(|_| Err(Error::invalid("the template cannot be evaluated")))?;
     if rendered.contains(NO_VALUE) && !text.contains(NO_VALUE) {
         return Err(Error::invalid("the template names a field that is not there"));
@@ -129,7 +134,7 @@ fn evaluate(text: &str, facts: &Context, with_files: bool) -> Result<String> {
         template.add_funcs::<&str>(&[("env", env as Func), ("secret", secret), ("config", config)]);
     }
     template.parse(text).map_err(|error| Error::invalid(format!("template parsing error: {error}")))?;
-    let mut output = Limited::default();
+    let mut output = LimitedBuffer::default();
     let executed = template.execute(&mut output, facts);
     executed.map_err(|error| Error::invalid(format!("template execution error: {error}")))?;
     String::from_utf8(output.0).map_err(|_| Error::invalid("the template's result is not text"))
@@ -164,9 +169,9 @@ fn map<const N: usize>(fields: [(&str, Value); N]) -> Value {
 
 /// An output buffer with a size limit.
 #[derive(Default)]
-struct Limited(Vec<u8>);
+struct LimitedBuffer(Vec<u8>);
 
-impl Write for Limited {
+impl Write for LimitedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.0.len() + bytes.len() > OUTPUT_BYTES_MAX {
             return Err(io::Error::other(format!("the result is larger than {OUTPUT_BYTES_MAX} bytes")));
@@ -183,23 +188,33 @@ impl Write for Limited {
 thread_local! {
     /// Values for the template being evaluated on this thread, since gtmpl's functions are plain function pointers
     /// without state. Set only inside [`render`].
-    static AT_HAND: RefCell<Option<AtHand>> = const { RefCell::new(None) };
+    static TEMPLATE_VALUES: RefCell<Option<TemplateValues>> = const { RefCell::new(None) };
 }
 
 fn env(arguments: &[Value]) -> Result<Value, FuncError> {
     let name = name_of("env", arguments)?;
-    let found = AT_HAND.with_borrow(|at_hand| at_hand.as_ref().and_then(|at_hand| at_hand.env.get(name).cloned()));
+    let found = TEMPLATE_VALUES.with_borrow(|template_values| {
+        template_values.as_ref().and_then(|template_values| template_values.env.get(name).cloned())
+    });
     Ok(Value::String(found.unwrap_or_default()))
 }
 
 fn secret(arguments: &[Value]) -> Result<Value, FuncError> {
     let name = name_of("secret", arguments)?;
-    file("secret", name, AT_HAND.with_borrow(|at_hand| at_hand.as_ref()?.secrets.get(name).cloned()))
+    file(
+        "secret",
+        name,
+        TEMPLATE_VALUES.with_borrow(|template_values| template_values.as_ref()?.secrets.get(name).cloned()),
+    )
 }
 
 fn config(arguments: &[Value]) -> Result<Value, FuncError> {
     let name = name_of("config", arguments)?;
-    file("config", name, AT_HAND.with_borrow(|at_hand| at_hand.as_ref()?.configs.get(name).cloned()))
+    file(
+        "config",
+        name,
+        TEMPLATE_VALUES.with_borrow(|template_values| template_values.as_ref()?.configs.get(name).cloned()),
+    )
 }
 
 fn name_of<'a>(function: &str, arguments: &'a [Value]) -> Result<&'a str, FuncError> {
@@ -264,12 +279,12 @@ mod tests {
     }
 
     fn check_file(text: &str, expect: Result<&str, &str>) {
-        let at_hand = AtHand {
+        let template_values = TemplateValues {
             env: [("PORT".to_owned(), "80".to_owned())].into(),
             secrets: [("pw".to_owned(), b"hush".to_vec()), ("bin".to_owned(), vec![0xff])].into(),
             configs: [("/etc/app".to_owned(), b"{{not again}}".to_vec())].into(),
         };
-        let got = expand_file(text.as_bytes(), &task(), &node(), &at_hand);
+        let got = expand_file(text.as_bytes(), &task(), &node(), &template_values);
         match (got, expect) {
             (Ok(data), Ok(expect)) => assert_eq!(String::from_utf8(data).unwrap(), expect, "{text}"),
             (Err(error), Err(part)) => assert!(error.message.contains(part), "{text}: {error}"),
@@ -289,10 +304,10 @@ mod tests {
                 "env ", "secret ", "config ", "\u{0}", "\u{fffd}",
             ]), 0..16),
         ) {
-            let at_hand = AtHand { secrets: [("pw".to_owned(), vec![0xff; 10])].into(), ..AtHand::default() };
+            let template_values = TemplateValues { secrets: [("pw".to_owned(), vec![0xff; 10])].into(), ..TemplateValues::default() };
             for template in [text, pieces.concat()] {
                 let of_spec = expand(&template, &task(), &node());
-                let of_file = expand_file(template.as_bytes(), &task(), &node(), &at_hand);
+                let of_file = expand_file(template.as_bytes(), &task(), &node(), &template_values);
                 let lengths = [of_spec.map_or(0, |text| text.len()), of_file.map_or(0, |data| data.len())];
                 proptest::prop_assert!(lengths.iter().all(|length| *length <= OUTPUT_BYTES_MAX), "{lengths:?}");
             }

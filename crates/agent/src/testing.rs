@@ -1,8 +1,8 @@
 //! Fakes of the host and the manager for this crate's tests.
 
-use crate::executor::{Executor, Seen, Until};
+use crate::executor::{Executor, WatchEvent, WatchUntil};
 use crate::local_db::LocalDb;
-use crate::network::NetworkKeeper;
+use crate::network::NetworkReconciler;
 use crate::report::Reporter;
 use crate::step::Started;
 use crate::task_loop::Shared;
@@ -138,7 +138,7 @@ impl Executor for FakeExecutor {
         Ok(Started { container: container_status(&task.id, 0), ports: Vec::new(), healthy })
     }
 
-    async fn watch(&self, task: &Task, until: Until) -> Result<Seen> {
+    async fn watch(&self, task: &Task, until: WatchUntil) -> Result<WatchEvent> {
         let mut changed = self.changed.subscribe();
         loop {
             {
@@ -147,13 +147,13 @@ impl Executor for FakeExecutor {
                     machine.containers.get(&task.id).ok_or_else(|| Error::not_found("No such container"))?;
                 if let Some(exit_code) = container.exit_code {
                     let container = container_status(&task.id, exit_code);
-                    return Ok(Seen::Exited { container, cause: String::new() });
+                    return Ok(WatchEvent::Exited { container, cause: String::new() });
                 }
                 if container.unhealthy {
-                    return Ok(Seen::Unhealthy);
+                    return Ok(WatchEvent::Unhealthy);
                 }
-                if until == Until::Healthy && container.healthy {
-                    return Ok(Seen::Healthy);
+                if until == WatchUntil::Healthy && container.healthy {
+                    return Ok(WatchEvent::Healthy);
                 }
             }
             changed.changed().await.unwrap();
@@ -209,7 +209,7 @@ pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<Share
         executor,
         db: LocalDb::open(directory).unwrap(),
         reporter: Arc::new(Reporter::default()),
-        network: Arc::new(NetworkKeeper::new()),
+        network: Arc::new(NetworkReconciler::new()),
         dependencies: std::sync::RwLock::default(),
         contents: Default::default(),
         told: watch::Sender::new(false),

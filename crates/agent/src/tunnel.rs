@@ -4,7 +4,7 @@
 use crate::dial::Dial;
 use crate::executor::Executor;
 use async_trait::async_trait;
-use skep_engine::image::Granted;
+use skep_engine::image::ImageGrant;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{TunnelPiece, TunnelRequest};
@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 /// Maximum number of open tunnels; further requests are rejected.
 const TUNNELS_MAX: usize = 256;
 /// Timeout for connecting and opening a tunnel. The manager has given up by then.
-const OPEN_MAX: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The API that this node serves to managers inside a tunnel.
 #[async_trait]
@@ -56,8 +56,11 @@ impl Tunnels {
             tracing::warn!(manager = address, "refusing a tunnel: {TUNNELS_MAX} are open");
             return;
         };
-        let (dial, api, stop) = (self.dial.clone(), self.api.clone(), self.stop.clone());
-        let (address, executor) = (address.to_owned(), self.executor.clone());
+        let dial = self.dial.clone();
+        let api = self.api.clone();
+        let stop = self.stop.clone();
+        let address = address.to_owned();
+        let executor = self.executor.clone();
         self.tasks.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
@@ -87,13 +90,13 @@ async fn tunnel(
         answer.map_err(|status| Error::unavailable(status.message()))
     };
     let late = |_| Error::unavailable("the manager does not answer");
-    let incoming = tokio::time::timeout(OPEN_MAX, opened).await.map_err(late)??.into_inner();
+    let incoming = tokio::time::timeout(OPEN_TIMEOUT, opened).await.map_err(late)??.into_inner();
     let (served, tunnels) = buffer();
     // A tunnel that ends at another node never carries this node's HTTP.
     let serving = match (request.receiver.as_str(), request.layers_of.as_str()) {
         ("", _) => api.serve(served),
-        (receiver, "") => executor.send_image(Granted::Image(&request.image_id), receiver.into(), served),
-        (receiver, digest) => executor.send_image(Granted::LayersOf(digest), receiver.into(), served),
+        (receiver, "") => executor.send_image(ImageGrant::Image(&request.image_id), receiver.into(), served),
+        (receiver, digest) => executor.send_image(ImageGrant::LayersOf(digest), receiver.into(), served),
     };
     let (carried, ()) = tokio::join!(carry(tunnels, incoming, outgoing, |piece| piece), serving);
     carried.map_err(Error::from)

@@ -1,9 +1,9 @@
 //! The worker, which owns the assigned set and runs one loop per task. It starts loops for new assignments and removes
 //! tasks that are no longer assigned.
 
-use crate::assigned::{AssignedSet, Refused};
+use crate::assigned::{AssignedSet, AssignmentError};
 use crate::stopping_tasks::StoppingTask;
-use crate::task_loop::{Shared, TaskLoop, Wanted};
+use crate::task_loop::{DesiredTask, Shared, TaskLoop};
 use skep_model::id::TaskId;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::volume_mounts::SlotMounts;
@@ -17,11 +17,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// How long the task loops get to finish their current action at shutdown.
-const LOOPS_END_MAX: Duration = Duration::from_secs(3);
+const LOOP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Handle to the loop of one task on this node.
 struct Running {
-    wanted: watch::Sender<Wanted>,
+    wanted: watch::Sender<DesiredTask>,
     status: watch::Receiver<TaskStatus>,
     handle: JoinHandle<()>,
     /// The volumes that the task writes to; see [`SlotMounts::written_names`].
@@ -41,7 +41,7 @@ impl Worker {
     pub(crate) fn open(shared: Arc<Shared>) -> Result<Self> {
         let mut worker = Self { shared, assigned: AssignedSet::default(), running: BTreeMap::new() };
         for task in worker.shared.db.tasks()? {
-            let wanted = Wanted::of(&task);
+            let wanted = DesiredTask::of(&task);
             worker.spawn(task, wanted);
         }
         Ok(worker)
@@ -51,14 +51,14 @@ impl Worker {
     ///
     /// # Errors
     /// The message does not apply to the current set. A new session then provides a complete set.
-    pub(crate) async fn apply(&mut self, message: &AssignmentsMessage) -> Result<(), Refused> {
+    pub(crate) async fn apply(&mut self, message: &AssignmentsMessage) -> Result<(), AssignmentError> {
         let first = !self.assigned.is_complete();
         self.assigned.apply(message)?;
         // Networks and files first, since the tasks wait for them.
         if let Some(network) = &self.assigned.network {
             self.shared.network.want(network.clone());
         }
-        self.shared.executor.want_proxy(&self.assigned.proxy);
+        self.shared.executor.set_proxy_table(&self.assigned.proxy);
         self.shared.network.note_assigned(self.assigned.generation());
         self.shared.contents.want(&self.assigned.named);
         let dependencies = self.assigned.dependencies.clone();
@@ -69,7 +69,7 @@ impl Worker {
         }
         // Do this before any task starts, because unknown containers may write to its volumes.
         if first {
-            self.remove_strangers().await;
+            self.remove_unknown_containers().await;
         }
         self.shared.told.send_replace(true);
         Ok(())
@@ -89,7 +89,7 @@ impl Worker {
 
     /// Stops the task loops and leaves the containers as they are. Actions in progress get a limited time to finish.
     pub(crate) async fn end_loops(&mut self) {
-        let until = tokio::time::Instant::now() + LOOPS_END_MAX;
+        let until = tokio::time::Instant::now() + LOOP_SHUTDOWN_TIMEOUT;
         let loops = std::mem::take(&mut self.running).into_values();
         // Dropping a loop's sender makes it exit at its next wait.
         let mut handles: Vec<JoinHandle<()>> = loops.map(|running| running.handle).collect();
@@ -111,11 +111,12 @@ impl Worker {
         let new: Vec<Arc<Task>> =
             self.assigned.tasks.values().filter(|task| !self.running.contains_key(&task.id)).cloned().collect();
         for task in new {
-            let wanted = Wanted::of(&task);
+            let wanted = DesiredTask::of(&task);
             self.spawn(Task::clone(&task), wanted);
         }
         for (id, running) in &self.running {
-            let wanted = self.assigned.tasks.get(id.as_str()).map_or_else(Wanted::gone, |task| Wanted::of(task));
+            let wanted =
+                self.assigned.tasks.get(id.as_str()).map_or_else(DesiredTask::gone, |task| DesiredTask::of(task));
             if wanted.desired > TaskState::Complete && !running.written.is_empty() {
                 stopping.push(StoppingTask { written: running.written.clone(), status: running.status.clone() });
             }
@@ -127,7 +128,7 @@ impl Worker {
         }
     }
 
-    fn spawn(&mut self, task: Task, wanted: Wanted) {
+    fn spawn(&mut self, task: Task, wanted: DesiredTask) {
         let id = task.id.clone();
         let written = SlotMounts::of_task(&task).written_names();
         let (wanted, wanted_receiver) = watch::channel(wanted);
@@ -150,7 +151,7 @@ impl Worker {
 
     /// Removes the containers of unknown tasks, left over from a previous swarm or from tasks removed while this node
     /// was offline.
-    async fn remove_strangers(&self) {
+    async fn remove_unknown_containers(&self) {
         let tasks = match self.shared.executor.tasks().await {
             Ok(tasks) => tasks,
             Err(error) => {

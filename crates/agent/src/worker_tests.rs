@@ -126,7 +126,7 @@ async fn an_unhealthy_task_is_stopped_when_no_balancer_leads_to_it() {
     world.change(vec![updated(&served)]).await;
     assert_eq!(world.shared.network.next_awaited().await, world.generation);
     assert_eq!(world.executor.log(), ["prepare t1", "start t1"]);
-    world.shared.network.note_everywhere(world.generation);
+    world.shared.network.note_applied_everywhere(world.generation);
     world.reaches("t1", Failed).await;
     assert_eq!(world.executor.log()[2..], ["stop t1"]);
 }

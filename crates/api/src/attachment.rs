@@ -5,7 +5,7 @@ use crate::backend::{Attachment, Backend, LocalNodeState};
 use crate::json::network::PREDEFINED;
 use skep_model::container::{ContainerSpec, EndpointConfig};
 use skep_model::network::NetworkScope;
-use skep_model::node::AttachmentWish;
+use skep_model::node::AttachmentRequest;
 use skep_model::{Error, ErrorKind, Result};
 use std::net::IpAddr;
 
@@ -17,7 +17,7 @@ pub(crate) async fn acquire_for_new(backend: &Backend, spec: &mut ContainerSpec)
     if !names.contains(&mode) {
         names.push(mode);
     }
-    let (ours, others): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| is_of_swarm(backend, name));
+    let (ours, others): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| is_swarm_network(backend, name));
     let mut attachments = Vec::new();
     for name in ours {
         let config = spec.networks.entry(name.clone()).or_default();
@@ -43,7 +43,7 @@ pub(crate) async fn connect(
     container: &str,
     mut config: EndpointConfig,
 ) -> Result<()> {
-    if !is_of_swarm(backend, network) {
+    if !is_swarm_network(backend, network) {
         return backend.engine.network_connect(network, container, config).await;
     }
     let info = backend.engine.inspect(container)?;
@@ -61,7 +61,7 @@ pub(crate) async fn connect(
 
 /// Whether `name` refers to a swarm network, whose addresses managers allocate. A local network of that name takes
 /// precedence.
-fn is_of_swarm(backend: &Backend, name: &str) -> bool {
+fn is_swarm_network(backend: &Backend, name: &str) -> bool {
     // Skip the lookup for the most common network modes.
     if name.is_empty() || PREDEFINED.contains(&name) || name.starts_with("container:") {
         return false;
@@ -73,7 +73,7 @@ fn is_of_swarm(backend: &Backend, name: &str) -> bool {
 async fn acquire(backend: &Backend, network: &str, config: &mut EndpointConfig) -> Result<Attachment> {
     let addresses = config.ipv4_address.into_iter().chain(config.ipv6_address).collect();
     // The container's DNS names are added once it exists.
-    let wish = AttachmentWish { network: network.to_owned(), addresses, names: Vec::new() };
+    let wish = AttachmentRequest { network: network.to_owned(), addresses, names: Vec::new() };
     let attachment = backend.swarm.request_attachment(wish).await?;
     let addresses = || attachment.addresses.iter().map(ipnet::IpNet::addr);
     config.attachment = attachment.id.clone();

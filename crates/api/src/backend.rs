@@ -9,7 +9,7 @@ use skep_model::https::RequestCounts;
 use skep_model::id::{AttachmentId, NetworkId, NodeId};
 use skep_model::net_trace::ServiceTrace;
 use skep_model::netstate::NetdStatus;
-use skep_model::node::{AttachmentWish, Availability};
+use skep_model::node::{AttachmentRequest, Availability};
 use skep_model::service::Service;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +74,7 @@ pub trait Swarm: Send + Sync + 'static {
     ///
     /// # Errors
     /// The network does not exist or is not attachable.
-    async fn request_attachment(&self, wish: AttachmentWish) -> Result<Attachment> {
+    async fn request_attachment(&self, wish: AttachmentRequest) -> Result<Attachment> {
         Err(Error::not_found(format!("network {} not found", wish.network)))
     }
     /// Returns the control handle of this node's manager. Fails with 503 and Docker's message if there is none.

@@ -83,7 +83,7 @@ impl Filters {
     }
 
     /// Applies both the `label` and the negated `label!` filter, as the prune endpoints do.
-    pub(crate) fn labels_and_not(&self, labels: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn matches_label_filters(&self, labels: &BTreeMap<String, String>) -> bool {
         self.labels("label", labels) && !self.values("label!").any(|unwanted| has_label(labels, unwanted))
     }
 
@@ -140,7 +140,7 @@ mod tests {
         let labels = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
         assert!(filters(r#"{"label":["a=1","b"]}"#).labels("label", &labels));
         assert!(!filters(r#"{"label":["a=2"]}"#).labels("label", &labels));
-        assert!(!filters(r#"{"label!":["a"]}"#).labels_and_not(&labels));
+        assert!(!filters(r#"{"label!":["a"]}"#).matches_label_filters(&labels));
     }
 
     #[test]

@@ -8,11 +8,11 @@
 mod attachment;
 pub mod backend;
 mod backup_series;
+mod case_insensitive;
 mod connection;
 mod detach;
 mod error;
 mod filters;
-mod folded;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod json;
@@ -34,11 +34,11 @@ mod version;
 pub use backend::Backend;
 pub use backup_series::Series;
 pub use json::service_out::replicas;
-pub use pin::{Occasion, Pinned, pin_image, registry_auth};
+pub use pin::{PinOutcome, PinTrigger, pin_image, registry_auth};
 pub use reach::ask_node;
 pub use route::node_backups::{NodeBackup, StoredBackup};
 pub use router::router;
 pub use server::{Listener, serve};
-pub use swarm_events::tell_swarm_events;
+pub use swarm_events::publish_swarm_events;
 pub use task_service::TaskService;
 pub use version::{API_VERSION, API_VERSION_MIN, SERVER_VERSION};

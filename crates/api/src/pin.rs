@@ -10,7 +10,7 @@ use skep_engine::Engine;
 use skep_engine::image::RegistryAuth;
 use skep_manager::Control;
 use skep_model::id::NodeId;
-use skep_model::inventory::{HeldImage, Holdings, ImagePin, has_registry_host, newest_named};
+use skep_model::inventory::{ImagePin, ImagesByNode, InventoryImage, has_registry_host, most_recently_tagged};
 use skep_model::level::Level;
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::service::{PullAuth, Service, ServiceSpec};
@@ -18,14 +18,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Timeout for the registry lookup. On timeout, the registry is assumed not to have the image.
-const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(3);
+const REGISTRY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// An election normally ends within this time. A request without a leader is delayed by it before it fails.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What triggered an image lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Occasion {
+pub enum PinTrigger {
     /// A user is creating or updating the service and will see the response.
     Request,
     /// The leader is checking a followed tag for a new build.
@@ -33,7 +33,7 @@ pub enum Occasion {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Pinned {
+pub enum PinOutcome {
     /// Pin the service to this build. `worker` is the hostname of the node that built it, or `None` for a manager.
     To { pin: ImagePin, worker: Option<String> },
     /// The best build with that name must not be used, for the given reason.
@@ -53,40 +53,43 @@ pub async fn pin_image(
     control: &Control,
     spec: &ServiceSpec,
     present: Option<&Service>,
-    occasion: Occasion,
-) -> Pinned {
+    occasion: PinTrigger,
+) -> PinOutcome {
     let container = &spec.task.container;
     let image = container.image.as_str();
     // A node with an older version would ignore the pin and run whatever it has under that name.
     if image.contains('@') || image.is_empty() || control.level() < Level::INVENTORIES {
-        return Pinned::Needless;
+        return PinOutcome::Needless;
     }
     let mut holdings = match list_builds(control, image).await {
         Ok(holdings) => holdings,
-        Err(error) => return Pinned::Unknown { reason: format!("cannot look for builds of image {image}: {error}") },
+        Err(error) => {
+            return PinOutcome::Unknown { reason: format!("cannot look for builds of image {image}: {error}") };
+        }
     };
     // A build that just finished on this node may not have been reported yet.
     holdings.insert(control.node_id().clone(), engine.images().inventory_of(image));
     let find = |node: &NodeId| control.node(node.as_str()).ok();
-    let Some((node, held)) = best_build(&holdings, spec, find) else { return Pinned::Nowhere };
+    let Some((node, held)) = best_build(&holdings, spec, find) else { return PinOutcome::Nowhere };
     if held.is_in_registry_of(image) {
-        return Pinned::Needless;
+        return PinOutcome::Needless;
     }
     // Prefer this node's image, which is the one the user sees. A tag on another node must not override the registry.
-    let is_same = |own: &HeldImage| own.id == held.id || (own.content == held.content && node.role == Role::Manager);
+    let is_same =
+        |own: &InventoryImage| own.id == held.id || (own.content == held.content && node.role == Role::Manager);
     let mut own = holdings.get(control.node_id()).into_iter().flatten();
-    let is_own = node.id == *control.node_id() || own.any(|own| is_same(own) && own.is_meant(image, None));
+    let is_own = node.id == *control.node_id() || own.any(|own| is_same(own) && own.matches_task_image(image, None));
     let refusal = refusal(&node, spec, occasion).filter(|_| node.id != *control.node_id());
     if !is_own || (refusal.is_some() && node.role == Role::Worker) {
         let asked = engine.images().tag_digest(image, registry_auth(&container.pull_auth));
-        if matches!(tokio::time::timeout(REGISTRY_ANSWER_MAX, asked).await, Ok(Ok(_))) {
-            return Pinned::Needless;
+        if matches!(tokio::time::timeout(REGISTRY_LOOKUP_TIMEOUT, asked).await, Ok(Ok(_))) {
+            return PinOutcome::Needless;
         }
     }
     // A node whose clock is ahead must not keep later builds from being rolled out.
-    let pin = ImagePin { named_at: held.named_as(image).min(skep_os::now()), ..held.pin() };
+    let pin = ImagePin { named_at: held.tag_time(image).min(skep_os::now()), ..held.pin() };
     if let Some(reason) = refusal {
-        return Pinned::Refused { pin, reason };
+        return PinOutcome::Refused { pin, reason };
     }
     let hostname = &node.description.hostname;
     if let Some(service) = present
@@ -97,13 +100,13 @@ pub async fn pin_image(
              one, tag it again on that node: skep tag {image} {image}",
             service.spec.name
         );
-        return Pinned::Refused { pin, reason };
+        return PinOutcome::Refused { pin, reason };
     }
-    Pinned::To { pin, worker: (node.role == Role::Worker).then(|| hostname.clone()) }
+    PinOutcome::To { pin, worker: (node.role == Role::Worker).then(|| hostname.clone()) }
 }
 
 /// Asks the leader which nodes have `image`, and retries while a new leader is being elected.
-async fn list_builds(control: &Control, image: &str) -> skep_model::Result<Holdings> {
+async fn list_builds(control: &Control, image: &str) -> skep_model::Result<ImagesByNode> {
     let deadline = Instant::now() + LEADER_WAIT_MAX;
     loop {
         match Box::pin(control.holdings(image)).await {
@@ -115,12 +118,12 @@ async fn list_builds(control: &Control, image: &str) -> skep_model::Result<Holdi
 
 /// Finds the newest build on a manager or followed node, falling back to other workers.
 fn best_build<'a>(
-    holdings: &'a Holdings,
+    holdings: &'a ImagesByNode,
     spec: &ServiceSpec,
     find: impl Fn(&NodeId) -> Option<Arc<Node>>,
-) -> Option<(Arc<Node>, &'a HeldImage)> {
+) -> Option<(Arc<Node>, &'a InventoryImage)> {
     let rank = |id: &NodeId| find(id).map(|node| (is_trusted(&node, spec), node.status.state != NodeState::Down));
-    let (node, held) = newest_named(holdings, &spec.task.container.image, rank)?;
+    let (node, held) = most_recently_tagged(holdings, &spec.task.container.image, rank)?;
     Some((find(node)?, held))
 }
 
@@ -130,8 +133,9 @@ fn is_trusted(node: &Node, spec: &ServiceSpec) -> bool {
 }
 
 /// Returns the reason why the build on `node` must not be used, or `None` if it may be used.
-fn refusal(node: &Node, spec: &ServiceSpec, occasion: Occasion) -> Option<String> {
-    let (image, name) = (&spec.task.container.image, &node.description.hostname);
+fn refusal(node: &Node, spec: &ServiceSpec, occasion: PinTrigger) -> Option<String> {
+    let image = &spec.task.container.image;
+    let name = &node.description.hostname;
     if node.status.state == NodeState::Down {
         Some(format!("image {image} was built on node {name}, which is down: start it, or build on another manager"))
     } else if is_trusted(node, spec) {
@@ -142,7 +146,7 @@ fn refusal(node: &Node, spec: &ServiceSpec, occasion: Occasion) -> Option<String
              push it, or build it on a manager"
         ))
     } else {
-        (occasion == Occasion::Following).then(|| {
+        (occasion == PinTrigger::Following).then(|| {
             format!(
                 "image {image} was built on worker {name}, which is not followed: roll it out with service update \
                  --force, or follow that node with --follow-tag-nodes {}",
@@ -152,7 +156,7 @@ fn refusal(node: &Node, spec: &ServiceSpec, occasion: Occasion) -> Option<String
     }
 }
 
-impl Pinned {
+impl PinOutcome {
     /// Returns the service's new pin, given its previous pin `before` for the same image name. An identical build keeps
     /// the previous pin.
     pub fn after(self, before: Option<&ImagePin>) -> Option<ImagePin> {
@@ -197,15 +201,18 @@ pub fn registry_auth(auth: &PullAuth) -> Option<RegistryAuth> {
 mod tests {
     use super::*;
     use skep_model::Timestamp;
-    use skep_model::inventory::held_name;
+    use skep_model::inventory::inventory_name;
 
     /// Returns the node whose build is used. `builders` built the image in the given order, and `ci` is a followed
     /// worker.
-    fn used(image: &str, builders: &[&str], occasion: Occasion) -> Option<String> {
+    fn used(image: &str, builders: &[&str], occasion: PinTrigger) -> Option<String> {
         let mut spec = ServiceSpec { followed_nodes: [("ci".into(), "ci".into())].into(), ..ServiceSpec::default() };
         spec.task.container.image = image.into();
-        let build =
-            |at| HeldImage { names: vec![held_name(image).unwrap()], named_at: Timestamp(at), ..HeldImage::default() };
+        let build = |at| InventoryImage {
+            names: vec![inventory_name(image).unwrap()],
+            named_at: Timestamp(at),
+            ..InventoryImage::default()
+        };
         let holdings = builders.iter().zip(1..).map(|(node, at)| (NodeId::from(*node), vec![build(at)])).collect();
         let find = |id: &NodeId| {
             let role = if id.as_str().starts_with("manager") { Role::Manager } else { Role::Worker };
@@ -219,7 +226,7 @@ mod tests {
 
     #[test]
     fn a_workers_build_counts_only_for_a_request_without_a_host_and_without_a_managers_build() {
-        let requested = |image, builders| used(image, builders, Occasion::Request);
+        let requested = |image, builders| used(image, builders, PinTrigger::Request);
         assert_eq!(requested("web", &["worker"]).as_deref(), Some("worker"));
         assert_eq!(requested("web", &["manager", "worker"]).as_deref(), Some("manager"));
         assert_eq!(requested("web", &["manager-down", "worker"]), None);
@@ -230,7 +237,7 @@ mod tests {
 
     #[test]
     fn only_managers_and_named_nodes_are_followed() {
-        let followed = |builders| used("web", builders, Occasion::Following);
+        let followed = |builders| used("web", builders, PinTrigger::Following);
         assert_eq!(followed(&["worker"]), None);
         assert_eq!(followed(&["manager", "ci", "worker"]).as_deref(), Some("ci"));
         assert_eq!(followed(&["ci", "manager"]).as_deref(), Some("manager"));

@@ -1,8 +1,8 @@
 //! Extractors for handlers: path names, queries and JSON bodies, all failing with a message a client can show.
 
+use crate::case_insensitive::CaseInsensitive;
 use crate::error::ApiError;
 use crate::filters::Filters;
-use crate::folded::Folded;
 use crate::request_head::LongQuery;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use base64::Engine as _;
@@ -194,7 +194,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonList<T> {
             return Ok(Self(Vec::new()));
         }
         let list = serde_json::from_slice(&body);
-        Ok(Self(list.map_err(|error| Error::invalid(format!("invalid JSON: {}", without_quotes(&error.to_string()))))?))
+        Ok(Self(list.map_err(|error| Error::invalid(format!("invalid JSON: {}", redact_strings(&error.to_string()))))?))
     }
 }
 
@@ -207,12 +207,12 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     if !value.is_object() {
         return Err(Error::invalid("invalid JSON: an object is needed"));
     }
-    T::deserialize(Folded(value))
-        .map_err(|e| Error::invalid(format!("invalid JSON: {}", without_quotes(&e.to_string()))))
+    T::deserialize(CaseInsensitive(value))
+        .map_err(|e| Error::invalid(format!("invalid JSON: {}", redact_strings(&e.to_string()))))
 }
 
 /// Removes quoted string values from a serde error message, because they may be secret.
-fn without_quotes(message: &str) -> String {
+fn redact_strings(message: &str) -> String {
     match (message.find("string \""), message.find(", expected")) {
         (Some(start), Some(end)) if start < end => format!("{}string{}", &message[..start], &message[end..]),
         _ => message.chars().take(400).collect(),
@@ -257,7 +257,8 @@ impl AuthHeader {
         if let Some((user, pass)) = self.auth.as_deref().and_then(decode_basic)
             && username.is_empty()
         {
-            (username, password) = (user, pass);
+            username = user;
+            password = pass;
         }
         let identity_token = self.identitytoken.unwrap_or_default();
         let given = !username.is_empty() || !password.is_empty() || !identity_token.is_empty();

@@ -18,12 +18,12 @@ const LINE_BYTES: usize = 60_000;
 /// Docker's limit for a request line. Longer lines are passed to hyper, which rejects them.
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// A first chunk that is shorter than this and has no newline is assumed to be typed by hand.
-const PIECE_BYTES: usize = 1024;
+const TYPED_CHUNK_BYTES_MAX: usize = 1024;
 /// The headers with which a client asks to hijack the connection.
 const UPGRADE: &[u8; 35] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
 const READ_BYTES: usize = 64 << 10;
 /// The placeholder that replaces a removed query string in the URL.
-const MARK: &str = "taken-out";
+const QUERY_PLACEHOLDER: &str = "taken-out";
 
 /// Request extension that holds the original query string when the URL has the placeholder.
 #[derive(Debug, Clone)]
@@ -31,12 +31,12 @@ pub(crate) struct LongQuery(pub(crate) Arc<str>);
 
 /// Holds a removed query string until hyper has parsed the request.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Taken(Arc<Mutex<Option<String>>>);
+pub(crate) struct RemovedQuery(Arc<Mutex<Option<String>>>);
 
-impl Taken {
+impl RemovedQuery {
     /// Attaches the removed query string as a [`LongQuery`] if the request has the placeholder.
-    pub(crate) fn give_back<B>(&self, mut request: Request<B>) -> Request<B> {
-        if request.uri().query() == Some(MARK)
+    pub(crate) fn restore_query<B>(&self, mut request: Request<B>) -> Request<B> {
+        if request.uri().query() == Some(QUERY_PLACEHOLDER)
             && let Some(query) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
         {
             request.extensions_mut().insert(LongQuery(query.into()));
@@ -46,30 +46,30 @@ impl Taken {
 
     /// Percent-encodes the URL and, if the request line is too long, replaces the query string with the placeholder.
     fn shorten(&self, request: Vec<u8>) -> Vec<u8> {
-        let request = escaped(request);
+        let request = escape_target(request);
         let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let target = line.iter().position(|byte| *byte == b'?').map(|mark| mark + 1);
         let Some(from) = target.filter(|_| line.len() > LINE_BYTES) else { return request };
         let Some(length) = line[from..].iter().position(|byte| *byte == b' ') else { return request };
         let Ok(query) = std::str::from_utf8(&line[from..from + length]) else { return request };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(query.to_owned());
-        [&request[..from], MARK.as_bytes(), &request[from + length..]].concat()
+        [&request[..from], QUERY_PLACEHOLDER.as_bytes(), &request[from + length..]].concat()
     }
 }
 
 /// Wraps a client connection and rewrites its request heads. Rewriting stops after the first request with a body,
 /// because the start of the next request is then unknown. In practice, clients send at most a version check before a
 /// long request.
-pub(crate) struct Heads<S> {
+pub(crate) struct HeadRewriter<S> {
     inner: S,
     state: State,
-    taken: Taken,
-    answer: Answer,
+    taken: RemovedQuery,
+    answer: ResponseRewrite,
 }
 
 /// How the next response is rewritten.
 #[derive(Debug, PartialEq, Eq)]
-enum Answer {
+enum ResponseRewrite {
     AsItIs,
     /// Turn a 101 response into a 200, because the client did not ask for an upgrade.
     WithoutUpgrade,
@@ -87,9 +87,9 @@ enum State {
     Passing,
 }
 
-impl<S> Heads<S> {
-    pub(crate) fn new(inner: S, taken: Taken) -> Self {
-        Self { inner, state: State::Start, taken, answer: Answer::AsItIs }
+impl<S> HeadRewriter<S> {
+    pub(crate) fn new(inner: S, taken: RemovedQuery) -> Self {
+        Self { inner, state: State::Start, taken, answer: ResponseRewrite::AsItIs }
     }
 }
 
@@ -98,7 +98,7 @@ fn has_line(head: &[u8], name: &[u8]) -> bool {
 }
 
 /// Whether a URL byte must be percent-encoded under strict parsing.
-fn is_odd(byte: u8) -> bool {
+fn needs_escaping(byte: u8) -> bool {
     byte >= 0x7f || b"\"<>\\^`{|}".contains(&byte)
 }
 
@@ -111,13 +111,14 @@ fn address(request: &[u8]) -> Option<std::ops::Range<usize>> {
 }
 
 /// Percent-encodes the bytes in the request's URL that strict parsing would reject.
-fn escaped(request: Vec<u8>) -> Vec<u8> {
-    let Some(address) = address(&request).filter(|found| request[found.clone()].iter().copied().any(is_odd)) else {
+fn escape_target(request: Vec<u8>) -> Vec<u8> {
+    let Some(address) = address(&request).filter(|found| request[found.clone()].iter().copied().any(needs_escaping))
+    else {
         return request;
     };
     let mut out = request[..address.start].to_vec();
     for byte in &request[address.clone()] {
-        if is_odd(*byte) { out.extend(format!("%{byte:02X}").bytes()) } else { out.push(*byte) }
+        if needs_escaping(*byte) { out.extend(format!("%{byte:02X}").bytes()) } else { out.push(*byte) }
     }
     out.extend(&request[address.end..]);
     out
@@ -125,7 +126,7 @@ fn escaped(request: Vec<u8>) -> Vec<u8> {
 
 /// For an attach or exec start request without an `Upgrade` header, returns the offset at which to insert the upgrade
 /// headers.
-fn lacks_upgrade(request: &[u8]) -> Option<usize> {
+fn missing_upgrade_offset(request: &[u8]) -> Option<usize> {
     let address = &request[address(request).filter(|_| request.starts_with(b"POST "))?];
     let path = address.split(|byte| *byte == b'?').next().unwrap_or_default();
     let talks = path.ends_with(b"/attach") || (path.ends_with(b"/start") && has_line(path, b"/exec/"));
@@ -134,11 +135,11 @@ fn lacks_upgrade(request: &[u8]) -> Option<usize> {
 }
 
 /// Returns the next state, given the first chunk of a request.
-fn after(piece: &[u8]) -> State {
+fn next_state(piece: &[u8]) -> State {
     let line = piece.iter().position(|byte| *byte == b'\n');
-    let is_typed = || address(piece).is_some_and(|address| piece[address].iter().copied().any(is_odd));
-    if line.map_or(piece.len() >= PIECE_BYTES, |length| length > LINE_BYTES || is_typed())
-        || lacks_upgrade(piece).is_some()
+    let is_typed = || address(piece).is_some_and(|address| piece[address].iter().copied().any(needs_escaping));
+    if line.map_or(piece.len() >= TYPED_CHUNK_BYTES_MAX, |length| length > LINE_BYTES || is_typed())
+        || missing_upgrade_offset(piece).is_some()
     {
         return State::Line(piece.to_vec());
     }
@@ -151,7 +152,7 @@ fn after(piece: &[u8]) -> State {
     if is_whole && !goes_on() { State::Start } else { State::Passing }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Heads<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for HeadRewriter<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -164,7 +165,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heads<S> {
                 State::Start => {
                     let before = buffer.filled().len();
                     ready!(Pin::new(&mut *inner).poll_read(context, buffer))?;
-                    *state = after(&buffer.filled()[before..]);
+                    *state = next_state(&buffer.filled()[before..]);
                     if !matches!(state, State::Line(_)) {
                         return Poll::Ready(Ok(()));
                     }
@@ -172,9 +173,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heads<S> {
                 }
                 State::Line(line) if line.contains(&b'\n') || line.len() > LINE_BYTES_MAX => {
                     let mut request = taken.shorten(std::mem::take(line));
-                    if let Some(at) = lacks_upgrade(&request) {
+                    if let Some(at) = missing_upgrade_offset(&request) {
                         request.splice(at..at, *UPGRADE);
-                        *answer = Answer::WithoutUpgrade;
+                        *answer = ResponseRewrite::WithoutUpgrade;
                     }
                     *state = State::Rest(request, 0);
                 }
@@ -204,12 +205,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for Heads<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> Heads<S> {
+impl<S: AsyncWrite + Unpin> HeadRewriter<S> {
     /// Writes the remainder of a rewritten response.
     fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let Answer::Rest(rest) = &mut self.answer {
+        while let ResponseRewrite::Rest(rest) = &mut self.answer {
             if rest.is_empty() {
-                self.answer = Answer::AsItIs;
+                self.answer = ResponseRewrite::AsItIs;
                 break;
             }
             let count = ready!(Pin::new(&mut self.inner).poll_write(context, rest))?;
@@ -222,11 +223,11 @@ impl<S: AsyncWrite + Unpin> Heads<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Heads<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for HeadRewriter<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_rest(context))?;
-        if self.answer == Answer::WithoutUpgrade && !bytes.is_empty() {
-            self.answer = Answer::Rest(without_upgrade(bytes));
+        if self.answer == ResponseRewrite::WithoutUpgrade && !bytes.is_empty() {
+            self.answer = ResponseRewrite::Rest(without_upgrade(bytes));
             return Poll::Ready(Ok(bytes.len()));
         }
         Pin::new(&mut self.inner).poll_write(context, bytes)
@@ -237,7 +238,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Heads<S> {
         context: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.answer != Answer::AsItIs {
+        if self.answer != ResponseRewrite::AsItIs {
             let first = pieces.iter().find(|piece| !piece.is_empty()).map_or(&[][..], |piece| piece);
             return self.poll_write(context, first);
         }
@@ -273,9 +274,10 @@ mod tests {
     /// Returns the bytes that hyper would read from these chunks, and the removed query string.
     async fn read(pieces: Vec<Vec<u8>>) -> (Vec<u8>, Option<String>) {
         let (mut client, ours) = tokio::io::duplex(4 << 20);
-        let taken = Taken::default();
-        let mut ours = Heads::new(ours, taken.clone());
-        let (mut found, mut buffer) = (Vec::new(), vec![0; 8192]);
+        let taken = RemovedQuery::default();
+        let mut ours = HeadRewriter::new(ours, taken.clone());
+        let mut found = Vec::new();
+        let mut buffer = vec![0; 8192];
         for piece in pieces {
             client.write_all(&piece).await.unwrap();
             // Read each chunk separately, as on a connection that waits for responses.
@@ -315,7 +317,7 @@ mod tests {
     #[tokio::test]
     async fn a_conversation_without_an_upgrade_is_one_all_the_same() {
         let (mut client, ours) = tokio::io::duplex(1 << 10);
-        let mut ours = Heads::new(ours, Taken::default());
+        let mut ours = HeadRewriter::new(ours, RemovedQuery::default());
         client.write_all(b"POST /v1.41/containers/a/attach?stdin=1 HTTP/1.1\r\nHost: x\r\n\r\nhello").await.unwrap();
         let mut buffer = vec![0; 1 << 10];
         let count = ours.read(&mut buffer).await.unwrap();
@@ -330,7 +332,8 @@ mod tests {
         // A client that asks for the upgrade gets the upgrade response.
         let asked = b"POST /exec/a/start HTTP/1.1\r\nUpgrade: tcp\r\n\r\n";
         assert!(
-            lacks_upgrade(asked).is_none() && lacks_upgrade(b"POST /containers/a/start HTTP/1.1\r\n\r\n").is_none()
+            missing_upgrade_offset(asked).is_none()
+                && missing_upgrade_offset(b"POST /containers/a/start HTTP/1.1\r\n\r\n").is_none()
         );
     }
 

@@ -1,15 +1,15 @@
 //! The API's route table.
 
 use crate::backend::Backend;
-use crate::reach::Reaching;
+use crate::reach::TaskForwarder;
 use crate::route::{
     build, buildkit, containers, disk, events, exec, files, images, live, networks, networks_trace, networks_verify,
     nodes_health, orchestrate, plugins, secrets, service_backups, service_logs, services, streams, swarm, swarm_backup,
     swarm_wide, system, volume_copies, volumes,
 };
-use crate::stale::say_when_stale;
-use crate::upload::to_the_end;
-use crate::version::{Versioned, page_not_found};
+use crate::stale::add_stale_warning;
+use crate::upload::drain_body_on_drop;
+use crate::version::{VersionMiddleware, page_not_found};
 use axum::extract::DefaultBodyLimit;
 use axum::middleware::{from_fn_with_state, map_request};
 use axum::routing::{any, delete, get, post};
@@ -28,7 +28,7 @@ pub fn router(backend: Backend) -> Router {
             network_paths()
                 .merge(swarm_paths())
                 .merge(service_paths())
-                .route_layer(from_fn_with_state(backend.clone(), say_when_stale)),
+                .route_layer(from_fn_with_state(backend.clone(), add_stale_warning)),
         )
         .fallback(page_not_found)
         .method_not_allowed_fallback(page_not_found)
@@ -36,8 +36,8 @@ pub fn router(backend: Backend) -> Router {
         .layer(DefaultBodyLimit::disable())
         .layer(Extension(BuildKit::new(backend.engine.clone())))
         .with_state(backend.clone());
-    let reaching = Router::new().fallback_service(Reaching::new(inner, backend));
-    Router::new().fallback_service(Versioned::new(reaching)).layer(map_request(to_the_end))
+    let reaching = Router::new().fallback_service(TaskForwarder::new(inner, backend));
+    Router::new().fallback_service(VersionMiddleware::new(reaching)).layer(map_request(drain_body_on_drop))
 }
 
 fn system_paths() -> Router<Backend> {
@@ -53,7 +53,7 @@ fn system_paths() -> Router<Backend> {
         .route("/plugins", get(plugins::list))
         .route("/plugins/{*rest}", get(plugins::get).post(plugins::post).delete(plugins::remove))
         .route("/session", post(buildkit::session))
-        .route("/grpc", post(buildkit::calls))
+        .route("/grpc", post(buildkit::grpc))
 }
 
 fn container_paths() -> Router<Backend> {
@@ -147,7 +147,7 @@ fn swarm_paths() -> Router<Backend> {
         .route("/swarm/unlock", post(swarm::unlock))
         .route("/swarm/unlockkey", get(swarm::unlock_key))
         .route(nodes_health::PATH, get(nodes_health::health))
-        .route("/skep/nodes/{name}/{*rest}", any(swarm_wide::on_node))
+        .route("/skep/nodes/{name}/{*rest}", any(swarm_wide::forward_to_node))
         .route("/skep/images", get(swarm_wide::images))
         .route("/skep/images/pin", get(swarm_wide::pin))
         .merge(crate::route::volume_records::paths())

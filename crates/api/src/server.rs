@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::connection::connection_builder;
-use crate::request_head::{Heads, Taken};
+use crate::request_head::{HeadRewriter, RemovedQuery};
 use crate::router::router;
 use http::Request;
 use hyper::body::Incoming;
@@ -105,7 +105,8 @@ async fn accept_all(listener: Listener, app: axum::Router, slots: Arc<Semaphore>
                 continue;
             }
         };
-        let (app, stopped) = (app.clone(), stopped.clone());
+        let app = app.clone();
+        let stopped = stopped.clone();
         connections.spawn(async move {
             let _slot = slot;
             match accepted.into_stream().await {
@@ -131,9 +132,9 @@ async fn serve_connection(
     app: axum::Router,
     mut stopped: watch::Receiver<bool>,
 ) -> hyper::Result<()> {
-    let taken = Taken::default();
-    let stream = Heads::new(stream, taken.clone());
-    let app = app.map_request(move |request: Request<Incoming>| taken.give_back(request));
+    let taken = RemovedQuery::default();
+    let stream = HeadRewriter::new(stream, taken.clone());
+    let app = app.map_request(move |request: Request<Incoming>| taken.restore_query(request));
     let connection =
         connection_builder().serve_connection(TokioIo::new(stream), TowerToHyperService::new(app)).with_upgrades();
     let mut connection = pin!(connection);

@@ -10,7 +10,7 @@ use http::{HeaderValue, Method, header};
 const WARNING: &str = "110 - \"the swarm does not have a leader: this may be stale\"";
 
 /// Middleware that marks successful GET responses as stale while the swarm has no leader.
-pub(crate) async fn say_when_stale(State(backend): State<Backend>, request: Request, next: Next) -> Response {
+pub(crate) async fn add_stale_warning(State(backend): State<Backend>, request: Request, next: Next) -> Response {
     let reads = request.method() == Method::GET;
     let mut response = next.run(request).await;
     let leaderless = || backend.swarm.control().is_ok_and(|control| control.check_leader().is_err());

@@ -62,7 +62,10 @@ fn encode(chunk: Chunk, tty: bool) -> Bytes {
 }
 
 /// Builds a 200 response with a streaming body.
-pub(crate) fn streamed(content_type: &'static str, pieces: impl Stream<Item = Bytes> + Send + 'static) -> Response {
+pub(crate) fn streaming_response(
+    content_type: &'static str,
+    pieces: impl Stream<Item = Bytes> + Send + 'static,
+) -> Response {
     let body = Body::from_stream(pieces.map(Ok::<_, Infallible>));
     (StatusCode::OK, [(header::CONTENT_TYPE, content_type)], body).into_response()
 }
@@ -105,7 +108,7 @@ pub(crate) fn log_body(
 }
 
 /// Options for the bidirectional stream of an attach or exec.
-pub(crate) struct Conversation {
+pub(crate) struct AttachStreamOptions {
     pub(crate) tty: bool,
     pub(crate) keys: DetachKeys,
     pub(crate) version: ApiVersion,
@@ -116,9 +119,9 @@ pub(crate) struct Conversation {
 ///
 /// On an upgrade, `process` is awaited only after the response is sent, because SDKs lose output that they read
 /// together with the response head.
-pub(crate) async fn converse(
+pub(crate) async fn serve_attach_stream(
     mut request: Request,
-    conversation: Conversation,
+    conversation: AttachStreamOptions,
     process: impl Future<Output = Attached> + Send + 'static,
 ) -> Response {
     let content_type = stream_type(conversation.tty, conversation.version);
@@ -137,7 +140,7 @@ pub(crate) async fn converse(
             response.extensions_mut().insert(ReasonPhrase::from_static(b"UPGRADED"));
             response
         }
-        _ => plain_conversation(request, process.await, content_type),
+        _ => attach_without_upgrade(request, process.await, content_type),
     }
 }
 
@@ -151,7 +154,7 @@ pub(crate) fn wants_upgrade(headers: &HeaderMap) -> bool {
     upgrade && connection
 }
 
-fn plain_conversation(request: Request, attached: Attached, content_type: &'static str) -> Response {
+fn attach_without_upgrade(request: Request, attached: Attached, content_type: &'static str) -> Response {
     if let Some(input) = attached.input {
         tokio::spawn(async move {
             let mut body = request.into_body();
@@ -165,7 +168,7 @@ fn plain_conversation(request: Request, attached: Attached, content_type: &'stat
         });
     }
     let tty = attached.tty;
-    streamed(content_type, ReceiverStream::new(attached.output).map(move |chunk| encode(chunk, tty)))
+    streaming_response(content_type, ReceiverStream::new(attached.output).map(move |chunk| encode(chunk, tty)))
 }
 
 /// How long to keep reading client input after the output has ended.
@@ -276,7 +279,8 @@ fn progress_bar(current: u64, total: u64) -> String {
     }
     let shown = current.min(total);
     let filled = usize::try_from(u128::from(shown) * 50 / u128::from(total)).unwrap_or(50);
-    let (bar, gap) = ("=".repeat(filled), " ".repeat(50 - filled));
+    let bar = "=".repeat(filled);
+    let gap = " ".repeat(50 - filled);
     format!("[{bar}>{gap}] {:>8}/{}", size::precise(shown as f64), size::precise(total as f64))
 }
 
@@ -318,8 +322,8 @@ where
     }
     if first.is_none() {
         // The work dropped its sender, so it has finished or is about to.
-        let lines = finish(joined(task.await)?);
-        return Ok(streamed("application/json", futures_util::stream::iter(lines)));
+        let lines = finish(flatten_join_result(task.await)?);
+        return Ok(streaming_response("application/json", futures_util::stream::iter(lines)));
     }
     let (lines, body) = mpsc::channel(PROGRESS_QUEUE);
     tokio::spawn(async move {
@@ -334,7 +338,7 @@ where
                 () = lines.closed() => return,
             };
         }
-        let last = match joined(task.await) {
+        let last = match flatten_join_result(task.await) {
             Ok(value) => finish(value),
             Err(error) => vec![error_line(&error)],
         };
@@ -342,10 +346,10 @@ where
             let _ = lines.send(line).await;
         }
     });
-    Ok(streamed("application/json", ReceiverStream::new(body)))
+    Ok(streaming_response("application/json", ReceiverStream::new(body)))
 }
 
-fn joined<T>(outcome: Result<skep_model::Result<T>, tokio::task::JoinError>) -> skep_model::Result<T> {
+fn flatten_join_result<T>(outcome: Result<skep_model::Result<T>, tokio::task::JoinError>) -> skep_model::Result<T> {
     outcome.unwrap_or_else(|error| Err(Error::internal(format!("the work ended unexpectedly: {error}"))))
 }
 

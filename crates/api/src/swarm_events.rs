@@ -1,6 +1,6 @@
 //! Publishes swarm changes to the engine's event bus, for both live subscribers and the event history.
 
-use crate::json::event::{Seen, event_between, see_node, see_plain, see_service};
+use crate::json::event::{ObjectSnapshot, event_between, snapshot_named_object, snapshot_node, snapshot_service};
 use skep_engine::Engine;
 use skep_manager::Control;
 use skep_manager::control::{Changed, ObjectKind};
@@ -10,10 +10,10 @@ use std::convert::Infallible;
 
 /// Watches the manager's store and emits an event for each change. Never returns: the caller drops the future when the
 /// manager stops.
-pub async fn tell_swarm_events(engine: &Engine, control: &Control) -> Infallible {
+pub async fn publish_swarm_events(engine: &Engine, control: &Control) -> Infallible {
     let mut changes = control.changes();
-    let first = control.watched().into_iter().filter_map(|key| Some((key.clone(), look(control, &key)?)));
-    let mut last: BTreeMap<Key, Seen> = first.collect();
+    let first = control.watched().into_iter().filter_map(|key| Some((key.clone(), snapshot_object(control, &key)?)));
+    let mut last: BTreeMap<Key, ObjectSnapshot> = first.collect();
     loop {
         let changed = match changes.next().await {
             Changed::These(changed) => changed,
@@ -23,7 +23,7 @@ pub async fn tell_swarm_events(engine: &Engine, control: &Control) -> Infallible
         // Sorting by kind name puts a service after the configs, networks and secrets created for it.
         changed.sort_by_key(|(kind, _)| kind.name());
         for key in changed {
-            let present = look(control, &key);
+            let present = snapshot_object(control, &key);
             let event = event_between(key.0.name(), &key.1, last.get(&key), present.as_ref(), now());
             event.into_iter().for_each(|event| engine.events().emit(event));
             match present {
@@ -37,14 +37,18 @@ pub async fn tell_swarm_events(engine: &Engine, control: &Control) -> Infallible
 type Key = (ObjectKind, String);
 
 /// Takes a snapshot of a swarm object. Returns `None` if it no longer exists or its kind has no events.
-fn look(control: &Control, (kind, id): &Key) -> Option<Seen> {
+fn snapshot_object(control: &Control, (kind, id): &Key) -> Option<ObjectSnapshot> {
     match kind {
         ObjectKind::Cluster | ObjectKind::Task | ObjectKind::Volume | ObjectKind::Unknown => None,
-        ObjectKind::Service => control.service(id).ok().map(|service| see_service(&service)),
-        ObjectKind::Node => control.node(id).ok().map(|node| see_node(&node)),
+        ObjectKind::Service => control.service(id).ok().map(|service| snapshot_service(&service)),
+        ObjectKind::Node => control.node(id).ok().map(|node| snapshot_node(&node)),
         // Networks cannot be updated. Their version only changes with the last allocated address.
-        ObjectKind::Network => control.network(id).ok().map(|network| see_plain(0, &network.spec.name)),
-        ObjectKind::Secret => control.secret(id).ok().map(|one| see_plain(one.meta.version, &one.spec.name)),
-        ObjectKind::Config => control.config(id).ok().map(|one| see_plain(one.meta.version, &one.spec.name)),
+        ObjectKind::Network => control.network(id).ok().map(|network| snapshot_named_object(0, &network.spec.name)),
+        ObjectKind::Secret => {
+            control.secret(id).ok().map(|one| snapshot_named_object(one.meta.version, &one.spec.name))
+        }
+        ObjectKind::Config => {
+            control.config(id).ok().map(|one| snapshot_named_object(one.meta.version, &one.spec.name))
+        }
     }
 }

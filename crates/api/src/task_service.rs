@@ -11,8 +11,8 @@ use crate::route::{
     build, containers, events, exec, files, images, live, networks, networks_trace, networks_verify, node_backups,
     streams, volume_copies, volumes,
 };
-use crate::upload::to_the_end;
-use crate::version::{Versioned, page_not_found};
+use crate::upload::drain_body_on_drop;
+use crate::version::{VersionMiddleware, page_not_found};
 use async_trait::async_trait;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -75,7 +75,9 @@ impl TaskService {
             .layer(DefaultBodyLimit::disable())
             .layer(from_fn_with_state(backend.clone(), only_tasks))
             .with_state(backend);
-        Self { app: Router::new().fallback_service(Versioned::new(inner)).layer(map_request(to_the_end)) }
+        Self {
+            app: Router::new().fallback_service(VersionMiddleware::new(inner)).layer(map_request(drain_body_on_drop)),
+        }
     }
 
     /// Serves one connection until it closes.
@@ -122,23 +124,23 @@ fn check(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
 /// A swarm that refuses every call, so that a tunnelled request is never forwarded again.
 struct NoSwarm;
 
-fn not_here<T>() -> Result<T> {
+fn swarm_unavailable<T>() -> Result<T> {
     Err(Error::unavailable("the swarm is not reached through a node's tunnel"))
 }
 
 #[async_trait]
 impl Swarm for NoSwarm {
     async fn init(&self, _: InitRequest) -> Result<NodeId> {
-        not_here()
+        swarm_unavailable()
     }
     async fn join(&self, _: JoinRequest) -> Result<()> {
-        not_here()
+        swarm_unavailable()
     }
     async fn leave(&self, _: bool) -> Result<()> {
-        not_here()
+        swarm_unavailable()
     }
     fn control(&self) -> Result<Control> {
-        not_here()
+        swarm_unavailable()
     }
     fn status(&self) -> SwarmStatus {
         SwarmStatus::default()

@@ -11,20 +11,20 @@ use tokio::runtime::Handle;
 use tokio_util::io::StreamReader;
 
 /// How long to keep draining a request body after its handler has dropped it.
-const DRAIN_MAX: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request body that is drained when dropped early. Docker clients send the whole body before reading the response,
 /// and would otherwise report a broken connection instead of the real error.
-struct Upload {
+struct DrainOnDrop {
     /// `None` once the body has ended.
     stream: Option<BodyDataStream>,
 }
 
 /// Middleware that wraps the request body so that it is drained on drop.
-pub(crate) async fn to_the_end(request: Request) -> Request {
+pub(crate) async fn drain_body_on_drop(request: Request) -> Request {
     request.map(|body| match body.is_end_stream() {
         true => body,
-        false => Body::from_stream(Upload { stream: Some(body.into_data_stream()) }),
+        false => Body::from_stream(DrainOnDrop { stream: Some(body.into_data_stream()) }),
     })
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn reader(body: Body) -> impl AsyncBufRead + Send + Unpin + 'static {
     StreamReader::new(body.into_data_stream().map_err(std::io::Error::other))
 }
 
-impl Stream for Upload {
+impl Stream for DrainOnDrop {
     type Item = Result<Bytes, axum::Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -46,13 +46,13 @@ impl Stream for Upload {
     }
 }
 
-impl Drop for Upload {
+impl Drop for DrainOnDrop {
     fn drop(&mut self) {
         let (Some(mut rest), Ok(runtime)) = (self.stream.take(), Handle::try_current()) else { return };
         runtime.spawn(async move {
             let drain = async { while let Some(Ok(_)) = rest.next().await {} };
             // A client that sends for longer is cut off.
-            let _ = tokio::time::timeout(DRAIN_MAX, drain).await;
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
         });
     }
 }
@@ -78,7 +78,7 @@ mod tests {
     async fn a_reader_that_gives_up_does_not_stop_the_client() {
         for reads in [false, true] {
             let (body, taken) = counted(100);
-            let request = to_the_end(Request::new(body)).await;
+            let request = drain_body_on_drop(Request::new(body)).await;
             if reads {
                 let mut first = [0; 3];
                 reader(request.into_body()).read_exact(&mut first).await.unwrap();

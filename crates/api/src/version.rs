@@ -66,17 +66,17 @@ impl ApiVersion {
 
 /// Middleware that strips the version prefix before routing and adds the common headers to every response.
 #[derive(Clone)]
-pub(crate) struct Versioned {
+pub(crate) struct VersionMiddleware {
     inner: Router,
 }
 
-impl Versioned {
+impl VersionMiddleware {
     pub(crate) fn new(inner: Router) -> Self {
         Self { inner }
     }
 }
 
-impl Service<Request> for Versioned {
+impl Service<Request> for VersionMiddleware {
     type Response = Response;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
@@ -153,7 +153,7 @@ mod tests {
             .route("/x/{*rest}", get(|Extension(v): Extension<ApiVersion>| async move { v.to_string() }))
             .fallback(page_not_found);
         let request = Request::builder().uri(path).body(Body::empty()).unwrap();
-        let response = Versioned::new(inner).oneshot(request).await.unwrap();
+        let response = VersionMiddleware::new(inner).oneshot(request).await.unwrap();
         let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         (parts.status, parts.headers, String::from_utf8(body.to_vec()).unwrap())

@@ -25,7 +25,7 @@ use tower::ServiceExt;
 const NOT_A_MANAGER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to \
                              connect this node to swarm and try again.";
 /// Timeout for every operation in these tests, so that a hang fails.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node outside any swarm.
 struct Alone;
@@ -92,7 +92,7 @@ impl Daemon {
     }
 
     async fn send(&self, request: Request<Body>) -> Response<Body> {
-        tokio::time::timeout(PATIENCE, router(self.backend.clone()).oneshot(request)).await.unwrap().unwrap()
+        tokio::time::timeout(TIMEOUT, router(self.backend.clone()).oneshot(request)).await.unwrap().unwrap()
     }
 
     async fn get(&self, path: &str) -> (StatusCode, Value) {
@@ -264,6 +264,6 @@ async fn the_listener_answers_over_its_socket_and_ends_when_told() {
     client.read_to_string(&mut answer).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("\r\n\r\nOK"), "{answer}");
     stop.send(()).unwrap();
-    tokio::time::timeout(PATIENCE, serving).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, serving).await.unwrap().unwrap().unwrap();
     assert!(tokio::net::UnixStream::connect(&path).await.is_err(), "nobody listens any more");
 }

@@ -30,7 +30,7 @@ pub struct Request {
     pub(crate) push: bool,
     pub(crate) output: Output,
     /// A frontend subrequest (such as lint) to serve instead of building.
-    pub(crate) question: Option<Question>,
+    pub(crate) question: Option<Subrequest>,
     /// Warnings for the client about ignored options.
     pub(crate) warnings: Vec<String>,
 }
@@ -50,7 +50,7 @@ pub(crate) enum Output {
 }
 
 /// Frontend attributes that are ignored because they have no effect on this builder.
-const HARMLESS: [&str; 7] =
+const IGNORED_ATTRIBUTES: [&str; 7] =
     ["source", "multi-platform", "frontend.caps", "cmdline", "platform-split", "build-arg-defaults", "sharedkeyhint"];
 
 #[derive(Deserialize)]
@@ -100,7 +100,7 @@ impl Request {
     ///
     /// # Errors
     /// An attribute is unknown or has an invalid value.
-    pub(crate) fn of_attributes<'a>(
+    pub(crate) fn from_attributes<'a>(
         session: &str,
         attributes: impl IntoIterator<Item = (&'a String, &'a String)>,
     ) -> Result<Self> {
@@ -130,7 +130,7 @@ impl Request {
             return Ok(());
         }
         match name {
-            "requestid" => self.question = Some(Question::parse(value)?),
+            "requestid" => self.question = Some(Subrequest::parse(value)?),
             "filename" => value.clone_into(&mut options.dockerfile),
             "target" => value.clone_into(&mut options.target),
             "no-cache" if value.is_empty() => options.no_cache = true,
@@ -159,7 +159,7 @@ impl Request {
             }
             "context" => value.clone_into(&mut self.address),
             "ulimit" | "cgroup-parent" | "hostname" => {}
-            _ if HARMLESS.contains(&name) || name.starts_with("vcs:") => {}
+            _ if IGNORED_ATTRIBUTES.contains(&name) || name.starts_with("vcs:") => {}
             _ if name.starts_with("attest:") => {
                 self.warnings.push(format!("{name} is ignored: images get no attestations"));
             }
@@ -224,14 +224,14 @@ fn hosts(text: &str) -> Vec<String> {
 
 /// A frontend subrequest, which is served without running a build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum Subrequest {
     /// Lint warnings for the Dockerfile.
     Lint,
     /// The stages that can be built.
     Targets,
 }
 
-impl Question {
+impl Subrequest {
     /// Parses a subrequest ID such as `frontend.lint`.
     ///
     /// # Errors
@@ -252,7 +252,7 @@ mod tests {
     fn request(attributes: &[(&str, &str)]) -> Result<Request> {
         let attributes: BTreeMap<String, String> =
             attributes.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Request::of_attributes("s", &attributes)
+        Request::from_attributes("s", &attributes)
     }
 
     #[test]

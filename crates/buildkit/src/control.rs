@@ -9,8 +9,8 @@ use crate::proto::control::{
     StatusResponse, UsageRecord, WorkerRecord,
 };
 use crate::services::BuildKit;
-use crate::status::Told;
-use crate::trace::{Tracer, wire};
+use crate::status::StatusLog;
+use crate::trace::{Tracer, to_proto_timestamp};
 use crate::tunnel;
 use futures_util::{Stream, stream};
 use skep_engine::build::{Built, CacheRecord, PruneOptions};
@@ -41,23 +41,23 @@ impl Control for ControlService {
     async fn solve(&self, request: Request<SolveRequest>) -> Result<Response<SolveResponse>, Status> {
         let request = request.into_inner();
         let exporter = exporter(&request).map_err(status)?;
-        let told = self.0.0.board.begin(&request.ref_name()).ok_or_else(|| status(too_many()))?;
+        let status_log = self.0.0.status_logs.begin(&request.ref_name()).ok_or_else(|| status(too_many_builds()))?;
         // Notifies status listeners when the build ends, on every exit path.
-        let _over = Over { buildkit: self.0.clone(), name: request.ref_name() };
+        let _over = FinishGuard { buildkit: self.0.clone(), name: request.ref_name() };
         let mut wish = BuildRequest::default();
         wish.export(&exporter.r#type, &exporter.attrs).map_err(status)?;
         let built = match request.frontend.as_str() {
-            "" if request.definition.is_none() => self.0.gateway_build(&request, &told).await,
+            "" if request.definition.is_none() => self.0.gateway_build(&request, &status_log).await,
             // An empty definition builds nothing.
             "" if request.definition.as_ref().is_some_and(Vec::is_empty) => Ok(Built::default()),
             DOCKERFILE_FRONTEND => {
                 let mut build =
-                    BuildRequest::of_attributes(&request.session, &request.frontend_attrs).map_err(status)?;
+                    BuildRequest::from_attributes(&request.session, &request.frontend_attrs).map_err(status)?;
                 if build.question.is_some() {
                     return Err(Status::unimplemented("questions are answered to clients that steer their builds"));
                 }
                 cache_imports(&mut build, &request);
-                self.0.build_and_tell(build, &request.ref_name(), &told).await
+                self.0.build_with_status(build, &request.ref_name(), &status_log).await
             }
             "" => Err(Error::not_implemented("only Dockerfiles are built, not graphs")),
             other => {
@@ -67,7 +67,7 @@ impl Control for ControlService {
         let built = built.map_err(status)?;
         let mut exporter_response: HashMap<String, String> = HashMap::new();
         if !built.images.is_empty() {
-            let pushed = self.0.finish(&request, &wish, &built, &told).await.map_err(status)?;
+            let pushed = self.0.finish(&request, &wish, &built, &status_log).await.map_err(status)?;
             // A pushed image is identified by its manifest digest.
             exporter_response.insert("containerimage.digest".into(), pushed.unwrap_or_else(|| built.image.clone()));
             exporter_response.insert("containerimage.config.digest".into(), built.image);
@@ -80,18 +80,19 @@ impl Control for ControlService {
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<Self::StatusStream>, Status> {
         let name = request.into_inner().r#ref;
-        let told = self.0.0.board.entry(&name).ok_or_else(|| status(too_many()))?;
+        let status_log = self.0.0.status_logs.entry(&name).ok_or_else(|| status(too_many_builds()))?;
         let buildkit = self.0.clone();
-        let messages = stream::unfold((told, 0), move |(told, from)| {
-            let (buildkit, name) = (buildkit.clone(), name.clone());
+        let messages = stream::unfold((status_log, 0), move |(status_log, from)| {
+            let buildkit = buildkit.clone();
+            let name = name.clone();
             async move {
-                let Some(next) = told.next(from).await else {
-                    buildkit.0.board.forget(&name);
+                let Some(next) = status_log.next(from).await else {
+                    buildkit.0.status_logs.forget(&name);
                     return None;
                 };
                 let count = from + next.len();
                 let next: Vec<_> = next.into_iter().map(|message| Ok((*message).clone())).collect();
-                Some((stream::iter(next), (told, count)))
+                Some((stream::iter(next), (status_log, count)))
             }
         });
         Ok(Response::new(Box::pin(futures_util::StreamExt::flatten(messages))))
@@ -169,18 +170,18 @@ impl Control for ControlService {
 
 impl BuildKit {
     /// Runs a build and appends its progress to the build's status log.
-    pub(crate) async fn build_and_tell(
+    pub(crate) async fn build_with_status(
         &self,
         request: BuildRequest,
         name: &str,
-        told: &Told,
+        status_log: &StatusLog,
     ) -> skep_model::Result<Built> {
         let (progress, mut events) = mpsc::channel(EVENTS_MAX);
         let mut tracer = Tracer::new(name);
         let tell = async {
             while let Some(progress) = events.recv().await {
                 if let Progress::Build(event) = progress {
-                    told.push(tracer.message(&event));
+                    status_log.push(tracer.message(&event));
                 }
             }
         };
@@ -196,14 +197,14 @@ impl SolveRequest {
 }
 
 /// Guard that marks a build's status log as finished when dropped.
-struct Over {
+struct FinishGuard {
     buildkit: BuildKit,
     name: String,
 }
 
-impl Drop for Over {
+impl Drop for FinishGuard {
     fn drop(&mut self) {
-        self.buildkit.0.board.finish(&self.name);
+        self.buildkit.0.status_logs.finish(&self.name);
     }
 }
 
@@ -234,8 +235,8 @@ fn usage(record: &CacheRecord) -> UsageRecord {
         mutable: true,
         in_use: record.in_use,
         size: i64::try_from(record.size).unwrap_or(i64::MAX),
-        created_at: Some(wire(record.created)),
-        last_used_at: Some(wire(record.last_used)),
+        created_at: Some(to_proto_timestamp(record.created)),
+        last_used_at: Some(to_proto_timestamp(record.last_used)),
         usage_count: i64::try_from(record.uses).unwrap_or(i64::MAX),
         description: record.description.clone(),
         record_type: "exec.cachemount".to_owned(),
@@ -255,6 +256,6 @@ fn version() -> BuildkitVersion {
     }
 }
 
-fn too_many() -> Error {
+fn too_many_builds() -> Error {
     Error::unavailable("too many builds are under way")
 }

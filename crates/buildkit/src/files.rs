@@ -24,7 +24,7 @@ const FILES_MAX: usize = 2_000_000;
 /// Maximum number of bytes requested but not yet written to the tar stream.
 const AHEAD_BYTES_MAX: u64 = 4 << 20;
 /// Capacity of the queue of one file's chunks waiting to be written.
-const PIECES_MAX: usize = 64;
+const CHUNKS_MAX: usize = 64;
 /// Capacity of the queue of entries waiting to be written to the tar stream.
 const ENTRIES_MAX: usize = 64;
 /// Buffer size of the pipe between the tar writer and its reader.
@@ -45,7 +45,7 @@ pub(crate) const GO_STICKY: u32 = 1 << 20;
 
 /// Selects a client directory and the files to fetch from it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct FileSelection {
     /// The directory's name in the session, such as `context` or `dockerfile`.
     pub(crate) folder: String,
     pub(crate) include: Vec<String>,
@@ -53,7 +53,7 @@ pub(crate) struct Wanted {
 }
 
 /// Streams a client directory as a tar archive. Transfer failures surface as read errors.
-pub(crate) async fn tar(session: &Session, wanted: Wanted) -> Result<TarReader> {
+pub(crate) async fn tar(session: &Session, wanted: FileSelection) -> Result<TarReader> {
     let (ask, packets) = open(session, wanted).await?;
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let (entries, to_write) = mpsc::channel(ENTRIES_MAX);
@@ -75,12 +75,16 @@ pub(crate) async fn tar(session: &Session, wanted: Wanted) -> Result<TarReader> 
 }
 
 /// Downloads the regular files of a small client directory into memory, keyed by path.
-pub(crate) async fn small(session: &Session, wanted: Wanted, bytes_max: u64) -> Result<HashMap<String, Vec<u8>>> {
+pub(crate) async fn read_small_dir(
+    session: &Session,
+    wanted: FileSelection,
+    bytes_max: u64,
+) -> Result<HashMap<String, Vec<u8>>> {
     let (ask, mut packets) = open(session, wanted).await?;
     let stats = list(&mut packets).await?;
     let mut files = HashMap::new();
     let mut left = bytes_max;
-    for (number, stat) in stats.iter().enumerate().filter(|(_, stat)| is_plain(stat)) {
+    for (number, stat) in stats.iter().enumerate().filter(|(_, stat)| is_regular_file(stat)) {
         let mut content = Vec::new();
         if stat.size > 0 {
             let id = u32::try_from(number).unwrap_or(u32::MAX);
@@ -102,9 +106,9 @@ pub(crate) async fn small(session: &Session, wanted: Wanted, bytes_max: u64) -> 
     Ok(files)
 }
 
-type Asking = mpsc::Sender<Packet>;
+type RequestSender = mpsc::Sender<Packet>;
 
-async fn open(session: &Session, wanted: Wanted) -> Result<(Asking, Streaming<Packet>)> {
+async fn open(session: &Session, wanted: FileSelection) -> Result<(RequestSender, Streaming<Packet>)> {
     if !session.serves(METHOD) {
         return Err(Error::invalid("the client's session offers no files"));
     }
@@ -161,13 +165,13 @@ async fn next(packets: &mut Streaming<Packet>) -> Result<Packet> {
     Ok(packet)
 }
 
-async fn send(ask: &Asking, kind: Type, id: u32) -> Result<()> {
+async fn send(ask: &RequestSender, kind: Type, id: u32) -> Result<()> {
     let packet = Packet { r#type: kind.into(), id, ..Packet::default() };
     ask.send(packet).await.map_err(|_| Error::invalid("the client's session is closed"))
 }
 
 /// Sends `Fin` to end the transfer and waits for the client's `Fin`.
-async fn finish(ask: &Asking, packets: &mut Streaming<Packet>) -> Result<()> {
+async fn finish(ask: &RequestSender, packets: &mut Streaming<Packet>) -> Result<()> {
     send(ask, Type::Fin, 0).await?;
     while let Some(packet) = packets.message().await.map_err(refused)? {
         if packet.r#type() == Type::Fin {
@@ -187,21 +191,21 @@ enum Item {
     File { header: Box<tar::Header>, path: String, pieces: mpsc::Receiver<Bytes> },
 }
 
-async fn receive(ask: Asking, mut packets: Streaming<Packet>, entries: mpsc::Sender<Item>) -> Result<()> {
+async fn receive(ask: RequestSender, mut packets: Streaming<Packet>, entries: mpsc::Sender<Item>) -> Result<()> {
     let stats = list(&mut packets).await?;
-    let mut arrivals = Arrivals { ask, packets, asked: VecDeque::new(), waiting: HashMap::new(), ahead: 0 };
+    let mut arrivals = ContentReceiver { ask, packets, asked: VecDeque::new(), waiting: HashMap::new(), ahead: 0 };
     let mut to_ask = 0;
     for (number, stat) in stats.iter().enumerate() {
-        let item = match (is_plain(stat), kind_of(stat)) {
+        let item = match (is_regular_file(stat), kind_of(stat)) {
             (true, _) => {
-                let (pieces, to_write) = mpsc::channel(PIECES_MAX);
+                let (pieces, to_write) = mpsc::channel(CHUNKS_MAX);
                 let header = Box::new(header(stat, tar::EntryType::Regular));
                 let item = Item::File { header, path: stat.path.clone(), pieces: to_write };
                 if entries.send(item).await.is_err() {
                     return Ok(());
                 }
-                to_ask = arrivals.ask_ahead(&stats, number, to_ask).await?;
-                arrivals.pass_on(number, stat, &pieces).await?;
+                to_ask = arrivals.request_ahead(&stats, number, to_ask).await?;
+                arrivals.forward_file(number, stat, &pieces).await?;
                 continue;
             }
             (false, Some(kind)) => Item::Plain {
@@ -220,8 +224,8 @@ async fn receive(ask: Asking, mut packets: Streaming<Packet>, entries: mpsc::Sen
 }
 
 /// Requests file contents ahead of the tar writer and reorders the interleaved chunks.
-struct Arrivals {
-    ask: Asking,
+struct ContentReceiver {
+    ask: RequestSender,
     packets: Streaming<Packet>,
     /// Indexes and sizes of the requested files, in request order.
     asked: VecDeque<(usize, u64)>,
@@ -230,13 +234,13 @@ struct Arrivals {
     ahead: u64,
 }
 
-impl Arrivals {
+impl ContentReceiver {
     /// Requests files starting at `from` until the read-ahead window is full. Returns the next index to request.
-    async fn ask_ahead(&mut self, stats: &[Stat], current: usize, from: usize) -> Result<usize> {
+    async fn request_ahead(&mut self, stats: &[Stat], current: usize, from: usize) -> Result<usize> {
         let mut number = from.max(current);
         while let Some(stat) = stats.get(number) {
             let size = u64::try_from(stat.size).unwrap_or_default();
-            if is_plain(stat) && size > 0 {
+            if is_regular_file(stat) && size > 0 {
                 if !self.asked.is_empty() && (self.ahead + size > AHEAD_BYTES_MAX || self.asked.len() >= ENTRIES_MAX) {
                     break;
                 }
@@ -251,7 +255,7 @@ impl Arrivals {
     }
 
     /// Forwards one file's content to the tar writer and checks that it has the announced size.
-    async fn pass_on(&mut self, number: usize, stat: &Stat, pieces: &mpsc::Sender<Bytes>) -> Result<()> {
+    async fn forward_file(&mut self, number: usize, stat: &Stat, pieces: &mpsc::Sender<Bytes>) -> Result<()> {
         let size = u64::try_from(stat.size).unwrap_or_default();
         if size == 0 {
             return Ok(());
@@ -306,7 +310,7 @@ impl Arrivals {
 }
 
 /// Whether the entry is a regular file with content to request. Hard links have none.
-fn is_plain(stat: &Stat) -> bool {
+fn is_regular_file(stat: &Stat) -> bool {
     let kinds = GO_DIRECTORY | GO_LINK | GO_DEVICE | GO_PIPE | GO_SOCKET | (1 << 19) | (1 << 21);
     stat.mode & kinds == 0 && stat.linkname.is_empty()
 }
@@ -355,7 +359,7 @@ fn write(bridge: SyncIoBridge<DuplexStream>, mut entries: mpsc::Receiver<Item>) 
             Item::Plain { mut header, path, link } => archive.append_link(&mut header, &path, &link)?,
             Item::File { mut header, path, pieces } => {
                 let expected = header.size()?;
-                let mut content = Pieces { pieces, current: Bytes::new(), read: 0 };
+                let mut content = ChunkReader { pieces, current: Bytes::new(), read: 0 };
                 archive.append_data(&mut header, &path, (&mut content).take(expected))?;
                 if content.read < expected {
                     return Err(io::Error::other(format!("{path} ended early")));
@@ -367,13 +371,13 @@ fn write(bridge: SyncIoBridge<DuplexStream>, mut entries: mpsc::Receiver<Item>) 
 }
 
 /// Adapts a channel of byte chunks to [`Read`].
-struct Pieces {
+struct ChunkReader {
     pieces: mpsc::Receiver<Bytes>,
     current: Bytes,
     read: u64,
 }
 
-impl Read for Pieces {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.current.is_empty() {
             match self.pieces.blocking_recv() {
@@ -431,7 +435,7 @@ mod tests {
 
     #[test]
     fn gos_kinds_of_files_become_tars() {
-        assert!(is_plain(&stat(0o644, "")) && !is_plain(&stat(0o644, "other")));
+        assert!(is_regular_file(&stat(0o644, "")) && !is_regular_file(&stat(0o644, "other")));
         assert_eq!(kind_of(&stat(GO_DIRECTORY | 0o755, "")), Some(tar::EntryType::Directory));
         assert_eq!(kind_of(&stat(GO_LINK | 0o777, "x")), Some(tar::EntryType::Symlink));
         assert_eq!(kind_of(&stat(0o644, "x")), Some(tar::EntryType::Link));

@@ -12,7 +12,7 @@ use crate::proto::gateway::{
     SolveRequest as BridgeRequest, SolveResponse as BridgeResponse,
 };
 use crate::services::BuildKit;
-use crate::status::Told;
+use crate::status::StatusLog;
 use skep_engine::build::Built;
 use skep_model::{Error, Result};
 use std::collections::HashMap;
@@ -33,9 +33,9 @@ const CAPABILITIES: [&str; 6] =
     ["solve.base", "solve.inlinereturn", "return", "returnmap", "proto.refarray", "importcaches"];
 
 /// Guard that unregisters a gateway build when dropped.
-struct Closing<'a>(&'a BuildKit, String);
+struct GatewayGuard<'a>(&'a BuildKit, String);
 
-impl Drop for Closing<'_> {
+impl Drop for GatewayGuard<'_> {
     fn drop(&mut self) {
         self.0.0.gateways.open().remove(&self.1);
     }
@@ -43,18 +43,18 @@ impl Drop for Closing<'_> {
 
 impl BuildKit {
     /// Registers a gateway build and waits for the client to return its result.
-    pub(crate) async fn gateway_build(&self, request: &SolveRequest, told: &Arc<Told>) -> Result<Built> {
+    pub(crate) async fn gateway_build(&self, request: &SolveRequest, status_log: &Arc<StatusLog>) -> Result<Built> {
         let (sender, returned) = oneshot::channel();
         let gateway = Gateway {
             session: request.session.clone(),
-            told: Arc::clone(told),
+            status_log: Arc::clone(status_log),
             results: Mutex::default(),
             returned: Mutex::new(Some(sender)),
         };
         let name = request.ref_name();
         self.0.gateways.open().insert(name.clone(), Arc::new(gateway));
         self.0.gateways.changes.send_modify(|count| *count += 1);
-        let _closing = Closing(self, name);
+        let _closing = GatewayGuard(self, name);
         let session = self.0.sessions.wait(&request.session).await?;
         tokio::select! {
             built = returned => built.map_err(|_| Error::internal("the build was given up"))?,
@@ -103,7 +103,7 @@ impl LlbBridge for Bridge {
             ("", false) => return Err(Status::unimplemented("only Dockerfiles are built, not graphs")),
             (other, _) => return Err(Status::unimplemented(format!("the frontend {other} is not supported"))),
         }
-        let mut build = BuildRequest::of_attributes(&gateway.session, &request.frontend_opt).map_err(status)?;
+        let mut build = BuildRequest::from_attributes(&gateway.session, &request.frontend_opt).map_err(status)?;
         if let Some(question) = build.question {
             let metadata = self.0.answer(question, &build).await.map_err(status)?;
             let result = BuildResult { result: None, metadata };
@@ -112,7 +112,7 @@ impl LlbBridge for Bridge {
         for import in &request.cache_imports {
             build.import_cache(&import.r#type, import.attrs.get("ref"));
         }
-        let built = self.0.build_and_tell(build, &name, &gateway.told).await.map_err(status)?;
+        let built = self.0.build_with_status(build, &name, &gateway.status_log).await.map_err(status)?;
         let id = hex::encode(rand::random::<[u8; 12]>());
         let mut results = gateway.results.lock().unwrap_or_else(PoisonError::into_inner);
         if results.len() >= RESULTS_MAX {

@@ -2,7 +2,7 @@
 
 use crate::proto::gateway::Result as BuildResult;
 use crate::proto::gateway::result::Result as Reference;
-use crate::status::Told;
+use crate::status::StatusLog;
 use skep_engine::build::Built;
 use skep_model::{Error, Result};
 use std::collections::HashMap;
@@ -18,7 +18,7 @@ pub(crate) struct Gateways {
 
 pub(crate) struct Gateway {
     pub(crate) session: String,
-    pub(crate) told: Arc<Told>,
+    pub(crate) status_log: Arc<StatusLog>,
     /// Build results by their reference ids.
     pub(crate) results: Mutex<HashMap<String, Built>>,
     pub(crate) returned: Mutex<Option<oneshot::Sender<Result<Built>>>>,

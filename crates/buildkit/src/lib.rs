@@ -16,19 +16,19 @@ mod gateway;
 mod gateway_builds;
 mod output;
 mod push;
-mod question;
 mod server;
 mod services;
 pub mod session;
 mod solve;
 mod status;
+mod subrequest;
 pub mod trace;
 mod tunnel;
 mod uploads;
 
 pub use attrs::Request;
-pub use question::lint;
 pub use services::{BuildKit, Running};
+pub use subrequest::lint;
 pub use uploads::Upload;
 
 /// Generated protobuf messages and gRPC services.

@@ -12,7 +12,7 @@ use crate::proto::filesync::{Packet, Stat};
 use crate::proto::upload::BytesMessage;
 use crate::services::BuildKit;
 use crate::session::Session;
-use crate::status::Told;
+use crate::status::StatusLog;
 use http::uri::PathAndQuery;
 use skep_engine::build::Built;
 use skep_engine::image::ImageFiles;
@@ -28,7 +28,7 @@ use tonic_prost::ProstCodec;
 
 const METHOD: &str = "/moby.filesync.v1.FileSend/DiffCopy";
 /// Size of one file chunk, in bytes.
-const PIECE_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;
 /// Capacity of the queue of messages to the client.
 const MESSAGES_MAX: usize = 64;
 
@@ -43,7 +43,7 @@ impl BuildKit {
         request: &SolveRequest,
         wish: &BuildRequest,
         built: &Built,
-        told: &Told,
+        status_log: &StatusLog,
     ) -> Result<Option<String>> {
         let names = &wish.options.tags;
         if wish.output != Output::Image {
@@ -53,7 +53,7 @@ impl BuildKit {
             self.0.engine.image_tag(&built.image, name)?;
         }
         let pushed: &[String] = if wish.push { names } else { &[] };
-        self.push(&request.session, &request.ref_name(), (built, pushed), told).await
+        self.push(&request.session, &request.ref_name(), (built, pushed), status_log).await
     }
 
     /// Sends the build result to the client in the requested format.
@@ -65,11 +65,12 @@ impl BuildKit {
         let archive = match output {
             Output::Image => return Ok(()),
             Output::Folder => {
-                let (session, images) = (self.0.sessions.wait(session).await?, images.clone());
+                let session = self.0.sessions.wait(session).await?;
+                let images = images.clone();
                 let built = built.images.clone();
                 let files = tokio::task::spawn_blocking(move || images.files(&built)).await;
                 let files = files.map_err(|e| Error::internal(format!("look at the result: {e}")))??;
-                return send_folder(&session, files).await;
+                return send_directory(&session, files).await;
             }
             Output::Tar => images.files(&built.images)?.tar()?,
             Output::Archive => images.save_as(&built.images, names).await?,
@@ -98,14 +99,14 @@ fn refused(status: &Status) -> Error {
     Error::invalid(format!("the client did not take the result: {}", status.message()))
 }
 
-fn gone<T>(_: T) -> Error {
+fn transfer_aborted<T>(_: T) -> Error {
     Error::invalid("the client stopped taking the result")
 }
 
 async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin + 'static) -> Result<()> {
     let (sender, messages) = mpsc::channel(MESSAGES_MAX);
     let sending = async move {
-        let mut buffer = vec![0; PIECE_BYTES];
+        let mut buffer = vec![0; CHUNK_BYTES];
         loop {
             let count = archive.read(&mut buffer).await?;
             if count == 0 {
@@ -126,7 +127,7 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
     taken.and(sent)
 }
 
-async fn send_folder(session: &Session, files: ImageFiles) -> Result<()> {
+async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
     let roots: Vec<(String, PathBuf)> = files.roots().map(|(folder, path)| (folder.to_owned(), path)).collect();
     let list = move || roots.iter().map(|(folder, root)| list(folder, root)).collect::<Result<Vec<_>>>();
     let listed = tokio::task::spawn_blocking(list).await.map_err(|e| Error::internal(e.to_string()))??;
@@ -136,16 +137,16 @@ async fn send_folder(session: &Session, files: ImageFiles) -> Result<()> {
     let listing = async move {
         for stat in stats {
             let packet = Packet { r#type: Type::Stat.into(), stat: Some(stat), ..Packet::default() };
-            listed.send(packet).await.map_err(gone)?;
+            listed.send(packet).await.map_err(transfer_aborted)?;
         }
-        listed.send(packet(Type::Stat, 0, Vec::new())).await.map_err(gone)
+        listed.send(packet(Type::Stat, 0, Vec::new())).await.map_err(transfer_aborted)
     };
     let answering = async {
         let mut asked: Streaming<Packet> = call(session, messages).await?;
         while let Some(wish) = asked.message().await.map_err(|status| refused(&status))? {
             match wish.r#type() {
                 Type::Req => {
-                    let path = paths.get(wish.id as usize).ok_or_else(|| gone(()))?;
+                    let path = paths.get(wish.id as usize).ok_or_else(|| transfer_aborted(()))?;
                     send_content(path, wish.id, &sender).await?;
                 }
                 Type::Fin => {
@@ -162,7 +163,7 @@ async fn send_folder(session: &Session, files: ImageFiles) -> Result<()> {
                 Type::Stat | Type::Data => {}
             }
         }
-        Err(gone(()))
+        Err(transfer_aborted(()))
     };
     let (listed, answered): (Result<()>, Result<()>) = tokio::join!(listing, answering);
     drop(files);
@@ -176,11 +177,11 @@ fn packet(kind: Type, id: u32, data: Vec<u8>) -> Packet {
 async fn send_content(path: &Path, id: u32, sender: &mpsc::Sender<Packet>) -> Result<()> {
     let opened = std::fs::File::options().read(true).custom_flags(libc::O_NOFOLLOW).open(path);
     let mut file = tokio::fs::File::from_std(opened?);
-    let mut buffer = vec![0; PIECE_BYTES];
+    let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let count = file.read(&mut buffer).await?;
         // An empty chunk marks the end of the file.
-        sender.send(packet(Type::Data, id, buffer[..count].to_vec())).await.map_err(gone)?;
+        sender.send(packet(Type::Data, id, buffer[..count].to_vec())).await.map_err(transfer_aborted)?;
         if count == 0 {
             return Ok(());
         }

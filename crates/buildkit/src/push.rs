@@ -2,7 +2,7 @@
 
 use crate::client::SessionClient;
 use crate::services::BuildKit;
-use crate::status::Told;
+use crate::status::StatusLog;
 use crate::trace::Tracer;
 use skep_engine::build::{BuildClient, BuildEvent, Built};
 use skep_engine::image::RegistryAuth;
@@ -30,7 +30,7 @@ impl BuildKit {
         session: &str,
         build: &str,
         (built, names): (&Built, &[String]),
-        told: &Told,
+        status_log: &StatusLog,
     ) -> Result<Option<String>> {
         // Multiple images are pushed as one multi-platform image.
         let images = if built.images.len() > 1 { built.images.as_slice() } else { &[] };
@@ -38,10 +38,10 @@ impl BuildKit {
         let client = SessionClient(self.0.sessions.wait(session).await?);
         let mut tracer = Tracer::new(build);
         for (step, name) in (FIRST_STEP..).zip(names) {
-            told.push(tracer.message(&BuildEvent::Started { step, name: format!("pushing {name}"), at: now() }));
-            let pushed = self.push_one(&client, (name, images), step, &mut tracer, told).await;
+            status_log.push(tracer.message(&BuildEvent::Started { step, name: format!("pushing {name}"), at: now() }));
+            let pushed = self.push_one(&client, (name, images), step, &mut tracer, status_log).await;
             let error = pushed.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
-            told.push(tracer.message(&BuildEvent::Finished { step, cached: false, error, at: now() }));
+            status_log.push(tracer.message(&BuildEvent::Finished { step, cached: false, error, at: now() }));
             digest = pushed?;
         }
         Ok(digest)
@@ -53,7 +53,7 @@ impl BuildKit {
         (name, images): (&str, &[String]),
         step: u32,
         tracer: &mut Tracer,
-        told: &Told,
+        status_log: &StatusLog,
     ) -> Result<Option<String>> {
         let auth = credentials(client, &Reference::parse(name)?.registry).await?;
         let (progress, mut reports) = mpsc::channel(REPORTS_MAX);
@@ -64,7 +64,7 @@ impl BuildKit {
                     digest = Some(pushed);
                 } else if let Progress::Status { id: Some(id), status, current, total } = report {
                     let event = BuildEvent::Transfer { step, id, what: status, current, total, at: now() };
-                    told.push(tracer.message(&event));
+                    status_log.push(tracer.message(&event));
                 }
             }
             digest

@@ -1,8 +1,8 @@
 //! The state that all connections share.
 
 use crate::gateway_builds::Gateways;
-use crate::session::{Announced, Connection, Sessions};
-use crate::status::Board;
+use crate::session::{Connection, SessionInfo, Sessions};
+use crate::status::StatusLogs;
 use crate::uploads::{Upload, Uploads};
 use skep_engine::Engine;
 use skep_model::Result;
@@ -18,7 +18,7 @@ pub(crate) struct Shared {
     pub(crate) engine: Engine,
     pub(crate) sessions: Sessions,
     pub(crate) uploads: Uploads,
-    pub(crate) board: Board,
+    pub(crate) status_logs: StatusLogs,
     pub(crate) gateways: Gateways,
     /// Cancellation tokens for `POST /build/cancel`, by build name.
     running: Mutex<HashMap<String, CancellationToken>>,
@@ -37,7 +37,7 @@ impl BuildKit {
             engine,
             sessions: Sessions::default(),
             uploads: Uploads::default(),
-            board: Board::default(),
+            status_logs: StatusLogs::default(),
             gateways: Gateways::default(),
             running: Mutex::default(),
         }))
@@ -47,7 +47,7 @@ impl BuildKit {
     ///
     /// # Errors
     /// The ID is in use, too many sessions are open, or the client does not speak HTTP/2.
-    pub async fn serve_session(&self, announced: Announced, connection: impl Connection) -> Result<()> {
+    pub async fn serve_session(&self, announced: SessionInfo, connection: impl Connection) -> Result<()> {
         self.0.sessions.serve(announced, Box::new(connection)).await
     }
 

@@ -30,13 +30,13 @@ impl<T: Read + Write + Send + Unpin + 'static> Connection for T {}
 
 /// The session ID and gRPC methods that a client announces when it opens a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Announced {
+pub struct SessionInfo {
     pub id: String,
     /// The gRPC methods that the client serves, as `/package.Service/Method`.
     pub methods: HashSet<String>,
 }
 
-impl Announced {
+impl SessionInfo {
     /// Parses the headers of the upgrade request.
     ///
     /// # Errors
@@ -81,10 +81,10 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     /// Registers the session and keeps it until its connection closes.
-    pub(crate) fn serve(&self, announced: Announced, connection: Box<dyn Connection>) -> BoxFuture<'_, Result<()>> {
+    pub(crate) fn serve(&self, announced: SessionInfo, connection: Box<dyn Connection>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let closed = CancellationToken::new();
-            let watched = Watched { connection, _closed: closed.clone().drop_guard() };
+            let watched = NotifyOnDrop { connection, _closed: closed.clone().drop_guard() };
             // There is only one connection, so a second connect attempt means that it broke.
             let slot = Arc::new(Mutex::new(Some(watched)));
             let connector = tower::service_fn(move |_: http::Uri| {
@@ -136,12 +136,12 @@ impl Sessions {
 }
 
 /// Connection wrapper that cancels a token when dropped.
-struct Watched<C> {
+struct NotifyOnDrop<C> {
     connection: C,
     _closed: DropGuard,
 }
 
-impl<C: Connection> Read for Watched<C> {
+impl<C: Connection> Read for NotifyOnDrop<C> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -151,7 +151,7 @@ impl<C: Connection> Read for Watched<C> {
     }
 }
 
-impl<C: Connection> Write for Watched<C> {
+impl<C: Connection> Write for NotifyOnDrop<C> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.connection).poll_write(context, data)
     }
@@ -172,11 +172,11 @@ mod tests {
     #[test]
     fn a_session_says_who_it_is_and_what_it_serves() {
         let mut headers = HeaderMap::new();
-        assert!(Announced::of(&headers).is_err());
+        assert!(SessionInfo::of(&headers).is_err());
         headers.insert(ID_HEADER, "abc".parse().unwrap());
         headers.append(METHOD_HEADER, "/a.B/C".parse().unwrap());
         headers.append(METHOD_HEADER, "/a.B/D".parse().unwrap());
-        let announced = Announced::of(&headers).unwrap();
+        let announced = SessionInfo::of(&headers).unwrap();
         assert_eq!((announced.id.as_str(), announced.methods.len()), ("abc", 2));
     }
 

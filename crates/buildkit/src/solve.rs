@@ -2,10 +2,10 @@
 
 use crate::attrs::Request;
 use crate::client::{self, SessionClient};
-use crate::files::{self, Wanted};
+use crate::files::{self, FileSelection};
 use crate::services::BuildKit;
 use crate::session::Session;
-use skep_engine::build::{BuildEvent, BuildInput, Built, Context, Given, NamedContext, build, ignore_patterns};
+use skep_engine::build::{BuildEvent, BuildInput, Built, Context, NamedContext, StaticClient, build, ignore_patterns};
 use skep_engine::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
 use skep_os::now;
@@ -44,14 +44,14 @@ impl BuildKit {
         let context = self.0.uploads.take(name).await?;
         let client: Arc<dyn skep_engine::build::BuildClient> = match self.0.sessions.wait(&request.session).await {
             Ok(session) => Arc::new(SessionClient(session)),
-            Err(_) => Arc::new(Given::default()),
+            Err(_) => Arc::new(StaticClient::default()),
         };
         let input = BuildInput::of_tar(context, client);
         build(&self.0.engine, input, request.options, progress).await
     }
 
     /// Returns the session that serves the named client directory.
-    pub(crate) async fn serving(&self, request: &Request, folder: &str, session: &Session) -> Result<Session> {
+    pub(crate) async fn session_for_dir(&self, request: &Request, folder: &str, session: &Session) -> Result<Session> {
         match request.folder_sessions.get(folder) {
             Some(id) => self.0.sessions.wait(id).await,
             None => Ok(session.clone()),
@@ -60,10 +60,10 @@ impl BuildKit {
 
     /// Fetches the build input from the client: the Dockerfile and the context without its ignored files.
     async fn input(&self, request: &Request, session: &Session, progress: &ProgressSender) -> Result<BuildInput> {
-        let of_context = self.serving(request, &request.context_folder, session).await?;
-        let of_dockerfile = self.serving(request, &request.dockerfile_folder, session).await?;
+        let of_context = self.session_for_dir(request, &request.context_folder, session).await?;
+        let of_dockerfile = self.session_for_dir(request, &request.dockerfile_folder, session).await?;
         let name = request.dockerfile();
-        let mut steps = Internal { progress, number: INTERNAL_STEPS };
+        let mut steps = InternalSteps { progress, number: INTERNAL_STEPS };
         for warning in &request.warnings {
             let number = steps.begin(&format!("[internal] warning: {warning}")).await?;
             steps.end(number, Ok(())).await?;
@@ -76,21 +76,21 @@ impl BuildKit {
             named.insert(name.clone(), steps.end(number, found).await?);
         }
         if !request.address.is_empty() && !request.has_own_dockerfile {
-            let context = elsewhere(session, &request.address).await?;
+            let context = remote_context(session, &request.address).await?;
             return Ok(BuildInput { context, dockerfile: None, named, client });
         }
         let number = steps.begin(&format!("[internal] load build definition from {name}")).await?;
         let found = dockerfile(&of_dockerfile, &request.dockerfile_folder, name).await;
         let (text, own_ignore) = steps.end(number, found).await?;
         if !request.address.is_empty() {
-            let context = elsewhere(session, &request.address).await?;
+            let context = remote_context(session, &request.address).await?;
             return Ok(BuildInput { context, dockerfile: Some(text), named, client });
         }
         let number = steps.begin("[internal] load .dockerignore").await?;
         let found = ignore(&of_context, &request.context_folder, own_ignore).await;
         let exclude = steps.end(number, found).await?;
         let number = steps.begin("[internal] load build context").await?;
-        let wanted = Wanted { folder: request.context_folder.clone(), exclude, ..Wanted::default() };
+        let wanted = FileSelection { folder: request.context_folder.clone(), exclude, ..FileSelection::default() };
         // The context streams in while it is unpacked, so later transfer errors fail the build itself.
         let context = files::tar(&of_context, wanted).await;
         let context = Context::Tar(Box::new(steps.end(number, context).await?));
@@ -103,17 +103,17 @@ impl BuildKit {
             return Ok(NamedContext::Image(image.to_owned()));
         }
         let Some(folder) = value.strip_prefix("local:") else {
-            return Ok(NamedContext::Files(elsewhere(session, value).await?));
+            return Ok(NamedContext::Files(remote_context(session, value).await?));
         };
-        let serving = self.serving(request, folder, session).await?;
-        let exclude = ignore(&serving, folder, None).await?;
-        let wanted = Wanted { folder: folder.to_owned(), exclude, ..Wanted::default() };
-        Ok(NamedContext::Files(Context::Tar(Box::new(files::tar(&serving, wanted).await?))))
+        let session_for_dir = self.session_for_dir(request, folder, session).await?;
+        let exclude = ignore(&session_for_dir, folder, None).await?;
+        let wanted = FileSelection { folder: folder.to_owned(), exclude, ..FileSelection::default() };
+        Ok(NamedContext::Files(Context::Tar(Box::new(files::tar(&session_for_dir, wanted).await?))))
     }
 }
 
 /// Opens a context that is not a client directory: the client's standard input or a remote URL.
-async fn elsewhere(session: &Session, address: &str) -> Result<Context> {
+async fn remote_context(session: &Session, address: &str) -> Result<Context> {
     match address.strip_prefix(client::UPLOAD_ADDRESS) {
         Some(path) => Ok(Context::Tar(Box::new(client::upload(session, path).await?))),
         None if address.contains("://") && !address.starts_with("http") && !address.starts_with("git") => {
@@ -127,8 +127,8 @@ async fn elsewhere(session: &Session, address: &str) -> Result<Context> {
 pub(crate) async fn dockerfile(session: &Session, folder: &str, name: &str) -> Result<(String, Option<String>)> {
     let own = format!("{name}.dockerignore");
     let include = vec![name.to_owned(), own.clone()];
-    let wanted = Wanted { folder: folder.to_owned(), include, ..Wanted::default() };
-    let mut files = files::small(session, wanted, DOCKERFILE_BYTES_MAX).await?;
+    let wanted = FileSelection { folder: folder.to_owned(), include, ..FileSelection::default() };
+    let mut files = files::read_small_dir(session, wanted, DOCKERFILE_BYTES_MAX).await?;
     let content = files
         .remove(name)
         .ok_or_else(|| Error::invalid(format!("failed to read dockerfile: open {name}: no such file or directory")))?;
@@ -142,8 +142,9 @@ async fn ignore(session: &Session, folder: &str, own: Option<String>) -> Result<
     let rules = match own {
         Some(own) => Some(own),
         None => {
-            let wanted = Wanted { folder: folder.to_owned(), include: vec![NAME.to_owned()], ..Wanted::default() };
-            let mut files = files::small(session, wanted, DOCKERFILE_BYTES_MAX).await?;
+            let wanted =
+                FileSelection { folder: folder.to_owned(), include: vec![NAME.to_owned()], ..FileSelection::default() };
+            let mut files = files::read_small_dir(session, wanted, DOCKERFILE_BYTES_MAX).await?;
             files.remove(NAME).map(|content| text(&content))
         }
     };
@@ -156,12 +157,12 @@ fn text(content: &[u8]) -> String {
 }
 
 /// Reports the `[internal]` steps, which do not correspond to Dockerfile instructions.
-struct Internal<'a> {
+struct InternalSteps<'a> {
     progress: &'a ProgressSender,
     number: u32,
 }
 
-impl Internal<'_> {
+impl InternalSteps<'_> {
     async fn begin(&mut self, name: &str) -> Result<u32> {
         self.number += 1;
         self.tell(BuildEvent::Started { step: self.number, name: name.to_owned(), at: now() }).await?;

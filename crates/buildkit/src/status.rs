@@ -8,19 +8,19 @@ use tokio::sync::watch;
 /// Maximum number of builds with a status log.
 const BUILDS_MAX: usize = 1024;
 /// Maximum number of finished builds whose status no client has read to the end.
-const UNHEARD_MAX: usize = 32;
+const UNREAD_BUILDS_MAX: usize = 32;
 /// Maximum number of status messages per build. Later messages are dropped.
 const MESSAGES_MAX: usize = 200_000;
 
 /// The status log of one build.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct StatusLog {
     messages: Mutex<Vec<Arc<StatusResponse>>>,
     /// The message count and whether the build has finished.
     state: watch::Sender<(usize, bool)>,
 }
 
-impl Told {
+impl StatusLog {
     pub(crate) fn push(&self, message: StatusResponse) {
         let count = {
             let mut messages = self.messages();
@@ -51,24 +51,24 @@ impl Told {
 /// The status logs of all builds, by client-chosen name. Clients request a build and its status concurrently, so the
 /// status call may arrive first, or after a short build has finished.
 #[derive(Debug, Default)]
-pub(crate) struct Board(Mutex<Builds>);
+pub(crate) struct StatusLogs(Mutex<Builds>);
 
 #[derive(Debug, Default)]
 struct Builds {
-    by_name: HashMap<String, Arc<Told>>,
+    by_name: HashMap<String, Arc<StatusLog>>,
     /// Names of finished builds, oldest first. Some may have been read since.
     over: VecDeque<String>,
 }
 
-impl Board {
+impl StatusLogs {
     /// Returns the named build's status log, creating it if the build has not started yet. Returns `None` if there are
     /// too many builds.
-    pub(crate) fn entry(&self, name: &str) -> Option<Arc<Told>> {
+    pub(crate) fn entry(&self, name: &str) -> Option<Arc<StatusLog>> {
         let mut builds = self.lock();
         let builds = &mut builds.by_name;
         if !builds.contains_key(name) && builds.len() >= BUILDS_MAX {
             // Evict logs that no build or listener holds any more.
-            builds.retain(|_, told| Arc::strong_count(told) > 1);
+            builds.retain(|_, status_log| Arc::strong_count(status_log) > 1);
             if builds.len() >= BUILDS_MAX {
                 return None;
             }
@@ -77,8 +77,8 @@ impl Board {
     }
 
     /// Returns the status log for a starting build, replacing a finished log of the same name.
-    pub(crate) fn begin(&self, name: &str) -> Option<Arc<Told>> {
-        let is_over = |told: &Arc<Told>| told.state.borrow().1;
+    pub(crate) fn begin(&self, name: &str) -> Option<Arc<StatusLog>> {
+        let is_over = |status_log: &Arc<StatusLog>| status_log.state.borrow().1;
         if self.lock().by_name.get(name).is_some_and(is_over) {
             self.forget(name);
         }
@@ -88,10 +88,10 @@ impl Board {
     /// Marks the build as finished. Its log is kept for clients that have not read it yet.
     pub(crate) fn finish(&self, name: &str) {
         let mut builds = self.lock();
-        let Some(told) = builds.by_name.get(name) else { return };
-        told.state.send_modify(|state| state.1 = true);
+        let Some(status_log) = builds.by_name.get(name) else { return };
+        status_log.state.send_modify(|state| state.1 = true);
         builds.over.push_back(name.to_owned());
-        if builds.over.len() > UNHEARD_MAX
+        if builds.over.len() > UNREAD_BUILDS_MAX
             && let Some(oldest) = builds.over.pop_front()
         {
             builds.by_name.remove(&oldest);
@@ -116,31 +116,31 @@ mod tests {
 
     #[tokio::test]
     async fn who_comes_late_hears_all_and_the_end() {
-        let board = Board::default();
-        let told = board.begin("a").unwrap();
-        told.push(StatusResponse::default());
-        told.push(StatusResponse::default());
-        assert_eq!(told.next(0).await.map(|messages| messages.len()), Some(2));
-        board.finish("a");
-        let told = board.entry("a").unwrap();
-        assert_eq!(told.next(1).await.map(|messages| messages.len()), Some(1));
-        assert!(told.next(2).await.is_none());
+        let status_logs = StatusLogs::default();
+        let status_log = status_logs.begin("a").unwrap();
+        status_log.push(StatusResponse::default());
+        status_log.push(StatusResponse::default());
+        assert_eq!(status_log.next(0).await.map(|messages| messages.len()), Some(2));
+        status_logs.finish("a");
+        let status_log = status_logs.entry("a").unwrap();
+        assert_eq!(status_log.next(1).await.map(|messages| messages.len()), Some(1));
+        assert!(status_log.next(2).await.is_none());
     }
 
     #[test]
     fn a_build_is_kept_until_it_is_heard_or_many_others_were_not() {
-        let board = Board::default();
-        let known = |name: &str| board.lock().by_name.contains_key(name);
-        for number in 0..=UNHEARD_MAX {
-            board.begin(&number.to_string()).unwrap();
-            board.finish(&number.to_string());
+        let status_logs = StatusLogs::default();
+        let known = |name: &str| status_logs.lock().by_name.contains_key(name);
+        for number in 0..=UNREAD_BUILDS_MAX {
+            status_logs.begin(&number.to_string()).unwrap();
+            status_logs.finish(&number.to_string());
         }
         assert!(!known("0") && known("1"));
-        board.forget("1");
+        status_logs.forget("1");
         assert!(!known("1"));
         // Reusing a name starts a new build.
-        let again = board.begin("2").unwrap();
+        let again = status_logs.begin("2").unwrap();
         assert!(!again.state.borrow().1);
-        assert_eq!(board.lock().over.len(), UNHEARD_MAX - 2);
+        assert_eq!(status_logs.lock().over.len(), UNREAD_BUILDS_MAX - 2);
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 const NANOSECONDS: i64 = 1_000_000_000;
 /// Status texts that end a layer's transfer.
-const LAYER_ENDS: [&str; 4] = ["Pull complete", "Already exists", "Pushed", "Layer already exists"];
+const LAYER_DONE_STATUSES: [&str; 4] = ["Pull complete", "Already exists", "Pushed", "Layer already exists"];
 
 /// Converts build events to status messages. Tracks started steps, because every message about a step repeats its start
 /// data.
@@ -36,7 +36,7 @@ impl Tracer {
                 let vertex = Vertex {
                     digest: self.digest(*step),
                     name: name.clone(),
-                    started: Some(wire(*at)),
+                    started: Some(to_proto_timestamp(*at)),
                     ..Vertex::default()
                 };
                 self.steps.insert(*step, vertex.clone());
@@ -44,12 +44,12 @@ impl Tracer {
             }
             BuildEvent::Log { step, is_error, data, at } => message.logs.push(VertexLog {
                 vertex: self.digest(*step),
-                timestamp: Some(wire(*at)),
+                timestamp: Some(to_proto_timestamp(*at)),
                 stream: if *is_error { 2 } else { 1 },
                 msg: data.clone(),
             }),
             BuildEvent::Transfer { step, id, what, current, total, at } => {
-                let at = wire(*at);
+                let at = to_proto_timestamp(*at);
                 let started = *self.transfers.entry((*step, id.clone())).or_insert(at);
                 let count = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
                 message.statuses.push(VertexStatus {
@@ -60,13 +60,13 @@ impl Tracer {
                     total: count(*total),
                     timestamp: Some(at),
                     started: Some(started),
-                    completed: LAYER_ENDS.contains(&what.as_str()).then_some(at),
+                    completed: LAYER_DONE_STATUSES.contains(&what.as_str()).then_some(at),
                 });
             }
             BuildEvent::Finished { step, cached, error, at } => {
                 let mut vertex = self.steps.remove(step).unwrap_or_default();
                 vertex.cached = *cached;
-                vertex.completed = Some(wire(*at));
+                vertex.completed = Some(to_proto_timestamp(*at));
                 vertex.error.clone_from(error);
                 message.vertexes.push(vertex);
             }
@@ -85,7 +85,7 @@ impl Tracer {
 }
 
 /// Converts a timestamp to its protobuf form.
-pub(crate) fn wire(at: Timestamp) -> WireTimestamp {
+pub(crate) fn to_proto_timestamp(at: Timestamp) -> WireTimestamp {
     let nanos = i32::try_from(at.0.rem_euclid(NANOSECONDS)).unwrap_or_default();
     WireTimestamp { seconds: at.0.div_euclid(NANOSECONDS), nanos }
 }
@@ -109,7 +109,8 @@ mod tests {
     #[test]
     fn steps_of_two_builds_have_different_names() {
         let log = BuildEvent::Log { step: 1, is_error: true, data: b"x".to_vec(), at: Timestamp(1) };
-        let (one, two) = (Tracer::new("a").message(&log), Tracer::new("b").message(&log));
+        let one = Tracer::new("a").message(&log);
+        let two = Tracer::new("b").message(&log);
         assert_ne!(one.logs[0].vertex, two.logs[0].vertex);
         assert_eq!(one.logs[0].stream, 2);
     }

@@ -4,7 +4,7 @@
 use crate::error::status;
 use crate::proto::control::BytesMessage;
 use crate::services::BuildKit;
-use crate::session::Announced;
+use crate::session::SessionInfo;
 use futures_util::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
@@ -20,7 +20,7 @@ pub(crate) fn session(
     request: Request<Streaming<BytesMessage>>,
 ) -> Result<impl Stream<Item = Result<BytesMessage, Status>> + Send + use<>, Status> {
     let (metadata, _, mut messages) = request.into_parts();
-    let announced = Announced::of(&metadata.into_headers()).map_err(status)?;
+    let announced = SessionInfo::of(&metadata.into_headers()).map_err(status)?;
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let (read, mut write) = tokio::io::split(theirs);
     tokio::spawn(async move {

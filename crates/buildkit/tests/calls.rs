@@ -15,7 +15,7 @@ use skep_buildkit::proto::filesync::packet::Type;
 use skep_buildkit::proto::filesync::{Packet, Stat};
 use skep_buildkit::proto::gateway::llb_bridge_client::LlbBridgeClient;
 use skep_buildkit::proto::gateway::{self, PingRequest, ReturnRequest};
-use skep_buildkit::session::Announced;
+use skep_buildkit::session::SessionInfo;
 use skep_engine::netd::NoNetwork;
 use skep_engine::{Engine, EngineConfig};
 use std::collections::HashMap;
@@ -48,7 +48,8 @@ impl FileSync for Folder {
             let all = request.metadata().get_all(key).iter().map(|value| value.to_str().unwrap().to_owned());
             all.collect::<Vec<_>>()
         };
-        let (include, exclude) = (values("include-patterns"), values("exclude-patterns"));
+        let include = values("include-patterns");
+        let exclude = values("exclude-patterns");
         self.asked.lock().unwrap().push(format!("{:?} {include:?} {exclude:?}", values("dir-name")));
         let chosen = |path: &str| {
             let is = |patterns: &[String]| patterns.iter().any(|p| p == path || path.starts_with(&format!("{p}/")));
@@ -130,7 +131,8 @@ impl Lab {
             let _ = builder.serve_connection(TokioIo::new(theirs), service).await;
         });
         let methods = ["/moby.filesync.v1.FileSync/DiffCopy".to_owned()].into();
-        let (buildkit, announced) = (self.buildkit.clone(), Announced { id: id.to_owned(), methods });
+        let buildkit = self.buildkit.clone();
+        let announced = SessionInfo { id: id.to_owned(), methods };
         tokio::spawn(async move { buildkit.serve_session(announced, TokioIo::new(ours)).await });
         asked
     }

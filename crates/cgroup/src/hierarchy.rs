@@ -35,12 +35,12 @@ impl Hierarchy {
     /// Returns the hierarchies mounted below `/sys/fs/cgroup`, without duplicates.
     #[must_use]
     pub fn all() -> Vec<Self> {
-        Self::of_mounts(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
+        Self::parse_mountinfo(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
     }
 
-    fn of_mounts(mountinfo: &str) -> Vec<Self> {
+    fn parse_mountinfo(mountinfo: &str) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
-        for hierarchy in mountinfo.lines().filter_map(Self::of_mount) {
+        for hierarchy in mountinfo.lines().filter_map(Self::parse_mount_line) {
             // A later mount hides an earlier one at the same path. A hierarchy mounted twice is listed once.
             found.retain(|known| known.point != hierarchy.point);
             if !found.iter().any(|known| known.names == hierarchy.names) {
@@ -51,10 +51,11 @@ impl Hierarchy {
     }
 
     /// Parses a mountinfo line such as `34 32 0:31 / /sys/fs/cgroup/cpu rw,relatime - cgroup cgroup rw,cpu,cpuacct`.
-    fn of_mount(line: &str) -> Option<Self> {
+    fn parse_mount_line(line: &str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
         let mut mount = mount.split(' ').skip(3);
-        let (root, point) = (PathBuf::from(mount.next()?), PathBuf::from(mount.next()?));
+        let root = PathBuf::from(mount.next()?);
+        let point = PathBuf::from(mount.next()?);
         let mut file_system = file_system.split(' ');
         let names = match file_system.next()? {
             "cgroup2" => Vec::new(),
@@ -101,14 +102,16 @@ impl Hierarchy {
     /// hierarchy.
     pub(crate) fn directory_of_line(&self, line: &str) -> Option<PathBuf> {
         let mut parts = line.splitn(3, ':');
-        let (_, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);
-        let is_meant = match controllers {
+        let _ = parts.next()?;
+        let controllers = parts.next()?;
+        let path = parts.next()?;
+        let matches_task_image = match controllers {
             "" => self.names.is_empty(),
             controllers => controllers.split(',').all(|wanted| self.names.iter().any(|name| name == wanted)),
         };
         let path = Path::new(path);
         let below = path.strip_prefix(&self.root).or_else(|_| path.strip_prefix("/")).ok()?;
-        is_meant.then(|| self.point.join(below))
+        matches_task_image.then(|| self.point.join(below))
     }
 }
 
@@ -127,7 +130,7 @@ mod tests {
 
     #[test]
     fn hierarchies_are_known_by_what_they_control() {
-        let found = Hierarchy::of_mounts(HYBRID);
+        let found = Hierarchy::parse_mountinfo(HYBRID);
         let managed: Vec<bool> = found.iter().map(Hierarchy::is_managed).collect();
         assert_eq!(managed, [true, false, false, false]);
         assert_eq!(found[0].aliases().collect::<Vec<_>>(), ["cpu", "cpuacct"]);
@@ -142,14 +145,15 @@ mod tests {
 
     #[test]
     fn version_2_alone_is_managed() {
-        let found = Hierarchy::of_mounts("30 23 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n");
+        let found =
+            Hierarchy::parse_mountinfo("30 23 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n");
         assert!(found.len() == 1 && found[0].is_managed() && !found[0].is_version_1());
     }
 
     #[test]
     fn a_machine_that_is_a_container_sees_its_own_group_as_the_root() {
         let line = "33 32 0:30 /docker/x /sys/fs/cgroup/memory ro,relatime - cgroup cgroup rw,memory\n";
-        let found = Hierarchy::of_mounts(line);
+        let found = Hierarchy::parse_mountinfo(line);
         assert_eq!(
             found[0].directory_of_line("3:memory:/docker/x/skep/y"),
             Some("/sys/fs/cgroup/memory/skep/y".into())

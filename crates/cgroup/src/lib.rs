@@ -1,20 +1,20 @@
 //! The cgroup operations for a container that libcontainer does not cover. Supports cgroup v1 (including hybrid) and
 //! v2.
 //!
-//! * At start: creates a cgroup in each hierarchy that libcontainer skips ([`Visit`]).
+//! * At start: creates a cgroup in each hierarchy that libcontainer skips ([`TemporaryMembership`]).
 //! * At exit: detects OOM kills, kills leftover processes and removes the cgroups ([`Groups`]). The container's shim
 //!   does this, or the engine if the shim was killed.
 //! * Lists the CPUs available to containers ([`Processors`]).
 
 mod hierarchy;
+mod membership;
 mod out_of_memory;
 mod processors;
-mod visit;
 
 pub use hierarchy::Hierarchy;
-pub use out_of_memory::OutOfMemory;
+pub use membership::TemporaryMembership;
+pub use out_of_memory::OomWatcher;
 pub use processors::{Processors, reset_affinity};
-pub use visit::Visit;
 
 use nix::unistd::Pid;
 use std::fs;
@@ -29,9 +29,9 @@ const REMOVE_RETRY_MS: u64 = 2;
 const KILL_ROUNDS_MAX: u32 = 20;
 
 /// The cgroup file that moves a whole process. Writing `0` moves the writer with all its threads.
-const MEMBERS: &str = "cgroup.procs";
+const PROCS_FILE: &str = "cgroup.procs";
 /// The cgroup file that moves a single thread. Exists only in cgroup v1.
-const THREADS: &str = "tasks";
+const TASKS_FILE: &str = "tasks";
 
 /// The file to which a single-threaded process writes `0` to join a cgroup.
 ///
@@ -47,15 +47,15 @@ impl Entry {
     /// Returns the file for joining the cgroup in the directory `group`.
     #[must_use]
     pub fn of(group: &Path) -> Self {
-        let threads = group.join(THREADS);
+        let threads = group.join(TASKS_FILE);
         let is_version_2 = !threads.exists();
-        Self { file: if is_version_2 { group.join(MEMBERS) } else { threads }, is_version_2 }
+        Self { file: if is_version_2 { group.join(PROCS_FILE) } else { threads }, is_version_2 }
     }
 }
 
 /// Warms up the kernel's cgroup migration lock (see [`Entry`]), so that a process move within the next 10 ms or so does
 /// not wait. Blocks until the lock was acquired; changes no membership.
-pub fn prepare_moves() {
+pub fn warm_up_migration_lock() {
     static TURN: Mutex<()> = Mutex::new(());
     // One concurrent warm-up serves all callers.
     let Ok(_turn) = TURN.try_lock() else { return };
@@ -99,7 +99,7 @@ impl Groups {
     }
 
     fn member_files(&self) -> impl Iterator<Item = PathBuf> {
-        self.dirs.iter().map(|dir| dir.join(MEMBERS))
+        self.dirs.iter().map(|dir| dir.join(PROCS_FILE))
     }
 
     /// Returns the number of OOM kills in the cgroup.

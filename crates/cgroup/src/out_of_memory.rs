@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// Watches one cgroup for OOM kills.
 #[derive(Debug)]
-pub struct OutOfMemory {
+pub struct OomWatcher {
     groups: Groups,
     /// The number of kills already reported. `None` on cgroup v1, which needs no counter.
     known: Option<u64>,
@@ -18,28 +18,28 @@ pub struct OutOfMemory {
 }
 
 impl Groups {
-    /// Starts watching for OOM kills. The returned descriptor becomes readable when [`OutOfMemory::has_happened`]
+    /// Starts watching for OOM kills. The returned descriptor becomes readable when [`OomWatcher::take_oom_kill`]
     /// should be checked; the data read from it is meaningless.
     ///
     /// # Errors
     /// The cgroup has no memory controller or no longer exists.
-    pub fn watch_memory(self) -> io::Result<(OutOfMemory, OwnedFd)> {
+    pub fn watch_memory(self) -> io::Result<(OomWatcher, OwnedFd)> {
         let with = |name: &str| self.dirs().find(|dir| dir.join(name).exists()).map(Path::to_path_buf);
         if let Some(directory) = with("memory.oom_control") {
             let descriptor = watch_version_1(&directory)?;
-            return Ok((OutOfMemory { groups: self, known: None, directory }, descriptor));
+            return Ok((OomWatcher { groups: self, known: None, directory }, descriptor));
         }
         let directory = with("memory.events").ok_or(io::ErrorKind::NotFound)?;
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
         inotify.add_watch(&directory.join("memory.events"), AddWatchFlags::IN_MODIFY)?;
         let known = Some(self.oom_kills());
-        Ok((OutOfMemory { groups: self, known, directory }, inotify.as_fd().try_clone_to_owned()?))
+        Ok((OomWatcher { groups: self, known, directory }, inotify.as_fd().try_clone_to_owned()?))
     }
 }
 
-impl OutOfMemory {
+impl OomWatcher {
     /// Whether an OOM kill occurred since the last call.
-    pub fn has_happened(&mut self) -> bool {
+    pub fn take_oom_kill(&mut self) -> bool {
         match &mut self.known {
             // The v1 eventfd fires only for an OOM event or the cgroup's removal.
             None => self.directory.exists(),

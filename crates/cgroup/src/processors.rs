@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn the_own_affinity_does_not_change_the_available_processors() {
-        let (before, mut one) = (Processors::available(), CpuSet::new());
+        let before = Processors::available();
+        let mut one = CpuSet::new();
         one.set(nix::sched::sched_getcpu().unwrap()).unwrap();
         sched_setaffinity(Pid::from_raw(0), &one).unwrap();
         assert_eq!(Processors::available(), before);

@@ -1,11 +1,11 @@
 //! The HTTP client for the daemon's API.
 
 mod address;
-pub(crate) mod refusal;
+pub(crate) mod error_hints;
 mod ssh;
 pub(crate) mod tls;
 
-use crate::long_query::{self, Lengthened};
+use crate::long_query::{self, LongQueryWriter};
 use address::{Address, Transport};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use tokio_rustls::TlsConnector;
 use tokio_util::io::ReaderStream;
 
 /// Chunk size for streamed request bodies. It is large because every chunk has overhead on both sides.
-const PIECE_BYTES: usize = 128 * 1024;
+const CHUNK_BYTES: usize = 128 * 1024;
 /// Prefix of the error message for a user without permission on the socket.
 pub(crate) const FORBIDDEN: &str = "permission denied at the socket";
 const API_VERSION: u32 = 50;
@@ -33,7 +33,7 @@ const DEFAULT_HOST: &str = "unix:///run/skep/skep.sock";
 
 /// An error response from the daemon. Its `Display` adds a hint about what to do next, if one is known.
 #[derive(Debug, thiserror::Error)]
-#[error("Error response from daemon: {}", refusal::shown(message))]
+#[error("Error response from daemon: {}", error_hints::format_with_hint(message))]
 pub struct ApiError {
     pub status: u16,
     pub message: String,
@@ -49,7 +49,7 @@ pub struct Client {
     /// The API minor version used in requests (`/v1.N`).
     revision: u32,
     /// Whether this is a dry run, in which mutating requests are skipped.
-    only_asks: bool,
+    is_dry_run: bool,
     /// Whether a daemon warning has been printed. A command prints at most one, however many requests it makes.
     has_warned: Arc<AtomicBool>,
 }
@@ -76,19 +76,19 @@ impl Client {
             host,
             daemon: "the skep daemon",
             revision: API_VERSION,
-            only_asks: false,
+            is_dry_run: false,
             has_warned: Arc::default(),
         })
     }
 
     /// Returns a dry-run client, which skips mutating requests and returns an empty response for them.
-    pub(crate) fn without_changes(&self) -> Self {
-        Self { only_asks: true, ..self.clone() }
+    pub(crate) fn dry_run_client(&self) -> Self {
+        Self { is_dry_run: true, ..self.clone() }
     }
 
     /// Negotiates the API version with a Docker daemon, which may be older than this client. The version request itself
     /// uses the oldest API version, which every daemon supports.
-    pub(crate) async fn at_its_version(self) -> crate::Outcome<Self> {
+    pub(crate) async fn negotiate_docker_version(self) -> crate::Outcome<Self> {
         let oldest = Self { daemon: "Docker", revision: API_VERSION_OLDEST, ..self };
         let version = oldest.get("/version").await?;
         let latest = version["ApiVersion"].as_str().and_then(|version| version.strip_prefix("1.")?.parse().ok());
@@ -101,7 +101,7 @@ impl Client {
     }
 
     pub(crate) async fn connect(&self) -> anyhow::Result<Box<dyn Transport>> {
-        self.address.connect().await.map_err(|error| match self.address.forbidden(&error) {
+        self.address.connect().await.map_err(|error| match self.address.permission_hint(&error) {
             Some(reason) => anyhow!("{FORBIDDEN} {}: {reason}", self.host),
             None => {
                 let daemon = self.daemon;
@@ -133,8 +133,8 @@ impl Client {
         headers: &[(&str, String)],
         payload: Payload,
     ) -> crate::Outcome<Response<Incoming>> {
-        let (path, query) = long_query::take_out(path);
-        let transport = Lengthened::new(self.connect().await?, query);
+        let (path, query) = long_query::split_long_query(path);
+        let transport = LongQueryWriter::new(self.connect().await?, query);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(transport)).await.map_err(anyhow::Error::from)?;
         tokio::spawn(connection.with_upgrades());
@@ -154,13 +154,13 @@ impl Client {
             }
             Payload::Stream { reader, content_type } => {
                 request = request.header("Content-Type", content_type);
-                let pieces = ReaderStream::with_capacity(reader, PIECE_BYTES);
+                let pieces = ReaderStream::with_capacity(reader, CHUNK_BYTES);
                 let frames = futures_util::StreamExt::map(pieces, |chunk| chunk.map(Frame::data));
                 BodyExt::boxed(StreamBody::new(frames))
             }
         };
         let request = request.body(body).map_err(anyhow::Error::from)?;
-        let response = sender.send_request(request).await.with_context(|| self.address.closed())?;
+        let response = sender.send_request(request).await.with_context(|| self.address.closed_message())?;
         if let Some(text) = response.headers().get(WARNING).and_then(|value| warning(value.as_bytes()))
             && !self.has_warned.swap(true, Ordering::Relaxed)
         {
@@ -175,12 +175,12 @@ impl Client {
             .ok()
             .and_then(|value| value["message"].as_str().map(str::to_owned))
             .unwrap_or_else(|| String::from_utf8_lossy(&bytes).trim().to_owned());
-        Err(ApiError { status, message: Box::pin(self.with_names(message, &path)).await }.into())
+        Err(ApiError { status, message: Box::pin(self.replace_ids_with_names(message, &path)).await }.into())
     }
 
     /// Replaces object IDs in an error message with the objects' names, where those can be looked up.
-    async fn with_names(&self, mut message: String, typed: &str) -> String {
-        for (id, path) in refusal::ids(&message, typed) {
+    async fn replace_ids_with_names(&self, mut message: String, typed: &str) -> String {
+        for (id, path) in error_hints::ids(&message, typed) {
             let Ok(object) = self.get(&path).await else { continue };
             let names = [&object["Spec"]["Name"], &object["Name"], &object["Description"]["Hostname"]];
             if let Some(name) = names.into_iter().find_map(|name| name.as_str().filter(|name| !name.is_empty())) {
@@ -191,18 +191,18 @@ impl Client {
     }
 
     async fn value(&self, method: Method, path: &str, payload: Payload) -> crate::Outcome<Value> {
-        self.value_with(method, path, &[], payload).await
+        self.request_json(method, path, &[], payload).await
     }
 
     /// Sends a request with extra headers and parses the response as JSON.
-    pub(crate) async fn value_with(
+    pub(crate) async fn request_json(
         &self,
         method: Method,
         path: &str,
         headers: &[(&str, String)],
         payload: Payload,
     ) -> crate::Outcome<Value> {
-        if self.only_asks && method != Method::GET {
+        if self.is_dry_run && method != Method::GET {
             return Ok(Value::Null);
         }
         let response = self.send(method, path, headers, payload).await?;

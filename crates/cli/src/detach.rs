@@ -25,7 +25,7 @@ impl DetachKeys {
     }
 
     /// Returns the input to forward to the container. Input after a complete sequence is dropped.
-    pub(crate) fn filter(&mut self, input: &[u8]) -> Filtered {
+    pub(crate) fn filter(&mut self, input: &[u8]) -> FilteredInput {
         let mut passed = Vec::with_capacity(input.len());
         for &byte in input {
             if byte != self.keys[self.seen] {
@@ -38,16 +38,16 @@ impl DetachKeys {
                 passed.push(byte);
             }
             if self.seen == self.keys.len() {
-                return Filtered { passed, is_complete: true };
+                return FilteredInput { passed, is_complete: true };
             }
         }
-        Filtered { passed, is_complete: false }
+        FilteredInput { passed, is_complete: false }
     }
 }
 
 /// Terminal input with the detach sequence removed, and whether the sequence is complete.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Filtered {
+pub(crate) struct FilteredInput {
     pub(crate) passed: Vec<u8>,
     pub(crate) is_complete: bool,
 }

@@ -27,7 +27,7 @@ pub(crate) struct DockerConfig {
 
 /// Where a login was stored.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Kept {
+pub(crate) enum LoginStorage {
     WithHelper,
     /// Stored unencrypted in this config file.
     InFile(PathBuf),
@@ -113,13 +113,19 @@ impl DockerConfig {
     ///
     /// # Errors
     /// The helper fails, or the file cannot be written. The login is not stored then.
-    pub(crate) fn log_in(&mut self, registry: &str, username: &str, password: &str) -> anyhow::Result<Kept> {
-        let kept = self.keep(registry, username, password, &run_helper)?;
+    pub(crate) fn log_in(&mut self, registry: &str, username: &str, password: &str) -> anyhow::Result<LoginStorage> {
+        let kept = self.store_login(registry, username, password, &run_helper)?;
         self.write()?;
         Ok(kept)
     }
 
-    fn keep(&mut self, registry: &str, username: &str, password: &str, run: &Helper) -> anyhow::Result<Kept> {
+    fn store_login(
+        &mut self,
+        registry: &str,
+        username: &str,
+        password: &str,
+        run: &Helper,
+    ) -> anyhow::Result<LoginStorage> {
         let registry = registry_key(registry);
         let helper = self.helper(&registry);
         if let Some(program) = &helper {
@@ -133,7 +139,7 @@ impl DockerConfig {
         };
         let name = ["auths", "Auths"].into_iter().find(|name| self.content.get(name).is_some()).unwrap_or("auths");
         self.content[name][registry] = entry;
-        if helper.is_some() { Ok(Kept::WithHelper) } else { Ok(Kept::InFile(path()?)) }
+        if helper.is_some() { Ok(LoginStorage::WithHelper) } else { Ok(LoginStorage::InFile(path()?)) }
     }
 
     /// Removes a login. Returns `false` if there was none.
@@ -194,12 +200,12 @@ impl DockerConfig {
 }
 
 /// The configuration directory set by `--config`.
-static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+static CONFIG_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// Overrides the configuration directory for the rest of the process.
-pub(crate) fn use_folder(folder: PathBuf) {
+pub(crate) fn set_config_dir(folder: PathBuf) {
     // A process has only one command line, so a second call can be ignored.
-    let _ = FOLDER.set(folder);
+    let _ = CONFIG_DIR.set(folder);
 }
 
 fn path() -> anyhow::Result<PathBuf> {
@@ -211,7 +217,7 @@ fn path() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// Neither `DOCKER_CONFIG` nor `HOME` is set.
 pub(crate) fn folder() -> anyhow::Result<PathBuf> {
-    if let Some(folder) = FOLDER.get() {
+    if let Some(folder) = CONFIG_DIR.get() {
         return Ok(folder.clone());
     }
     let own = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
@@ -332,10 +338,10 @@ mod tests {
             assert_eq!(input, r#"{"Secret":"secret","ServerURL":"r","Username":"user"}"#);
             Ok(String::new())
         };
-        assert_eq!(config.keep("r", "user", "secret", &run).unwrap(), Kept::WithHelper);
+        assert_eq!(config.store_login("r", "user", "secret", &run).unwrap(), LoginStorage::WithHelper);
         assert_eq!(config.content, json!({"credsStore": "mine", "auths": {"r": {}}}));
         let refuses = |_: &str, _: &str, _: &str| Err(anyhow!("locked"));
-        assert!(config.keep("s", "user", "secret", &refuses).is_err());
+        assert!(config.store_login("s", "user", "secret", &refuses).is_err());
         assert_eq!(config.content["auths"], json!({"r": {}}));
     }
 

@@ -44,6 +44,7 @@ fn request(stream: &mut BufReader<std::net::TcpStream>) -> String {
     let mut body = vec![0; length.unwrap_or(0)];
     stream.read_exact(&mut body).unwrap();
     let mut words = lines[0].split_whitespace();
-    let (method, path) = (words.next().unwrap(), words.next().unwrap());
+    let method = words.next().unwrap();
+    let path = words.next().unwrap();
     format!("{} /{}", method.to_uppercase(), path.splitn(3, '/').last().unwrap())
 }

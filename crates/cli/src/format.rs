@@ -30,7 +30,7 @@ impl Listing<'_> {
     /// # Errors
     /// The template is malformed or uses a field that the rows lack.
     pub(crate) fn print(&self, format: &str, quiet: bool) -> Outcome {
-        let format = asked_for(format, &self.formats, quiet);
+        let format = effective_format(format, &self.formats, quiet);
         match format.as_str() {
             "" | "table" if quiet => self.rows.iter().for_each(|row| println!("{}", text(&row[self.id]))),
             "" | "table" => print!("{}", self.table()),
@@ -78,7 +78,7 @@ impl Listing<'_> {
 }
 
 /// Returns the `--format` value, falling back to the user's default for this list in `config.json`.
-pub(crate) fn asked_for(typed: &str, formats: &Formats, quiet: bool) -> String {
+pub(crate) fn effective_format(typed: &str, formats: &Formats, quiet: bool) -> String {
     let own = || DockerConfig::read().ok()?.setting(formats.setting);
     match typed.trim_matches(' ') {
         "" if !quiet && !formats.setting.is_empty() => own().unwrap_or_default(),
@@ -119,11 +119,11 @@ fn header_of(field: &str) -> String {
 
 /// Renders a table with Docker's column alignment. The last column is not padded.
 pub(crate) fn table(headers: &[String], rows: &[Vec<String>]) -> String {
-    table_with(headers, rows, COLUMN_WIDTH_MIN)
+    table_with_min_width(headers, rows, COLUMN_WIDTH_MIN)
 }
 
 /// Like [`table`], with a custom minimum column width.
-pub(crate) fn table_with(headers: &[String], rows: &[Vec<String>], width_min: usize) -> String {
+pub(crate) fn table_with_min_width(headers: &[String], rows: &[Vec<String>], width_min: usize) -> String {
     let count = headers.len();
     let mut widths: Vec<usize> = headers.iter().map(|h| h.width()).collect();
     for row in rows {
@@ -169,7 +169,7 @@ pub(crate) fn inspect(objects: &[(&str, bytes::Bytes)], format: &str) -> Outcome
     }
     let objects: Vec<&[u8]> = objects.iter().map(|(_, bytes)| &bytes[..]).collect();
     let list = [b"[", objects.join(&b","[..]).as_slice(), b"]"].concat();
-    println!("{}", if format == "json" { one_line(&list)? } else { indent(&list)? });
+    println!("{}", if format == "json" { minify(&list)? } else { indent(&list)? });
     Ok(())
 }
 
@@ -181,7 +181,7 @@ pub(crate) fn malformed(error: anyhow::Error) -> Failure {
 }
 
 /// Minifies JSON, preserving the field order.
-fn one_line(json: &[u8]) -> anyhow::Result<String> {
+fn minify(json: &[u8]) -> anyhow::Result<String> {
     let mut out = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     serde_transcode::transcode(&mut deserializer, &mut serde_json::Serializer::new(&mut out))

@@ -18,7 +18,7 @@ pub(crate) fn ago(text: &str, now: DateTime<Utc>) -> String {
 }
 
 /// Formats an RFC 3339 time like `2026-11-24 04:05:32.043089871 +0000 utc`.
-pub(crate) fn moment(text: &str) -> String {
+pub(crate) fn pretty_timestamp(text: &str) -> String {
     match DateTime::parse_from_rfc3339(text) {
         Ok(at) => at.with_timezone(&Utc).format("%Y-%m-%d %H:%M:%S%.f +0000 utc").to_string(),
         Err(_) => text.to_owned(),

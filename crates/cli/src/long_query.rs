@@ -7,14 +7,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-const ADDRESS_BYTES: usize = 60_000;
-const MARK: &str = "put-in-later";
+const URL_BYTES_MAX: usize = 60_000;
+const QUERY_PLACEHOLDER: &str = "put-in-later";
 
 /// If a URL is too long, replaces its query string with a placeholder. Returns the URL and the removed query.
-pub(crate) fn take_out(address: &str) -> (Cow<'_, str>, Option<String>) {
+pub(crate) fn split_long_query(address: &str) -> (Cow<'_, str>, Option<String>) {
     match address.split_once('?') {
-        Some((path, query)) if address.len() > ADDRESS_BYTES => {
-            (format!("{path}?{MARK}").into(), Some(query.to_owned()))
+        Some((path, query)) if address.len() > URL_BYTES_MAX => {
+            (format!("{path}?{QUERY_PLACEHOLDER}").into(), Some(query.to_owned()))
         }
         _ => (address.into(), None),
     }
@@ -22,26 +22,26 @@ pub(crate) fn take_out(address: &str) -> (Cow<'_, str>, Option<String>) {
 
 /// A connection wrapper that substitutes the real query string into the first write, which starts with the request
 /// line.
-pub(crate) struct Lengthened<T> {
+pub(crate) struct LongQueryWriter<T> {
     inner: T,
     query: Option<String>,
     /// The rewritten first write, the number of bytes sent so far, and its original length.
     first: Option<(Vec<u8>, usize, usize)>,
 }
 
-impl<T> Lengthened<T> {
+impl<T> LongQueryWriter<T> {
     pub(crate) fn new(inner: T, query: Option<String>) -> Self {
         Self { inner, query, first: None }
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Lengthened<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for LongQueryWriter<T> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Self { inner, query, first } = &mut *self;
         if let Some(query) = query.take() {
-            let mark = bytes.windows(MARK.len()).position(|found| found == MARK.as_bytes());
+            let mark = bytes.windows(QUERY_PLACEHOLDER.len()).position(|found| found == QUERY_PLACEHOLDER.as_bytes());
             let mark = mark.ok_or_else(|| io::Error::other("the request's line is not whole"))?;
-            let whole = [&bytes[..mark], query.as_bytes(), &bytes[mark + MARK.len()..]].concat();
+            let whole = [&bytes[..mark], query.as_bytes(), &bytes[mark + QUERY_PLACEHOLDER.len()..]].concat();
             *first = Some((whole, 0, bytes.len()));
         }
         let Some((whole, sent, length)) = first else { return Pin::new(inner).poll_write(context, bytes) };
@@ -81,7 +81,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Lengthened<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Lengthened<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for LongQueryWriter<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -99,10 +99,10 @@ mod tests {
     #[tokio::test]
     async fn the_whole_query_goes_out() {
         let long = format!("/build?a={}", "x".repeat(100_000));
-        let (address, query) = take_out(&long);
+        let (address, query) = split_long_query(&long);
         // A small buffer, to force many partial writes.
         let (ours, mut theirs) = tokio::io::duplex(1000);
-        let mut connection = Lengthened::new(ours, query);
+        let mut connection = LongQueryWriter::new(ours, query);
         let request = format!("POST {address} HTTP/1.1\r\n\r\n");
         let write = async {
             connection.write_all(request.as_bytes()).await.unwrap();
@@ -113,6 +113,6 @@ mod tests {
         let (read, ()) = tokio::join!(theirs.read_to_string(&mut found), write);
         read.unwrap();
         assert_eq!(found, format!("POST {long} HTTP/1.1\r\n\r\nbody"));
-        assert_eq!(take_out("/build?a=b"), ("/build?a=b".into(), None));
+        assert_eq!(split_long_query("/build?a=b"), ("/build?a=b".into(), None));
     }
 }

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 /// The exit code that a shell reports for a process killed by SIGPIPE.
-const CLOSED_PIPE: i32 = 128 + 13;
+const SIGPIPE_EXIT_CODE: i32 = 128 + 13;
 
 /// Like the standard `print!`, but exits instead of panicking on a closed pipe.
 macro_rules! print {
@@ -23,13 +23,13 @@ macro_rules! println {
 
 /// Like the standard `eprint!`, but ignores write errors, which cannot be reported anywhere.
 macro_rules! eprint {
-    ($($part:tt)*) => { $crate::output::complaint(format_args!($($part)*), "") };
+    ($($part:tt)*) => { $crate::output::write_stderr(format_args!($($part)*), "") };
 }
 
 /// Like the standard `eprintln!`, but ignores write errors.
 macro_rules! eprintln {
-    () => { $crate::output::complaint(format_args!("\n"), "") };
-    ($($part:tt)*) => { $crate::output::complaint(format_args!($($part)*), "\n") };
+    () => { $crate::output::write_stderr(format_args!("\n"), "") };
+    ($($part:tt)*) => { $crate::output::write_stderr(format_args!($($part)*), "\n") };
 }
 
 const STANDARD_OUTPUT: u8 = 0;
@@ -41,9 +41,9 @@ static DESTINATION: AtomicU8 = AtomicU8::new(STANDARD_OUTPUT);
 
 /// Guard that redirects printed output away from stdout until dropped. Used when a command runs another subcommand as a
 /// step and must keep its own stdout clean.
-pub(crate) struct Diverted;
+pub(crate) struct RedirectGuard;
 
-impl Diverted {
+impl RedirectGuard {
     pub(crate) fn to_standard_error() -> Self {
         DESTINATION.store(STANDARD_ERROR, Ordering::Relaxed);
         Self
@@ -55,7 +55,7 @@ impl Diverted {
     }
 }
 
-impl Drop for Diverted {
+impl Drop for RedirectGuard {
     fn drop(&mut self) {
         DESTINATION.store(STANDARD_OUTPUT, Ordering::Relaxed);
     }
@@ -63,8 +63,8 @@ impl Drop for Diverted {
 
 pub(crate) fn text(text: Arguments<'_>) {
     match DESTINATION.load(Ordering::Relaxed) {
-        STANDARD_OUTPUT => printed(io::stdout().write_fmt(text)),
-        STANDARD_ERROR => complaint(text, ""),
+        STANDARD_OUTPUT => exit_on_write_error(io::stdout().write_fmt(text)),
+        STANDARD_ERROR => write_stderr(text, ""),
         _ => {}
     }
 }
@@ -73,14 +73,14 @@ pub(crate) fn line(text: Arguments<'_>) {
     match DESTINATION.load(Ordering::Relaxed) {
         STANDARD_OUTPUT => {
             let mut out = io::stdout().lock();
-            printed(out.write_fmt(text).and_then(|()| out.write_all(b"\n")));
+            exit_on_write_error(out.write_fmt(text).and_then(|()| out.write_all(b"\n")));
         }
-        STANDARD_ERROR => complaint(text, "\n"),
+        STANDARD_ERROR => write_stderr(text, "\n"),
         _ => {}
     }
 }
 
-pub(crate) fn complaint(text: Arguments<'_>, end: &str) {
+pub(crate) fn write_stderr(text: Arguments<'_>, end: &str) {
     let mut out = io::stderr().lock();
     let _ = out.write_fmt(text).and_then(|()| out.write_all(end.as_bytes()));
 }
@@ -106,14 +106,14 @@ pub(crate) fn flush() -> Outcome {
 }
 
 #[expect(clippy::exit, reason = "hundreds of places print, and none has anything left to do without a reader")]
-fn printed(outcome: io::Result<()>) {
+fn exit_on_write_error(outcome: io::Result<()>) {
     let Err(error) = outcome else { return };
     std::process::exit(crate::exit_code(Err(failure(&error))));
 }
 
 fn failure(error: &io::Error) -> Failure {
     match error.kind() {
-        ErrorKind::BrokenPipe => Failure::Code(CLOSED_PIPE),
+        ErrorKind::BrokenPipe => Failure::Code(SIGPIPE_EXIT_CODE),
         _ => anyhow::anyhow!("cannot write to standard output: {error}").into(),
     }
 }

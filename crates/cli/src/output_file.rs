@@ -11,7 +11,7 @@ use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
 /// Maximum number of symlinks followed, as in the kernel.
-const LINKS_MAX: usize = 40;
+const SYMLINKS_MAX: usize = 40;
 
 /// The destination of a download. Dropping it before [`OutputFile::finish`] leaves an existing regular file unchanged.
 pub(crate) struct OutputFile {
@@ -65,7 +65,7 @@ impl OutputFile {
 /// Resolves symlinks, even if the final target does not exist yet.
 fn link_target(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
-    for _ in 0..LINKS_MAX {
+    for _ in 0..SYMLINKS_MAX {
         let Ok(next) = std::fs::read_link(&path) else { break };
         path = directory_of(&path).join(next);
     }
@@ -93,7 +93,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let [link, target] = ["link", "target"].map(|name| directory.path().join(name));
         std::os::unix::fs::symlink("target", &link).unwrap();
-        let (whole, broken) = (begin(&link, "whole").await, begin(&link, "bro").await);
+        let whole = begin(&link, "whole").await;
+        let broken = begin(&link, "bro").await;
         whole.finish(true).await.unwrap();
         drop(broken);
         assert!(link.is_symlink());

@@ -20,9 +20,9 @@ use tokio::io::{AsyncRead, DuplexStream, ReadBuf};
 use tokio_util::io::SyncIoBridge;
 
 /// Size of one write of the packing thread.
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Size of the buffer between the packing thread and the connection.
-const PIPE_BYTES: usize = 8 * PIECE_BYTES;
+const PIPE_BYTES: usize = 8 * CHUNK_BYTES;
 /// The extended attribute that holds an executable's file capabilities.
 const CAPABILITY_XATTR: &str = "security.capability";
 /// The kernel's size limit for one extended attribute.
@@ -45,7 +45,7 @@ pub(crate) struct Pack {
 
 /// A handle to the progress and error of the packing thread.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Packing(Arc<Progress>);
+pub(crate) struct PackProgress(Arc<Progress>);
 
 #[derive(Debug, Default)]
 struct Progress {
@@ -55,14 +55,14 @@ struct Progress {
 
 impl Pack {
     /// Starts packing on a dedicated thread. Returns the archive stream and a progress handle.
-    pub(crate) fn start(self) -> (Packed, Packing) {
+    pub(crate) fn start(self) -> (PackStream, PackProgress) {
         let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
         let mut writer = SyncIoBridge::new(writer);
-        let packing = Packing::default();
+        let packing = PackProgress::default();
         let progress = packing.clone();
         std::thread::spawn(move || {
-            let mut buffered = BufWriter::with_capacity(PIECE_BYTES, &mut writer);
-            let written = write(&self, Counted { inner: &mut buffered, progress: &progress });
+            let mut buffered = BufWriter::with_capacity(CHUNK_BYTES, &mut writer);
+            let written = write(&self, CountingWriter { inner: &mut buffered, progress: &progress });
             let written = written.and_then(|()| buffered.flush());
             drop(buffered);
             match written {
@@ -74,11 +74,11 @@ impl Pack {
             // Close the pipe only now, so that the reader can see any error at EOF.
             drop(writer);
         });
-        (Packed { pipe: reader, packing: packing.clone() }, packing)
+        (PackStream { pipe: reader, packing: packing.clone() }, packing)
     }
 }
 
-impl Packing {
+impl PackProgress {
     /// Bytes that were packed so far.
     pub(crate) fn bytes(&self) -> u64 {
         self.0.bytes.load(Ordering::Relaxed)
@@ -99,12 +99,12 @@ impl Packing {
 }
 
 /// The tar archive as an async stream.
-pub(crate) struct Packed {
+pub(crate) struct PackStream {
     pipe: DuplexStream,
-    packing: Packing,
+    packing: PackProgress,
 }
 
-impl AsyncRead for Packed {
+impl AsyncRead for PackStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut std::task::Context<'_>,
@@ -186,7 +186,7 @@ impl<W: Write> Walk<'_, W> {
             Err(error) if error.kind() == ErrorKind::NotFound && !relative.is_empty() => return Ok(()),
             other => other.map_err(|error| self.failed(path, &error))?,
         };
-        if self.is_excluded(relative) && !(seen.is_dir() && self.looks_into(relative)) {
+        if self.is_excluded(relative) && !(seen.is_dir() && self.must_descend(relative)) {
             return Ok(());
         }
         let kind = seen.file_type();
@@ -228,7 +228,7 @@ impl<W: Write> Walk<'_, W> {
         self.archive.append_data(&mut header, name, data)
     }
 
-    fn looks_into(&self, relative: &str) -> bool {
+    fn must_descend(&self, relative: &str) -> bool {
         let below = format!("{relative}/");
         self.pack.ignore.may_keep_below(relative) || self.pack.always.iter().any(|name| name.starts_with(&below))
     }
@@ -258,12 +258,12 @@ fn header(seen: &Metadata) -> io::Result<tar::Header> {
     Ok(header)
 }
 
-struct Counted<'a, W> {
+struct CountingWriter<'a, W> {
     inner: W,
-    progress: &'a Packing,
+    progress: &'a PackProgress,
 }
 
-impl<W: Write> Write for Counted<'_, W> {
+impl<W: Write> Write for CountingWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.inner.write(bytes)?;
         self.progress.0.bytes.fetch_add(written as u64, Ordering::Relaxed);

@@ -152,7 +152,8 @@ fn long_publish(text: &str) -> Result<Vec<Published>> {
 fn range(text: &str) -> Result<(u16, u16)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let port = |text: &str| text.parse::<u16>().map_err(|_| anyhow!("{text} is not a port"));
-    let (first, last) = (port(first)?, port(last)?);
+    let first = port(first)?;
+    let last = port(last)?;
     if last < first {
         bail!("{text} runs backwards");
     }
@@ -178,7 +179,10 @@ pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
         }
         return Ok(ports);
     }
-    let (mut target, mut published, mut protocol, mut mode) = (None, 0_u16, "tcp".to_owned(), "ingress".to_owned());
+    let mut target = None;
+    let mut published = 0_u16;
+    let mut protocol = "tcp".to_owned();
+    let mut mode = "ingress".to_owned();
     for (key, value) in fields(text)? {
         match key.as_str() {
             "target" => target = Some(value.parse::<u16>().map_err(|_| anyhow!("invalid target port ({value})"))?),

@@ -221,7 +221,7 @@ impl From<ProgressError> for crate::Failure {
 }
 
 /// Spawns a task that keeps the remote TTY the same size as the local terminal, until aborted.
-pub(crate) fn follow_size(client: Client, path: String) -> tokio::task::JoinHandle<()> {
+pub(crate) fn sync_tty_size(client: Client, path: String) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         let Ok(mut changed) = signal(SignalKind::window_change()) else { return };
         loop {

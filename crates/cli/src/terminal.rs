@@ -28,9 +28,9 @@ impl Drop for RawMode {
 }
 
 /// Disables terminal echo until dropped.
-pub(crate) struct Hidden(Termios);
+pub(crate) struct NoEcho(Termios);
 
-impl Hidden {
+impl NoEcho {
     /// Disables echo. Returns `None` if stdin is not a terminal.
     pub(crate) fn enter() -> Option<Self> {
         if !stdin().is_terminal() {
@@ -44,7 +44,7 @@ impl Hidden {
     }
 }
 
-impl Drop for Hidden {
+impl Drop for NoEcho {
     fn drop(&mut self) {
         // Nothing can be done if the terminal is gone.
         let _ = termios::tcsetattr(stdin(), SetArg::TCSANOW, &self.0);

@@ -22,9 +22,9 @@ const SERVICES: usize = 10;
 const BYTES_PER_TASK: u64 = 6_000;
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 
-struct Scatter(u128);
+struct ScatteredIds(u128);
 
-impl IdSource for Scatter {
+impl IdSource for ScatteredIds {
     fn next(&mut self) -> u128 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
         self.0.wrapping_mul(0xD6E8_FEB8_6659_FD93_D6E8_FEB8_6659_FD93)
@@ -94,7 +94,7 @@ impl Measured {
 
 /// Plans `tasks` tasks of a few services from nothing to ASSIGNED.
 fn measure(tasks: usize) -> Measured {
-    let mut ids = Scatter(7);
+    let mut ids = ScatteredIds(7);
     let nodes = tasks / TASKS_PER_NODE;
     let mut store = swarm(nodes, &mut ids);
     let keys: BTreeSet<Key> = (0..SERVICES).map(|n| create(&mut store, n, tasks / SERVICES, &mut ids)).collect();
@@ -117,7 +117,7 @@ fn measure(tasks: usize) -> Measured {
     Measured { tasks, nodes, planned, applied, again, snapshot_bytes_per_task, memory_bytes_per_task }
 }
 
-fn swarm(nodes: usize, ids: &mut Scatter) -> Store {
+fn swarm(nodes: usize, ids: &mut ScatteredIds) -> Store {
     let mut store = Store::default();
     let mut manager = Node { id: "node0".into(), role: Role::Manager, ..Node::default() };
     manager.spec.role = Role::Manager;
@@ -139,7 +139,7 @@ fn swarm(nodes: usize, ids: &mut Scatter) -> Store {
     store
 }
 
-fn create(store: &mut Store, number: usize, replicas: usize, ids: &mut Scatter) -> Key {
+fn create(store: &mut Store, number: usize, replicas: usize, ids: &mut ScatteredIds) -> Key {
     let mode = ServiceMode::Replicated { replicas: replicas as u64 };
     let mut spec = ServiceSpec { name: format!("service{number}"), mode, ..ServiceSpec::default() };
     spec.task.container.image = "registry.example.com/shop/front:1.2.3".into();
@@ -174,16 +174,16 @@ struct Clock(Instant, Option<Duration>);
 
 impl Clock {
     fn now() -> Self {
-        Self(Instant::now(), on_core())
+        Self(Instant::now(), thread_cpu_time())
     }
 
     fn elapsed(&self) -> Duration {
-        self.1.and_then(|before| on_core()?.checked_sub(before)).unwrap_or_else(|| self.0.elapsed())
+        self.1.and_then(|before| thread_cpu_time()?.checked_sub(before)).unwrap_or_else(|| self.0.elapsed())
     }
 }
 
 /// Returns this thread's CPU time from schedstat, if the kernel provides it.
-fn on_core() -> Option<Duration> {
+fn thread_cpu_time() -> Option<Duration> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
 }

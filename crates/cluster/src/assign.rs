@@ -128,7 +128,8 @@ fn peer_keys(store: &Store, state: &ClusterNetState) -> PeerKeys {
     for overlay_key in &cluster.overlay_keys {
         let root = hmac::Key::new(hmac::HMAC_SHA256, &overlay_key.key.0);
         for peer in &peers {
-            let (one, other) = (own.min(*peer), own.max(*peer));
+            let one = own.min(*peer);
+            let other = own.max(*peer);
             let key = hmac::sign(&root, format!("skep overlay between {one} and {other}").as_bytes());
             keys.entry(*peer).or_default().push(SecretBytes(key.as_ref().to_vec()));
         }
@@ -198,7 +199,8 @@ fn remotes(
         };
         let others = holders.into_iter().filter(|(node, _)| node.id != own.id);
         let endpoints = others.filter_map(|(node, addresses)| {
-            let (tunnel, mac) = (data_path_address(node)?, mac_of(*addresses.first()?));
+            let tunnel = data_path_address(node)?;
+            let mac = mac_of(*addresses.first()?);
             Some(RemoteEndpoint { addresses, mac, tunnel })
         });
         remotes.insert(network.id.clone(), endpoints.collect());
@@ -206,17 +208,17 @@ fn remotes(
     remotes
 }
 
-type Addressed<'a> = (&'a Arc<Node>, Vec<IpAddr>);
+type NodeAddresses<'a> = (&'a Arc<Node>, Vec<IpAddr>);
 
 /// Returns the load balancer addresses of `nodes` on a network, in time proportional to `nodes` rather than to the
 /// network's size.
-fn balancers<'a>(store: &'a Store, network: &ClusterNetwork, nodes: &BTreeSet<&NodeId>) -> Vec<Addressed<'a>> {
+fn balancers<'a>(store: &'a Store, network: &ClusterNetwork, nodes: &BTreeSet<&NodeId>) -> Vec<NodeAddresses<'a>> {
     let nodes = nodes.iter().filter_map(|id| store.node(id.as_str()));
     nodes.map(|node| (node, balancer_addresses(node, network))).collect()
 }
 
 /// Returns all load balancers, tasks and containers that have addresses on a network, each with its node.
-fn holders<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<Addressed<'a>> {
+fn holders<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<NodeAddresses<'a>> {
     let used = store.addresses(network.id.as_str()).into_iter().flatten();
     let holders = used.filter_map(|(address, holder)| {
         let (node, addresses) = match holder {
@@ -225,13 +227,13 @@ fn holders<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<Addressed<'a>>
                 (node, balancer_addresses(node, network))
             }
             Holder::Task(id) => {
-                let task = store.task(id).filter(|task| has_legs(task))?;
+                let task = store.task(id).filter(|task| may_have_endpoints(task))?;
                 let legs = task.attachments.iter().filter(|leg| leg.network == network.id);
                 let addresses = legs.flat_map(|leg| leg.addresses.iter().map(IpNet::addr)).collect();
                 (store.node(task.node_id.as_str())?, addresses)
             }
             Holder::Container { node, attachment } => {
-                let (node, leg) = container_leg(store, node, attachment)?;
+                let (node, leg) = find_container_attachment(store, node, attachment)?;
                 (node, leg.addresses.iter().map(IpNet::addr).collect())
             }
             Holder::Service(_) => return None,
@@ -242,7 +244,11 @@ fn holders<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<Addressed<'a>>
     holders.collect()
 }
 
-fn container_leg<'a>(store: &'a Store, node: &str, id: &str) -> Option<(&'a Arc<Node>, &'a ContainerAttachment)> {
+fn find_container_attachment<'a>(
+    store: &'a Store,
+    node: &str,
+    id: &str,
+) -> Option<(&'a Arc<Node>, &'a ContainerAttachment)> {
     let node = store.node(node)?;
     node.container_attachments.get(id).map(|leg| (node, leg))
 }
@@ -266,7 +272,7 @@ fn node_addresses(store: &Store, own: &Node, serving: &BTreeSet<&NodeId>) -> BTr
 fn serving_nodes(store: &Store) -> BTreeSet<&NodeId> {
     let services = store.publishing_services().into_iter();
     let tasks = services.flat_map(|service| store.tasks_of_service(service.id.as_str()));
-    tasks.filter(|task| has_legs(task)).map(|task| &task.node_id).collect()
+    tasks.filter(|task| may_have_endpoints(task)).map(|task| &task.node_id).collect()
 }
 
 /// Returns the networks whose endpoints affect a node: those of its containers, and the ingress network if it serves a
@@ -289,14 +295,14 @@ pub(crate) fn is_published(service: &Service) -> bool {
 }
 
 /// Whether the task's container may exist and hold its addresses: from assignment until termination.
-pub(crate) fn has_legs(task: &Task) -> bool {
+pub(crate) fn may_have_endpoints(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
 
 /// Names, virtual addresses and backends of the services on a network.
 fn services_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
     let mut found = Vec::new();
-    let owners = owners_on(store, network);
+    let owners = services_with_tasks_on(store, network);
     for service in store.services() {
         let config = service.spec.task.networks.iter().find(|config| config.target == network.id.as_str());
         if config.is_none() && !owners.contains(service.id.as_str()) {
@@ -338,7 +344,7 @@ fn containers_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService>
     // A container appears once per address, so deduplicate.
     let ids: BTreeSet<(&str, &str)> = ids.collect();
     let found = ids.into_iter().filter_map(|(node, attachment)| {
-        let (node, leg) = container_leg(store, node, attachment)?;
+        let (node, leg) = find_container_attachment(store, node, attachment)?;
         let (name, aliases) = leg.names.split_first().filter(|_| node.status.state != NodeState::Down)?;
         let backend = |net: &IpNet| Backend {
             task: attachment.into(),
@@ -362,7 +368,7 @@ fn containers_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService>
 }
 
 /// Ids of services with a task on a network.
-fn owners_on<'a>(store: &'a Store, network: &ClusterNetwork) -> BTreeSet<&'a str> {
+fn services_with_tasks_on<'a>(store: &'a Store, network: &ClusterNetwork) -> BTreeSet<&'a str> {
     let holders = store.addresses(network.id.as_str()).into_iter().flat_map(BTreeMap::values);
     let tasks = holders.filter_map(|holder| match holder {
         Holder::Task(id) => store.task(id),
@@ -394,7 +400,8 @@ fn backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<Backen
 pub(crate) fn container_aliases(task: &Task) -> Vec<String> {
     let Some(container) = &task.status.container else { return Vec::new() };
     let is_label = |name: &str| !name.is_empty() && name.len() <= LABEL_LENGTH_MAX && !name.contains('.');
-    let (short_id, hostname) = (container.container_id.short(), container.hostname.as_str());
+    let short_id = container.container_id.short();
+    let hostname = container.hostname.as_str();
     let hostname = Some(hostname).filter(|name| is_label(name) && *name != short_id);
     std::iter::once(short_id).chain(hostname).map(str::to_owned).collect()
 }

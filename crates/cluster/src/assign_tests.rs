@@ -93,7 +93,8 @@ fn a_node_knows_the_remote_endpoints_of_its_own_networks_only() {
         web.task.networks.push(NetworkAttachmentConfig { target: name.into(), ..Default::default() });
         web
     };
-    let (everywhere, alone) = (world.create(service("one", 3)), world.create(service("two", 1)));
+    let everywhere = world.create(service("one", 3));
+    let alone = world.create(service("two", 1));
     world.work();
     let lonely = world.running(&alone)[0].clone();
     let state = |world: &World, node: &NodeId| assignments(&world.store, node).network;
@@ -113,7 +114,8 @@ fn a_node_knows_the_remote_endpoints_of_its_own_networks_only() {
         assert!(!state.remotes.contains_key(mesh), "nobody serves a port");
         assert!(state.networks.iter().any(|n| n.id == *mesh && matches!(n.kind, NetworkKind::Mesh { .. })));
     }
-    let (first, gone) = (world.running(&everywhere)[0].clone(), world.running(&everywhere)[1].clone());
+    let first = world.running(&everywhere)[0].clone();
+    let gone = world.running(&everywhere)[1].clone();
     let address = gone.attachments[0].addresses[0].addr();
     let knows = |world: &World| {
         let state = state(world, &first.node_id);
@@ -135,7 +137,8 @@ fn on_a_network_with_ipv6_everybody_has_an_address_of_each_family() {
     web.task.networks.push(NetworkAttachmentConfig { target: "net".into(), ..Default::default() });
     let service = world.create(web);
     world.work();
-    let (tasks, network) = (world.running(&service), world.store.network(id.as_str()).unwrap().clone());
+    let tasks = world.running(&service);
+    let network = world.store.network(id.as_str()).unwrap().clone();
     let subnets: Vec<IpNet> = network.spec.ipam.iter().filter_map(|config| config.subnet).collect();
     assert!(matches!(subnets[..], [IpNet::V4(_), IpNet::V6(v6)] if v6.addr().octets()[0] == 0xfd));
     let is_dual = |list: &[IpAddr]| list.len() == 2 && subnets.iter().zip(list).all(|(net, ip)| net.contains(ip));
@@ -259,7 +262,8 @@ fn a_node_gets_only_the_secrets_of_its_own_tasks() {
         world.apply(writes).unwrap();
         id
     };
-    let (secret_id, _) = (secret("password"), secret("bucket"));
+    let secret_id = secret("password");
+    let _ = secret("bucket");
     let mut db = spec("db", 1);
     let mut reference = SecretReference { secret_id, secret_name: "password".into(), ..SecretReference::default() };
     reference.file.name = "password".into();

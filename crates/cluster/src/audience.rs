@@ -1,7 +1,7 @@
 //! Determines which nodes a command affects, so that only their assignment streams are woken. Must account for every
 //! input of [`crate::assign`].
 
-use crate::assign::{container_aliases, has_legs, is_published, is_starting, takes_new_connections};
+use crate::assign::{container_aliases, is_published, is_starting, may_have_endpoints, takes_new_connections};
 use crate::command::{Command, Key, Kind};
 use crate::https::has_routes;
 use crate::store::Store;
@@ -31,10 +31,10 @@ pub struct Audience {
 
 /// The previous state of the objects that a command changes.
 #[derive(Debug, Default)]
-pub struct Before(Vec<(Key, Known)>);
+pub struct PreviousObjects(Vec<(Key, PreviousObject)>);
 
 #[derive(Debug)]
-enum Known {
+enum PreviousObject {
     Node(Option<Arc<Node>>),
     Service(Option<Arc<Service>>),
     Task(Option<Arc<Task>>),
@@ -46,17 +46,17 @@ enum Known {
     Volume,
 }
 
-impl Before {
+impl PreviousObjects {
     /// Captures the objects that `command` writes. Must be called before the command is applied.
     pub fn of(store: &Store, command: &Command) -> Self {
         let known = |key: &Key| match key.kind {
-            Kind::Node => Known::Node(store.node(&key.id).cloned()),
-            Kind::Service => Known::Service(store.service(&key.id).cloned()),
-            Kind::Task => Known::Task(store.task(&key.id).cloned()),
-            Kind::Network => Known::Network(store.network(&key.id).cloned()),
-            Kind::Secret | Kind::Config | Kind::Unknown => Known::File(store.get(key).is_some()),
-            Kind::Cluster => Known::Cluster,
-            Kind::Volume => Known::Volume,
+            Kind::Node => PreviousObject::Node(store.node(&key.id).cloned()),
+            Kind::Service => PreviousObject::Service(store.service(&key.id).cloned()),
+            Kind::Task => PreviousObject::Task(store.task(&key.id).cloned()),
+            Kind::Network => PreviousObject::Network(store.network(&key.id).cloned()),
+            Kind::Secret | Kind::Config | Kind::Unknown => PreviousObject::File(store.get(key).is_some()),
+            Kind::Cluster => PreviousObject::Cluster,
+            Kind::Volume => PreviousObject::Volume,
         };
         let keys = command.writes.iter().map(crate::command::Write::key);
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
@@ -67,19 +67,25 @@ impl Before {
         let mut audience = Audience::default();
         for (key, known) in &self.0 {
             match known {
-                Known::Volume => {}
-                Known::Node(old) => audience.add_node(after, &key.id, old.as_deref()),
-                Known::Service(old) => audience.add_service(old.as_deref(), after.service(&key.id).map(|s| &**s)),
-                Known::Task(old) => audience.add_task(after, old.as_deref(), after.task(&key.id).map(|t| &**t)),
-                Known::Network(old) => audience.add_network(old.as_deref(), after.network(&key.id).map(|n| &**n)),
+                PreviousObject::Volume => {}
+                PreviousObject::Node(old) => audience.add_node(after, &key.id, old.as_deref()),
+                PreviousObject::Service(old) => {
+                    audience.add_service(old.as_deref(), after.service(&key.id).map(|s| &**s))
+                }
+                PreviousObject::Task(old) => {
+                    audience.add_task(after, old.as_deref(), after.task(&key.id).map(|t| &**t))
+                }
+                PreviousObject::Network(old) => {
+                    audience.add_network(old.as_deref(), after.network(&key.id).map(|n| &**n))
+                }
                 // No node has a new one yet, and tasks that use it cause their own change. But every proxy needs the
                 // HTTPS secrets.
-                Known::File(was_there) => {
+                PreviousObject::File(was_there) => {
                     let is_for_https =
                         after.secret(&key.id).is_some_and(|new| new.spec.name.starts_with(SECRETS_PREFIX));
                     audience.everyone |= *was_there || is_for_https;
                 }
-                Known::Cluster => {
+                PreviousObject::Cluster => {
                     audience.everyone = true;
                     audience.all_sessions = true;
                 }
@@ -104,19 +110,19 @@ impl Audience {
         let new = after.node(id).map(|node| &**node);
         self.nodes.insert(id.into());
         self.sessions.insert(id.into());
-        self.all_sessions |= old.and_then(manager_face) != new.and_then(manager_face);
+        self.all_sessions |= old.and_then(manager_fields) != new.and_then(manager_fields);
         if old.map(|node| &node.container_attachments) != new.map(|node| &node.container_attachments) {
             let legs = old.into_iter().chain(new).flat_map(|node| node.container_attachments.values());
             self.networks.extend(legs.map(|leg| leg.network.clone()));
         }
-        if old.map(node_face) == new.map(node_face) {
+        if old.map(visible_node_fields) == new.map(visible_node_fields) {
             return;
         }
         for node in old.into_iter().chain(new) {
             self.networks.extend(node.attachments.keys().chain(node.attachments_ipv6.keys()).cloned());
         }
-        for task in after.tasks_of_node(id).filter(|task| has_legs(task)) {
-            self.add_face(after, task);
+        for task in after.tasks_of_node(id).filter(|task| may_have_endpoints(task)) {
+            self.add_task_observers(after, task);
         }
     }
 
@@ -124,13 +130,13 @@ impl Audience {
         for task in old.into_iter().chain(new).filter(|task| !task.node_id.is_empty()) {
             self.nodes.insert(task.node_id.clone());
         }
-        if old.map(task_face) != new.map(task_face) {
-            old.into_iter().chain(new).for_each(|task| self.add_face(after, task));
+        if old.map(visible_task_fields) != new.map(visible_task_fields) {
+            old.into_iter().chain(new).for_each(|task| self.add_task_observers(after, task));
         }
     }
 
     /// Adds the nodes that can see this task through its networks, ports or routes.
-    fn add_face(&mut self, after: &Store, task: &Task) {
+    fn add_task_observers(&mut self, after: &Store, task: &Task) {
         self.networks.extend(task.attachments.iter().map(|leg| leg.network.clone()));
         let service = after.service(task.service_id.as_str());
         self.everyone |= !task.endpoint.ports.is_empty()
@@ -176,24 +182,24 @@ impl Audience {
 }
 
 /// Returns the fields that make a node a manager, or are about to; `None` for a worker.
-fn manager_face(node: &Node) -> Option<impl PartialEq + use<'_>> {
+fn manager_fields(node: &Node) -> Option<impl PartialEq + use<'_>> {
     let is_manager = node.manager_status.is_some() || node.role == Role::Manager || node.spec.role == Role::Manager;
     is_manager.then_some((&node.manager_status, node.role, node.spec.role))
 }
 
 /// Returns the fields of a node that are visible to other nodes.
-fn node_face(node: &Node) -> impl PartialEq + use<'_> {
+fn visible_node_fields(node: &Node) -> impl PartialEq + use<'_> {
     let addresses = &node.description.addresses;
     let attachments = (&node.attachments, &node.attachments_ipv6);
     (&node.data_path_address, addresses, attachments, node.status.state == NodeState::Down)
 }
 
 /// Returns the fields of a task that are visible to other nodes.
-fn task_face(task: &Task) -> impl PartialEq + use<'_> {
+fn visible_task_fields(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
     let has_names = status.state == TaskState::Running || is_starting(task);
     let aliases = has_names.then(|| (status.state, container_aliases(task)));
-    (status.has_ipv6(), has_legs(task), aliases, takes_new_connections(task), &task.attachments)
+    (status.has_ipv6(), may_have_endpoints(task), aliases, takes_new_connections(task), &task.attachments)
 }
 
 #[cfg(test)]
@@ -226,15 +232,17 @@ mod tests {
             let keys: BTreeSet<Key> =
                 kinds.into_iter().flat_map(|kind| keys(&before, kind).chain(keys(after, kind))).collect();
             let known = |key: &Key| match key.kind {
-                Kind::Node => Known::Node(before.node(&key.id).cloned()),
-                Kind::Service => Known::Service(before.service(&key.id).cloned()),
-                Kind::Task => Known::Task(before.task(&key.id).cloned()),
-                Kind::Network => Known::Network(before.network(&key.id).cloned()),
-                Kind::Volume => Known::Volume,
-                Kind::Secret | Kind::Config | Kind::Cluster | Kind::Unknown => Known::File(before.get(key).is_some()),
+                Kind::Node => PreviousObject::Node(before.node(&key.id).cloned()),
+                Kind::Service => PreviousObject::Service(before.service(&key.id).cloned()),
+                Kind::Task => PreviousObject::Task(before.task(&key.id).cloned()),
+                Kind::Network => PreviousObject::Network(before.network(&key.id).cloned()),
+                Kind::Volume => PreviousObject::Volume,
+                Kind::Secret | Kind::Config | Kind::Cluster | Kind::Unknown => {
+                    PreviousObject::File(before.get(key).is_some())
+                }
             };
             let changed = keys.into_iter().filter(|key| before.get(key) != after.get(key));
-            let audience = Before(changed.map(|key| (key.clone(), known(&key))).collect()).audience(after);
+            let audience = PreviousObjects(changed.map(|key| (key.clone(), known(&key))).collect()).audience(after);
             for number in 1..=NODES {
                 let node = NodeId(format!("n{number}"));
                 let interests: BTreeSet<NetworkId> = networks_of_interest(&before, &node);
@@ -352,12 +360,12 @@ mod tests {
         let secret = SecretSpec { name: "key".into(), data: b"x".to_vec(), ..SecretSpec::default() };
         let (id, writes) = crate::edit::create_secret(&world.store, secret.clone(), &mut world.ids).unwrap();
         let command = Command { writes, ..Command::default() };
-        assert!(Before::of(&world.store, &command).audience(&world.store).is_empty());
+        assert!(PreviousObjects::of(&world.store, &command).audience(&world.store).is_empty());
         world.apply(command.writes).unwrap();
         let version = world.store.secret(id.as_str()).unwrap().meta.version;
         let changed = SecretSpec { data: b"y".to_vec(), ..secret };
         let writes = crate::edit::update_secret(&world.store, &id, version, changed).unwrap();
         let command = Command { writes, ..Command::default() };
-        assert!(Before::of(&world.store, &command).audience(&world.store).everyone);
+        assert!(PreviousObjects::of(&world.store, &command).audience(&world.store).everyone);
     }
 }

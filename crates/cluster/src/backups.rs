@@ -79,7 +79,7 @@ pub(crate) fn follow_plan(service: &mut Service, before: Option<&ServiceSpec>, n
     };
     let status = service.backup.get_or_insert_with(|| BackupStatus { tried_at: now, ..BackupStatus::default() });
     // The change may have fixed the problem, so retry a failed backup after the shortest delay.
-    if before.and_then(plan_of).is_none_or(|before| !before.does_the_same_as(&plan)) {
+    if before.and_then(plan_of).is_none_or(|before| !before.is_equivalent_to(&plan)) {
         status.failures = status.failures.min(1);
     }
 }
@@ -87,7 +87,7 @@ pub(crate) fn follow_plan(service: &mut Service, before: Option<&ServiceSpec>, n
 impl BackupPlan {
     /// Whether both plans write the same backups to the same destination, ignoring their schedules.
     #[must_use]
-    pub fn does_the_same_as(&self, other: &Self) -> bool {
+    pub fn is_equivalent_to(&self, other: &Self) -> bool {
         (&self.to, &self.secret, &self.command) == (&other.to, &other.secret, &other.command)
     }
 }

@@ -143,7 +143,8 @@ fn device(text: &str) -> Result<DeviceMapping, String> {
     if !is_cdi && !is_path {
         return Err(format!("label {DEVICES}: {text:?} is not /dev/NAME[:/dev/INSIDE][:rwm] or vendor.com/class=NAME"));
     }
-    let (path_on_host, path_in_container) = (host.to_owned(), inside.to_owned());
+    let path_on_host = host.to_owned();
+    let path_in_container = inside.to_owned();
     Ok(DeviceMapping { path_on_host, path_in_container, cgroup_permissions: access.to_owned(), unknown: Unknown::NONE })
 }
 
@@ -279,7 +280,8 @@ pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
     let Some(pattern) = get(labels, BACKUP) else { return Ok(None) };
     let text = |key: &str| get(labels, key).unwrap_or_default().to_owned();
     let timetable = Timetable::parse(pattern, &text(ZONE)).map_err(|reason| format!("label {BACKUP}: {reason}"))?;
-    let (to, secret) = (text(BACKUP_TO), text(BACKUP_SECRET));
+    let to = text(BACKUP_TO);
+    let secret = text(BACKUP_SECRET);
     let is_url = to.starts_with("https://") || to.starts_with("http://");
     // Do not quote the value: it may contain a password.
     if !to.starts_with('/') && (!is_url || to.contains('@')) {

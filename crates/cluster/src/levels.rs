@@ -74,7 +74,7 @@ fn nodes_below(store: &Store, level: Level) -> Option<String> {
 }
 
 /// Explains why a node of this `level` is incompatible with the swarm, or returns `None` if it is compatible.
-pub fn misfit(store: &Store, level: Level, oldest_peer: Level) -> Option<String> {
+pub fn incompatibility(store: &Store, level: Level, oldest_peer: Level) -> Option<String> {
     let needed = in_use(store).max(Level::OLDEST_PEER);
     if level < needed {
         return Some(format!("skep {level} is too old for this swarm, which needs {needed}: upgrade the node"));
@@ -83,9 +83,9 @@ pub fn misfit(store: &Store, level: Level, oldest_peer: Level) -> Option<String>
     Some(format!("skep {level} is too new for this swarm: first upgrade {old} to {oldest_peer}"))
 }
 
-/// Like [`misfit`], for the level that a node has reported.
-pub(crate) fn misfit_of(store: &Store, node: &Node) -> Option<String> {
-    misfit(store, node.level()?, node.description.oldest_peer)
+/// Like [`incompatibility`], for the level that a node has reported.
+pub(crate) fn incompatibility_of(store: &Store, node: &Node) -> Option<String> {
+    incompatibility(store, node.level()?, node.description.oldest_peer)
 }
 
 /// If the service has settings from a newer version, explains why this manager must not plan or change it.
@@ -149,8 +149,8 @@ mod tests {
     fn a_node_too_new_while_another_is_below_its_oldest_peer() {
         let mut world = World::with_nodes(1);
         runs(&mut world, "n1", "0.2.0");
-        assert_eq!(misfit(&world.store, Level(1, 0), Level(0, 2)), None);
-        let told = misfit(&world.store, Level(1, 0), Level(0, 5)).unwrap();
+        assert_eq!(incompatibility(&world.store, Level(1, 0), Level(0, 2)), None);
+        let told = incompatibility(&world.store, Level(1, 0), Level(0, 5)).unwrap();
         assert_eq!(told, "skep 1.0 is too new for this swarm: first upgrade n1 (0.2) to 0.5");
     }
 

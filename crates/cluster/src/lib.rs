@@ -9,7 +9,6 @@ pub mod audience;
 pub mod backups;
 pub mod command;
 pub mod edit;
-mod former;
 pub mod https;
 pub mod ids;
 pub mod labels;
@@ -17,6 +16,7 @@ pub mod levels;
 mod object;
 mod overlay;
 pub mod plan;
+mod previous_versions;
 mod runs;
 pub mod store;
 

@@ -6,7 +6,7 @@ use crate::plan::{Plan, plan};
 use crate::store::{Applied, Rejection, Store};
 use crate::{assign, edit};
 use skep_model::id::{NodeId, ServiceId};
-use skep_model::node::{AttachmentWish, Availability, Node, NodeDescription, NodeState, Platform, Role};
+use skep_model::node::{AttachmentRequest, Availability, Node, NodeDescription, NodeState, Platform, Role};
 use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::task::{Task, TaskContainerStatus, TaskState, TaskStatus};
 use skep_model::{Result, Timestamp};
@@ -134,7 +134,10 @@ impl World {
     pub(crate) fn request_attachments(&mut self, node: &str, network: &str, count: usize) {
         let wish = |number| {
             let name = format!("{node}-{number}");
-            (name.as_str().into(), AttachmentWish { network: network.into(), names: vec![name], ..Default::default() })
+            (
+                name.as_str().into(),
+                AttachmentRequest { network: network.into(), names: vec![name], ..Default::default() },
+            )
         };
         let wishes = (0..count).map(wish).collect();
         let (attached, writes) = crate::edit::set_attachments(&self.store, &node.into(), &wishes).unwrap();

@@ -13,7 +13,7 @@ use std::time::Duration;
 const PATTERN_LENGTH_MAX: usize = 1024;
 
 /// The first level that accepts the spellings that [`notation::rewrite`] normalises.
-const REWRITING: Level = Level(0, 4);
+const EXTENDED_SYNTAX_LEVEL: Level = Level(0, 4);
 
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
@@ -62,7 +62,7 @@ impl Timetable {
     /// Returns the lowest level whose managers can parse a pattern.
     pub(crate) fn level(pattern: &str) -> Level {
         let is_rewritten = Self::parse_plain(pattern, "").is_err() && Self::parse(pattern, "").is_ok();
-        if is_rewritten { REWRITING } else { Level::INVENTORIES }
+        if is_rewritten { EXTENDED_SYNTAX_LEVEL } else { Level::INVENTORIES }
     }
 
     /// Reads exactly the notation of level 0.3.

@@ -25,14 +25,14 @@ type Result<T> = std::result::Result<T, (usize, String)>;
 /// # Errors
 /// Returns the line number and a message.
 pub fn variables(text: &str, outside: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
-    over(text, outside, &BTreeMap::new())
+    variables_with_fallback(text, outside, &BTreeMap::new())
 }
 
 /// Like [`variables`], but references also fall back to `below`, the variables of earlier files.
 ///
 /// # Errors
 /// Returns the line number and a message.
-pub(crate) fn over(
+pub(crate) fn variables_with_fallback(
     text: &str,
     outside: &BTreeMap<String, String>,
     below: &BTreeMap<String, String>,
@@ -197,8 +197,8 @@ mod tests {
         check("V='a' # b\nW=c", "a");
         assert_eq!(variables("OUT\nNOWHERE", &outside).unwrap(), outside, "a name alone has the value from outside");
         let below = BTreeMap::from([("A".to_owned(), "below".to_owned())]);
-        assert_eq!(over("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["V"], "below");
-        assert_eq!(over("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["W"], "own");
+        assert_eq!(variables_with_fallback("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["V"], "below");
+        assert_eq!(variables_with_fallback("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["W"], "own");
         assert!(variables("hello world", &outside).unwrap_err().1.starts_with("key cannot contain a space"));
         let said = variables("KEY=-----BEGIN\nc2VjcmV0/x==\n", &outside).unwrap_err();
         assert_eq!(said, (2, "unexpected character \"/\" in variable name".to_owned()), "the key itself is not shown");

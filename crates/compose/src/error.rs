@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// Error messages longer than this are truncated.
-const MESSAGE_LETTERS_MAX: usize = 500;
+const MESSAGE_CHARS_MAX: usize = 500;
 
 /// A position in a file, with 1-based line and column.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Error {
     /// Creates an error at a position. Long messages are cut, since they may quote the file.
     pub(crate) fn at(position: &Position, message: impl Into<String>) -> Self {
         let mut message = message.into();
-        if let Some((end, _)) = message.char_indices().nth(MESSAGE_LETTERS_MAX) {
+        if let Some((end, _)) = message.char_indices().nth(MESSAGE_CHARS_MAX) {
             message.truncate(end);
             message.push('…');
         }

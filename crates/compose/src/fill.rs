@@ -19,8 +19,8 @@ pub(crate) fn labels(service: &mut Node, files: &dyn Files) -> Result<()> {
     for file in service.get("label_file").map_or(&[][..], Node::items) {
         let path = file.as_text().unwrap_or_default();
         let text = read_text(files, Path::new(&path), FILE_BYTES_MAX)
-            .map_err(|error| file.wrong(&format!("label file {error}")))?;
-        let found = dotenv::literal(&text).map_err(|(line, message)| broken(&path, line, &message))?;
+            .map_err(|error| file.error_here(&format!("label file {error}")))?;
+        let found = dotenv::literal(&text).map_err(|(line, message)| line_error(&path, line, &message))?;
         for (name, value) in found {
             let node = Node::text(&file.at, value.unwrap_or_default());
             labels.insert(name, Entry { key_at: file.at.clone(), node });
@@ -50,7 +50,8 @@ pub(crate) fn environment(
     outside: &BTreeMap<String, String>,
     taken: Option<bool>,
 ) -> Result<()> {
-    let (local, taken) = (taken.is_some(), taken.unwrap_or(true));
+    let local = taken.is_some();
+    let taken = taken.unwrap_or(true);
     let mut all = Variables::new();
     for file in service.get("env_file").filter(|_| taken).map_or(&[][..], Node::items) {
         let found = env_file(service, file, files, outside, local, &all)?;
@@ -92,7 +93,7 @@ fn env_file(
     let path = file.text_of("path");
     let text = match read_text(files, Path::new(&path), FILE_BYTES_MAX) {
         Err(Error::Read { .. }) if !file.flag("required")? => return Ok(Variables::new()),
-        Err(error) => return Err(file.wrong(&format!("env file {error}"))),
+        Err(error) => return Err(file.error_here(&format!("env file {error}"))),
         Ok(text) => text,
     };
     let found = if local && file.text_of("format") != "raw" {
@@ -102,12 +103,12 @@ fn env_file(
         let mut above: BTreeMap<String, String> =
             own.map(|(name, node)| (name, node.as_text())).filter_map(texts).collect();
         above.extend(outside.clone());
-        let found = dotenv::over(&text, &above, &below);
+        let found = dotenv::variables_with_fallback(&text, &above, &below);
         found.map(|found| found.into_iter().map(|(name, value)| (name, Some(value))).collect())
     } else {
         dotenv::literal(&text)
     };
-    let found = found.map_err(|(line, message)| broken(&path, line, &message))?;
+    let found = found.map_err(|(line, message)| line_error(&path, line, &message))?;
     // A bare name takes its value from the environment, and is dropped if it is unset there.
     let passed = |(name, value): (String, Option<String>)| {
         let value = value.or_else(|| outside.get(&name).cloned())?;
@@ -116,6 +117,6 @@ fn env_file(
     Ok(found.into_iter().filter_map(passed).collect())
 }
 
-fn broken(path: &str, line: usize, message: &str) -> Error {
+fn line_error(path: &str, line: usize, message: &str) -> Error {
     Error::Whole(format!("{path}:{line}: {message}"))
 }

@@ -13,7 +13,7 @@ const TEXT_BYTES_MAX: usize = 1 << 20;
 const TOTAL_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum number of characters of a malformed reference shown in an error.
-const SHOWN_LETTERS_MAX: usize = 40;
+const SHOWN_CHARS_MAX: usize = 40;
 
 /// A variable that a file uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ pub struct Variable {
 
 /// Information about variables, collected during interpolation.
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct VariableUsage {
     /// Variables that were used.
     pub(crate) used: BTreeSet<Variable>,
     /// Variables that are not set and have no default.
@@ -54,7 +54,7 @@ pub(crate) enum Mode {
 pub(crate) fn apply(
     node: &mut Node,
     variables: &BTreeMap<String, String>,
-    findings: &mut Findings,
+    findings: &mut VariableUsage,
     mode: Mode,
 ) -> Result<()> {
     match &mut node.value {
@@ -219,7 +219,7 @@ impl<'a> Scope<'a> {
 /// Builds the error for a malformed reference. It shows only the reference, because the surrounding text may be a
 /// password.
 fn malformed(behind_dollar: &str) -> String {
-    let mut shown: String = behind_dollar.chars().take(SHOWN_LETTERS_MAX).collect();
+    let mut shown: String = behind_dollar.chars().take(SHOWN_CHARS_MAX).collect();
     if shown.len() < behind_dollar.len() {
         shown.push('…');
     }

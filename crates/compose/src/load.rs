@@ -5,9 +5,9 @@ mod extends;
 use crate::canonical::{Base, below, check_service, fill_contexts, rewrite};
 use crate::error::{Error, Result};
 use crate::files::{Files, Input, read_text};
-use crate::interpolate::{self, Findings, Mode};
-use crate::merge::{merge, settle};
-use crate::project::{Project, Surroundings};
+use crate::interpolate::{self, Mode, VariableUsage};
+use crate::merge::{merge, remove_resets};
+use crate::project::{LocalContext, Project};
 use crate::shape::Purpose;
 use crate::tree::Node;
 use crate::yaml::{self, FILE_BYTES_MAX};
@@ -64,7 +64,7 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
         interpolate: request.interpolate,
         keep_paths: request.local.as_ref().is_some_and(|local| local.keep_paths),
         home: request.environment.get("HOME").cloned(),
-        findings: Findings::default(),
+        findings: VariableUsage::default(),
         ignored: BTreeSet::new(),
         opened: 0,
         ports: 0,
@@ -74,7 +74,7 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
     let given = request.local.as_ref().map(|local| local.variables.as_slice()).unwrap_or_default();
     let beside = [request.folder.join(".env")];
     let variables = if given.is_empty() { &beside } else { given };
-    let mut environment = loader.surroundings(&request.environment, variables, !given.is_empty())?;
+    let mut environment = loader.load_environment(&request.environment, variables, !given.is_empty())?;
     let mut texts = Vec::new();
     for input in &request.inputs {
         texts.push(match &input.text {
@@ -97,7 +97,7 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
         });
     }
     let mut root = root.ok_or_else(|| Error::Whole("no compose file was given".into()))?;
-    settle(&mut root);
+    remove_resets(&mut root);
     let mut project = Project::new(root, environment, loader.ignored, loader.findings);
     complete(&mut project, name, request, files)?;
     Ok(project)
@@ -107,7 +107,7 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
 /// the project.
 fn complete(project: &mut Project, name: String, request: &Request, files: &dyn Files) -> Result<()> {
     if let Some(local) = &request.local {
-        project.make_local(Surroundings {
+        project.make_local(LocalContext {
             name,
             folder: request.folder.clone(),
             unchecked: local.unchecked,
@@ -123,7 +123,7 @@ fn complete(project: &mut Project, name: String, request: &Request, files: &dyn 
         let listed = listed.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
         let asked: Vec<String> = request.profiles.iter().cloned().chain(listed).collect();
         project.choose_profiles(&asked);
-        project.note_absent();
+        project.ignore_undefined_dependencies();
     }
     // Without interpolation, `env_file` entries stay unresolved too.
     if request.interpolate || request.local.is_none() {
@@ -146,7 +146,7 @@ pub(crate) struct Loader<'a> {
     interpolate: bool,
     keep_paths: bool,
     home: Option<String>,
-    findings: Findings,
+    findings: VariableUsage,
     ignored: BTreeSet<String>,
     opened: usize,
     ports: usize,
@@ -166,7 +166,9 @@ impl Loader<'_> {
         }
         chain.push(shown);
         let mut root = self.document(path, text, scope)?;
-        extends::resolve(&mut root, self, path, &mut |loader, file| loader.extended(file, scope.environment))?;
+        extends::resolve(&mut root, self, path, &mut |loader, file| {
+            loader.load_extended_file(file, scope.environment)
+        })?;
         let included = root.map_mut().and_then(|map| map.remove("include"));
         // This file overrides the files that it includes. Among those, earlier files take precedence.
         let mut below: Option<Node> = None;
@@ -212,7 +214,7 @@ impl Loader<'_> {
     }
 
     /// Loads and caches a file that `extends` refers to.
-    fn extended(&mut self, path: &Path, environment: &BTreeMap<String, String>) -> Result<Node> {
+    fn load_extended_file(&mut self, path: &Path, environment: &BTreeMap<String, String>) -> Result<Node> {
         if let Some(known) = self.documents.get(path) {
             return Ok(known.clone());
         }
@@ -236,7 +238,7 @@ impl Loader<'_> {
         let absolute = |path: &String| PathBuf::from(below(&base, path));
         let paths: Vec<PathBuf> = paths.iter().map(absolute).collect();
         let Some(first) = paths.first().filter(|path| !path.as_os_str().is_empty()) else {
-            return Err(item.wrong("include needs a path"));
+            return Err(item.error_here("include needs a path"));
         };
         let folder = match item.text_of("project_directory").as_str() {
             "" => first.parent().unwrap_or_else(|| Path::new("/")).to_owned(),
@@ -245,7 +247,7 @@ impl Loader<'_> {
         let named: Vec<PathBuf> = words("env_file").iter().map(absolute).collect();
         let required = !named.is_empty();
         let variables = if required { named } else { vec![folder.join(".env")] };
-        let environment = self.surroundings(scope.environment, &variables, required)?;
+        let environment = self.load_environment(scope.environment, &variables, required)?;
         let scope = Scope { folder: &folder, environment: &environment };
         let mut whole: Option<Node> = None;
         for path in &paths {
@@ -256,8 +258,8 @@ impl Loader<'_> {
                 None => node,
             });
         }
-        let mut included = whole.ok_or_else(|| item.wrong("include needs a path"))?;
-        settle(&mut included);
+        let mut included = whole.ok_or_else(|| item.error_here("include needs a path"))?;
+        remove_resets(&mut included);
         fill_contexts(&mut included, &folder)?;
         if let Some(map) = included.map_mut() {
             map.retain(|section, _| !section.starts_with("x-") && !matches!(section.as_str(), "version" | "name"));
@@ -267,7 +269,7 @@ impl Loader<'_> {
 
     /// Merges env files with the variables in `outside`. Later files override earlier ones, and `outside` overrides
     /// them all.
-    fn surroundings(
+    fn load_environment(
         &mut self,
         outside: &BTreeMap<String, String>,
         paths: &[PathBuf],
@@ -279,7 +281,7 @@ impl Loader<'_> {
                 Err(Error::Read { cause, .. }) if !required && cause.kind() == io::ErrorKind::NotFound => continue,
                 other => other?,
             };
-            let found = dotenv::over(&text, outside, &all)
+            let found = dotenv::variables_with_fallback(&text, outside, &all)
                 .map_err(|(line, message)| Error::Whole(format!("{}:{line}: {message}", path.display())))?;
             all.extend(found);
         }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 /// # Errors
 /// A value overrides one of a different kind (scalar, list or mapping).
 pub(crate) fn merge(base: Node, over: Node) -> Result<Node> {
-    lay(base, over, &mut Vec::new())
+    merge_at(base, over, &mut Vec::new())
 }
 
 /// Merges the service `over` onto the service `base`, for `extends`.
@@ -17,29 +17,31 @@ pub(crate) fn merge(base: Node, over: Node) -> Result<Node> {
 /// # Errors
 /// A value overrides one of a different kind (scalar, list or mapping).
 pub(crate) fn merge_service(base: Node, over: Node) -> Result<Node> {
-    lay(base, over, &mut vec!["services".into(), "*".into()])
+    merge_at(base, over, &mut vec!["services".into(), "*".into()])
 }
 
 /// Removes the `!reset` entries that remain after merging because they had no earlier value to reset.
-pub(crate) fn settle(node: &mut Node) {
+pub(crate) fn remove_resets(node: &mut Node) {
     match &mut node.value {
         Value::Map(map) => {
             map.retain(|_, entry| entry.node.merge != Merge::Reset);
-            map.values_mut().for_each(|entry| settle(&mut entry.node));
+            map.values_mut().for_each(|entry| remove_resets(&mut entry.node));
         }
-        Value::List(items) => items.iter_mut().for_each(settle),
+        Value::List(items) => items.iter_mut().for_each(remove_resets),
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => {}
     }
 }
 
-fn lay(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
-    if over.merge != Merge::Together || over.is_null() && !takes_null(path) {
+fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
+    if over.merge != Merge::Together || over.is_null() && !null_overrides(path) {
         // A null does not override the base value, but it may be the only value that a mapping key has.
         return Ok(if over.is_null() && over.merge == Merge::Together { base } else { over });
     }
     let at = over.at.clone();
     let value = match (base.value, over.value) {
-        (Value::Map(below), Value::Map(above)) if is_logging(path) && differ(&below, &above) => Value::Map(above),
+        (Value::Map(below), Value::Map(above)) if is_logging(path) && drivers_differ(&below, &above) => {
+            Value::Map(above)
+        }
         (Value::Map(below), Value::Map(above)) => Value::Map(maps(below, above, path)?),
         (_, above) if is_replaced(path) => above,
         (Value::List(below), Value::List(above)) if is_subnets(path) => Value::List(subnets(&below, above, path)?),
@@ -71,7 +73,7 @@ fn maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map> {
             // An `x-` extension may have a different kind of value in each file.
             Some(old) if !key.starts_with("x-") || kind(&old.node.value) == kind(&entry.node.value) => {
                 path.push(key.clone());
-                entry.node = lay(old.node, entry.node, path)?;
+                entry.node = merge_at(old.node, entry.node, path)?;
                 path.pop();
             }
             _ => {}
@@ -110,7 +112,7 @@ pub(crate) fn once(key: &str, items: Vec<Node>) -> Vec<Node> {
 }
 
 /// Returns the first entry of the service list `key` that has the same identity as an earlier entry.
-pub(crate) fn first_double<'n>(key: &str, items: &'n [Node]) -> Option<&'n Node> {
+pub(crate) fn first_duplicate<'n>(key: &str, items: &'n [Node]) -> Option<&'n Node> {
     let identity = identity(key);
     let mut seen = BTreeSet::new();
     items.iter().find(|item| !seen.insert(identity(item)))
@@ -119,12 +121,12 @@ pub(crate) fn first_double<'n>(key: &str, items: &'n [Node]) -> Option<&'n Node>
 /// Returns the function that identifies the entries of a service's list.
 fn identity(key: &str) -> fn(&Node) -> String {
     match key {
-        "ports" => |node| or_whole(node, port),
-        "volumes" => |node| or_whole(node, |node| clean(&node.text_of("target"))),
-        "devices" => |node| or_whole(node, |node| node.text_of("target")),
-        "secrets" => |node| or_whole(node, |node| file(node, "/run/secrets")),
-        "configs" => |node| or_whole(node, |node| file(node, "")),
-        "env_file" => |node| or_whole(node, |node| node.text_of("path")),
+        "ports" => |node| identity_or_value(node, port),
+        "volumes" => |node| identity_or_value(node, |node| clean(&node.text_of("target"))),
+        "devices" => |node| identity_or_value(node, |node| node.text_of("target")),
+        "secrets" => |node| identity_or_value(node, |node| file(node, "/run/secrets")),
+        "configs" => |node| identity_or_value(node, |node| file(node, "")),
+        "env_file" => |node| identity_or_value(node, |node| node.text_of("path")),
         _ => whole,
     }
 }
@@ -136,14 +138,15 @@ fn whole(node: &Node) -> String {
 
 /// Applies `identity` to a long-form entry, and uses the whole value of a short-form entry. An entry stays in short
 /// form if it is invalid or its variables are not substituted yet.
-fn or_whole(node: &Node, identity: fn(&Node) -> String) -> String {
+fn identity_or_value(node: &Node, identity: fn(&Node) -> String) -> String {
     if node.is_scalar() { whole(node) } else { identity(node) }
 }
 
 fn port(node: &Node) -> String {
     let part =
         |key: &str, default: &str| Some(node.text_of(key)).filter(|t| !t.is_empty()).unwrap_or_else(|| default.into());
-    let (address, protocol) = (part("host_ip", "0.0.0.0"), part("protocol", "tcp"));
+    let address = part("host_ip", "0.0.0.0");
+    let protocol = part("protocol", "tcp");
     format!("{address}:{}:{}/{protocol}", part("published", ""), part("target", ""))
 }
 
@@ -174,7 +177,7 @@ fn is_subnets(path: &[String]) -> bool {
 fn subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Result<Vec<Node>> {
     let mut known: BTreeMap<String, &Node> = below.iter().map(|node| (node.text_of("subnet"), node)).collect();
     let one = |node: Node| match known.remove(&node.text_of("subnet")) {
-        Some(old) => lay(old.clone(), node, path),
+        Some(old) => merge_at(old.clone(), node, path),
         None => Ok(node),
     };
     above.into_iter().map(one).collect()
@@ -185,7 +188,7 @@ fn is_logging(path: &[String]) -> bool {
     path.len() == 3 && path[2] == "logging"
 }
 
-fn differ(below: &Map, above: &Map) -> bool {
+fn drivers_differ(below: &Map, above: &Map) -> bool {
     match (below.get("driver"), above.get("driver")) {
         (Some(below), Some(above)) => below != above,
         _ => false,
@@ -194,7 +197,7 @@ fn differ(below: &Map, above: &Map) -> bool {
 
 /// Returns whether a null at `path` overrides the earlier value. `environment: {A:}` always takes the value from the
 /// caller's environment.
-fn takes_null(path: &[String]) -> bool {
+fn null_overrides(path: &[String]) -> bool {
     path.len() == 4 && path[2] == "environment"
 }
 
@@ -212,7 +215,7 @@ mod tests {
             node
         };
         let mut node = merge(load(base), load(over)).map_err(|error| error.to_string())?;
-        settle(&mut node);
+        remove_resets(&mut node);
         Ok(node.to_json()["services"]["a"].clone())
     }
 

@@ -25,35 +25,35 @@ pub(crate) fn choose(
     let from_environment = || environment.get(VARIABLE).map(String::as_str);
     if let Some(name) = given.filter(|name| !name.is_empty()).or_else(from_environment).filter(|name| !name.is_empty())
     {
-        return checked(name);
+        return validate_name(name);
     }
     let mut named = String::new();
     for (input, text) in inputs.iter().zip(texts) {
         for document in yaml::parse(&input.path.to_string_lossy(), text)? {
             let written = document.text_of("name");
             if !written.is_empty() {
-                named = substitute(&written, environment).map_err(|message| document.wrong(&message))?;
+                named = substitute(&written, environment).map_err(|message| document.error_here(&message))?;
             }
         }
     }
     let folder = folder.file_name().unwrap_or_default().to_string_lossy();
     // Names from a file or a directory are normalized instead of rejected.
-    let name = normal(if named.is_empty() { &folder } else { &named });
+    let name = normalize(if named.is_empty() { &folder } else { &named });
     if name.is_empty() {
         return Err(Error::Whole("project name must not be empty: name it with -p".into()));
     }
     Ok(name)
 }
 
-fn checked(name: &str) -> Result<String> {
-    if normal(name) == name {
+fn validate_name(name: &str) -> Result<String> {
+    if normalize(name) == name {
         return Ok(name.to_owned());
     }
     let rule = "must consist only of lowercase alphanumeric characters, hyphens, and underscores as well as start with a letter or number";
     Err(Error::Whole(format!("invalid project name \"{name}\": {rule}")))
 }
 
-fn normal(name: &str) -> String {
+fn normalize(name: &str) -> String {
     let lower = name.to_lowercase();
     let kept = lower.chars().filter(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-".contains(*c));
     kept.collect::<String>().trim_start_matches(['_', '-']).to_owned()

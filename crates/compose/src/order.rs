@@ -19,7 +19,7 @@ pub(crate) fn check(project: &Project) -> Result<()> {
 pub(crate) fn names(project: &Project) -> Result<Vec<String>> {
     let mut waiting: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, _) in project.section("services") {
-        let needs = project.known_dependencies(name).into_iter().map(|dependency| dependency.service).collect();
+        let needs = project.valid_dependencies(name).into_iter().map(|dependency| dependency.service).collect();
         waiting.insert(name.clone(), needs);
     }
     sort(waiting)
@@ -47,12 +47,12 @@ fn sort(mut waiting: BTreeMap<String, BTreeSet<String>>) -> Result<Vec<String>> 
         }
         sorted.push(name);
     }
-    if waiting.is_empty() { Ok(sorted) } else { Err(circle(&waiting)) }
+    if waiting.is_empty() { Ok(sorted) } else { Err(cycle_error(&waiting)) }
 }
 
 /// Builds the error for a dependency cycle. Every remaining service waits for another remaining one, so following the
 /// dependencies finds a cycle.
-fn circle(waiting: &BTreeMap<String, BTreeSet<String>>) -> Error {
+fn cycle_error(waiting: &BTreeMap<String, BTreeSet<String>>) -> Error {
     let mut chain: Vec<String> = Vec::new();
     let mut next = waiting.keys().next().cloned();
     while let Some(name) = next {

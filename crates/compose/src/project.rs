@@ -2,7 +2,7 @@
 
 use crate::emit;
 use crate::error::{Error, Result};
-use crate::interpolate::{Findings, Variable};
+use crate::interpolate::{Variable, VariableUsage};
 use crate::tree::{Map, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub struct Project {
     ignored: BTreeSet<String>,
     unset: BTreeSet<String>,
     used: BTreeSet<Variable>,
-    local: Option<Surroundings>,
+    local: Option<LocalContext>,
     /// Services that are disabled because none of their profiles is enabled.
     left_out: BTreeSet<String>,
     /// Error messages of local services that can be neither created nor built, by service key.
@@ -46,7 +46,7 @@ pub struct Project {
 }
 
 /// A local project's name, base directory and loading options.
-pub(crate) struct Surroundings {
+pub(crate) struct LocalContext {
     pub(crate) name: String,
     pub(crate) folder: PathBuf,
     /// Whether references to undefined objects are accepted.
@@ -60,14 +60,15 @@ impl Project {
         root: Node,
         environment: BTreeMap<String, String>,
         ignored: BTreeSet<String>,
-        findings: Findings,
+        findings: VariableUsage,
     ) -> Self {
-        let Findings { unset, used, .. } = findings;
-        let (left_out, refused) = (BTreeSet::new(), BTreeMap::new());
+        let VariableUsage { unset, used, .. } = findings;
+        let left_out = BTreeSet::new();
+        let refused = BTreeMap::new();
         Self { root, environment, ignored, unset, used, local: None, left_out, refused }
     }
 
-    pub(crate) fn make_local(&mut self, surroundings: Surroundings) {
+    pub(crate) fn make_local(&mut self, surroundings: LocalContext) {
         self.local = Some(surroundings);
     }
 
@@ -107,7 +108,7 @@ impl Project {
     ///
     /// # Errors
     /// The recorded reason why the service cannot be created.
-    pub(crate) fn refuse_known(&self, service: &str) -> Result<()> {
+    pub(crate) fn check_service_error(&self, service: &str) -> Result<()> {
         self.refused.get(service).map_or(Ok(()), |reason| Err(Error::Whole(reason.clone())))
     }
 
@@ -181,7 +182,7 @@ impl Project {
         if found.is_none() && !self.is_unchecked() {
             let what = section.trim_end_matches('s');
             let message = format!("service refers to undefined {what} {name}: define it below {section}");
-            return Err(user.wrong(&message));
+            return Err(user.error_here(&message));
         }
         Ok(found)
     }
@@ -217,7 +218,7 @@ impl Project {
 
     /// Records required `depends_on` entries that name undefined services as ignored keys. A stack's services start
     /// without them.
-    pub(crate) fn note_absent(&mut self) {
+    pub(crate) fn ignore_undefined_dependencies(&mut self) {
         let is_absent = |name: &String, node: &Node| {
             self.object("services", name).is_none()
                 && node.get("required").is_none_or(|flag| flag.as_bool().unwrap_or(true))
@@ -249,7 +250,7 @@ impl Project {
     }
 
     /// Returns a service's valid dependencies and skips the invalid ones.
-    pub(crate) fn known_dependencies(&self, name: &str) -> Vec<Dependency> {
+    pub(crate) fn valid_dependencies(&self, name: &str) -> Vec<Dependency> {
         self.each_dependency(name).into_iter().flatten().collect()
     }
 
@@ -261,7 +262,7 @@ impl Project {
                 true => "none of its profiles is chosen: name one with --profile, or type required: false",
                 false => "define it, or take it out of depends_on",
             };
-            at.wrong(&format!("{message}: {instead}"))
+            at.error_here(&format!("{message}: {instead}"))
         };
         let mut all = Vec::new();
         let mut named = BTreeSet::new();
@@ -276,7 +277,7 @@ impl Project {
                 wish => all.push(wish),
             }
         }
-        for (service, restart) in if self.is_local() { sharing(node) } else { Vec::new() } {
+        for (service, restart) in if self.is_local() { implicit_dependencies(node) } else { Vec::new() } {
             if !named.insert(service.clone()) {
                 continue;
             }
@@ -301,7 +302,7 @@ fn dependency(service: &str, node: &Node) -> Result<Dependency> {
         "service_completed_successfully" => Condition::Completed,
         other => {
             let known = "service_started, service_healthy or service_completed_successfully";
-            return Err(node.wrong(&format!("depends_on condition \"{other}\" is not known: {known}")));
+            return Err(node.error_here(&format!("depends_on condition \"{other}\" is not known: {known}")));
         }
     };
     let required = node.get("required").map_or(Ok(true), Node::as_bool)?;
@@ -310,7 +311,7 @@ fn dependency(service: &str, node: &Node) -> Result<Dependency> {
 
 /// Returns a service's implicit dependencies: the services whose namespaces, volumes or link names it uses. The flag
 /// tells whether it restarts with them, and is `false` for `volumes_from` because volumes outlive their container.
-fn sharing(service: &Node) -> Vec<(String, bool)> {
+fn implicit_dependencies(service: &Node) -> Vec<(String, bool)> {
     let spaces = ["network_mode", "ipc", "pid"].into_iter().filter_map(|key| {
         let text = service.text_of(key);
         text.strip_prefix("service:").map(|name| (name.to_owned(), true))

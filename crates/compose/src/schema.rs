@@ -8,10 +8,10 @@ use crate::tree::{Node, Value};
 use std::collections::BTreeSet;
 
 /// Minimum Jaro-Winkler similarity for a spelling suggestion.
-const LIKENESS_MIN: f64 = 0.75;
+const SIMILARITY_MIN: f64 = 0.75;
 
 /// Maximum length of a key that gets a spelling suggestion. Longer keys are not typos, and comparing them is slow.
-const GUESSED_BYTES_MAX: usize = 64;
+const SUGGESTION_KEY_BYTES_MAX: usize = 64;
 
 /// Validates a whole file and collects the ignored keys as dotted paths (`build`,
 /// `deploy.resources.reservations.devices`).
@@ -22,16 +22,16 @@ pub(crate) fn check(root: &Node, purpose: Purpose, ignored: &mut BTreeSet<String
     if root.map().is_none() {
         return Err(Error::at(&root.at, format!("top-level object must be a mapping, not {}", root.kind())));
     }
-    walk(root, &ROOT, &mut Vec::new(), &mut Found { purpose, ignored })
+    walk(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
 }
 
 /// Collects the ignored keys.
-struct Found<'a> {
+struct IgnoredKeys<'a> {
     purpose: Purpose,
     ignored: &'a mut BTreeSet<String>,
 }
 
-fn walk(node: &Node, shape: &Shape, path: &mut Vec<String>, ignored: &mut Found<'_>) -> Result<()> {
+fn walk(node: &Node, shape: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
     if node.is_null() {
         return Ok(());
     }
@@ -53,12 +53,12 @@ fn walk(node: &Node, shape: &Shape, path: &mut Vec<String>, ignored: &mut Found<
     }
 }
 
-fn each(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut Found<'_>, shape: &Shape) -> Result<()> {
+fn each(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>, shape: &Shape) -> Result<()> {
     let Value::List(items) = &node.value else { return Err(mismatch(node, shape, path)) };
     items.iter().try_for_each(|item| walk(item, of, path, ignored))
 }
 
-fn names(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut Found<'_>) -> Result<()> {
+fn names(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
     for (key, child) in node.entries() {
         path.push(key.clone());
         walk(child, of, path, ignored)?;
@@ -67,17 +67,17 @@ fn names(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut Found<'_
     Ok(())
 }
 
-fn table(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut Found<'_>) -> Result<()> {
+fn table(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut IgnoredKeys<'_>) -> Result<()> {
     for (key, entry) in node.map().into_iter().flatten().filter(|(key, _)| !key.starts_with("x-")) {
         let Some(known) = keys.iter().find(|known| known.name == key) else {
             return Err(Error::at(&entry.key_at, unknown(key, keys, path)));
         };
         path.push(key.clone());
         if known.used.ignored_by(found.purpose) && !entry.node.is_null() {
-            found.ignored.insert(shown(path));
+            found.ignored.insert(display_path(path));
             if known.used != Use::Unread {
                 // Keys nested under an ignored key are not reported separately.
-                let mut below = Found { purpose: found.purpose, ignored: &mut BTreeSet::new() };
+                let mut below = IgnoredKeys { purpose: found.purpose, ignored: &mut BTreeSet::new() };
                 walk(&entry.node, &known.shape, path, &mut below)?;
             }
         } else {
@@ -89,7 +89,7 @@ fn table(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut Found<'_
 }
 
 /// Formats a key path for the user, without the `services.NAME` prefix.
-fn shown(path: &[String]) -> String {
+fn display_path(path: &[String]) -> String {
     let from = if path.first().is_some_and(|first| first == "services") { 2 } else { 0 };
     path.get(from..).unwrap_or_default().join(".")
 }
@@ -97,9 +97,9 @@ fn shown(path: &[String]) -> String {
 fn unknown(key: &str, keys: &[Key], path: &[String]) -> String {
     let within = if path.is_empty() { "(root)".to_owned() } else { path.join(".") };
     let likeness = |name: &str| strsim::jaro_winkler(&key.to_ascii_lowercase(), name);
-    let guessable: &[Key] = if key.len() <= GUESSED_BYTES_MAX { keys } else { &[] };
+    let guessable: &[Key] = if key.len() <= SUGGESTION_KEY_BYTES_MAX { keys } else { &[] };
     let best = guessable.iter().map(|known| (likeness(known.name), known.name)).max_by(|a, b| a.0.total_cmp(&b.0));
-    match best.filter(|(likeness, _)| *likeness >= LIKENESS_MIN) {
+    match best.filter(|(likeness, _)| *likeness >= SIMILARITY_MIN) {
         Some((_, name)) => format!("{within} Additional property {key} is not allowed; did you mean \"{name}\"?"),
         None => format!("{within} Additional property {key} is not allowed"),
     }

@@ -2,16 +2,16 @@
 
 use crate::shape::{Key, Shape, Type, Use};
 
-const fn yes(name: &'static str, shape: Shape) -> Key {
+const fn supported(name: &'static str, shape: Shape) -> Key {
     Key { name, shape, used: Use::Both }
 }
 
 /// Declares a key that local projects support and swarm stacks ignore.
-const fn no(name: &'static str, shape: Shape) -> Key {
+const fn local_only(name: &'static str, shape: Shape) -> Key {
     Key { name, shape, used: Use::Local }
 }
 
-const fn never(name: &'static str, shape: Shape) -> Key {
+const fn unsupported(name: &'static str, shape: Shape) -> Key {
     Key { name, shape, used: Use::Nobody }
 }
 
@@ -24,361 +24,379 @@ const MODE: Shape = Shape::Typed(Type::Mode);
 const SCALARS: Shape = Shape::List(&Shape::Scalar);
 
 pub(crate) const ROOT: Shape = Shape::Table(&[
-    yes("version", Shape::Scalar),
-    no("name", Shape::Scalar),
-    yes("include", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(INCLUDE)]))),
-    yes("services", Shape::Names(&Shape::Table(SERVICE))),
-    yes("networks", Shape::Names(&Shape::Table(NETWORK))),
-    yes("volumes", Shape::Names(&Shape::Table(VOLUME))),
-    yes("secrets", Shape::Names(&Shape::Table(SECRET))),
-    yes("configs", Shape::Names(&Shape::Table(CONFIG))),
-    never("models", Shape::Any),
+    supported("version", Shape::Scalar),
+    local_only("name", Shape::Scalar),
+    supported("include", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(INCLUDE)]))),
+    supported("services", Shape::Names(&Shape::Table(SERVICE))),
+    supported("networks", Shape::Names(&Shape::Table(NETWORK))),
+    supported("volumes", Shape::Names(&Shape::Table(VOLUME))),
+    supported("secrets", Shape::Names(&Shape::Table(SECRET))),
+    supported("configs", Shape::Names(&Shape::Table(CONFIG))),
+    unsupported("models", Shape::Any),
 ]);
 
-const INCLUDE: &[Key] =
-    &[yes("path", Shape::Words), yes("env_file", Shape::Words), yes("project_directory", Shape::Scalar)];
+const INCLUDE: &[Key] = &[
+    supported("path", Shape::Words),
+    supported("env_file", Shape::Words),
+    supported("project_directory", Shape::Scalar),
+];
 
-const EXTERNAL: Shape = Shape::Either(&[FLAG, Shape::Table(&[yes("name", Shape::Scalar)])]);
+const EXTERNAL: Shape = Shape::Either(&[FLAG, Shape::Table(&[supported("name", Shape::Scalar)])]);
 
 pub(crate) const SERVICE: &[Key] = &[
-    no("annotations", Shape::Pairs),
-    no("attach", FLAG),
-    no("blkio_config", Shape::Table(BLKIO)),
+    local_only("annotations", Shape::Pairs),
+    local_only("attach", FLAG),
+    local_only("blkio_config", Shape::Table(BLKIO)),
     Key { name: "build", shape: Shape::Either(&[Shape::Scalar, Shape::Table(BUILD)]), used: Use::Unread },
-    yes("cap_add", SCALARS),
-    yes("cap_drop", SCALARS),
-    no("cgroup", Shape::Scalar),
-    no("cgroup_parent", Shape::Scalar),
-    no("cgroupns_mode", Shape::Scalar),
-    yes("command", Shape::Words),
-    yes("configs", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(FILE_REFERENCE)]))),
-    no("container_name", Shape::Scalar),
-    never("cpu_count", INTEGER),
-    never("cpu_percent", NUMBER),
-    no("cpu_period", INTEGER),
-    no("cpu_quota", INTEGER),
-    never("cpu_rt_period", Shape::Scalar),
-    never("cpu_rt_runtime", Shape::Scalar),
-    no("cpu_shares", INTEGER),
-    yes("cpus", NUMBER),
-    no("cpuset", Shape::Scalar),
-    never("credential_spec", Shape::Any),
-    yes("depends_on", Shape::Either(&[SCALARS, Shape::Names(&Shape::Table(DEPENDENCY))])),
-    yes("deploy", Shape::Table(DEPLOY)),
-    no("develop", Shape::Table(&[no("watch", Shape::List(&Shape::Table(WATCH)))])),
-    no("device_cgroup_rules", SCALARS),
-    no("devices", Shape::List(&Shape::Any)),
-    yes("dns", Shape::Words),
-    yes("dns_opt", SCALARS),
-    yes("dns_search", Shape::Words),
-    no("domainname", Shape::Scalar),
-    yes("entrypoint", Shape::Words),
-    yes(
+    supported("cap_add", SCALARS),
+    supported("cap_drop", SCALARS),
+    local_only("cgroup", Shape::Scalar),
+    local_only("cgroup_parent", Shape::Scalar),
+    local_only("cgroupns_mode", Shape::Scalar),
+    supported("command", Shape::Words),
+    supported("configs", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(FILE_REFERENCE)]))),
+    local_only("container_name", Shape::Scalar),
+    unsupported("cpu_count", INTEGER),
+    unsupported("cpu_percent", NUMBER),
+    local_only("cpu_period", INTEGER),
+    local_only("cpu_quota", INTEGER),
+    unsupported("cpu_rt_period", Shape::Scalar),
+    unsupported("cpu_rt_runtime", Shape::Scalar),
+    local_only("cpu_shares", INTEGER),
+    supported("cpus", NUMBER),
+    local_only("cpuset", Shape::Scalar),
+    unsupported("credential_spec", Shape::Any),
+    supported("depends_on", Shape::Either(&[SCALARS, Shape::Names(&Shape::Table(DEPENDENCY))])),
+    supported("deploy", Shape::Table(DEPLOY)),
+    local_only("develop", Shape::Table(&[local_only("watch", Shape::List(&Shape::Table(WATCH)))])),
+    local_only("device_cgroup_rules", SCALARS),
+    local_only("devices", Shape::List(&Shape::Any)),
+    supported("dns", Shape::Words),
+    supported("dns_opt", SCALARS),
+    supported("dns_search", Shape::Words),
+    local_only("domainname", Shape::Scalar),
+    supported("entrypoint", Shape::Words),
+    supported(
         "env_file",
         Shape::Either(&[Shape::Scalar, Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(ENV_FILE)]))]),
     ),
-    yes("environment", Shape::Pairs),
-    no("expose", SCALARS),
-    yes("extends", Shape::Either(&[Shape::Scalar, Shape::Table(EXTENDS)])),
-    no("external_links", SCALARS),
-    yes("extra_hosts", Shape::Either(&[SCALARS, Shape::Names(&Shape::Words)])),
-    no("gpus", Shape::Any),
-    yes("group_add", SCALARS),
-    yes("healthcheck", Shape::Table(HEALTHCHECK)),
-    yes("hostname", Shape::Scalar),
-    yes("image", Shape::Scalar),
-    yes("init", FLAG),
-    no("ipc", Shape::Scalar),
-    yes("isolation", Shape::Scalar),
-    no("label_file", Shape::Words),
-    yes("labels", Shape::Pairs),
-    no("links", SCALARS),
-    yes("logging", Shape::Table(LOGGING)),
-    no("mac_address", Shape::Scalar),
-    yes("mem_limit", BYTES),
-    yes("mem_reservation", BYTES),
-    no("mem_swappiness", BYTES),
-    no("memswap_limit", BYTES),
-    never("models", Shape::Any),
-    no("network_mode", Shape::Scalar),
-    yes("networks", Shape::Either(&[SCALARS, Shape::Names(&Shape::Table(SERVICE_NETWORK))])),
-    no("oom_kill_disable", FLAG),
-    yes("oom_score_adj", INTEGER),
-    no("pid", Shape::Scalar),
-    yes("pids_limit", INTEGER),
-    no("platform", Shape::Scalar),
-    yes("ports", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(PORT)]))),
-    no("post_start", HOOKS),
-    no("pre_start", Shape::List(&Shape::Any)),
-    no("pre_stop", HOOKS),
-    no("privileged", FLAG),
-    yes("profiles", SCALARS),
-    never("provider", Shape::Any),
-    no("pull_policy", Shape::Scalar),
-    never("pull_refresh_after", Shape::Scalar),
-    yes("read_only", FLAG),
-    yes("restart", Shape::Scalar),
-    no("runtime", Shape::Scalar),
-    yes("scale", INTEGER),
-    yes("secrets", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(FILE_REFERENCE)]))),
-    no("security_opt", SCALARS),
-    no("shm_size", BYTES),
-    yes("stdin_open", FLAG),
-    yes("stop_grace_period", DURATION),
-    yes("stop_signal", Shape::Scalar),
-    no("storage_opt", Shape::Names(&Shape::Scalar)),
-    yes("sysctls", Shape::Pairs),
-    yes("tmpfs", Shape::Words),
-    yes("tty", FLAG),
-    yes("ulimits", ULIMITS),
-    never("use_api_socket", FLAG),
-    yes("user", Shape::Scalar),
-    no("userns_mode", Shape::Scalar),
-    no("uts", Shape::Scalar),
-    never("volume_driver", Shape::Scalar),
-    yes("volumes", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(MOUNT)]))),
-    no("volumes_from", SCALARS),
-    yes("working_dir", Shape::Scalar),
+    supported("environment", Shape::Pairs),
+    local_only("expose", SCALARS),
+    supported("extends", Shape::Either(&[Shape::Scalar, Shape::Table(EXTENDS)])),
+    local_only("external_links", SCALARS),
+    supported("extra_hosts", Shape::Either(&[SCALARS, Shape::Names(&Shape::Words)])),
+    local_only("gpus", Shape::Any),
+    supported("group_add", SCALARS),
+    supported("healthcheck", Shape::Table(HEALTHCHECK)),
+    supported("hostname", Shape::Scalar),
+    supported("image", Shape::Scalar),
+    supported("init", FLAG),
+    local_only("ipc", Shape::Scalar),
+    supported("isolation", Shape::Scalar),
+    local_only("label_file", Shape::Words),
+    supported("labels", Shape::Pairs),
+    local_only("links", SCALARS),
+    supported("logging", Shape::Table(LOGGING)),
+    local_only("mac_address", Shape::Scalar),
+    supported("mem_limit", BYTES),
+    supported("mem_reservation", BYTES),
+    local_only("mem_swappiness", BYTES),
+    local_only("memswap_limit", BYTES),
+    unsupported("models", Shape::Any),
+    local_only("network_mode", Shape::Scalar),
+    supported("networks", Shape::Either(&[SCALARS, Shape::Names(&Shape::Table(SERVICE_NETWORK))])),
+    local_only("oom_kill_disable", FLAG),
+    supported("oom_score_adj", INTEGER),
+    local_only("pid", Shape::Scalar),
+    supported("pids_limit", INTEGER),
+    local_only("platform", Shape::Scalar),
+    supported("ports", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(PORT)]))),
+    local_only("post_start", HOOKS),
+    local_only("pre_start", Shape::List(&Shape::Any)),
+    local_only("pre_stop", HOOKS),
+    local_only("privileged", FLAG),
+    supported("profiles", SCALARS),
+    unsupported("provider", Shape::Any),
+    local_only("pull_policy", Shape::Scalar),
+    unsupported("pull_refresh_after", Shape::Scalar),
+    supported("read_only", FLAG),
+    supported("restart", Shape::Scalar),
+    local_only("runtime", Shape::Scalar),
+    supported("scale", INTEGER),
+    supported("secrets", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(FILE_REFERENCE)]))),
+    local_only("security_opt", SCALARS),
+    local_only("shm_size", BYTES),
+    supported("stdin_open", FLAG),
+    supported("stop_grace_period", DURATION),
+    supported("stop_signal", Shape::Scalar),
+    local_only("storage_opt", Shape::Names(&Shape::Scalar)),
+    supported("sysctls", Shape::Pairs),
+    supported("tmpfs", Shape::Words),
+    supported("tty", FLAG),
+    supported("ulimits", ULIMITS),
+    unsupported("use_api_socket", FLAG),
+    supported("user", Shape::Scalar),
+    local_only("userns_mode", Shape::Scalar),
+    local_only("uts", Shape::Scalar),
+    unsupported("volume_driver", Shape::Scalar),
+    supported("volumes", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(MOUNT)]))),
+    local_only("volumes_from", SCALARS),
+    supported("working_dir", Shape::Scalar),
 ];
 
 const BUILD: &[Key] = &[
-    no("additional_contexts", Shape::Pairs),
-    no("args", Shape::Pairs),
-    no("cache_from", SCALARS),
-    no("cache_to", SCALARS),
-    no("context", Shape::Scalar),
-    no("dockerfile", Shape::Scalar),
-    no("dockerfile_inline", Shape::Scalar),
-    never("entitlements", SCALARS),
-    no("extra_hosts", Shape::Either(&[SCALARS, Shape::Names(&Shape::Words)])),
-    never("isolation", Shape::Scalar),
-    no("labels", Shape::Pairs),
-    no("network", Shape::Scalar),
-    no("no_cache", FLAG),
-    no("no_cache_filter", Shape::Words),
-    no("platforms", SCALARS),
-    never("privileged", FLAG),
-    never("provenance", Shape::Scalar),
-    no("pull", FLAG),
-    never("sbom", Shape::Scalar),
-    no("secrets", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(FILE_REFERENCE)]))),
-    no("shm_size", BYTES),
-    no("ssh", Shape::Pairs),
-    no("tags", SCALARS),
-    no("target", Shape::Scalar),
-    no("ulimits", ULIMITS),
+    local_only("additional_contexts", Shape::Pairs),
+    local_only("args", Shape::Pairs),
+    local_only("cache_from", SCALARS),
+    local_only("cache_to", SCALARS),
+    local_only("context", Shape::Scalar),
+    local_only("dockerfile", Shape::Scalar),
+    local_only("dockerfile_inline", Shape::Scalar),
+    unsupported("entitlements", SCALARS),
+    local_only("extra_hosts", Shape::Either(&[SCALARS, Shape::Names(&Shape::Words)])),
+    unsupported("isolation", Shape::Scalar),
+    local_only("labels", Shape::Pairs),
+    local_only("network", Shape::Scalar),
+    local_only("no_cache", FLAG),
+    local_only("no_cache_filter", Shape::Words),
+    local_only("platforms", SCALARS),
+    unsupported("privileged", FLAG),
+    unsupported("provenance", Shape::Scalar),
+    local_only("pull", FLAG),
+    unsupported("sbom", Shape::Scalar),
+    local_only("secrets", Shape::List(&Shape::Either(&[Shape::Scalar, Shape::Table(FILE_REFERENCE)]))),
+    local_only("shm_size", BYTES),
+    local_only("ssh", Shape::Pairs),
+    local_only("tags", SCALARS),
+    local_only("target", Shape::Scalar),
+    local_only("ulimits", ULIMITS),
 ];
 
 const HOOKS: Shape = Shape::List(&Shape::Table(HOOK));
 
 const HOOK: &[Key] = &[
-    no("command", Shape::Words),
-    no("environment", Shape::Pairs),
-    no("privileged", FLAG),
-    no("user", Shape::Scalar),
-    no("working_dir", Shape::Scalar),
+    local_only("command", Shape::Words),
+    local_only("environment", Shape::Pairs),
+    local_only("privileged", FLAG),
+    local_only("user", Shape::Scalar),
+    local_only("working_dir", Shape::Scalar),
 ];
 
 const WATCH: &[Key] = &[
-    no("action", Shape::Scalar),
-    no("exec", Shape::Table(HOOK)),
-    no("ignore", Shape::Words),
-    no("include", Shape::Words),
-    no("initial_sync", FLAG),
-    no("path", Shape::Scalar),
-    no("target", Shape::Scalar),
+    local_only("action", Shape::Scalar),
+    local_only("exec", Shape::Table(HOOK)),
+    local_only("ignore", Shape::Words),
+    local_only("include", Shape::Words),
+    local_only("initial_sync", FLAG),
+    local_only("path", Shape::Scalar),
+    local_only("target", Shape::Scalar),
 ];
 
 const FILE_REFERENCE: &[Key] = &[
-    yes("source", Shape::Scalar),
-    yes("target", Shape::Scalar),
-    yes("uid", Shape::Scalar),
-    yes("gid", Shape::Scalar),
-    yes("mode", MODE),
+    supported("source", Shape::Scalar),
+    supported("target", Shape::Scalar),
+    supported("uid", Shape::Scalar),
+    supported("gid", Shape::Scalar),
+    supported("mode", MODE),
 ];
 
 const BLKIO: &[Key] = &[
-    no("device_read_bps", RATES),
-    no("device_read_iops", RATES),
-    no("device_write_bps", RATES),
-    no("device_write_iops", RATES),
-    no("weight", INTEGER),
-    no("weight_device", Shape::List(&Shape::Table(&[no("path", Shape::Scalar), no("weight", INTEGER)]))),
+    local_only("device_read_bps", RATES),
+    local_only("device_read_iops", RATES),
+    local_only("device_write_bps", RATES),
+    local_only("device_write_iops", RATES),
+    local_only("weight", INTEGER),
+    local_only(
+        "weight_device",
+        Shape::List(&Shape::Table(&[local_only("path", Shape::Scalar), local_only("weight", INTEGER)])),
+    ),
 ];
 
-const RATES: Shape = Shape::List(&Shape::Table(&[no("path", Shape::Scalar), no("rate", BYTES)]));
+const RATES: Shape = Shape::List(&Shape::Table(&[local_only("path", Shape::Scalar), local_only("rate", BYTES)]));
 
-const DEPENDENCY: &[Key] = &[yes("condition", Shape::Scalar), no("restart", FLAG), yes("required", FLAG)];
+const DEPENDENCY: &[Key] =
+    &[supported("condition", Shape::Scalar), local_only("restart", FLAG), supported("required", FLAG)];
 
-const ENV_FILE: &[Key] = &[yes("path", Shape::Scalar), yes("required", FLAG), yes("format", Shape::Scalar)];
+const ENV_FILE: &[Key] =
+    &[supported("path", Shape::Scalar), supported("required", FLAG), supported("format", Shape::Scalar)];
 
-const EXTENDS: &[Key] = &[yes("service", Shape::Scalar), yes("file", Shape::Scalar)];
+const EXTENDS: &[Key] = &[supported("service", Shape::Scalar), supported("file", Shape::Scalar)];
 
 const HEALTHCHECK: &[Key] = &[
-    yes("disable", FLAG),
-    yes("interval", DURATION),
-    yes("retries", INTEGER),
-    yes("start_interval", DURATION),
-    yes("start_period", DURATION),
-    yes("test", Shape::Words),
-    yes("timeout", DURATION),
+    supported("disable", FLAG),
+    supported("interval", DURATION),
+    supported("retries", INTEGER),
+    supported("start_interval", DURATION),
+    supported("start_period", DURATION),
+    supported("test", Shape::Words),
+    supported("timeout", DURATION),
 ];
 
-const LOGGING: &[Key] = &[yes("driver", Shape::Scalar), yes("options", Shape::Names(&Shape::Scalar))];
+const LOGGING: &[Key] = &[supported("driver", Shape::Scalar), supported("options", Shape::Names(&Shape::Scalar))];
 
 const SERVICE_NETWORK: &[Key] = &[
-    yes("aliases", SCALARS),
-    no("driver_opts", Shape::Names(&Shape::Scalar)),
-    no("gw_priority", INTEGER),
-    never("interface_name", Shape::Scalar),
-    no("ipv4_address", Shape::Scalar),
-    no("ipv6_address", Shape::Scalar),
-    no("link_local_ips", SCALARS),
-    no("mac_address", Shape::Scalar),
-    no("priority", INTEGER),
+    supported("aliases", SCALARS),
+    local_only("driver_opts", Shape::Names(&Shape::Scalar)),
+    local_only("gw_priority", INTEGER),
+    unsupported("interface_name", Shape::Scalar),
+    local_only("ipv4_address", Shape::Scalar),
+    local_only("ipv6_address", Shape::Scalar),
+    local_only("link_local_ips", SCALARS),
+    local_only("mac_address", Shape::Scalar),
+    local_only("priority", INTEGER),
 ];
 
 const PORT: &[Key] = &[
-    never("app_protocol", Shape::Scalar),
-    yes("host_ip", Shape::Scalar),
-    yes("mode", Shape::Scalar),
-    yes("name", Shape::Scalar),
-    yes("protocol", Shape::Scalar),
-    yes("published", Shape::Scalar),
-    yes("target", INTEGER),
+    unsupported("app_protocol", Shape::Scalar),
+    supported("host_ip", Shape::Scalar),
+    supported("mode", Shape::Scalar),
+    supported("name", Shape::Scalar),
+    supported("protocol", Shape::Scalar),
+    supported("published", Shape::Scalar),
+    supported("target", INTEGER),
 ];
 
 const ULIMITS: Shape = Shape::Names(&Shape::Either(&[Shape::Scalar, Shape::Table(ULIMIT)]));
 
-const ULIMIT: &[Key] = &[yes("hard", INTEGER), yes("soft", INTEGER)];
+const ULIMIT: &[Key] = &[supported("hard", INTEGER), supported("soft", INTEGER)];
 
 const MOUNT: &[Key] = &[
-    yes(
+    supported(
         "bind",
         Shape::Table(&[
-            no("create_host_path", FLAG),
-            yes("propagation", Shape::Scalar),
-            no("recursive", Shape::Scalar),
-            no("selinux", Shape::Scalar),
+            local_only("create_host_path", FLAG),
+            supported("propagation", Shape::Scalar),
+            local_only("recursive", Shape::Scalar),
+            local_only("selinux", Shape::Scalar),
         ]),
     ),
-    yes("consistency", Shape::Scalar),
-    yes("image", Shape::Table(&[yes("subpath", Shape::Scalar)])),
-    yes("read_only", FLAG),
-    yes("source", Shape::Scalar),
-    yes("target", Shape::Scalar),
-    yes("tmpfs", Shape::Table(&[yes("mode", INTEGER), yes("size", BYTES)])),
-    yes("type", Shape::Scalar),
-    yes("volume", Shape::Table(&[yes("labels", Shape::Pairs), yes("nocopy", FLAG), yes("subpath", Shape::Scalar)])),
+    supported("consistency", Shape::Scalar),
+    supported("image", Shape::Table(&[supported("subpath", Shape::Scalar)])),
+    supported("read_only", FLAG),
+    supported("source", Shape::Scalar),
+    supported("target", Shape::Scalar),
+    supported("tmpfs", Shape::Table(&[supported("mode", INTEGER), supported("size", BYTES)])),
+    supported("type", Shape::Scalar),
+    supported(
+        "volume",
+        Shape::Table(&[
+            supported("labels", Shape::Pairs),
+            supported("nocopy", FLAG),
+            supported("subpath", Shape::Scalar),
+        ]),
+    ),
 ];
 
 const DEPLOY: &[Key] = &[
-    yes("endpoint_mode", Shape::Scalar),
-    yes("labels", Shape::Pairs),
-    yes("mode", Shape::Scalar),
-    yes(
+    supported("endpoint_mode", Shape::Scalar),
+    supported("labels", Shape::Pairs),
+    supported("mode", Shape::Scalar),
+    supported(
         "placement",
         Shape::Table(&[
-            yes("constraints", SCALARS),
-            yes("max_replicas_per_node", INTEGER),
-            yes("preferences", Shape::List(&Shape::Table(&[yes("spread", Shape::Scalar)]))),
+            supported("constraints", SCALARS),
+            supported("max_replicas_per_node", INTEGER),
+            supported("preferences", Shape::List(&Shape::Table(&[supported("spread", Shape::Scalar)]))),
         ]),
     ),
-    yes("replicas", INTEGER),
-    yes(
+    supported("replicas", INTEGER),
+    supported(
         "resources",
-        Shape::Table(&[yes("limits", Shape::Table(LIMITS)), yes("reservations", Shape::Table(RESERVATIONS))]),
+        Shape::Table(&[
+            supported("limits", Shape::Table(LIMITS)),
+            supported("reservations", Shape::Table(RESERVATIONS)),
+        ]),
     ),
-    yes(
+    supported(
         "restart_policy",
         Shape::Table(&[
-            yes("condition", Shape::Scalar),
-            yes("delay", DURATION),
-            yes("max_attempts", INTEGER),
-            yes("window", DURATION),
+            supported("condition", Shape::Scalar),
+            supported("delay", DURATION),
+            supported("max_attempts", INTEGER),
+            supported("window", DURATION),
         ]),
     ),
-    yes("rollback_config", Shape::Table(UPDATE)),
-    yes("update_config", Shape::Table(UPDATE)),
+    supported("rollback_config", Shape::Table(UPDATE)),
+    supported("update_config", Shape::Table(UPDATE)),
 ];
 
-const LIMITS: &[Key] = &[yes("cpus", NUMBER), yes("memory", BYTES), yes("pids", INTEGER)];
+const LIMITS: &[Key] = &[supported("cpus", NUMBER), supported("memory", BYTES), supported("pids", INTEGER)];
 
 const RESERVATIONS: &[Key] = &[
-    yes("cpus", NUMBER),
-    no("devices", Shape::List(&Shape::Any)),
-    yes(
+    supported("cpus", NUMBER),
+    local_only("devices", Shape::List(&Shape::Any)),
+    supported(
         "generic_resources",
-        Shape::List(&Shape::Table(&[yes(
+        Shape::List(&Shape::Table(&[supported(
             "discrete_resource_spec",
-            Shape::Table(&[yes("kind", Shape::Scalar), yes("value", INTEGER)]),
+            Shape::Table(&[supported("kind", Shape::Scalar), supported("value", INTEGER)]),
         )])),
     ),
-    yes("memory", BYTES),
+    supported("memory", BYTES),
 ];
 
 const UPDATE: &[Key] = &[
-    yes("delay", DURATION),
-    yes("failure_action", Shape::Scalar),
-    yes("max_failure_ratio", NUMBER),
-    yes("monitor", DURATION),
-    yes("order", Shape::Scalar),
-    yes("parallelism", INTEGER),
+    supported("delay", DURATION),
+    supported("failure_action", Shape::Scalar),
+    supported("max_failure_ratio", NUMBER),
+    supported("monitor", DURATION),
+    supported("order", Shape::Scalar),
+    supported("parallelism", INTEGER),
 ];
 
 const NETWORK: &[Key] = &[
-    yes("attachable", FLAG),
-    yes("driver", Shape::Scalar),
-    yes("driver_opts", Shape::Names(&Shape::Scalar)),
-    no("enable_ipv4", FLAG),
-    yes("enable_ipv6", FLAG),
-    yes("external", EXTERNAL),
-    yes("internal", FLAG),
-    yes(
+    supported("attachable", FLAG),
+    supported("driver", Shape::Scalar),
+    supported("driver_opts", Shape::Names(&Shape::Scalar)),
+    local_only("enable_ipv4", FLAG),
+    supported("enable_ipv6", FLAG),
+    supported("external", EXTERNAL),
+    supported("internal", FLAG),
+    supported(
         "ipam",
         Shape::Table(&[
-            yes(
+            supported(
                 "config",
                 Shape::List(&Shape::Table(&[
-                    yes("aux_addresses", Shape::Names(&Shape::Scalar)),
-                    yes("gateway", Shape::Scalar),
-                    yes("ip_range", Shape::Scalar),
-                    yes("subnet", Shape::Scalar),
+                    supported("aux_addresses", Shape::Names(&Shape::Scalar)),
+                    supported("gateway", Shape::Scalar),
+                    supported("ip_range", Shape::Scalar),
+                    supported("subnet", Shape::Scalar),
                 ])),
             ),
-            yes("driver", Shape::Scalar),
-            yes("options", Shape::Names(&Shape::Scalar)),
+            supported("driver", Shape::Scalar),
+            supported("options", Shape::Names(&Shape::Scalar)),
         ]),
     ),
-    yes("labels", Shape::Pairs),
-    yes("name", Shape::Scalar),
+    supported("labels", Shape::Pairs),
+    supported("name", Shape::Scalar),
 ];
 
 const VOLUME: &[Key] = &[
-    yes("driver", Shape::Scalar),
-    yes("driver_opts", Shape::Names(&Shape::Scalar)),
-    yes("external", EXTERNAL),
-    yes("labels", Shape::Pairs),
-    yes("name", Shape::Scalar),
+    supported("driver", Shape::Scalar),
+    supported("driver_opts", Shape::Names(&Shape::Scalar)),
+    supported("external", EXTERNAL),
+    supported("labels", Shape::Pairs),
+    supported("name", Shape::Scalar),
 ];
 
 const SECRET: &[Key] = &[
-    yes("driver", Shape::Scalar),
-    yes("driver_opts", Shape::Names(&Shape::Scalar)),
-    yes("environment", Shape::Scalar),
-    yes("external", EXTERNAL),
-    yes("file", Shape::Scalar),
-    yes("labels", Shape::Pairs),
-    yes("name", Shape::Scalar),
-    yes("template_driver", Shape::Scalar),
+    supported("driver", Shape::Scalar),
+    supported("driver_opts", Shape::Names(&Shape::Scalar)),
+    supported("environment", Shape::Scalar),
+    supported("external", EXTERNAL),
+    supported("file", Shape::Scalar),
+    supported("labels", Shape::Pairs),
+    supported("name", Shape::Scalar),
+    supported("template_driver", Shape::Scalar),
 ];
 
 const CONFIG: &[Key] = &[
-    yes("content", Shape::Scalar),
-    yes("environment", Shape::Scalar),
-    yes("external", EXTERNAL),
-    yes("file", Shape::Scalar),
-    yes("labels", Shape::Pairs),
-    yes("name", Shape::Scalar),
-    yes("template_driver", Shape::Scalar),
+    supported("content", Shape::Scalar),
+    supported("environment", Shape::Scalar),
+    supported("external", EXTERNAL),
+    supported("file", Shape::Scalar),
+    supported("labels", Shape::Pairs),
+    supported("name", Shape::Scalar),
+    supported("template_driver", Shape::Scalar),
 ];

@@ -13,7 +13,7 @@ const PORTS_MAX: u32 = 65_536;
 /// The port specification is invalid.
 pub(crate) fn ports(node: &Node, purpose: Purpose) -> Result<Vec<Node>> {
     let text = node.as_text().unwrap_or_default();
-    let invalid = |why: &str| node.wrong(&format!("invalid port \"{text}\": {why}"));
+    let invalid = |why: &str| node.error_here(&format!("invalid port \"{text}\": {why}"));
     if let Some(route) = text.strip_suffix("/https") {
         if purpose != Purpose::Stack {
             return Err(invalid("only a swarm routes by host name: use skep stack deploy"));
@@ -79,7 +79,8 @@ pub(crate) fn ports(node: &Node, purpose: Purpose) -> Result<Vec<Node>> {
 pub(crate) fn range(text: &str) -> Option<(u32, u32)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let port = |text: &str| text.parse::<u32>().ok().filter(|port| *port > 0 && *port < PORTS_MAX);
-    let (first, last) = (port(first)?, port(last)?);
+    let first = port(first)?;
+    let last = port(last)?;
     (first <= last).then_some((first, last))
 }
 
@@ -107,7 +108,7 @@ pub(crate) fn published_range(node: &Node) -> Result<Vec<Node>> {
 /// A part is empty, or there are too many parts.
 pub(crate) fn mount(node: &Node) -> Result<Node> {
     let text = node.as_text().unwrap_or_default();
-    let invalid = |why: &str| node.wrong(&format!("invalid spec: {text}: {why}"));
+    let invalid = |why: &str| node.error_here(&format!("invalid spec: {text}: {why}"));
     let parts: Vec<&str> = text.split(':').collect();
     if parts.iter().any(|part| part.is_empty()) {
         return Err(invalid("empty section between colons"));

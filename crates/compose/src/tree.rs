@@ -130,10 +130,10 @@ impl Node {
             Value::Int(number) => Ok(*number),
             Value::Text(text) => match plain(text.trim()) {
                 Value::Int(number) => Ok(number),
-                _ => Err(self.wrong(&format!("\"{text}\" is not a whole number"))),
+                _ => Err(self.error_here(&format!("\"{text}\" is not a whole number"))),
             },
             Value::Float(number) if number.fract() == 0.0 && number.abs() < 1e15 => Ok(*number as i64),
-            _ => Err(self.wrong("a whole number is expected here")),
+            _ => Err(self.error_here("a whole number is expected here")),
         }
     }
 
@@ -142,7 +142,7 @@ impl Node {
     /// # Errors
     /// The value is negative or not an integer.
     pub(crate) fn as_count(&self) -> Result<u64> {
-        u64::try_from(self.as_int()?).map_err(|_| self.wrong("a number below zero makes no sense here"))
+        u64::try_from(self.as_int()?).map_err(|_| self.error_here("a number below zero makes no sense here"))
     }
 
     /// Returns the value as a float.
@@ -156,7 +156,7 @@ impl Node {
             Value::Text(text) => text.trim().parse().ok(),
             _ => None,
         };
-        number.filter(|n: &f64| n.is_finite()).ok_or_else(|| self.wrong("a number is expected here"))
+        number.filter(|n: &f64| n.is_finite()).ok_or_else(|| self.error_here("a number is expected here"))
     }
 
     /// Returns the value as a boolean.
@@ -168,7 +168,7 @@ impl Node {
         match word.as_str() {
             "true" | "yes" | "on" | "y" | "1" => Ok(true),
             "false" | "no" | "off" | "n" | "0" => Ok(false),
-            _ => Err(self.wrong("true or false is expected here")),
+            _ => Err(self.error_here("true or false is expected here")),
         }
     }
 
@@ -177,7 +177,7 @@ impl Node {
         self.get(key).map_or(Ok(false), Node::as_bool)
     }
 
-    pub(crate) fn wrong(&self, message: &str) -> Error {
+    pub(crate) fn error_here(&self, message: &str) -> Error {
         Error::at(&self.at, message)
     }
 

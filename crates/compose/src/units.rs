@@ -11,7 +11,7 @@ use skep_units::{duration, size};
 pub(crate) fn duration_ns(node: &Node) -> Result<i64> {
     let text = node.as_text().unwrap_or_default();
     duration::parse_ns_with_days(&text)
-        .ok_or_else(|| node.wrong(&format!("\"{text}\" is not a duration such as 10s or 1m30s")))
+        .ok_or_else(|| node.error_here(&format!("\"{text}\" is not a duration such as 10s or 1m30s")))
 }
 
 /// Parses a size such as `64m`, `1.5g` or `512` into bytes, using binary units.
@@ -20,7 +20,7 @@ pub(crate) fn duration_ns(node: &Node) -> Result<i64> {
 /// The value is not a size.
 pub(crate) fn bytes(node: &Node) -> Result<i64> {
     let text = node.as_text().unwrap_or_default();
-    size::parse(&text).ok_or_else(|| node.wrong(&format!("\"{text}\" is not a size such as 64m or 1.5g")))
+    size::parse(&text).ok_or_else(|| node.error_here(&format!("\"{text}\" is not a size such as 64m or 1.5g")))
 }
 
 /// Parses a CPU count such as `0.5` into billionths of a CPU.
@@ -30,7 +30,7 @@ pub(crate) fn bytes(node: &Node) -> Result<i64> {
 pub(crate) fn nano_cpus(node: &Node) -> Result<i64> {
     let cpus = node.as_float()?;
     if !(0.0..1e9).contains(&cpus) {
-        return Err(node.wrong("the number of CPUs cannot be below zero"));
+        return Err(node.error_here("the number of CPUs cannot be below zero"));
     }
     Ok((cpus * 1e9).round() as i64)
 }
@@ -47,5 +47,5 @@ pub(crate) fn file_mode(node: &Node) -> Result<u32> {
     };
     mode.filter(|mode| (0..=0o7777).contains(mode))
         .and_then(|mode| u32::try_from(mode).ok())
-        .ok_or_else(|| node.wrong("a file mode such as 0440 is expected here"))
+        .ok_or_else(|| node.error_here("a file mode such as 0440 is expected here"))
 }

@@ -3,7 +3,7 @@
 
 /// The quoting around a character.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Within {
+enum Quoting {
     Nothing,
     SingleQuotes,
     DoubleQuotes,
@@ -15,52 +15,52 @@ enum Within {
 pub(crate) fn split(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
-    let mut within = Within::Nothing;
+    let mut within = Quoting::Nothing;
     let mut letters = line.chars();
     while let Some(letter) = letters.next() {
         let letter = match (within, letter) {
-            (Within::SingleQuotes, '\'') | (Within::DoubleQuotes, '"') => {
-                within = Within::Nothing;
+            (Quoting::SingleQuotes, '\'') | (Quoting::DoubleQuotes, '"') => {
+                within = Quoting::Nothing;
                 continue;
             }
-            (Within::SingleQuotes, other) => other,
+            (Quoting::SingleQuotes, other) => other,
             (_, '\\') => match letters.next()? {
                 'n' => '\n',
                 't' => '\t',
                 other => other,
             },
-            (Within::Substitution(end), other) => {
-                within = if other == end { Within::Nothing } else { within };
+            (Quoting::Substitution(end), other) => {
+                within = if other == end { Quoting::Nothing } else { within };
                 other
             }
-            (Within::DoubleQuotes, other) => other,
-            (Within::Nothing, quote @ ('\'' | '"')) => {
-                within = if quote == '"' { Within::DoubleQuotes } else { Within::SingleQuotes };
+            (Quoting::DoubleQuotes, other) => other,
+            (Quoting::Nothing, quote @ ('\'' | '"')) => {
+                within = if quote == '"' { Quoting::DoubleQuotes } else { Quoting::SingleQuotes };
                 word.get_or_insert_default();
                 continue;
             }
-            (Within::Nothing, '(') if word.as_ref().is_none_or(|word| !word.ends_with('$')) => return None,
-            (Within::Nothing, ')') => return None,
-            (Within::Nothing, begin @ ('`' | '(')) => {
-                within = Within::Substitution(if begin == '(' { ')' } else { begin });
+            (Quoting::Nothing, '(') if word.as_ref().is_none_or(|word| !word.ends_with('$')) => return None,
+            (Quoting::Nothing, ')') => return None,
+            (Quoting::Nothing, begin @ ('`' | '(')) => {
+                within = Quoting::Substitution(if begin == '(' { ')' } else { begin });
                 begin
             }
-            (Within::Nothing, operator @ (';' | '&' | '|' | '<' | '>')) => {
+            (Quoting::Nothing, operator @ (';' | '&' | '|' | '<' | '>')) => {
                 // The file descriptor number of a redirection is not a word.
                 let is_number = |word: &String| operator == '>' && word.starts_with(|c: char| c.is_ascii_digit());
                 words.extend(word.filter(|word| !is_number(word)));
                 return Some(words);
             }
-            (Within::Nothing, space) if space.is_ascii_whitespace() => {
+            (Quoting::Nothing, space) if space.is_ascii_whitespace() => {
                 words.extend(word.take());
                 continue;
             }
-            (Within::Nothing, other) => other,
+            (Quoting::Nothing, other) => other,
         };
         word.get_or_insert_default().push(letter);
     }
     words.extend(word);
-    (within == Within::Nothing).then_some(words)
+    (within == Quoting::Nothing).then_some(words)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ pub const FILE_BYTES_MAX: usize = 4 << 20;
 /// Maximum total bytes to parse again after replacing tabs in flow collections.
 const READ_BYTES_MAX: usize = FILE_BYTES_MAX;
 /// An unknown tag at least this similar to `!reset` or `!override` is rejected as a typo.
-const TAG_LIKENESS_MIN: f64 = 0.85;
+const TAG_SIMILARITY_MIN: f64 = 0.85;
 /// Maximum length of a tag that is checked for typos.
 const TAG_BYTES_MAX: usize = 16;
 /// Maximum nesting depth of mappings and lists.
@@ -288,7 +288,7 @@ fn merge_sources(node: Node) -> Result<Vec<Node>> {
 
 /// Returns the merge mode for a tag. Unknown tags are ignored unless they look like a typo of `!reset` or `!override`.
 fn merge_tag(tag: &Tag, at: &Position) -> Result<Merge> {
-    let resembles = |known: &str| strsim::jaro_winkler(&tag.suffix().to_ascii_lowercase(), known) >= TAG_LIKENESS_MIN;
+    let resembles = |known: &str| strsim::jaro_winkler(&tag.suffix().to_ascii_lowercase(), known) >= TAG_SIMILARITY_MIN;
     match (tag.handle(), tag.suffix()) {
         ("!", "reset") => Ok(Merge::Reset),
         ("!", "override") => Ok(Merge::Replace),

@@ -1,6 +1,6 @@
 //! Runs the few CLI commands whose logic lives in the client rather than the API, so the console behaves like the CLI.
 
-use crate::answer::{Refusal, Reply, refuse};
+use crate::response::{HttpError, Reply, refuse};
 use crate::users::Role;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 /// Timeout for a command. It is long because a deployment waits for the services that others depend on.
-const COMMAND_MAX: Duration = Duration::from_secs(900);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 static RUNNING: Semaphore = Semaphore::const_new(4);
 
 /// The path of the skep binary, and the flags that select its daemon.
@@ -23,10 +23,10 @@ pub struct Program {
 
 /// Returns the CLI arguments for a verb and the role that it requires. `diff` is not treated as read-only, because a
 /// compose file can read files on the host.
-fn words(verb: &str, given: &Value) -> Option<(Vec<String>, Role)> {
+fn cli_args(verb: &str, given: &Value) -> Option<(Vec<String>, Role)> {
     let text = |key: &str| given[key].as_str().unwrap_or_default();
     let image = format!("--image={}", text("image"));
-    let mut words = match verb {
+    let mut cli_args = match verb {
         "doctor" => return Some((vec!["doctor".into(), "--format=json".into()], Role::Look)),
         "diff" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--diff"],
         "deploy" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--detach"],
@@ -34,15 +34,17 @@ fn words(verb: &str, given: &Value) -> Option<(Vec<String>, Role)> {
         "update" => vec!["service", "update", "--detach", &image],
         _ => return None,
     };
-    words.extend((given["prune"] == true).then_some("--prune"));
-    Some((words.into_iter().chain(["--", text("name")]).map(str::to_owned).collect(), Role::Change))
+    cli_args.extend((given["prune"] == true).then_some("--prune"));
+    Some((cli_args.into_iter().chain(["--", text("name")]).map(str::to_owned).collect(), Role::Change))
 }
 
 impl Program {
     /// Runs a command in a temporary directory that holds only the uploaded compose file. The command continues if the
     /// browser disconnects.
     pub(crate) async fn run(&self, verb: &str, given: &Value, role: Role) -> Reply<Value> {
-        let Some((words, needed)) = words(verb, given) else { return refuse(StatusCode::NOT_FOUND, "no such command") };
+        let Some((cli_args, needed)) = cli_args(verb, given) else {
+            return refuse(StatusCode::NOT_FOUND, "no such command");
+        };
         if needed == Role::Change && role != Role::Change {
             return refuse(StatusCode::FORBIDDEN, "the role look changes nothing");
         }
@@ -50,17 +52,18 @@ impl Program {
             return refuse(StatusCode::TOO_MANY_REQUESTS, "four commands are running: try again when one has ended");
         };
         // Prefer a tmpfs, because the file may contain passwords.
-        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(Refusal::gateway)?;
-        let file = tempfile::NamedTempFile::new_in(&folder).map_err(Refusal::gateway)?;
-        std::fs::write(&file, given["file"].as_str().unwrap_or_default()).map_err(Refusal::gateway)?;
-        file.persist(folder.path().join("compose.yaml")).map_err(Refusal::gateway)?;
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(HttpError::gateway)?;
+        let file = tempfile::NamedTempFile::new_in(&folder).map_err(HttpError::gateway)?;
+        std::fs::write(&file, given["file"].as_str().unwrap_or_default()).map_err(HttpError::gateway)?;
+        file.persist(folder.path().join("compose.yaml")).map_err(HttpError::gateway)?;
         let mut command = tokio::process::Command::new(&self.path);
-        command.args(&self.flags).args(words).current_dir(&folder).stdin(Stdio::null()).kill_on_drop(true);
+        command.args(&self.flags).args(cli_args).current_dir(&folder).stdin(Stdio::null()).kill_on_drop(true);
         let running = tokio::spawn(async move {
             let _held = (place, folder);
-            tokio::time::timeout(COMMAND_MAX, command.output()).await
+            tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await
         });
-        let done = running.await.map_err(Refusal::gateway)?.map_err(Refusal::gateway)?.map_err(Refusal::gateway)?;
+        let done =
+            running.await.map_err(HttpError::gateway)?.map_err(HttpError::gateway)?.map_err(HttpError::gateway)?;
         let [output, errors] = [done.stdout, done.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         Ok(json!({"ok": done.status.success(), "output": output, "errors": errors}))
     }
@@ -72,9 +75,9 @@ mod tests {
 
     #[test]
     fn a_name_never_becomes_a_flag() {
-        let (words, role) = words("update", &json!({"name": "--help", "image": "--force"})).unwrap();
+        let (cli_args, role) = cli_args("update", &json!({"name": "--help", "image": "--force"})).unwrap();
         assert_eq!(
-            (words.join(" ").as_str(), role),
+            (cli_args.join(" ").as_str(), role),
             ("service update --detach --image=--force -- --help", Role::Change)
         );
     }

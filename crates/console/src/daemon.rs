@@ -1,6 +1,6 @@
 //! Requests to the daemon's API.
 
-use crate::answer::{self, Body, Refusal, Reply, full};
+use crate::response::{self, Body, HttpError, Reply, full};
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
@@ -11,9 +11,9 @@ use std::sync::{Mutex, PoisonError};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Maximum number of pooled connections. Opening a new one over SSH takes a second.
-const KEPT_MAX: usize = 16;
+const POOL_SIZE_MAX: usize = 16;
 /// Maximum size of a buffered response, enough for the task list of a large swarm.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -45,20 +45,20 @@ impl Daemon {
         if upgrades {
             request = request.header(header::CONNECTION, "Upgrade").header(header::UPGRADE, "tcp");
         }
-        let request = request.body(body).map_err(Refusal::gateway)?;
+        let request = request.body(body).map_err(HttpError::gateway)?;
         let mut sender = match self.take_idle() {
             Some(idle) => idle,
             None => {
-                let stream = TokioIo::new((self.dial)().await.map_err(Refusal::gateway)?);
-                let (sender, connection) = handshake(stream).await.map_err(Refusal::gateway)?;
+                let stream = TokioIo::new((self.dial)().await.map_err(HttpError::gateway)?);
+                let (sender, connection) = handshake(stream).await.map_err(HttpError::gateway)?;
                 // A connection error is reported through the request that it affects.
                 tokio::spawn(connection.with_upgrades());
                 sender
             }
         };
-        let answer = sender.send_request(request).await.map_err(Refusal::gateway)?;
+        let answer = sender.send_request(request).await.map_err(HttpError::gateway)?;
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() < KEPT_MAX && !upgrades {
+        if kept.len() < POOL_SIZE_MAX && !upgrades {
             kept.push(sender);
         }
         Ok(answer)
@@ -77,17 +77,17 @@ impl Daemon {
 
 /// Reads a JSON response. An error status from the daemon becomes a console error.
 pub(crate) async fn json(answer: Response<Incoming>) -> Reply<Value> {
-    let status = own_status(answer.status());
+    let status = console_status(answer.status());
     let value: Value =
-        serde_json::from_slice(&answer::read(answer.into_body(), ANSWER_BYTES_MAX).await?).unwrap_or_default();
+        serde_json::from_slice(&response::read(answer.into_body(), RESPONSE_BYTES_MAX).await?).unwrap_or_default();
     if status.is_success() {
         Ok(value)
     } else {
-        answer::refuse(status, value["message"].as_str().unwrap_or("the daemon refuses"))
+        response::refuse(status, value["message"].as_str().unwrap_or("the daemon refuses"))
     }
 }
 
 /// Maps the daemon's 401 to 403, because the page treats 401 as the end of its session.
-pub(crate) fn own_status(status: StatusCode) -> StatusCode {
+pub(crate) fn console_status(status: StatusCode) -> StatusCode {
     if status == StatusCode::UNAUTHORIZED { StatusCode::FORBIDDEN } else { status }
 }

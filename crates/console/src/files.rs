@@ -1,14 +1,14 @@
 //! The console's static files, embedded in the binary.
 
-use crate::answer::{Answer, full, typed};
-use crate::sessions::random_text;
+use crate::response::{HttpResponse, full, typed};
+use crate::sessions::random_token;
 use http::{HeaderValue, header};
 
 /// The embedded files by path. They are compressed with gzip, which every browser accepts.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 const INDEX: &str = include_str!("../web/index.html");
 
-pub(crate) fn find(path: &str) -> Option<Answer> {
+pub(crate) fn find(path: &str) -> Option<HttpResponse> {
     if path == "/" {
         return index();
     }
@@ -26,8 +26,8 @@ pub(crate) fn find(path: &str) -> Option<Answer> {
 
 /// Returns the index page with its content security policy. The nonce allows the style sheets that the terminal
 /// generates, and Trusted Types prevent text from being used as markup.
-fn index() -> Option<Answer> {
-    let nonce = random_text();
+fn index() -> Option<HttpResponse> {
+    let nonce = random_token();
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-{nonce}'; img-src 'self'; connect-src 'self'; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"

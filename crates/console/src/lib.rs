@@ -3,12 +3,12 @@
 //! A session is a token that the page sends in a header. Without a cookie, cross-site request forgery is impossible and
 //! other ports of the same host never see the token.
 
-mod answer;
 mod commands;
 mod daemon;
 mod files;
 mod listen;
 mod policy;
+mod response;
 mod routes;
 mod sessions;
 mod terminals;

@@ -3,14 +3,14 @@
 use crate::commands::Program;
 use crate::daemon::{Daemon, Dial, Stream};
 use crate::routes::Site;
-use crate::sessions::{digest, random_text};
+use crate::sessions::{digest, random_token};
 use crate::users;
 use anyhow::{Context, Result};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use skep_os::AtomicFile;
-use skep_tls::Own;
+use skep_tls::TlsIdentity;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -23,10 +23,10 @@ use tokio_rustls::TlsAcceptor;
 
 const CONNECTIONS_MAX: usize = 512;
 /// Time within which a connection must present a session token, or it is closed. A browser reconnects when it needs to.
-const STRANGER_MAX: Duration = Duration::from_secs(30);
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_PERIOD: Duration = Duration::from_secs(30);
 /// Interval between reloads of the users file and the certificate.
-const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const RELOAD_PERIOD: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -55,22 +55,22 @@ impl Certificate {
     fn read(path: &Path) -> Result<Self> {
         let source = path.display().to_string();
         let pem = std::fs::read(path).context(source.clone())?;
-        let mut config = skep_tls::server(Own::parse(&pem, &pem, &source)?, None)?;
+        let mut config = skep_tls::server(TlsIdentity::parse(&pem, &pem, &source)?, None)?;
         config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into()];
         Ok(Self { path: path.to_owned(), pem, acceptor: Arc::new(config).into() })
     }
 
-    fn read_or_make(path: &Path, tell: fn(&str)) -> Result<Self> {
+    fn read_or_generate(path: &Path, log_line: fn(&str)) -> Result<Self> {
         if !path.exists() {
             let made = rcgen::generate_simple_self_signed(["skep-console.invalid".to_owned()])?;
             let pem = made.cert.pem() + &made.signing_key.serialize_pem();
             AtomicFile::new(path).mode(0o600).write(pem.as_bytes()).with_context(|| path.display().to_string())?;
-            tell(&format!("made the self-signed certificate {}", path.display()));
+            log_line(&format!("made the self-signed certificate {}", path.display()));
         }
         let read = Self::read(path)?;
         let chain = skep_tls::parse_certificates(&read.pem, "the certificate")?;
         let fingerprint = chain.first().map(|first| hex::encode(<sha2::Sha256 as sha2::Digest>::digest(first)));
-        tell(&format!("the certificate's SHA-256 is {}", fingerprint.unwrap_or_default()));
+        log_line(&format!("the certificate's SHA-256 is {}", fingerprint.unwrap_or_default()));
         Ok(read)
     }
 }
@@ -80,43 +80,47 @@ impl Console {
     ///
     /// # Errors
     /// The address is in use, or a file is malformed.
-    pub async fn bind(access: Access, dial: Dial, program: Program, tell: fn(&str)) -> Result<Self> {
+    pub async fn bind(access: Access, dial: Dial, program: Program, log_line: fn(&str)) -> Result<Self> {
         let (address, certificate, users) = match access {
             Access::Link { port } => (format!("127.0.0.1:{port}"), None, None),
             Access::Users { address, certificate, users } => {
                 if users::read(&users)?.is_empty() {
-                    tell("nobody can log in yet: run skep console adduser NAME");
+                    log_line("nobody can log in yet: run skep console adduser NAME");
                 }
                 let address = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address };
-                (address, Some(Certificate::read_or_make(&certificate, tell)?), Some(users))
+                (address, Some(Certificate::read_or_generate(&certificate, log_line)?), Some(users))
             }
         };
         let listener = TcpListener::bind(&address).await.with_context(|| format!("cannot listen on {address}"))?;
-        let (key, own) = (users.is_none().then(random_text), listener.local_addr()?);
+        let key = users.is_none().then(random_token);
+        let own = listener.local_addr()?;
         let url = key.as_ref().map_or_else(|| format!("https://{own}/"), |key| format!("http://{own}/#key={key}"));
-        let (daemon, key) = (Daemon::new(dial), Mutex::new(key.as_deref().map(digest)));
+        let daemon = Daemon::new(dial);
+        let key = Mutex::new(key.as_deref().map(digest));
         let site =
-            Site { daemon, program, users, key, sessions: Mutex::default(), terminals: Default::default(), tell };
+            Site { daemon, program, users, key, sessions: Mutex::default(), terminals: Default::default(), log_line };
         Ok(Self { listener, site: Arc::new(site), certificate, url })
     }
 
     pub async fn serve(mut self) -> Infallible {
-        let (places, mut looks) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), tokio::time::interval(LOOK_PERIOD));
+        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let mut looks = tokio::time::interval(RELOAD_PERIOD);
         let mut told = String::new();
         loop {
             let next = async { (places.clone().acquire_owned().await, self.listener.accept().await) };
             tokio::select! {
                 (place, accepted) = next => match accepted {
                     Ok((stream, from)) => {
-                        let (site, tls) = (self.site.clone(), self.certificate.as_ref().map(|own| own.acceptor.clone()));
-                        tokio::spawn(async move { (converse(site, stream, from.ip().to_canonical(), tls).await, place) });
+                        let site = self.site.clone();
+                        let tls = self.certificate.as_ref().map(|own| own.acceptor.clone());
+                        tokio::spawn(async move { (serve_client(site, stream, from.ip().to_canonical(), tls).await, place) });
                     }
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
                 },
                 _ = looks.tick() => {
-                    let trouble = self.look_at_files().err().map(|error| format!("{error:#}")).unwrap_or_default();
+                    let trouble = self.reload_files().err().map(|error| format!("{error:#}")).unwrap_or_default();
                     if trouble != told && !trouble.is_empty() {
-                        (self.site.tell)(&trouble);
+                        (self.site.log_line)(&trouble);
                     }
                     told = trouble;
                 }
@@ -126,7 +130,7 @@ impl Console {
 
     /// Reloads the users file and the certificate. A malformed users file locks everyone out; a malformed certificate
     /// leaves the previous one in use.
-    fn look_at_files(&mut self) -> Result<()> {
+    fn reload_files(&mut self) -> Result<()> {
         let users = self.site.users.as_deref().map_or(Ok(Vec::new()), users::read);
         self.site.sessions().sweep(users.as_deref().unwrap_or_default(), Instant::now());
         if let Some(own) =
@@ -138,7 +142,7 @@ impl Console {
     }
 }
 
-async fn converse(site: Arc<Site>, stream: TcpStream, from: IpAddr, tls: Option<TlsAcceptor>) -> Option<()> {
+async fn serve_client(site: Arc<Site>, stream: TcpStream, from: IpAddr, tls: Option<TlsAcceptor>) -> Option<()> {
     let is_known = Arc::new(AtomicBool::new(false));
     let served = async {
         stream.set_nodelay(true).ok()?;
@@ -156,7 +160,7 @@ async fn converse(site: Arc<Site>, stream: TcpStream, from: IpAddr, tls: Option<
         builder.serve_connection(TokioIo::new(stream), service).await.ok()
     };
     let mut served = Box::pin(served);
-    match tokio::time::timeout(STRANGER_MAX, &mut served).await {
+    match tokio::time::timeout(UNAUTHENTICATED_TIMEOUT, &mut served).await {
         Err(_) if is_known.load(Ordering::Relaxed) => served.await,
         _ => None,
     }

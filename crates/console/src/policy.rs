@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// The API paths that the read-only role `look` may request; `*` matches one name. None of them exposes a token, file
 /// or terminal.
-const LOOKS: [&str; 24] = [
+const READ_ONLY_PATHS: [&str; 24] = [
     "info",
     "events",
     "nodes",
@@ -34,7 +34,7 @@ const LOOKS: [&str; 24] = [
 const HIDDEN: &str = "(hidden)";
 
 /// Returns whether the read-only role may send this request. `path` is the API path without its leading slash.
-pub(crate) fn only_looks(method: &Method, path: &str) -> bool {
+pub(crate) fn is_read_only(method: &Method, path: &str) -> bool {
     let is_name = |word: &str| {
         word.starts_with(|first: char| first.is_ascii_alphanumeric())
             && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
@@ -46,7 +46,7 @@ pub(crate) fn only_looks(method: &Method, path: &str) -> bool {
                 .zip(path.split('/'))
                 .all(|(wanted, word)| wanted == word || wanted == "*" && is_name(word))
     };
-    method == Method::GET && LOOKS.iter().any(matches)
+    method == Method::GET && READ_ONLY_PATHS.iter().any(matches)
 }
 
 /// Returns whether `path` has a streaming response. Such responses contain no settings to redact.
@@ -59,9 +59,9 @@ pub(crate) fn is_stream(path: &str) -> bool {
 }
 
 /// Redacts environment variable values, config contents and driver options, which may hold passwords.
-pub(crate) fn hide(value: &mut Value) {
+pub(crate) fn redact(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(hide),
+        Value::Array(items) => items.iter_mut().for_each(redact),
         Value::Object(fields) => {
             for (key, value) in fields {
                 match (key.as_str(), value) {
@@ -73,10 +73,10 @@ pub(crate) fn hide(value: &mut Value) {
                         .into();
                     }),
                     ("Data", data @ Value::String(_)) => *data = HIDDEN.into(),
-                    ("Options" | "DriverOpts", options) => hide_values(options),
-                    ("LogConfig", log) => log.get_mut("Config").into_iter().for_each(hide_values),
+                    ("Options" | "DriverOpts", options) => redact_values(options),
+                    ("LogConfig", log) => log.get_mut("Config").into_iter().for_each(redact_values),
                     ("Labels", _) => {}
-                    (_, inner) => hide(inner),
+                    (_, inner) => redact(inner),
                 }
             }
         }
@@ -84,12 +84,12 @@ pub(crate) fn hide(value: &mut Value) {
     }
 }
 
-fn hide_values(map: &mut Value) {
+fn redact_values(map: &mut Value) {
     map.as_object_mut().into_iter().flatten().for_each(|(_, value)| *value = HIDDEN.into());
 }
 
 /// Returns whether the browser's headers mark a request as cross-site. Following a link to the index page is allowed.
-pub(crate) fn is_foreign(headers: &HeaderMap, host: &str, path: &str) -> bool {
+pub(crate) fn is_cross_site(headers: &HeaderMap, host: &str, path: &str) -> bool {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let is_link = path == "/" && text("sec-fetch-mode") == Some("navigate");
     match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
@@ -112,8 +112,8 @@ mod tests {
 
     #[test]
     fn looking_reaches_no_token_no_file_and_no_other_path() {
-        assert!(only_looks(&Method::GET, "containers/web.1.x/json") && only_looks(&Method::GET, "skep/load"));
-        assert!(!only_looks(&Method::POST, "services/create") && !only_looks(&Method::DELETE, "nodes/a"));
+        assert!(is_read_only(&Method::GET, "containers/web.1.x/json") && is_read_only(&Method::GET, "skep/load"));
+        assert!(!is_read_only(&Method::POST, "services/create") && !is_read_only(&Method::DELETE, "nodes/a"));
         for path in [
             "swarm",
             "swarm/unlockkey",
@@ -129,7 +129,7 @@ mod tests {
             "skep/nodes/a/b",
             "/info",
         ] {
-            assert!(!only_looks(&Method::GET, path), "{path}");
+            assert!(!is_read_only(&Method::GET, path), "{path}");
         }
     }
 
@@ -144,7 +144,7 @@ mod tests {
             "PreviousSpec": {"Env": ["KEY=s3cret=1"], "Mounts": [{"DriverConfig": {"Options": {"o": "password=s3cret"}}}]},
             "LogConfig": {"Type": "gelf", "Config": {"token": "s3cret"}}, "Spec": {"Data": "s3cret", "Labels": {"Data": "shown"}},
         }]);
-        hide(&mut all);
+        redact(&mut all);
         let text = all.to_string();
         assert!(
             !text.contains("s3cret") && ["KEY=(hidden)", "gelf", "shown"].iter().all(|kept| text.contains(kept)),
@@ -156,7 +156,7 @@ mod tests {
     fn other_sites_and_ports_are_foreign() {
         let foreign = |name: &'static str, value: &str| {
             let headers = HeaderMap::from_iter([(header::HeaderName::from_static(name), value.parse().unwrap())]);
-            is_foreign(&headers, "localhost:1", "/login")
+            is_cross_site(&headers, "localhost:1", "/login")
         };
         assert!(!foreign("origin", "http://localhost:1") && !foreign("sec-fetch-site", "same-origin"));
         assert!(

@@ -1,8 +1,8 @@
 //! Routes and handles the browser's requests.
 
-use crate::answer::{self, Answer, Refusal, Reply, full, pieces, refuse, streamed};
 use crate::commands::Program;
 use crate::daemon::{self, Daemon};
+use crate::response::{self, HttpError, HttpResponse, Reply, chunks, full, refuse, streamed};
 use crate::sessions::{Session, Sessions, digest};
 use crate::terminals::Terminals;
 use crate::users::{self, Role};
@@ -42,7 +42,7 @@ pub(crate) struct Site {
     pub(crate) sessions: Mutex<Sessions>,
     pub(crate) terminals: Terminals,
     /// Writes a log line.
-    pub(crate) tell: fn(&str),
+    pub(crate) log_line: fn(&str),
 }
 
 impl Site {
@@ -54,8 +54,8 @@ impl Site {
         self.sessions().find(headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?)
     }
 
-    pub(crate) async fn answer(&self, from: IpAddr, request: Request<Incoming>) -> Answer {
-        let mut answer = self.route(from, request).await.unwrap_or_else(Refusal::answer);
+    pub(crate) async fn answer(&self, from: IpAddr, request: Request<Incoming>) -> HttpResponse {
+        let mut answer = self.route(from, request).await.unwrap_or_else(HttpError::answer);
         for (name, value) in HEADERS {
             answer.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
         }
@@ -63,11 +63,13 @@ impl Site {
     }
 
     async fn route(&self, from: IpAddr, request: Request<Incoming>) -> Reply {
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         let text = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let host =
             request.uri().authority().map(|host| host.as_str()).or_else(|| text(header::HOST)).unwrap_or_default();
-        if policy::is_foreign(request.headers(), host, &path) || (self.users.is_none() && !policy::is_loopback(host)) {
+        if policy::is_cross_site(request.headers(), host, &path) || (self.users.is_none() && !policy::is_loopback(host))
+        {
             return refuse(StatusCode::FORBIDDEN, "requests from other sites are refused");
         }
         if let Some(file) = files::find(&path).filter(|_| method == Method::GET) {
@@ -81,33 +83,33 @@ impl Site {
             (&Method::GET, "session", session) => {
                 let name = session.as_ref().and_then(|session| Some(session.user.as_ref()?.name.as_str()));
                 let role = session.as_ref().map(|session| session.role().word());
-                return Ok(answer::value(&json!({"role": role, "user": name, "hasUsers": self.users.is_some()})));
+                return Ok(response::value(&json!({"role": role, "user": name, "hasUsers": self.users.is_some()})));
             }
             (_, _, Some(session)) => session,
             (_, _, None) => return refuse(StatusCode::UNAUTHORIZED, "log in first"),
         };
-        let looks = verb == "api" && policy::only_looks(&method, rest);
+        let looks = verb == "api" && policy::is_read_only(&method, rest);
         if let Some(user) = session.user.as_ref().filter(|_| !looks && verb != "keys" && rest != "doctor") {
-            (self.tell)(&format!("{} from {from}: {method} {path}", user.name));
+            (self.log_line)(&format!("{} from {from}: {method} {path}", user.name));
         }
         match (&method, verb) {
             (&Method::DELETE, "session") => session.ended.cancel(),
             (&Method::POST, "run") => {
                 let given = json_of(request, BODY_BYTES_MAX).await?;
-                return Ok(answer::value(&self.program.run(rest, &given, session.role()).await?));
+                return Ok(response::value(&self.program.run(rest, &given, session.role()).await?));
             }
             _ if !looks && session.role() != Role::Change => {
                 return refuse(StatusCode::FORBIDDEN, "the role look may not do this");
             }
-            (_, "api") => return self.pass_on(&session, rest, request).await,
+            (_, "api") => return self.proxy_to_daemon(&session, rest, request).await,
             (&Method::POST, "terminal") => return self.terminals.open(&self.daemon, rest, &session.ended).await,
             (&Method::POST, "keys") => {
-                self.terminals.press(rest, answer::read(request.into_body(), BODY_BYTES_MAX).await?).await?
+                self.terminals.send_input(rest, response::read(request.into_body(), BODY_BYTES_MAX).await?).await?
             }
             (&Method::PUT, "upload") => self.upload(rest, request).await?,
             _ => return refuse(StatusCode::NOT_FOUND, "page not found"),
         }
-        Ok(answer::value(&Value::Null))
+        Ok(response::value(&Value::Null))
     }
 
     async fn log_in(&self, from: IpAddr, given: &Value) -> Reply {
@@ -122,36 +124,36 @@ impl Site {
                 None
             }
             Some(path) => {
-                if !self.sessions().may_try(from, Instant::now()) {
+                if !self.sessions().allow_login_attempt(from, Instant::now()) {
                     return refuse(StatusCode::TOO_MANY_REQUESTS, "too many wrong passwords: wait five minutes");
                 }
                 let turn = HASHING.acquire().await;
                 let verify = move || (users::verify(users::read(&path).unwrap_or_default(), &name, &password), turn).0;
                 // An unknown user name may be a password typed in the wrong field, so it is not logged.
-                let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(Refusal::gateway)? else {
-                    (self.tell)(&format!("a login from {from} failed"));
+                let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(HttpError::gateway)? else {
+                    (self.log_line)(&format!("a login from {from} failed"));
                     return refuse(StatusCode::FORBIDDEN, "the name or the password is wrong");
                 };
-                (self.tell)(&format!("{} from {from}: logged in", user.name));
+                (self.log_line)(&format!("{} from {from}: logged in", user.name));
                 Some(user)
             }
         };
-        Ok(answer::value(&json!({"token": self.sessions().begin(user, from, Instant::now())})))
+        Ok(response::value(&json!({"token": self.sessions().begin(user, from, Instant::now())})))
     }
 
-    async fn pass_on(&self, session: &Session, path: &str, request: Request<Incoming>) -> Reply {
+    async fn proxy_to_daemon(&self, session: &Session, path: &str, request: Request<Incoming>) -> Reply {
         let (head, body) = request.into_parts();
         let target = format!("/{path}?{}", head.uri.query().unwrap_or_default());
         let answer =
-            self.daemon.send(head.method, &target, full(answer::read(body, BODY_BYTES_MAX).await?), false).await?;
+            self.daemon.send(head.method, &target, full(response::read(body, BODY_BYTES_MAX).await?), false).await?;
         if (session.role() == Role::Look || head.headers.contains_key("skep-hide")) && !policy::is_stream(path) {
             let mut value = daemon::json(answer).await?;
-            policy::hide(&mut value);
-            return Ok(answer::value(&value));
+            policy::redact(&mut value);
+            return Ok(response::value(&value));
         }
         let (theirs, body) = answer.into_parts();
-        let mut answer = Response::new(streamed(pieces(body).take_until(session.ended.clone().cancelled_owned())));
-        *answer.status_mut() = daemon::own_status(theirs.status);
+        let mut answer = Response::new(streamed(chunks(body).take_until(session.ended.clone().cancelled_owned())));
+        *answer.status_mut() = daemon::console_status(theirs.status);
         answer
             .headers_mut()
             .extend(theirs.headers.get(header::CONTENT_TYPE).map(|kind| (header::CONTENT_TYPE, kind.clone())));
@@ -165,23 +167,24 @@ impl Site {
         let Some(size) = request.body().size_hint().exact().filter(|_| !name.contains('/')) else {
             return refuse(StatusCode::BAD_REQUEST, "an upload needs a plain name and a length");
         };
-        let (mut header, mut start) = (tar::Header::new_gnu(), tar::Builder::new(Vec::new()));
+        let mut header = tar::Header::new_gnu();
+        let mut start = tar::Builder::new(Vec::new());
         header.set_size(size);
         header.set_mode(0o644);
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(skep_os::now().as_secs().unsigned_abs());
         // Only the tar header is built here; the content is streamed.
-        start.append_data(&mut header, &*name, std::io::empty()).map_err(Refusal::gateway)?;
+        start.append_data(&mut header, &*name, std::io::empty()).map_err(HttpError::gateway)?;
         let end = vec![0; (size.next_multiple_of(TAR_BLOCK) - size + 2 * TAR_BLOCK) as usize];
         let [start, end] = [start.get_ref().clone(), end].map(|bytes| stream::iter([Ok(bytes.into())]));
-        let tar = streamed(start.chain(pieces(request.into_body())).chain(end));
+        let tar = streamed(start.chain(chunks(request.into_body())).chain(end));
         let target = format!("/containers/{container}/archive?noOverwriteDirNonDir=1&{query}");
         daemon::json(self.daemon.send(Method::PUT, &target, tar, false).await?).await.map(drop)
     }
 }
 
 async fn json_of(request: Request<Incoming>, bytes_max: usize) -> Reply<Value> {
-    let bytes = answer::read(request.into_body(), bytes_max).await?;
+    let bytes = response::read(request.into_body(), bytes_max).await?;
     serde_json::from_slice(&bytes).or_else(|_| refuse(StatusCode::BAD_REQUEST, "the request is not JSON"))
 }

@@ -7,14 +7,14 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-const LIFE: Duration = Duration::from_secs(12 * 3600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Maximum number of sessions. At the limit, a new session ends the oldest one.
 const SESSIONS_MAX: usize = 1024;
-/// Maximum number of failed logins from one address within `FAILURES_KEPT`.
+/// Maximum number of failed logins from one address within `FAILURE_WINDOW`.
 const FAILURES_MAX: u32 = 10;
-const FAILURES_KEPT: Duration = Duration::from_secs(300);
+const FAILURE_WINDOW: Duration = Duration::from_secs(300);
 
-pub(crate) fn random_text() -> String {
+pub(crate) fn random_token() -> String {
     hex::encode(rand::random::<[u8; 24]>())
 }
 
@@ -55,7 +55,7 @@ fn client(address: IpAddr) -> IpAddr {
 
 impl Sessions {
     /// Returns whether a login attempt is allowed. The attempt counts as a failure until [`Sessions::begin`] is called.
-    pub(crate) fn may_try(&mut self, from: IpAddr, now: Instant) -> bool {
+    pub(crate) fn allow_login_attempt(&mut self, from: IpAddr, now: Instant) -> bool {
         let (tries, _) = self.failures.entry(client(from)).or_insert((0, now));
         *tries = tries.saturating_add(1);
         *tries <= FAILURES_MAX
@@ -69,7 +69,7 @@ impl Sessions {
             let oldest = self.open.values().map(|session| session.began).min();
             self.keep(|session| Some(session.began) != oldest);
         }
-        let token = random_text();
+        let token = random_token();
         self.open.insert(digest(&token), Session { user, ended: CancellationToken::new(), began: now });
         token
     }
@@ -81,9 +81,9 @@ impl Sessions {
     /// Ends expired sessions and those of users who were removed or changed. A session from a one-time link lasts as
     /// long as the console command runs.
     pub(crate) fn sweep(&mut self, users: &[User], now: Instant) {
-        self.failures.retain(|_, (_, first)| now < *first + FAILURES_KEPT);
+        self.failures.retain(|_, (_, first)| now < *first + FAILURE_WINDOW);
         self.keep(|session| {
-            session.user.as_ref().is_none_or(|user| users.contains(user) && now < session.began + LIFE)
+            session.user.as_ref().is_none_or(|user| users.contains(user) && now < session.began + SESSION_LIFETIME)
         });
     }
 
@@ -99,19 +99,25 @@ mod tests {
 
     #[test]
     fn guessing_stops_after_ten_tries_of_a_network_for_five_minutes() {
-        let (mut sessions, now) = (Sessions::default(), Instant::now());
+        let mut sessions = Sessions::default();
+        let now = Instant::now();
         let address = |last: u16| IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, last]);
-        assert_eq!((0..20).filter(|last| sessions.may_try(address(*last), now)).count(), 10);
-        assert!(sessions.may_try([192, 0, 2, 1].into(), now));
-        sessions.sweep(&[], now + FAILURES_KEPT);
-        assert!(sessions.may_try(address(1), now + FAILURES_KEPT));
+        assert_eq!((0..20).filter(|last| sessions.allow_login_attempt(address(*last), now)).count(), 10);
+        assert!(sessions.allow_login_attempt([192, 0, 2, 1].into(), now));
+        sessions.sweep(&[], now + FAILURE_WINDOW);
+        assert!(sessions.allow_login_attempt(address(1), now + FAILURE_WINDOW));
     }
 
     #[test]
     fn a_session_ends_with_its_user_or_its_time() {
         let users = [User::new("ops", Role::Look, "twelve chars").unwrap()];
-        let (mut sessions, now) = (Sessions::default(), Instant::now());
-        for (left, after, stays) in [(&users[..], LIFE / 2, true), (&users[..], LIFE, false), (&[], LIFE / 2, false)] {
+        let mut sessions = Sessions::default();
+        let now = Instant::now();
+        for (left, after, stays) in [
+            (&users[..], SESSION_LIFETIME / 2, true),
+            (&users[..], SESSION_LIFETIME, false),
+            (&[], SESSION_LIFETIME / 2, false),
+        ] {
             let token = sessions.begin(Some(users[0].clone()), [192, 0, 2, 1].into(), now);
             let ended = sessions.find(&token).unwrap().ended;
             sessions.sweep(left, now + after);

@@ -1,9 +1,9 @@
 //! Interactive shells in containers. One streaming response carries the output, and short requests carry the
 //! keystrokes.
 
-use crate::answer::{Answer, Refusal, Reply, full, refuse, streamed, typed};
 use crate::daemon::{self, Daemon};
-use crate::sessions::random_text;
+use crate::response::{HttpError, HttpResponse, Reply, full, refuse, streamed, typed};
+use crate::sessions::random_token;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http::{HeaderValue, Method, StatusCode};
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 const SHELL: &str = "command -v bash >/dev/null && exec bash || exec sh";
 const KEYS_QUEUED_MAX: usize = 16;
 /// Time for a program to exit after Ctrl-C and for its shell to read input again.
-const LEAVE_PAUSE: Duration = Duration::from_millis(500);
+const SHELL_EXIT_DELAY: Duration = Duration::from_millis(500);
 
 /// The input channels of open terminals, indexed by a random key that only the page that opened the terminal knows.
 #[derive(Default)]
@@ -28,7 +28,12 @@ pub(crate) struct Terminals(Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>);
 
 impl Terminals {
     /// Starts a shell in a container and returns its output stream. `container` must already be escaped for a URL path.
-    pub(crate) async fn open(&self, daemon: &Daemon, container: &str, ended: &CancellationToken) -> Reply<Answer> {
+    pub(crate) async fn open(
+        &self,
+        daemon: &Daemon,
+        container: &str,
+        ended: &CancellationToken,
+    ) -> Reply<HttpResponse> {
         let wish = json!({
             "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
             "Env": ["TERM=xterm-256color"], "Cmd": ["sh", "-c", SHELL],
@@ -41,9 +46,10 @@ impl Terminals {
             return refuse(StatusCode::BAD_GATEWAY, "the daemon opens no terminal");
         }
         let (screen, mut input) =
-            tokio::io::split(TokioIo::new(hyper::upgrade::on(started).await.map_err(Refusal::gateway)?));
-        let ((keyboard, mut keys), key, closed) =
-            (mpsc::channel::<Bytes>(KEYS_QUEUED_MAX), random_text(), ended.child_token());
+            tokio::io::split(TokioIo::new(hyper::upgrade::on(started).await.map_err(HttpError::gateway)?));
+        let (keyboard, mut keys) = mpsc::channel::<Bytes>(KEYS_QUEUED_MAX);
+        let key = random_token();
+        let closed = ended.child_token();
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|_, keyboard| !keyboard.is_closed());
         open.insert(key.clone(), keyboard);
@@ -57,20 +63,20 @@ impl Terminals {
             left.run_until_cancelled(typing).await;
             // A shell outlives its connection. Send Ctrl-C and Ctrl-D to end it in case the user did not exit.
             for last in [b"\x03", b"\x04"] {
-                let _ = tokio::time::timeout(LEAVE_PAUSE, input.write_all(last)).await;
-                tokio::time::sleep(LEAVE_PAUSE).await;
+                let _ = tokio::time::timeout(SHELL_EXIT_DELAY, input.write_all(last)).await;
+                tokio::time::sleep(SHELL_EXIT_DELAY).await;
             }
         });
         let guard = closed.clone().drop_guard();
         let until = async move { (closed.cancelled().await, guard) };
         let mut answer = typed("application/octet-stream", streamed(ReaderStream::new(screen).take_until(until)));
         for (name, value) in [("skep-keyboard", key.as_str()), ("skep-exec", exec)] {
-            answer.headers_mut().insert(name, HeaderValue::from_str(value).map_err(Refusal::gateway)?);
+            answer.headers_mut().insert(name, HeaderValue::from_str(value).map_err(HttpError::gateway)?);
         }
         Ok(answer)
     }
 
-    pub(crate) async fn press(&self, key: &str, typed: Bytes) -> Reply<()> {
+    pub(crate) async fn send_input(&self, key: &str, typed: Bytes) -> Reply<()> {
         let keyboard = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned();
         match keyboard {
             Some(keyboard) if keyboard.send(typed).await.is_ok() => Ok(()),

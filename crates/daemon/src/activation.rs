@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixListener;
 
 /// The first file descriptor that systemd passes.
-const FIRST: usize = 3;
+const FIRST_FD: usize = 3;
 
 pub(crate) enum Socket {
     Unix(UnixListener),
@@ -22,8 +22,8 @@ pub(crate) enum Socket {
 pub(crate) fn take(name: &str) -> Result<Vec<Socket>> {
     let mut passed = ListenFd::from_env();
     let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
-    let is_meant = |index: &usize| is_meant(name, *index, &names);
-    let meant: Vec<usize> = (0..passed.len()).filter(is_meant).collect();
+    let matches_name = |index: &usize| matches_name(name, *index, &names);
+    let meant: Vec<usize> = (0..passed.len()).filter(matches_name).collect();
     ensure!(
         !meant.is_empty(),
         "no sockets found via socket activation for fd://{name}: make sure the service was started by systemd, and \
@@ -32,8 +32,8 @@ pub(crate) fn take(name: &str) -> Result<Vec<Socket>> {
     meant.into_iter().map(|index| take_one(&mut passed, index)).collect()
 }
 
-fn is_meant(name: &str, index: usize, names: &str) -> bool {
-    name.is_empty() || name.parse() == Ok(index + FIRST) || names.split(':').nth(index) == Some(name)
+fn matches_name(name: &str, index: usize, names: &str) -> bool {
+    name.is_empty() || name.parse() == Ok(index + FIRST_FD) || names.split(':').nth(index) == Some(name)
 }
 
 /// Takes one activated socket and sets close-on-exec, so that child processes do not inherit it.
@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn sockets_go_by_name_or_number() {
-        let meant = |name: &str| (0..3).filter(|index| is_meant(name, *index, "api:metrics:api")).collect::<Vec<_>>();
+        let meant =
+            |name: &str| (0..3).filter(|index| matches_name(name, *index, "api:metrics:api")).collect::<Vec<_>>();
         assert_eq!(meant(""), [0, 1, 2]);
         assert_eq!(meant("api"), [0, 2]);
         assert_eq!(meant("4"), [1]);

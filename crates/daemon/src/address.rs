@@ -67,10 +67,11 @@ pub(crate) fn interfaces() -> Vec<Interface> {
 ///
 /// # Errors
 /// The link does not exist or has no IPv4 address.
-pub(crate) fn of_bridge(link: &str) -> Result<IpNet> {
+pub(crate) fn bridge_subnet(link: &str) -> Result<IpNet> {
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|entry| entry.interface_name == link);
     let net = |entry: nix::ifaddrs::InterfaceAddress| {
-        let (address, mask) = (entry.address?.as_sockaddr_in()?.ip(), entry.netmask?.as_sockaddr_in()?.ip());
+        let address = entry.address?.as_sockaddr_in()?.ip();
+        let mask = entry.netmask?.as_sockaddr_in()?.ip();
         IpNet::with_netmask(address.into(), mask.into()).ok()
     };
     entries.filter_map(net).next().ok_or_else(|| {
@@ -81,25 +82,26 @@ pub(crate) fn of_bridge(link: &str) -> Result<IpNet> {
 }
 
 /// Name prefixes of the interfaces of container networks, which other nodes cannot reach.
-const OWN_LINKS: [&str; 5] = ["docker0", "docker_gwbridge", "br-", "veth", "skep-"];
+const CONTAINER_LINK_PREFIXES: [&str; 5] = ["docker0", "docker_gwbridge", "br-", "veth", "skep-"];
 /// Maximum number of addresses or subnets that a node reports, which is more than a host normally has.
 const ADDRESSES_MAX: usize = 32;
 
 /// Returns the addresses at which other nodes may reach this node.
-pub(crate) fn of_this_node() -> BTreeSet<IpAddr> {
-    outer(&interfaces())
+pub(crate) fn node_addresses() -> BTreeSet<IpAddr> {
+    external_addresses(&interfaces())
 }
 
 /// Returns the subnets of this host's interfaces, excluding container networks.
-pub(crate) fn subnets_of_this_node() -> BTreeSet<IpNet> {
-    let own = |name: &str| OWN_LINKS.iter().any(|own| name.starts_with(own));
+pub(crate) fn node_subnets() -> BTreeSet<IpNet> {
+    let own = |name: &str| CONTAINER_LINK_PREFIXES.iter().any(|own| name.starts_with(own));
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|entry| !own(&entry.interface_name));
     entries.filter_map(|entry| net_of(&entry)).filter(|net| !is_local(net)).take(ADDRESSES_MAX).collect()
 }
 
 /// Returns the subnet of an interface address.
 fn net_of(entry: &nix::ifaddrs::InterfaceAddress) -> Option<IpNet> {
-    let (address, mask) = (entry.address.as_ref()?, entry.netmask.as_ref()?);
+    let address = entry.address.as_ref()?;
+    let mask = entry.netmask.as_ref()?;
     let v4 = || Some((address.as_sockaddr_in()?.ip().into(), mask.as_sockaddr_in()?.ip().into()));
     let v6 = || Some((address.as_sockaddr_in6()?.ip().into(), mask.as_sockaddr_in6()?.ip().into()));
     let (address, mask): (IpAddr, IpAddr) = v4().or_else(v6)?;
@@ -110,10 +112,11 @@ fn is_local(net: &IpNet) -> bool {
     net.addr().is_loopback() || is_link_local(&net.addr())
 }
 
-fn outer(interfaces: &[Interface]) -> BTreeSet<IpAddr> {
-    let is_own = |interface: &&Interface| OWN_LINKS.iter().any(|own| interface.name.starts_with(own));
-    let outer = interfaces.iter().filter(|interface| interface.up && !interface.loopback && !is_own(interface));
-    let addresses = outer.flat_map(|interface| &interface.addresses).filter(|ip| !is_link_local(ip));
+fn external_addresses(interfaces: &[Interface]) -> BTreeSet<IpAddr> {
+    let is_own = |interface: &&Interface| CONTAINER_LINK_PREFIXES.iter().any(|own| interface.name.starts_with(own));
+    let external_addresses =
+        interfaces.iter().filter(|interface| interface.up && !interface.loopback && !is_own(interface));
+    let addresses = external_addresses.flat_map(|interface| &interface.addresses).filter(|ip| !is_link_local(ip));
     addresses.copied().take(ADDRESSES_MAX).collect()
 }
 
@@ -121,7 +124,7 @@ fn outer(interfaces: &[Interface]) -> BTreeSet<IpAddr> {
 pub(crate) fn listen(text: &str, interfaces: &[Interface]) -> Result<Endpoint> {
     let text = if text.is_empty() { "0.0.0.0" } else { text };
     let (host, port) = split_port(text, DEFAULT_PORT)?;
-    let ip = match of_interface(host, interfaces)? {
+    let ip = match interface_address(host, interfaces)? {
         Some(ip) => ip,
         None => host.parse().map_err(|_| Error::invalid(BAD_LISTEN_ADDR))?,
     };
@@ -190,7 +193,7 @@ pub(crate) fn remote(text: &str) -> Result<String> {
 }
 
 fn usable(host: &str, interfaces: &[Interface], bad: &str) -> Result<IpAddr> {
-    if let Some(ip) = of_interface(host, interfaces)? {
+    if let Some(ip) = interface_address(host, interfaces)? {
         return Ok(ip);
     }
     match host.parse::<IpAddr>() {
@@ -213,7 +216,7 @@ fn split_port(text: &str, default: u16) -> Result<(&str, u16)> {
 }
 
 /// Returns the only address of the interface `name`, preferring IPv4. Returns `None` if there is no such interface.
-fn of_interface(name: &str, interfaces: &[Interface]) -> Result<Option<IpAddr>> {
+fn interface_address(name: &str, interfaces: &[Interface]) -> Result<Option<IpAddr>> {
     let Some(interface) = interfaces.iter().find(|interface| interface.name == name) else { return Ok(None) };
     let family = |v4: bool| -> Result<Option<IpAddr>> {
         let mut addresses = interface.addresses.iter().filter(|ip| ip.is_ipv4() == v4 && (v4 || !is_link_local(ip)));
@@ -248,19 +251,19 @@ fn only_system_address(interfaces: &[Interface], ours: &[IpNet]) -> Result<IpAdd
         for v4 in [true, false] {
             let mut family = addresses.iter().filter(|ip| ip.is_ipv4() == v4);
             if let (Some(first), Some(second)) = (family.next(), family.next()) {
-                return Err(multiple((&interface.name, *first), (&interface.name, *second)));
+                return Err(multiple_addresses_error((&interface.name, *first), (&interface.name, *second)));
             }
         }
         let Some(best) = addresses.iter().find(|ip| ip.is_ipv4()).or_else(|| addresses.first()) else { continue };
         if let Some(other) = chosen {
-            return Err(multiple(other, (&interface.name, *best)));
+            return Err(multiple_addresses_error(other, (&interface.name, *best)));
         }
         chosen = Some((&interface.name, *best));
     }
     chosen.map(|(_, ip)| ip).ok_or_else(|| Error::invalid("could not find the system's IP address"))
 }
 
-fn multiple(a: (&str, IpAddr), b: (&str, IpAddr)) -> Error {
+fn multiple_addresses_error(a: (&str, IpAddr), b: (&str, IpAddr)) -> Error {
     let where_ = if a.0 == b.0 {
         format!("interface {} ({} and {})", a.0, a.1, b.1)
     } else {
@@ -280,7 +283,7 @@ fn is_link_local(ip: &IpAddr) -> bool {
 }
 
 /// Returns the address at which this node's agent reaches this node's manager.
-pub(crate) fn own_listener(listen: SocketAddr) -> SocketAddr {
+pub(crate) fn local_manager_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -410,7 +413,7 @@ mod tests {
     #[test]
     fn the_agent_reaches_its_own_manager() {
         let check = |listen: &str, expect: &str| {
-            assert_eq!(own_listener(listen.parse().unwrap()).to_string(), expect);
+            assert_eq!(local_manager_address(listen.parse().unwrap()).to_string(), expect);
         };
         check("0.0.0.0:2377", "127.0.0.1:2377");
         check("[::]:2377", "[::1]:2377");

@@ -23,10 +23,12 @@ pub(crate) fn start(
 ) -> Result<JoinSet<Infallible>> {
     let mut extras = JoinSet::new();
     if let Some(percent) = config.prune_images_at {
-        let (engine, data_root, swarm) = (backend.engine.clone(), config.data_root.clone(), backend.swarm.clone());
+        let engine = backend.engine.clone();
+        let data_root = config.data_root.clone();
+        let swarm = backend.swarm.clone();
         // Until the node has resumed its swarm role, nothing protects the last copy of an image from pruning.
         let is_guarded = move || matches!(swarm.status().state, LocalNodeState::Inactive | LocalNodeState::Active);
-        extras.spawn(async move { skep_upkeep::keep_room(engine, &data_root, percent, is_guarded).await });
+        extras.spawn(async move { skep_upkeep::auto_prune_images(engine, &data_root, percent, is_guarded).await });
     }
     if let Some(address) = &config.metrics_addr {
         extras.spawn(skep_metrics::serve(address.clone(), backend.clone()));
@@ -50,13 +52,14 @@ pub(crate) fn start(
         command.args(["--host", &format!("unix://{socket}"), "console", "--until-eof", "--listen", address]);
         // The daemon's environment may hold an HTTP proxy password, which a compose file could read by interpolation.
         command.arg("--cert").arg(certificate).env_clear().stdin(Stdio::piped()).kill_on_drop(true);
-        extras.spawn(keep_console(command));
+        extras.spawn(supervise_console(command));
     }
     Ok(extras)
 }
 
-async fn keep_console(mut command: Command) -> Infallible {
-    let (mut backoff, ends) = (RESTART_BACKOFF, Recurring::default());
+async fn supervise_console(mut command: Command) -> Infallible {
+    let mut backoff = RESTART_BACKOFF;
+    let ends = Recurring::default();
     loop {
         let run = async {
             let mut console = command.spawn()?;

@@ -97,7 +97,7 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
     let names = volume_plugins.iter().flat_map(|name| [Some(name.as_str()), name.strip_suffix(":latest")]);
     let volume_drivers = names.flatten().map(|name| ("Volume", name));
     let plugins = log_drivers.chain(PLUGINS).chain(encrypts.then_some(ENCRYPTION_PLUGIN)).chain(volume_drivers);
-    let (grants, gpus) = offered(system.allowed, &system.cdi_directories);
+    let (grants, gpus) = available_grants(system.allowed, &system.cdi_directories);
     let gpus = (!gpus.is_empty()).then(|| (GPU_RESOURCE.to_owned(), gpus));
     NodeDescription {
         grants,
@@ -108,8 +108,8 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
         memory_bytes: memory_bytes(),
         oldest_peer: skep_model::level::Level::OLDEST_PEER,
         engine_version: skep_api::SERVER_VERSION.to_owned(),
-        addresses: crate::address::of_this_node(),
-        subnets: crate::address::subnets_of_this_node(),
+        addresses: crate::address::node_addresses(),
+        subnets: crate::address::node_subnets(),
         engine_labels: system.labels,
         generic_resources: system.counted_resources,
         named_resources: system.named_resources.into_iter().chain(gpus).collect(),
@@ -119,7 +119,7 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
 }
 
 /// Returns the allowed grants without the devices that this host lacks, and the GPUs that the host offers.
-fn offered(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
+fn available_grants(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
     let (described, gpus) =
         if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices(cdi) };
     allowed.retain(|grant| match grant.as_str() {

@@ -28,7 +28,7 @@ const EXTENSION_PERIOD: Duration = Duration::from_secs(5);
 const EXTENSION_USEC: u32 = 60_000_000;
 
 /// Asks systemd whether the host is shutting down. Returns `None` on a host without systemd.
-pub(crate) async fn is_under_way() -> Option<bool> {
+pub(crate) async fn is_host_shutting_down() -> Option<bool> {
     if !Path::new(SYSTEMD_DIRECTORY).is_dir() {
         return None;
     }
@@ -73,7 +73,7 @@ async fn extend_stop_timeout() {
     let mut period = tokio::time::interval(EXTENSION_PERIOD);
     loop {
         period.tick().await;
-        watchdog::tell_supervisor(&[NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)]);
+        watchdog::notify_systemd(&[NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)]);
     }
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct SavedArguments(PathBuf);
 impl SavedArguments {
     /// Locates the file in the systemd unit's runtime directory, where `skep-shutdown.service` finds it regardless of
     /// the exec root. Falls back to `exec_root`.
-    pub(crate) fn of_daemon(exec_root: &Path) -> Self {
+    pub(crate) fn for_daemon(exec_root: &Path) -> Self {
         Self::in_directory(std::env::var_os("RUNTIME_DIRECTORY").as_ref().map_or(exec_root, Path::new))
     }
 

@@ -36,7 +36,8 @@ fn settled_on(control: &Control, root_pem: &str) -> bool {
 async fn a_rotation_of_the_root_moves_every_node_while_tasks_run() {
     let dir = tempfile::tempdir().unwrap();
     let manager = Manager::bootstrap(config(dir.path()), SwarmInit::default()).await.unwrap();
-    let (control, address) = (manager.control(), manager.local_addr().to_string());
+    let control = manager.control();
+    let address = manager.local_addr().to_string();
     let before = control.tokens().unwrap().worker;
     let old_root = control.cluster().unwrap().root_ca.cert_pem.clone();
     let machines: Vec<Arc<Machine>> = (0..3).map(|_| Arc::default()).collect();
@@ -101,7 +102,8 @@ async fn a_rotation_of_the_root_moves_every_node_while_tasks_run() {
 async fn who_is_refused_is_told_why() {
     let dir = tempfile::tempdir().unwrap();
     let manager = Manager::bootstrap(config(dir.path()), SwarmInit::default()).await.unwrap();
-    let (control, address) = (manager.control(), manager.local_addr().to_string());
+    let control = manager.control();
+    let address = manager.local_addr().to_string();
     let removed = join(&dir.path().join("w1"), &address, &control.tokens().unwrap().worker).await.unwrap();
     control.remove_node(removed.node_id().as_str(), true).await.unwrap();
 

@@ -10,9 +10,9 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, fmt, reload};
 
 /// The name prefix of all skep crates.
-const OURS: &str = "skep";
+const CRATE_PREFIX: &str = "skep";
 /// The log target of openraft, which is silenced unless debugging. It logs every unanswered message, many times a
-/// second, and names managers by IDs that no command shows. `skep_manager::news` reports the same events readably.
+/// second, and names managers by IDs that no command shows. `skep_manager::event_log` reports the same events readably.
 const RAFT: &str = "openraft";
 
 /// Library log lines below this level are compiled out (`Cargo.toml`), so [`filter`] cannot enable them.
@@ -47,7 +47,7 @@ pub(crate) fn set_level(level: Level) {
 
 fn filter(level: Level) -> Targets {
     let raft = if level >= Level::DEBUG { LevelFilter::WARN } else { LevelFilter::OFF };
-    Targets::new().with_default(Level::WARN.min(level)).with_target(OURS, level).with_target(RAFT, raft)
+    Targets::new().with_default(Level::WARN.min(level)).with_target(CRATE_PREFIX, level).with_target(RAFT, raft)
 }
 
 #[cfg(test)]
@@ -59,8 +59,8 @@ mod tests {
         let check = |level: Level, target: &str, of: Level, expect: bool| {
             assert_eq!(filter(level).would_enable(target, &of), expect, "{target} {of} at {level}");
         };
-        check(Level::INFO, "skep_manager::news", Level::INFO, true);
-        check(Level::INFO, "skep_manager::news", Level::DEBUG, false);
+        check(Level::INFO, "skep_manager::event_log", Level::INFO, true);
+        check(Level::INFO, "skep_manager::event_log", Level::DEBUG, false);
         check(Level::INFO, "sled", Level::WARN, true);
         check(Level::ERROR, "sled", Level::WARN, false);
         check(Level::INFO, "openraft::core::heartbeat::worker", Level::WARN, false);

@@ -15,7 +15,7 @@ mod host_shutdown;
 mod identity_tests;
 mod lock;
 mod logging;
-mod manager_keeper;
+mod manager_supervisor;
 mod netd_adapter;
 mod netd_process;
 mod options;
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
 
 /// Makes a panic in any thread abort the process, so that the parent notices. For single-purpose roles only: in the
 /// daemon, a panic fails just the current operation, and the manager is restarted.
-fn end_at_panics() {
+fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
@@ -69,16 +69,16 @@ fn end_at_panics() {
 }
 
 fn shim(args: &[OsString]) -> ExitCode {
-    end_at_panics();
+    abort_on_panic();
     let [run_dir] = args else {
-        complain("usage: skep shim RUN_DIRECTORY");
+        print_error("usage: skep shim RUN_DIRECTORY");
         return ExitCode::from(2);
     };
     skep_shim::main(Path::new(run_dir)).into()
 }
 
 fn netd(args: Vec<OsString>) -> Result<()> {
-    end_at_panics();
+    abort_on_panic();
     let option = |name: &'static str| Arg::new(name).long(name).num_args(1);
     let matches = Command::new("skep netd")
         .bin_name("skep netd")
@@ -123,14 +123,16 @@ fn host_shutdown(args: Vec<OsString>) -> Result<()> {
         .try_get_matches_from(args)?;
     let directory = matches.get_one::<PathBuf>("exec-root").cloned().unwrap_or_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if runtime.block_on(host_shutdown::is_under_way()) == Some(false) {
-        complain("skep: systemd is not shutting the host down, so no container is stopped");
+    if runtime.block_on(host_shutdown::is_host_shutting_down()) == Some(false) {
+        print_error("skep: systemd is not shutting the host down, so no container is stopped");
         return Ok(());
     }
     drop(runtime);
     let Some((directory, args)) = host_shutdown::SavedArguments::in_directory(&directory).read()? else {
         let shown = directory.display();
-        complain(&format!("skep: nothing to stop: no daemon with the exec root {shown} has left containers running"));
+        print_error(&format!(
+            "skep: nothing to stop: no daemon with the exec root {shown} has left containers running"
+        ));
         return Ok(());
     };
     std::env::set_current_dir(&directory).with_context(|| directory.display().to_string())?;
@@ -145,7 +147,7 @@ fn daemon(args: Vec<OsString>, purpose: Purpose) -> Result<()> {
         return Ok(writeln!(std::io::stdout(), "configuration OK")?);
     }
     skep_engine::sys::kernel::check_release()?;
-    adopt_proxies(&config.proxies)?;
+    reexec_with_proxies(&config.proxies)?;
     logging::start(&config);
     let runtimes = threads::Runtimes::start()?;
     let others = wire::Runtimes { api: runtimes.api.handle().clone(), manager: runtimes.manager.handle().clone() };
@@ -156,11 +158,12 @@ fn daemon(args: Vec<OsString>, purpose: Purpose) -> Result<()> {
 
 /// Re-executes the process with the configured proxy environment variables, unless they are already set. Every HTTP
 /// library reads them, and a process cannot safely change its own environment.
-fn adopt_proxies(proxies: &[(String, String)]) -> Result<()> {
+fn reexec_with_proxies(proxies: &[(String, String)]) -> Result<()> {
     if proxies.iter().all(|(name, value)| std::env::var(name).as_ref() == Ok(value)) {
         return Ok(());
     }
-    let (program, args) = (std::env::current_exe()?, std::env::args_os().skip(1));
+    let program = std::env::current_exe()?;
+    let args = std::env::args_os().skip(1);
     let error = std::process::Command::new(program).args(args).envs(proxies.iter().cloned()).exec();
     Err(error).context("cannot start anew with the proxies of the configuration")
 }
@@ -178,7 +181,7 @@ fn finish(outcome: Result<()>) -> ExitCode {
         let _ = usage.print();
         return exit_code(usage.exit_code());
     }
-    complain(&format!("skep: {error:#}"));
+    print_error(&format!("skep: {error:#}"));
     ExitCode::FAILURE
 }
 
@@ -186,7 +189,7 @@ fn exit_code(code: i32) -> ExitCode {
     u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
-fn complain(text: &str) {
+fn print_error(text: &str) {
     // A write error cannot be reported if the terminal is closed.
     let _ = writeln!(std::io::stderr(), "{text}");
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::net::UnixStream;
 
-const PROXY_ANSWER_MAX: Duration = Duration::from_secs(2);
+const PROXY_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Implements [`Netd`] and [`NodeNetwork`] with [`NetdClient`] and the proxy's control socket.
 pub(crate) struct NetdAdapter(pub(crate) NetdClient, pub(crate) ProxyCommand);
@@ -72,6 +72,6 @@ impl NodeNetwork for NetdAdapter {
     async fn requests(&self) -> BTreeMap<String, RequestCounts> {
         let read =
             async { skep_proxy::control::read::<ProxyStatus>(&mut UnixStream::connect(self.1.socket()).await?).await };
-        tokio::time::timeout(PROXY_ANSWER_MAX, read).await.ok().and_then(Result::ok).unwrap_or_default().requests
+        tokio::time::timeout(PROXY_STATUS_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default().requests
     }
 }

@@ -23,16 +23,16 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// Time within which netd must respond after starting. It inspects all containers first.
-const READY_MAX: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between health checks of netd.
-const ASK_EVERY: Duration = Duration::from_secs(10);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of consecutive failed health checks after which netd is replaced. Each check uses the normal call timeout.
-const SILENCES_MAX: u32 = 3;
+const FAILED_CHECKS_MAX: u32 = 3;
 const READY_POLL: Duration = Duration::from_millis(3);
 /// Time between SIGTERM and SIGKILL when stopping netd.
-const END_MAX: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for polling whether an adopted netd has exited. The kernel notifies only a process's parent.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// Uptime after which netd counts as started successfully, which resets the restart back-off.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
@@ -55,7 +55,7 @@ pub(crate) struct NetdProcess {
     stop: CancellationToken,
     /// Notified each time netd has been restarted.
     restarted: Arc<Notify>,
-    keeper: JoinHandle<Running>,
+    supervisor: JoinHandle<Running>,
 }
 
 /// A netd process, either spawned by this daemon or adopted from a previous one.
@@ -100,7 +100,7 @@ impl NetdCommand {
     }
 
     /// Returns whether a netd is listening, waiting for one that a previous daemon has only just started.
-    async fn is_there(&self) -> bool {
+    async fn is_listening(&self) -> bool {
         let answers = async {
             // A killed netd leaves a socket file without a listener, which the client would retry until its deadline.
             while std::os::unix::net::UnixStream::connect(self.socket()).is_err() {
@@ -111,7 +111,7 @@ impl NetdCommand {
             }
             true
         };
-        tokio::time::timeout(READY_MAX, answers).await.unwrap_or(false)
+        tokio::time::timeout(READY_TIMEOUT, answers).await.unwrap_or(false)
     }
 
     /// Spawns netd in its own process group, so that Ctrl-C in a terminal stops only the daemon.
@@ -153,7 +153,7 @@ impl NetdCommand {
     }
 
     /// Returns the last line of netd's log, for an error message.
-    fn last_words(&self) -> String {
+    fn last_log_line(&self) -> String {
         let text = std::fs::read_to_string(self.log()).unwrap_or_default();
         text.lines().next_back().unwrap_or("no output").to_owned()
     }
@@ -173,8 +173,8 @@ impl NetdProcess {
         let started_here = matches!(running, Running::Child(_));
         let stop = CancellationToken::new();
         let restarted = Arc::new(Notify::new());
-        let keeper = tokio::spawn(keep(running, client.clone(), command, restarted.clone(), stop.clone()));
-        Ok(Self { client, started_here, stop, restarted, keeper })
+        let supervisor = tokio::spawn(supervise(running, client.clone(), command, restarted.clone(), stop.clone()));
+        Ok(Self { client, started_here, stop, restarted, supervisor })
     }
 
     /// Waits until netd has been restarted. A restart since the previous call counts.
@@ -193,7 +193,7 @@ impl NetdProcess {
     /// Stops supervising netd but leaves it running. Containers need its DNS server, and the next daemon adopts it.
     pub(crate) async fn release(self) {
         self.stop.cancel();
-        if let Ok(Running::Child(child)) = self.keeper.await {
+        if let Ok(Running::Child(child)) = self.supervisor.await {
             // Dropping a child neither kills nor waits for it.
             drop(child);
         }
@@ -202,7 +202,7 @@ impl NetdProcess {
     /// Stops netd. The kernel objects that it created remain.
     pub(crate) async fn end(self) {
         self.stop.cancel();
-        let Ok(mut running) = self.keeper.await else { return };
+        let Ok(mut running) = self.supervisor.await else { return };
         if let Err(error) = end(&mut running).await {
             tracing::warn!(%error, "cannot end the network daemon");
         }
@@ -212,7 +212,7 @@ impl NetdProcess {
 /// Adopts a running netd if it uses the same binary as this daemon. An outdated netd is stopped, and its replacement
 /// takes over the existing kernel state.
 async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<Running> {
-    if !command.is_there().await {
+    if !command.is_listening().await {
         return None;
     }
     let status = client.status().await.ok()?;
@@ -246,11 +246,11 @@ async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<Running> {
     };
     tokio::select! {
         () = ready => Ok(Running::Child(child)),
-        ended = child.wait() => Err(anyhow!("netd ended at its start ({}): {}", describe(ended), command.last_words())),
-        () = tokio::time::sleep(READY_MAX) => {
+        ended = child.wait() => Err(anyhow!("netd ended at its start ({}): {}", describe(ended), command.last_log_line())),
+        () = tokio::time::sleep(READY_TIMEOUT) => {
             // Kill it, or it would hold the socket during the next attempt.
             let _ = child.kill().await;
-            Err(anyhow!("netd does not answer within {READY_MAX:?}: {}", command.last_words()))
+            Err(anyhow!("netd does not answer within {READY_TIMEOUT:?}: {}", command.last_log_line()))
         }
     }
 }
@@ -260,7 +260,7 @@ fn describe(ended: std::io::Result<std::process::ExitStatus>) -> String {
 }
 
 /// Restarts netd whenever it exits or stops responding, until `stop` is cancelled.
-async fn keep(
+async fn supervise(
     mut running: Running,
     client: NetdClient,
     command: NetdCommand,
@@ -273,7 +273,7 @@ async fn keep(
         let how = tokio::select! {
             () = stop.cancelled() => return running,
             how = ended(&mut running) => how,
-            () = silent(&client) => {
+            () = until_unresponsive(&client) => {
                 tracing::error!("the network daemon does not answer");
                 end(&mut running).await.map_or_else(|error| format!("cannot be ended: {error:#}"), |()| "ended by force".into())
             }
@@ -281,7 +281,7 @@ async fn keep(
         if since.elapsed() >= STABLE_AFTER {
             backoff.reset();
         }
-        tracing::error!(how, last = command.last_words(), "the network daemon ended; starting it again");
+        tracing::error!(how, last = command.last_log_line(), "the network daemon ended; starting it again");
         loop {
             tokio::select! {
                 () = stop.cancelled() => return running,
@@ -299,11 +299,11 @@ async fn keep(
     }
 }
 
-/// Returns once netd has failed `SILENCES_MAX` health checks in a row.
-async fn silent(client: &NetdClient) {
+/// Returns once netd has failed `FAILED_CHECKS_MAX` health checks in a row.
+async fn until_unresponsive(client: &NetdClient) {
     let mut silences = 0;
-    while silences < SILENCES_MAX {
-        tokio::time::sleep(ASK_EVERY).await;
+    while silences < FAILED_CHECKS_MAX {
+        tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
         silences = if client.status().await.is_ok() { 0 } else { silences + 1 };
     }
 }
@@ -312,8 +312,8 @@ async fn ended(running: &mut Running) -> String {
     match running {
         Running::Child(child) => describe(child.wait().await),
         Running::Adopted(pidfd) => {
-            while !has_ended(pidfd) {
-                tokio::time::sleep(LOOK_EVERY).await;
+            while !has_exited(pidfd) {
+                tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
             "taken up from an earlier daemon".into()
         }
@@ -321,7 +321,7 @@ async fn ended(running: &mut Running) -> String {
 }
 
 /// Returns whether the process has exited, which makes its pidfd readable.
-fn has_ended(pidfd: &OwnedFd) -> bool {
+fn has_exited(pidfd: &OwnedFd) -> bool {
     let mut fds = [PollFd::new(pidfd, PollFlags::IN)];
     poll(&mut fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
@@ -341,7 +341,7 @@ async fn end(running: &mut Running) -> Result<()> {
     };
     pidfd_send_signal(pidfd, Signal::TERM)?;
     let pidfd = pidfd.try_clone()?;
-    if tokio::time::timeout(END_MAX, ended(running)).await.is_err() {
+    if tokio::time::timeout(STOP_TIMEOUT, ended(running)).await.is_err() {
         pidfd_send_signal(&pidfd, Signal::KILL)?;
         ended(running).await;
     }

@@ -214,7 +214,7 @@ pub(crate) const FILE_KEYS: [&str; 1] = ["builder"];
 /// The configuration file key whose value is an object of nested options.
 const GROUP_KEY: &str = "proxies";
 /// Legacy configuration file keys and their current names.
-const FORMER_KEYS: [(&str, &str); 1] = [("host-gateway-ip", "host-gateway-ips")];
+const LEGACY_KEYS: [(&str, &str); 1] = [("host-gateway-ip", "host-gateway-ips")];
 
 /// The values of each option, by option name. A flag's value is `true` or `false`.
 pub(crate) type Values = BTreeMap<&'static str, Vec<String>>;
@@ -269,7 +269,7 @@ pub(crate) fn from_json(text: &str) -> Result<Values, String> {
         Some(_) => return Err(format!("{GROUP_KEY}: wrong kind of value")),
         None => {}
     }
-    for (former, present) in FORMER_KEYS {
+    for (former, present) in LEGACY_KEYS {
         if let Some(value) = object.remove(former) {
             let list = if value.is_array() { value } else { vec![value].into() };
             object.insert(present.to_owned(), list);

@@ -1,20 +1,20 @@
 //! This node's swarm membership: creating, joining and leaving a swarm, and resuming the node's roles after a restart.
 //! Implements the API's `swarm` calls.
 
-mod found;
+mod init;
 mod join;
 mod moved;
 mod notices;
 pub(crate) mod rules;
 mod unlock;
 
-use crate::address::own_listener;
+use crate::address::local_manager_address;
 use crate::facts;
-use crate::manager_keeper::{Kept, ManagerKeeper, ManagerState, accompany};
+use crate::manager_supervisor::{ManagerParams, ManagerState, ManagerSupervisor, run_alongside_manager};
 use crate::netd_adapter::NetdAdapter;
-use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, damaged};
+use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, unreadable_file_error};
 use ipnet::IpNet;
-use rules::may_leave;
+use rules::check_may_leave;
 use skep_agent::{
     Agent, AgentConfig, Attachments, EngineExecutor, Executor, HostShutdown, NodeFacts, ProxyCommand, SwarmView,
 };
@@ -34,19 +34,19 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
 /// Timeout for the other managers to remove this manager.
-const RETIRE_MAX: Duration = Duration::from_secs(10);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before retrying a failed resume. The cause, such as a full disk, may be gone by then.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
-/// Time that a host shutdown waits for the roles to start. It then waits up to `ANNOUNCE_MAX` for a manager to confirm
+/// Time that a host shutdown waits for the roles to start. It then waits up to `ANNOUNCE_TIMEOUT` for a manager to confirm
 /// the shutdown.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(20);
-const ANNOUNCE_MAX: Duration = Duration::from_secs(5);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the agent's state directory.
-const WORKER: &str = "worker";
+const WORKER_DIR: &str = "worker";
 
 /// The components and settings that a node's roles depend on.
-pub(crate) struct Surroundings {
+pub(crate) struct RoleContext {
     pub(crate) engine: Engine,
     pub(crate) netd: NetdClient,
     pub(crate) system: watch::Receiver<SystemInfo>,
@@ -69,7 +69,7 @@ pub(crate) struct Roles {
 }
 
 pub(crate) struct Shared {
-    pub(crate) around: Surroundings,
+    pub(crate) deps: RoleContext,
     /// Holds the key of this node's manager, and the unlock key once it is provided.
     pub(crate) vault: Vault,
     /// Held while the node joins, changes its address or leaves.
@@ -97,7 +97,7 @@ pub(crate) struct Participant {
     pub(crate) manager: watch::Receiver<ManagerState>,
     pub(crate) attachments: Attachments,
     /// The running roles. Set to `None` when they are stopped.
-    parts: Mutex<Option<Parts>>,
+    parts: Mutex<Option<RunningRoles>>,
 }
 
 impl Participant {
@@ -111,34 +111,34 @@ impl Participant {
     }
 }
 
-struct Parts {
+struct RunningRoles {
     identity: Identity,
     agent: Agent,
-    keeper: ManagerKeeper,
+    supervisor: ManagerSupervisor,
 }
 
-impl Parts {
+impl RunningRoles {
     /// Stops the agent and the manager. Containers and settings are kept.
     async fn shutdown(self) {
         self.agent.shutdown().await;
-        self.keeper.shutdown().await;
+        self.supervisor.shutdown().await;
     }
 }
 
 impl Roles {
-    pub(crate) fn new(around: Surroundings) -> Self {
-        let vault = ManagerConfig::vault_of(around.store.directory());
-        let shared = Shared { around, vault, changing: Mutex::new(()), state: watch::Sender::new(State::Outside) };
+    pub(crate) fn new(deps: RoleContext) -> Self {
+        let vault = ManagerConfig::vault_of(deps.store.directory());
+        let shared = Shared { deps, vault, changing: Mutex::new(()), state: watch::Sender::new(State::Outside) };
         Self { shared: Arc::new(shared) }
     }
 
     /// Resumes the roles from the stored settings in the background, so the API can already serve requests.
     pub(crate) fn resume(&self) {
         // Unreadable settings are reported by the background task and do not block the rest of the daemon.
-        if !matches!(self.shared.around.store.load(), Ok(None)) {
+        if !matches!(self.shared.deps.store.load(), Ok(None)) {
             self.shared.set(State::Pending);
         }
-        tokio::spawn(self.shared.clone().keep_resumed());
+        tokio::spawn(self.shared.clone().resume_with_retry());
         tokio::spawn(self.shared.clone().follow_addresses());
     }
 
@@ -162,7 +162,7 @@ impl Roles {
         let State::Participant(participant) = state else { return None };
         let mut view = participant.view.clone();
         let known = view.wait_for(|view| view.node.as_ref().is_some_and(|node| node.description.shutting_down));
-        if tokio::time::timeout(ANNOUNCE_MAX, known).await.is_err() {
+        if tokio::time::timeout(ANNOUNCE_TIMEOUT, known).await.is_err() {
             tracing::info!("no manager has confirmed that this node is shutting down");
         }
         participant.parts.lock().await.as_ref().map(|parts| parts.agent.host_shutdown())
@@ -181,7 +181,7 @@ impl Roles {
     }
 
     pub(crate) fn manager_runtime(&self) -> Handle {
-        self.shared.around.manager_runtime.clone()
+        self.shared.deps.manager_runtime.clone()
     }
 
     /// Runs a membership change to completion even if the requesting client disconnects.
@@ -190,7 +190,7 @@ impl Roles {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        on_runtime(&self.shared.around.agent_runtime, change(self.shared.clone())).await
+        on_runtime(&self.shared.deps.agent_runtime, change(self.shared.clone())).await
     }
 }
 
@@ -212,7 +212,7 @@ impl Shared {
     }
 
     /// Resumes the roles from the stored settings, and retries whenever that fails.
-    async fn keep_resumed(self: Arc<Self>) {
+    async fn resume_with_retry(self: Arc<Self>) {
         let mut state = self.state.subscribe();
         loop {
             let changing = self.changing.lock().await;
@@ -229,10 +229,10 @@ impl Shared {
 
     async fn resume(&self) {
         let resumed = async {
-            match self.around.store.load()? {
+            match self.deps.store.load()? {
                 None => Ok(State::Outside),
                 Some(settings) if settings.leaving => self.finish_leaving().await.map(|()| State::Outside),
-                Some(settings) => self.take_up(settings).await,
+                Some(settings) => self.resume_roles(settings).await,
             }
         };
         self.set(resumed.await.unwrap_or_else(|error: Error| {
@@ -242,40 +242,44 @@ impl Shared {
     }
 
     /// Restarts the roles that this node had before.
-    async fn take_up(&self, settings: SwarmSettings) -> Result<State> {
+    async fn resume_roles(&self, settings: SwarmSettings) -> Result<State> {
         let locked = |settings| {
             tracing::info!("this manager is locked: it waits for the unlock key");
             Ok(State::Locked(Arc::new(settings)))
         };
         let stored = match self.certificates().load() {
             Err(IdentityError::Locked) => return locked(settings),
-            stored => stored.map_err(|error| damaged(&self.certificates_directory(), &error))?,
+            stored => stored.map_err(|error| unreadable_file_error(&self.certificates_directory(), &error))?,
         };
         let Some(parts) = stored else {
             // The agent's directory is only created after the node has an identity.
-            if self.around.store.directory().join(WORKER).exists() {
-                return Err(damaged(&self.certificates_directory(), &"this node's certificate is missing"));
+            if self.deps.store.directory().join(WORKER_DIR).exists() {
+                return Err(unreadable_file_error(
+                    &self.certificates_directory(),
+                    &"this node's certificate is missing",
+                ));
             }
             // `swarm init` or `swarm join` was interrupted before the node had an identity.
-            self.around.store.clear()?;
+            self.deps.store.clear()?;
             return Ok(State::Outside);
         };
-        let identity = Identity::new(&parts).map_err(|error| damaged(&self.certificates_directory(), &error))?;
+        let identity =
+            Identity::new(&parts).map_err(|error| unreadable_file_error(&self.certificates_directory(), &error))?;
         // A worker may still have locked files from its time as a manager.
         if identity.role() == Role::Manager && self.vault.needs_unlocking()? {
             return locked(settings);
         }
-        let settings = self.with_present_addresses(settings).await?;
-        self.participate(settings, identity, None).await.map(State::Participant)
+        let settings = self.with_current_addresses(settings).await?;
+        self.start_roles(settings, identity, None).await.map(State::Participant)
     }
 
     /// Records the outcome of `swarm init` or `swarm join`. A failure clears the swarm directory.
-    fn settle(&self, outcome: &Result<Arc<Participant>>) -> Result<()> {
+    fn record_outcome(&self, outcome: &Result<Arc<Participant>>) -> Result<()> {
         match outcome {
             Ok(participant) => self.set(State::Participant(participant.clone())),
             Err(_) => {
                 self.set(State::Outside);
-                self.around.store.clear()?;
+                self.deps.store.clear()?;
             }
         }
         Ok(())
@@ -283,20 +287,21 @@ impl Shared {
 
     pub(crate) async fn leave(&self, force: bool) -> Result<()> {
         if let (false, State::Participant(participant)) = (force, self.state()) {
-            demoted(&participant).await;
+            wait_for_demotion(&participant).await;
         }
-        let (state, settings) = (self.state(), self.around.store.load());
+        let state = self.state();
+        let settings = self.deps.store.load();
         // With `--force`, unreadable settings are discarded along with everything else.
         let settings = if force { settings.unwrap_or_default() } else { settings? };
         // Ignore the settings of a swarm that the node has already begun to leave.
         let present = settings.as_ref().filter(|settings| !settings.leaving);
-        may_leave(&state, present.is_some_and(|present| Manager::exists(&self.manager_config(present))), force)?;
+        check_may_leave(&state, present.is_some_and(|present| Manager::exists(&self.manager_config(present))), force)?;
         let participant = if let State::Participant(participant) = state { Some(participant) } else { None };
         if let Some(participant) = participant.as_ref().filter(|participant| participant.is_manager()) {
             retire(participant).await;
         }
         if let Some(settings) = settings {
-            self.around.store.save(&SwarmSettings { leaving: true, ..settings })?;
+            self.deps.store.save(&SwarmSettings { leaving: true, ..settings })?;
         }
         self.set(State::Pending);
         let parts = match &participant {
@@ -307,7 +312,7 @@ impl Shared {
             if let Err(error) = parts.agent.leave().await {
                 tracing::warn!(%error, "not everything of the swarm could be removed; trying once more");
             }
-            parts.keeper.shutdown().await;
+            parts.supervisor.shutdown().await;
         }
         let left = self.finish_leaving().await;
         self.set(match &left {
@@ -324,17 +329,17 @@ impl Shared {
             executor.remove(&task).await?;
         }
         executor.clear_network().await?;
-        match self.around.engine.network_remove(GATEWAY_NETWORK).await {
+        match self.deps.engine.network_remove(GATEWAY_NETWORK).await {
             // A standalone container may still be using the gateway network.
             Err(error) if !matches!(error.kind, ErrorKind::NotFound | ErrorKind::Forbidden) => return Err(error),
             _ => {}
         }
-        self.around.store.clear()
+        self.deps.store.clear()
     }
 
     /// Starts the agent, and also the manager if the certificate has the manager role. `manager` is one that is already
     /// running.
-    async fn participate(
+    async fn start_roles(
         &self,
         settings: SwarmSettings,
         identity: Identity,
@@ -343,20 +348,20 @@ impl Shared {
         let config = self.manager_config(&settings);
         // The local manager, if there is one, knows how to reach the others.
         let is_manager = manager.is_some() || Manager::exists(&config);
-        let own = is_manager.then(|| own_listener(settings.listen_addr).to_string());
+        let own = is_manager.then(|| local_manager_address(settings.listen_addr).to_string());
         let managers = own.into_iter().chain(settings.managers.clone()).collect();
-        if let Err(error) = self.around.engine.gateway_network().await {
+        if let Err(error) = self.deps.engine.gateway_network().await {
             // Tasks that need the network try to create it again.
             tracing::warn!(%error, "cannot make the gateway network");
         }
-        let description = facts::described(self.around.system.clone(), self.around.engine.clone()).await;
+        let description = facts::described(self.deps.system.clone(), self.deps.engine.clone()).await;
         let executor = self.executor(identity.node_id()).in_swarm(
             identity.clone(),
             settings.listen_addr.ip(),
             description.clone(),
         );
         let started = Agent::start(AgentConfig {
-            state_dir: self.around.store.directory().join(WORKER),
+            state_dir: self.deps.store.directory().join(WORKER_DIR),
             identity: identity.clone(),
             certificates: self.certificates(),
             managers,
@@ -377,17 +382,21 @@ impl Shared {
             }
         };
         let node_id = identity.node_id();
-        let kept =
-            Kept { config, identity: identity.clone(), view: agent.watch(), managers: settings.managers.clone() };
-        let keeper = ManagerKeeper::start(kept, manager, &self.around.manager_runtime);
-        tokio::spawn(accompany(self.around.engine.clone(), self.around.acme.clone(), keeper.state()));
-        tokio::spawn(notices::send(settings.clone(), identity.clone(), keeper.state()));
+        let params = ManagerParams {
+            config,
+            identity: identity.clone(),
+            view: agent.watch(),
+            managers: settings.managers.clone(),
+        };
+        let supervisor = ManagerSupervisor::start(params, manager, &self.deps.manager_runtime);
+        tokio::spawn(run_alongside_manager(self.deps.engine.clone(), self.deps.acme.clone(), supervisor.state()));
+        tokio::spawn(notices::send(settings.clone(), identity.clone(), supervisor.state()));
         Ok(Arc::new(Participant {
             node_id,
             view: agent.watch(),
             attachments: agent.attachments(),
-            manager: keeper.state(),
-            parts: Mutex::new(Some(Parts { identity, agent, keeper })),
+            manager: supervisor.state(),
+            parts: Mutex::new(Some(RunningRoles { identity, agent, supervisor })),
             settings,
         }))
     }
@@ -395,18 +404,18 @@ impl Shared {
     /// Builds the API that this node serves to managers.
     fn task_service(&self) -> skep_api::TaskService {
         skep_api::TaskService::new(
-            self.around.engine.clone(),
-            Arc::new(NetdAdapter(self.around.netd.clone(), self.around.proxy.clone())),
+            self.deps.engine.clone(),
+            Arc::new(NetdAdapter(self.deps.netd.clone(), self.deps.proxy.clone())),
         )
     }
 
     fn executor(&self, node_id: NodeId) -> EngineExecutor {
         let node = NodeFacts {
             id: node_id,
-            hostname: self.around.system.borrow().hostname.clone(),
+            hostname: self.deps.system.borrow().hostname.clone(),
             platform: facts::platform(),
         };
-        EngineExecutor::new(self.around.engine.clone(), self.around.netd.clone(), node, self.around.proxy.clone())
+        EngineExecutor::new(self.deps.engine.clone(), self.deps.netd.clone(), node, self.deps.proxy.clone())
     }
 
     fn certificates(&self) -> CertStore {
@@ -414,12 +423,12 @@ impl Shared {
     }
 
     fn certificates_directory(&self) -> PathBuf {
-        self.around.store.directory().join(CERTIFICATES)
+        self.deps.store.directory().join(CERTIFICATES)
     }
 
     fn manager_config(&self, settings: &SwarmSettings) -> ManagerConfig {
         ManagerConfig {
-            state_dir: self.around.store.directory().to_owned(),
+            state_dir: self.deps.store.directory().to_owned(),
             listen_addr: settings.listen_addr,
             advertise_addr: settings.advertise_addr.clone(),
             vault: self.vault.clone(),
@@ -428,21 +437,21 @@ impl Shared {
 
     /// Returns the subnets of this engine's own networks, in which no peer can reach this node.
     fn own_subnets(&self) -> Vec<IpNet> {
-        let networks = self.around.engine.network_list();
+        let networks = self.deps.engine.network_list();
         networks.iter().flat_map(|network| network.spec.ipam.iter().filter_map(|ipam| ipam.subnet)).collect()
     }
 }
 
 /// Waits for a demotion in progress. The managers list a node as a worker shortly before it becomes one, and only then
 /// may it leave.
-async fn demoted(participant: &Participant) {
+async fn wait_for_demotion(participant: &Participant) {
     let stored = participant.control().and_then(|control| control.node(participant.node_id.as_str()).ok());
     // Raft may have removed this manager before it learned of the demotion, so check the agent's session too.
     let told = participant.view.borrow().node.as_ref().map(|node| node.spec.role);
     if [stored.map(|node| node.spec.role), told].contains(&Some(Role::Worker)) {
         let mut manager = participant.manager.clone();
         let worker = manager.wait_for(|manager| !manager.wanted);
-        let _ended = tokio::time::timeout(RETIRE_MAX, worker).await;
+        let _ended = tokio::time::timeout(RETIRE_TIMEOUT, worker).await;
     }
 }
 
@@ -450,7 +459,7 @@ async fn demoted(participant: &Participant) {
 /// unreachable.
 async fn retire(participant: &Participant) {
     let Some(control) = participant.control() else { return };
-    let retired = tokio::time::timeout(RETIRE_MAX, control.retire()).await;
+    let retired = tokio::time::timeout(RETIRE_TIMEOUT, control.retire()).await;
     match retired.unwrap_or_else(|_| Err(Error::unavailable("no answer in time"))) {
         Ok(()) => {}
         Err(error) => tracing::warn!(%error, "this manager leaves without the others' consent"),

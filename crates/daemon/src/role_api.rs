@@ -1,7 +1,7 @@
 //! Implements the API's `Swarm` trait for this node's roles.
 
 use crate::address::host_of;
-use crate::role::rules::{LOCKED, not_ready, outside, worker};
+use crate::role::rules::{LOCKED, not_in_swarm_error, not_ready, worker};
 use crate::role::{Participant, Roles, State};
 use async_trait::async_trait;
 use skep_api::backend::{
@@ -9,7 +9,7 @@ use skep_api::backend::{
 };
 use skep_manager::Control;
 use skep_model::id::NodeId;
-use skep_model::node::AttachmentWish;
+use skep_model::node::AttachmentRequest;
 use skep_model::{Error, Result};
 
 #[async_trait]
@@ -17,7 +17,7 @@ impl Swarm for Roles {
     async fn init(&self, request: InitRequest) -> Result<NodeId> {
         self.detached(|shared| async move {
             let _changing = shared.changing.lock().await;
-            shared.found(request).await
+            shared.init_swarm(request).await
         })
         .await
     }
@@ -54,25 +54,27 @@ impl Swarm for Roles {
         .await
     }
 
-    async fn request_attachment(&self, wish: AttachmentWish) -> Result<Attachment> {
+    async fn request_attachment(&self, wish: AttachmentRequest) -> Result<Attachment> {
         let participant = match self.shared.state() {
             State::Participant(participant) => participant,
             State::Outside | State::Locked(_) | State::Pending | State::Broken(_) => return Err(not_ready()),
         };
         let given = participant.attachments.request(wish).await?;
-        let (id, network, addresses) = (given.id.clone(), given.network.clone(), given.addresses.clone());
+        let id = given.id.clone();
+        let network = given.network.clone();
+        let addresses = given.addresses.clone();
         Ok(Attachment { id, network, addresses, hold: Box::new(given) })
     }
 
     fn backup_plans(&self) -> Result<Box<dyn BackupPlans>> {
-        let around = &self.shared.around;
-        Ok(Box::new(skep_upkeep::Backups::new(around.engine.clone(), Swarm::control(self)?, around.acme.clone())))
+        let deps = &self.shared.deps;
+        Ok(Box::new(skep_upkeep::Backups::new(deps.engine.clone(), Swarm::control(self)?, deps.acme.clone())))
     }
 
     fn control(&self) -> Result<Control> {
         let participant = match self.shared.state() {
             State::Participant(participant) => participant,
-            State::Outside => return Err(outside()),
+            State::Outside => return Err(not_in_swarm_error()),
             State::Locked(_) => return Err(Error::unavailable(LOCKED)),
             State::Pending | State::Broken(_) => return Err(not_ready()),
         };

@@ -37,7 +37,7 @@ impl Signals {
     }
 
     /// Handles signals until SIGTERM or SIGINT arrives. Calls `reloaded` with each reloaded configuration.
-    pub(crate) async fn until_end(mut self, reloaded: impl Fn(&Config)) {
+    pub(crate) async fn until_shutdown(mut self, reloaded: impl Fn(&Config)) {
         let name = loop {
             tokio::select! {
                 _ = self.terminate.recv() => break "SIGTERM",
@@ -48,7 +48,7 @@ impl Signals {
             }
         };
         tracing::info!(signal = name, "the daemon was asked to end");
-        watchdog::tell_supervisor(&[sd_notify::NotifyState::Stopping]);
+        watchdog::notify_systemd(&[sd_notify::NotifyState::Stopping]);
     }
 
     fn reload_configuration(&self, reloaded: impl Fn(&Config)) {

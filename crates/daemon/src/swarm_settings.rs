@@ -27,7 +27,7 @@ pub(crate) struct SwarmSettings {
     /// The address flags that the user gave when the node joined: an address, an interface, or nothing. They are
     /// resolved again when the host's address changes.
     #[serde(default)]
-    pub(crate) named: Named,
+    pub(crate) named: AddressFlags,
     /// Addresses of the managers to contact first.
     #[serde(default)]
     pub(crate) managers: Vec<String>,
@@ -51,7 +51,7 @@ impl SwarmSettings {
 /// The values of `--advertise-addr` and `--data-path-addr`. `None` means unknown: the node joined before these were
 /// stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Named {
+pub(crate) struct AddressFlags {
     #[serde(default)]
     pub(crate) advertise: Option<String>,
     #[serde(default)]
@@ -67,7 +67,7 @@ pub(crate) struct SwarmDirectory {
 impl SwarmDirectory {
     pub(crate) fn new(directory: PathBuf) -> Self {
         // Remove what a crash during `clear` left behind. If this fails, the next `clear` tries again.
-        let _ = fs::remove_dir_all(dying(&directory));
+        let _ = fs::remove_dir_all(removal_path(&directory));
         Self { directory }
     }
 
@@ -81,12 +81,12 @@ impl SwarmDirectory {
         match fs::read(&path) {
             Ok(bytes) => {
                 let parsed = serde_json::from_slice(&bytes);
-                parsed.map(Some).map_err(|error| damaged(&path, &error))
+                parsed.map(Some).map_err(|error| unreadable_file_error(&path, &error))
             }
             Err(e) if e.kind() == std::io::ErrorKind::NotFound && !self.directory.join(CERTIFICATES).exists() => {
                 Ok(None)
             }
-            Err(e) => Err(damaged(&path, &e)),
+            Err(e) => Err(unreadable_file_error(&path, &e)),
         }
     }
 
@@ -99,9 +99,12 @@ impl SwarmDirectory {
 
     /// Deletes the swarm directory with all its contents.
     pub(crate) fn clear(&self) -> Result<()> {
-        let (present, dying) = (&self.directory, dying(&self.directory));
+        let present = &self.directory;
+        let removal_path = removal_path(&self.directory);
         // Rename first to make the removal atomic. A partly deleted directory would look corrupt.
-        for step in [fs::remove_dir_all(&dying), fs::rename(present, &dying), fs::remove_dir_all(&dying)] {
+        for step in
+            [fs::remove_dir_all(&removal_path), fs::rename(present, &removal_path), fs::remove_dir_all(&removal_path)]
+        {
             match step {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                     return Err(Error::from(e).context(present.display()));
@@ -114,12 +117,12 @@ impl SwarmDirectory {
 }
 
 /// Returns the temporary path that the swarm directory has while it is being removed.
-fn dying(directory: &Path) -> PathBuf {
+fn removal_path(directory: &Path) -> PathBuf {
     directory.with_extension("removing")
 }
 
 /// Builds the error for an unreadable file in the swarm directory, including the remedy.
-pub(crate) fn damaged(path: &Path, reason: &dyn std::fmt::Display) -> Error {
+pub(crate) fn unreadable_file_error(path: &Path, reason: &dyn std::fmt::Display) -> Error {
     Error::internal(format!(
         "{} cannot be read ({reason}): put it back from a backup, or leave the swarm with \"skep swarm leave --force\" and \
          join again",
@@ -140,7 +143,7 @@ mod tests {
             listen_addr: "0.0.0.0:2377".parse().unwrap(),
             advertise_addr: "10.0.0.1:2377".into(),
             data_path_addr: String::new(),
-            named: Named { advertise: Some("eth0".into()), data_path: None },
+            named: AddressFlags { advertise: Some("eth0".into()), data_path: None },
             managers: vec!["10.0.0.2:2377".into()],
             moved_from: None,
             leaving: false,

@@ -1,8 +1,8 @@
 //! Tests a real manager with real agents over TLS on loopback. Only the container executor is faked.
 
-use crate::manager_keeper::{Kept, ManagerKeeper};
+use crate::manager_supervisor::{ManagerParams, ManagerSupervisor};
 use async_trait::async_trait;
-use skep_agent::{Agent, AgentConfig, Executor, Seen, Started, TaskApi, Until};
+use skep_agent::{Agent, AgentConfig, Executor, Started, TaskApi, WatchEvent, WatchUntil};
 use skep_identity::{CertStore, Identity};
 use skep_manager::{Control, Manager, ManagerConfig, SwarmInit};
 use skep_model::container::InjectedFile;
@@ -68,14 +68,14 @@ impl Executor for Machine {
         Ok(Started { container: status(&task.id, 0), ports: Vec::new(), healthy: true })
     }
 
-    async fn watch(&self, task: &Task, _: Until) -> Result<Seen> {
+    async fn watch(&self, task: &Task, _: WatchUntil) -> Result<WatchEvent> {
         let mut changed = self.changed.subscribe();
         loop {
             let exit = self.containers.lock().unwrap().get(&task.id).copied();
             match exit {
                 None => return Err(Error::not_found("No such container")),
                 Some(Some(code)) => {
-                    return Ok(Seen::Exited { container: status(&task.id, code), cause: String::new() });
+                    return Ok(WatchEvent::Exited { container: status(&task.id, code), cause: String::new() });
                 }
                 Some(None) => changed.changed().await.unwrap(),
             }
@@ -194,11 +194,12 @@ async fn a_service_runs_is_replaced_and_scaled_on_the_managers_own_node() {
     let init = SwarmInit { description: description("m"), ..SwarmInit::default() };
     let manager = Manager::bootstrap(config(dir.path()), init).await.unwrap();
     let control = manager.control();
-    let (identity, address) = (manager.identity().clone(), manager.local_addr().to_string());
+    let identity = manager.identity().clone();
+    let address = manager.local_addr().to_string();
     let machine = Arc::new(Machine::default());
     let agent = agent(dir.path(), identity.clone(), &address, machine.clone()).await;
-    let kept = Kept { config: config(dir.path()), identity, view: agent.watch(), managers: Vec::new() };
-    let keeper = ManagerKeeper::start(kept, Some(manager), &Handle::current());
+    let kept = ManagerParams { config: config(dir.path()), identity, view: agent.watch(), managers: Vec::new() };
+    let supervisor = ManagerSupervisor::start(kept, Some(manager), &Handle::current());
 
     let secret = SecretSpec { name: "pw".into(), data: b"hush".to_vec(), ..SecretSpec::default() };
     let secret_id = control.create_secret(secret).await.unwrap();
@@ -228,7 +229,7 @@ async fn a_service_runs_is_replaced_and_scaled_on_the_managers_own_node() {
     control.remove_service("web").await.unwrap();
     until(&control, "no task", |control| control.tasks().is_empty()).await;
     agent.leave().await.unwrap();
-    keeper.shutdown().await;
+    supervisor.shutdown().await;
     assert!(machine.containers.lock().unwrap().is_empty());
 }
 
@@ -276,7 +277,7 @@ struct Node {
     identity: Identity,
     machine: Arc<Machine>,
     agent: Agent,
-    keeper: ManagerKeeper,
+    supervisor: ManagerSupervisor,
     raft_dir: std::path::PathBuf,
 }
 
@@ -286,9 +287,14 @@ impl Node {
         let agent = agent(dir, identity.clone(), manager, machine.clone()).await;
         let config = config(dir);
         let raft_dir = config.state_dir.join("raft");
-        let kept = Kept { config, identity: identity.clone(), view: agent.watch(), managers: vec![manager.to_owned()] };
-        let keeper = ManagerKeeper::start(kept, running, &Handle::current());
-        Self { identity, machine, agent, keeper, raft_dir }
+        let kept = ManagerParams {
+            config,
+            identity: identity.clone(),
+            view: agent.watch(),
+            managers: vec![manager.to_owned()],
+        };
+        let supervisor = ManagerSupervisor::start(kept, running, &Handle::current());
+        Self { identity, machine, agent, supervisor, raft_dir }
     }
 
     fn containers(&self) -> BTreeSet<TaskId> {
@@ -296,14 +302,14 @@ impl Node {
     }
 
     async fn until_manager(&self, wanted: bool) {
-        let mut state = self.keeper.state();
+        let mut state = self.supervisor.state();
         let reached = state.wait_for(|state| state.wanted == wanted && state.control.is_some() == wanted);
         tokio::time::timeout(DEADLINE, reached).await.expect("the node's role never changes").unwrap();
     }
 
     async fn end(self) {
         self.agent.shutdown().await;
-        self.keeper.shutdown().await;
+        self.supervisor.shutdown().await;
     }
 }
 
@@ -328,7 +334,8 @@ async fn nodes_become_managers_and_workers_again_under_their_tasks() {
     let homes = ["a", "b"].map(|name| dir.path().join(name));
     let init = SwarmInit { description: description("a"), ..SwarmInit::default() };
     let manager = Manager::bootstrap(config(&homes[0]), init).await.unwrap();
-    let (control, address) = (manager.control(), manager.local_addr().to_string());
+    let control = manager.control();
+    let address = manager.local_addr().to_string();
     let a = Node::start(&homes[0], manager.identity().clone(), &address, Some(manager)).await;
     let store = CertStore::new(homes[1].join("swarm/certificates"));
     let token = control.tokens().unwrap().worker;
@@ -350,7 +357,7 @@ async fn nodes_become_managers_and_workers_again_under_their_tasks() {
     until(&control, "two managers", |control| managers(control) == 2).await;
 
     // The second manager demotes the first, which is the leader.
-    let second = b.keeper.state().borrow().control.clone().unwrap();
+    let second = b.supervisor.state().borrow().control.clone().unwrap();
     until(&second, "the second knows both", |control| managers(control) == 2).await;
     drop(control);
     set_role(&second, &a.identity, Role::Worker).await;

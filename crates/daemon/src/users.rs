@@ -10,11 +10,11 @@ use std::path::Path;
 /// The account name that `default` stands for, as in dockerd.
 const DEFAULT_NAME: &str = "dockremap";
 /// The files that assign subordinate UID and GID ranges.
-const FILES: [&str; 2] = ["/etc/subuid", "/etc/subgid"];
+const SUBID_FILES: [&str; 2] = ["/etc/subuid", "/etc/subgid"];
 /// Size of a newly reserved range: the number of IDs that programs expect.
-const COUNT: u32 = 65_536;
+const RANGE_SIZE: u32 = 65_536;
 /// Lowest start of a newly reserved range. Lower IDs belong to regular and system users.
-const FIRST_MIN: u32 = 100_000;
+const RANGE_START_MIN: u32 = 100_000;
 
 /// Returns the subordinate ID range for `NAME[:GROUP]`, `UID[:GROUP]` or `default`. For `default`, a range is reserved
 /// if none exists.
@@ -22,7 +22,7 @@ const FIRST_MIN: u32 = 100_000;
 /// # Errors
 /// The host has no range for the user.
 pub(crate) fn range(wanted: &str) -> Result<UserRange> {
-    range_in(wanted, FILES.map(Path::new))
+    range_in(wanted, SUBID_FILES.map(Path::new))
 }
 
 fn range_in(wanted: &str, files: [&Path; 2]) -> Result<UserRange> {
@@ -34,10 +34,11 @@ fn range_in(wanted: &str, files: [&Path; 2]) -> Result<UserRange> {
         read => read.with_context(|| file.display().to_string()),
     });
     let [users, groups] = texts;
-    let (users, groups) = (users?, groups?);
+    let users = users?;
+    let groups = groups?;
     if is_default && find(&users, DEFAULT_NAME).is_none() && find(&groups, DEFAULT_NAME).is_none() {
         let first = ranges(&users).chain(ranges(&groups)).map(|(_, range)| range.outside(range.count));
-        let range = UserRange { first: first.max().unwrap_or(FIRST_MIN).max(FIRST_MIN), count: COUNT };
+        let range = UserRange { first: first.max().unwrap_or(RANGE_START_MIN).max(RANGE_START_MIN), count: RANGE_SIZE };
         for file in files {
             let mut file = OpenOptions::new().append(true).create(true).open(file)?;
             writeln!(file, "{DEFAULT_NAME}:{}:{}", range.first, range.count)?;
@@ -72,7 +73,9 @@ fn find(text: &str, name: &str) -> Option<UserRange> {
 fn ranges(text: &str) -> impl Iterator<Item = (&str, UserRange)> {
     text.lines().filter_map(|line| {
         let mut fields = line.trim().split(':');
-        let (owner, first, count) = (fields.next()?, fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let owner = fields.next()?;
+        let first = fields.next()?.parse().ok()?;
+        let count = fields.next()?.parse().ok()?;
         Some((owner, UserRange { first, count }))
     })
 }

@@ -13,38 +13,38 @@ use std::time::Duration;
 
 /// The watchdog's tick interval. It counts ticks instead of elapsed time, so a suspended host or a stopped process does
 /// not trigger it on resuming.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of ticks without a response after which a component counts as stuck.
-const SILENT_LOOKS_MAX: u32 = 60;
+const SILENT_TICKS_MAX: u32 = 60;
 /// Time allowed for the final log messages before the process is killed.
-const LAST_WORD_MAX: Duration = Duration::from_secs(2);
+const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of ticks between liveness probes.
-const PAUSE_LOOKS: u32 = 5;
+const TICKS_BETWEEN_PROBES: u32 = 5;
 
 /// A flag that a component sets when it has handled a liveness probe.
-pub(crate) type Answer = Arc<AtomicBool>;
+pub(crate) type ProbeFlag = Arc<AtomicBool>;
 
 /// A component of the daemon and its liveness probe.
-pub(crate) struct Part {
+pub(crate) struct Component {
     name: &'static str,
-    ask: Box<dyn Fn(Answer) + Send>,
-    answer: Answer,
+    ask: Box<dyn Fn(ProbeFlag) + Send>,
+    answer: ProbeFlag,
     looks: u32,
 }
 
-impl Part {
+impl Component {
     /// Creates a watched component. `ask` must not block, and must have the component's own threads set the flag.
-    pub(crate) fn new(name: &'static str, ask: impl Fn(Answer) + Send + 'static) -> Self {
-        Self { name, ask: Box::new(ask), answer: Arc::new(AtomicBool::new(true)), looks: PAUSE_LOOKS }
+    pub(crate) fn new(name: &'static str, ask: impl Fn(ProbeFlag) + Send + 'static) -> Self {
+        Self { name, ask: Box::new(ask), answer: Arc::new(AtomicBool::new(true)), looks: TICKS_BETWEEN_PROBES }
     }
 
     /// Advances by one tick and sends a probe if one is due. Returns `true` if the component is stuck.
-    fn look(&mut self) -> bool {
+    fn tick(&mut self) -> bool {
         self.looks += 1;
         if !self.answer.load(Ordering::Relaxed) {
-            return self.looks > SILENT_LOOKS_MAX;
+            return self.looks > SILENT_TICKS_MAX;
         }
-        if self.looks > PAUSE_LOOKS {
+        if self.looks > TICKS_BETWEEN_PROBES {
             self.looks = 0;
             // Use a new flag, so that a late response does not count for the next probe.
             self.answer = Arc::new(AtomicBool::new(false));
@@ -56,15 +56,15 @@ impl Part {
 
 /// Records that a shutdown was requested. The signal handler sets it directly, even if all threads are blocked.
 #[derive(Clone)]
-pub(crate) struct EndAsked {
+pub(crate) struct ShutdownRequest {
     asked: Arc<AtomicBool>,
     postponed: Arc<AtomicBool>,
 }
 
 /// Guard that suspends the shutdown timeout. The timeout restarts when the guard is dropped.
-pub(crate) struct Postponed(Arc<AtomicBool>);
+pub(crate) struct PostponeGuard(Arc<AtomicBool>);
 
-impl EndAsked {
+impl ShutdownRequest {
     pub(crate) fn listen() -> io::Result<Self> {
         let asked = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
@@ -75,58 +75,58 @@ impl EndAsked {
 
     /// Marks the daemon as shutting down, with or without a signal, and suspends the shutdown timeout for work that has
     /// its own timeouts.
-    pub(crate) fn postpone(&self) -> Postponed {
+    pub(crate) fn postpone(&self) -> PostponeGuard {
         self.postponed.store(true, Ordering::Relaxed);
         self.asked.store(true, Ordering::Relaxed);
-        Postponed(self.postponed.clone())
+        PostponeGuard(self.postponed.clone())
     }
 }
 
-impl Drop for Postponed {
+impl Drop for PostponeGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
 }
 
 /// Starts a thread that kills the process if a requested shutdown takes longer than `limit`.
-pub(crate) fn limit_end(end_asked: EndAsked, limit: Duration) -> io::Result<()> {
+pub(crate) fn enforce_shutdown_timeout(end_asked: ShutdownRequest, limit: Duration) -> io::Result<()> {
     let run = move || {
         let mut waited = Duration::ZERO;
         while waited < limit {
             let counts = end_asked.asked.load(Ordering::Relaxed) && !end_asked.postponed.load(Ordering::Relaxed);
-            std::thread::sleep(LOOK_EVERY);
-            waited = if counts { waited + LOOK_EVERY } else { Duration::ZERO };
+            std::thread::sleep(TICK_INTERVAL);
+            waited = if counts { waited + TICK_INTERVAL } else { Duration::ZERO };
         }
-        end(&format!("the daemon did not end within {limit:?}"));
+        force_exit(&format!("the daemon did not end within {limit:?}"));
     };
     std::thread::Builder::new().name("skep-end".into()).spawn(run).map(drop)
 }
 
 /// Starts a thread that probes `parts` and sends systemd watchdog pings while they all respond.
-pub(crate) fn watch(mut parts: Vec<Part>) -> io::Result<()> {
+pub(crate) fn watch(mut parts: Vec<Component>) -> io::Result<()> {
     let run = move || {
         loop {
-            std::thread::sleep(LOOK_EVERY);
-            let stuck: Vec<&str> = parts.iter_mut().filter_map(|part| part.look().then_some(part.name)).collect();
+            std::thread::sleep(TICK_INTERVAL);
+            let stuck: Vec<&str> = parts.iter_mut().filter_map(|part| part.tick().then_some(part.name)).collect();
             if !stuck.is_empty() {
-                let looks = SILENT_LOOKS_MAX;
-                end(&format!("no answer for {looks} s from: {}", stuck.join(", ")));
+                let looks = SILENT_TICKS_MAX;
+                force_exit(&format!("no answer for {looks} s from: {}", stuck.join(", ")));
             }
-            tell_supervisor(&[NotifyState::Watchdog]);
+            notify_systemd(&[NotifyState::Watchdog]);
         }
     };
     std::thread::Builder::new().name("skep-watchdog".into()).spawn(run).map(drop)
 }
 
 /// Sends a notification to systemd, if it provided a notification socket.
-pub(crate) fn tell_supervisor(states: &[NotifyState<'_>]) {
+pub(crate) fn notify_systemd(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::debug!(%error, "cannot tell systemd");
     }
 }
 
 /// Logs the reason and kills the process with SIGKILL.
-fn end(reason: &str) {
+fn force_exit(reason: &str) {
     let reason = reason.to_owned();
     let (told, telling) = mpsc::channel();
     let tell = move || {
@@ -136,7 +136,7 @@ fn end(reason: &str) {
     };
     // Log from another thread, because a blocked log reader may be what the daemon is stuck on.
     if std::thread::Builder::new().name("skep-last-word".into()).spawn(tell).is_ok() {
-        let _ = telling.recv_timeout(LAST_WORD_MAX);
+        let _ = telling.recv_timeout(FINAL_LOG_TIMEOUT);
     }
     let _ = kill(Pid::this(), Signal::SIGKILL);
 }
@@ -164,10 +164,10 @@ mod tests {
 
     #[test]
     fn a_part_is_stuck_when_it_stays_silent_and_not_before() {
-        let mut answers = Part::new("answers", |answer| answer.store(true, Ordering::Relaxed));
-        let mut silent = Part::new("silent", |_| {});
-        let stuck = |part: &mut Part| (0..SILENT_LOOKS_MAX * 3).position(|_| part.look());
+        let mut answers = Component::new("answers", |answer| answer.store(true, Ordering::Relaxed));
+        let mut silent = Component::new("silent", |_| {});
+        let stuck = |part: &mut Component| (0..SILENT_TICKS_MAX * 3).position(|_| part.tick());
         assert_eq!(stuck(&mut answers), None);
-        assert_eq!(stuck(&mut silent), Some(SILENT_LOOKS_MAX as usize + 1));
+        assert_eq!(stuck(&mut silent), Some(SILENT_TICKS_MAX as usize + 1));
     }
 }

@@ -9,11 +9,11 @@ use crate::host_shutdown::{self, SavedArguments};
 use crate::lock::{DataRootLock, PidFile};
 use crate::netd_adapter::NetdAdapter;
 use crate::netd_process::{NetdCommand, NetdProcess};
-use crate::role::{Roles, Surroundings};
+use crate::role::{RoleContext, Roles};
 use crate::signals::Signals;
 use crate::swarm_settings::SwarmDirectory;
 use crate::users;
-use crate::watchdog::{self, EndAsked, Part};
+use crate::watchdog::{self, Component, ShutdownRequest};
 use anyhow::{Context, Result};
 use nix::unistd::{Gid, Group};
 use sd_notify::NotifyState;
@@ -34,7 +34,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
 /// Minimum shutdown timeout, regardless of the configured value.
-const END_MIN: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// Mode of the data root. It is closed to other users because images contain setuid binaries and volumes contain
 /// private data.
 const DATA_ROOT_MODE: u32 = 0o710;
@@ -58,10 +58,10 @@ pub(crate) enum Purpose {
 }
 
 /// The state that determines when and how the daemon shuts down.
-struct Ending {
+struct ShutdownControl {
     purpose: Purpose,
     signals: Signals,
-    asked: EndAsked,
+    asked: ShutdownRequest,
     arguments: SavedArguments,
 }
 
@@ -71,8 +71,8 @@ struct Ending {
 /// A component cannot be started. The components started before it are stopped again.
 pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>, purpose: Purpose) -> Result<()> {
     let started = Instant::now();
-    let asked = EndAsked::listen()?;
-    watchdog::limit_end(asked.clone(), config.shutdown_timeout.max(END_MIN))?;
+    let asked = ShutdownRequest::listen()?;
+    watchdog::enforce_shutdown_timeout(asked.clone(), config.shutdown_timeout.max(SHUTDOWN_TIMEOUT_MIN))?;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
@@ -92,7 +92,7 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
         tracing::warn!(%error, "cannot write the data root's format stamp");
     }
     let _pidfile = PidFile::create(&config.pidfile)?;
-    let arguments = SavedArguments::of_daemon(&config.exec_root);
+    let arguments = SavedArguments::for_daemon(&config.exec_root);
     if purpose == Purpose::Serve {
         arguments.write(&args);
     }
@@ -101,7 +101,7 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
     let listeners = runtimes.api.spawn(bind(hosts, config.tls.clone(), config.group.clone())).await??;
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let netd = NetdProcess::start(NetdCommand::new(&config, program.clone())).await?;
-    let ending = Ending { purpose, signals, asked, arguments };
+    let ending = ShutdownControl { purpose, signals, asked, arguments };
     let served = serve(&config, program, &netd, listeners, ending, runtimes, started).await;
     // After a failed start, stop netd unless it was already running before.
     let leave_netd = served.as_ref().copied().unwrap_or_else(|_| !netd.started_here());
@@ -120,7 +120,7 @@ async fn serve(
     program: PathBuf,
     netd: &NetdProcess,
     listeners: Vec<Listener>,
-    ending: Ending,
+    ending: ShutdownControl,
     runtimes: Runtimes,
     started: Instant,
 ) -> Result<bool> {
@@ -134,7 +134,7 @@ async fn serve(
     // Do this after the engine has read the original limit, which containers inherit.
     raise_descriptor_limit();
     let (facts, system) = watch::channel(facts::system_info(config)?);
-    let roles = Roles::new(Surroundings {
+    let roles = Roles::new(RoleContext {
         engine: engine.clone(),
         netd: netd.client(),
         system: system.clone(),
@@ -148,9 +148,9 @@ async fn serve(
     roles.resume();
     let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
     let extras = serves.then(|| extras::start(config, program, &backend, &listeners)).transpose()?;
-    watchdog::watch(parts(&runtimes.api, &engine, &roles))?;
+    watchdog::watch(watched_components(&runtimes.api, &engine, &roles))?;
     tracing::info!(after = ?started.elapsed(), "the daemon is ready");
-    watchdog::tell_supervisor(&[NotifyState::Ready]);
+    watchdog::notify_systemd(&[NotifyState::Ready]);
     let (end, ended) = oneshot::channel::<()>();
     let serving = runtimes.api.spawn(skep_api::serve(backend, listeners, ended));
     let reloaded = |config: &Config| {
@@ -159,13 +159,13 @@ async fn serve(
     };
     if serves {
         tokio::select! {
-            () = ending.signals.until_end(reloaded) => {}
+            () = ending.signals.until_shutdown(reloaded) => {}
             () = resync_after_restarts(netd, &roles) => {}
         }
     }
     // Containers have their own stop timeouts, which the daemon's shutdown timeout must not cut short.
     let postponed = ending.asked.postpone();
-    let host_goes_down = !serves || host_shutdown::is_under_way().await == Some(true);
+    let host_goes_down = !serves || host_shutdown::is_host_shutting_down().await == Some(true);
     if host_goes_down {
         host_shutdown::stop_containers(&engine, &roles, &facts).await;
     } else {
@@ -178,7 +178,7 @@ async fn serve(
     serving.await??;
     // Reserve the remaining time for netd and the final cleanup.
     let deadline = asked + config.shutdown_timeout * 4 / 5;
-    let needs_netd = take_down(&engine, &roles, netd, &ending.arguments, deadline).await;
+    let needs_netd = shut_down(&engine, &roles, netd, &ending.arguments, deadline).await;
     // netd would rebuild the links and mounts that the rest of the shutdown removes.
     Ok(needs_netd && !host_goes_down)
 }
@@ -192,15 +192,15 @@ async fn resync_after_restarts(netd: &NetdProcess, roles: &Roles) {
 }
 
 /// Stops the swarm roles and the engine. Returns whether netd must keep running.
-async fn take_down(
+async fn shut_down(
     engine: &Engine,
     roles: &Roles,
     netd: &NetdProcess,
     arguments: &SavedArguments,
     deadline: Instant,
 ) -> bool {
-    end_by(deadline, "the swarm's part", roles.shutdown()).await;
-    end_by(deadline, "the engine", engine.shutdown()).await;
+    stop_by_deadline(deadline, "the swarm's part", roles.shutdown()).await;
+    stop_by_deadline(deadline, "the engine", engine.shutdown()).await;
     let runs = engine.list().iter().any(|container| container.state.status.is_running());
     if !runs {
         arguments.remove();
@@ -234,7 +234,7 @@ async fn clear_network(netd: &NetdClient) -> skep_model::Result<()> {
     netd.sync_local(LocalNetState::default()).await
 }
 
-async fn end_by(deadline: Instant, what: &str, end: impl Future<Output = ()>) {
+async fn stop_by_deadline(deadline: Instant, what: &str, end: impl Future<Output = ()>) {
     if tokio::time::timeout_at(deadline.into(), end).await.is_err() {
         tracing::warn!("{what} did not end in time");
     }
@@ -256,7 +256,7 @@ fn engine_config(config: &Config, program: PathBuf) -> Result<EngineConfig> {
         dns_search: config.dns_search.clone(),
         dns_options: config.dns_options.clone(),
         bridge_address: match (&config.defaults.bridge.link, config.bridge_address) {
-            (Some(link), None) => Some(address::of_bridge(link)?),
+            (Some(link), None) => Some(address::bridge_subnet(link)?),
             (_, given) => given,
         },
         defaults: Defaults { users, ..config.defaults.clone() },
@@ -340,21 +340,25 @@ fn remove_sockets(config: &Config) {
 }
 
 /// Returns the essential components that the watchdog probes.
-fn parts(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Part> {
-    let answered = |answer: watchdog::Answer| answer.store(true, Ordering::Relaxed);
-    let (api, containers, engine) = (api.clone(), Handle::current(), engine.clone());
-    let (swarm, manager, roles) = (Handle::current(), roles.manager_runtime(), roles.clone());
+fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Component> {
+    let answered = |answer: watchdog::ProbeFlag| answer.store(true, Ordering::Relaxed);
+    let api = api.clone();
+    let containers = Handle::current();
+    let engine = engine.clone();
+    let swarm = Handle::current();
+    let manager = roles.manager_runtime();
+    let roles = roles.clone();
     vec![
-        Part::new("the API's threads", move |answer| drop(api.spawn(async move { answered(answer) }))),
-        Part::new("the containers", move |answer| {
+        Component::new("the API's threads", move |answer| drop(api.spawn(async move { answered(answer) }))),
+        Component::new("the containers", move |answer| {
             let engine = engine.clone();
             containers.spawn(async move {
                 engine.list();
                 answered(answer);
             });
         }),
-        Part::new("the manager's threads", move |answer| drop(manager.spawn(async move { answered(answer) }))),
-        Part::new("this node's part in the swarm", move |answer| {
+        Component::new("the manager's threads", move |answer| drop(manager.spawn(async move { answered(answer) }))),
+        Component::new("this node's part in the swarm", move |answer| {
             let roles = roles.clone();
             swarm.spawn(async move {
                 roles.status();

@@ -5,12 +5,12 @@ use skep_model::image::host_architecture;
 use std::path::Path;
 
 /// The directory with one file per registered binary format.
-const REGISTERED: &str = "/proc/sys/fs/binfmt_misc";
+const BINFMT_MISC_DIR: &str = "/proc/sys/fs/binfmt_misc";
 /// Offset of the `e_machine` field (the target architecture) in an ELF header.
-const MACHINE_AT: usize = 18;
+const E_MACHINE_OFFSET: usize = 18;
 const LITTLE_ENDIAN: u8 = 1;
 /// Architectures by class (1: 32 bits, 2: 64 bits), byte order (1: little) and `e_machine`.
-const MACHINES: [(u8, u8, u16, &str); 10] = [
+const ELF_ARCHITECTURES: [(u8, u8, u16, &str); 10] = [
     (1, 1, 3, "386"),
     (2, 1, 62, "amd64"),
     (1, 1, 40, "arm"),
@@ -26,7 +26,7 @@ const MACHINES: [(u8, u8, u16, &str); 10] = [
 /// Returns the architectures that have an emulator usable inside containers.
 #[must_use]
 pub fn emulated() -> Vec<&'static str> {
-    let entries = std::fs::read_dir(Path::new(REGISTERED)).into_iter().flatten().flatten();
+    let entries = std::fs::read_dir(Path::new(BINFMT_MISC_DIR)).into_iter().flatten().flatten();
     let texts = entries.filter_map(|entry| std::fs::read_to_string(entry.path()).ok());
     let mut found: Vec<_> = texts.filter_map(|text| architecture(&text)).collect();
     found.sort_unstable();
@@ -49,10 +49,12 @@ fn architecture(entry: &str) -> Option<&'static str> {
     let value = |name: &str| entry.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let is_usable = entry.starts_with("enabled") && value("flags:")?.contains('F');
     let magic = hex::decode(value("magic ")?).ok()?;
-    let machine: [u8; 2] = magic.get(MACHINE_AT..MACHINE_AT + 2)?.try_into().ok()?;
-    let (class, order) = (*magic.get(4)?, *magic.get(5)?);
+    let machine: [u8; 2] = magic.get(E_MACHINE_OFFSET..E_MACHINE_OFFSET + 2)?.try_into().ok()?;
+    let class = *magic.get(4)?;
+    let order = *magic.get(5)?;
     let machine = if order == LITTLE_ENDIAN { u16::from_le_bytes(machine) } else { u16::from_be_bytes(machine) };
-    let known = MACHINES.iter().find(|(bits, bytes, number, _)| (*bits, *bytes, *number) == (class, order, machine));
+    let known =
+        ELF_ARCHITECTURES.iter().find(|(bits, bytes, number, _)| (*bits, *bytes, *number) == (class, order, machine));
     known.filter(|_| is_usable).map(|(.., name)| *name)
 }
 

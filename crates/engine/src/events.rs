@@ -85,7 +85,8 @@ impl Events {
     /// Emits an event for an object other than a container.
     pub(crate) fn emit_object(&self, kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]) {
         let attributes = attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let (action, id) = (action.to_owned(), id.to_owned());
+        let action = action.to_owned();
+        let id = id.to_owned();
         self.emit(Event { kind, action, id, attributes, at: now(), scope: Scope::Local });
     }
 

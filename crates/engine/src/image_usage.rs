@@ -76,6 +76,6 @@ impl Images {
 }
 
 /// Wraps `in_use` so that the `needed` images appear to be used by a running container.
-pub(crate) fn sparing<'a>(needed: &'a BTreeSet<String>, in_use: InUse<'a>) -> impl Fn(&str) -> Vec<(String, bool)> {
+pub(crate) fn protecting<'a>(needed: &'a BTreeSet<String>, in_use: InUse<'a>) -> impl Fn(&str) -> Vec<(String, bool)> {
     move |id| if needed.contains(id) { vec![(String::new(), true)] } else { in_use(id) }
 }

@@ -14,15 +14,15 @@
 //! 4. [`image`] and [`rootfs`], [`network`], [`volume`]. They learn of containers only from their arguments (`InUse`,
 //!    `FindContainer`, `VolumeUsers`).
 //! 5. [`plugin`]: the protocol and the records of installed plugins, which is all that volumes need.
-//! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `patient`, `state_file`, `folders` and [`sys`].
+//! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `timeout_stream`, `state_file`, `directories` and [`sys`].
 
 pub mod build;
 pub mod config;
 pub mod container;
+mod directories;
 pub mod emulators;
 mod engine;
 pub mod events;
-mod folders;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod id;
@@ -33,7 +33,6 @@ pub mod netd;
 pub mod network;
 pub mod own_thread;
 mod paths;
-mod patient;
 pub mod plugin;
 mod plugin_manager;
 pub mod progress;
@@ -43,6 +42,7 @@ mod shared;
 mod state_file;
 pub mod sys;
 mod tasks;
+mod timeout_stream;
 pub mod volume;
 
 pub use config::{AddressPool, DefaultBridge, Defaults, EngineConfig, Transfers};

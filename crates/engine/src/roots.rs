@@ -8,37 +8,37 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-const FOLDER_MODE: u32 = 0o700;
+const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
-const OF_DATA_ROOT: [&str; 7] = ["build", "containers", "image", "network", "overlay", "plugins", "volumes"];
-const OF_EXEC_ROOT: [&str; 5] = ["c", "p", "runtime", "seccomp", "volumes"];
+const DATA_ROOT_DIRS: [&str; 7] = ["build", "containers", "image", "network", "overlay", "plugins", "volumes"];
+const EXEC_ROOT_DIRS: [&str; 5] = ["c", "p", "runtime", "seccomp", "volumes"];
 /// The exec root subdirectory of third-party plugin sockets, whose permissions are left alone.
-const OF_OTHERS: &str = "plugins";
+const PLUGIN_SOCKET_DIR: &str = "plugins";
 
 /// Creates the engine's directories and tightens permissions left open by an older version or a umask.
 ///
 /// # Errors
 /// A directory cannot be created. Failing to restrict one is only logged.
 pub(crate) fn prepare(data_root: &Path, exec_root: &Path) -> Result<()> {
-    for (root, names) in [(data_root, &OF_DATA_ROOT[..]), (exec_root, &OF_EXEC_ROOT)] {
+    for (root, names) in [(data_root, &DATA_ROOT_DIRS[..]), (exec_root, &EXEC_ROOT_DIRS)] {
         for name in names {
             make(&root.join(name))?;
         }
     }
-    close(data_root, |_, is_folder| Some(if is_folder { FOLDER_MODE } else { FILE_MODE }));
+    restrict_entries(data_root, |_, is_folder| Some(if is_folder { DIRECTORY_MODE } else { FILE_MODE }));
     // Files in the exec root stay accessible, because clients connect to the API socket there.
-    close(exec_root, |name, is_folder| (is_folder && name != OF_OTHERS).then_some(FOLDER_MODE));
+    restrict_entries(exec_root, |name, is_folder| (is_folder && name != PLUGIN_SOCKET_DIR).then_some(DIRECTORY_MODE));
     Ok(())
 }
 
 /// Creates a directory with mode 0700. Succeeds if it already exists.
 pub(crate) fn make(folder: &Path) -> Result<()> {
-    let made = DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder);
+    let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(folder);
     made.map_err(|error| Error::internal(format!("make {}: {error}", folder.display())))
 }
 
 /// Restricts the entries of `root` that others can access to the mode returned by `mode_of`, if any.
-fn close(root: &Path, mode_of: impl Fn(&str, bool) -> Option<u32>) {
+fn restrict_entries(root: &Path, mode_of: impl Fn(&str, bool) -> Option<u32>) {
     for entry in std::fs::read_dir(root).into_iter().flatten().flatten() {
         let closed = entry.metadata().and_then(|metadata| {
             let mode = mode_of(&entry.file_name().to_string_lossy(), metadata.is_dir());
@@ -64,7 +64,8 @@ mod tests {
     #[test]
     fn an_open_data_root_is_closed() {
         let root = tempfile::tempdir().unwrap();
-        let (data, exec) = (root.path().join("data"), root.path().join("run"));
+        let data = root.path().join("data");
+        let exec = root.path().join("run");
         for folder in ["data/image", "data/swarm", "run/c", "run/plugins"] {
             std::fs::create_dir_all(root.path().join(folder)).unwrap();
             std::fs::set_permissions(root.path().join(folder), Permissions::from_mode(0o755)).unwrap();

@@ -241,7 +241,8 @@ mod tests {
     #[test]
     fn a_file_is_replaced_whole_and_for_root_alone() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, temporary) = (folder.path().join("a.json"), folder.path().join(".a.json.tmp"));
+        let path = folder.path().join("a.json");
+        let temporary = folder.path().join(".a.json.tmp");
         std::fs::write(&path, "{}").unwrap();
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         assert!(read::<Words>(&path).unwrap().is_some());

@@ -11,13 +11,13 @@ use tokio_util::task::TaskTracker;
 pub(crate) struct Tasks {
     runtime: Handle,
     /// The operations in progress, which a shutdown waits for.
-    verbs: TaskTracker,
+    operations: TaskTracker,
     closing: CancellationToken,
 }
 
 impl Tasks {
     pub(crate) fn on_current_runtime() -> Self {
-        Self { runtime: Handle::current(), verbs: TaskTracker::new(), closing: CancellationToken::new() }
+        Self { runtime: Handle::current(), operations: TaskTracker::new(), closing: CancellationToken::new() }
     }
 
     pub(crate) fn runtime(&self) -> &Handle {
@@ -32,7 +32,7 @@ impl Tasks {
         if self.closing.is_cancelled() {
             return Err(Error::unavailable("the engine is shutting down"));
         }
-        match self.verbs.spawn_on(verb.boxed(), &self.runtime).await {
+        match self.operations.spawn_on(verb.boxed(), &self.runtime).await {
             Ok(result) => result,
             Err(error) => Err(Error::internal(format!("engine task failed: {error}"))),
         }
@@ -52,7 +52,7 @@ impl Tasks {
 
     /// Spawns follow-up work that a shutdown waits for. It is accepted even during shutdown.
     pub(crate) fn finish(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        self.verbs.spawn(work)
+        self.operations.spawn(work)
     }
 
     pub(crate) fn is_closing(&self) -> bool {
@@ -62,7 +62,7 @@ impl Tasks {
     /// Rejects new operations, drops background tasks and waits for the operations in progress.
     pub(crate) async fn shutdown(&self) {
         self.closing.cancel();
-        self.verbs.close();
-        self.verbs.wait().await;
+        self.operations.close();
+        self.operations.wait().await;
     }
 }

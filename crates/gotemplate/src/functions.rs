@@ -12,7 +12,7 @@ const TEXT_BYTES_MAX: usize = 16 << 20;
 /// The characters that are percent-encoded in a URL's query values.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-type Answer = Result<Value, String>;
+type CallResult = Result<Value, String>;
 
 /// The functions available to a template, by name.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl Functions {
     }
 
     /// Adds a function, or replaces the one of this name.
-    pub fn add(&mut self, name: &'static str, function: impl Fn(&[Value]) -> Answer + Send + Sync + 'static) {
+    pub fn add(&mut self, name: &'static str, function: impl Fn(&[Value]) -> CallResult + Send + Sync + 'static) {
         self.0.insert(name, Arc::new(function));
     }
 
@@ -47,7 +47,7 @@ impl Functions {
     }
 }
 
-type Plain = fn(&[Value]) -> Answer;
+type Plain = fn(&[Value]) -> CallResult;
 
 /// Go's built-in functions. `and` and `or` are placeholders; the evaluator short-circuits them itself.
 const GO: [(&str, Plain); 18] = [
@@ -61,7 +61,7 @@ const GO: [(&str, Plain); 18] = [
     ("printf", printf),
     ("println", |arguments| Ok(Value::from(arguments.iter().map(plain).collect::<Vec<_>>().join(" ") + "\n"))),
     ("html", |arguments| Ok(Value::from(html(&words(arguments))))),
-    ("js", |arguments| Ok(Value::from(script(&words(arguments))))),
+    ("js", |arguments| Ok(Value::from(js_escape(&words(arguments))))),
     ("urlquery", |arguments| {
         Ok(Value::from(utf8_percent_encode(&words(arguments), QUERY).to_string().replace("%20", "+")))
     }),
@@ -70,10 +70,10 @@ const GO: [(&str, Plain); 18] = [
         [_, _] => equal(arguments).map(|same| Value::Bool(!same.is_true())),
         _ => Err(count("ne", "2", arguments)),
     }),
-    ("lt", |arguments| compared("lt", arguments, Ordering::is_lt)),
-    ("le", |arguments| compared("le", arguments, Ordering::is_le)),
-    ("gt", |arguments| compared("gt", arguments, Ordering::is_gt)),
-    ("ge", |arguments| compared("ge", arguments, Ordering::is_ge)),
+    ("lt", |arguments| compare_with("lt", arguments, Ordering::is_lt)),
+    ("le", |arguments| compare_with("le", arguments, Ordering::is_le)),
+    ("gt", |arguments| compare_with("gt", arguments, Ordering::is_gt)),
+    ("ge", |arguments| compare_with("ge", arguments, Ordering::is_ge)),
 ];
 
 const DOCKER: [(&str, Plain); 8] = [
@@ -81,7 +81,7 @@ const DOCKER: [(&str, Plain); 8] = [
     ("join", join),
     ("split", |arguments| match arguments {
         [Value::Text(text), Value::Text(separator)] => Ok(split(text, separator)),
-        _ => Err(wrong("split", "a text and a separator", arguments)),
+        _ => Err(wrong_arguments("split", "a text and a separator", arguments)),
     }),
     ("lower", |arguments| text("lower", arguments).map(|text| Value::from(text.to_lowercase()))),
     ("upper", |arguments| text("upper", arguments).map(|text| Value::from(text.to_uppercase()))),
@@ -89,7 +89,7 @@ const DOCKER: [(&str, Plain); 8] = [
     ("pad", pad),
     ("truncate", |arguments| match arguments {
         [Value::Text(text), Value::Int(length)] => Ok(Value::from(truncated(text, *length))),
-        _ => Err(wrong("truncate", "a text and a length", arguments)),
+        _ => Err(wrong_arguments("truncate", "a text and a length", arguments)),
     }),
 ];
 
@@ -97,7 +97,7 @@ fn count(name: &str, wanted: &str, arguments: &[Value]) -> String {
     format!("wrong number of args for {name}: want {wanted} got {}", arguments.len())
 }
 
-fn wrong(name: &str, wanted: &str, arguments: &[Value]) -> String {
+fn wrong_arguments(name: &str, wanted: &str, arguments: &[Value]) -> String {
     let given: Vec<String> = arguments.iter().map(Value::type_name).collect();
     format!("{name} wants {wanted}; got {}", given.join(", "))
 }
@@ -129,7 +129,7 @@ fn words(arguments: &[Value]) -> String {
     out
 }
 
-fn printf(arguments: &[Value]) -> Answer {
+fn printf(arguments: &[Value]) -> CallResult {
     match arguments {
         [Value::Text(pattern), rest @ ..] => Ok(Value::from(format(pattern, rest))),
         [] => Err(count("printf", "at least 1", arguments)),
@@ -137,7 +137,7 @@ fn printf(arguments: &[Value]) -> Answer {
     }
 }
 
-fn len(arguments: &[Value]) -> Answer {
+fn len(arguments: &[Value]) -> CallResult {
     let length = match one("len", arguments)? {
         Value::Text(text) => text.len(),
         Value::Bytes(bytes) => bytes.len(),
@@ -154,7 +154,7 @@ fn number(number: usize) -> Value {
     Value::Int(i128::try_from(number).unwrap_or(i128::MAX))
 }
 
-fn index(arguments: &[Value]) -> Answer {
+fn index(arguments: &[Value]) -> CallResult {
     let [first, keys @ ..] = arguments else { return Err(count("index", "at least 1", arguments)) };
     keys.iter().try_fold(first.clone(), |value, key| {
         let place = |length: usize| match key.plain() {
@@ -179,7 +179,7 @@ fn index(arguments: &[Value]) -> Answer {
     })
 }
 
-fn slice(arguments: &[Value]) -> Answer {
+fn slice(arguments: &[Value]) -> CallResult {
     let [value, ends @ ..] = arguments else { return Err(count("slice", "at least 1", arguments)) };
     let length = match value {
         Value::Text(text) => text.len(),
@@ -220,7 +220,7 @@ fn order(a: &Value, b: &Value) -> Result<Option<Ordering>, String> {
 }
 
 /// Implements `eq`: whether the first argument equals any of the others.
-fn equal(arguments: &[Value]) -> Answer {
+fn equal(arguments: &[Value]) -> CallResult {
     let [first, others @ ..] = arguments else { return Err(count("eq", "at least 1", arguments)) };
     if others.is_empty() {
         return Err("missing argument for comparison".into());
@@ -239,7 +239,7 @@ fn equal(arguments: &[Value]) -> Answer {
     Ok(Value::Bool(false))
 }
 
-fn compared(name: &str, arguments: &[Value], holds: fn(Ordering) -> bool) -> Answer {
+fn compare_with(name: &str, arguments: &[Value], holds: fn(Ordering) -> bool) -> CallResult {
     match arguments {
         [Value::Bool(_), Value::Bool(_)] => Err("invalid type for comparison".into()),
         [a, b] => order(a, b).map(|order| Value::Bool(order.is_some_and(holds))),
@@ -264,7 +264,7 @@ fn html(text: &str) -> String {
 }
 
 /// Escapes text for a JavaScript string.
-fn script(text: &str) -> String {
+fn js_escape(text: &str) -> String {
     let escaped = |c: char| match c {
         '\\' | '\'' | '"' => format!("\\{c}"),
         '<' | '>' | '&' | '=' => format!("\\u{:04X}", u32::from(c)),
@@ -274,11 +274,11 @@ fn script(text: &str) -> String {
     text.chars().map(escaped).collect()
 }
 
-fn join(arguments: &[Value]) -> Answer {
+fn join(arguments: &[Value]) -> CallResult {
     let (Some(list), Some(Value::Text(separator)), 2) =
         (arguments.first().and_then(Value::items), arguments.get(1), arguments.len())
     else {
-        return Err(wrong("join", "a list and a separator", arguments));
+        return Err(wrong_arguments("join", "a list and a separator", arguments));
     };
     let words: Vec<String> = list.iter().map(plain).collect();
     if words.len().saturating_mul(separator.len()) > TEXT_BYTES_MAX {
@@ -309,9 +309,9 @@ fn title(text: &str) -> String {
     out
 }
 
-fn pad(arguments: &[Value]) -> Answer {
+fn pad(arguments: &[Value]) -> CallResult {
     let [Value::Text(text), Value::Int(before), Value::Int(after)] = arguments else {
-        return Err(wrong("pad", "a text and the blanks before and after it", arguments));
+        return Err(wrong_arguments("pad", "a text and the blanks before and after it", arguments));
     };
     let blanks = |count: &i128| {
         let count = usize::try_from(*count).map_err(|_| "a negative number of blanks".to_owned())?;
@@ -330,7 +330,7 @@ fn truncated(text: &str, length: i128) -> String {
 }
 
 /// Returns the functions for a table's header row, in which each field holds its column title.
-pub(crate) fn of_headers() -> Functions {
+pub(crate) fn header_functions() -> Functions {
     let mut functions = Functions::of_docker();
     let same = |arguments: &[Value]| Ok(arguments.first().cloned().unwrap_or(Value::Nil));
     functions.add("json", same);

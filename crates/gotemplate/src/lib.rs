@@ -57,7 +57,7 @@ impl Template {
     /// # Errors
     /// The template has a syntax error; the first is reported.
     pub fn parse(text: &str, functions: Functions) -> Result<Self, Error> {
-        let fault = |(at, why): (usize, String)| Error::Parse { line: place(text, at).0, why };
+        let fault = |(at, why): (usize, String)| Error::Parse { line: line_and_column(text, at).0, why };
         let tokens = scan::tokens(text).map_err(fault)?;
         let tree = parse::parse(&tokens, text.len(), &|name| functions.get(name).is_some()).map_err(fault)?;
         Ok(Self { text: text.to_owned(), tree, functions })
@@ -81,8 +81,8 @@ impl Template {
     /// # Errors
     /// As [`Self::render`].
     pub fn render_strictly(&self, data: &Value) -> Result<String, Error> {
-        let run = run::Run::new(&self.text, &self.tree, &self.functions, Limits::default(), true);
-        run.fill(data).map_err(|fault| self.located(&fault))
+        let run = run::Evaluator::new(&self.text, &self.tree, &self.functions, Limits::default(), true);
+        run.fill(data).map_err(|fault| self.locate_error(&fault))
     }
 
     /// Renders the template with custom limits.
@@ -90,8 +90,8 @@ impl Template {
     /// # Errors
     /// As [`Self::render`], or a limit is exceeded.
     pub fn render_within(&self, data: &Value, limits: Limits) -> Result<String, Error> {
-        let run = run::Run::new(&self.text, &self.tree, &self.functions, limits, false);
-        run.fill(data).map_err(|fault| self.located(&fault))
+        let run = run::Evaluator::new(&self.text, &self.tree, &self.functions, limits, false);
+        run.fill(data).map_err(|fault| self.locate_error(&fault))
     }
 
     /// Renders the template as a table's header row. Each field of `titles` holds its column title.
@@ -99,17 +99,17 @@ impl Template {
     /// # Errors
     /// As [`Self::render`].
     pub fn render_headers(&self, titles: &Value) -> Result<String, Error> {
-        let functions = functions::of_headers();
-        let run = run::Run::new(&self.text, &self.tree, &functions, Limits::default(), false);
-        run.fill(titles).map_err(|fault| self.located(&fault))
+        let functions = functions::header_functions();
+        let run = run::Evaluator::new(&self.text, &self.tree, &functions, Limits::default(), false);
+        run.fill(titles).map_err(|fault| self.locate_error(&fault))
     }
 
-    fn located(&self, fault: &run::Fault) -> Error {
+    fn locate_error(&self, fault: &run::Fault) -> Error {
         /// The length to which Go truncates a term in error messages.
-        const TERM_LETTERS_MAX: usize = 20;
-        let (line, column) = place(&self.text, fault.at);
+        const TERM_LENGTH_MAX: usize = 20;
+        let (line, column) = line_and_column(&self.text, fault.at);
         let term = self.text.get(fault.begin..fault.end).unwrap_or_default().trim();
-        let mut short: String = term.chars().take(TERM_LETTERS_MAX).collect();
+        let mut short: String = term.chars().take(TERM_LENGTH_MAX).collect();
         if short.len() < term.len() {
             short.push_str("...");
         }
@@ -118,7 +118,7 @@ impl Template {
 }
 
 /// Converts a byte offset to a line number (from 1) and a byte column.
-fn place(text: &str, at: usize) -> (usize, usize) {
+fn line_and_column(text: &str, at: usize) -> (usize, usize) {
     let before = &text.as_bytes()[..at.min(text.len())];
     let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
     let begin = before.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1);

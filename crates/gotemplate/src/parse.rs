@@ -134,7 +134,7 @@ impl Parser<'_> {
         self.fault(format!("unexpected {what} in {place}"))
     }
 
-    fn deeper<T>(&mut self, parse: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
+    fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
         if self.nesting == NESTING_MAX {
             return self.fault(format!("more than {NESTING_MAX} blocks and parentheses within one another"));
         }
@@ -229,7 +229,7 @@ impl Parser<'_> {
     /// Parses an `if`, `with` or `range` block up to its `{{end}}`.
     fn branch(&mut self, keyword: &'static str) -> Parsed<Branch> {
         let variables = self.variables.len();
-        let branch = self.deeper(|parser| {
+        let branch = self.nested(|parser| {
             let pipe = parser.pipe(keyword, &Kind::Close)?;
             let is_loop = usize::from(keyword == "range");
             parser.loops += is_loop;
@@ -272,7 +272,7 @@ impl Parser<'_> {
     fn body(&mut self, name: &str) -> Parsed<()> {
         let variables = std::mem::replace(&mut self.variables, vec!["$".to_owned()]);
         let loops = std::mem::take(&mut self.loops);
-        let (nodes, end) = self.deeper(Self::nodes)?;
+        let (nodes, end) = self.nested(Self::nodes)?;
         self.variables = variables;
         self.loops = loops;
         match end {
@@ -425,7 +425,7 @@ impl Parser<'_> {
             },
             Kind::LeftParen => {
                 self.next += 1;
-                let pipe = self.deeper(|parser| parser.pipe("parenthesized pipeline", &Kind::RightParen))?;
+                let pipe = self.nested(|parser| parser.pipe("parenthesized pipeline", &Kind::RightParen))?;
                 return Ok(Some(TermKind::Inner(Box::new(pipe), Vec::new())));
             }
             Kind::Other(_) => return self.unexpected(place),

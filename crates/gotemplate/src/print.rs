@@ -62,7 +62,7 @@ pub(crate) fn write(out: &mut String, value: &Value, verb: char, flags: Flags) {
             out.push(']');
         }
         (Value::Struct(body), _) => fields(out, body, verb, flags),
-        (Value::Bool(_) | Value::Method(_), _) => unfit(out, value, verb),
+        (Value::Bool(_) | Value::Method(_), _) => bad_verb(out, value, verb),
     }
 }
 
@@ -89,7 +89,7 @@ fn fields(out: &mut String, body: &Struct, verb: char, flags: Flags) {
 }
 
 /// Writes Go's message for a verb that does not fit the value, such as `%!d(string=web)`.
-fn unfit(out: &mut String, value: &Value, verb: char) {
+fn bad_verb(out: &mut String, value: &Value, verb: char) {
     let _ = write!(out, "%!{verb}({}={})", value.type_name(), plain(value));
 }
 
@@ -115,7 +115,7 @@ fn string(out: &mut String, text: &str, verb: char, flags: Flags) {
         'q' if flags.sharp && !cut.contains('`') => pad(out, &format!("`{cut}`"), flags),
         'q' => pad(out, &quote(&cut), flags),
         'x' | 'X' => bytes_as_text(out, text.as_bytes(), verb, flags),
-        _ => unfit(out, &Value::text(text), verb),
+        _ => bad_verb(out, &Value::text(text), verb),
     }
 }
 
@@ -149,7 +149,7 @@ fn integer(out: &mut String, number: i128, verb: char, flags: Flags) {
             };
             return pad(out, &text, Flags { zero: false, ..flags });
         }
-        _ => return unfit(out, &Value::Int(number), verb),
+        _ => return bad_verb(out, &Value::Int(number), verb),
     };
     let sign = match number {
         ..0 => "-",
@@ -173,7 +173,7 @@ fn real(out: &mut String, number: f64, verb: char, flags: Flags) {
         ('e' | 'E', precision) => exponent(&format!("{size:.*e}", precision.unwrap_or(6).min(WIDTH_MAX))),
         ('v' | 'g' | 'G', None) => shortest(size, 6),
         ('v' | 'g' | 'G', Some(precision)) => significant(size, precision.clamp(1, 400)),
-        _ => return unfit(out, &Value::Float(number), verb),
+        _ => return bad_verb(out, &Value::Float(number), verb),
     };
     let digits = if matches!(verb, 'E' | 'G') { digits.to_uppercase() } else { digits };
     let sign = match number {
@@ -216,7 +216,8 @@ pub(crate) fn format(format: &str, arguments: &[Value]) -> String {
     let mut out = String::new();
     let mut letters = format.chars().peekable();
     // The index of the next argument, and whether the format used an explicit index.
-    let (mut next, mut chosen) = (0, false);
+    let mut next = 0;
+    let mut chosen = false;
     while let Some(letter) = letters.next() {
         if out.len() > TEXT_BYTES_MAX {
             break;
@@ -269,10 +270,10 @@ pub(crate) fn format(format: &str, arguments: &[Value]) -> String {
     out
 }
 
-type Letters<'a> = std::iter::Peekable<std::str::Chars<'a>>;
+type CharIter<'a> = std::iter::Peekable<std::str::Chars<'a>>;
 
 /// Parses an explicit argument index such as `[2]`.
-fn index(letters: &mut Letters<'_>, next: &mut usize, chosen: &mut bool) {
+fn index(letters: &mut CharIter<'_>, next: &mut usize, chosen: &mut bool) {
     if letters.next_if_eq(&'[').is_none() {
         return;
     }
@@ -283,7 +284,7 @@ fn index(letters: &mut Letters<'_>, next: &mut usize, chosen: &mut bool) {
 }
 
 /// Parses a width or precision: digits, or `*` to take it from an argument. A negative one aligns left.
-fn number(letters: &mut Letters<'_>, arguments: &[Value], next: &mut usize, minus: &mut bool) -> Option<usize> {
+fn number(letters: &mut CharIter<'_>, arguments: &[Value], next: &mut usize, minus: &mut bool) -> Option<usize> {
     if letters.next_if_eq(&'*').is_some() {
         let given = match arguments.get(*next).map(Value::plain) {
             Some(Value::Int(number)) => *number,

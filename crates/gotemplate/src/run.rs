@@ -18,12 +18,12 @@ pub(crate) struct Fault {
     pub(crate) why: String,
 }
 
-type Done<T = ()> = Result<T, Fault>;
+type EvalResult<T = ()> = Result<T, Fault>;
 
 /// Loop control flow: `Break(true)` is `break` and `Break(false)` is `continue`.
 type Flow = ControlFlow<bool>;
 
-pub(crate) struct Run<'a> {
+pub(crate) struct Evaluator<'a> {
     pub(crate) text: &'a str,
     pub(crate) tree: &'a Tree,
     pub(crate) functions: &'a Functions,
@@ -35,7 +35,7 @@ pub(crate) struct Run<'a> {
     depth: usize,
 }
 
-impl<'a> Run<'a> {
+impl<'a> Evaluator<'a> {
     pub(crate) fn new(
         text: &'a str,
         tree: &'a Tree,
@@ -43,18 +43,19 @@ impl<'a> Run<'a> {
         limits: Limits,
         missing_key_is_error: bool,
     ) -> Self {
-        let (out, variables) = (String::new(), Vec::new());
+        let out = String::new();
+        let variables = Vec::new();
         Self { text, tree, functions, limits, missing_key_is_error, out, variables, steps: 0, depth: 0 }
     }
 
-    pub(crate) fn fill(mut self, data: &Value) -> Done<String> {
+    pub(crate) fn fill(mut self, data: &Value) -> EvalResult<String> {
         self.variables.push(("$".into(), data.clone()));
         let tree = self.tree;
         let _ended = self.nodes(&tree.main, data)?;
         Ok(self.out)
     }
 
-    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Done<Flow> {
+    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> EvalResult<Flow> {
         for node in nodes {
             self.step(0, 0)?;
             let flow = match node {
@@ -87,7 +88,7 @@ impl<'a> Run<'a> {
     }
 
     /// Counts one evaluation step and enforces the step limit, so that nested loops terminate.
-    fn step(&mut self, begin: usize, end: usize) -> Done {
+    fn step(&mut self, begin: usize, end: usize) -> EvalResult {
         self.steps += 1;
         match self.steps > self.limits.steps {
             true => Err(Fault { at: begin, begin, end, why: format!("more than {} steps", self.limits.steps) }),
@@ -95,7 +96,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn print(&mut self, text: &str) -> Done {
+    fn print(&mut self, text: &str) -> EvalResult {
         if self.out.len() + text.len() > self.limits.output_bytes {
             let why = format!("the result is larger than {} bytes", self.limits.output_bytes);
             return Err(Fault { at: 0, begin: 0, end: 0, why });
@@ -104,7 +105,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn deeper<T>(&mut self, at: usize, run: impl FnOnce(&mut Self) -> Done<T>) -> Done<T> {
+    fn nested<T>(&mut self, at: usize, run: impl FnOnce(&mut Self) -> EvalResult<T>) -> EvalResult<T> {
         if self.depth == DEPTH_MAX {
             return Err(Fault { at, begin: at, end: at, why: "exceeded maximum template depth".into() });
         }
@@ -116,8 +117,8 @@ impl<'a> Run<'a> {
         done
     }
 
-    fn branch(&mut self, branch: &Branch, dot: &Value, is_with: bool) -> Done<Flow> {
-        self.deeper(0, |run| {
+    fn branch(&mut self, branch: &Branch, dot: &Value, is_with: bool) -> EvalResult<Flow> {
+        self.nested(0, |run| {
             let value = run.pipe(&branch.pipe, dot)?;
             match value.is_true() {
                 true => run.nodes(&branch.then, if is_with { &value } else { dot }),
@@ -126,8 +127,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    fn range(&mut self, branch: &Branch, dot: &Value) -> Done<Flow> {
-        self.deeper(0, |run| {
+    fn range(&mut self, branch: &Branch, dot: &Value) -> EvalResult<Flow> {
+        self.nested(0, |run| {
             let value = run.pipe(&branch.pipe, dot)?;
             let count = |number: usize| Value::Int(i128::try_from(number).unwrap_or(i128::MAX));
             let mut items: Box<dyn Iterator<Item = (Value, Value)>> = match value.plain() {
@@ -140,7 +141,7 @@ impl<'a> Run<'a> {
                 Value::Int(end) => Box::new((0..*end).map(|number| (Value::Int(number), Value::Int(number)))),
                 other => {
                     let why = format!("range can't iterate over {}", print::plain(other));
-                    return Err(at_pipe(&branch.pipe, why));
+                    return Err(pipeline_error(&branch.pipe, why));
                 }
             };
             let Some(first) = items.next() else { return run.nodes(&branch.otherwise, dot) };
@@ -174,13 +175,13 @@ impl<'a> Run<'a> {
         name: &str,
         data: Option<&Pipe>,
         dot: &Value,
-    ) -> Done {
+    ) -> EvalResult {
         let tree = self.tree;
         let Some(nodes) = tree.named.get(name) else {
             return Err(Fault { at, begin, end, why: format!("template {} not defined", print::quote(name)) });
         };
         let data = data.map_or(Ok(Value::Nil), |pipe| self.pipe(pipe, dot))?;
-        self.deeper(at, |run| {
+        self.nested(at, |run| {
             let outer = std::mem::replace(&mut run.variables, vec![("$".into(), data.clone())]);
             let done = run.nodes(nodes, &data);
             run.variables = outer;
@@ -195,7 +196,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn pipe(&mut self, pipe: &Pipe, dot: &Value) -> Done<Value> {
+    fn pipe(&mut self, pipe: &Pipe, dot: &Value) -> EvalResult<Value> {
         let mut value = None;
         for command in &pipe.commands {
             value = Some(self.command(command, dot, value)?);
@@ -208,7 +209,7 @@ impl<'a> Run<'a> {
     }
 
     /// Evaluates one command of a pipeline. `last` is the previous command's result, passed as the final argument.
-    fn command(&mut self, terms: &[Term], dot: &Value, last: Option<Value>) -> Done<Value> {
+    fn command(&mut self, terms: &[Term], dot: &Value, last: Option<Value>) -> EvalResult<Value> {
         let [first, rest @ ..] = terms else { return Ok(Value::Nil) };
         self.step(first.begin, first.end)?;
         if let TermKind::Function(name) = &first.kind {
@@ -222,12 +223,12 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn values(&mut self, terms: &[Term], dot: &Value) -> Done<Vec<Value>> {
+    fn values(&mut self, terms: &[Term], dot: &Value) -> EvalResult<Vec<Value>> {
         terms.iter().map(|term| self.value(term, dot, &[])).collect()
     }
 
     /// Evaluates a term. `arguments` are passed to its last field if that is a method.
-    fn value(&mut self, term: &Term, dot: &Value, arguments: &[Value]) -> Done<Value> {
+    fn value(&mut self, term: &Term, dot: &Value, arguments: &[Value]) -> EvalResult<Value> {
         let (start, fields) = match &term.kind {
             TermKind::Dot => (dot.clone(), &[][..]),
             TermKind::Constant(value) => (value.clone(), &[][..]),
@@ -237,7 +238,7 @@ impl<'a> Run<'a> {
                 let known = self.variables.iter().rev().find(|(known, _)| known == name);
                 (known.map_or(Value::Nil, |(_, value)| value.clone()), &fields[..])
             }
-            TermKind::Inner(pipe, fields) => (self.deeper(term.begin, |run| run.pipe(pipe, dot))?, &fields[..]),
+            TermKind::Inner(pipe, fields) => (self.nested(term.begin, |run| run.pipe(pipe, dot))?, &fields[..]),
             TermKind::Function(name) => return self.call(term, name, &[], dot, None),
         };
         let Some((final_field, path)) = fields.split_last() else {
@@ -256,7 +257,7 @@ impl<'a> Run<'a> {
         self.field(term, &value, final_field, arguments)
     }
 
-    fn field(&self, term: &Term, of: &Value, name: &str, arguments: &[Value]) -> Done<Value> {
+    fn field(&self, term: &Term, of: &Value, name: &str, arguments: &[Value]) -> EvalResult<Value> {
         let found = match of {
             Value::Nil if self.missing_key_is_error => {
                 return Err(fault(term, format!("nil data; no entry for key {}", print::quote(name))));
@@ -277,7 +278,7 @@ impl<'a> Run<'a> {
             _ => None,
         };
         match found {
-            Some(Value::Method(method)) => method(arguments).map_err(|why| of_call(term, term.end, name, why)),
+            Some(Value::Method(method)) => method(arguments).map_err(|why| call_error(term, term.end, name, why)),
             Some(_) if !arguments.is_empty() => {
                 Err(fault(term, format!("{name} has arguments but cannot be invoked as function")))
             }
@@ -286,7 +287,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn call(&mut self, term: &Term, name: &str, rest: &[Term], dot: &Value, last: Option<Value>) -> Done<Value> {
+    fn call(&mut self, term: &Term, name: &str, rest: &[Term], dot: &Value, last: Option<Value>) -> EvalResult<Value> {
         if let "and" | "or" = name {
             return self.logic(term, name == "and", rest, dot, last);
         }
@@ -296,7 +297,7 @@ impl<'a> Run<'a> {
         let function =
             function.ok_or_else(|| fault(term, format!("{} is not a defined function", print::quote(name))))?;
         let end = rest.last().map_or(term.end, |last| last.end);
-        let value = function(&arguments).map_err(|why| of_call(term, end, name, why))?;
+        let value = function(&arguments).map_err(|why| call_error(term, end, name, why))?;
         match &value {
             Value::Text(text) if text.len() > self.limits.output_bytes => {
                 Err(fault(term, format!("the result is larger than {} bytes", self.limits.output_bytes)))
@@ -306,7 +307,7 @@ impl<'a> Run<'a> {
     }
 
     /// Evaluates `and` or `or` with short-circuiting.
-    fn logic(&mut self, term: &Term, all: bool, rest: &[Term], dot: &Value, last: Option<Value>) -> Done<Value> {
+    fn logic(&mut self, term: &Term, all: bool, rest: &[Term], dot: &Value, last: Option<Value>) -> EvalResult<Value> {
         let mut value = None;
         for operand in rest {
             let operand = self.value(operand, dot, &[])?;
@@ -333,14 +334,14 @@ fn fault(term: &Term, why: impl Into<String>) -> Fault {
 }
 
 /// Wraps a function's error with the whole call, or with its name alone for a wrong number of arguments.
-fn of_call(term: &Term, end: usize, name: &str, why: String) -> Fault {
+fn call_error(term: &Term, end: usize, name: &str, why: String) -> Fault {
     match why.starts_with("wrong number of args") {
         true => fault(term, why),
         false => Fault { end, ..fault(term, format!("error calling {name}: {why}")) },
     }
 }
 
-fn at_pipe(pipe: &Pipe, why: String) -> Fault {
+fn pipeline_error(pipe: &Pipe, why: String) -> Fault {
     match pipe.commands.first().and_then(|command| command.first()) {
         Some(term) => fault(term, why),
         None => Fault { at: 0, begin: 0, end: 0, why },

@@ -38,7 +38,7 @@ pub(crate) enum Kind {
 pub(crate) type Fault = (usize, String);
 
 /// The whitespace characters that trim markers remove.
-const BLANKS: [char; 4] = [' ', '\t', '\r', '\n'];
+const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Splits a template into tokens.
 ///
@@ -53,19 +53,19 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, Fault> {
         let mut plain = &text[at..found.unwrap_or(text.len())];
         let begin = at;
         if trim_next {
-            plain = plain.trim_start_matches(BLANKS);
+            plain = plain.trim_start_matches(WHITESPACE);
         }
-        let trims =
-            found.is_some_and(|open| text[open + 2..].strip_prefix('-').is_some_and(|rest| rest.starts_with(BLANKS)));
+        let trims = found
+            .is_some_and(|open| text[open + 2..].strip_prefix('-').is_some_and(|rest| rest.starts_with(WHITESPACE)));
         if trims {
-            plain = plain.trim_end_matches(BLANKS);
+            plain = plain.trim_end_matches(WHITESPACE);
         }
         if !plain.is_empty() {
             tokens.push(Token { at: begin, kind: Kind::Text(plain.to_owned()) });
         }
         let Some(open) = found else { return Ok(tokens) };
         let inside = open + if trims { 3 } else { 2 };
-        (at, trim_next) = match text[inside..].trim_start_matches(if trims { &BLANKS[..] } else { &[] }) {
+        (at, trim_next) = match text[inside..].trim_start_matches(if trims { &WHITESPACE[..] } else { &[] }) {
             rest if rest.starts_with("/*") => comment(text, text.len() - rest.len())?,
             _ => {
                 tokens.push(Token { at: open, kind: Kind::Open });
@@ -87,7 +87,7 @@ fn end_of_action(text: &str, at: usize) -> Option<(usize, bool)> {
     if rest.starts_with("}}") {
         return Some((at + 2, false));
     }
-    rest.strip_prefix(BLANKS).filter(|rest| rest.starts_with("-}}")).map(|_| (at + 4, true))
+    rest.strip_prefix(WHITESPACE).filter(|rest| rest.starts_with("-}}")).map(|_| (at + 4, true))
 }
 
 /// Scans the text between `{{` and `}}`.
@@ -117,8 +117,8 @@ impl Action<'_> {
         self.at += first.len_utf8();
         let next = self.text[self.at..].chars().next();
         Ok(match first {
-            c if BLANKS.contains(&c) => {
-                while self.text[self.at..].starts_with(BLANKS) && end_of_action(self.text, self.at).is_none() {
+            c if WHITESPACE.contains(&c) => {
+                while self.text[self.at..].starts_with(WHITESPACE) && end_of_action(self.text, self.at).is_none() {
                     self.at += 1;
                 }
                 Kind::Space
@@ -144,11 +144,11 @@ impl Action<'_> {
             }
             '.' if next.is_none_or(|c| !c.is_ascii_digit()) => match self.word() {
                 word if word.is_empty() => Kind::Dot,
-                word => Kind::Field(self.ended(begin, word)?),
+                word => Kind::Field(self.check_name_end(begin, word)?),
             },
             '$' => {
                 let word = self.word();
-                Kind::Variable(self.ended(begin, format!("${word}"))?)
+                Kind::Variable(self.check_name_end(begin, format!("${word}"))?)
             }
             '+' | '-' | '.' | '0'..='9' => {
                 self.at = begin;
@@ -157,10 +157,10 @@ impl Action<'_> {
             c if c == '_' || c.is_alphanumeric() => {
                 self.at = begin;
                 let word = self.word();
-                Kind::Word(self.ended(begin, word)?)
+                Kind::Word(self.check_name_end(begin, word)?)
             }
             c if c.is_ascii_graphic() => Kind::Other(c),
-            other => return Err((begin, format!("unrecognized character in action: {}", described(other)))),
+            other => return Err((begin, format!("unrecognized character in action: {}", describe_char(other)))),
         })
     }
 
@@ -172,11 +172,11 @@ impl Action<'_> {
     }
 
     /// Checks that a name is followed by a valid delimiter. For example, `.a+b` is not a field.
-    fn ended(&self, begin: usize, word: String) -> Result<String, Fault> {
+    fn check_name_end(&self, begin: usize, word: String) -> Result<String, Fault> {
         let rest = &self.text[self.at..];
-        let bad = rest.chars().next().filter(|c| !BLANKS.contains(c) && !".,|:()".contains(*c));
+        let bad = rest.chars().next().filter(|c| !WHITESPACE.contains(c) && !".,|:()".contains(*c));
         match bad {
-            Some(c) if !rest.starts_with("}}") => Err((begin, format!("bad character {}", described(c)))),
+            Some(c) if !rest.starts_with("}}") => Err((begin, format!("bad character {}", describe_char(c)))),
             _ => Ok(word),
         }
     }
@@ -234,7 +234,7 @@ impl Action<'_> {
 }
 
 /// Describes a character for error messages, as in `U+007B '{'`.
-fn described(c: char) -> String {
+fn describe_char(c: char) -> String {
     format!("U+{:04X} '{c}'", u32::from(c))
 }
 

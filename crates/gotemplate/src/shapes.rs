@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Go struct declarations by name, used to give JSON values their types.
-pub struct Shapes(BTreeMap<Arc<str>, Vec<Declared>>);
+pub struct Shapes(BTreeMap<Arc<str>, Vec<FieldDeclaration>>);
 
 /// The field name that the `=` marker has after parsing.
 const PRINTED_AS: &str = "";
@@ -17,7 +17,7 @@ const PRINTED_AS: &str = "";
 const SPARSE: &str = "!";
 
 /// A field of a struct, as declared.
-struct Declared {
+struct FieldDeclaration {
     name: Arc<str>,
     json: Arc<str>,
     kind: Kind,
@@ -46,7 +46,7 @@ impl Shapes {
     /// it. A field without a type is a string. A struct with the marker `=` before a field prints as that field's
     /// value. A struct starting with `!` has only its declared, non-zero fields in JSON.
     pub fn read(text: &str) -> Self {
-        let mut structs: BTreeMap<Arc<str>, Vec<Declared>> = BTreeMap::new();
+        let mut structs: BTreeMap<Arc<str>, Vec<FieldDeclaration>> = BTreeMap::new();
         let mut current: Arc<str> = "".into();
         for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
             let mut words = line.split_whitespace();
@@ -102,7 +102,7 @@ impl Shapes {
         known: &mut Vec<Arc<str>>,
     ) {
         let is_sparse = self.is_sparse(name);
-        for Declared { name, json, kind, embedded } in self.0.get(name).into_iter().flatten() {
+        for FieldDeclaration { name, json, kind, embedded } in self.0.get(name).into_iter().flatten() {
             if matches!(&**name, PRINTED_AS | SPARSE) {
                 continue;
             }
@@ -191,7 +191,7 @@ fn type_name(kind: &Kind) -> &str {
     }
 }
 
-fn declared(word: &str) -> Declared {
+fn declared(word: &str) -> FieldDeclaration {
     let untyped = word.strip_prefix('+').unwrap_or("text");
     let (names, kind) = word.split_once(':').unwrap_or((word, untyped));
     let (name, json) = names.split_once('=').unwrap_or_else(|| (names, names.trim_start_matches('+')));
@@ -200,7 +200,7 @@ fn declared(word: &str) -> Declared {
         Some(of) => (true, of.rsplit('.').next().unwrap_or(of)),
         None => (false, name),
     };
-    Declared { name: name.into(), json: json.into(), kind: kind_of(kind), embedded }
+    FieldDeclaration { name: name.into(), json: json.into(), kind: kind_of(kind), embedded }
 }
 
 fn kind_of(text: &str) -> Kind {

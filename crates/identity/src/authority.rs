@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn what_a_cross_signed_root_signs_is_trusted_by_followers_of_either() {
-        let (old, new) = (CertificateAuthority::create(NOW).unwrap(), CertificateAuthority::create(NOW).unwrap());
+        let old = CertificateAuthority::create(NOW).unwrap();
+        let new = CertificateAuthority::create(NOW).unwrap();
         let cross_signed = old.cross_sign(&new, NOW).unwrap();
         let request = CertificateRequest::create().unwrap();
         let leaf = new.sign(request.pem(), &subject(Role::Worker), NOW, NODE_CERT_VALIDITY_DEFAULT).unwrap();

@@ -8,7 +8,7 @@ use rcgen::PublicKeyData;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of a response from an external CA.
-pub const ANSWER_BYTES_MAX: usize = 256 * 1024;
+pub const CA_RESPONSE_BYTES_MAX: usize = 256 * 1024;
 
 /// The CFSSL profile that may sign other CAs. Docker Swarm uses the same name.
 const CROSS_SIGN_PROFILE: &str = "CA";
@@ -52,7 +52,7 @@ struct Name<'a> {
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct Answer {
+struct SignResponse {
     success: bool,
     result: Option<Signed>,
     errors: Vec<Message>,
@@ -102,9 +102,9 @@ pub fn cross_sign_request(csr_pem: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// The response is malformed or reports an error.
-pub fn read_answer(body: &[u8]) -> Result<String> {
+pub fn read_sign_response(body: &[u8]) -> Result<String> {
     let refused = |reason: String| Err(IdentityError::External(reason));
-    let answer: Answer = match serde_json::from_slice(body) {
+    let answer: SignResponse = match serde_json::from_slice(body) {
         Ok(answer) => answer,
         Err(error) => return refused(format!("its answer is malformed: {error}")),
     };
@@ -167,9 +167,9 @@ mod tests {
     #[test]
     fn answers_are_taken_or_say_why_not() {
         let good = br#"{"success":true,"result":{"certificate":"PEM"},"errors":[],"messages":[]}"#;
-        assert_eq!(read_answer(good).unwrap(), "PEM");
+        assert_eq!(read_sign_response(good).unwrap(), "PEM");
         let check = |body: &[u8], expect: &str| {
-            let error = read_answer(body).unwrap_err().to_string();
+            let error = read_sign_response(body).unwrap_err().to_string();
             assert!(error.contains(expect), "{error}");
         };
         check(b"<html>", "its answer is malformed");
@@ -180,8 +180,10 @@ mod tests {
 
     #[test]
     fn only_what_was_asked_for_is_taken() {
-        let (root, other) = (CertificateAuthority::create(NOW).unwrap(), CertificateAuthority::create(NOW).unwrap());
-        let (request, stranger) = (CertificateRequest::create().unwrap(), CertificateRequest::create().unwrap());
+        let root = CertificateAuthority::create(NOW).unwrap();
+        let other = CertificateAuthority::create(NOW).unwrap();
+        let request = CertificateRequest::create().unwrap();
+        let stranger = CertificateRequest::create().unwrap();
         let check = |by: &CertificateAuthority, csr: &str, named: NodeSubject, expect: &str| {
             let chain = by.sign(csr, &named, NOW, NODE_CERT_VALIDITY_DEFAULT).unwrap();
             let checked = check_issued(&chain, request.pem(), &subject("n1", Role::Worker), root.cert_pem());

@@ -23,13 +23,13 @@ pub struct Identity {
 struct Shared {
     node_id: NodeId,
     cluster_id: ClusterId,
-    live: RwLock<Live>,
+    live: RwLock<LiveState>,
     changed: watch::Sender<u64>,
 }
 
 /// The state that a renewal replaces atomically.
 #[derive(Clone)]
-struct Live {
+struct LiveState {
     role: Role,
     validity: Validity,
     issuer: Option<Issuer>,
@@ -39,7 +39,7 @@ struct Live {
     keys: Arc<Keys>,
 }
 
-impl Live {
+impl LiveState {
     fn new(parts: &StoredIdentity) -> Result<(Peer, Self)> {
         let leaf = crate::pem::first_certificate(&parts.chain_pem)?;
         let peer = Peer::from_der(&leaf)?;
@@ -63,7 +63,7 @@ impl Identity {
     /// # Errors
     /// A part is malformed, or the key does not match the certificate.
     pub fn new(parts: &StoredIdentity) -> Result<Self> {
-        let (Peer { node_id, cluster_id, .. }, live) = Live::new(parts)?;
+        let (Peer { node_id, cluster_id, .. }, live) = LiveState::new(parts)?;
         let shared = Shared { node_id, cluster_id, live: RwLock::new(live), changed: watch::Sender::new(0) };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -89,8 +89,8 @@ impl Identity {
         self.checked(parts).map(drop)
     }
 
-    fn checked(&self, parts: &StoredIdentity) -> Result<Live> {
-        let (peer, live) = Live::new(parts)?;
+    fn checked(&self, parts: &StoredIdentity) -> Result<LiveState> {
+        let (peer, live) = LiveState::new(parts)?;
         if peer.node_id != self.shared.node_id {
             return Err(IdentityError::OtherNode {
                 expected: self.shared.node_id.0.clone(),
@@ -174,7 +174,7 @@ impl Identity {
         tls::connect_lazy(address, Box::new(move || identity.client_config()))
     }
 
-    fn live(&self) -> Live {
+    fn live(&self) -> LiveState {
         self.shared.live.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -24,9 +24,9 @@ pub(crate) fn read(pem: &str) -> Result<(KeyPair, Zeroizing<String>)> {
         PrivateKeyDer::Sec1(key) => {
             let key = key.secret_sec1_der();
             let curve = curve_of(key).map_err(|_| IdentityError::Key)?;
-            wrapped(ELLIPTIC_CURVE, Some(&curve), key)
+            wrap_pkcs8(ELLIPTIC_CURVE, Some(&curve), key)
         }
-        PrivateKeyDer::Pkcs1(key) => wrapped(RSA, None, key.secret_pkcs1_der()),
+        PrivateKeyDer::Pkcs1(key) => wrap_pkcs8(RSA, None, key.secret_pkcs1_der()),
         _ => return Err(IdentityError::Key),
     };
     let key = KeyPair::try_from(der.as_slice()).map_err(|_| IdentityError::Key)?;
@@ -35,7 +35,7 @@ pub(crate) fn read(pem: &str) -> Result<(KeyPair, Zeroizing<String>)> {
 }
 
 /// Wraps a key and its algorithm identifier in a PKCS#8 `PrivateKeyInfo`.
-fn wrapped(algorithm: &[u64], curve: Option<&ObjectIdentifier>, key: &[u8]) -> Zeroizing<Vec<u8>> {
+fn wrap_pkcs8(algorithm: &[u64], curve: Option<&ObjectIdentifier>, key: &[u8]) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(yasna::construct_der(|writer| {
         writer.write_sequence(|writer| {
             writer.next().write_u8(0);

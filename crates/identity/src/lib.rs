@@ -29,14 +29,14 @@ pub use authority::{
 };
 pub use csr::CertificateRequest;
 pub use error::IdentityError;
-pub use external::{ANSWER_BYTES_MAX, check_issued, cross_sign_request, read_answer, sign_request};
+pub use external::{CA_RESPONSE_BYTES_MAX, check_issued, cross_sign_request, read_sign_response, sign_request};
 pub use identity::Identity;
 pub use issuer::Issuer;
-pub use passphrase::key_of_passphrase;
+pub use passphrase::derive_key_from_passphrase;
 pub use peer::{Peer, Validity, certificate_validity, chain_validity, public_key_digest};
 pub use renew::{renew_at, renew_in};
 pub use store::{CertStore, StoredIdentity};
-pub use tls::{SERVER_NAME, connect_for_join, connect_with, https_config, innermost_text};
+pub use tls::{SERVER_NAME, connect_for_join, connect_with, https_config, root_cause_message};
 pub use token::{JoinToken, RootDigest};
 pub use unlock_key::UnlockKey;
 pub use vault::{Vault, open_sealed, seal};

@@ -74,7 +74,7 @@ impl CertStore {
             (_, None, _) => return Err(missing(CERT_FILE)),
             (_, _, None) => return Err(missing(KEY_FILE)),
         };
-        let key_pem = self.opened(key_pem)?;
+        let key_pem = self.decrypt_key(key_pem)?;
         certified_key(&chain_pem, &key_pem)?;
         Ok(Some(StoredIdentity { root_pem, chain_pem, key_pem }))
     }
@@ -97,7 +97,7 @@ impl CertStore {
         Ok(role == Role::Manager && vault.is_locked()?)
     }
 
-    fn opened(&self, key_pem: String) -> Result<Zeroizing<String>> {
+    fn decrypt_key(&self, key_pem: String) -> Result<Zeroizing<String>> {
         match &self.vault {
             Some(vault) if vault::is_sealed(&key_pem) => vault.open_key(&key_pem),
             None if vault::is_sealed(&key_pem) => Err(IdentityError::Locked),
@@ -105,7 +105,7 @@ impl CertStore {
         }
     }
 
-    fn closed(&self, identity: &StoredIdentity) -> Result<Zeroizing<String>> {
+    fn encrypt_key(&self, identity: &StoredIdentity) -> Result<Zeroizing<String>> {
         match &self.vault {
             Some(vault) if self.is_to_be_sealed(identity)? => vault.seal_key(&identity.key_pem),
             Some(_) | None => Ok(identity.key_pem.clone()),
@@ -123,7 +123,7 @@ impl CertStore {
 
     fn save_held(&self, identity: &StoredIdentity) -> Result<()> {
         certified_key(&identity.chain_pem, &identity.key_pem)?;
-        let key = self.closed(identity)?;
+        let key = self.encrypt_key(identity)?;
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(&self.dir).map_err(|e| self.error("", e))?;
         self.write_atomic(ROOT_FILE, identity.root_pem.as_bytes(), CERT_MODE)?;
@@ -155,7 +155,7 @@ impl CertStore {
             Some(key) => Some(key.clone()),
             None => self.read(KEY_FILE)?,
         };
-        let key = key.map(|key| self.opened(key)).transpose()?;
+        let key = key.map(|key| self.decrypt_key(key)).transpose()?;
         let whole = key.is_some_and(|key| certified_key(&new_cert, &key).is_ok());
         if !whole {
             self.remove(NEW_KEY_FILE)?;
@@ -242,7 +242,8 @@ mod tests {
     #[test]
     fn a_crash_at_any_step_of_a_replacement_leaves_a_matching_pair() {
         let authority = authority();
-        let (old, new) = (identity(&authority), identity(&authority));
+        let old = identity(&authority);
+        let new = identity(&authority);
         // The files as they are after each step, and whether the new pair must win.
         for (step, new_wins) in [(1, false), (2, true), (3, true), (4, true)] {
             let dir = tempfile::tempdir().unwrap();

@@ -152,7 +152,7 @@ pub(crate) fn connect(address: &str, config: ConfigSource) -> BoxFuture<'_, Resu
         let connector = connector(address, config);
         let failed = |e: tonic::transport::Error| IdentityError::Connect {
             address: address.to_owned(),
-            reason: innermost_text(&e),
+            reason: root_cause_message(&e),
         };
         endpoint(address)?.connect_with_connector(connector).await.map_err(failed)
     })
@@ -186,7 +186,8 @@ fn connector(
 + 'static {
     let address = address.to_owned();
     tower::service_fn(move |_: Uri| -> ConnectFuture {
-        let (address, config) = (address.clone(), config());
+        let address = address.clone();
+        let config = config();
         Box::pin(async move {
             let stream = TcpStream::connect(&address).await?;
             stream.set_nodelay(true)?;
@@ -300,7 +301,7 @@ pub(crate) fn certified_key(chain_pem: &str, key_pem: &str) -> Result<CertifiedK
 
 /// Returns the message of the innermost source error. Connection errors come wrapped in an uninformative "transport
 /// error".
-pub fn innermost_text(error: &dyn Error) -> String {
+pub fn root_cause_message(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;

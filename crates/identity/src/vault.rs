@@ -26,7 +26,7 @@ const PLAIN: &[u8; 8] = b"SKEPPLN1";
 const SEALED_BEGIN: &str = "-----BEGIN SKEP SEALED PRIVATE KEY-----";
 const SEALED_END: &str = "-----END SKEP SEALED PRIVATE KEY-----";
 /// AEAD associated data for the encrypted private key.
-const PRIVATE_KEY_PLACE: &[u8] = b"node private key";
+const PRIVATE_KEY_AAD: &[u8] = b"node private key";
 const BASE64_LINE: usize = 64;
 
 /// A 32-byte key that is wiped when dropped.
@@ -134,7 +134,7 @@ impl Vault {
         let mut bytes = if wanted.is_some() { WRAPPED } else { PLAIN }.to_vec();
         bytes.extend_from_slice(&version.to_be_bytes());
         match wanted {
-            Some(wanted) => bytes.extend_from_slice(&seal(wanted.as_bytes(), &place_of(version), key.as_ref())?),
+            Some(wanted) => bytes.extend_from_slice(&seal(wanted.as_bytes(), &associated_data(version), key.as_ref())?),
             None => bytes.extend_from_slice(key.as_ref()),
         }
         self.write(&bytes)?;
@@ -149,7 +149,7 @@ impl Vault {
 
     pub(crate) fn seal_key(&self, key_pem: &str) -> Result<Zeroizing<String>> {
         let data_key = self.data_key()?.ok_or(IdentityError::Locked)?;
-        let sealed = STANDARD.encode(seal(&data_key, PRIVATE_KEY_PLACE, key_pem.as_bytes())?);
+        let sealed = STANDARD.encode(seal(&data_key, PRIVATE_KEY_AAD, key_pem.as_bytes())?);
         let mut text = format!("{SEALED_BEGIN}\n");
         for line in sealed.as_bytes().chunks(BASE64_LINE) {
             text.extend(line.iter().copied().map(char::from));
@@ -165,7 +165,7 @@ impl Vault {
         let body = text.trim().strip_prefix(SEALED_BEGIN).and_then(|rest| rest.strip_suffix(SEALED_END));
         let body: String = body.ok_or(IdentityError::Damaged)?.split_whitespace().collect();
         let sealed = STANDARD.decode(body).map_err(|_| IdentityError::Damaged)?;
-        let plain = open_sealed(&data_key, PRIVATE_KEY_PLACE, &sealed)?;
+        let plain = open_sealed(&data_key, PRIVATE_KEY_AAD, &sealed)?;
         String::from_utf8(plain).map(Zeroizing::new).map_err(|_| IdentityError::Damaged)
     }
 
@@ -233,7 +233,7 @@ impl KeyFile {
     }
 }
 
-fn place_of(version: u64) -> [u8; 16] {
+fn associated_data(version: u64) -> [u8; 16] {
     let mut place = [0; 16];
     place[..8].copy_from_slice(WRAPPED);
     place[8..].copy_from_slice(&version.to_be_bytes());
@@ -241,7 +241,8 @@ fn place_of(version: u64) -> [u8; 16] {
 }
 
 fn unwrap_key(version: u64, sealed: &[u8], key: &UnlockKey) -> Result<Key> {
-    let plain = open_sealed(key.as_bytes(), &place_of(version), sealed).map_err(|_| IdentityError::WrongUnlockKey)?;
+    let plain =
+        open_sealed(key.as_bytes(), &associated_data(version), sealed).map_err(|_| IdentityError::WrongUnlockKey)?;
     let plain: [u8; KEY_BYTES] = plain.as_slice().try_into().map_err(|_| IdentityError::Damaged)?;
     Ok(Zeroizing::new(plain))
 }
@@ -307,7 +308,8 @@ mod tests {
     #[test]
     fn only_the_present_unlock_key_opens_a_locked_vault() {
         let dir = tempfile::tempdir().unwrap();
-        let (first, second) = (UnlockKey::create().unwrap(), UnlockKey::create().unwrap());
+        let first = UnlockKey::create().unwrap();
+        let second = UnlockKey::create().unwrap();
         let running = vault(dir.path());
         assert!(running.data_key().unwrap().is_none());
         let data_key = running.data_key_or_create().unwrap();

@@ -5,7 +5,7 @@
 use proptest::prelude::*;
 use skep_identity::{
     CertStore, CertificateAuthority, CertificateRequest, Identity, Issuer, JoinToken, NodeSubject, Peer, RootDigest,
-    StoredIdentity, UnlockKey, Vault, check_issued, check_root, read_answer,
+    StoredIdentity, UnlockKey, Vault, check_issued, check_root, read_sign_response,
 };
 use skep_model::Timestamp;
 use skep_model::node::Role;
@@ -59,8 +59,8 @@ proptest! {
     #[test]
     fn answers_of_an_external_ca_are_read_or_refused(body: Vec<u8>, chain in "\\PC{0,200}") {
         let quoted = serde_json::json!({"success": true, "result": {"certificate": chain}}).to_string();
-        prop_assert_eq!(read_answer(quoted.as_bytes()).ok(), (!chain.is_empty()).then(|| chain.clone()));
-        let _ = read_answer(&body);
+        prop_assert_eq!(read_sign_response(quoted.as_bytes()).ok(), (!chain.is_empty()).then(|| chain.clone()));
+        let _ = read_sign_response(&body);
         let request = CertificateRequest::create().unwrap();
         let subject = NodeSubject { node_id: "n".into(), role: Role::Worker, cluster_id: "c".into() };
         for chain in [chain, pem("CERTIFICATE", &body)] {

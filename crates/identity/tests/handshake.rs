@@ -108,7 +108,8 @@ async fn a_renewed_certificate_is_used_without_a_restart() {
 
 #[tokio::test]
 async fn roots_change_under_running_nodes() {
-    let (old, new) = (CertificateAuthority::create(now()).unwrap(), CertificateAuthority::create(now()).unwrap());
+    let old = CertificateAuthority::create(now()).unwrap();
+    let new = CertificateAuthority::create(now()).unwrap();
     let cross_signed = old.cross_sign(&new, now()).unwrap();
     let manager = identity(&old, "manager1", Role::Manager);
     let (address, mut seen) = listen(manager.clone()).await;

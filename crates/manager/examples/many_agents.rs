@@ -31,7 +31,7 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 /// Number of agents that connect concurrently. A manager allows at most 256 handshakes per address.
-const COMING_MAX: usize = 64;
+const CONNECTING_MAX: usize = 64;
 /// Heartbeat interval as a fraction of the period, slightly early like real agents.
 const HEARTBEAT_SHARE: std::ops::Range<f64> = 0.8..0.95;
 const TRIES_MAX: usize = 5;
@@ -51,7 +51,7 @@ fn main() -> Result<(), Failure> {
     let swarm = Arc::new(Swarm {
         address: address.clone(),
         token: token.parse()?,
-        coming: Semaphore::new(COMING_MAX),
+        coming: Semaphore::new(CONNECTING_MAX),
         lost: AtomicUsize::new(0),
     });
     let mut count = 0;
@@ -60,7 +60,8 @@ fn main() -> Result<(), Failure> {
         let begin = Instant::now();
         runtime.block_on(grow(&swarm, count, wanted))?;
         count = count.max(wanted);
-        let (secs, lost) = (begin.elapsed().as_secs_f64(), swarm.lost.load(Ordering::Relaxed));
+        let secs = begin.elapsed().as_secs_f64();
+        let lost = swarm.lost.load(Ordering::Relaxed);
         println!("{{\"agents\":{count},\"secs\":{secs:.3},\"lost\":{lost}}}");
     }
     Ok(())
@@ -171,7 +172,7 @@ impl Agent {
         let ended = || Failure::from("a stream has ended");
         tokio::select! {
             ended = heartbeats(client.clone(), &session_id, period) => ended,
-            ended = obey(client.clone(), &session_id, assignments) => ended,
+            ended = follow_assignments(client.clone(), &session_id, assignments) => ended,
             reason = async { while session.message().await?.is_some() {} Ok::<_, Failure>(()) } => reason.and(Err(ended())),
             reason = async { while tunnels.message().await?.is_some() {} Ok::<_, Failure>(()) } => reason.and(Err(ended())),
         }
@@ -187,7 +188,7 @@ async fn heartbeats(mut client: DispatcherClient<Channel>, session_id: &str, per
 }
 
 /// Receives assignments and reports the statuses that a real node would.
-async fn obey(
+async fn follow_assignments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     mut assignments: Streaming<AssignmentsMessage>,

@@ -1,7 +1,7 @@
 //! Authorisation of gRPC calls. One table, checked before any handler sees a request.
 
+use crate::admission::Refusals;
 use crate::caller::Caller;
-use crate::door::Refusals;
 use crate::raft::Replicator;
 use futures_util::future::{Either, Ready, ready};
 use http::{Request, Response};
@@ -19,7 +19,7 @@ const REMOVED: &str = "this node was removed from the swarm: to come back it mus
 
 /// The callers that may use a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Allowed {
+pub(crate) enum AllowedCallers {
     /// Any caller, even one without a certificate.
     Anyone,
     /// Any node of the swarm.
@@ -32,41 +32,41 @@ pub(crate) enum Allowed {
 }
 
 /// The access level of every served method. Unlisted methods are rejected.
-pub(crate) const METHODS: &[(&str, Allowed)] = &[
-    ("/skep.ca.v1.Ca/GetRootCaCertificate", Allowed::Anyone),
-    ("/skep.ca.v1.NodeCa/IssueNodeCertificate", Allowed::Anyone),
-    ("/skep.dispatcher.v1.Dispatcher/Session", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/Heartbeat", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/UpdateTaskStatus", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/Assignments", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/Contents", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/TunnelRequests", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/OpenTunnel", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/ReachNode", Allowed::Manager),
-    ("/skep.dispatcher.v1.Dispatcher/ReportNetwork", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/AwaitNetwork", Allowed::Node),
-    ("/skep.dispatcher.v1.Dispatcher/AttachContainers", Allowed::Node),
-    ("/skep.dispatcher.v1.Inventories/Report", Allowed::Node),
-    ("/skep.dispatcher.v1.Inventories/Release", Allowed::Node),
-    ("/skep.dispatcher.v1.Inventories/ReleaseCopy", Allowed::Node),
-    ("/skep.dispatcher.v1.Inventories/Fetch", Allowed::Node),
-    ("/skep.dispatcher.v1.Inventories/List", Allowed::PresentManager),
-    ("/skep.raft.v1.Raft/AppendEntries", Allowed::Manager),
-    ("/skep.raft.v1.Raft/Vote", Allowed::Manager),
-    ("/skep.raft.v1.Raft/PreVote", Allowed::Manager),
-    ("/skep.raft.v1.Raft/TransferLeader", Allowed::Manager),
-    ("/skep.raft.v1.Raft/InstallSnapshot", Allowed::Manager),
-    ("/skep.raft.v1.Raft/Join", Allowed::PresentManager),
-    ("/skep.raft.v1.Raft/Leave", Allowed::PresentManager),
-    ("/skep.raft.v1.Raft/BeginAnew", Allowed::PresentManager),
-    ("/skep.raft.v1.Raft/Propose", Allowed::PresentManager),
-    ("/skep.raft.v1.Raft/Carry", Allowed::Manager),
-    ("/skep.raft.v1.Raft/CarryWrite", Allowed::PresentManager),
+pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
+    ("/skep.ca.v1.Ca/GetRootCaCertificate", AllowedCallers::Anyone),
+    ("/skep.ca.v1.NodeCa/IssueNodeCertificate", AllowedCallers::Anyone),
+    ("/skep.dispatcher.v1.Dispatcher/Session", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/Heartbeat", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/UpdateTaskStatus", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/Assignments", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/Contents", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/TunnelRequests", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/OpenTunnel", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/ReachNode", AllowedCallers::Manager),
+    ("/skep.dispatcher.v1.Dispatcher/ReportNetwork", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/AwaitNetwork", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/AttachContainers", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Inventories/Report", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Inventories/Release", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Inventories/ReleaseCopy", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Inventories/Fetch", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Inventories/List", AllowedCallers::PresentManager),
+    ("/skep.raft.v1.Raft/AppendEntries", AllowedCallers::Manager),
+    ("/skep.raft.v1.Raft/Vote", AllowedCallers::Manager),
+    ("/skep.raft.v1.Raft/PreVote", AllowedCallers::Manager),
+    ("/skep.raft.v1.Raft/TransferLeader", AllowedCallers::Manager),
+    ("/skep.raft.v1.Raft/InstallSnapshot", AllowedCallers::Manager),
+    ("/skep.raft.v1.Raft/Join", AllowedCallers::PresentManager),
+    ("/skep.raft.v1.Raft/Leave", AllowedCallers::PresentManager),
+    ("/skep.raft.v1.Raft/BeginAnew", AllowedCallers::PresentManager),
+    ("/skep.raft.v1.Raft/Propose", AllowedCallers::PresentManager),
+    ("/skep.raft.v1.Raft/Carry", AllowedCallers::Manager),
+    ("/skep.raft.v1.Raft/CarryWrite", AllowedCallers::PresentManager),
 ];
 
 /// The store's facts about the calling node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Standing {
+pub(crate) struct MembershipStatus {
     /// Whether the node was removed from the swarm.
     pub(crate) locked_out: bool,
     /// Whether the node is now a worker, regardless of its certificate. Only set on the leader.
@@ -74,7 +74,12 @@ pub(crate) struct Standing {
 }
 
 /// Whether a caller may use a method of this cluster's managers.
-pub(crate) fn check(method: &str, peer: Option<&Peer>, cluster: &ClusterId, standing: Standing) -> Result<(), Status> {
+pub(crate) fn check(
+    method: &str,
+    peer: Option<&Peer>,
+    cluster: &ClusterId,
+    standing: MembershipStatus,
+) -> Result<(), Status> {
     let listed = METHODS.iter().find(|(name, _)| *name == method);
     let Some((_, allowed)) = listed else {
         return Err(Status::unimplemented(format!("unknown method {method}")));
@@ -82,7 +87,7 @@ pub(crate) fn check(method: &str, peer: Option<&Peer>, cluster: &ClusterId, stan
     if standing.locked_out {
         return Err(Status::permission_denied(REMOVED));
     }
-    if *allowed == Allowed::Anyone {
+    if *allowed == AllowedCallers::Anyone {
         return Ok(());
     }
     let Some(peer) = peer else {
@@ -92,13 +97,14 @@ pub(crate) fn check(method: &str, peer: Option<&Peer>, cluster: &ClusterId, stan
         return Err(Status::permission_denied("the certificate is of another cluster"));
     }
     match (allowed, peer.role) {
-        (Allowed::Manager | Allowed::PresentManager, Role::Worker) => {
+        (AllowedCallers::Manager | AllowedCallers::PresentManager, Role::Worker) => {
             Err(Status::permission_denied("only managers may make this call"))
         }
-        (Allowed::PresentManager, Role::Manager) if standing.demoted => {
+        (AllowedCallers::PresentManager, Role::Manager) if standing.demoted => {
             Err(Status::permission_denied("the node is not a manager any more"))
         }
-        (Allowed::Anyone | Allowed::Node, _) | (Allowed::Manager | Allowed::PresentManager, Role::Manager) => Ok(()),
+        (AllowedCallers::Anyone | AllowedCallers::Node, _)
+        | (AllowedCallers::Manager | AllowedCallers::PresentManager, Role::Manager) => Ok(()),
     }
 }
 
@@ -144,10 +150,13 @@ impl Guard {
         checked
     }
 
-    fn standing(&self, peer: &Peer) -> Standing {
+    fn standing(&self, peer: &Peer) -> MembershipStatus {
         let store = self.replicator.store().snapshot();
         let is_worker = store.node(peer.node_id.as_str()).is_some_and(|node| node.role == Role::Worker);
-        Standing { locked_out: is_locked_out(&store, &peer.node_id), demoted: is_worker && self.replicator.is_leader() }
+        MembershipStatus {
+            locked_out: is_locked_out(&store, &peer.node_id),
+            demoted: is_worker && self.replicator.is_leader(),
+        }
     }
 }
 

@@ -19,29 +19,32 @@ fn peer(role: Role, cluster: &str) -> Peer {
     Peer { node_id: "n".into(), role, cluster_id: cluster.into() }
 }
 
-fn code(method: &str, peer: Option<&Peer>, standing: Standing) -> Code {
+fn code(method: &str, peer: Option<&Peer>, standing: MembershipStatus) -> Code {
     check(method, peer, &"ours".into(), standing).err().map_or(Code::Ok, |status| status.code())
 }
 
 #[test]
 fn every_method_lets_in_its_roles_and_nobody_else() {
     for &(method, allowed) in METHODS {
-        let (worker, manager) = (peer(Role::Worker, "ours"), peer(Role::Manager, "ours"));
+        let worker = peer(Role::Worker, "ours");
+        let manager = peer(Role::Manager, "ours");
         let expect = match allowed {
-            Allowed::Anyone => [Code::Ok, Code::Ok, Code::Ok],
-            Allowed::Node => [Code::Unauthenticated, Code::Ok, Code::Ok],
-            Allowed::Manager | Allowed::PresentManager => [Code::Unauthenticated, Code::PermissionDenied, Code::Ok],
+            AllowedCallers::Anyone => [Code::Ok, Code::Ok, Code::Ok],
+            AllowedCallers::Node => [Code::Unauthenticated, Code::Ok, Code::Ok],
+            AllowedCallers::Manager | AllowedCallers::PresentManager => {
+                [Code::Unauthenticated, Code::PermissionDenied, Code::Ok]
+            }
         };
-        let good = Standing::default();
+        let good = MembershipStatus::default();
         let got = [None, Some(&worker), Some(&manager)].map(|peer| code(method, peer, good));
         assert_eq!(got, expect, "{method}");
         let stranger = peer(Role::Manager, "theirs");
-        let expect = if allowed == Allowed::Anyone { Code::Ok } else { Code::PermissionDenied };
+        let expect = if allowed == AllowedCallers::Anyone { Code::Ok } else { Code::PermissionDenied };
         assert_eq!(code(method, Some(&stranger), good), expect, "{method}");
-        let removed = Standing { locked_out: true, demoted: false };
+        let removed = MembershipStatus { locked_out: true, demoted: false };
         assert_eq!(code(method, Some(&manager), removed), Code::PermissionDenied, "{method}");
-        let demoted = Standing { locked_out: false, demoted: true };
-        let expect = if allowed == Allowed::PresentManager { Code::PermissionDenied } else { Code::Ok };
+        let demoted = MembershipStatus { locked_out: false, demoted: true };
+        let expect = if allowed == AllowedCallers::PresentManager { Code::PermissionDenied } else { Code::Ok };
         assert_eq!(code(method, Some(&manager), demoted), expect, "{method}");
     }
 }
@@ -49,7 +52,7 @@ fn every_method_lets_in_its_roles_and_nobody_else() {
 #[test]
 fn an_unlisted_method_is_refused_even_to_a_manager() {
     let manager = peer(Role::Manager, "ours");
-    assert_eq!(code("/skep.raft.v1.Raft/Unknown", Some(&manager), Standing::default()), Code::Unimplemented);
+    assert_eq!(code("/skep.raft.v1.Raft/Unknown", Some(&manager), MembershipStatus::default()), Code::Unimplemented);
 }
 
 /// Covers all `.proto` files except netd's and those in subdirectories, which are served on unix sockets.
@@ -63,7 +66,8 @@ fn the_table_lists_every_method_of_the_contract() {
             continue;
         }
         let text = std::fs::read_to_string(entry.path()).unwrap();
-        let (mut package, mut service) = ("", "");
+        let mut package = "";
+        let mut service = "";
         for line in text.lines() {
             let words: Vec<&str> = line.split_whitespace().collect();
             match words[..] {
@@ -181,14 +185,16 @@ async fn every_method_is_tried_by_everybody() {
     let long_ago = Timestamp(now().0 - 7_200_000_000_000);
     let expired = issue(&swarm.authority, &swarm.cluster, "worker", Role::Manager, long_ago);
 
-    let (yes, shut) = (Reached::Handler, Reached::NoConnection);
-    let (who, no) = (Reached::Refused(Code::Unauthenticated), Reached::Refused(Code::PermissionDenied));
+    let yes = Reached::Handler;
+    let shut = Reached::NoConnection;
+    let who = Reached::Refused(Code::Unauthenticated);
+    let no = Reached::Refused(Code::PermissionDenied);
     for &(method, allowed) in METHODS {
         let expect = match allowed {
-            Allowed::Anyone => [yes, yes, yes, yes],
-            Allowed::Node => [who, yes, yes, yes],
-            Allowed::Manager => [who, no, yes, yes],
-            Allowed::PresentManager => [who, no, yes, no],
+            AllowedCallers::Anyone => [yes, yes, yes, yes],
+            AllowedCallers::Node => [who, yes, yes, yes],
+            AllowedCallers::Manager => [who, no, yes, yes],
+            AllowedCallers::PresentManager => [who, no, yes, no],
         };
         let got = [
             call(skep_identity::connect_for_join(address, &token).await, method).await,

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use skep_cluster::Store;
-use skep_identity::{UnlockKey, key_of_passphrase, open_sealed, seal};
+use skep_identity::{UnlockKey, derive_key_from_passphrase, open_sealed, seal};
 use skep_model::id::ClusterId;
 use skep_model::{Error, Result, Timestamp};
 use zeroize::Zeroizing;
@@ -44,13 +44,14 @@ pub(crate) fn write(store: &Store, passphrase: Option<&str>, now: Timestamp) -> 
         Some(text) if text.chars().count() < PASSPHRASE_CHARS_MIN => {
             return Err(Error::invalid(format!("the passphrase must have at least {PASSPHRASE_CHARS_MIN} characters")));
         }
-        Some(text) => (SealedWith::Passphrase, key_of_passphrase(text, &salt)),
+        Some(text) => (SealedWith::Passphrase, derive_key_from_passphrase(text, &salt)),
         None => match crate::lock::unlock_key_of(cluster)? {
             Some(key) => (SealedWith::UnlockKey, Zeroizing::new(*key.as_bytes())),
             None => return Err(Error::invalid("the swarm has no unlock key: a passphrase is needed")),
         },
     };
-    let (salt, created_at) = (hex::encode(salt), now.to_rfc3339());
+    let salt = hex::encode(salt);
+    let created_at = now.to_rfc3339();
     let header = Header { sealed_with, salt, cluster_id: cluster.id.clone(), created_at };
     let header = serde_json::to_vec(&header).map_err(|e| Error::internal(e.to_string()))?;
     let mut file = MAGIC.to_vec();
@@ -70,7 +71,7 @@ pub(crate) fn read(file: &[u8], secret: &str) -> Result<Store> {
     let key = match header.sealed_with {
         SealedWith::Passphrase => {
             let salt = hex::decode(&header.salt).ok().and_then(|salt| salt.try_into().ok());
-            key_of_passphrase(secret, &salt.ok_or_else(|| Error::invalid("the backup is damaged"))?)
+            derive_key_from_passphrase(secret, &salt.ok_or_else(|| Error::invalid("the backup is damaged"))?)
         }
         SealedWith::UnlockKey => Zeroizing::new(*secret.parse::<UnlockKey>()?.as_bytes()),
     };

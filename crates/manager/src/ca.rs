@@ -1,8 +1,8 @@
 //! Issues node certificates: to joining nodes that present a token, and to members that present their current
 //! certificate.
 
+use crate::admission::Refusals;
 use crate::caller::Caller;
-use crate::door::Refusals;
 use crate::external_ca::ExternalSigner;
 use crate::grpc_status::status_of;
 use crate::ids::RandomIds;
@@ -62,7 +62,8 @@ impl CaService {
         let key = CertificateRequest::create()?;
         let issued = if self.replicator.is_leader() {
             let request = IssueNodeCertificateRequest { csr_pem: key.pem().to_owned(), ..Default::default() };
-            let (node_id, cluster_id) = (identity.node_id(), identity.cluster_id());
+            let node_id = identity.node_id();
+            let cluster_id = identity.cluster_id();
             let peer = Peer { node_id, role: identity.role(), cluster_id };
             let caller = Caller { peer: Some(peer), address: (Ipv4Addr::LOCALHOST, 0).into() };
             self.renew(&cluster, &request, &caller).await.map_err(failed)?
@@ -84,11 +85,12 @@ impl CaService {
         cluster: &Cluster,
         request: &IssueNodeCertificateRequest,
         address: String,
-    ) -> Result<Issued, Status> {
+    ) -> Result<IssuedCertificate, Status> {
         let role = role_of_token(cluster, &request.token)?;
         let availability = parse_availability(&request.availability)?;
         let [level, oldest] = [&request.level, &request.oldest_peer].map(|text| Level::parse(text).unwrap_or_default());
-        if let Some(reason) = skep_cluster::levels::misfit(&self.replicator.store().snapshot(), level, oldest) {
+        if let Some(reason) = skep_cluster::levels::incompatibility(&self.replicator.store().snapshot(), level, oldest)
+        {
             return Err(Status::invalid_argument(reason));
         }
         let node_id = NodeId(RandomIds.swarm_id());
@@ -117,7 +119,7 @@ impl CaService {
         cluster: &Cluster,
         request: &IssueNodeCertificateRequest,
         caller: &Caller,
-    ) -> Result<Issued, Status> {
+    ) -> Result<IssuedCertificate, Status> {
         let Some(peer) = &caller.peer else {
             return Err(Status::invalid_argument("A valid join token is necessary to join this cluster"));
         };
@@ -141,7 +143,7 @@ impl CaService {
     }
 }
 
-pub(crate) struct Issued {
+pub(crate) struct IssuedCertificate {
     node_id: NodeId,
     pub(crate) chain_pem: String,
     pub(crate) certificate: NodeCertificate,
@@ -195,7 +197,7 @@ pub(crate) async fn issue(
     csr_pem: &str,
     node_id: &NodeId,
     role: Role,
-) -> Result<Issued, Error> {
+) -> Result<IssuedCertificate, Error> {
     let subject = NodeSubject { node_id: node_id.clone(), role, cluster_id: cluster.id.clone() };
     let root_ca = &cluster.root_ca;
     let externals = of_root(&cluster.spec.external_cas, root_ca.signing_digest(), &root_ca.digest);
@@ -209,7 +211,7 @@ pub(crate) async fn issue(
     };
     let certificate = certificate_facts(&leaf_pem, root_ca.signing_digest())?;
     let cross_signed_pem = root_ca.rotation.as_ref().map_or("", |rotation| &rotation.cross_signed_pem);
-    Ok(Issued { node_id: node_id.clone(), chain_pem: leaf_pem + cross_signed_pem, certificate })
+    Ok(IssuedCertificate { node_id: node_id.clone(), chain_pem: leaf_pem + cross_signed_pem, certificate })
 }
 
 /// Extracts the facts that the managers keep of a certificate.

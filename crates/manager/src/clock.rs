@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for querying one manager's time.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum tolerated clock skew. Harmless, since certificates are backdated by an hour.
-const APART_MAX: Duration = Duration::from_secs(10 * 60);
+const SKEW_MAX: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of certificates in a chain, each of which has its own validity period.
 const CHAIN_LENGTH_MAX: usize = 8;
 
@@ -33,8 +33,8 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    fn is_apart(&self) -> bool {
-        self.says.since(self.ours).max(self.ours.since(self.says)) > APART_MAX
+    fn is_skewed(&self) -> bool {
+        self.says.since(self.ours).max(self.ours.since(self.says)) > SKEW_MAX
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn judge(others: usize, mut clocks: Vec<Clock>) -> Verdict {
         return if others == 0 { Verdict::Right } else { Verdict::Unknown };
     }
     let asked = clocks.len();
-    clocks.retain(Clock::is_apart);
+    clocks.retain(Clock::is_skewed);
     match clocks.len() {
         0 => Verdict::Right,
         apart if apart * 2 > asked => Verdict::Wrong(clocks.swap_remove(0)),
@@ -67,10 +67,12 @@ pub(crate) fn judge(others: usize, mut clocks: Vec<Clock>) -> Verdict {
 
 /// Queries all other managers concurrently and compares their clocks with this one.
 pub(crate) async fn compare(replicator: &Replicator, identity: &Identity) -> Verdict {
-    let (store, members) = (replicator.store().snapshot(), replicator.members());
+    let store = replicator.store().snapshot();
+    let members = replicator.members();
     let others = members.all().filter(|(id, _)| **id != replicator.raft_id());
     let asked = others.map(|(_, member)| {
-        let (manager, root_pem) = (name_of(&store, &member.node_id), identity.root_pem());
+        let manager = name_of(&store, &member.node_id);
+        let root_pem = identity.root_pem();
         async move {
             let says = ask(&member.address, &root_pem).await;
             let says = says.inspect_err(|error| tracing::debug!(manager, %error, "a manager does not say the time"));
@@ -91,7 +93,7 @@ pub(crate) async fn ask(address: &str, root_pem: &str) -> Result<Timestamp, Erro
         let answer = CaClient::new(channel).get_root_ca_certificate(GetRootCaCertificateRequest::default()).await;
         answer.map_err(|status| status.message().to_owned())
     };
-    let answer = tokio::time::timeout(ANSWER_MAX, answer).await;
+    let answer = tokio::time::timeout(QUERY_TIMEOUT, answer).await;
     let answer = answer.unwrap_or_else(|_| Err("no answer in time".into())).map_err(failed)?;
     let date = answer.metadata().get(http::header::DATE.as_str()).and_then(|date| date.to_str().ok());
     let date = date.and_then(|date| chrono::DateTime::parse_from_rfc2822(date).ok());
@@ -109,7 +111,7 @@ fn config(root_pem: &str) -> Result<ClientConfig, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyTime { inner, provider }))
+        .with_custom_certificate_verifier(Arc::new(IgnoreValidityVerifier { inner, provider }))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
@@ -118,12 +120,12 @@ fn config(root_pem: &str) -> Result<ClientConfig, rustls::Error> {
 /// A certificate verifier that trusts the swarm's roots but ignores validity periods. Only for queries whose response
 /// is not secret and is merely displayed.
 #[derive(Debug)]
-struct AnyTime {
+struct IgnoreValidityVerifier {
     inner: Arc<WebPkiServerVerifier>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for AnyTime {
+impl ServerCertVerifier for IgnoreValidityVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -4,8 +4,8 @@
 use crate::root::{Root, of_root};
 use crate::rotation;
 use skep_identity::{
-    ANSWER_BYTES_MAX, CertificateRequest, Identity, NodeSubject, RootDigest, check_issued, cross_sign_request,
-    https_config, innermost_text, read_answer, sign_request,
+    CA_RESPONSE_BYTES_MAX, CertificateRequest, Identity, NodeSubject, RootDigest, check_issued, cross_sign_request,
+    https_config, read_sign_response, root_cause_message, sign_request,
 };
 use skep_model::cluster::{Cluster, ClusterSpec, ExternalCa, RootRotation};
 use skep_model::node::Role;
@@ -45,7 +45,7 @@ impl ExternalSigner {
 
     /// Has the external CAs that hold the current root's key cross-sign the next root. Returns `None` if no rotation is
     /// requested, or if the managers have the current key.
-    pub(crate) async fn vouch(
+    pub(crate) async fn cross_sign_next_root(
         &self,
         cluster: &Cluster,
         spec: &ClusterSpec,
@@ -62,7 +62,8 @@ impl ExternalSigner {
         let body = cross_sign_request(&new.certificate_request()?);
         let check = |pem: &str| Ok(new.check_cross_signed(pem, &present.cert_pem, now)?);
         let cross_signed_pem = self.ask(&externals, &present.cert_pem, &body, check).await?;
-        let (cert_pem, key_pem) = (new.cert_pem().to_owned(), new.key_pem().to_owned());
+        let cert_pem = new.cert_pem().to_owned();
+        let key_pem = new.key_pem().to_owned();
         Ok(Some(RootRotation { cert_pem, key_pem, digest, cross_signed_pem, unknown: Unknown::NONE }))
     }
 
@@ -82,7 +83,7 @@ impl ExternalSigner {
                     None => https_config(root_pem)?,
                 };
                 let answer = post(&external.url, body.to_vec(), config).await?;
-                let chain_pem = format!("{}\n", read_answer(&answer)?.trim_end());
+                let chain_pem = format!("{}\n", read_sign_response(&answer)?.trim_end());
                 check(&chain_pem)?;
                 Ok::<_, Error>(chain_pem)
             };
@@ -109,24 +110,24 @@ impl ExternalSigner {
         let key_is_here = key_is_given || (is_present && !root_ca.signing_key_pem().is_empty());
         let asked = of_root(&spec.external_cas, digest.as_str(), &root_ca.digest);
         if asked.is_empty() && !key_is_here {
-            return Err(Error::invalid(NOBODY_SIGNS));
+            return Err(Error::invalid(NO_SIGNER_MESSAGE));
         }
         for external in asked.into_iter().filter(|external| !cluster.spec.external_cas.contains(external)) {
             let request = CertificateRequest::create()?;
             let subject = NodeSubject { node_id: "nobody".into(), role: Role::Worker, cluster_id: cluster.id.clone() };
             let signed = self.sign(&[external], root_pem, request.pem(), &subject).await;
-            signed.map_err(|error| Error::invalid(format!("{NOBODY_SIGNS}: {error}")))?;
+            signed.map_err(|error| Error::invalid(format!("{NO_SIGNER_MESSAGE}: {error}")))?;
         }
         Ok(())
     }
 }
 
 /// Docker's error message for a root that nothing can sign for.
-const NOBODY_SIGNS: &str =
+const NO_SIGNER_MESSAGE: &str =
     "there must be at least one valid, reachable external CA corresponding to the current CA certificate";
 
 async fn post(url: &str, body: Vec<u8>, config: rustls::ClientConfig) -> Result<Vec<u8>> {
-    let failed = |error: reqwest::Error| Error::unavailable(innermost_text(&error));
+    let failed = |error: reqwest::Error| Error::unavailable(root_cause_message(&error));
     let client = reqwest::Client::builder()
         .tls_backend_preconfigured(config)
         .https_only(true)
@@ -139,8 +140,8 @@ async fn post(url: &str, body: Vec<u8>, config: rustls::ClientConfig) -> Result<
     let mut response = request.send().await.map_err(failed)?;
     let mut answer = Vec::new();
     while let Some(piece) = response.chunk().await.map_err(failed)? {
-        if answer.len() + piece.len() > ANSWER_BYTES_MAX {
-            return Err(Error::unavailable(format!("the answer is longer than {ANSWER_BYTES_MAX} bytes")));
+        if answer.len() + piece.len() > CA_RESPONSE_BYTES_MAX {
+            return Err(Error::unavailable(format!("the answer is longer than {CA_RESPONSE_BYTES_MAX} bytes")));
         }
         answer.extend_from_slice(&piece);
     }
@@ -154,7 +155,8 @@ mod tests {
 
     #[test]
     fn one_without_a_root_signs_for_the_present_one() {
-        let (old, new) = (root(), root());
+        let old = root();
+        let new = root();
         let external = |cert: &str| ExternalCa { ca_cert: cert.to_owned(), ..ExternalCa::default() };
         let externals = [external(""), external(new.cert_pem()), external("garbage")];
         let digest = |root: &CertificateAuthority| root.digest().unwrap().as_str().to_owned();

@@ -6,29 +6,29 @@
 //! proposes; only committed commands change the store. Never touches containers or the network of this node.
 
 mod access;
+mod admission;
 mod backup;
 mod blocking;
 mod ca;
 mod caller;
+mod chunk_size;
 mod clock;
 mod config;
 pub mod control;
 mod dispatch;
-mod door;
+mod event_log;
 mod external_ca;
-mod founding;
 mod grpc_status;
 mod ids;
 mod leader;
 mod lock;
 mod manager;
-mod member_keeper;
+mod member_reconciler;
 #[cfg(test)]
 mod member_tests;
-mod news;
+mod new_swarm;
 mod node_name;
 mod own_certificate;
-mod part_size;
 #[cfg(test)]
 mod partition_tests;
 mod raft;

@@ -20,7 +20,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(5);
 
 /// The lock version that this manager's key files have, or the error from updating them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Settled {
+pub(crate) struct LockStatus {
     version: Option<u64>,
     error: String,
 }
@@ -29,7 +29,7 @@ pub(crate) struct Settled {
 ///
 /// # Errors
 /// The random source fails.
-pub(crate) fn settle_key(cluster: &mut Cluster, rotate: bool) -> Result<()> {
+pub(crate) fn update_unlock_key(cluster: &mut Cluster, rotate: bool) -> Result<()> {
     let wanted = cluster.spec.auto_lock_managers;
     let locked = !cluster.unlock_key.0.is_empty();
     if wanted && (rotate || !locked) {
@@ -56,7 +56,7 @@ pub(crate) async fn run(
     replicator: Replicator,
     vault: Vault,
     certificates: CertStore,
-    settled: watch::Sender<Settled>,
+    settled: watch::Sender<LockStatus>,
     stop: CancellationToken,
 ) -> Result<()> {
     let mut changes = replicator.store().changes();
@@ -68,17 +68,19 @@ pub(crate) async fn run(
         if let Some(cluster) = store.cluster()
             && settled.borrow().version != version
         {
-            let (vault, certificates, cluster) = (vault.clone(), certificates.clone(), cluster.clone());
+            let vault = vault.clone();
+            let certificates = certificates.clone();
+            let cluster = cluster.clone();
             let applied = blocking(move || apply(&vault, &certificates, &cluster)).await;
             let applied = applied.map_err(|e| Error::internal(format!("locking died: {e}")))?;
             failed = applied.is_err();
             match applied {
-                Ok(()) => settled.send_replace(Settled { version, error: String::new() }),
+                Ok(()) => settled.send_replace(LockStatus { version, error: String::new() }),
                 Err(error) => {
                     if troubles.failed(&error, std::time::Instant::now()).is_some() {
                         tracing::error!(%error, "cannot lock or unlock this manager's keys");
                     }
-                    settled.send_replace(Settled { version: None, error: error.message })
+                    settled.send_replace(LockStatus { version: None, error: error.message })
                 }
             };
         }
@@ -112,7 +114,7 @@ fn apply(vault: &Vault, certificates: &CertStore, cluster: &Cluster) -> Result<(
 ///
 /// # Errors
 /// The wait times out; the message gives the reason.
-pub(crate) async fn wait_settled(settled: &watch::Receiver<Settled>, version: u64) -> Result<()> {
+pub(crate) async fn wait_for_lock_version(settled: &watch::Receiver<LockStatus>, version: u64) -> Result<()> {
     let mut settled = settled.clone();
     let reached = settled.wait_for(|settled| settled.version.is_some_and(|settled| settled >= version));
     if let Ok(Ok(_)) = tokio::time::timeout(SETTLE_MAX, reached).await {
@@ -129,19 +131,19 @@ mod tests {
     #[test]
     fn the_key_follows_the_spec() {
         let mut cluster = Cluster::default();
-        settle_key(&mut cluster, false).unwrap();
+        update_unlock_key(&mut cluster, false).unwrap();
         assert_eq!((cluster.unlock_key.0.len(), cluster.unlock_key_version), (0, 0));
-        settle_key(&mut cluster, true).unwrap();
+        update_unlock_key(&mut cluster, true).unwrap();
         assert!(cluster.unlock_key.0.is_empty(), "a swarm that is not locked has no key to renew");
         cluster.spec.auto_lock_managers = true;
-        settle_key(&mut cluster, false).unwrap();
+        update_unlock_key(&mut cluster, false).unwrap();
         let first = unlock_key_of(&cluster).unwrap().unwrap();
-        settle_key(&mut cluster, false).unwrap();
+        update_unlock_key(&mut cluster, false).unwrap();
         assert_eq!(unlock_key_of(&cluster).unwrap().unwrap(), first);
-        settle_key(&mut cluster, true).unwrap();
+        update_unlock_key(&mut cluster, true).unwrap();
         assert_ne!(unlock_key_of(&cluster).unwrap().unwrap(), first);
         cluster.spec.auto_lock_managers = false;
-        settle_key(&mut cluster, false).unwrap();
+        update_unlock_key(&mut cluster, false).unwrap();
         assert_eq!((unlock_key_of(&cluster).unwrap(), cluster.unlock_key_version), (None, 3));
     }
 }

@@ -1,18 +1,18 @@
 //! The manager's lifecycle: starts its components in order, reports the first loop that dies, and stops them in reverse
 //! order.
 
+use crate::admission::Refusals;
 use crate::ca::CaService;
 use crate::config::{ManagerConfig, SwarmInit};
 use crate::control::Control;
 use crate::dispatch::{self, Inventories, Tunnels};
-use crate::door::Refusals;
 use crate::external_ca::ExternalSigner;
-use crate::founding::Founded;
 use crate::ids::RandomIds;
+use crate::new_swarm::NewSwarm;
 use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
-use crate::raft::{self, ANYBODY, DumpSummary, Member, Replicator, edit, former};
+use crate::raft::{self, ANY_MEMBER, DumpSummary, Member, Replicator, edit, retired};
 use crate::server::{self, Services};
-use crate::{leader, lock, member_keeper, news, own_certificate, rotation};
+use crate::{event_log, leader, lock, member_reconciler, own_certificate, rotation};
 use futures_util::future::BoxFuture;
 use skep_cluster::edit::{bootstrap, demote_others};
 use skep_cluster::ids::IdSource;
@@ -41,7 +41,7 @@ pub struct Manager {
     advertise_addr: String,
     stop: CancellationToken,
     failure: watch::Receiver<Option<Error>>,
-    locks: watch::Receiver<lock::Settled>,
+    locks: watch::Receiver<lock::LockStatus>,
     supervisor: tokio::task::JoinHandle<()>,
 }
 
@@ -60,7 +60,7 @@ impl Manager {
                 ));
             }
             remove_dir(&config.raft_dir())?;
-            let founded = Founded::create(&mut init).await?;
+            let founded = NewSwarm::create(&mut init).await?;
             let identity = Identity::new(&founded.stored)?;
             let (listener, address, advertise_addr) = listen(&config).await?;
             let replicator =
@@ -74,14 +74,14 @@ impl Manager {
             tokio::select! {
                 proposed = replicator.propose(writes, false) => drop(proposed.map_err(Error::from)?),
                 // This returns only if Raft fails.
-                failed = replicator.tend_leadership(&never) => failed?,
+                failed = replicator.run_leadership_tracking(&never) => failed?,
             }
             mark_joined(&config)?;
             // Saved last, since having an identity implies having a swarm.
             certificates.save(&founded.stored)?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
             // If autolock was requested, the keys must be locked before this returns.
-            match lock::wait_settled(&manager.locks, lock_version).await {
+            match lock::wait_for_lock_version(&manager.locks, lock_version).await {
                 Ok(()) => Ok(manager),
                 Err(error) => {
                     manager.shutdown().await;
@@ -111,7 +111,7 @@ impl Manager {
     /// Whether `state_dir` holds the state of a Raft member that can be resumed, so that it should be opened rather
     /// than joined.
     pub fn exists(config: &ManagerConfig) -> bool {
-        config.raft_dir().join(JOINED_FILE).exists() && !former::is_given_up(&config.raft_dir())
+        config.raft_dir().join(JOINED_FILE).exists() && !retired::is_retired(&config.raft_dir())
     }
 
     /// Restarts the manager in `state_dir` as the swarm's only manager, after quorum was lost permanently. It keeps all
@@ -124,11 +124,11 @@ impl Manager {
             if !config.raft_dir().join(JOINED_FILE).exists() {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
-            former::forget(&config.raft_dir())
+            retired::forget(&config.raft_dir())
                 .map_err(|e| Error::internal(format!("cannot go on with the former state: {e}")))?;
             let (listener, address, advertise_addr) = listen(&config).await?;
             let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
-            Replicator::make_anew(&config.raft_dir(), &config.vault, own).await?;
+            Replicator::reset_to_single_member(&config.raft_dir(), &config.vault, own).await?;
             let replicator =
                 Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
             replicator.elect_if_alone().await?;
@@ -177,7 +177,7 @@ impl Manager {
                 return Err(Error::forbidden("this node's certificate is not a manager's"));
             }
             let former = tokio::select! {
-                former = make_room(&config, &identity, managers) => former?,
+                former = set_aside_retired_member(&config, &identity, managers) => former?,
                 () = stop.cancelled() => return Err(Error::unavailable("joining was given up")),
             };
             let (listener, address, advertise_addr) = listen(&config).await?;
@@ -194,7 +194,7 @@ impl Manager {
             let joining = async {
                 let mut joined = Err(Error::invalid("the address of a manager to join through is needed"));
                 for remote in managers {
-                    joined = replicator.join(ANYBODY, remote, own.clone(), former).await;
+                    joined = replicator.join(ANY_MEMBER, remote, own.clone(), former).await;
                     if joined.is_ok() {
                         break;
                     }
@@ -206,7 +206,7 @@ impl Manager {
                 () = stop.cancelled() => Err(Error::unavailable("joining was given up")),
             };
             let settled = || {
-                former::forget(&config.raft_dir())
+                retired::forget(&config.raft_dir())
                     .map_err(|e| Error::internal(format!("cannot forget the former state: {e}")))?;
                 mark_joined(&config)
             };
@@ -243,26 +243,32 @@ impl Manager {
             refusals,
         };
         let ca = services.ca.clone();
-        let (settled, locks) = watch::channel(lock::Settled::default());
+        let (settled, locks) = watch::channel(lock::LockStatus::default());
         let mut loops = JoinSet::new();
         let certificates = config.certificates();
         loops.spawn(lock::run(replicator.clone(), config.vault.clone(), certificates.clone(), settled, stop.clone()));
-        loops.spawn(until(
+        loops.spawn(run_until_stopped(
             stop.clone(),
             own_certificate::run(replicator.clone(), ca, identity.clone(), certificates, stop.clone()),
         ));
-        loops.spawn(until(stop.clone(), rotation::run(replicator.clone(), stop.clone())));
+        loops.spawn(run_until_stopped(stop.clone(), rotation::run(replicator.clone(), stop.clone())));
         let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
         loops.spawn(dispatcher_loop.run());
-        loops.spawn(until(stop.clone(), leader::run(replicator.clone(), stop.clone())));
-        loops.spawn(until(stop.clone(), news::run(replicator.clone(), stop.clone())));
-        let (compared, compare_stop, compare_own) = (replicator.clone(), stop.clone(), own.clone());
-        loops.spawn(until(stop.clone(), async move { compared.tend_comparison(compare_own, &compare_stop).await }));
-        loops.spawn(until(stop.clone(), member_keeper::run(replicator.clone(), own, stop.clone())));
-        let (tended, tend_stop) = (replicator.clone(), stop.clone());
-        loops.spawn(until(stop.clone(), async move { tended.tend_leadership(&tend_stop).await }));
-        let (tended, tend_stop) = (replicator.clone(), stop.clone());
-        loops.spawn(until(stop.clone(), async move { tended.tend_log(&tend_stop).await }));
+        loops.spawn(run_until_stopped(stop.clone(), leader::run(replicator.clone(), stop.clone())));
+        loops.spawn(run_until_stopped(stop.clone(), event_log::run(replicator.clone(), stop.clone())));
+        let compared = replicator.clone();
+        let compare_stop = stop.clone();
+        let compare_own = own.clone();
+        loops.spawn(run_until_stopped(stop.clone(), async move {
+            compared.run_store_comparison(compare_own, &compare_stop).await
+        }));
+        loops.spawn(run_until_stopped(stop.clone(), member_reconciler::run(replicator.clone(), own, stop.clone())));
+        let tended = replicator.clone();
+        let tend_stop = stop.clone();
+        loops.spawn(run_until_stopped(stop.clone(), async move { tended.run_leadership_tracking(&tend_stop).await }));
+        let tended = replicator.clone();
+        let tend_stop = stop.clone();
+        loops.spawn(run_until_stopped(stop.clone(), async move { tended.run_log_compaction(&tend_stop).await }));
         loops.spawn(server::run(listener, identity.clone(), services, stop.clone()));
         let (failed, failure) = watch::channel(None);
         let raft = replicator.clone();
@@ -326,8 +332,8 @@ impl Manager {
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if self.replicator.is_leader()
-                && let Some(heir) = self.replicator.heir()
-                && let Err(error) = self.replicator.hand_over(heir).await
+                && let Some(transfer_target) = self.replicator.transfer_target()
+                && let Err(error) = self.replicator.transfer_leadership(transfer_target).await
             {
                 tracing::info!(%error, "the others elect a leader themselves");
             }
@@ -342,9 +348,13 @@ impl Manager {
 
 /// Moves the files of a retired Raft member aside and returns its Raft id. They stay in place while no other manager is
 /// reachable, since they may be all that is left of the swarm.
-async fn make_room(config: &ManagerConfig, identity: &Identity, managers: &[String]) -> Result<Option<u64>> {
+async fn set_aside_retired_member(
+    config: &ManagerConfig,
+    identity: &Identity,
+    managers: &[String],
+) -> Result<Option<u64>> {
     let dir = config.raft_dir();
-    if !former::is_given_up(&dir) {
+    if !retired::is_retired(&dir) {
         return Ok(None);
     }
     let mut failure = "no other manager is known".to_owned();
@@ -353,7 +363,7 @@ async fn make_room(config: &ManagerConfig, identity: &Identity, managers: &[Stri
             Ok(_) => {
                 let failed =
                     |e| Error::internal(format!("cannot set the former state in {} aside: {e}", dir.display()));
-                return former::set_aside(&dir).map_err(failed);
+                return retired::set_aside(&dir).map_err(failed);
             }
             Err(error) => failure = format!("{address}: {error}"),
         }
@@ -367,7 +377,7 @@ async fn make_room(config: &ManagerConfig, identity: &Identity, managers: &[Stri
 }
 
 /// Runs a loop until `stop`, cancelling it at any point, since it may be waiting for a write that is never committed.
-fn until(
+fn run_until_stopped(
     stop: CancellationToken,
     work: impl Future<Output = Result<()>> + Send + 'static,
 ) -> BoxFuture<'static, Result<()>> {
@@ -524,7 +534,8 @@ mod tests {
         let identity = crate::partition_tests::admitted(&first, "second").await;
         let through = [first.advertise_addr().to_owned()];
         let second = Manager::join_through(config(dirs[1].path()), identity, &through).await.unwrap();
-        let (ours, theirs) = (first.replicator.store(), second.replicator.store());
+        let ours = first.replicator.store();
+        let theirs = second.replicator.store();
         tokio::time::timeout(Duration::from_secs(20), theirs.wait_applied(ours.snapshot().index())).await.unwrap();
         assert_eq!(second.control().configs().len(), 4);
         assert_eq!(second.control().configs()[0].spec.data, big);

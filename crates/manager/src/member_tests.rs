@@ -21,8 +21,10 @@ async fn stop(managers: impl IntoIterator<Item = Manager>) {
 async fn a_manager_at_anothers_address_does_not_vote_for_it() {
     let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
     let (first, mut others) = three(&dirs).await;
-    let (gone, lone) = (others.pop().unwrap(), others.pop().unwrap());
-    let (gone_id, gone_address) = (gone.replicator().raft_id(), gone.local_addr());
+    let gone = others.pop().unwrap();
+    let lone = others.pop().unwrap();
+    let gone_id = gone.replicator().raft_id();
+    let gone_address = gone.local_addr();
     stop([gone, first]).await;
     let listener = tokio::net::TcpListener::bind(gone_address).await.unwrap();
     let own_address = lone.local_addr();
@@ -47,7 +49,8 @@ async fn a_manager_at_anothers_address_does_not_vote_for_it() {
 
 /// Rejoins a failed manager as a new member, as the daemon does.
 async fn begin_anew(dir: &tempfile::TempDir, failed: Manager, through: &Manager) -> Manager {
-    let (identity, config) = (failed.identity().clone(), config(dir.path()));
+    let identity = failed.identity().clone();
+    let config = config(dir.path());
     failed.shutdown().await;
     assert!(!Manager::exists(&config), "it would go on as it is");
     Manager::join_through(config, identity, &[through.advertise_addr().to_owned()]).await.unwrap()
@@ -58,7 +61,8 @@ async fn a_store_that_differs_is_found_and_mended() {
     let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
     let (first, mut others) = three(&dirs).await;
     write(&first.control(), "kept").await.unwrap();
-    let (third, second) = (others.pop().unwrap(), others.pop().unwrap());
+    let third = others.pop().unwrap();
+    let second = others.pop().unwrap();
     let handle = second.replicator().store();
     eventually("it has the config", || !second.control().configs().is_empty()).await;
     let lost = second.control().configs()[0].clone();
@@ -88,8 +92,10 @@ async fn a_manager_without_its_log_is_no_member_until_it_has_joined_anew() {
     let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
     let (first, mut others) = three(&dirs).await;
     write(&first.control(), "kept").await.unwrap();
-    let (third, second) = (others.pop().unwrap(), others.pop().unwrap());
-    let (former_id, identity) = (second.replicator().raft_id(), second.identity().clone());
+    let third = others.pop().unwrap();
+    let second = others.pop().unwrap();
+    let former_id = second.replicator().raft_id();
+    let identity = second.identity().clone();
     second.shutdown().await;
     std::fs::remove_dir_all(dirs[1].path().join("raft/log")).unwrap();
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How often the certificate's validity is checked, in case the clock was changed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Check interval while a certificate is invalid because of the time.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -30,10 +30,10 @@ pub(crate) async fn run(
     loop {
         let led = matches!(*leadership.borrow_and_update(), Leadership::Other(_));
         let holds = !time_left(identity.validity(), now()).is_zero();
-        let mut pause = LOOK_INTERVAL;
-        if !led && (!holds || replicator.is_refused_by_time()) {
+        let mut pause = POLL_INTERVAL;
+        if !led && (!holds || replicator.has_certificate_failure()) {
             let verdict = clock::compare(&replicator, &identity).await;
-            tell(&verdict, &troubles);
+            log_clock_skew(&verdict, &troubles);
             if !holds && matches!(verdict, Verdict::Right | Verdict::OthersWrong(_)) {
                 tracing::warn!("this manager's certificate does not hold now; signing a new one");
                 if let Err(error) = ca.renew_own(&identity, &certificates).await {
@@ -51,7 +51,7 @@ pub(crate) async fn run(
 }
 
 /// Logs clock skew with both times, since only the operator can tell which is wrong.
-fn tell(verdict: &Verdict, troubles: &RecurringEach<String>) {
+fn log_clock_skew(verdict: &Verdict, troubles: &RecurringEach<String>) {
     let day = |at: Timestamp| at.to_chrono().format("%Y-%m-%d %H:%M UTC").to_string();
     let line = |Clock { manager, says, ours }: &Clock| {
         format!("this machine's clock says {}, {manager}'s says {}", day(*ours), day(*says))

@@ -85,7 +85,8 @@ async fn who_reaches_all_leads_when_two_cannot_reach_each_other() {
 async fn a_leader_without_a_majority_refuses_writes_and_follows_when_it_is_back() {
     let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
     let (first, others) = three(&dirs).await;
-    let (old, new) = (first.control(), others[0].control());
+    let old = first.control();
+    let new = others[0].control();
     write(&old, "before").await.unwrap();
 
     first.replicator().cut(true);

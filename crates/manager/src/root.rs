@@ -51,7 +51,7 @@ impl Root {
 }
 
 /// Returns the error for a signing key given without its certificate.
-pub(crate) fn stray_key() -> Error {
+pub(crate) fn key_without_certificate_error() -> Error {
     Error::invalid("a signing CA key was given without its certificate")
 }
 

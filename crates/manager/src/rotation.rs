@@ -2,7 +2,7 @@
 //! leader asks nodes to renew, a few at a time. When all have, the old root and its join tokens are dropped.
 
 use crate::raft::{Replicator, edit};
-use crate::root::{Root, fresh_token, of_root, stray_key};
+use crate::root::{Root, fresh_token, key_without_certificate_error, of_root};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
 use skep_cluster::command::{Kind, Object, Write};
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// Maximum number of nodes asked to renew at the same time.
 const RENEWALS_AT_ONCE: usize = 30;
 /// Interval at which the leader checks the progress of a rotation.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Starts the rotation that a changed spec requests, to a user-supplied or a new root. `vouched` is a rotation that
 /// external CAs have already cross-signed.
@@ -40,7 +40,7 @@ pub(crate) fn begin(
             let Some(wanted) = wanted(root_ca, spec, key_pem, now)? else { return Ok(()) };
             let digest = wanted.digest()?;
             // Rotating back to the still-trusted root: nodes that already moved will move back.
-            if digest == root_ca.digest { None } else { Some(towards(root_ca, &wanted, digest, now)?) }
+            if digest == root_ca.digest { None } else { Some(rotation_to(root_ca, &wanted, digest, now)?) }
         }
     };
     let digest = rotation.as_ref().map_or(&root_ca.digest, |rotation| &rotation.digest);
@@ -64,7 +64,7 @@ pub(crate) fn wanted(root_ca: &RootCa, spec: &ClusterSpec, key_pem: &str, now: T
             Root::given(&spec.signing_ca_cert, key_pem, signed_outside, now).map(Some)
         }
         None | Some(_) if is_forced => Root::fresh(now).map(Some),
-        None if !key_pem.is_empty() => Err(stray_key()),
+        None if !key_pem.is_empty() => Err(key_without_certificate_error()),
         None | Some(_) => Ok(None),
     }
 }
@@ -76,7 +76,7 @@ fn digest_of(cert_pem: &str) -> Result<Option<String>> {
     Ok(Some(RootDigest::of_pem(cert_pem)?.as_str().to_owned()))
 }
 
-fn towards(root_ca: &RootCa, wanted: &Root, digest: String, now: Timestamp) -> Result<RootRotation> {
+fn rotation_to(root_ca: &RootCa, wanted: &Root, digest: String, now: Timestamp) -> Result<RootRotation> {
     if root_ca.key_pem.is_empty() {
         return Err(Error::invalid(
             "the keys of the present and of the new root certificate are both with external CAs: move to a root of the \
@@ -88,7 +88,8 @@ fn towards(root_ca: &RootCa, wanted: &Root, digest: String, now: Timestamp) -> R
         Root::Here(authority) => present.cross_sign(authority, now)?,
         Root::Outside(cert_pem) => present.cross_sign_root(cert_pem, now)?,
     };
-    let (cert_pem, key_pem) = (wanted.cert_pem().to_owned(), wanted.key_pem().to_owned());
+    let cert_pem = wanted.cert_pem().to_owned();
+    let key_pem = wanted.key_pem().to_owned();
     Ok(RootRotation { cert_pem, key_pem, digest, cross_signed_pem, unknown: Unknown::NONE })
 }
 
@@ -102,13 +103,13 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             led = replicator.leadership_change(leads) => leads = led?,
-            () = tokio::time::sleep(LOOK_INTERVAL), if busy => {}
-            () = concerns_roots(&mut changes), if !busy => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if busy => {}
+            () = wait_for_cluster_change(&mut changes), if !busy => {}
         }
     }
 }
 
-async fn concerns_roots(changes: &mut tokio::sync::broadcast::Receiver<Changes>) {
+async fn wait_for_cluster_change(changes: &mut tokio::sync::broadcast::Receiver<Changes>) {
     loop {
         match changes.recv().await {
             Ok(Changes::Keys(_, keys, _)) if keys.iter().all(|key| key.kind != Kind::Cluster) => {}

@@ -121,7 +121,8 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
 #[test]
 fn the_user_may_bring_a_root_and_go_back() {
     let mut cluster = cluster();
-    let (old_cert, old_key) = (cluster.root_ca.cert_pem.clone(), cluster.root_ca.key_pem.clone());
+    let old_cert = cluster.root_ca.cert_pem.clone();
+    let old_key = cluster.root_ca.key_pem.clone();
     let own = CertificateAuthority::create(NOW).unwrap();
     cluster.spec.signing_ca_cert = own.cert_pem().to_owned();
     let error = begin(&mut cluster, "", None, NOW).unwrap_err();
@@ -162,7 +163,8 @@ fn bad_roots_are_refused() {
         assert!(error.message.contains(expect), "{error}");
         assert!(cluster.root_ca.rotation.is_none());
     };
-    let (one, other) = (CertificateAuthority::create(NOW).unwrap(), CertificateAuthority::create(NOW).unwrap());
+    let one = CertificateAuthority::create(NOW).unwrap();
+    let other = CertificateAuthority::create(NOW).unwrap();
     check("garbage", one.key_pem(), "no certificate in the PEM text");
     check(one.cert_pem(), other.key_pem(), "invalid private key");
     check("", one.key_pem(), "without its certificate");

@@ -1,9 +1,9 @@
 //! The manager's gRPC server, which serves all services on one TLS listener.
 
 use crate::access::AccessLayer;
+use crate::admission::{Acceptor, Refusals};
 use crate::ca::CaService;
 use crate::dispatch::{Dispatcher, Inventories};
-use crate::door::{Door, Refusals};
 use crate::raft::{RAFT_MESSAGE_BYTES_MAX, RaftService, Replicator};
 use skep_identity::Identity;
 use skep_identity::net::TcpListener;
@@ -53,7 +53,7 @@ pub(crate) async fn run(
 ) -> Result<(), Error> {
     let Services { dispatcher, inventories, ca, raft, replicator, refusals } = services;
     let (sender, accepted) = mpsc::channel(ACCEPTED_QUEUE_MAX);
-    let door = Door::new(identity.clone(), replicator.store().clone(), refusals.clone());
+    let door = Acceptor::new(identity.clone(), replicator.store().clone(), refusals.clone());
     let router = Server::builder()
         .layer(AccessLayer::new(identity.cluster_id(), replicator, refusals))
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -73,7 +73,7 @@ pub(crate) async fn run(
     tokio::pin!(serving);
     let served = tokio::select! {
         served = &mut serving => served,
-        () = door.put_out_removed() => Ok(()),
+        () = door.disconnect_removed_nodes() => Ok(()),
         () = door.clone().accept(listener, sender, &stop) => {
             match tokio::time::timeout(DRAIN_TIMEOUT, serving).await {
                 Ok(served) => served,

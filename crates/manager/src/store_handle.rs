@@ -1,6 +1,6 @@
 //! Shared access to the replicated store: cheap snapshots, a version to wait on, and a stream of changes.
 
-use skep_cluster::audience::{Audience, Before};
+use skep_cluster::audience::{Audience, PreviousObjects};
 use skep_cluster::command::{Command, Key};
 use skep_cluster::store::{Applied, Rejection, Store};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -80,7 +80,7 @@ impl StoreHandle {
     pub(crate) fn apply(&self, index: u64, command: &Command) -> Result<Applied, Rejection> {
         let (result, audience) = {
             let mut current = self.inner.current.write().unwrap_or_else(PoisonError::into_inner);
-            let before = Before::of(&current, command);
+            let before = PreviousObjects::of(&current, command);
             let result = Arc::make_mut(&mut current).apply(index, command);
             if command.writes.is_empty() {
                 self.inner.checkpoint.send_replace(Some(current.clone()));

@@ -149,7 +149,8 @@ async fn a_worker_may_send_what_it_likes() {
     }));
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let (control, address) = (manager.control(), manager.advertise_addr().to_owned());
+    let control = manager.control();
+    let address = manager.advertise_addr().to_owned();
     let token = control.tokens().unwrap().worker;
     let mut honest = Agent::start(manager.identity(), &address, "honest").await;
     control.create_service(service("web", 1)).await.unwrap();

@@ -55,7 +55,8 @@ impl Target {
             Identity::new(&StoredIdentity { root_pem, chain_pem, key_pem: request.key_pem().to_owned().into() })
                 .unwrap()
         };
-        let (stranger, expired) = (certify(now), certify(long_ago));
+        let stranger = certify(now);
+        let expired = certify(long_ago);
         let removed = join(&address, &worker_token).await.unwrap();
         manager.control().remove_node(removed.node_id().as_str(), true).await.unwrap();
         Self { address, worker_token, used_csr, stranger, expired, removed }

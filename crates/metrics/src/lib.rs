@@ -26,9 +26,9 @@ use tokio::time::Instant;
 /// Maximum number of concurrent connections. The port is unauthenticated, so clients must not be able to exhaust the
 /// daemon's file descriptors or CPU.
 const CONNECTIONS_MAX: usize = 32;
-const CONNECTION_MAX: Duration = Duration::from_secs(30);
-const HEAD_MAX: Duration = Duration::from_secs(5);
-const PAGE_FRESH_FOR: Duration = Duration::from_millis(500);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
+const PAGE_CACHE_TTL: Duration = Duration::from_millis(500);
 const BIND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -51,11 +51,11 @@ pub async fn serve(address: String, backend: Backend) -> Infallible {
             continue;
         };
         let server = server.clone();
-        tokio::spawn(tokio::time::timeout(CONNECTION_MAX, async move {
+        tokio::spawn(tokio::time::timeout(CONNECTION_TIMEOUT, async move {
             let _place = place;
             let service = service_fn(|request| async { Ok::<_, Infallible>(server.answer(request).await) });
             let mut builder = hyper::server::conn::http1::Builder::new();
-            builder.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEAD_MAX);
+            builder.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
             builder.serve_connection(TokioIo::new(stream), service).await
         }));
     }
@@ -65,7 +65,8 @@ pub async fn serve(address: String, backend: Backend) -> Infallible {
 /// metrics failure must not hold up containers.
 async fn bind(address: &str) -> TcpListener {
     let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
-    let (mut backoff, mut has_told) = (BIND_BACKOFF, false);
+    let mut backoff = BIND_BACKOFF;
+    let mut has_told = false;
     loop {
         match TcpListener::bind(&whole).await {
             Ok(listener) => return listener,
@@ -96,7 +97,7 @@ impl Server {
 
     async fn page(&self) -> Bytes {
         let mut last = self.last.lock().await;
-        if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < PAGE_FRESH_FOR) {
+        if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < PAGE_CACHE_TTL) {
             return text.clone();
         }
         let mut page = Page::default();

@@ -13,13 +13,14 @@ use tokio::time::timeout;
 
 /// Timeout for querying another process. A slow process is skipped, so that the scrape finishes within Prometheus' 10 s
 /// timeout.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const NANOSECONDS: f64 = 1e9;
 
 pub(crate) async fn add(page: &mut Page, backend: &Backend) {
-    let (own, mut filled) = (backend.clone(), std::mem::take(page));
+    let own = backend.clone();
+    let mut filled = std::mem::take(page);
     let of_kernel = tokio::task::spawn_blocking(move || {
-        machine(&mut filled, &own);
+        host_metrics(&mut filled, &own);
         containers(&mut filled, &own);
         ports(&mut filled);
         filled
@@ -29,8 +30,9 @@ pub(crate) async fn add(page: &mut Page, backend: &Backend) {
     https(page, backend).await;
 }
 
-fn machine(page: &mut Page, backend: &Backend) {
-    let (system, swarm) = (backend.system.borrow().clone(), backend.swarm.status());
+fn host_metrics(page: &mut Page, backend: &Backend) {
+    let system = backend.system.borrow().clone();
+    let swarm = backend.swarm.status();
     let role = match (swarm.control_available, swarm.node_id.is_empty()) {
         (true, _) => "manager",
         (false, false) => "worker",
@@ -38,7 +40,8 @@ fn machine(page: &mut Page, backend: &Backend) {
     };
     page.flag("skep_info", &[("version", env!("CARGO_PKG_VERSION")), ("node", &system.hostname), ("role", role)], true);
     page.count("skep_images", &[], backend.engine.images().list().len() as u64);
-    let (memory, cpus) = (rustix::system::sysinfo(), backend.engine.kernel().cpus);
+    let memory = rustix::system::sysinfo();
+    let cpus = backend.engine.kernel().cpus;
     page.count("engine_daemon_engine_cpus_cpus", &[], cpus as u64);
     page.count("engine_daemon_engine_memory_bytes", &[], memory.totalram * u64::from(memory.mem_unit));
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
@@ -76,7 +79,8 @@ fn container(page: &mut Page, info: &ContainerInfo, stats: &Stats) {
     let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
     // Strip the task ID, so that a slot's time series continues across its tasks.
     let slot = label("com.docker.swarm.task.name").rsplit_once('.').map_or("", |(slot, _)| slot);
-    let (service, stack) = (label("com.docker.swarm.service.name"), label("com.docker.stack.namespace"));
+    let service = label("com.docker.swarm.service.name");
+    let stack = label("com.docker.stack.namespace");
     let own = [("name", info.name.as_str()), ("service", service), ("task", slot), ("stack", stack)];
     let towards = |direction| [&own[..], &[("direction", direction)]].concat();
     page.put("skep_container_cpu_seconds_total", &own, stats.cpu.total_ns as f64 / NANOSECONDS);
@@ -115,7 +119,7 @@ fn ports(page: &mut Page) {
 }
 
 async fn network(page: &mut Page, backend: &Backend) {
-    let status = timeout(ANSWER_MAX, backend.network.status()).await.ok().and_then(Result::ok);
+    let status = timeout(QUERY_TIMEOUT, backend.network.status()).await.ok().and_then(Result::ok);
     page.flag("skep_network_up", &[], status.is_some());
     let Some(status) = status else { return };
     page.count("skep_network_failing_objects", &[], status.failing.len() as u64);

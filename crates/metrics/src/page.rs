@@ -30,7 +30,8 @@ impl Page {
             pair
         };
         let mut metric = Metric::from_label(labels.iter().filter(|(_, value)| !value.is_empty()).map(pair).collect());
-        let (mut counter, mut gauge) = (Counter::default(), Gauge::default());
+        let mut counter = Counter::default();
+        let mut gauge = Gauge::default();
         counter.set_value(value);
         gauge.set_value(value);
         if is_counter(name) {

@@ -48,7 +48,8 @@ pub(crate) fn targets(control: &Control, port: u16) -> String {
 /// Pairs each node with a unique name: its hostname, plus its ID if the hostname is not unique. Prometheus drops
 /// duplicate series.
 fn named_nodes(control: &Control) -> Vec<(String, Arc<Node>)> {
-    let (nodes, mut uses) = (control.nodes(), BTreeMap::<String, usize>::new());
+    let nodes = control.nodes();
+    let mut uses = BTreeMap::<String, usize>::new();
     nodes.iter().for_each(|node| *uses.entry(node.description.hostname.clone()).or_default() += 1);
     let name = |node: &Node| match &node.description.hostname {
         host if uses[host] == 1 && !host.is_empty() => host.clone(),
@@ -67,7 +68,7 @@ fn nodes(page: &mut Page, control: &Control) {
     for (name, node) in named_nodes(control) {
         let member = ("member", name.as_str());
         let labels =
-            [member, ("role", node.spec.role.as_str()), ("availability", &word(json!(node.spec.availability)))];
+            [member, ("role", node.spec.role.as_str()), ("availability", &variant_name(json!(node.spec.availability)))];
         page.flag("skep_node_ready", &labels, node.status.state == NodeState::Ready);
         if node.certificate.not_after.is_set() {
             days_left(page, "node", &name, node.certificate.not_after);
@@ -81,7 +82,7 @@ fn nodes(page: &mut Page, control: &Control) {
 }
 
 /// Returns the lowercase API name of a serialized enum variant.
-fn word(variant: serde_json::Value) -> String {
+fn variant_name(variant: serde_json::Value) -> String {
     serde_json::from_value::<String>(variant).unwrap_or_default().to_lowercase()
 }
 
@@ -100,7 +101,8 @@ fn service(page: &mut Page, control: &Control, service: &Service) {
     );
     page.count("skep_service_troubles", &[own], service.troubles.len() as u64);
     for port in service.endpoint.ports.iter().filter(|port| port.publish_mode == PublishMode::Ingress) {
-        let labels = [own, ("port", &port.published_port.to_string()), ("protocol", &word(json!(port.protocol)))];
+        let labels =
+            [own, ("port", &port.published_port.to_string()), ("protocol", &variant_name(json!(port.protocol)))];
         page.flag("skep_service_port", &labels, true);
     }
     let runs = service.schedule.iter().flat_map(|schedule| &schedule.runs);

@@ -11,7 +11,7 @@ use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 pub use devices::{DeviceMapping, DeviceRate, DeviceRequest, RateKind};
 pub use injected::InjectedFile;
-pub use mount::{BindReach, ImagePart, Mount, MountKind, MountPoint, OverlayPoint};
+pub use mount::{BindRecursion, ImagePart, Mount, MountKind, MountPoint, OverlayMountPoint};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -76,7 +76,7 @@ pub struct HostConfig {
     pub mounts: Vec<Mount>,
     /// Overlayfs mounts built from host directories.
     #[stored(sparse)]
-    pub overlays: Vec<OverlayPoint>,
+    pub overlays: Vec<OverlayMountPoint>,
     /// Mount options of each tmpfs, by target path.
     pub tmpfs: BTreeMap<String, String>,
     /// `default`, `bridge`, `host`, `none`, `container:ID` or a network's name or id.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 pub const GPU_RESOURCE: &str = "cdi_gpu";
 pub const GPUS_GRANT: &str = "gpus";
 /// The host access grants other than device names.
-pub const GRANT_WORDS: [&str; 5] = ["privileged", "ipc", "pid", "security-opt", GPUS_GRANT];
+pub const GRANT_KEYWORDS: [&str; 5] = ["privileged", "ipc", "pid", "security-opt", GPUS_GRANT];
 
 /// A service's access to its nodes. Managers derive it from the service's labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -27,11 +27,11 @@ pub struct HostAccess {
 }
 
 impl HostAccess {
-    /// Lists the grants that a node's operator must have allowed: entries of [`GRANT_WORDS`] and device names.
+    /// Lists the grants that a node's operator must have allowed: entries of [`GRANT_KEYWORDS`] and device names.
     pub fn grants(&self) -> BTreeSet<String> {
         let loosens = self.security_opt.iter().any(|option| option != "no-new-privileges");
         let used = [self.privileged, self.ipc_mode == "host", self.pid_mode == "host", loosens, self.gpus != 0];
-        let words = GRANT_WORDS.into_iter().zip(used).filter(|(_, used)| *used).map(|(word, _)| word.to_owned());
+        let words = GRANT_KEYWORDS.into_iter().zip(used).filter(|(_, used)| *used).map(|(word, _)| word.to_owned());
         words.chain(self.devices.iter().map(|device| device.path_on_host.clone())).collect()
     }
 }

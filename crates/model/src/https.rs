@@ -108,7 +108,8 @@ pub fn normalise_escapes(path: &str) -> Cow<'_, str> {
     if !path.contains('%') {
         return path.into();
     }
-    let (mut normal, mut rest) = (String::with_capacity(path.len()), path);
+    let mut normal = String::with_capacity(path.len());
+    let mut rest = path;
     while let Some(at) = rest.find('%') {
         normal.push_str(&rest[..at]);
         let byte = escaped_byte(&rest.as_bytes()[at..]);

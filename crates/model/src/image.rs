@@ -107,7 +107,7 @@ impl Reference {
     /// Splits a stored `REGISTRY/REPOSITORY[:TAG][@DIGEST]` without validation, since the version that stored it may
     /// have accepted more names.
     #[must_use]
-    pub fn of_canonical(text: &str) -> Option<Self> {
+    pub fn from_canonical(text: &str) -> Option<Self> {
         let (rest, digest) =
             text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest.to_owned())));
         let (registry, path) = rest.split_once('/')?;
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn what_was_kept_is_read_by_wider_rules() {
-        let kept = |text: &str| Reference::of_canonical(text).map(|kept| kept.familiar());
+        let kept = |text: &str| Reference::from_canonical(text).map(|kept| kept.familiar());
         assert_eq!(kept("docker.io/library/a:1").as_deref(), Some("a:1"));
         assert_eq!(kept("foo_bar.com:8080/app:1").as_deref(), Some("foo_bar.com:8080/app:1"));
         assert_eq!(kept("h:1/a/b@sha256:12").as_deref(), Some("h:1/a/b@sha256:12"));

@@ -15,7 +15,7 @@ pub const IMAGE_PORT: u16 = 7946;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
-    pub images: Vec<HeldImage>,
+    pub images: Vec<InventoryImage>,
     /// Named volumes whose content is on the node's own disk.
     pub volumes: BTreeSet<String>,
     /// Details of each of `volumes`. A node before level 0.4 sends none.
@@ -32,7 +32,7 @@ pub type LayerKey = u64;
 /// An image in a node's inventory.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct HeldImage {
+pub struct InventoryImage {
     pub id: String,
     /// See [`ImagePin::content`].
     pub content: String,
@@ -50,7 +50,7 @@ pub struct HeldImage {
 }
 
 /// The image inventory of each node.
-pub type Holdings = BTreeMap<NodeId, Vec<HeldImage>>;
+pub type ImagesByNode = BTreeMap<NodeId, Vec<InventoryImage>>;
 
 /// The local image that a service's tag was resolved to when no registry had the tag.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -65,12 +65,12 @@ pub struct ImagePin {
     pub unknown: Unknown,
 }
 
-impl HeldImage {
+impl InventoryImage {
     /// Whether this is the image a task needs: the pinned image if there is a pin, otherwise any image named `image`.
-    pub fn is_meant(&self, image: &str, pin: Option<&ImagePin>) -> bool {
+    pub fn matches_task_image(&self, image: &str, pin: Option<&ImagePin>) -> bool {
         match pin {
             Some(pin) => self.id == pin.id || self.content == pin.content,
-            None => held_name(image).is_some_and(|name| self.names.contains(&name)),
+            None => inventory_name(image).is_some_and(|name| self.names.contains(&name)),
         }
     }
 
@@ -82,8 +82,8 @@ impl HeldImage {
 
     /// Returns when this image was given the name `image`. Unset if it lacks that name or is only a copy from another
     /// node.
-    pub fn named_as(&self, image: &str) -> Timestamp {
-        let name = held_name(image).filter(|name| self.names.contains(name));
+    pub fn tag_time(&self, image: &str) -> Timestamp {
+        let name = inventory_name(image).filter(|name| self.names.contains(name));
         name.map_or(Timestamp::NEVER, |name| self.tagged_at.get(&name).copied().unwrap_or(self.named_at))
     }
 
@@ -92,8 +92,8 @@ impl HeldImage {
     }
 }
 
-/// Normalises a reference to the form in [`HeldImage::names`]: by digest if it has one, otherwise by tag.
-pub fn held_name(image: &str) -> Option<String> {
+/// Normalises a reference to the form in [`InventoryImage::names`]: by digest if it has one, otherwise by tag.
+pub fn inventory_name(image: &str) -> Option<String> {
     let reference = Reference::parse(image).ok()?.with_default_tag();
     let tag = reference.tag.clone().filter(|_| reference.digest.is_none());
     Some(Reference { tag, ..reference }.familiar())
@@ -108,21 +108,21 @@ pub fn has_registry_host(image: &str) -> bool {
 
 /// Finds the image most recently tagged `image`, preferring nodes with the highest `rank`. Copies from other nodes are
 /// ignored.
-pub fn newest_named<'a, R: Ord>(
-    holdings: &'a Holdings,
+pub fn most_recently_tagged<'a, R: Ord>(
+    holdings: &'a ImagesByNode,
     image: &str,
     rank: impl Fn(&NodeId) -> R,
-) -> Option<(&'a NodeId, &'a HeldImage)> {
-    let name = held_name(image)?;
+) -> Option<(&'a NodeId, &'a InventoryImage)> {
+    let name = inventory_name(image)?;
     let all = holdings.iter().flat_map(|(node, images)| images.iter().map(move |held| (node, held)));
-    let named = all.filter(|(_, held)| held.names.contains(&name) && held.named_as(image).is_set());
-    named.max_by_key(|(node, held)| (rank(node), held.named_as(image)))
+    let named = all.filter(|(_, held)| held.names.contains(&name) && held.tag_time(image).is_set());
+    named.max_by_key(|(node, held)| (rank(node), held.tag_time(image)))
 }
 
 /// A node's request for the image of one of its tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ImageWish {
+pub struct ImageRequest {
     pub task: TaskId,
     /// The task's image reference, possibly with the digest that the registry resolved the tag to.
     pub image: String,
@@ -134,7 +134,7 @@ pub struct ImageWish {
     pub layers: Vec<LayerKey>,
 }
 
-/// The leader's response to an [`ImageWish`].
+/// The leader's response to an [`ImageRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImageSource {
@@ -153,27 +153,28 @@ pub struct ImageSource {
 mod tests {
     use super::*;
 
-    fn held(id: &str, names: &[&str], named_at: i64) -> HeldImage {
+    fn held(id: &str, names: &[&str], named_at: i64) -> InventoryImage {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        HeldImage {
+        InventoryImage {
             id: id.into(),
             content: format!("of {id}"),
             names,
             named_at: Timestamp(named_at),
-            ..HeldImage::default()
+            ..InventoryImage::default()
         }
     }
 
     #[test]
     fn a_tag_means_the_last_build_of_a_manager_else_of_a_worker_and_never_a_copy() {
-        let mut holdings = Holdings::from([
+        let mut holdings = ImagesByNode::from([
             ("m1".into(), vec![held("old", &["web:latest"], 1)]),
             ("m2".into(), vec![held("new", &["web:latest"], 2)]),
             ("m3".into(), vec![held("copy", &["web:latest"], 0)]),
             ("w1".into(), vec![held("newest", &["web:latest"], 3), held("other", &["web:2"], 4)]),
         ]);
-        let meant = |holdings: &Holdings| {
-            newest_named(holdings, "web", |node| node.as_str().starts_with('m')).map(|(_, held)| held.id.clone())
+        let meant = |holdings: &ImagesByNode| {
+            most_recently_tagged(holdings, "web", |node| node.as_str().starts_with('m'))
+                .map(|(_, held)| held.id.clone())
         };
         assert_eq!(meant(&holdings).as_deref(), Some("new"));
         holdings.retain(|node, _| !matches!(node.as_str(), "m1" | "m2"));
@@ -186,10 +187,13 @@ mod tests {
     fn a_digest_outweighs_the_tag_and_a_pin_both() {
         let digest = format!("sha256:{}", "a".repeat(64));
         let image = held("1", &["web:1", &format!("team/web@{digest}")], 1);
-        assert!(image.is_meant(&format!("team/web:9@{digest}"), None) && image.is_meant("library/web:1", None));
-        assert!(!image.is_meant(&format!("web:1@{digest}"), None));
-        assert!(!image.is_meant("web:1", Some(&held("2", &[], 0).pin())));
-        assert!(image.is_meant("gone", Some(&ImagePin { id: "3".into(), ..image.pin() })));
+        assert!(
+            image.matches_task_image(&format!("team/web:9@{digest}"), None)
+                && image.matches_task_image("library/web:1", None)
+        );
+        assert!(!image.matches_task_image(&format!("web:1@{digest}"), None));
+        assert!(!image.matches_task_image("web:1", Some(&held("2", &[], 0).pin())));
+        assert!(image.matches_task_image("gone", Some(&ImagePin { id: "3".into(), ..image.pin() })));
         assert!(image.is_in_registry_of("team/web:2") && !image.is_in_registry_of("web:1"));
     }
 
@@ -205,7 +209,8 @@ mod tests {
     fn a_second_tag_does_not_make_an_old_build_the_newest() {
         let mut old = held("old", &["web:latest", "web:backup"], 3);
         old.tagged_at.insert("web:latest".into(), Timestamp(1));
-        let holdings = Holdings::from([("m1".into(), vec![old]), ("m2".into(), vec![held("new", &["web:latest"], 2)])]);
-        assert_eq!(newest_named(&holdings, "web", |_| ()).unwrap().1.id, "new");
+        let holdings =
+            ImagesByNode::from([("m1".into(), vec![old]), ("m2".into(), vec![held("new", &["web:latest"], 2)])]);
+        assert_eq!(most_recently_tagged(&holdings, "web", |_| ()).unwrap().1.id, "new");
     }
 }

@@ -165,7 +165,7 @@ pub struct ContainerAttachment {
 /// A node's request for a [`ContainerAttachment`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct AttachmentWish {
+pub struct AttachmentRequest {
     /// Network name or id.
     pub network: String,
     /// Static addresses, at most one per address family. The managers allocate the rest.

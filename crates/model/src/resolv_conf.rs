@@ -31,7 +31,8 @@ impl ResolvConf {
         for line in file.split(|byte| *byte == b'\n') {
             let line = String::from_utf8_lossy(line);
             let mut words = line.split_ascii_whitespace();
-            let (key, mut words) = (words.next().unwrap_or_default(), words.map(str::to_owned).peekable());
+            let key = words.next().unwrap_or_default();
+            let mut words = words.map(str::to_owned).peekable();
             match key {
                 // Anything after the address is ignored.
                 "nameserver" => found.servers.extend(words.next().and_then(|word| NameServer::parse(&word))),

@@ -198,7 +198,7 @@ pub struct SubpathMount {
 /// Whether overlayfs in this kernel release (`uname -r`) supports adding layers with `lowerdir+`. Probing the kernel
 /// instead would write an error to the kernel log each time.
 #[must_use]
-pub fn takes_layers_one_by_one(release: &str) -> bool {
+pub fn supports_lowerdir_append(release: &str) -> bool {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|text| text.parse::<u32>().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (6, 5)
 }
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn layers_go_one_by_one_from_6_5_on() {
-        let check = |release: &str, expect: bool| assert_eq!(takes_layers_one_by_one(release), expect, "{release}");
+        let check = |release: &str, expect: bool| assert_eq!(supports_lowerdir_append(release), expect, "{release}");
         check("6.1.0-56-cloud-amd64", false);
         check("6.5.0-rc1", true);
         check("6.18.3", true);

@@ -10,7 +10,7 @@ const APP_NAME_LENGTH_MAX: usize = 48;
 
 /// The header of one program's syslog lines.
 #[derive(Debug, Clone, Copy)]
-pub struct SyslogHead<'a> {
+pub struct SyslogHeader<'a> {
     pub format: SyslogFormat,
     /// Syslog facility, from 0 (kern) to 23 (local7).
     pub facility: u8,
@@ -21,7 +21,7 @@ pub struct SyslogHead<'a> {
     pub pid: u32,
 }
 
-impl SyslogHead<'_> {
+impl SyslogHeader<'_> {
     /// Formats the header. The older formats carry no time zone, so their timestamp is written in `zone`.
     pub fn text<Z: TimeZone<Offset: Display>>(&self, severity: u8, at: Timestamp, zone: &Z) -> String {
         let Self { format, facility, hostname, tag, pid } = *self;
@@ -50,7 +50,7 @@ mod tests {
         let at = Timestamp(1_500_000_000_000_000_000);
         let tokyo = FixedOffset::east_opt(9 * 3600).unwrap();
         let check = |format, severity, expect: &str| {
-            let head = SyslogHead { format, facility: 3, hostname: "host", tag: "0123", pid: 7 };
+            let head = SyslogHeader { format, facility: 3, hostname: "host", tag: "0123", pid: 7 };
             assert_eq!(head.text(severity, at, &tokyo), expect);
         };
         check(SyslogFormat::Local, 6, "<30>Jul 14 11:40:00 0123[7]: ");

@@ -56,7 +56,7 @@ impl<'a> SlotMounts<'a> {
     }
 
     /// Returns a node-local volume that this slot writes to and `other` also mounts.
-    pub fn written_under(self, other: SlotMounts<'_>) -> Option<String> {
+    pub fn write_conflict_with(self, other: SlotMounts<'_>) -> Option<String> {
         let written = self.written_names();
         if written.is_empty() {
             return None;
@@ -117,7 +117,7 @@ mod tests {
     fn conflict(spec: &TaskSpec, slots: [u64; 2]) -> Option<String> {
         let [old, new] =
             slots.map(|public_slot| SlotMounts { spec, service_id: "id", service_name: "db", public_slot });
-        old.written_under(new)
+        old.write_conflict_with(new)
     }
 
     fn on_device(device: &str) -> TaskSpec {

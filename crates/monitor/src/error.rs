@@ -27,11 +27,11 @@ impl ShimError {
 /// Reports any error and returns the shim's own exit status. That is 0 even if the process failed, which the engine
 /// learns from the records.
 pub fn exit_status(outcome: Result<(), ShimError>) -> u8 {
-    u8::from(outcome.inspect_err(|error| complain(&error.to_string())).is_err())
+    u8::from(outcome.inspect_err(|error| log_error(&error.to_string())).is_err())
 }
 
 /// Writes to standard error: a file in the run directory, which the engine reads when a start fails.
-pub(crate) fn complain(text: &str) {
+pub(crate) fn log_error(text: &str) {
     // A failure here cannot be reported anywhere.
     let _ = writeln!(std::io::stderr(), "skep shim: {text}");
 }

@@ -7,7 +7,7 @@ use crate::stdio::OutputStream;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::shim::{LogAddress, LogForward};
-use skep_model::syslog::SyslogHead;
+use skep_model::syslog::SyslogHeader;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
@@ -71,7 +71,7 @@ fn encode(wish: &LogForward, stream: OutputStream, line: &[u8], at: Timestamp) -
     let severity = if stream == OutputStream::Stderr { ERROR } else { INFORMATION };
     match wish {
         LogForward::Syslog { format, facility, hostname, tag, .. } => {
-            let head = SyslogHead { format: *format, facility: *facility, hostname, tag, pid: std::process::id() };
+            let head = SyslogHeader { format: *format, facility: *facility, hostname, tag, pid: std::process::id() };
             [head.text(severity, at, &chrono::Local).as_bytes(), line].concat()
         }
         LogForward::Journal { fields, .. } => {

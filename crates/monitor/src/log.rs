@@ -1,6 +1,6 @@
 //! Writes the json-file log: one JSON object per line, in Docker's format.
 
-use crate::error::{ShimError, complain};
+use crate::error::{ShimError, log_error};
 use crate::forward::Forwarder;
 use crate::inherited::Inherited;
 use crate::stdio::OutputStream;
@@ -100,7 +100,8 @@ impl LogFile {
         let text = String::from_utf8_lossy(line);
         // Writing a string into memory cannot fail.
         let _ = serde_json::to_writer(&mut *out, &text);
-        let (stream, time) = (stream.name(), at.to_rfc3339());
+        let stream = stream.name();
+        let time = at.to_rfc3339();
         let _ = writeln!(out, ",\"stream\":\"{stream}\",{}\"time\":\"{time}\"}}", self.attributes);
     }
 
@@ -122,7 +123,7 @@ impl LogFile {
             return;
         }
         let is_full = self.max_size_bytes > 0 && self.size_bytes >= self.max_size_bytes;
-        // A log that cannot be rotated still takes lines.
+        // Keep writing even if the rotation fails.
         let rotated = if is_full { self.rotate() } else { Ok(()) };
         let written = write_entries(&mut *self.file, entries, &mut self.is_torn, &mut self.size_bytes);
         let failure = match (written, rotated) {
@@ -131,7 +132,7 @@ impl LogFile {
             (Ok(()), Ok(())) => None,
         };
         if let Some(failure) = failure.as_ref().filter(|_| !self.is_failing) {
-            complain(failure);
+            log_error(failure);
         }
         self.is_failing = failure.is_some();
     }

@@ -1,6 +1,6 @@
 //! Supervises a running process until its exit is recorded, and hands over from the shim to the monitor program.
 
-use crate::error::{ShimError, complain};
+use crate::error::{ShimError, log_error};
 use crate::files::write_json;
 use crate::serve::Server;
 use nix::fcntl::AtFlags;
@@ -41,7 +41,7 @@ impl Monitor {
     /// the host forbids that; [`Monitor::run`] then does the same work in this process.
     pub fn hand_over(&self, program: OwnedFd) {
         let Err(error) = self.execute(program);
-        complain(&format!("cannot execute the monitor, and so keeps more memory: {error}"));
+        log_error(&format!("cannot execute the monitor, and so keeps more memory: {error}"));
     }
 
     fn execute(&self, program: OwnedFd) -> io::Result<Infallible> {

@@ -31,9 +31,9 @@ const INPUT_QUEUE_MAX: usize = 64 * 1024;
 const READ_LENGTH: usize = 32 * 1024;
 /// A client whose buffer is full and that reads nothing for this long is dropped, so that it cannot block the container
 /// forever.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait after the process has exited for other processes to close its output.
-const DRAIN_MAX: Duration = Duration::from_millis(250);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The state of the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,7 +137,7 @@ impl Server {
             self.reap();
             if let Process::Ended { exit_code, at, seen } = self.process {
                 let drained = self.stdout.is_none() && self.stderr.is_none();
-                if drained || seen.elapsed() >= DRAIN_MAX {
+                if drained || seen.elapsed() >= DRAIN_TIMEOUT {
                     if let Some(log) = &mut self.log {
                         log.finish(now());
                     }
@@ -262,10 +262,10 @@ impl Server {
             .clients
             .iter()
             .filter(|client| client.is_full() || (client.has_output() && self.record.is_some()))
-            .map(|client| STALL_MAX.saturating_sub(client.last_progress.elapsed()))
+            .map(|client| STALL_TIMEOUT.saturating_sub(client.last_progress.elapsed()))
             .min();
         let drain = match self.process {
-            Process::Ended { seen, .. } if self.record.is_none() => Some(DRAIN_MAX.saturating_sub(seen.elapsed())),
+            Process::Ended { seen, .. } if self.record.is_none() => Some(DRAIN_TIMEOUT.saturating_sub(seen.elapsed())),
             Process::NotStarted | Process::Running(_) | Process::Ended { .. } => None,
         };
         match stall.into_iter().chain(drain).min() {
@@ -290,7 +290,7 @@ impl Server {
         match self.clients[index].role {
             Role::Requesting => {
                 if let Some((line, rest)) = self.clients[index].read_request() {
-                    self.answer(index, &line);
+                    self.handle_request(index, &line);
                     if self.clients[index].gives_input() {
                         self.take_input(&rest);
                     }
@@ -315,7 +315,7 @@ impl Server {
         }
     }
 
-    fn answer(&mut self, index: usize, line: &[u8]) {
+    fn handle_request(&mut self, index: usize, line: &[u8]) {
         let request = match serde_json::from_slice(line) {
             Ok(request) => request,
             Err(error) => {
@@ -447,8 +447,8 @@ impl Server {
     fn drop_finished_clients(&mut self) {
         let finishing = self.record.is_some();
         self.clients.retain(|client| {
-            let stalled =
-                (client.is_full() || (finishing && client.has_output())) && client.last_progress.elapsed() >= STALL_MAX;
+            let stalled = (client.is_full() || (finishing && client.has_output()))
+                && client.last_progress.elapsed() >= STALL_TIMEOUT;
             !client.is_done() && !stalled
         });
     }

@@ -115,7 +115,8 @@ async fn measure(program: &Path, services: u32) -> Measured {
 
 /// Applies [`CHANGES`] changes that each move `tasks` tasks. Returns the median time and the size of the last.
 async fn change(client: &mut NetdClient<Channel>, state: &mut ClusterNetState, tasks: u32) -> (Duration, usize) {
-    let (mut times, mut bytes) = (Vec::new(), 0);
+    let mut times = Vec::new();
+    let mut bytes = 0;
     for number in 0..CHANGES {
         let mut next = state.clone();
         next.generation += 1;
@@ -220,7 +221,8 @@ impl Netd {
         let directory = std::env::temp_dir().join(format!("skep-endpoint-table-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
         // Use a tmpfs, like /run on a real host.
-        let (kind, no_text) = (Some("tmpfs"), None::<&str>);
+        let kind = Some("tmpfs");
+        let no_text = None::<&str>;
         nix::mount::mount(kind, &directory, kind, nix::mount::MsFlags::empty(), no_text).unwrap();
         let link = format!("ip link set lo up && ip address replace {OWN_ADDRESS}/16 dev lo");
         assert!(Command::new("sh").args(["-c", &link]).status().unwrap().success());

@@ -6,9 +6,9 @@ use crate::firewall::probe::{self, Refusal, Ruleset};
 use crate::mesh::{Mesh, hop};
 use crate::nft::expression::{CT_ESTABLISHED, CT_NEW, CT_UNTRACKED, Family, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, HOOK_PREROUTING, RECENT_MINUTES};
-use crate::plan::{MESH_TUNNEL, SeenPlace};
+use crate::plan::{MESH_TUNNEL, ObservedNamespace};
 use crate::rules::{protocol_number, routed};
-use crate::wanted::{self, Circumstances};
+use crate::wanted::{self, HostProperties};
 use skep_model::netstate::{GATEWAY_NETWORK, HostFinding, NetworkKind, Severity};
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ const PAIRS_MAX: usize = 8;
 
 pub(crate) fn findings(
     desired: &Desired,
-    circumstances: &Circumstances<'_>,
-    host: &SeenPlace,
+    circumstances: &HostProperties<'_>,
+    host: &ObservedNamespace,
     ruleset: &Ruleset,
 ) -> Vec<HostFinding> {
     let mut found = Vec::new();
@@ -36,12 +36,13 @@ pub(crate) fn findings(
 
 fn closed_tunnel_port(
     desired: &Desired,
-    circumstances: &Circumstances<'_>,
-    host: &SeenPlace,
+    circumstances: &HostProperties<'_>,
+    host: &ObservedNamespace,
     ruleset: &Ruleset,
 ) -> Option<HostFinding> {
     let tunnels = wanted::tunnels(desired, circumstances)?;
-    let (own, port) = (tunnels.address, *tunnels.ports.first()?);
+    let own = tunnels.address;
+    let port = *tunnels.ports.first()?;
     let link = link(host, &host.addresses.iter().find(|(_, address)| address.addr() == own)?.0)?;
     let peers = tunnels.peers.iter().filter(|peer| peer.is_ipv4() == own.is_ipv4());
     let (refusal, way, peer) = peers.take(PROBES_MAX).find_map(|peer| {
@@ -79,7 +80,7 @@ fn closed_tunnel_port(
 
 /// Checks whether the host's rules drop routing mesh traffic: a client's packet relayed by another node, or the reply
 /// from another node.
-fn broken_mesh(desired: &Desired, family: Family, host: &SeenPlace, ruleset: &Ruleset) -> Option<HostFinding> {
+fn broken_mesh(desired: &Desired, family: Family, host: &ObservedNamespace, ruleset: &Ruleset) -> Option<HostFinding> {
     let mesh = Mesh::of(desired)?;
     let request = Packet {
         family,
@@ -128,7 +129,7 @@ fn broken_mesh(desired: &Desired, family: Family, host: &SeenPlace, ruleset: &Ru
     })
 }
 
-fn taken_vnis(desired: &Desired, circumstances: &Circumstances<'_>) -> Vec<HostFinding> {
+fn taken_vnis(desired: &Desired, circumstances: &HostProperties<'_>) -> Vec<HostFinding> {
     let conflicts = desired.cluster.networks.iter().filter_map(|network| {
         let id = wanted::tunnel_of(network)?;
         let (link, _) = circumstances.foreign_tunnels.iter().find(|(_, foreign)| **foreign == id)?;
@@ -145,7 +146,7 @@ fn taken_vnis(desired: &Desired, circumstances: &Circumstances<'_>) -> Vec<HostF
 }
 
 /// Reports the interfaces between which skep drops packets to keep the host from becoming a router.
-fn blocked_links(desired: &Desired, host: &SeenPlace) -> Option<HostFinding> {
+fn blocked_links(desired: &Desired, host: &ObservedNamespace) -> Option<HostFinding> {
     let is_ours = |name: &str| {
         let is_it = |kind: &NetworkKind| matches!(kind, NetworkKind::Bridge { bridge, .. } if bridge == name);
         name == MESH_TUNNEL || desired.networks().any(|network| is_it(&network.kind))
@@ -184,7 +185,7 @@ fn gateway_bridge(desired: &Desired) -> Option<&str> {
     }
 }
 
-fn link<'a>(host: &'a SeenPlace, name: &str) -> Option<LinkId<'a>> {
+fn link<'a>(host: &'a ObservedNamespace, name: &str) -> Option<LinkId<'a>> {
     host.links.get_key_value(name).map(|(name, link)| LinkId { name, index: link.index })
 }
 

@@ -6,8 +6,8 @@ use crate::ingress_port::is_mesh;
 use crate::ipvs::table as ipvs;
 use crate::nft::table::{self, Change, TableFamily};
 use crate::plan::{
-    DefaultRoute, Forwarding, Link, LinkKind, PlaceId, PolicyRule, Seen, SeenLink, SeenPlace, TableRoute, Tunnel,
-    Wanted, WantedPlace,
+    DefaultRoute, Forwarding, Link, LinkKind, NamespaceId, ObservedLink, ObservedNamespace, ObservedState, PolicyRule,
+    TableRoute, Tunnel, WantedNamespace, WantedState,
 };
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
@@ -20,75 +20,75 @@ pub enum Op {
     CreateNamespace(NetworkId),
     RemoveNamespace(NetworkId),
     DeleteLink {
-        place: PlaceId,
+        place: NamespaceId,
         name: String,
     },
     CreateLink {
-        place: PlaceId,
+        place: NamespaceId,
         name: String,
         link: Link,
     },
     UpdateLink {
-        place: PlaceId,
+        place: NamespaceId,
         name: String,
         link: Link,
     },
     AddAddress {
-        place: PlaceId,
+        place: NamespaceId,
         link: String,
         address: IpNet,
     },
     RemoveAddress {
-        place: PlaceId,
+        place: NamespaceId,
         link: String,
         address: IpNet,
     },
     SetSysctl {
-        place: PlaceId,
+        place: NamespaceId,
         key: String,
         value: String,
         optional: bool,
     },
     SetDefaultRoute {
-        place: PlaceId,
+        place: NamespaceId,
         route: DefaultRoute,
     },
     AddForwarding {
-        place: PlaceId,
+        place: NamespaceId,
         entry: Forwarding,
     },
     RemoveForwarding {
-        place: PlaceId,
+        place: NamespaceId,
         entry: Forwarding,
     },
     AddPolicyRule {
-        place: PlaceId,
+        place: NamespaceId,
         rule: PolicyRule,
     },
     RemovePolicyRule {
-        place: PlaceId,
+        place: NamespaceId,
         rule: PolicyRule,
     },
     SetTableRoute {
-        place: PlaceId,
+        place: NamespaceId,
         route: TableRoute,
     },
     RemoveTableRoute {
-        place: PlaceId,
+        place: NamespaceId,
         route: TableRoute,
     },
     /// Adds the route to ::1 on a link. The route is removed along with the link.
     SetLoopbackRoute {
-        place: PlaceId,
+        place: NamespaceId,
         link: String,
     },
     Rules {
-        place: PlaceId,
+        place: NamespaceId,
         family: TableFamily,
         changes: Vec<Change>,
     },
     Balance {
-        place: PlaceId,
+        place: NamespaceId,
         changes: Vec<ipvs::Change>,
     },
     /// Changes the host's IPsec state.
@@ -97,10 +97,10 @@ pub enum Op {
 
 impl Op {
     /// Returns the network namespace that the operation changes.
-    pub fn place(&self) -> Option<&PlaceId> {
+    pub fn place(&self) -> Option<&NamespaceId> {
         match self {
             Self::CreateNamespace(_) | Self::RemoveNamespace(_) => None,
-            Self::Encrypt(_) => Some(&PlaceId::Host),
+            Self::Encrypt(_) => Some(&NamespaceId::Host),
             Self::DeleteLink { place, .. }
             | Self::CreateLink { place, .. }
             | Self::UpdateLink { place, .. }
@@ -166,42 +166,42 @@ impl fmt::Display for Op {
 
 /// Returns the operations that turn `seen` into `wanted`. Container namespaces that no longer exist are skipped, since
 /// their links are gone too.
-pub fn difference(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
+pub fn difference(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     let mut ops = Vec::new();
     removals(wanted, seen, &mut ops);
-    let missing = SeenPlace::default();
+    let missing = ObservedNamespace::default();
     for (place, want) in &wanted.places {
         match (place, seen.places.get(place)) {
-            (_, Some(have)) => place_difference(place, want, have, seen, &mut ops),
-            (PlaceId::Container(_), None) => {}
-            (PlaceId::Overlay(network), None) => {
+            (_, Some(have)) => namespace_difference(place, want, have, seen, &mut ops),
+            (NamespaceId::Container(_), None) => {}
+            (NamespaceId::Overlay(network), None) => {
                 ops.push(Op::CreateNamespace(network.clone()));
-                place_difference(place, want, &missing, seen, &mut ops);
+                namespace_difference(place, want, &missing, seen, &mut ops);
             }
-            (PlaceId::Host, None) => place_difference(place, want, &missing, seen, &mut ops),
+            (NamespaceId::Host, None) => namespace_difference(place, want, &missing, seen, &mut ops),
         }
     }
     ops
 }
 
 /// Returns the ops that lead from `before` to `after`, without observing the kernel.
-pub fn change(before: &Wanted, after: &Wanted) -> Vec<Op> {
-    let places = before.places.iter().map(|(place, want)| (place.clone(), SeenPlace::of(want)));
-    difference(after, &Seen { places: places.collect(), unreadable: Vec::new() })
+pub fn change(before: &WantedState, after: &WantedState) -> Vec<Op> {
+    let places = before.places.iter().map(|(place, want)| (place.clone(), ObservedNamespace::of(want)));
+    difference(after, &ObservedState { places: places.collect(), unreadable: Vec::new() })
 }
 
 /// Returns the operations that connect containers: veth ports for missing interfaces, and everything inside the
 /// containers. The namespaces on the ports' side need not have been observed.
-pub fn connection(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
+pub fn connection(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     let mut ops = Vec::new();
     for (place, want) in &wanted.places {
-        if let (PlaceId::Container(_), Some(have)) = (place, seen.places.get(place)) {
-            place_difference(place, want, have, seen, &mut ops);
+        if let (NamespaceId::Container(_), Some(have)) = (place, seen.places.get(place)) {
+            namespace_difference(place, want, have, seen, &mut ops);
             continue;
         }
         for (name, link) in &want.links {
             let LinkKind::Port(port) = &link.kind else { continue };
-            let container = seen.places.get(&PlaceId::Container(port.namespace.clone()));
+            let container = seen.places.get(&NamespaceId::Container(port.namespace.clone()));
             if container.is_some_and(|container| !container.links.contains_key(&port.interface)) {
                 ops.push(Op::CreateLink { place: place.clone(), name: name.clone(), link: link.clone() });
             }
@@ -210,12 +210,12 @@ pub fn connection(wanted: &Wanted, seen: &Seen) -> Vec<Op> {
     ops
 }
 
-fn removals(wanted: &Wanted, seen: &Seen, ops: &mut Vec<Op>) {
-    let nothing = WantedPlace::default();
+fn removals(wanted: &WantedState, seen: &ObservedState, ops: &mut Vec<Op>) {
+    let nothing = WantedNamespace::default();
     for (place, have) in &seen.places {
         match (place, wanted.places.get(place)) {
-            (PlaceId::Container(_), _) => {}
-            (PlaceId::Overlay(network), None) => ops.push(Op::RemoveNamespace(network.clone())),
+            (NamespaceId::Container(_), _) => {}
+            (NamespaceId::Overlay(network), None) => ops.push(Op::RemoveNamespace(network.clone())),
             (_, want) => {
                 let want = want.unwrap_or(&nothing);
                 let extra = have.links.iter().filter(|(name, link)| is_leftover(place, name, link, want));
@@ -238,7 +238,7 @@ fn removals(wanted: &Wanted, seen: &Seen, ops: &mut Vec<Op>) {
     }
 }
 
-fn stale_routing(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, ops: &mut Vec<Op>) {
+fn stale_routing(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
     // The kernel identifies rules by their content, so remove a stale one before adding a new one.
     for rule in have.policy_rules.difference(&want.policy_rules) {
         ops.push(Op::RemovePolicyRule { place: place.clone(), rule: rule.clone() });
@@ -255,35 +255,41 @@ fn stale_routing(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, ops: &mu
 }
 
 /// Whether a link is no longer wanted and is netd's to delete: marked as ours, or attached to an overlay's bridge.
-fn is_leftover(place: &PlaceId, name: &str, link: &SeenLink, want: &WantedPlace) -> bool {
+fn is_leftover(place: &NamespaceId, name: &str, link: &ObservedLink, want: &WantedNamespace) -> bool {
     if want.links.contains_key(name) {
         return false;
     }
-    link.is_ours() || (matches!(place, PlaceId::Overlay(_)) && !link.bridge.is_empty())
+    link.is_ours() || (matches!(place, NamespaceId::Overlay(_)) && !link.bridge.is_empty())
 }
 
 /// Lists the links that must be recreated: veth ports whose peer interface is missing from the container, and tunnels
 /// with wrong settings.
-fn broken_links(want: &WantedPlace, have: &SeenPlace, seen: &Seen) -> Vec<String> {
+fn broken_links(want: &WantedNamespace, have: &ObservedNamespace, seen: &ObservedState) -> Vec<String> {
     let is_broken = |name: &String, link: &Link| {
         let Some(present) = have.links.get(name) else { return false };
         match &link.kind {
             LinkKind::Port(port) => {
-                let container = seen.places.get(&PlaceId::Container(port.namespace.clone()));
+                let container = seen.places.get(&NamespaceId::Container(port.namespace.clone()));
                 container.is_some_and(|place| !place.links.contains_key(&port.interface))
             }
             LinkKind::Vxlan(tunnel) => {
                 let mac_differs = tunnel.mac.is_some_and(|mac| present.mac != mac);
                 mac_differs || present.tunnel != Some(Tunnel { mac: None, encrypted: false, ..tunnel.clone() })
             }
-            LinkKind::Bridge { .. } | LinkKind::Leg { .. } | LinkKind::Direct { .. } => false,
+            LinkKind::Bridge { .. } | LinkKind::VethPeer { .. } | LinkKind::Direct { .. } => false,
             LinkKind::Vlan { .. } | LinkKind::Existing => false,
         }
     };
     want.links.iter().filter(|(name, link)| is_broken(name, link)).map(|(name, _)| name.clone()).collect()
 }
 
-fn place_difference(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen: &Seen, ops: &mut Vec<Op>) {
+fn namespace_difference(
+    place: &NamespaceId,
+    want: &WantedNamespace,
+    have: &ObservedNamespace,
+    seen: &ObservedState,
+    ops: &mut Vec<Op>,
+) {
     let broken = broken_links(want, have, seen);
     // Apply the bridge rules first, since a new port may send immediately.
     let changes = table::difference(want.guard.as_ref(), have.guard.as_ref());
@@ -303,7 +309,7 @@ fn place_difference(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen:
         have.sysctls.get(key).map_or(may_come, |present| present != value)
     };
     let optional = want.optional_sysctls.iter().filter(|(key, value)| is_due(key, value));
-    for (key, value) in optional.chain(want.first_sysctls.iter().filter(|(key, _)| link_is_new(key))) {
+    for (key, value) in optional.chain(want.initial_sysctls.iter().filter(|(key, _)| link_is_new(key))) {
         ops.push(Op::SetSysctl { place: place.clone(), key: key.clone(), value: value.clone(), optional: true });
     }
     for route in want.routes.difference(&have.routes) {
@@ -331,7 +337,7 @@ fn place_difference(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen:
     balance(place, want, have, ops, |change| matches!(change, ipvs::Change::DeleteService(_)));
 }
 
-fn encrypt(want: &WantedPlace, have: &SeenPlace, ops: &mut Vec<Op>) {
+fn encrypt(want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
     let changes = encryption::difference(&want.encryption, &have.encryption);
     if !changes.is_empty() {
         ops.push(Op::Encrypt(changes));
@@ -339,7 +345,7 @@ fn encrypt(want: &WantedPlace, have: &SeenPlace, ops: &mut Vec<Op>) {
 }
 
 /// Returns the ops for IPVS alone.
-pub fn balancing(place: &PlaceId, want: &WantedPlace, have: &SeenPlace) -> Vec<Op> {
+pub fn balancing(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace) -> Vec<Op> {
     let mut ops = Vec::new();
     balance(place, want, have, &mut ops, |_| true);
     ops
@@ -348,15 +354,15 @@ pub fn balancing(place: &PlaceId, want: &WantedPlace, have: &SeenPlace) -> Vec<O
 /// Adds the IPVS changes selected by `take`. On the host, only skep's own services are removed, since other software
 /// may use IPVS too.
 fn balance(
-    place: &PlaceId,
-    want: &WantedPlace,
-    have: &SeenPlace,
+    place: &NamespaceId,
+    want: &WantedNamespace,
+    have: &ObservedNamespace,
     ops: &mut Vec<Op>,
     take: impl Fn(&ipvs::Change) -> bool,
 ) {
-    let nothing = ipvs::SeenBalancing::default();
+    let nothing = ipvs::ObservedIpvs::default();
     let have = have.balanced.as_ref().unwrap_or(&nothing);
-    let is_ours = |service: &ipvs::Service| *place != PlaceId::Host || is_mesh(service);
+    let is_ours = |service: &ipvs::Service| *place != NamespaceId::Host || is_mesh(service);
     let mut changes = ipvs::difference(want.balanced.as_ref(), have, is_ours);
     changes.retain(take);
     if !changes.is_empty() {
@@ -366,7 +372,13 @@ fn balance(
 
 /// Adds the operations for static forwarding entries. All static entries on a tunnel are netd's, and a new link has
 /// none.
-fn forwarding(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[String], ops: &mut Vec<Op>) {
+fn forwarding(
+    place: &NamespaceId,
+    want: &WantedNamespace,
+    have: &ObservedNamespace,
+    broken: &[String],
+    ops: &mut Vec<Op>,
+) {
     let is_tunnel = |name: &str| want.links.get(name).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
     let is_new = |entry: &Forwarding| broken.iter().any(|name| name == entry.link());
     // An entry with the same key replaces the old one without a gap.
@@ -380,11 +392,17 @@ fn forwarding(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[S
     }
 }
 
-fn addresses(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[String], ops: &mut Vec<Op>) {
+fn addresses(
+    place: &NamespaceId,
+    want: &WantedNamespace,
+    have: &ObservedNamespace,
+    broken: &[String],
+    ops: &mut Vec<Op>,
+) {
     // All addresses on a bridge or tunnel that netd created are netd's. Other links may have foreign addresses.
     let is_ours = |link: &String| {
         want.links.get(link).is_some_and(|wanted| matches!(wanted.kind, LinkKind::Bridge { .. } | LinkKind::Vxlan(_)))
-            && have.links.get(link).is_some_and(SeenLink::is_ours)
+            && have.links.get(link).is_some_and(ObservedLink::is_ours)
     };
     let extra = have.addresses.difference(&want.addresses).filter(|(link, _)| is_ours(link) && !broken.contains(link));
     let mut disturbed = BTreeSet::new();
@@ -403,7 +421,14 @@ fn addresses(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, broken: &[St
     }
 }
 
-fn links(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen: &Seen, broken: &[String], ops: &mut Vec<Op>) {
+fn links(
+    place: &NamespaceId,
+    want: &WantedNamespace,
+    have: &ObservedNamespace,
+    seen: &ObservedState,
+    broken: &[String],
+    ops: &mut Vec<Op>,
+) {
     // Bridges must exist before the links attached to them.
     let rank = |link: &Link| u8::from(!matches!(link.kind, LinkKind::Bridge { .. }));
     let mut ordered: Vec<_> = want.links.iter().collect();
@@ -411,11 +436,13 @@ fn links(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen: &Seen, bro
     for (name, link) in ordered {
         let present = have.links.get(name).filter(|_| !broken.contains(name));
         let op = match (&link.kind, present) {
-            (LinkKind::Port(port), None) if !seen.places.contains_key(&PlaceId::Container(port.namespace.clone())) => {
+            (LinkKind::Port(port), None)
+                if !seen.places.contains_key(&NamespaceId::Container(port.namespace.clone())) =>
+            {
                 continue;
             }
             // A container interface is created with its veth port, but is down. Loopback cannot be created.
-            (LinkKind::Leg { .. }, None) => {
+            (LinkKind::VethPeer { .. }, None) => {
                 Op::UpdateLink { place: place.clone(), name: name.clone(), link: link.clone() }
             }
             (LinkKind::Vlan { .. }, Some(present)) if present.up => continue,
@@ -431,9 +458,9 @@ fn links(place: &PlaceId, want: &WantedPlace, have: &SeenPlace, seen: &Seen, bro
     }
 }
 
-fn is_as_wanted(link: &Link, present: &SeenLink) -> bool {
+fn is_as_wanted(link: &Link, present: &ObservedLink) -> bool {
     let mac_fits = match link.kind {
-        LinkKind::Leg { mac } => present.mac == mac,
+        LinkKind::VethPeer { mac } => present.mac == mac,
         LinkKind::Direct { mode, mac, .. } => !mode.has_own_mac() || present.mac == mac,
         // The MAC address of a pre-existing bridge is not ours to change.
         LinkKind::Bridge { mac } => present.mac == mac || !present.is_ours(),

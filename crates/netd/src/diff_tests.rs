@@ -9,9 +9,9 @@ fn link(kind: LinkKind, alias: &str) -> Link {
 }
 
 /// A bridge, a container's port in it, and the container's side.
-fn wanted() -> Wanted {
-    let mut wanted = Wanted::default();
-    let host = wanted.places.entry(PlaceId::Host).or_default();
+fn wanted() -> WantedState {
+    let mut wanted = WantedState::default();
+    let host = wanted.places.entry(NamespaceId::Host).or_default();
     host.links.insert("a-port".into(), {
         let port = Port { namespace: NAMESPACE.into(), interface: "eth0".into(), mac: [2; 6] };
         let bridge = BridgePort { bridge: "br".into(), hairpin: true, isolated: false, learning: true };
@@ -19,14 +19,14 @@ fn wanted() -> Wanted {
     });
     host.links.insert("br".into(), link(LinkKind::Bridge { mac: [2; 6] }, "skep network n"));
     host.addresses.insert(("br".into(), "10.0.0.1/24".parse().unwrap()));
-    let container = wanted.places.entry(PlaceId::Container(NAMESPACE.into())).or_default();
-    container.links.insert("eth0".into(), link(LinkKind::Leg { mac: [2; 6] }, ""));
+    let container = wanted.places.entry(NamespaceId::Container(NAMESPACE.into())).or_default();
+    container.links.insert("eth0".into(), link(LinkKind::VethPeer { mac: [2; 6] }, ""));
     container.addresses.insert(("eth0".into(), "10.0.0.2/24".parse().unwrap()));
     wanted
 }
 
-fn seen_link(kind: &str, alias: &str, bridge: &str) -> SeenLink {
-    SeenLink {
+fn seen_link(kind: &str, alias: &str, bridge: &str) -> ObservedLink {
+    ObservedLink {
         index: 1,
         kind: kind.into(),
         up: true,
@@ -42,28 +42,29 @@ fn seen_link(kind: &str, alias: &str, bridge: &str) -> SeenLink {
 }
 
 /// The observed state that matches `wanted`.
-fn seen() -> Seen {
-    let mut seen = Seen::default();
-    let host = seen.places.entry(PlaceId::Host).or_default();
+fn seen() -> ObservedState {
+    let mut seen = ObservedState::default();
+    let host = seen.places.entry(NamespaceId::Host).or_default();
     host.links.insert("lo".into(), seen_link("", "", ""));
     host.links.insert("br".into(), seen_link("bridge", "skep network n", ""));
     host.links.insert("a-port".into(), seen_link("veth", "skep endpoint e", "br"));
     host.addresses.insert(("br".into(), "10.0.0.1/24".parse().unwrap()));
-    let container = seen.places.entry(PlaceId::Container(NAMESPACE.into())).or_default();
+    let container = seen.places.entry(NamespaceId::Container(NAMESPACE.into())).or_default();
     container.links.insert("eth0".into(), seen_link("veth", "", ""));
     container.addresses.insert(("eth0".into(), "10.0.0.2/24".parse().unwrap()));
     seen
 }
 
-fn check(change: impl FnOnce(&mut Wanted, &mut Seen), expect: &[&str]) {
-    let (mut wanted, mut seen) = (wanted(), seen());
+fn check(change: impl FnOnce(&mut WantedState, &mut ObservedState), expect: &[&str]) {
+    let mut wanted = wanted();
+    let mut seen = seen();
     change(&mut wanted, &mut seen);
     let lines: Vec<String> = difference(&wanted, &seen).iter().map(ToString::to_string).collect();
     assert_eq!(lines, expect);
 }
 
-fn host(seen: &mut Seen) -> &mut SeenPlace {
-    seen.places.get_mut(&PlaceId::Host).unwrap()
+fn host(seen: &mut ObservedState) -> &mut ObservedNamespace {
+    seen.places.get_mut(&NamespaceId::Host).unwrap()
 }
 
 #[test]
@@ -74,8 +75,8 @@ fn nothing_differs_nothing_is_done() {
 #[test]
 fn a_kernel_that_is_as_wanted_needs_no_change() {
     let mut before = wanted();
-    before.places.retain(|place, _| *place == PlaceId::Host);
-    let host = before.places.get_mut(&PlaceId::Host).unwrap();
+    before.places.retain(|place, _| *place == NamespaceId::Host);
+    let host = before.places.get_mut(&NamespaceId::Host).unwrap();
     let tunnel = Tunnel { vni: 7, port: 4789, local: None, mac: Some([4; 6]), encrypted: true };
     host.links.insert("tunnel".into(), link(LinkKind::Vxlan(tunnel), "skep network t"));
     let entry = |last| Forwarding::Bridge { link: "tunnel".into(), mac: [last; 6] };
@@ -85,7 +86,7 @@ fn a_kernel_that_is_as_wanted_needs_no_change() {
     host.table = Some(table::Table::default());
     assert_eq!(change(&before, &before), []);
     let mut after = before.clone();
-    after.places.get_mut(&PlaceId::Host).unwrap().forwarding = [entry(2)].into();
+    after.places.get_mut(&NamespaceId::Host).unwrap().forwarding = [entry(2)].into();
     let lines: Vec<String> = change(&before, &after).iter().map(ToString::to_string).collect();
     assert_eq!(
         lines,
@@ -100,9 +101,11 @@ fn a_kernel_that_is_as_wanted_needs_no_change() {
 fn bridges_come_before_ports_and_ports_before_legs() {
     check(
         |_, seen| {
-            seen.places.get_mut(&PlaceId::Container(PathBuf::from(NAMESPACE))).unwrap().links.clear();
-            *host(seen) =
-                SeenPlace { links: [("lo".to_owned(), seen_link("", "", ""))].into(), ..SeenPlace::default() };
+            seen.places.get_mut(&NamespaceId::Container(PathBuf::from(NAMESPACE))).unwrap().links.clear();
+            *host(seen) = ObservedNamespace {
+                links: [("lo".to_owned(), seen_link("", "", ""))].into(),
+                ..ObservedNamespace::default()
+            };
         },
         &[
             "host: link br is missing",
@@ -117,7 +120,7 @@ fn bridges_come_before_ports_and_ports_before_legs() {
 fn a_dead_container_is_left_alone() {
     check(
         |_, seen| {
-            seen.places.remove(&PlaceId::Container(NAMESPACE.into()));
+            seen.places.remove(&NamespaceId::Container(NAMESPACE.into()));
             host(seen).links.remove("a-port");
         },
         &[],
@@ -128,8 +131,11 @@ fn a_dead_container_is_left_alone() {
 fn a_port_whose_other_end_is_gone_is_made_anew() {
     check(
         |_, seen| {
-            let container = seen.places.get_mut(&PlaceId::Container(NAMESPACE.into())).unwrap();
-            *container = SeenPlace { links: [("lo".to_owned(), seen_link("", "", ""))].into(), ..SeenPlace::default() };
+            let container = seen.places.get_mut(&NamespaceId::Container(NAMESPACE.into())).unwrap();
+            *container = ObservedNamespace {
+                links: [("lo".to_owned(), seen_link("", "", ""))].into(),
+                ..ObservedNamespace::default()
+            };
         },
         &[
             "host: link a-port is not wanted",
@@ -163,8 +169,8 @@ fn only_our_own_links_and_addresses_are_removed() {
 fn overlay_namespaces_come_and_go() {
     check(
         |wanted, seen| {
-            wanted.places.insert(PlaceId::Overlay(NetworkId("new".into())), WantedPlace::default());
-            seen.places.insert(PlaceId::Overlay(NetworkId("old".into())), SeenPlace::default());
+            wanted.places.insert(NamespaceId::Overlay(NetworkId("new".into())), WantedNamespace::default());
+            seen.places.insert(NamespaceId::Overlay(NetworkId("old".into())), ObservedNamespace::default());
         },
         &["overlay old: namespace is not wanted", "overlay new: namespace is missing"],
     );

@@ -65,18 +65,18 @@ pub struct Encryption {
 
 /// A host's desired IPsec state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Wish {
+pub enum DesiredEncryption {
     #[default]
     Nothing,
     /// The keys are not known, e.g. after a restart. Keep the existing state, and only ensure that nothing leaves
     /// unencrypted.
-    AsItIs,
+    Unchanged,
     This(Encryption),
 }
 
 /// skep's IPsec associations and policies as observed in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SeenEncryption {
+pub struct ObservedEncryption {
     pub associations: BTreeSet<Association>,
     pub policies: BTreeSet<Policy>,
 }
@@ -117,7 +117,8 @@ pub fn between(own: IpAddr, local: IpAddr, port: u16, keys: &PeerKeys) -> Encryp
         for (number, key) in keys.iter().enumerate() {
             let (mut out, out_key) = derive(key, own, *peer);
             let (mut back, back_key) = derive(key, *peer, own);
-            (out.source, back.destination) = (local, local);
+            out.source = local;
+            back.destination = local;
             encryption.associations.extend([(out, out_key), (back, back_key)]);
             if number == sending {
                 encryption.policies.insert(Policy::Encrypt { by: out, port });
@@ -142,12 +143,14 @@ fn derive(key: &SecretBytes, source: IpAddr, destination: IpAddr) -> (Associatio
 
 /// Returns the changes from `have` to `want`, ordered so that no packet leaves unencrypted or needs a missing
 /// association.
-pub fn difference(want: &Wish, have: &SeenEncryption) -> Vec<Change> {
+pub fn difference(want: &DesiredEncryption, have: &ObservedEncryption) -> Vec<Change> {
     let nothing = Encryption::default();
     let want = match want {
-        Wish::Nothing => &nothing,
-        Wish::AsItIs => return drops().difference(&have.policies).copied().map(Change::SetPolicy).collect(),
-        Wish::This(want) => want,
+        DesiredEncryption::Nothing => &nothing,
+        DesiredEncryption::Unchanged => {
+            return drops().difference(&have.policies).copied().map(Change::SetPolicy).collect();
+        }
+        DesiredEncryption::This(want) => want,
     };
     let missing = want.associations.iter().filter(|(one, _)| !have.associations.contains(one));
     let mut changes: Vec<Change> = missing.map(|(one, key)| Change::AddAssociation(*one, key.clone())).collect();
@@ -183,7 +186,8 @@ mod tests {
 
     #[test]
     fn both_ends_agree_and_no_key_is_used_twice() {
-        let (one, other) = (of(1, 2, &[7, 8]), of(2, 1, &[7, 8]));
+        let one = of(1, 2, &[7, 8]);
+        let other = of(2, 1, &[7, 8]);
         assert_eq!(one.associations, other.associations);
         let distinct: BTreeSet<&[u8]> = one.associations.values().map(|key| &key.0[..]).collect();
         assert_eq!((one.associations.len(), distinct.len()), (4, 4));
@@ -194,7 +198,8 @@ mod tests {
     #[test]
     fn whoever_is_one_rotation_behind_understands_the_others() {
         for (behind, ahead) in [(&[1][..], &[1, 2][..]), (&[1, 2], &[1, 2, 3]), (&[1, 2, 3], &[2, 3, 4])] {
-            let (one, other) = (of(1, 2, behind), of(2, 1, ahead));
+            let one = of(1, 2, behind);
+            let other = of(2, 1, ahead);
             let accepts = |by: u32, receiver: &Encryption| receiver.associations.keys().any(|known| known.spi == by);
             assert!(accepts(sends_by(&one), &other) && accepts(sends_by(&other), &one), "{behind:?} {ahead:?}");
         }
@@ -203,7 +208,8 @@ mod tests {
     #[test]
     fn a_translated_address_changes_no_key() {
         let keys = [(address(2), vec![SecretBytes(vec![7; 32])])].into();
-        let (behind, before) = (between(address(1), address(99), 4789, &keys), of(1, 2, &[7]));
+        let behind = between(address(1), address(99), 4789, &keys);
+        let before = of(1, 2, &[7]);
         let keys = |of: &Encryption| of.associations.values().map(|key| key.0.clone()).collect::<BTreeSet<_>>();
         assert!(keys(&behind) == keys(&before));
         assert_eq!(sends_by(&behind), sends_by(&before));
@@ -214,14 +220,14 @@ mod tests {
     #[test]
     fn a_rotation_adds_before_it_switches_and_removes_last() {
         let before = of(1, 2, &[1, 2, 3]);
-        let have = SeenEncryption {
+        let have = ObservedEncryption {
             associations: before.associations.keys().copied().collect(),
             policies: before.policies.clone(),
         };
-        assert_eq!(difference(&Wish::This(before), &have), []);
-        assert_eq!(difference(&Wish::AsItIs, &have), []);
-        assert_eq!(difference(&Wish::AsItIs, &SeenEncryption::default()).len(), 2);
-        let changes = difference(&Wish::This(of(1, 2, &[2, 3, 4])), &have);
+        assert_eq!(difference(&DesiredEncryption::This(before), &have), []);
+        assert_eq!(difference(&DesiredEncryption::Unchanged, &have), []);
+        assert_eq!(difference(&DesiredEncryption::Unchanged, &ObservedEncryption::default()).len(), 2);
+        let changes = difference(&DesiredEncryption::This(of(1, 2, &[2, 3, 4])), &have);
         let kind = |change: &Change| match change {
             Change::AddAssociation(..) => 'a',
             Change::SetPolicy(_) => 's',
@@ -230,7 +236,7 @@ mod tests {
         };
         let kinds: String = changes.iter().map(kind).collect();
         assert_eq!(kinds, "aasrr");
-        assert_eq!(difference(&Wish::Nothing, &have).len(), 3 + 6);
+        assert_eq!(difference(&DesiredEncryption::Nothing, &have).len(), 3 + 6);
         assert!(!format!("{changes:?}").contains("[4, 4"), "a key is shown");
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// Failures by their source.
 #[derive(Debug, Default)]
-pub(crate) struct Failing {
+pub(crate) struct Failures {
     /// Failed operations, each with its error.
     pub(crate) ops: BTreeMap<String, String>,
     pub(crate) ports: BTreeMap<HostPort, String>,
@@ -18,7 +18,7 @@ pub(crate) struct Failing {
     pub(crate) hold: Option<&'static str>,
 }
 
-impl Failing {
+impl Failures {
     /// Returns one line per failure, for `status`.
     pub(crate) fn lines(&self) -> Vec<String> {
         let ops = self.ops.iter().map(|(op, reason)| format!("{op}: {reason}"));

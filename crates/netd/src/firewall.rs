@@ -13,7 +13,7 @@ use crate::nft::compare::covers;
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, Hook};
 use crate::plan::MESH_TUNNEL;
-use reading::{Act, Scope};
+use reading::{FilterVerdict, Scope};
 use skep_model::netstate::{DesiredNetwork, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -39,14 +39,14 @@ struct Gate {
 
 /// The traffic that the host's filters must let through to skep's own rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Passage {
+pub struct RequiredTraffic {
     /// Links from and to which forwarded packets must pass.
     pub links: BTreeSet<String>,
     /// Whether incoming packets with a routing mesh mark must pass, for IPVS.
     pub marked: bool,
 }
 
-impl Passage {
+impl RequiredTraffic {
     /// Returns the traffic that the networks need to pass. `None` if there are no such networks, or if the host's
     /// filters are left to the administrator.
     pub fn of(desired: &Desired, balances_mesh: bool) -> Option<Self> {
@@ -83,7 +83,7 @@ impl fmt::Display for TableId {
 
 /// An nftables chain as observed in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SeenChain {
+pub struct ObservedChain {
     pub hook: Option<Hook>,
     /// The chain's policy is `drop`.
     pub drops: bool,
@@ -91,7 +91,7 @@ pub struct SeenChain {
     pub rules: Vec<(u64, Rule)>,
 }
 
-pub type SeenTable = BTreeMap<String, SeenChain>;
+pub type ObservedTable = BTreeMap<String, ObservedChain>;
 
 /// One step of a transaction in one table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,7 +126,7 @@ fn is_ours(chain: &str) -> bool {
 }
 
 /// Returns the changes that let skep's packets through a table. With `None`, removes all of skep's rules from it.
-pub fn difference(passage: Option<&Passage>, table: &SeenTable) -> Vec<Change> {
+pub fn difference(passage: Option<&RequiredTraffic>, table: &ObservedTable) -> Vec<Change> {
     let mut wanted: BTreeMap<&str, Vec<Rule>> = BTreeMap::new();
     let mut jumps = Vec::new();
     for (name, chain) in table {
@@ -152,7 +152,7 @@ pub fn difference(passage: Option<&Passage>, table: &SeenTable) -> Vec<Change> {
     changes
 }
 
-fn is_same(rules: &[Rule], present: &SeenChain) -> bool {
+fn is_same(rules: &[Rule], present: &ObservedChain) -> bool {
     rules.len() == present.rules.len()
         && rules.iter().zip(&present.rules).all(|(ours, (_, theirs))| covers(&ours.0, &theirs.0))
 }
@@ -167,7 +167,7 @@ struct Jump {
 }
 
 impl Gate {
-    fn jumps(&self, passage: &Passage, chain: &SeenChain, table: &SeenTable) -> Vec<Jump> {
+    fn jumps(&self, passage: &RequiredTraffic, chain: &ObservedChain, table: &ObservedTable) -> Vec<Jump> {
         let packets = self.packets(passage);
         if packets.is_empty() {
             return Vec::new();
@@ -176,7 +176,7 @@ impl Gate {
         let rules: Vec<&Rule> = others(chain).map(|(_, rule)| rule).collect();
         let filter = Filter(table);
         let user_rules = Rule::new().verdict(&Verdict::Jump(USER_RULES.into()));
-        let is_called = rules.iter().any(|rule| reading::read(rule).1 == Act::Jump(USER_RULES.into()));
+        let is_called = rules.iter().any(|rule| reading::read(rule).1 == FilterVerdict::Jump(USER_RULES.into()));
         let user = (!is_called && filter.decides(&user_rules, 0)).then(|| Jump {
             position: 0,
             target: self.user,
@@ -191,7 +191,7 @@ impl Gate {
     }
 
     /// Returns the rules that match skep's packets at this hook.
-    fn packets(&self, passage: &Passage) -> Vec<Rule> {
+    fn packets(&self, passage: &RequiredTraffic) -> Vec<Rule> {
         if self.hook == HOOK_INPUT {
             return passage.marked.then(|| Rule::new().mark_is(MARK, MARK_MASK)).into_iter().collect();
         }
@@ -200,19 +200,19 @@ impl Gate {
 }
 
 /// Iterates over a chain's rules except skep's jumps.
-fn others(chain: &SeenChain) -> impl Iterator<Item = (u64, &Rule)> {
+fn others(chain: &ObservedChain) -> impl Iterator<Item = (u64, &Rule)> {
     let rules = chain.rules.iter().map(|(handle, rule)| (*handle, rule));
     rules.filter(|(_, rule)| own_target(rule).is_none())
 }
 
 fn own_target(rule: &Rule) -> Option<String> {
     match reading::read(rule) {
-        (_, Act::Jump(target)) if is_ours(&target) => Some(target),
+        (_, FilterVerdict::Jump(target)) if is_ours(&target) => Some(target),
         _ => None,
     }
 }
 
-fn replace_jumps(name: &str, chain: &SeenChain, wanted: &[Jump]) -> Vec<Change> {
+fn replace_jumps(name: &str, chain: &ObservedChain, wanted: &[Jump]) -> Vec<Change> {
     let mut before = 0;
     let mut present = Vec::new();
     for (handle, rule) in &chain.rules {
@@ -236,7 +236,7 @@ fn replace_jumps(name: &str, chain: &SeenChain, wanted: &[Jump]) -> Vec<Change> 
 }
 
 /// A table's chains, for analysing rules across jumps.
-struct Filter<'a>(&'a SeenTable);
+struct Filter<'a>(&'a ObservedTable);
 
 impl Filter<'_> {
     /// Returns the position in a chain at which skep's packets must be accepted, because everything after it is
@@ -253,17 +253,19 @@ impl Filter<'_> {
     }
 
     /// Whether the action `act` rejects every packet, following jumps.
-    fn refuses_all(&self, act: &Act, depth: usize) -> bool {
-        let (Act::Jump(target) | Act::Goto(target)) = act else { return *act == Act::Refuse };
+    fn refuses_all(&self, act: &FilterVerdict, depth: usize) -> bool {
+        let (FilterVerdict::Jump(target) | FilterVerdict::Goto(target)) = act else {
+            return *act == FilterVerdict::Refuse;
+        };
         if depth == JUMPS_MAX {
             return false;
         }
         for (_, rule) in self.0.get(target).into_iter().flat_map(|chain| &chain.rules) {
             match reading::read(rule) {
-                (Scope::Protocol | Scope::Some, _) | (_, Act::Nothing) => {}
-                (Scope::All, Act::Accept | Act::Return | Act::Other) => return false,
+                (Scope::Protocol | Scope::Some, _) | (_, FilterVerdict::Nothing) => {}
+                (Scope::All, FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other) => return false,
                 (Scope::All, act) if self.refuses_all(&act, depth + 1) => return true,
-                (Scope::All, Act::Goto(_)) => return false,
+                (Scope::All, FilterVerdict::Goto(_)) => return false,
                 (Scope::All, _) => {}
             }
         }
@@ -273,13 +275,13 @@ impl Filter<'_> {
     /// Whether a rule gives a verdict on specific packets, other than rejecting a whole protocol.
     fn decides(&self, rule: &Rule, depth: usize) -> bool {
         match reading::read(rule) {
-            (_, Act::Nothing) | (Scope::Protocol, Act::Refuse) => false,
-            (_, Act::Return) => depth == 0,
-            (_, Act::Jump(target) | Act::Goto(target)) => {
+            (_, FilterVerdict::Nothing) | (Scope::Protocol, FilterVerdict::Refuse) => false,
+            (_, FilterVerdict::Return) => depth == 0,
+            (_, FilterVerdict::Jump(target) | FilterVerdict::Goto(target)) => {
                 let rules = self.0.get(&target).into_iter().flat_map(|chain| &chain.rules);
                 depth < JUMPS_MAX && rules.into_iter().any(|(_, rule)| self.decides(rule, depth + 1))
             }
-            (_, Act::Accept | Act::Refuse | Act::Other) => true,
+            (_, FilterVerdict::Accept | FilterVerdict::Refuse | FilterVerdict::Other) => true,
         }
     }
 }

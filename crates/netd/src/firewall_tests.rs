@@ -5,27 +5,27 @@ fn jump(target: &str) -> Rule {
     Rule::new().verdict(&Verdict::Jump(target.into()))
 }
 
-fn chain(hook: Option<u32>, drops: bool, rules: &[Rule]) -> SeenChain {
+fn chain(hook: Option<u32>, drops: bool, rules: &[Rule]) -> ObservedChain {
     let hook = hook.map(|hook| Hook { chain_type: "filter".into(), hook, priority: 0 });
-    SeenChain { hook, drops, rules: (100..).zip(rules.iter().cloned()).collect() }
+    ObservedChain { hook, drops, rules: (100..).zip(rules.iter().cloned()).collect() }
 }
 
-fn forward(drops: bool, rules: &[Rule], others: &[(&str, &[Rule])]) -> SeenTable {
+fn forward(drops: bool, rules: &[Rule], others: &[(&str, &[Rule])]) -> ObservedTable {
     let others = others.iter().map(|(name, rules)| ((*name).to_owned(), chain(None, false, rules)));
     others.chain([("FORWARD".to_owned(), chain(Some(HOOK_FORWARD), drops, rules))]).collect()
 }
 
-fn passage() -> Passage {
-    Passage { links: ["br0".to_owned()].into(), marked: false }
+fn passage() -> RequiredTraffic {
+    RequiredTraffic { links: ["br0".to_owned()].into(), marked: false }
 }
 
 /// Applies changes to a table as the kernel would.
-fn changed(mut table: SeenTable, changes: &[Change]) -> SeenTable {
+fn changed(mut table: ObservedTable, changes: &[Change]) -> ObservedTable {
     let mut handle = 1000;
     for change in changes {
         handle += 1;
         match change {
-            Change::AddChain(name) => drop(table.insert(name.clone(), SeenChain::default())),
+            Change::AddChain(name) => drop(table.insert(name.clone(), ObservedChain::default())),
             Change::FlushChain(name) => table.get_mut(name).unwrap().rules.clear(),
             Change::AddRule { chain, rule } => table.get_mut(chain).unwrap().rules.push((handle, rule.clone())),
             Change::DeleteRule { chain, handle } => {
@@ -44,7 +44,7 @@ fn changed(mut table: SeenTable, changes: &[Change]) -> SeenTable {
 
 /// Checks the position of skep's jumps in the FORWARD chain, that a second pass changes nothing, and that removing them
 /// restores the table.
-fn check(table: &SeenTable, expect: &[(usize, &str)]) {
+fn check(table: &ObservedTable, expect: &[(usize, &str)]) {
     let after = changed(table.clone(), &difference(Some(&passage()), table));
     let rules = after["FORWARD"].rules.iter().enumerate();
     let ours: Vec<_> = rules.filter_map(|(at, (_, rule))| Some((at, own_target(rule)?))).collect();
@@ -95,7 +95,7 @@ fn users_rules_are_called_unless_somebody_does_already() {
 fn a_new_link_changes_the_chain_of_ours_alone() {
     let table = forward(true, &[], &[]);
     let before = changed(table.clone(), &difference(Some(&passage()), &table));
-    let two = Passage { links: ["br0".to_owned(), "br1".to_owned()].into(), marked: false };
+    let two = RequiredTraffic { links: ["br0".to_owned(), "br1".to_owned()].into(), marked: false };
     let changes = difference(Some(&two), &before);
     assert_eq!((changes.len(), &changes[0]), (5, &Change::FlushChain("SKEP-FORWARD".into())));
     assert_eq!(difference(Some(&two), &changed(before, &changes)), []);
@@ -103,8 +103,8 @@ fn a_new_link_changes_the_chain_of_ours_alone() {
 
 #[test]
 fn what_ipvs_leads_comes_in() {
-    let table = SeenTable::from([("INPUT".to_owned(), chain(Some(HOOK_INPUT), true, &[]))]);
+    let table = ObservedTable::from([("INPUT".to_owned(), chain(Some(HOOK_INPUT), true, &[]))]);
     assert_eq!(difference(Some(&passage()), &table), []);
-    let after = changed(table.clone(), &difference(Some(&Passage { marked: true, ..passage() }), &table));
+    let after = changed(table.clone(), &difference(Some(&RequiredTraffic { marked: true, ..passage() }), &table));
     assert_eq!(after["SKEP-INPUT"].rules.len(), 1);
 }

@@ -1,8 +1,8 @@
 //! The contents of a network namespace as plain data. Desired and observed state share these types, so that a pure
 //! function can compare them.
 
-use crate::encryption::{Encryption, SeenEncryption, Wish, drops};
-use crate::ipvs::table::{SeenBalancing, Services, Timeouts};
+use crate::encryption::{DesiredEncryption, Encryption, ObservedEncryption, drops};
+use crate::ipvs::table::{ObservedIpvs, Services, Timeouts};
 use crate::nft::expression::Family;
 use crate::nft::table::Table;
 use ipnet::IpNet;
@@ -17,7 +17,7 @@ use std::path::PathBuf;
 
 /// Identifies a network namespace that netd manages.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PlaceId {
+pub enum NamespaceId {
     /// The namespace that netd runs in.
     Host,
     /// The namespace that holds an overlay network's bridge and load balancer.
@@ -26,7 +26,7 @@ pub enum PlaceId {
     Container(PathBuf),
 }
 
-impl fmt::Display for PlaceId {
+impl fmt::Display for NamespaceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Host => f.write_str("host"),
@@ -46,7 +46,7 @@ pub enum LinkKind {
     /// The local end of an overlay's VXLAN tunnel.
     Vxlan(Tunnel),
     /// The container end of a veth pair, created together with its [`Port`].
-    Leg { mac: [u8; 6] },
+    VethPeer { mac: [u8; 6] },
     /// A macvlan or ipvlan link in a container, attached to the host link `parent`. `mac` applies only to modes with
     /// their own MAC address.
     Direct { parent: String, mode: DirectMode, mac: [u8; 6] },
@@ -188,7 +188,7 @@ pub struct DefaultRoute {
 
 /// The target state of one network namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct WantedPlace {
+pub struct WantedNamespace {
     pub links: BTreeMap<String, Link>,
     pub addresses: BTreeSet<(String, IpNet)>,
     pub routes: BTreeSet<DefaultRoute>,
@@ -202,35 +202,35 @@ pub struct WantedPlace {
     /// Sysctls that are set only if the kernel has them.
     pub optional_sysctls: BTreeMap<String, String>,
     /// Optional sysctls that are set only when their link is created. The container may change them afterwards.
-    pub first_sysctls: BTreeMap<String, String>,
+    pub initial_sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
     /// The table that filters the bridge's frames.
     pub guard: Option<Table>,
     /// The IPVS services, where IPVS is used.
     pub balanced: Option<Services>,
     /// IPsec state; used only for the host namespace.
-    pub encryption: Wish,
+    pub encryption: DesiredEncryption,
 }
 
 /// The target kernel state of all network namespaces on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
-    pub places: BTreeMap<PlaceId, WantedPlace>,
+pub struct WantedState {
+    pub places: BTreeMap<NamespaceId, WantedNamespace>,
     /// One message for each part of the desired state that cannot be applied.
     pub impossible: Vec<String>,
     /// Backends that accept new connections. When one is removed, its conntrack entries must be flushed.
     pub backends: Flows,
     /// UDP destinations that have DNAT rules. When one is added, its untranslated conntrack entries must be flushed.
-    pub entrances: Flows,
+    pub udp_destinations: Flows,
 }
 
 /// An address in a network namespace, optionally restricted to one port.
-pub type Flow = (PlaceId, IpAddr, Option<u16>);
+pub type Flow = (NamespaceId, IpAddr, Option<u16>);
 pub type Flows = BTreeSet<Flow>;
 
 /// A link as observed in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SeenLink {
+pub struct ObservedLink {
     pub index: u32,
     /// `bridge`, `veth`, `vxlan`, empty for others.
     pub kind: String,
@@ -249,8 +249,8 @@ pub struct SeenLink {
 
 /// The observed kernel state of one network namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SeenPlace {
-    pub links: BTreeMap<String, SeenLink>,
+pub struct ObservedNamespace {
+    pub links: BTreeMap<String, ObservedLink>,
     pub addresses: BTreeSet<(String, IpNet)>,
     pub routes: BTreeSet<DefaultRoute>,
     /// All static FDB and neighbour entries, including those that netd did not create.
@@ -267,15 +267,15 @@ pub struct SeenPlace {
     /// The table that filters bridged frames; not read in containers.
     pub guard: Option<Table>,
     /// IPVS state; `None` if the kernel has no IPVS or it was not read.
-    pub balanced: Option<SeenBalancing>,
+    pub balanced: Option<ObservedIpvs>,
     /// IPsec state; read only for the host namespace.
-    pub encryption: SeenEncryption,
+    pub encryption: ObservedEncryption,
 }
 
 /// The observed kernel state of all network namespaces. Namespaces that no longer exist are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
-    pub places: BTreeMap<PlaceId, SeenPlace>,
+pub struct ObservedState {
+    pub places: BTreeMap<NamespaceId, ObservedNamespace>,
     /// One message for each namespace that exists but could not be read.
     pub unreadable: Vec<String>,
 }
@@ -296,24 +296,24 @@ pub const MESH_TUNNEL: &str = "skep-ingress";
 /// Prefix of the alias of every link that skep creates.
 pub const ALIAS_PREFIX: &str = "skep ";
 
-impl SeenLink {
+impl ObservedLink {
     /// Returns whether netd created this link.
     pub fn is_ours(&self) -> bool {
         self.alias.starts_with(ALIAS_PREFIX)
     }
 }
 
-impl SeenPlace {
+impl ObservedNamespace {
     /// Returns the state that would be observed if the namespace exactly matched `want`.
-    pub fn of(want: &WantedPlace) -> Self {
-        let WantedPlace { sysctls, optional_sysctls, .. } = want;
-        let balanced = want.balanced.clone().map(|services| SeenBalancing {
+    pub fn of(want: &WantedNamespace) -> Self {
+        let WantedNamespace { sysctls, optional_sysctls, .. } = want;
+        let balanced = want.balanced.clone().map(|services| ObservedIpvs {
             services,
             timeouts: Timeouts::CONNTRACK,
-            ..SeenBalancing::default()
+            ..ObservedIpvs::default()
         });
         Self {
-            links: want.links.iter().map(|(name, link)| (name.clone(), SeenLink::of(link))).collect(),
+            links: want.links.iter().map(|(name, link)| (name.clone(), ObservedLink::of(link))).collect(),
             addresses: want.addresses.clone(),
             routes: want.routes.clone(),
             forwarding: want.forwarding.clone(),
@@ -325,21 +325,24 @@ impl SeenPlace {
             guard: want.guard.clone(),
             balanced,
             encryption: match &want.encryption {
-                Wish::This(Encryption { associations, policies }) => {
-                    SeenEncryption { associations: associations.keys().copied().collect(), policies: policies.clone() }
+                DesiredEncryption::This(Encryption { associations, policies }) => ObservedEncryption {
+                    associations: associations.keys().copied().collect(),
+                    policies: policies.clone(),
+                },
+                DesiredEncryption::Unchanged => {
+                    ObservedEncryption { policies: drops(), ..ObservedEncryption::default() }
                 }
-                Wish::AsItIs => SeenEncryption { policies: drops(), ..SeenEncryption::default() },
-                Wish::Nothing => SeenEncryption::default(),
+                DesiredEncryption::Nothing => ObservedEncryption::default(),
             },
         }
     }
 }
 
-impl SeenLink {
+impl ObservedLink {
     /// Returns the state that would be observed if the link exactly matched `want`.
     fn of(want: &Link) -> Self {
         let (mac, tunnel) = match &want.kind {
-            LinkKind::Bridge { mac } | LinkKind::Leg { mac } => (mac.to_vec(), None),
+            LinkKind::Bridge { mac } | LinkKind::VethPeer { mac } => (mac.to_vec(), None),
             LinkKind::Vxlan(tunnel) => (
                 tunnel.mac.unwrap_or_default().to_vec(),
                 Some(Tunnel { mac: None, encrypted: false, ..tunnel.clone() }),

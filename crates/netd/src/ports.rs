@@ -38,7 +38,7 @@ pub enum Holder {
     Relay(EndpointId, SocketAddr),
     /// A best-effort proxied port for an address family that the container lacks and that was not requested explicitly.
     /// It lets programs that try `::1` first for `localhost` reach the container, and is skipped if the port is in use.
-    Courtesy(EndpointId, SocketAddr),
+    BestEffortRelay(EndpointId, SocketAddr),
     Ingress(ServiceId),
 }
 
@@ -46,7 +46,7 @@ impl Holder {
     /// Returns the endpoint that owns the port, if any.
     pub fn endpoint(&self) -> Option<&EndpointId> {
         match self {
-            Self::Endpoint(id) | Self::Relay(id, _) | Self::Courtesy(id, _) => Some(id),
+            Self::Endpoint(id) | Self::Relay(id, _) | Self::BestEffortRelay(id, _) => Some(id),
             Self::Ingress(_) => None,
         }
     }
@@ -54,7 +54,7 @@ impl Holder {
 
 /// The means by which a port is reserved.
 #[derive(Debug)]
-enum Hold {
+enum Reservation {
     /// Reserved only in netd's own table, for a protocol that netd cannot open a socket for.
     Name,
     Socket {
@@ -68,7 +68,7 @@ enum Hold {
 /// The set of host ports that netd has reserved.
 #[derive(Debug)]
 pub struct Ports {
-    held: BTreeMap<HostPort, (Holder, Hold)>,
+    held: BTreeMap<HostPort, (Holder, Reservation)>,
     foreign: BTreeSet<PortNumber>,
     /// The runtime that the user-space proxies run on.
     runtime: Handle,
@@ -123,7 +123,7 @@ impl Ports {
     fn is_foreign(&self, (protocol, number): PortNumber) -> bool {
         [Family::V4, Family::V6].into_iter().any(|family| {
             let port = HostPort { protocol, address: SocketAddr::new(any(family), number) };
-            self.rival(&port).is_none() && is_served(std::process::id(), protocol, family, number)
+            self.conflicting_port(&port).is_none() && is_served(std::process::id(), protocol, family, number)
         })
     }
 
@@ -132,7 +132,7 @@ impl Ports {
     }
 
     /// Returns the already reserved port that conflicts with `port`, if any.
-    fn rival(&self, port: &HostPort) -> Option<(&HostPort, &Holder)> {
+    fn conflicting_port(&self, port: &HostPort) -> Option<(&HostPort, &Holder)> {
         let ip = port.address.ip();
         let overlaps = |other: &HostPort| {
             let theirs = other.address.ip();
@@ -147,7 +147,7 @@ impl Ports {
     /// Reserves one port and returns whether it was newly reserved.
     fn take_one(&mut self, port: &HostPort, holder: &Holder) -> Result<bool> {
         match self.try_take(port, holder) {
-            Err(error) if matches!(holder, Holder::Courtesy(..)) => {
+            Err(error) if matches!(holder, Holder::BestEffortRelay(..)) => {
                 tracing::debug!(%error, "a published port does not answer at all addresses");
                 Ok(false)
             }
@@ -156,7 +156,7 @@ impl Ports {
     }
 
     fn try_take(&mut self, port: &HostPort, holder: &Holder) -> Result<bool> {
-        match self.rival(port) {
+        match self.conflicting_port(port) {
             Some((other, owner)) if other == port && owner == holder => return Ok(false),
             Some(_) => {
                 return Err(Error::conflict(format!("Bind for {} failed: port is already allocated", port.address)));
@@ -166,18 +166,18 @@ impl Ports {
         // An ingress port without a backend must refuse connections, so its socket does not listen.
         let backlog = match holder {
             Holder::Endpoint(_) => Some(1),
-            Holder::Relay(..) | Holder::Courtesy(..) => Some(RELAY_BACKLOG),
+            Holder::Relay(..) | Holder::BestEffortRelay(..) => Some(RELAY_BACKLOG),
             Holder::Ingress(_) => None,
         };
         let backlog = backlog.filter(|_| port.protocol == Protocol::Tcp);
         let hold = match (sockets::bound(port.protocol, port.address, backlog), holder) {
-            (Ok(socket), Holder::Relay(_, target) | Holder::Courtesy(_, target)) => {
+            (Ok(socket), Holder::Relay(_, target) | Holder::BestEffortRelay(_, target)) => {
                 Relay::start(&self.runtime, port.protocol, socket, *target)
-                    .map(|relay| Hold::Relay { _relay: relay })
+                    .map(|relay| Reservation::Relay { _relay: relay })
                     .map_err(|error| bind_error(port, &error))?
             }
-            (Ok(socket), _) => Hold::Socket { _socket: socket },
-            (Err(error), _) if error.kind() == io::ErrorKind::Unsupported => Hold::Name,
+            (Ok(socket), _) => Reservation::Socket { _socket: socket },
+            (Err(error), _) if error.kind() == io::ErrorKind::Unsupported => Reservation::Name,
             (Err(error), _) => return Err(bind_error(port, &error)),
         };
         self.held.insert(port.clone(), (holder.clone(), hold));
@@ -211,12 +211,13 @@ pub fn of_endpoint(endpoint: &DesiredEndpoint) -> Vec<(HostPort, Holder)> {
             if Family::of(ip) != family {
                 continue;
             }
-            let (id, target) = (endpoint.id.clone(), SocketAddr::new(container, port.container_port));
+            let id = endpoint.id.clone();
+            let target = SocketAddr::new(container, port.container_port);
             let holder = match (own, port.host_ip) {
                 // IPv6 ports are always proxied, because NAT rules cannot always handle this host's own connections to
                 // `::1`.
                 (Some(_), _) if !port.relayed && family == Family::V4 => Holder::Endpoint(id),
-                (None, None) => Holder::Courtesy(id, target),
+                (None, None) => Holder::BestEffortRelay(id, target),
                 _ => Holder::Relay(id, target),
             };
             let address = SocketAddr::new(ip, port.host_port);
@@ -279,11 +280,12 @@ mod tests {
             let expect: Vec<_> = expect.iter().map(|(address, holder)| (self::port(address), holder.clone())).collect();
             assert_eq!(of_endpoint(&endpoint), expect, "{host_ip:?} {addresses:?}");
         };
-        let (own, id) = (Holder::Endpoint(EndpointId("e".into())), EndpointId("e".into()));
+        let own = Holder::Endpoint(EndpointId("e".into()));
+        let id = EndpointId("e".into());
         let target = "10.1.0.2:80".parse().unwrap();
         let to_ipv6 = Holder::Relay(id.clone(), "[fd00::2]:80".parse().unwrap());
         check(None, &["10.1.0.2/16", "fd00::2/64"], &[("0.0.0.0:8080", own.clone()), ("[::]:8080", to_ipv6)]);
-        let courtesy = Holder::Courtesy(id.clone(), target);
+        let courtesy = Holder::BestEffortRelay(id.clone(), target);
         check(None, &["10.1.0.2/16"], &[("0.0.0.0:8080", own.clone()), ("[::]:8080", courtesy)]);
         check(Some("127.0.0.1"), &["10.1.0.2/16"], &[("127.0.0.1:8080", own)]);
         check(Some("::1"), &["10.1.0.2/16"], &[("[::1]:8080", Holder::Relay(id, target))]);
@@ -293,7 +295,7 @@ mod tests {
     async fn a_courtesy_gives_way_to_other_programs() {
         let program = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = port(&program.local_addr().unwrap().to_string());
-        let courtesy = Holder::Courtesy(EndpointId("e".into()), "127.0.0.1:1".parse().unwrap());
+        let courtesy = Holder::BestEffortRelay(EndpointId("e".into()), "127.0.0.1:1".parse().unwrap());
         let mut ports = Ports::new(Handle::current());
         ports.take(&[(taken.clone(), courtesy.clone())]).unwrap();
         assert!(ports.held.is_empty() && ports.converge(&[(taken, courtesy)]).is_empty());

@@ -17,9 +17,9 @@ use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 /// the longest are evicted.
 const CLIENTS_MAX: usize = 4096;
 /// Number of UDP clients evicted at a time.
-const FORGOTTEN: usize = CLIENTS_MAX / 8;
+const EVICTION_BATCH: usize = CLIENTS_MAX / 8;
 /// A UDP client is dropped when the container has sent it no response for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(90);
+const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 /// Pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -42,15 +42,15 @@ impl Relay {
     pub fn start(runtime: &Handle, protocol: Protocol, socket: OwnedFd, target: SocketAddr) -> io::Result<Self> {
         let _entered = runtime.enter();
         let task = match protocol {
-            Protocol::Tcp => runtime.spawn(pass_connections(TcpListener::from_std(socket.into())?, target)),
-            Protocol::Udp => runtime.spawn(pass_datagrams(UdpSocket::from_std(socket.into())?, target)),
+            Protocol::Tcp => runtime.spawn(proxy_tcp(TcpListener::from_std(socket.into())?, target)),
+            Protocol::Udp => runtime.spawn(proxy_udp(UdpSocket::from_std(socket.into())?, target)),
             Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
         };
         Ok(Self(task))
     }
 }
 
-async fn pass_connections(listener: TcpListener, target: SocketAddr) {
+async fn proxy_tcp(listener: TcpListener, target: SocketAddr) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -77,20 +77,20 @@ async fn pass_connections(listener: TcpListener, target: SocketAddr) {
 }
 
 /// The state of one UDP client.
-struct Sender {
-    partner: Arc<Partner>,
+struct UdpClient {
+    partner: Arc<Upstream>,
     answers: AbortHandle,
 }
 
 /// The socket that forwards one client's datagrams to the container.
-struct Partner {
+struct Upstream {
     socket: UdpSocket,
     /// Time of the last datagram in either direction.
     active: Mutex<Instant>,
 }
 
-impl Partner {
-    fn is_active(&self) {
+impl Upstream {
+    fn mark_active(&self) {
         *self.active.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
@@ -99,9 +99,9 @@ impl Partner {
     }
 }
 
-fn forget_silent(clients: &mut HashMap<SocketAddr, Sender>) {
+fn evict_idle_clients(clients: &mut HashMap<SocketAddr, UdpClient>) {
     let mut times: Vec<Instant> = clients.values().map(|client| client.partner.last_active()).collect();
-    let (_, &mut limit, _) = times.select_nth_unstable(FORGOTTEN);
+    let (_, &mut limit, _) = times.select_nth_unstable(EVICTION_BATCH);
     clients.retain(|_, client| {
         let stays = client.partner.last_active() > limit;
         if !stays {
@@ -111,9 +111,9 @@ fn forget_silent(clients: &mut HashMap<SocketAddr, Sender>) {
     });
 }
 
-async fn pass_datagrams(socket: UdpSocket, target: SocketAddr) {
+async fn proxy_udp(socket: UdpSocket, target: SocketAddr) {
     let socket = Arc::new(socket);
-    let mut clients: HashMap<SocketAddr, Sender> = HashMap::new();
+    let mut clients: HashMap<SocketAddr, UdpClient> = HashMap::new();
     let mut answers = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     loop {
@@ -131,14 +131,14 @@ async fn pass_datagrams(socket: UdpSocket, target: SocketAddr) {
         };
         let partner = match clients.get(&client) {
             Some(known) => known.partner.clone(),
-            None => match connected(target).await {
+            None => match connect_udp(target).await {
                 Ok(to_container) => {
                     if clients.len() >= CLIENTS_MAX {
-                        forget_silent(&mut clients);
+                        evict_idle_clients(&mut clients);
                     }
-                    let partner = Arc::new(Partner { socket: to_container, active: Mutex::new(Instant::now()) });
-                    let answers = answers.spawn(pass_answers(socket.clone(), partner.clone(), client));
-                    clients.insert(client, Sender { partner: partner.clone(), answers });
+                    let partner = Arc::new(Upstream { socket: to_container, active: Mutex::new(Instant::now()) });
+                    let answers = answers.spawn(proxy_udp_responses(socket.clone(), partner.clone(), client));
+                    clients.insert(client, UdpClient { partner: partner.clone(), answers });
                     partner
                 }
                 Err(error) => {
@@ -147,13 +147,13 @@ async fn pass_datagrams(socket: UdpSocket, target: SocketAddr) {
                 }
             },
         };
-        partner.is_active();
+        partner.mark_active();
         // Ignore send errors: UDP may lose datagrams.
         let _ = partner.socket.send(&buffer[..length]).await;
     }
 }
 
-async fn connected(target: SocketAddr) -> io::Result<UdpSocket> {
+async fn connect_udp(target: SocketAddr) -> io::Result<UdpSocket> {
     let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(target).await?;
@@ -161,12 +161,12 @@ async fn connected(target: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Forwards the container's responses to `client`, and returns the client's address after the idle timeout.
-async fn pass_answers(socket: Arc<UdpSocket>, partner: Arc<Partner>, client: SocketAddr) -> SocketAddr {
+async fn proxy_udp_responses(socket: Arc<UdpSocket>, partner: Arc<Upstream>, client: SocketAddr) -> SocketAddr {
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-    while let Ok(received) = tokio::time::timeout(SILENCE_MAX, partner.socket.recv(&mut buffer)).await {
+    while let Ok(received) = tokio::time::timeout(UDP_IDLE_TIMEOUT, partner.socket.recv(&mut buffer)).await {
         // Nothing is listening in the container at the moment.
         let Ok(length) = received else { continue };
-        partner.is_active();
+        partner.mark_active();
         let _ = socket.send_to(&buffer[..length], client).await;
     }
     client

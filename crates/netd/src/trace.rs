@@ -6,7 +6,7 @@ use crate::kernel::apply::Traffic;
 use crate::mesh::Mesh;
 use crate::names;
 use crate::plan::port_name;
-use crate::plan::{Forwarding, MESH_TUNNEL, OVERLAY_TUNNEL, PlaceId, Seen, Wanted};
+use crate::plan::{Forwarding, MESH_TUNNEL, NamespaceId, OVERLAY_TUNNEL, ObservedState, WantedState};
 use crate::ports::HostPort;
 use crate::rules::{address_of, guard, protocol_number};
 use crate::wanted::OVERLAY_BRIDGE;
@@ -23,9 +23,9 @@ const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 pub struct Facts<'a> {
     pub desired: &'a Desired,
     /// The target state, excluding container namespaces.
-    pub wanted: &'a Wanted,
-    pub seen: &'a Seen,
-    pub traffic: &'a BTreeMap<PlaceId, Traffic>,
+    pub wanted: &'a WantedState,
+    pub seen: &'a ObservedState,
+    pub traffic: &'a BTreeMap<NamespaceId, Traffic>,
     pub balancer: &'static str,
     /// Host ports that could not be reserved, with the reason.
     pub taken_ports: &'a BTreeMap<HostPort, String>,
@@ -55,7 +55,7 @@ pub fn trace(facts: &Facts<'_>, id: &ServiceId, name: String) -> ServiceTrace {
 }
 
 fn network(facts: &Facts<'_>, service: &DesiredService) -> NetworkTrace {
-    let place = PlaceId::Overlay(service.network.clone());
+    let place = NamespaceId::Overlay(service.network.clone());
     let name = facts.desired.network(&service.network).map(|network| network.name.clone()).unwrap_or_default();
     let seen = facts.seen.places.get(&place);
     NetworkTrace {
@@ -71,8 +71,8 @@ fn network(facts: &Facts<'_>, service: &DesiredService) -> NetworkTrace {
     }
 }
 
-fn task(facts: &Facts<'_>, place: &PlaceId, service: &DesiredService, backend: &Backend) -> BackendTrace {
-    let is_meant = |asked: SocketAddr, answers: SocketAddr| {
+fn task(facts: &Facts<'_>, place: &NamespaceId, service: &DesiredService, backend: &Backend) -> BackendTrace {
+    let matches_task_image = |asked: SocketAddr, answers: SocketAddr| {
         answers.ip() == backend.address && service.vips().any(|vip| vip == asked.ip())
     };
     BackendTrace {
@@ -81,11 +81,11 @@ fn task(facts: &Facts<'_>, place: &PlaceId, service: &DesiredService, backend: &
         target: SocketAddr::new(backend.address, 0),
         draining: backend.weight == 0,
         way: way_on_overlay(facts, place, service, backend.address),
-        connections: count(facts, place, None, is_meant),
+        connections: count(facts, place, None, matches_task_image),
     }
 }
 
-fn way_on_overlay(facts: &Facts<'_>, place: &PlaceId, service: &DesiredService, address: IpAddr) -> Way {
+fn way_on_overlay(facts: &Facts<'_>, place: &NamespaceId, service: &DesiredService, address: IpAddr) -> Way {
     let has_it = |endpoint: &&DesiredEndpoint| {
         endpoint.network == service.network && endpoint.addresses.iter().any(|net| net.addr() == address)
     };
@@ -106,7 +106,7 @@ fn way_on_overlay(facts: &Facts<'_>, place: &PlaceId, service: &DesiredService, 
 }
 
 /// Returns the path to a local container's bridge port, with the counters of the bridge side.
-fn here(facts: &Facts<'_>, place: &PlaceId, endpoint: &DesiredEndpoint) -> Way {
+fn here(facts: &Facts<'_>, place: &NamespaceId, endpoint: &DesiredEndpoint) -> Way {
     let link = port_name(endpoint);
     let is_there = facts.seen.places.get(place).is_some_and(|seen| seen.links.contains_key(&link));
     if !is_there {
@@ -121,21 +121,21 @@ fn published(facts: &Facts<'_>, port: &DesiredIngress) -> PortTrace {
         published_port: port.published_port,
         target_port: port.target_port,
         protocol: port.protocol,
-        links: links(facts, &PlaceId::Host, &[MESH_TUNNEL]),
-        backends: port.backends.iter().map(|backend| behind_port(facts, port, backend)).collect(),
+        links: links(facts, &NamespaceId::Host, &[MESH_TUNNEL]),
+        backends: port.backends.iter().map(|backend| ingress_backend_trace(facts, port, backend)).collect(),
         problems: port_problems(facts, port),
     }
 }
 
 /// Returns the host namespace's problems, plus any conflict with another program that bound the port first.
 fn port_problems(facts: &Facts<'_>, port: &DesiredIngress) -> Vec<String> {
-    let mut problems = problems(facts, &PlaceId::Host);
+    let mut problems = problems(facts, &NamespaceId::Host);
     let is_it = |taken: &HostPort| taken.protocol == port.protocol && taken.address.port() == port.published_port;
     problems.extend(facts.taken_ports.iter().filter(|(taken, _)| is_it(taken)).map(|(_, why)| why.clone()));
     problems
 }
 
-fn behind_port(facts: &Facts<'_>, port: &DesiredIngress, backend: &IngressBackend) -> BackendTrace {
+fn ingress_backend_trace(facts: &Facts<'_>, port: &DesiredIngress, backend: &IngressBackend) -> BackendTrace {
     let (task, draining, found) = match backend {
         IngressBackend::Local { task, container, draining, target_port } => {
             let on_bridge = |endpoint: &&DesiredEndpoint| {
@@ -148,7 +148,7 @@ fn behind_port(facts: &Facts<'_>, port: &DesiredIngress, backend: &IngressBacken
                 let addresses = FAMILIES.into_iter().filter_map(|family| address_of(&endpoint.addresses, family));
                 let target_port = target_port.unwrap_or(port.target_port);
                 let targets = addresses.map(|address| SocketAddr::new(address, target_port)).collect();
-                (targets, here(facts, &PlaceId::Host, endpoint))
+                (targets, here(facts, &NamespaceId::Host, endpoint))
             });
             (task, *draining, found)
         }
@@ -165,9 +165,9 @@ fn behind_port(facts: &Facts<'_>, port: &DesiredIngress, backend: &IngressBacken
     let (targets, way): (Vec<SocketAddr>, Way) = found.unwrap_or((Vec::new(), Way::Nowhere));
     let nowhere = SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), port.target_port);
     let target = targets.first().copied().unwrap_or(nowhere);
-    let is_meant =
+    let matches_task_image =
         |asked: SocketAddr, answers: SocketAddr| targets.contains(&answers) && asked.port() == port.published_port;
-    let connections = count(facts, &PlaceId::Host, Some(protocol_number(port.protocol)), is_meant);
+    let connections = count(facts, &NamespaceId::Host, Some(protocol_number(port.protocol)), matches_task_image);
     BackendTrace { task: task.clone(), name: name_of(facts, task), target, draining, way, connections }
 }
 
@@ -179,26 +179,26 @@ fn name_of(facts: &Facts<'_>, task: &skep_model::id::TaskId) -> String {
 
 fn count(
     facts: &Facts<'_>,
-    place: &PlaceId,
+    place: &NamespaceId,
     protocol: Option<u8>,
-    is_meant: impl Fn(SocketAddr, SocketAddr) -> bool,
+    matches_task_image: impl Fn(SocketAddr, SocketAddr) -> bool,
 ) -> u64 {
     let flows = facts.traffic.get(place).map_or(&[][..], |traffic| &traffic.flows);
     let of_protocol = flows.iter().filter(|flow| protocol.is_none_or(|protocol| protocol == flow.protocol));
-    of_protocol.filter(|flow| is_meant(flow.asked, flow.answers)).count() as u64
+    of_protocol.filter(|flow| matches_task_image(flow.asked, flow.answers)).count() as u64
 }
 
-fn counters(facts: &Facts<'_>, place: &PlaceId, link: &str) -> LinkCounters {
+fn counters(facts: &Facts<'_>, place: &NamespaceId, link: &str) -> LinkCounters {
     facts.traffic.get(place).and_then(|traffic| traffic.links.get(link)).copied().unwrap_or_default()
 }
 
-fn links(facts: &Facts<'_>, place: &PlaceId, names: &[&str]) -> BTreeMap<String, LinkCounters> {
+fn links(facts: &Facts<'_>, place: &NamespaceId, names: &[&str]) -> BTreeMap<String, LinkCounters> {
     let seen = facts.seen.places.get(place);
     let there = names.iter().filter(|name| seen.is_some_and(|seen| seen.links.contains_key(**name)));
     there.map(|name| ((*name).to_owned(), counters(facts, place, name))).collect()
 }
 
-fn problems(facts: &Facts<'_>, place: &PlaceId) -> Vec<String> {
+fn problems(facts: &Facts<'_>, place: &NamespaceId) -> Vec<String> {
     let ops = diff::difference(facts.wanted, facts.seen);
     ops.iter().filter(|op| op.place() == Some(place)).map(ToString::to_string).collect()
 }

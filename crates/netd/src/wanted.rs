@@ -3,15 +3,15 @@
 use crate::balance::Balancer;
 use crate::confinement;
 use crate::desired::Desired;
-use crate::encryption::{self, Wish};
+use crate::encryption::{self, DesiredEncryption};
 use crate::ingress_port::{IngressPort, Target};
 use crate::ipvs::table::Services;
 use crate::mesh::Mesh;
 use crate::nft::expression::Family;
 use crate::nft::table::Table;
 use crate::plan::{
-    ALIAS_PREFIX, BridgePort, DefaultRoute, FORWARDING_IPV4, FORWARDING_IPV6, Flows, Link, LinkKind, PlaceId, Port,
-    Wanted, WantedPlace, port_name,
+    ALIAS_PREFIX, BridgePort, DefaultRoute, FORWARDING_IPV4, FORWARDING_IPV6, Flows, Link, LinkKind, NamespaceId, Port,
+    WantedNamespace, WantedState, port_name,
 };
 use crate::ports::{self, PortNumber};
 use crate::rules::encrypted::TunnelId;
@@ -25,11 +25,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-mod answers;
 mod ingress;
 pub mod mesh;
 mod overlay;
 pub mod part;
+mod reply_path;
 
 const BRIDGE_MTU: u32 = 1500;
 const OVERLAY_MTU: u32 = 1450;
@@ -38,7 +38,7 @@ pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
 
 /// Properties of the host that, together with the desired state, determine the target state.
-pub struct Circumstances<'a> {
+pub struct HostProperties<'a> {
     pub balancer: &'a dyn Balancer,
     /// Whether bridged frames pass the IP netfilter hooks (`br_netfilter`).
     pub bridges_are_filtered: bool,
@@ -58,7 +58,7 @@ pub struct Circumstances<'a> {
     pub prepares_downgrade: bool,
 }
 
-impl Circumstances<'_> {
+impl HostProperties<'_> {
     /// Returns the address families that the host can receive packets in.
     fn families(&self) -> &'static [Family] {
         if self.has_ipv6 { &[Family::V4, Family::V6] } else { &[Family::V4] }
@@ -81,13 +81,13 @@ impl Underlay {
     }
 
     /// Returns the largest packet that fits into `network`'s tunnel, allowing for encryption overhead.
-    fn room_for(self, network: &DesiredNetwork) -> u32 {
+    fn max_mtu_for(self, network: &DesiredNetwork) -> u32 {
         if network.encrypted { encryption::inner_mtu(self.inner_mtu()) } else { self.inner_mtu() }
     }
 
     /// Returns an error message if the network's MTU does not fit this link.
     pub fn refuses(self, network: &DesiredNetwork) -> Option<String> {
-        let room = self.room_for(network);
+        let room = self.max_mtu_for(network);
         let is_overlay = matches!(network.kind, NetworkKind::Overlay { .. });
         (is_overlay && network.mtu > room).then(|| {
             format!("network {}: an MTU of {} does not fit, this node's link takes {room}", network.name, network.mtu)
@@ -96,8 +96,8 @@ impl Underlay {
 }
 
 /// Computes the target state of all network namespaces on this node.
-pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
-    let mut wanted = Wanted::default();
+pub fn wanted(desired: &Desired, circumstances: &HostProperties<'_>) -> WantedState {
+    let mut wanted = WantedState::default();
     for network in desired.networks() {
         match &network.kind {
             NetworkKind::Bridge { bridge, .. } => add_bridge(network, bridge, circumstances, &mut wanted),
@@ -108,7 +108,7 @@ pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
                 let Some((below, id)) = vlan_of(parent) else { continue };
                 let kind = LinkKind::Vlan { parent: below.to_owned(), id };
                 let link = Link { kind, mtu: 0, alias: alias("network", network.id.as_str()), port: None };
-                wanted.places.entry(PlaceId::Host).or_default().links.insert(parent.clone(), link);
+                wanted.places.entry(NamespaceId::Host).or_default().links.insert(parent.clone(), link);
             }
             // Handled below; there is at most one mesh.
             NetworkKind::Mesh { .. } => {}
@@ -123,7 +123,7 @@ pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
     }
     remove_confined_routes(desired, &mut wanted);
     if desired.local.leaves_forwarding
-        && let Some(host) = wanted.places.get_mut(&PlaceId::Host)
+        && let Some(host) = wanted.places.get_mut(&NamespaceId::Host)
     {
         [FORWARDING_IPV4, FORWARDING_IPV6].iter().for_each(|key| drop(host.sysctls.remove(*key)));
     }
@@ -135,17 +135,19 @@ pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
     let live = |port: &'_ IngressPort| {
         let is_live = |target: &&Target| !port.draining.contains(target) && !port.fresh.contains(target);
         let targets = port.everywhere.iter().chain(&port.here).filter(is_live);
-        targets.map(|target| (PlaceId::Host, target.address, Some(target.port))).collect::<Vec<_>>()
+        targets.map(|target| (NamespaceId::Host, target.address, Some(target.port))).collect::<Vec<_>>()
     };
     wanted.backends.extend(ingress.iter().flat_map(live));
     let published = published(desired).flat_map(|endpoint| endpoint.addresses.iter().map(IpNet::addr));
-    wanted.backends.extend(published.map(|address| (PlaceId::Host, address, None)));
+    wanted.backends.extend(published.map(|address| (NamespaceId::Host, address, None)));
     encrypt(desired, circumstances, &mut wanted);
-    let HostRules { table, guard, balanced, entrances } = host_table(desired, mesh.as_ref(), &ingress, circumstances);
-    wanted.entrances.extend(entrances);
+    let HostRules { table, guard, balanced, udp_destinations } =
+        host_table(desired, mesh.as_ref(), &ingress, circumstances);
+    wanted.udp_destinations.extend(udp_destinations);
     if let Some(table) = table {
-        let host = wanted.places.entry(PlaceId::Host).or_default();
-        (host.table, host.guard) = (Some(table), guard);
+        let host = wanted.places.entry(NamespaceId::Host).or_default();
+        host.table = Some(table);
+        host.guard = guard;
         if balanced.is_some() {
             let settings = circumstances.balancer.settings().iter();
             host.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
@@ -156,17 +158,17 @@ pub fn wanted(desired: &Desired, circumstances: &Circumstances<'_>) -> Wanted {
 }
 
 /// Adds the IPsec state between tunnel endpoints, shared by all encrypted networks.
-fn encrypt(desired: &Desired, circumstances: &Circumstances<'_>, wanted: &mut Wanted) {
+fn encrypt(desired: &Desired, circumstances: &HostProperties<'_>, wanted: &mut WantedState) {
     let mut encrypted = desired.cluster.networks.iter().filter(|network| network.encrypted);
     let port = encrypted.find_map(|network| match network.kind {
         NetworkKind::Overlay { vxlan_port, .. } => Some(vxlan_port),
         NetworkKind::Bridge { .. } | NetworkKind::Direct { .. } | NetworkKind::Mesh { .. } => None,
     });
     let Some(port) = port.filter(|_| circumstances.encrypts) else { return };
-    let host = wanted.places.entry(PlaceId::Host).or_default();
+    let host = wanted.places.entry(NamespaceId::Host).or_default();
     host.encryption = match (desired.cluster.data_path_address, circumstances.source, &desired.keys) {
-        (Some(own), Some(source), Some(keys)) => Wish::This(encryption::between(own, source, port, keys)),
-        _ => Wish::AsItIs,
+        (Some(own), Some(source), Some(keys)) => DesiredEncryption::This(encryption::between(own, source, port, keys)),
+        _ => DesiredEncryption::Unchanged,
     };
 }
 
@@ -177,12 +179,12 @@ pub struct HostRules {
     pub guard: Option<Table>,
     /// The host's IPVS services.
     pub balanced: Option<Services>,
-    /// The host's part of [`Wanted::entrances`].
-    pub entrances: Flows,
+    /// The host's part of [`WantedState::udp_destinations`].
+    pub udp_destinations: Flows,
 }
 
 /// Computes only the host's rules, without the rest of the target state.
-pub fn host_rules(desired: &Desired, circumstances: &Circumstances<'_>) -> HostRules {
+pub fn host_rules(desired: &Desired, circumstances: &HostProperties<'_>) -> HostRules {
     let mesh = Mesh::of(desired);
     let ingress = ingress::ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut Vec::new());
     host_table(desired, mesh.as_ref(), &ingress, circumstances)
@@ -192,14 +194,14 @@ fn host_table(
     desired: &Desired,
     mesh: Option<&Mesh<'_>>,
     ingress: &[IngressPort],
-    circumstances: &Circumstances<'_>,
+    circumstances: &HostProperties<'_>,
 ) -> HostRules {
     let hops = mesh.map(Mesh::hops).unwrap_or_default();
     // Without a published port, netd leaves the host's IPVS alone for other programs.
     let balanced =
         if ingress.is_empty() { None } else { circumstances.balancer.mesh(ingress, &hops, circumstances.families()) };
     let confined = confinement::confined(desired);
-    let facts = rules::host::Facts {
+    let facts = rules::host::HostTableInputs {
         ingress,
         mesh,
         tunnels: tunnels(desired, circumstances),
@@ -208,11 +210,16 @@ fn host_table(
         routed: [Family::V4, Family::V6].map(|family| desired.routed_links(family)),
         confined: &confined,
         prepares_downgrade: circumstances.prepares_downgrade,
-        astray: answers::astray(desired),
+        asymmetric_routes: reply_path::asymmetric_routes(desired),
         relays_loopback_ipv6: circumstances.bridges_are_filtered,
     };
     let table = rules::host::table(desired.networks(), published(desired), &facts);
-    HostRules { table, guard: rules::confined::guard(&confined), balanced, entrances: udp_ports(desired, ingress) }
+    HostRules {
+        table,
+        guard: rules::confined::guard(&confined),
+        balanced,
+        udp_destinations: udp_ports(desired, ingress),
+    }
 }
 
 /// Returns the host's UDP ports that are forwarded to containers.
@@ -222,11 +229,11 @@ fn udp_ports(desired: &Desired, ingress: &[IngressPort]) -> Flows {
     let of_mesh = ingress.iter().filter(|port| port.protocol == Protocol::Udp).flat_map(|port| {
         port.everywhere.iter().map(|target| SocketAddr::new(any(Family::of(target.address)), port.published_port))
     });
-    own.chain(of_mesh).map(|address| (PlaceId::Host, address.ip(), Some(address.port()))).collect()
+    own.chain(of_mesh).map(|address| (NamespaceId::Host, address.ip(), Some(address.port()))).collect()
 }
 
 /// Returns this node's tunnel endpoint, or `None` if there are no tunnels or its address is not known yet.
-pub(crate) fn tunnels(desired: &Desired, circumstances: &Circumstances<'_>) -> Option<Tunnels> {
+pub(crate) fn tunnels(desired: &Desired, circumstances: &HostProperties<'_>) -> Option<Tunnels> {
     let ids: Vec<TunnelId> = desired.cluster.networks.iter().filter_map(tunnel_of).collect();
     let address = circumstances.source.or(desired.cluster.data_path_address)?;
     // If another VXLAN link on the host uses the same VNI, the kernel rejects skep's link, and the other link must keep
@@ -266,8 +273,12 @@ fn published(desired: &Desired) -> impl Iterator<Item = &DesiredEndpoint> {
 
 /// Computes the target state of only the endpoints in `namespaces`: their bridge ports and the complete container
 /// namespaces. The rules of other namespaces are not included.
-pub fn containers(desired: &Desired, circumstances: &Circumstances<'_>, namespaces: &BTreeSet<PathBuf>) -> Wanted {
-    let mut wanted = Wanted::default();
+pub fn containers(
+    desired: &Desired,
+    circumstances: &HostProperties<'_>,
+    namespaces: &BTreeSet<PathBuf>,
+) -> WantedState {
+    let mut wanted = WantedState::default();
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| namespaces.contains(&endpoint.netns)) {
         if let Some(network) = desired.network(&endpoint.network) {
             add_endpoint(desired, endpoint, network, circumstances, &mut wanted);
@@ -278,17 +289,17 @@ pub fn containers(desired: &Desired, circumstances: &Circumstances<'_>, namespac
 }
 
 /// Removes the default route of confined containers, so that their connections fail immediately instead of timing out.
-fn remove_confined_routes(desired: &Desired, wanted: &mut Wanted) {
+fn remove_confined_routes(desired: &Desired, wanted: &mut WantedState) {
     let ids = confinement::without_default_route(desired);
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| ids.contains(&endpoint.id)) {
-        if let Some(container) = wanted.places.get_mut(&PlaceId::Container(endpoint.netns.clone())) {
+        if let Some(container) = wanted.places.get_mut(&NamespaceId::Container(endpoint.netns.clone())) {
             container.routes.clear();
         }
     }
 }
 
-fn add_bridge(network: &DesiredNetwork, bridge: &str, circumstances: &Circumstances<'_>, wanted: &mut Wanted) {
-    let host = wanted.places.entry(PlaceId::Host).or_default();
+fn add_bridge(network: &DesiredNetwork, bridge: &str, circumstances: &HostProperties<'_>, wanted: &mut WantedState) {
+    let host = wanted.places.entry(NamespaceId::Host).or_default();
     host.links.insert(bridge.to_owned(), bridge_link(network, circumstances));
     for address in gateway_addresses(network) {
         host.addresses.insert((bridge.to_owned(), address));
@@ -302,29 +313,29 @@ fn add_bridge(network: &DesiredNetwork, bridge: &str, circumstances: &Circumstan
         };
     }
     host.sysctls.insert(format!("net/ipv4/conf/{bridge}/route_localnet"), "1".into());
-    trust_nobody(bridge, host);
+    harden_link(bridge, host);
 }
 
 /// Disables ICMP redirects, source routing and IPv6 autoconfiguration on a link that faces containers, even one without
 /// IPv6. A new link inherits the host's defaults, which may accept router advertisements.
-fn trust_nobody(link: &str, place: &mut WantedPlace) {
+fn harden_link(link: &str, place: &mut WantedNamespace) {
     for key in ["accept_redirects", "accept_source_route"] {
         place.optional_sysctls.insert(format!("net/ipv4/conf/{link}/{key}"), "0".into());
     }
-    learn_nothing_ipv6(link, place);
+    disable_ipv6_autoconf(link, place);
 }
 
 /// Disables IPv6 router advertisements, redirects and autoconfiguration on a link, because skep assigns all routers and
 /// addresses.
-fn learn_nothing_ipv6(link: &str, place: &mut WantedPlace) {
+fn disable_ipv6_autoconf(link: &str, place: &mut WantedNamespace) {
     for key in ["accept_ra", "accept_redirects", "autoconf"] {
         place.optional_sysctls.insert(format!("net/ipv6/conf/{link}/{key}"), "0".into());
     }
 }
 
 /// Adds the IPv6 sysctls for a link that skep creates.
-fn add_link_settings_ipv6(link: &str, place: &mut WantedPlace) {
-    learn_nothing_ipv6(link, place);
+fn add_link_settings_ipv6(link: &str, place: &mut WantedNamespace) {
+    disable_ipv6_autoconf(link, place);
     // Disable duplicate address detection: during the second or two it takes, the link cannot send neighbour
     // solicitations.
     for key in ["accept_dad", "dad_transmits"] {
@@ -332,7 +343,7 @@ fn add_link_settings_ipv6(link: &str, place: &mut WantedPlace) {
     }
 }
 
-fn bridge_link(network: &DesiredNetwork, circumstances: &Circumstances<'_>) -> Link {
+fn bridge_link(network: &DesiredNetwork, circumstances: &HostProperties<'_>) -> Link {
     let gateway = network.subnets.iter().find_map(|subnet| subnet.gateway);
     let mac = gateway.map_or([0x02, 0x42, 0, 0, 0, 1], mac_of);
     Link {
@@ -343,7 +354,7 @@ fn bridge_link(network: &DesiredNetwork, circumstances: &Circumstances<'_>) -> L
     }
 }
 
-fn mtu(network: &DesiredNetwork, circumstances: &Circumstances<'_>) -> u32 {
+fn mtu(network: &DesiredNetwork, circumstances: &HostProperties<'_>) -> u32 {
     match (network.mtu, &network.kind) {
         (0, NetworkKind::Bridge { .. }) => BRIDGE_MTU,
         // Inherit the parent link's MTU.
@@ -351,7 +362,7 @@ fn mtu(network: &DesiredNetwork, circumstances: &Circumstances<'_>) -> u32 {
         // Never exceed the default, because the path at the other end may have a smaller MTU.
         (0, NetworkKind::Overlay { .. } | NetworkKind::Mesh { .. }) => {
             let usual = if network.encrypted { encryption::inner_mtu(OVERLAY_MTU) } else { OVERLAY_MTU };
-            circumstances.underlay.map_or(usual, |underlay| usual.min(underlay.room_for(network)))
+            circumstances.underlay.map_or(usual, |underlay| usual.min(underlay.max_mtu_for(network)))
         }
         (mtu, _) => mtu,
     }
@@ -380,21 +391,21 @@ fn add_endpoint(
     desired: &Desired,
     endpoint: &DesiredEndpoint,
     network: &DesiredNetwork,
-    circumstances: &Circumstances<'_>,
-    wanted: &mut Wanted,
+    circumstances: &HostProperties<'_>,
+    wanted: &mut WantedState,
 ) {
     // With `br_netfilter`, skep's rules already isolate containers. Isolating the bridge ports too would block one
     // container from another's published port, because the kernel bridges that traffic directly.
     let isolate = !circumstances.bridges_are_filtered;
     let (place, bridge, isolated) = match &network.kind {
         NetworkKind::Bridge { bridge, inter_container, .. } => {
-            (PlaceId::Host, bridge.clone(), !inter_container && isolate)
+            (NamespaceId::Host, bridge.clone(), !inter_container && isolate)
         }
-        NetworkKind::Overlay { .. } => (PlaceId::Overlay(network.id.clone()), OVERLAY_BRIDGE.to_owned(), false),
+        NetworkKind::Overlay { .. } => (NamespaceId::Overlay(network.id.clone()), OVERLAY_BRIDGE.to_owned(), false),
         NetworkKind::Direct { parent, mode } => {
-            let container = wanted.places.entry(PlaceId::Container(endpoint.netns.clone())).or_default();
+            let container = wanted.places.entry(NamespaceId::Container(endpoint.netns.clone())).or_default();
             let kind = LinkKind::Direct { parent: parent.clone(), mode: *mode, mac: endpoint.mac };
-            add_leg(desired, endpoint, network, kind, circumstances, container);
+            add_container_link(desired, endpoint, network, kind, circumstances, container);
             return;
         }
         NetworkKind::Mesh { .. } => {
@@ -411,17 +422,17 @@ fn add_endpoint(
         port: Some(BridgePort { bridge, hairpin: true, isolated, learning: true }),
     };
     wanted.places.entry(place).or_default().links.insert(port_name(endpoint), link);
-    let container = wanted.places.entry(PlaceId::Container(endpoint.netns.clone())).or_default();
-    add_leg(desired, endpoint, network, LinkKind::Leg { mac: endpoint.mac }, circumstances, container);
+    let container = wanted.places.entry(NamespaceId::Container(endpoint.netns.clone())).or_default();
+    add_container_link(desired, endpoint, network, LinkKind::VethPeer { mac: endpoint.mac }, circumstances, container);
 }
 
-fn add_leg(
+fn add_container_link(
     desired: &Desired,
     endpoint: &DesiredEndpoint,
     network: &DesiredNetwork,
     kind: LinkKind,
-    circumstances: &Circumstances<'_>,
-    container: &mut WantedPlace,
+    circumstances: &HostProperties<'_>,
+    container: &mut WantedNamespace,
 ) {
     container.links.insert(LOOPBACK.into(), existing_link());
     let leg = Link { kind, mtu: mtu(network, circumstances), alias: String::new(), port: None };
@@ -432,7 +443,7 @@ fn add_leg(
     } else {
         // Otherwise any neighbour could give the container an IPv6 address and a default route.
         let key = format!("net/ipv6/conf/{}/disable_ipv6", endpoint.interface);
-        container.first_sysctls.insert(key, "1".into());
+        container.initial_sysctls.insert(key, "1".into());
     }
     container.sysctls.extend(endpoint.sysctls.clone());
     if endpoint.default_route && !network.internal {
@@ -445,7 +456,7 @@ fn add_leg(
     let port = desired.resolver_ports.get(&endpoint.netns).filter(|_| desired.wants_resolver(&endpoint.netns));
     let is_foreign = desired.local.resolvers.get(&endpoint.netns).is_some_and(|resolver| resolver.is_foreign);
     container.table = port.map(|port| match is_foreign {
-        true => rules::resolver::table_by_translation(*port),
+        true => rules::resolver::table_with_dnat(*port),
         false => rules::resolver::table(*port),
     });
 }

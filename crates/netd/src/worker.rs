@@ -7,14 +7,14 @@ use crate::desired::Desired;
 use crate::desired::file::Files;
 use crate::diff::{self, Op};
 use crate::dns::Resolvers;
-use crate::failing::Failing;
+use crate::failing::Failures;
 use crate::kernel::apply::Kernel;
 use crate::kernel::{sysctl, xfrm};
 use crate::nft::table::{Table, TableFamily};
-use crate::plan::{Flows, PlaceId, Seen, Wanted};
+use crate::plan::{Flows, NamespaceId, ObservedState, WantedState};
 use crate::ports::{self, Ports};
 use crate::rules::encrypted::TunnelId;
-use crate::wanted::{Circumstances, Underlay};
+use crate::wanted::{HostProperties, Underlay};
 use crate::{NetdConfig, confinement, names};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
@@ -34,9 +34,9 @@ const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay between a kernel event and the check it triggers, so that a burst of events causes one check.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// A burst of commands is considered over after this long without a command.
-const QUIET: Duration = Duration::from_millis(500);
+const BURST_END_DELAY: Duration = Duration::from_millis(500);
 /// The pause after a check is this multiple of the check's duration, so checks use about a tenth of the time at most.
-const CHECK_SHARE: u32 = 10;
+const CHECK_PAUSE_FACTOR: u32 = 10;
 /// Maximum pause between checks, however long a check takes.
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(3);
 
@@ -61,7 +61,7 @@ mod balancer;
 mod cluster;
 mod connect;
 mod firewall;
-mod look;
+mod inspect;
 mod recovery;
 mod sysctls;
 mod underlay;
@@ -78,11 +78,11 @@ pub struct Worker {
     balancer: Box<dyn Balancer>,
     /// The link that carries the tunnels, as of the last reconciliation.
     underlay: Option<Underlay>,
-    /// See [`Circumstances::source`].
+    /// See [`HostProperties::source`].
     source: Option<IpAddr>,
     /// VXLAN links on the host that skep did not create, as of the last reconciliation.
     foreign_tunnels: BTreeMap<String, TunnelId>,
-    /// See [`Circumstances::prepares_downgrade`].
+    /// See [`HostProperties::prepares_downgrade`].
     prepares_downgrade: bool,
     /// Endpoints that [`confinement::without_default_route`] returned last.
     routeless: BTreeSet<EndpointId>,
@@ -93,15 +93,15 @@ pub struct Worker {
     encrypts: OnceLock<bool>,
     runtime: tokio::runtime::Handle,
     /// The nftables tables as last written, so that only differences need to be sent.
-    tables: BTreeMap<(PlaceId, TableFamily), Table>,
-    /// The UDP destinations that currently have DNAT rules: see [`Wanted::entrances`].
-    entrances: Flows,
+    tables: BTreeMap<(NamespaceId, TableFamily), Table>,
+    /// The UDP destinations that currently have DNAT rules: see [`WantedState::udp_destinations`].
+    udp_destinations: Flows,
     kernel_changed: Arc<AtomicBool>,
     repairs: u64,
     /// Number of spoofed frames dropped per network, as of the last check.
     forged_frames: BTreeMap<NetworkId, u64>,
     foreign_tunnel_packets: u64,
-    failing: Failing,
+    failing: Failures,
     next_check: Option<Instant>,
     check_deadline: Option<Instant>,
     last_check: Instant,
@@ -139,19 +139,19 @@ impl Worker {
             encrypts: OnceLock::new(),
             runtime,
             tables: BTreeMap::new(),
-            entrances: Flows::new(),
+            udp_destinations: Flows::new(),
             kernel_changed,
             repairs: 0,
             forged_frames: BTreeMap::new(),
             foreign_tunnel_packets: 0,
-            failing: Failing::default(),
+            failing: Failures::default(),
             next_check: None,
             check_deadline: None,
             last_check: Instant::now(),
             last_check_took: Duration::ZERO,
         };
         // The previous netd already had DNAT rules for these destinations.
-        worker.entrances = worker.wanted_now().entrances;
+        worker.udp_destinations = worker.wanted_now().udp_destinations;
         worker.converge(Scope::Everything, Cause::Drift);
         Ok(worker)
     }
@@ -195,12 +195,12 @@ impl Worker {
     /// are netd's own.
     fn postpone_check(&mut self) {
         if let (Some(check), Some(deadline)) = (self.next_check, self.check_deadline) {
-            self.next_check = Some(check.max(Instant::now() + QUIET).min(deadline.max(check)));
+            self.next_check = Some(check.max(Instant::now() + BURST_END_DELAY).min(deadline.max(check)));
         }
     }
 
     fn check_pause(&self) -> Duration {
-        (self.last_check_took * CHECK_SHARE).min(CHECK_PAUSE_MAX)
+        (self.last_check_took * CHECK_PAUSE_FACTOR).min(CHECK_PAUSE_MAX)
     }
 
     /// Executes a command and returns whether it may have changed the kernel.
@@ -263,10 +263,10 @@ impl Worker {
                 if self.kernel.check_link(parent).is_err() {
                     self.kernel.check_link(crate::wanted::vlan_of(parent).map_or(parent, |(below, _)| below))?;
                 }
-                PlaceId::Host
+                NamespaceId::Host
             }
-            NetworkKind::Bridge { .. } | NetworkKind::Mesh { .. } => PlaceId::Host,
-            NetworkKind::Overlay { .. } => PlaceId::Overlay(network.id.clone()),
+            NetworkKind::Bridge { .. } | NetworkKind::Mesh { .. } => NamespaceId::Host,
+            NetworkKind::Overlay { .. } => NamespaceId::Overlay(network.id.clone()),
         };
         self.edit(|desired| desired.put_network(network))?;
         let failures = self.converge(Scope::Networks, Cause::Edit);
@@ -294,7 +294,7 @@ impl Worker {
     fn converge(&mut self, scope: Scope, cause: Cause) -> Vec<(Op, String)> {
         let started = Instant::now();
         self.converge_resolvers();
-        self.look_for_underlay();
+        self.detect_underlay();
         let wanted_ports = self.read(|desired| ports::wanted(desired, has_ipv6()));
         self.failing.ports = self.ports.converge(&wanted_ports);
         let was_held = self.failing.hold.is_some();
@@ -303,25 +303,27 @@ impl Worker {
             if !was_held {
                 tracing::warn!("{reason}");
             }
-            (self.last_check, self.next_check, self.check_deadline) = (Instant::now(), None, None);
+            self.last_check = Instant::now();
+            self.next_check = None;
+            self.check_deadline = None;
             return Vec::new();
         }
-        let needs_route = self.note_routeless();
+        let needs_route = self.update_routeless();
         let scope = if was_held || needs_route { Scope::Everything } else { scope };
         let mut wanted = self.wanted_now();
-        if self.exchange_sysctls(&wanted) {
+        if self.save_and_restore_sysctls(&wanted) {
             wanted = self.wanted_now();
         }
         self.failing.impossible = std::mem::take(&mut wanted.impossible);
         if scope == Scope::Networks {
-            wanted.places.retain(|place, _| !matches!(place, PlaceId::Container(_)));
+            wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
         }
         let new_failures = match self.kernel.observe_all(&wanted) {
             // The rules depend on the host's other VXLAN links, so start over.
             Ok(seen) if self.note_foreign_tunnels(&seen) => return self.converge(scope, cause),
             Ok(seen) => {
                 self.failing.unreadable.clone_from(&seen.unreadable);
-                self.note_forged_frames(&seen);
+                self.update_drop_counters(&seen);
                 self.act(&wanted, &seen, cause)
             }
             Err(error) => {
@@ -330,7 +332,7 @@ impl Worker {
                 Vec::new()
             }
         };
-        self.pass_filters();
+        self.reconcile_host_filters();
         let names = self.read(|desired| names::wanted(desired, &self.overlay_directory));
         if let Err(error) = names::converge(&self.names_directory, &names) {
             tracing::warn!(%error, "cannot name the networks' namespaces");
@@ -345,14 +347,14 @@ impl Worker {
     }
 
     /// Returns whether a confined endpoint that had no default route needs one now.
-    fn note_routeless(&mut self) -> bool {
+    fn update_routeless(&mut self) -> bool {
         let now = self.read(confinement::without_default_route);
         let before = std::mem::replace(&mut self.routeless, now);
         let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
         self.read(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))
     }
 
-    fn act(&mut self, wanted: &Wanted, seen: &Seen, cause: Cause) -> Vec<(Op, String)> {
+    fn act(&mut self, wanted: &WantedState, seen: &ObservedState, cause: Cause) -> Vec<(Op, String)> {
         // If container namespaces were not observed, the diff neither creates nor removes their ports.
         let ops = diff::difference(wanted, seen);
         let failed = self.kernel.apply(&ops);
@@ -361,15 +363,16 @@ impl Worker {
             self.repairs += 1;
             tracing::warn!(repaired = %op, "the kernel's network state was different");
         }
-        self.note_tables(wanted, seen, &failed);
-        let is_made = |place: &PlaceId| !failed.iter().any(|(op, _)| op.place() == Some(place));
-        let entrances = wanted.entrances.iter().filter(|(place, ..)| is_made(place)).cloned().collect();
-        let before = self.entrances.clone();
-        self.replace_entrances(&before, entrances);
+        self.cache_tables(wanted, seen, &failed);
+        let is_made = |place: &NamespaceId| !failed.iter().any(|(op, _)| op.place() == Some(place));
+        let udp_destinations = wanted.udp_destinations.iter().filter(|(place, ..)| is_made(place)).cloned().collect();
+        let before = self.udp_destinations.clone();
+        self.replace_udp_destinations(&before, udp_destinations);
         let before = std::mem::take(&mut self.failing.ops);
         let mut new = Vec::new();
         for (op, error) in failed {
-            let (text, reason) = (op.to_string(), error.to_string());
+            let text = op.to_string();
+            let reason = error.to_string();
             if !before.contains_key(&text) {
                 tracing::warn!(%op, %error, "cannot change the kernel's network state, trying again");
                 new.push((op, reason.clone()));
@@ -380,19 +383,19 @@ impl Worker {
     }
 
     /// Updates the cache of the nftables tables that are now in the kernel.
-    fn note_tables(&mut self, wanted: &Wanted, seen: &Seen, failed: &[(Op, std::io::Error)]) {
-        let has_failed = |place: &PlaceId, which: TableFamily| {
+    fn cache_tables(&mut self, wanted: &WantedState, seen: &ObservedState, failed: &[(Op, std::io::Error)]) {
+        let has_failed = |place: &NamespaceId, which: TableFamily| {
             failed.iter().any(
                 |(op, _)| matches!(op, Op::Rules { place: other, family, .. } if other == place && *family == which),
             )
         };
         let places = seen.places.keys().chain(wanted.places.keys());
-        for place in places.filter(|place| !matches!(place, PlaceId::Container(_))) {
+        for place in places.filter(|place| !matches!(place, NamespaceId::Container(_))) {
             let want = wanted.places.get(place);
             for family in [TableFamily::Inet, TableFamily::Bridge] {
                 let table = want.and_then(|want| match (place, family) {
                     // Only the host's table and the bridge tables are updated incrementally from the cache.
-                    (PlaceId::Host, TableFamily::Inet) => want.table.clone(),
+                    (NamespaceId::Host, TableFamily::Inet) => want.table.clone(),
                     (_, TableFamily::Inet) => None,
                     (_, TableFamily::Bridge) => want.guard.clone(),
                 });
@@ -432,8 +435,8 @@ impl Worker {
         Ok(())
     }
 
-    fn circumstances(&self) -> Circumstances<'_> {
-        Circumstances {
+    fn circumstances(&self) -> HostProperties<'_> {
+        HostProperties {
             balancer: self.balancer.as_ref(),
             bridges_are_filtered: bridges_are_filtered(),
             underlay: self.underlay,

@@ -21,7 +21,8 @@ fn netd_process() {
 #[tokio::test]
 async fn a_published_port_answers_from_everywhere() {
     let lab = Lab::new();
-    let (web, other) = (Namespace::new(), Namespace::new());
+    let web = Namespace::new();
+    let other = Namespace::new();
     web.serve_tcp(80, "web");
     web.serve_udp(53, "udp");
     lab.client.put_network(bridge_network(1)).await.unwrap();
@@ -129,7 +130,8 @@ async fn a_dual_stack_network_publishes_and_leaves_by_both() {
 #[tokio::test]
 async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     let lab = Lab::new();
-    let (first, second) = (Namespace::new(), Namespace::new());
+    let first = Namespace::new();
+    let second = Namespace::new();
     let foreign = lab.host.enter(|| TcpListener::bind("0.0.0.0:9090").unwrap());
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut leg = endpoint(1, 2, &first.path());
@@ -188,7 +190,8 @@ async fn many_containers_connect_quickly() {
     let lab = Lab::new();
     let containers: Vec<Namespace> = (0..COUNT).map(|_| Namespace::new()).collect();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let (started, cpu_ms) = (Instant::now(), lab.netd_cpu_ms());
+    let started = Instant::now();
+    let cpu_ms = lab.netd_cpu_ms();
     for (container, last) in containers.iter().zip(2..) {
         let mut leg = endpoint(1, last, &container.path());
         leg.ports = vec![port(None, 8000 + u16::from(last), 80, Protocol::Tcp)];

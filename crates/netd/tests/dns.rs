@@ -95,7 +95,8 @@ fn serve_names_after(namespace: &Namespace, own: &str, delay: Duration) {
                 60,
                 RData::A(simple_dns::rdata::A { address: address.into() }),
             ));
-            let (socket, reply) = (socket.try_clone().unwrap(), reply.build_bytes_vec().unwrap());
+            let socket = socket.try_clone().unwrap();
+            let reply = reply.build_bytes_vec().unwrap();
             std::thread::spawn(move || {
                 std::thread::sleep(delay);
                 let _ = socket.send_to(&reply, client);
@@ -110,7 +111,8 @@ async fn a_slow_name_server_is_waited_for_and_the_next_one_asked_meanwhile() {
     let lab = Lab::new();
     lab.outside.run("ip addr add 10.99.0.253/24 dev p1");
     serve_names_after(&lab.outside, OUTSIDE, SLOW);
-    let (one, two) = (Namespace::new(), Namespace::new());
+    let one = Namespace::new();
+    let two = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
     for (last, namespace, upstream) in [(2, &one, &[OUTSIDE][..]), (3, &two, &[OUTSIDE, "10.99.0.253"])] {
         let resolver = skep_model::netstate::ResolverConfig {
@@ -138,7 +140,9 @@ async fn a_slow_name_server_is_waited_for_and_the_next_one_asked_meanwhile() {
 async fn containers_resolve_each_other_and_the_world() {
     let lab = Lab::new();
     serve_names(&lab.outside);
-    let (one, two, three) = (Namespace::new(), Namespace::new(), Namespace::new());
+    let one = Namespace::new();
+    let two = Namespace::new();
+    let three = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let with_upstream = |leg, server: &str| ConnectRequest {
         resolver: Some(skep_model::netstate::ResolverConfig {
@@ -175,7 +179,8 @@ fn tracked(namespace: &Namespace) -> String {
 #[tokio::test]
 async fn asking_for_names_has_no_price_for_other_packets_and_leaves_own_rules_alone() {
     let mut lab = Lab::new();
-    let (one, two) = (Namespace::new(), Namespace::new());
+    let one = Namespace::new();
+    let two = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
     for (namespace, last) in [(&one, 2), (&two, 3)] {
         lab.client.connect(connect_request(vec![endpoint(1, last, &namespace.path())])).await.unwrap();

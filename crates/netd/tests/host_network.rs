@@ -13,7 +13,7 @@ use skep_netd::balance::{Balancer, ipvs::Ipvs, nftables::Nftables};
 use skep_netd::desired::Desired;
 use skep_netd::kernel::{netlink::Socket, nft};
 use skep_netd::nft::table::{TableFamily, difference};
-use skep_netd::wanted::{Circumstances, host_rules};
+use skep_netd::wanted::{HostProperties, host_rules};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
@@ -56,7 +56,9 @@ fn everything() -> Desired {
     gateway.subnets.push(Subnet { net: "fd30::/64".parse().unwrap(), gateway: Some("fd30::1".parse().unwrap()) });
     desired.put_network(gateway).unwrap();
     let mut cluster = state(1, 1, 3, &[task(10, 1), task(12, 2)]);
-    (cluster.networks[0].internal, cluster.networks[0].encrypted, cluster.ingress[1].by_source) = (true, true, true);
+    cluster.networks[0].internal = true;
+    cluster.networks[0].encrypted = true;
+    cluster.ingress[1].by_source = true;
     cluster.ingress.push(cluster.ingress[0].clone());
     cluster.ingress[3].protocol = Protocol::Sctp;
     desired.set_cluster(cluster).unwrap();
@@ -74,7 +76,7 @@ fn everything() -> Desired {
 #[test]
 fn every_rule_is_listed_in_a_form_that_loads_again() {
     for (balancer, address) in [(&Nftables as &dyn Balancer, HOST), (&Ipvs, "fd99::1")] {
-        let circumstances = Circumstances {
+        let circumstances = HostProperties {
             balancer,
             bridges_are_filtered: true,
             underlay: None,
@@ -86,7 +88,8 @@ fn every_rule_is_listed_in_a_form_that_loads_again() {
             prepares_downgrade: true,
         };
         let rules = host_rules(&everything(), &circumstances);
-        let (host, booted) = (Namespace::new(), Namespace::new());
+        let host = Namespace::new();
+        let booted = Namespace::new();
         let socket = |host: &Namespace| host.enter(|| Socket::open(netlink_sys::protocols::NETLINK_NETFILTER).unwrap());
         let tables = [(TableFamily::Inet, rules.table.unwrap()), (TableFamily::Bridge, rules.guard.unwrap())];
         for (family, table) in &tables {
@@ -239,7 +242,8 @@ async fn a_rule_that_breaks_the_mesh_is_named() {
     let ufw = "iptables -P INPUT DROP; iptables -N user; iptables -A INPUT -i lo -j ACCEPT; iptables -A INPUT -j user; \
                iptables -A user -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT; \
                iptables -A user -m addrtype --dst-type BROADCAST -j ACCEPT; iptables -A user -p udp --dport 53 -j ACCEPT";
-    let (mesh, port) = (Some("routing mesh"), Some("port 4789/udp"));
+    let mesh = Some("routing mesh");
+    let port = Some("port 4789/udp");
     for (script, subject) in [
         (nft("prerouting", "fib saddr . iif oif missing drop"), mesh),
         (nft("prerouting", "iifname != skep-ingress fib saddr . iif oif missing drop"), None),
@@ -287,7 +291,8 @@ async fn changed_sysctls_are_repaired_without_the_timer() {
 #[tokio::test]
 async fn containers_do_not_reach_a_tunnel_port() {
     let cluster = Cluster::start(2, &REMOTE).await;
-    let (first, container) = (cluster.host(1), Namespace::new());
+    let first = cluster.host(1);
+    let container = Namespace::new();
     let mut bridge = bridge_network(1);
     bridge.subnets.push(Subnet { net: "fd31::/64".parse().unwrap(), gateway: Some("fd31::1".parse().unwrap()) });
     first.client.put_network(bridge).await.unwrap();
@@ -323,7 +328,8 @@ async fn containers_do_not_reach_a_tunnel_port() {
 #[tokio::test]
 async fn a_task_on_an_internal_overlay_only_replies() {
     let hosts = Lab::several(2);
-    let (lab, task) = (&hosts[1], Namespace::new());
+    let lab = &hosts[1];
+    let task = Namespace::new();
     let internal = |generation, own, has_ports: bool| {
         let mut state = state(generation, own, 2, &REMOTE);
         state.networks[0].internal = true;

@@ -205,7 +205,8 @@ async fn forged_frames_are_dropped_and_counted() {
 async fn a_machine_that_is_no_node_is_not_heard_on_an_overlay() {
     let cluster = Cluster::start(2, &[task(10, 1), task(12, 2)]).await;
     let hostile = [2, 0, 0, 0, 0, 66];
-    let (victim, posed_as) = (mac_of("10.0.1.10".parse().unwrap()), [10, 0, 1, 12]);
+    let victim = mac_of("10.0.1.10".parse().unwrap());
+    let posed_as = [10, 0, 1, 12];
     // A VXLAN packet with the network's VNI, holding an ARP reply addressed to the first task.
     let forged = [
         &[8, 0, 0, 0, 0, 0x10, 0x01, 0][..],
@@ -511,7 +512,8 @@ async fn leaving_leaves_nothing_and_a_killed_netd_disturbs_nothing() {
 #[tokio::test]
 async fn a_host_that_was_no_router_does_not_become_one() {
     let hosts = Lab::several(2);
-    let (first, behind) = (&hosts[0], Namespace::new());
+    let first = &hosts[0];
+    let behind = Namespace::new();
     first.host.run(&format!(
         "sysctl -qw net.ipv4.ip_forward=0; ip link add side type veth peer name eth0 netns {}; \
          ip addr add 10.98.0.1/24 dev side; ip link set side up",

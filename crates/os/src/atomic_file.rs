@@ -97,7 +97,8 @@ mod tests {
     #[test]
     fn a_leftover_of_a_crash_is_replaced_and_not_followed() {
         let folder = tempfile::tempdir().unwrap();
-        let (key, other) = (folder.path().join("key"), folder.path().join("other"));
+        let key = folder.path().join("key");
+        let other = folder.path().join("other");
         fs::write(&other, "kept").unwrap();
         std::os::unix::fs::symlink(&other, folder.path().join(".key.tmp")).unwrap();
         AtomicFile::new(&key).write(b"new").unwrap();

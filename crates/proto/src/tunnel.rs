@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 /// Maximum number of bytes in one chunk.
-const PIECE_BYTES_MAX: usize = 32 * 1024;
+const CHUNK_BYTES_MAX: usize = 32 * 1024;
 /// Maximum number of chunks queued for the connection. Together with [`BUFFER_BYTES`] and the HTTP/2 window, this
 /// bounds a tunnel's memory use.
 pub const PIECES_QUEUED_MAX: usize = 4;
@@ -42,7 +42,8 @@ pub async fn carry<O: Send>(
 ) -> io::Result<()> {
     let (reader, writer) = tokio::io::split(io);
     let incoming = std::pin::pin!(incoming);
-    let (inward_ended, outward_ended) = (CancellationToken::new(), CancellationToken::new());
+    let inward_ended = CancellationToken::new();
+    let outward_ended = CancellationToken::new();
     let outward = async {
         send(reader, &outgoing, wrap).await?;
         outward_ended.cancel();
@@ -69,8 +70,8 @@ async fn send<O>(
     wrap: impl Fn(TunnelPiece) -> O,
 ) -> io::Result<()> {
     loop {
-        let mut data = Vec::with_capacity(PIECE_BYTES_MAX);
-        let end = (&mut reader).take(PIECE_BYTES_MAX as u64).read_buf(&mut data).await? == 0;
+        let mut data = Vec::with_capacity(CHUNK_BYTES_MAX);
+        let end = (&mut reader).take(CHUNK_BYTES_MAX as u64).read_buf(&mut data).await? == 0;
         let piece = TunnelPiece { target: String::new(), data, end };
         outgoing.send(wrap(piece)).await.map_err(|_| broken())?;
         if end {
@@ -112,7 +113,8 @@ mod tests {
 
     /// Returns two streams connected by a tunnel over two channels.
     fn tunnel() -> (DuplexStream, DuplexStream) {
-        let (near, far) = (buffer(), buffer());
+        let near = buffer();
+        let far = buffer();
         let (to_far, from_near) = mpsc::channel(PIECES_QUEUED_MAX);
         let (to_near, from_far) = mpsc::channel(PIECES_QUEUED_MAX);
         tokio::spawn(carry(near.1, received(from_far), to_far, |piece| piece));
@@ -152,7 +154,7 @@ mod tests {
             }
         };
         let held = endless.await;
-        assert!(held <= 2 * BUFFER_BYTES + (PIECES_QUEUED_MAX + 2) * PIECE_BYTES_MAX, "{held} bytes are held");
+        assert!(held <= 2 * BUFFER_BYTES + (PIECES_QUEUED_MAX + 2) * CHUNK_BYTES_MAX, "{held} bytes are held");
     }
 
     #[tokio::test]

@@ -21,14 +21,14 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 
-const CONNECT_MAX: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which an unreachable backend gets no requests, unless all backends have failed.
-const FAILED_FOR: Duration = Duration::from_secs(5);
+const FAILURE_COOLDOWN: Duration = Duration::from_secs(5);
 /// Maximum number of idle connections that a worker thread keeps to one backend.
 const IDLE_MAX: usize = 256;
 /// Time for which an idle connection may be reused. It is shorter than most servers' idle timeout, so that a request
 /// does not race with the server's close.
-const IDLE_FOR: Duration = Duration::from_millis(1900);
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// Idle time and interval of the TCP keepalive probes that detect a node that has lost power.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
 const PROBES: u32 = 3;
@@ -39,13 +39,13 @@ const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
 pub(crate) type InUse = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum Upstream {
     Task(TaskId, SocketAddr),
     Node(SocketAddr),
 }
 
 pub(crate) struct Backend {
-    pub(crate) place: Place,
+    pub(crate) place: Upstream,
     pub(crate) process: Process,
     /// TLS client configurations for HTTP/1.1 and HTTP/2 connections to a node.
     tls: [Arc<ClientConfig>; 2],
@@ -92,8 +92,8 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Backend {
-    pub(crate) fn new(place: Place, process: Process, tls: [Arc<ClientConfig>; 2], in_use: InUse) -> Self {
-        if let Place::Task(task, _) = &place {
+    pub(crate) fn new(place: Upstream, process: Process, tls: [Arc<ClientConfig>; 2], in_use: InUse) -> Self {
+        if let Upstream::Task(task, _) = &place {
             in_use.send_modify(|in_use| *in_use.entry(task.clone()).or_default() += 1);
         }
         Self {
@@ -111,7 +111,7 @@ impl Backend {
     }
 
     pub(crate) fn has_failed(&self) -> bool {
-        self.failed_at.read().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILED_FOR)
+        self.failed_at.read().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILURE_COOLDOWN)
     }
 
     /// Sends a request over HTTP/1.1, or over HTTP/2 if `is_grpc` is set.
@@ -159,7 +159,7 @@ impl Backend {
 
     fn take_idle(&self) -> Option<http1::SendRequest<Upload>> {
         let idle = &mut self.pool().idle;
-        let stale = idle.partition_point(|(_, since)| since.elapsed() >= IDLE_FOR);
+        let stale = idle.partition_point(|(_, since)| since.elapsed() >= POOL_IDLE_TIMEOUT);
         idle.drain(..stale);
         // A connection that is not ready is either closed or has not yet finished its last response.
         let at = idle.iter().rposition(|(connection, _)| connection.is_ready())?;
@@ -183,32 +183,32 @@ impl Backend {
 
     async fn connect(&self, is_http2: bool) -> io::Result<TokioIo<Box<dyn Stream>>> {
         let connected = async {
-            let (Place::Task(_, address) | Place::Node(address)) = self.place;
+            let (Upstream::Task(_, address) | Upstream::Node(address)) = self.place;
             self.check_alive()?;
             let stream = TcpStream::connect(address).await?;
             // A task's address is released only after its process exits. If the process is still alive, this connection
             // goes to the right task.
             self.check_alive()?;
             stream.set_nodelay(true)?;
-            if matches!(self.place, Place::Task(..)) {
+            if matches!(self.place, Upstream::Task(..)) {
                 return Ok(Box::new(stream) as Box<dyn Stream>);
             }
-            watch_node(&stream)?;
+            enable_keepalive(&stream)?;
             let name = ServerName::try_from(PEER_NAME).map_err(io::Error::other)?;
             let connector = TlsConnector::from(self.tls[usize::from(is_http2)].clone());
             io::Result::Ok(Box::new(connector.connect(name, stream).await?))
         };
-        Ok(TokioIo::new(tokio::time::timeout(CONNECT_MAX, connected).await??))
+        Ok(TokioIo::new(tokio::time::timeout(CONNECT_TIMEOUT, connected).await??))
     }
 
     fn check_alive(&self) -> io::Result<()> {
-        if self.process.check_ended() { Err(io::Error::other("its task has ended")) } else { Ok(()) }
+        if self.process.check_exited() { Err(io::Error::other("its task has ended")) } else { Ok(()) }
     }
 }
 
 /// Enables TCP keepalive and a user timeout, so that the kernel closes the connection within seconds if the other node
 /// disappears.
-fn watch_node(stream: &TcpStream) -> rustix::io::Result<()> {
+fn enable_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
     use rustix::net::sockopt;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, PROBE_AFTER)?;
@@ -219,7 +219,7 @@ fn watch_node(stream: &TcpStream) -> rustix::io::Result<()> {
 
 impl Drop for Backend {
     fn drop(&mut self) {
-        if let Place::Task(task, _) = &self.place {
+        if let Upstream::Task(task, _) = &self.place {
             self.in_use.send_modify(|in_use| {
                 in_use.get_mut(task).into_iter().for_each(|count| *count -= 1);
                 in_use.retain(|_, count| *count > 0);

@@ -1,10 +1,10 @@
 //! Handles one request. Port 80 is answered directly, and port 443 is forwarded to a backend.
 
-use crate::backend::{Backend, Lease, Place};
+use crate::backend::{Backend, Lease, Upstream};
 use crate::body::{Download, Meter, Upload};
 use crate::counts::Counts;
-use crate::headers::{self, Caller, Facts, HOPS};
-use crate::path::Miss;
+use crate::headers::{self, Caller, HOPS, RequestInfo};
+use crate::path::RouteError;
 use crate::state::State;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -25,40 +25,40 @@ const TASK_WAIT_MAX: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: usize = 4;
 const TOKEN_LENGTH_MAX: usize = 256;
 
-pub(crate) type Answer = Response<Either<Download<Lease>, Full<Bytes>>>;
+pub(crate) type ProxyResponse = Response<Either<Download<Lease>, Full<Bytes>>>;
 
 /// An error response that the proxy generates itself: a status and an explanation.
-type Refusal = (StatusCode, &'static str);
+type ProxyError = (StatusCode, &'static str);
 
-const MALFORMED: Refusal = (StatusCode::BAD_REQUEST, "the request names no single host, or no path");
-const NO_ROUTE: Refusal = (StatusCode::NOT_FOUND, "no service has this host name and path");
-const AMBIGUOUS: Refusal =
+const MALFORMED: ProxyError = (StatusCode::BAD_REQUEST, "the request names no single host, or no path");
+const NO_ROUTE: ProxyError = (StatusCode::NOT_FOUND, "no service has this host name and path");
+const AMBIGUOUS: ProxyError =
     (StatusCode::BAD_REQUEST, "the path has an encoded dot segment or separator that could leave its route");
-const TOO_LARGE: Refusal = (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than this service takes");
-const NO_TASK: Refusal = (StatusCode::SERVICE_UNAVAILABLE, "no task of this service is running");
-const NO_ANSWER: Refusal = (StatusCode::BAD_GATEWAY, "the service gave no answer");
-const TOO_SLOW: Refusal = (StatusCode::GATEWAY_TIMEOUT, "the service did not answer in time");
+const TOO_LARGE: ProxyError = (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than this service takes");
+const NO_TASK: ProxyError = (StatusCode::SERVICE_UNAVAILABLE, "no task of this service is running");
+const NO_ANSWER: ProxyError = (StatusCode::BAD_GATEWAY, "the service gave no answer");
+const TOO_SLOW: ProxyError = (StatusCode::GATEWAY_TIMEOUT, "the service did not answer in time");
 
-fn text(status: StatusCode, text: String) -> Answer {
+fn text(status: StatusCode, text: String) -> ProxyResponse {
     let mut answer = Response::new(Either::Right(Full::from(text)));
     *answer.status_mut() = status;
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     answer
 }
 
-fn refuse((status, reason): Refusal) -> Answer {
+fn refuse((status, reason): ProxyError) -> ProxyResponse {
     text(status, format!("{status}: {reason}\n"))
 }
 
-fn missed(miss: Miss) -> Refusal {
+fn routing_error(miss: RouteError) -> ProxyError {
     match miss {
-        Miss::NoRoute => NO_ROUTE,
-        Miss::Ambiguous => AMBIGUOUS,
+        RouteError::NoRoute => NO_ROUTE,
+        RouteError::Ambiguous => AMBIGUOUS,
     }
 }
 
 /// Handles plain HTTP: answers ACME challenges and redirects everything else to HTTPS.
-pub(crate) fn plain(state: &State, request: Request<Incoming>) -> Answer {
+pub(crate) fn handle_http(state: &State, request: Request<Incoming>) -> ProxyResponse {
     let (head, _) = request.into_parts();
     let Some(host) = headers::authority(&head).map(|authority| headers::host_name(authority.host())) else {
         return refuse(MALFORMED);
@@ -81,8 +81,9 @@ pub(crate) fn plain(state: &State, request: Request<Incoming>) -> Answer {
     answer
 }
 
-pub(crate) async fn secure(state: &State, caller: Caller, request: Request<Incoming>) -> Answer {
-    let (began, mut counts) = (Instant::now(), None);
+pub(crate) async fn handle_https(state: &State, caller: Caller, request: Request<Incoming>) -> ProxyResponse {
+    let began = Instant::now();
+    let mut counts = None;
     let answer = forward(state, caller, request, &mut counts).await.unwrap_or_else(refuse);
     // A request from a peer was already counted by the first proxy.
     if let Some(counts) = counts.filter(|_| !caller.is_peer) {
@@ -97,7 +98,7 @@ async fn forward(
     caller: Caller,
     request: Request<Incoming>,
     counts: &mut Option<Arc<Counts>>,
-) -> Result<Answer, Refusal> {
+) -> Result<ProxyResponse, ProxyError> {
     let (mut head, body) = request.into_parts();
     let mut upload = Upload::new(body);
     let authority = headers::authority(&head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
@@ -106,7 +107,7 @@ async fn forward(
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
     let (bytes_max, silence_max) = {
         let table = state.table().ok_or(NO_ROUTE)?;
-        let (routed, path) = table.route(&host, head.uri.path()).map_err(missed)?;
+        let (routed, path) = table.route(&host, head.uri.path()).map_err(routing_error)?;
         if let Cow::Owned(path) = path {
             head.uri = headers::with_path(&head.uri, path).ok_or(MALFORMED)?;
         }
@@ -125,7 +126,8 @@ async fn forward(
     // Pin the future here. Otherwise each function that takes it would store and copy its several kilobytes again.
     let sent = pin!(send(state, &host, &facts, Request::from_parts(head, upload), is_repeatable));
     // A gRPC stream may be idle for hours, and its client sets its own deadlines.
-    let answered = if facts.is_grpc { sent.await } else { unless_silent(silence_max, meter.as_deref(), sent).await };
+    let answered =
+        if facts.is_grpc { sent.await } else { with_idle_timeout(silence_max, meter.as_deref(), sent).await };
     let (mut response, lease) =
         answered.map_err(|refusal| if meter.is_some_and(|meter| meter.is_over()) { TOO_LARGE } else { refusal })?;
     let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
@@ -134,7 +136,8 @@ async fn forward(
     if !is_switch {
         return Ok(response.map(|body| Either::Left(Download { body, _held: lease })));
     }
-    let (client, backend) = (upgrade.ok_or(NO_ANSWER)?, hyper::upgrade::on(&mut response));
+    let client = upgrade.ok_or(NO_ANSWER)?;
+    let backend = hyper::upgrade::on(&mut response);
     state.connections.spawn(async move {
         let _lease = lease;
         if let Ok((client, backend)) = tokio::try_join!(client, backend) {
@@ -146,11 +149,11 @@ async fn forward(
 }
 
 /// Waits for a response, and times out after `silence_max` passes without progress on the request body.
-async fn unless_silent<T>(
+async fn with_idle_timeout<T>(
     silence_max: Duration,
     meter: Option<&Meter>,
-    mut answer: Pin<&mut impl Future<Output = Result<T, Refusal>>>,
-) -> Result<T, Refusal> {
+    mut answer: Pin<&mut impl Future<Output = Result<T, ProxyError>>>,
+) -> Result<T, ProxyError> {
     let mut passed = 0;
     loop {
         if let Ok(answer) = timeout(silence_max, &mut answer).await {
@@ -166,18 +169,18 @@ async fn unless_silent<T>(
 async fn send(
     state: &State,
     host: &str,
-    facts: &Facts,
+    facts: &RequestInfo,
     mut request: Request<Upload>,
     is_repeatable: bool,
-) -> Result<(Response<Incoming>, Lease), Refusal> {
+) -> Result<(Response<Incoming>, Lease), ProxyError> {
     let mut tried = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
         let uri = request.uri().clone();
         let backend = choose(state, (host, uri.path()), facts, &tried).await?;
         let place = backend.place.clone();
         match place {
-            Place::Node(_) => request.headers_mut().insert(HOPS, u16::from(facts.hops + 1).into()),
-            Place::Task(..) => request.headers_mut().remove(HOPS),
+            Upstream::Node(_) => request.headers_mut().insert(HOPS, u16::from(facts.hops + 1).into()),
+            Upstream::Task(..) => request.headers_mut().remove(HOPS),
         };
         let again = is_repeatable.then(|| (request.method().clone(), request.version(), request.headers().clone()));
         let failure = match backend.clone().send(request, facts.is_grpc).await {
@@ -186,11 +189,13 @@ async fn send(
         };
         tracing::debug!(host, ?place, reason = failure.reason, "a backend gave no answer");
         // A task that has exited is never chosen again, and the request may wait for its replacement.
-        tried.extend((!failure.was_reused && !backend.process.check_ended()).then_some(place));
+        tried.extend((!failure.was_reused && !backend.process.check_exited()).then_some(place));
         let repeated = again.map(|(method, version, headers)| {
             let mut request = Request::new(Upload::default());
-            (*request.method_mut(), *request.uri_mut()) = (method, uri);
-            (*request.version_mut(), *request.headers_mut()) = (version, headers);
+            *request.method_mut() = method;
+            *request.uri_mut() = uri;
+            *request.version_mut() = version;
+            *request.headers_mut() = headers;
             request
         });
         request = failure.unsent.or(repeated).ok_or(NO_ANSWER)?;
@@ -201,12 +206,12 @@ async fn send(
 async fn choose(
     state: &State,
     (host, path): (&str, &str),
-    facts: &Facts,
-    tried: &[Place],
-) -> Result<Arc<Backend>, Refusal> {
+    facts: &RequestInfo,
+    tried: &[Upstream],
+) -> Result<Arc<Backend>, ProxyError> {
     let look = || {
         let table = state.table().ok_or(NO_ROUTE)?;
-        match table.route(host, path).map_err(missed)? {
+        match table.route(host, path).map_err(routing_error)? {
             (routed, sent) if sent == path => Ok(routed.choose(facts.client, facts.hops, tried)),
             // The host's routes have changed since the path was normalized for them.
             _ => Err(AMBIGUOUS),
@@ -217,7 +222,8 @@ async fn choose(
         None if !tried.is_empty() => return Err(NO_ANSWER),
         None => {}
     }
-    let (mut changes, until) = (state.table.subscribe(), Instant::now() + TASK_WAIT_MAX);
+    let mut changes = state.table.subscribe();
+    let until = Instant::now() + TASK_WAIT_MAX;
     loop {
         if let Some(backend) = look()? {
             return Ok(backend);

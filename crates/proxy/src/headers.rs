@@ -23,7 +23,7 @@ pub(crate) struct Caller {
 
 /// The properties of a request that determine its routing.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Facts {
+pub(crate) struct RequestInfo {
     pub(crate) client: IpAddr,
     pub(crate) hops: u8,
     pub(crate) is_grpc: bool,
@@ -45,7 +45,7 @@ pub(crate) fn host_name(host: &str) -> String {
 
 /// Rewrites a request head for the backend. Forwarding headers set by the client are replaced, so it cannot spoof its
 /// address.
-pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) -> Option<Facts> {
+pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) -> Option<RequestInfo> {
     let headers = &mut head.headers;
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let kind = text(header::CONTENT_TYPE).unwrap_or_default();
@@ -61,7 +61,7 @@ pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) ->
     };
     remove_hop_by_hop(headers, is_upgrade);
     let host = HeaderValue::from_str(authority.as_str()).ok()?;
-    let claims: Vec<HeaderName> = headers.keys().filter(|name| is_claim(name.as_str())).cloned().collect();
+    let claims: Vec<HeaderName> = headers.keys().filter(|name| is_forwarding_header(name.as_str())).cloned().collect();
     claims.into_iter().for_each(|name| drop(headers.remove(name)));
     let address = HeaderValue::from_str(&client.to_string()).ok()?;
     headers.insert(FORWARDED_FOR, address.clone());
@@ -76,9 +76,10 @@ pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) ->
     } else {
         headers.insert(header::HOST, host);
         join_cookies(headers)?;
-        (head.uri, head.version) = (path.into(), Version::HTTP_11);
+        head.uri = path.into();
+        head.version = Version::HTTP_11;
     }
-    Some(Facts { client, hops, is_grpc, is_upgrade })
+    Some(RequestInfo { client, hops, is_grpc, is_upgrade })
 }
 
 /// Returns `uri` with a new path and the same query.
@@ -91,7 +92,7 @@ pub(crate) fn with_path(uri: &Uri, mut path: String) -> Option<Uri> {
 
 /// Returns whether `name` is a forwarding header that only a proxy may set. `_` matches `-`, because CGI-style servers
 /// treat them alike.
-fn is_claim(name: &str) -> bool {
+fn is_forwarding_header(name: &str) -> bool {
     let begins = |start: &str| {
         name.len() >= start.len()
             && name.bytes().zip(start.bytes()).all(|(own, wanted)| own == wanted || (own, wanted) == (b'_', b'-'))
@@ -136,7 +137,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
 mod tests {
     use super::*;
 
-    fn rewritten(version: Version, given: &[(&str, &str)], is_peer: bool) -> Option<(Facts, Vec<String>)> {
+    fn rewritten(version: Version, given: &[(&str, &str)], is_peer: bool) -> Option<(RequestInfo, Vec<String>)> {
         let request = given
             .iter()
             .fold(http::Request::get("/a?b").version(version), |request, (name, value)| request.header(*name, *value));
@@ -164,7 +165,10 @@ mod tests {
             ("cookie", "b=2"),
         ];
         let (facts, lines) = rewritten(Version::HTTP_11, &given, false).unwrap();
-        assert_eq!(facts, Facts { client: "192.0.2.7".parse().unwrap(), hops: 0, is_grpc: false, is_upgrade: false });
+        assert_eq!(
+            facts,
+            RequestInfo { client: "192.0.2.7".parse().unwrap(), hops: 0, is_grpc: false, is_upgrade: false }
+        );
         let expected = [
             "cookie: a=1; b=2",
             "host: app.example",

@@ -32,9 +32,9 @@ use tokio::net::{UnixListener, UnixStream};
 pub const READY: &str = "ready";
 const NOBODY: u32 = 65_534;
 /// Time that in-flight requests get to finish when the proxy shuts down.
-const RETIRE_MAX: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the first routing table. A proxy that gets none was orphaned by a daemon that died while starting it.
-const FIRST_TABLE_MAX: Duration = Duration::from_secs(60);
+const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the proxy until the agent shuts it down. With `replaces`, it shares the ports with the old proxy that it is
 /// about to replace.
@@ -49,13 +49,13 @@ pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
     let workers = workers::Workers::start()?;
     workers::runtime()?.block_on(async {
         let state = Arc::new(State::default());
-        tokio::spawn(obey(state.clone(), UnixListener::from_std(control)?));
+        tokio::spawn(serve_control(state.clone(), UnixListener::from_std(control)?));
         // Until the first table arrives, clients wait in the kernel's listen backlog.
         let mut table = state.table.subscribe();
-        drop(tokio::time::timeout(FIRST_TABLE_MAX, table.wait_for(Option::is_some)).await?);
+        drop(tokio::time::timeout(FIRST_TABLE_TIMEOUT, table.wait_for(Option::is_some)).await?);
         tokio::try_join!(listen::serve(&state, &workers, http, false), listen::serve(&state, &workers, https, true))?;
         state.connections.close();
-        let _late = tokio::time::timeout(RETIRE_MAX, state.connections.wait()).await;
+        let _late = tokio::time::timeout(DRAIN_TIMEOUT, state.connections.wait()).await;
         Ok(())
     })
 }
@@ -65,7 +65,8 @@ fn prepare(
     socket: &Path,
     replaces: bool,
 ) -> io::Result<(std::net::TcpListener, std::net::TcpListener, std::os::unix::net::UnixListener)> {
-    let (http, https) = (listen::bind(HTTP_PORT, replaces)?, listen::bind(HTTPS_PORT, replaces)?);
+    let http = listen::bind(HTTP_PORT, replaces)?;
+    let https = listen::bind(HTTPS_PORT, replaces)?;
     // Remove the previous proxy's socket file.
     let _ = std::fs::remove_file(socket);
     let control = std::os::unix::net::UnixListener::bind(socket)?;
@@ -80,16 +81,16 @@ fn prepare(
 }
 
 /// Accepts control connections, from successive agents and from clients that only read the first status.
-async fn obey(state: Arc<State>, control: UnixListener) {
+async fn serve_control(state: Arc<State>, control: UnixListener) {
     loop {
         match control.accept().await {
-            Ok((agent, _)) => drop(tokio::spawn(converse(state.clone(), agent))),
+            Ok((agent, _)) => drop(tokio::spawn(handle_control_connection(state.clone(), agent))),
             Err(_) => tokio::time::sleep(listen::ACCEPT_PAUSE).await,
         }
     }
 }
 
-async fn converse(state: Arc<State>, agent: UnixStream) -> io::Result<()> {
+async fn handle_control_connection(state: Arc<State>, agent: UnixStream) -> io::Result<()> {
     let (mut orders, mut reports) = agent.into_split();
     let obeying = async {
         loop {

@@ -1,6 +1,6 @@
 //! Accepts connections and serves TLS and HTTP on them.
 
-use crate::forward::{self, Answer};
+use crate::forward::{self, ProxyResponse};
 use crate::headers::{Caller, host_name};
 use crate::state::State;
 use crate::table::ALPN_H2;
@@ -26,9 +26,9 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of open connections per port. Further clients wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 16_384;
 const BACKLOG: i32 = 4096;
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reading an HTTP/1.1 request head, and idle time after which any connection is shut down gracefully.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A client that reads nothing for this long is disconnected, which frees the backend connection that it holds.
 const STALLED_MAX_MS: u32 = 120_000;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -68,7 +68,8 @@ pub(crate) async fn serve(
     listener: std::net::TcpListener,
     is_tls: bool,
 ) -> io::Result<()> {
-    let (listener, places) = (TcpListener::from_std(listener)?, Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let listener = TcpListener::from_std(listener)?;
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let next = async { (places.clone().acquire_owned().await, listener.accept().await) };
         let (place, (stream, from)) = tokio::select! {
@@ -83,12 +84,13 @@ pub(crate) async fn serve(
             },
             () = state.retired.cancelled() => return Ok(()),
         };
-        let (shared, stream) = (state.clone(), stream.into_std());
+        let shared = state.clone();
+        let stream = stream.into_std();
         let connection = async move {
             let _place = place;
             let served = match stream.and_then(TcpStream::from_std) {
-                Ok(stream) if is_tls => Box::pin(secure(shared, stream, from.ip().to_canonical())).await,
-                Ok(stream) => Box::pin(plain(shared, stream)).await,
+                Ok(stream) if is_tls => Box::pin(handle_https(shared, stream, from.ip().to_canonical())).await,
+                Ok(stream) => Box::pin(handle_http(shared, stream)).await,
                 Err(error) => Err(error),
             };
             if let Err(error) = served {
@@ -101,16 +103,18 @@ pub(crate) async fn serve(
 
 fn http1() -> http1::Builder {
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(HEAD_BYTES_MAX);
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
     builder
 }
 
-async fn plain(state: Arc<State>, stream: TcpStream) -> io::Result<()> {
-    let service = service_fn(|request| std::future::ready(Ok::<Answer, Infallible>(forward::plain(&state, request))));
+async fn handle_http(state: Arc<State>, stream: TcpStream) -> io::Result<()> {
+    let service = service_fn(|request| {
+        std::future::ready(Ok::<ProxyResponse, Infallible>(forward::handle_http(&state, request)))
+    });
     http1().keep_alive(false).serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
 }
 
-async fn secure(state: Arc<State>, stream: TcpStream, address: IpAddr) -> io::Result<()> {
+async fn handle_https(state: Arc<State>, stream: TcpStream, address: IpAddr) -> io::Result<()> {
     let handshake = async {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
         let name = host_name(hello.client_hello().server_name().unwrap_or_default());
@@ -119,18 +123,19 @@ async fn secure(state: Arc<State>, stream: TcpStream, address: IpAddr) -> io::Re
             hello.into_stream(config.ok_or_else(|| io::Error::other("no service has that server name"))?).await?;
         io::Result::Ok((stream, Caller { address, is_peer: name == PEER_NAME }))
     };
-    let (stream, caller) = tokio::time::timeout(HANDSHAKE_MAX, Box::pin(handshake)).await??;
+    let (stream, caller) = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await??;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(ALPN_H2);
     let asked = Arc::new(AtomicBool::new(false));
-    let (shared, was_asked) = (state.clone(), asked.clone());
+    let shared = state.clone();
+    let was_asked = asked.clone();
     let service = service_fn(move |request| {
         asked.store(true, Ordering::Relaxed);
         let state = shared.clone();
-        Box::pin(async move { Ok::<Answer, Infallible>(forward::secure(&state, caller, request).await) })
+        Box::pin(async move { Ok::<ProxyResponse, Infallible>(forward::handle_https(&state, caller, request).await) })
     });
     if is_http2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_MAX).max_concurrent_streams(STREAMS_MAX);
+        builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_TIMEOUT).max_concurrent_streams(STREAMS_MAX);
         builder.max_header_list_size(HEAD_BYTES_MAX as u32);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         Box::pin(drive(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
@@ -152,7 +157,7 @@ async fn drive<C: Future<Output = hyper::Result<()>>>(
     let is_over = async {
         // Give a new client time to send its request, even if the proxy is shutting down.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        while state.retired.run_until_cancelled(tokio::time::sleep(IDLE_MAX)).await.is_some()
+        while state.retired.run_until_cancelled(tokio::time::sleep(IDLE_TIMEOUT)).await.is_some()
             && was_asked.swap(false, Ordering::Relaxed)
         {}
     };

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 const DECODINGS_MAX: usize = 4;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Miss {
+pub(crate) enum RouteError {
     NoRoute,
     /// Servers disagree on whether the path belongs to its route.
     Ambiguous,
@@ -21,26 +21,26 @@ pub(crate) enum Miss {
 pub(crate) fn resolve<'a, 'p>(
     routes: &(impl Iterator<Item = &'a Route> + Clone),
     path: &'p str,
-) -> Result<(usize, Cow<'p, str>), Miss> {
+) -> Result<(usize, Cow<'p, str>), RouteError> {
     let position = |path: &str| routes.clone().position(|route| route.covers(path));
     // A service that owns the whole host may interpret its paths in any way.
     if routes.clone().all(|route| route.path.is_empty()) || !path.starts_with('/') {
-        return Ok((position(path).ok_or(Miss::NoRoute)?, path.into()));
+        return Ok((position(path).ok_or(RouteError::NoRoute)?, path.into()));
     }
     let mut normal = normalise_escapes(path);
     let has_dots = normal.split('/').any(is_dot_segment);
     if has_dots {
         normal = remove_dot_segments(&normal).into();
     }
-    let chosen = position(&normal).ok_or(Miss::NoRoute)?;
+    let chosen = position(&normal).ok_or(RouteError::NoRoute)?;
     if normal.contains(['%', '\\', ';']) {
-        let lenient = read_leniently(&normal).filter(|read| !read.split('/').any(is_dot_segment));
-        let lenient = lenient.ok_or(Miss::Ambiguous)?;
+        let lenient = lenient_interpretation(&normal).filter(|read| !read.split('/').any(is_dot_segment));
+        let lenient = lenient.ok_or(RouteError::Ambiguous)?;
         let covers = |route: &Route| {
-            read_leniently(&route.path).is_some_and(|path| Route { path, ..Route::default() }.covers(&lenient))
+            lenient_interpretation(&route.path).is_some_and(|path| Route { path, ..Route::default() }.covers(&lenient))
         };
         if routes.clone().position(covers) != Some(chosen) {
-            return Err(Miss::Ambiguous);
+            return Err(RouteError::Ambiguous);
         }
     }
     Ok((chosen, if has_dots || position(path) != Some(chosen) { normal } else { path.into() }))
@@ -62,7 +62,7 @@ fn remove_dot_segments(path: &str) -> String {
 
 /// Returns a path as the most lenient servers interpret it: fully decoded, with backslashes as separators, and without
 /// segment parameters (`..;x`) or trailing whitespace. Returns `None` if it has too many layers of encoding.
-fn read_leniently(path: &str) -> Option<String> {
+fn lenient_interpretation(path: &str) -> Option<String> {
     let mut bytes = path.as_bytes().to_vec();
     for _ in 0..=DECODINGS_MAX {
         let decoded = decode(&bytes);
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     /// Returns the path of the chosen route and the path that is sent to the task.
-    fn routed(routes: &[&str], path: &str) -> Result<(String, String), Miss> {
+    fn routed(routes: &[&str], path: &str) -> Result<(String, String), RouteError> {
         let routes: Vec<Route> = routes.iter().map(|path| Route::parse(&format!("a.test{path}:80")).unwrap()).collect();
         resolve(&routes.iter(), path).map(|(at, sent)| (routes[at].path.clone(), sent.into_owned()))
     }
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn no_spelling_leads_out_of_a_route() {
         for path in ["/public/../admin", "/public/%2e%2E/admin", "/public/.%2e", "/public/a/../../b", "//public", "*"] {
-            assert_eq!(routed(&["/public"], path), Err(Miss::NoRoute), "{path}");
+            assert_eq!(routed(&["/public"], path), Err(RouteError::NoRoute), "{path}");
         }
         for rest in [
             "..%2fadmin",
@@ -116,7 +116,7 @@ mod tests {
             "a%2f..%2f..%2fadmin",
             "%25252525252e",
         ] {
-            assert_eq!(routed(&["/public"], &format!("/public/{rest}")), Err(Miss::Ambiguous), "{rest}");
+            assert_eq!(routed(&["/public"], &format!("/public/{rest}")), Err(RouteError::Ambiguous), "{rest}");
         }
     }
 
@@ -127,7 +127,7 @@ mod tests {
             assert_eq!(routed(&routes, path), Ok(("/admin".into(), "/admin/x".into())), "{path}");
         }
         for path in ["/admin%2fx", "/admin;a/x", "/admin\\x", "/%2561dmin", "/.;/admin"] {
-            assert_eq!(routed(&routes, path), Err(Miss::Ambiguous), "{path}");
+            assert_eq!(routed(&routes, path), Err(RouteError::Ambiguous), "{path}");
         }
         assert_eq!(routed(&routes, "/admin/.."), Ok((String::new(), "/".into())));
     }

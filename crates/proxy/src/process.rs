@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Default)]
 pub(crate) struct Process {
     pidfd: Option<OwnedFd>,
-    has_ended: AtomicBool,
+    has_exited: AtomicBool,
 }
 
 impl Process {
@@ -19,8 +19,8 @@ impl Process {
     pub(crate) fn watch(pid: u32) -> Self {
         let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Self::default() };
         match pidfd_open(raw, PidfdFlags::empty()) {
-            Ok(pidfd) => Self { pidfd: Some(pidfd), has_ended: false.into() },
-            Err(Errno::SRCH) => Self { pidfd: None, has_ended: true.into() },
+            Ok(pidfd) => Self { pidfd: Some(pidfd), has_exited: false.into() },
+            Err(Errno::SRCH) => Self { pidfd: None, has_exited: true.into() },
             Err(error) => {
                 tracing::warn!(pid, %error, "cannot watch a task's process: it gets requests until the agent removes it");
                 Self::default()
@@ -29,18 +29,18 @@ impl Process {
     }
 
     /// Polls the pidfd and returns whether the process has exited.
-    pub(crate) fn check_ended(&self) -> bool {
+    pub(crate) fn check_exited(&self) -> bool {
         if let Some(pidfd) = &self.pidfd
             && poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
         {
-            self.has_ended.store(true, Ordering::Relaxed);
+            self.has_exited.store(true, Ordering::Relaxed);
         }
-        self.has_ended()
+        self.has_exited()
     }
 
     /// Returns whether the process had exited at the last check.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::Relaxed)
+    pub(crate) fn has_exited(&self) -> bool {
+        self.has_exited.load(Ordering::Relaxed)
     }
 }
 
@@ -53,9 +53,9 @@ mod tests {
     fn the_end_of_a_process_is_seen_also_when_it_came_before_the_watch() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         let process = Process::watch(child.id());
-        assert!(!process.check_ended());
+        assert!(!process.check_exited());
         child.wait().unwrap();
-        assert!(process.check_ended() && Process::watch(child.id()).has_ended());
-        assert!(!Process::watch(0).check_ended());
+        assert!(process.check_exited() && Process::watch(child.id()).has_exited());
+        assert!(!Process::watch(0).check_exited());
     }
 }

@@ -1,15 +1,15 @@
 //! The proxy's routing table: routes and certificates, indexed for lookup by requests.
 
-use crate::backend::{Backend, InUse, Place};
+use crate::backend::{Backend, InUse, Upstream};
 use crate::counts::Counts;
-use crate::path::{self, Miss};
+use crate::path::{self, RouteError};
 use crate::process::Process;
 use rustls::{ClientConfig, ServerConfig};
 use siphasher::sip::SipHasher13;
 use skep_model::Result;
 use skep_model::cluster::SecretBytes;
 use skep_model::https::{HTTPS_PORT, PEER_NAME, PEER_SECRET, ProxyTable, Site, normalise_escapes};
-use skep_tls::{Own, Trust};
+use skep_tls::{TlsIdentity, Trust};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
@@ -22,11 +22,11 @@ const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 pub(crate) struct Table {
     /// The routes of each host, longest path first.
-    routes: HashMap<String, Vec<Routed>>,
+    routes: HashMap<String, Vec<RouteEntry>>,
     /// The TLS configuration of each host, with the PEM that it was built from. It holds the cache for TLS session
     /// resumption.
     servers: HashMap<String, (SecretBytes, Arc<ServerConfig>)>,
-    backends: BTreeMap<Place, Arc<Backend>>,
+    backends: BTreeMap<Upstream, Arc<Backend>>,
     peers: Arc<Peers>,
     pub(crate) thumbprint: String,
     /// Request counters by service name.
@@ -43,7 +43,7 @@ struct Peers {
     fallback: Arc<ServerConfig>,
 }
 
-pub(crate) struct Routed {
+pub(crate) struct RouteEntry {
     pub(crate) site: Site,
     pub(crate) counts: Arc<Counts>,
     /// One entry per task, so a remote node's proxy appears once for each of its tasks.
@@ -53,7 +53,7 @@ pub(crate) struct Routed {
 
 fn server(pem: &SecretBytes, source: &str, only_peers: bool) -> Result<Arc<ServerConfig>> {
     let clients = only_peers.then(|| skep_tls::parse_certificates(&pem.0, source)).transpose()?;
-    let mut config = skep_tls::server(Own::parse(&pem.0, &pem.0, source)?, clients)?;
+    let mut config = skep_tls::server(TlsIdentity::parse(&pem.0, &pem.0, source)?, clients)?;
     config.alpn_protocols = vec![ALPN_H2.to_vec(), ALPN_HTTP1.to_vec()];
     Ok(Arc::new(config))
 }
@@ -62,7 +62,7 @@ impl Peers {
     fn new(pem: SecretBytes) -> Result<Self> {
         let client = |protocol: &[u8]| -> Result<_> {
             let trust = Trust::These(skep_tls::parse_certificates(&pem.0, PEER_SECRET)?);
-            let mut config = skep_tls::client(trust, Some(Own::parse(&pem.0, &pem.0, PEER_SECRET)?))?;
+            let mut config = skep_tls::client(trust, Some(TlsIdentity::parse(&pem.0, &pem.0, PEER_SECRET)?))?;
             config.alpn_protocols = vec![protocol.to_vec()];
             Ok(Arc::new(config))
         };
@@ -79,7 +79,8 @@ impl Table {
             Some(before) => before.peers.clone(),
             None => Arc::new(Peers::new(given.peer)?),
         };
-        let (mut routes, mut backends) = (HashMap::<String, Vec<Routed>>::new(), BTreeMap::new());
+        let mut routes = HashMap::<String, Vec<RouteEntry>>::new();
+        let mut backends = BTreeMap::new();
         let mut counts = BTreeMap::<String, Arc<Counts>>::new();
         for mut site in given.sites {
             // A version 0.3 manager sends the path without normalizing it.
@@ -87,17 +88,18 @@ impl Table {
             let counted = || before.and_then(|before| before.counts.get(&site.service).cloned()).unwrap_or_default();
             let counts = counts.entry(site.service.clone()).or_insert_with(counted).clone();
             let places = std::mem::take(&mut site.tasks).into_iter().filter_map(|task| match task.container {
-                Some(_) => Some((Place::Task(task.task, SocketAddr::new(task.address?, site.route.port)), task.pid)),
-                None => Some((Place::Node(SocketAddr::new(task.address?, HTTPS_PORT)), 0)),
+                Some(_) => Some((Upstream::Task(task.task, SocketAddr::new(task.address?, site.route.port)), task.pid)),
+                None => Some((Upstream::Node(SocketAddr::new(task.address?, HTTPS_PORT)), 0)),
             });
-            let backend = |(place, pid): (Place, u32)| {
+            let backend = |(place, pid): (Upstream, u32)| {
                 let known = same_peers.and_then(|before| before.backends.get(&place)).cloned();
                 let new = || {
                     Arc::new(Backend::new(place.clone(), Process::watch(pid), peers.clients.clone(), in_use.clone()))
                 };
                 Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(new)))
             };
-            let routed = Routed { backends: places.map(backend).collect(), site, counts, turn: AtomicUsize::default() };
+            let routed =
+                RouteEntry { backends: places.map(backend).collect(), site, counts, turn: AtomicUsize::default() };
             routes.entry(routed.site.route.host.clone()).or_default().push(routed);
         }
         routes.values_mut().for_each(|routes| routes.sort_by_key(|routed| usize::MAX - routed.site.route.path.len()));
@@ -130,21 +132,21 @@ impl Table {
     }
 
     /// Returns the route of a request and the path to send to its task.
-    pub(crate) fn route<'p>(&self, host: &str, path: &'p str) -> Result<(&Routed, Cow<'p, str>), Miss> {
-        let routes = self.routes.get(host).ok_or(Miss::NoRoute)?;
+    pub(crate) fn route<'p>(&self, host: &str, path: &'p str) -> Result<(&RouteEntry, Cow<'p, str>), RouteError> {
+        let routes = self.routes.get(host).ok_or(RouteError::NoRoute)?;
         let (chosen, path) = path::resolve(&routes.iter().map(|routed| &routed.site.route), path)?;
         Ok((&routes[chosen], path))
     }
 }
 
-impl Routed {
+impl RouteEntry {
     /// Chooses a backend that is not in `tried` for a request that has passed through `hops` proxies.
     ///
     /// The first proxy balances across all tasks. The second picks a local task, and forwards the request once more
     /// only if it has none left. The third never forwards.
-    pub(crate) fn choose(&self, client: IpAddr, hops: u8, tried: &[Place]) -> Option<Arc<Backend>> {
-        let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place) && !backend.process.has_ended();
-        let is_own = |backend: &&Arc<Backend>| matches!(backend.place, Place::Task(..));
+    pub(crate) fn choose(&self, client: IpAddr, hops: u8, tried: &[Upstream]) -> Option<Arc<Backend>> {
+        let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place) && !backend.process.has_exited();
+        let is_own = |backend: &&Arc<Backend>| matches!(backend.place, Upstream::Task(..));
         let only_own = hops > 1 || (hops == 1 && self.backends.iter().filter(is_open).any(|backend| is_own(&backend)));
         let open = self.backends.iter().filter(is_open).filter(|backend| !only_own || is_own(backend));
         let all_fail = open.clone().all(|backend| backend.has_failed());

@@ -38,13 +38,13 @@ pub struct Settings {
     pub segment_bytes: usize,
     /// Maximum number of changes between two flushes. Together they must write less than one segment, including page
     /// splits and merges.
-    pub changes_a_flush: usize,
+    pub changes_per_flush: usize,
     /// Whether to reopen the database and continue after an error. Only suitable if records are independent, so that a
     /// later one may be written although an earlier one was not.
-    pub goes_on_after_errors: bool,
+    pub reopens_after_errors: bool,
     /// Fault injection for the simulation: acknowledges writes before they are durable.
     #[cfg(skep_simulated)]
-    pub answers_early: fn() -> bool,
+    pub acknowledges_early: fn() -> bool,
 }
 
 /// One change to a table, which is identified by its index in [`Settings::tables`].
@@ -81,19 +81,19 @@ impl View<'_> {
     }
 }
 
-type Plan = Box<dyn FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send>;
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
-type Look = Box<dyn FnOnce(&View<'_>) + Send>;
+type WriteFn = Box<dyn FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send>;
+type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
+type ReadFn = Box<dyn FnOnce(&View<'_>) + Send>;
 
 /// A request to the database's owner thread.
 enum Request {
     /// Applies the changes that `plan` returns, and calls `done` once they are durable.
     Write {
-        plan: Plan,
-        done: Option<Done>,
+        plan: WriteFn,
+        done: Option<WriteCallback>,
         _place: Option<OwnedSemaphorePermit>,
     },
-    Read(Look),
+    Read(ReadFn),
 }
 
 /// Handle to a database; cheap to clone. The files are closed once the last one is gone.
@@ -126,7 +126,7 @@ impl Records {
     pub async fn submit(
         &self,
         plan: impl FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send + 'static,
-        done: Option<Done>,
+        done: Option<WriteCallback>,
     ) {
         // The semaphore is never closed.
         let place = self.places.clone().acquire_owned().await.ok();

@@ -15,13 +15,13 @@ const MODE: u32 = 0o600;
 const KEY: &[u8] = b"\0batch";
 
 /// Tracks the batch sequence number of an open database.
-pub(crate) struct Mark {
+pub(crate) struct BatchSequence {
     file: File,
     table: sled::Tree,
     newest: u64,
 }
 
-impl Mark {
+impl BatchSequence {
     /// Compares the batch number in the table with the one in the file. Returns `None` if the latest batch is missing
     /// from the database.
     pub(crate) fn open(path: &Path, table: sled::Tree) -> io::Result<Option<Self>> {

@@ -1,7 +1,7 @@
 //! Opens sled's files, handling damage from a crash, a full disk or outside modification.
 
 use crate::Settings;
-use crate::mark::Mark;
+use crate::mark::BatchSequence;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// How long to wait for the database lock, which this process's previous handle may still hold.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(5);
-const FOLDER_MODE: u32 = 0o700;
+const DIRECTORY_MODE: u32 = 0o700;
 /// Maximum number of damaged databases kept next to the live one. More would indicate a different problem.
 const ASIDE_MAX: usize = 100;
 
@@ -34,7 +34,7 @@ pub(crate) struct Database {
     /// The database file, for `fdatasync`. sled flushes with `sync_file_range`, which survives a process crash but not
     /// a machine crash.
     pub(crate) file: File,
-    pub(crate) mark: Mark,
+    pub(crate) mark: BatchSequence,
 }
 
 impl Database {
@@ -47,7 +47,7 @@ impl Database {
             Ok(Ok((sled, tables))) => {
                 let file = File::open(path.join("db")).map_err(failed)?;
                 let last = tables.last().unwrap_or(&sled).clone();
-                match Mark::open(path, last).map_err(failed)? {
+                match BatchSequence::open(path, last).map_err(failed)? {
                     Some(mark) => return Ok(Self { sled, tables, file, mark }),
                     None => "it has lost what was written last".to_owned(),
                 }
@@ -93,9 +93,9 @@ fn open_tables(path: &Path, settings: &Settings) -> sled::Result<(sled::Db, Vec<
 /// Creates the directory, accessible only to root, and removes unfinished sled snapshots. sled would treat the newest
 /// one as complete, and the log it summarizes is still there.
 fn prepare(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)?;
-    std::fs::set_permissions(path, Permissions::from_mode(FOLDER_MODE))?;
-    mend_settings(path)?;
+    DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
+    std::fs::set_permissions(path, Permissions::from_mode(DIRECTORY_MODE))?;
+    remove_damaged_config(path)?;
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let name = entry.file_name();
@@ -125,7 +125,7 @@ pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
 
 /// Removes sled's `conf` file if it is damaged. sled then rewrites it from the caller's settings, whereas it would
 /// mistake a partly readable file for a different layout.
-fn mend_settings(path: &Path) -> io::Result<()> {
+fn remove_damaged_config(path: &Path) -> io::Result<()> {
     let file = path.join("conf");
     let text = match std::fs::read(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

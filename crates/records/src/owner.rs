@@ -8,7 +8,7 @@ mod runner;
 pub(crate) use runner::start;
 
 use crate::open::{Database, panic_text};
-use crate::{Change, Done, OpenError, Request, Settings, View, WRITES_MAX};
+use crate::{Change, OpenError, Request, Settings, View, WRITES_MAX, WriteCallback};
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,7 +28,7 @@ impl Owner {
     }
 
     /// Executes the requests in order. Returns the completion callbacks of the writes and the result to pass to them.
-    fn serve(&mut self, requests: &mut Vec<Request>) -> (Vec<Done>, io::Result<()>) {
+    fn serve(&mut self, requests: &mut Vec<Request>) -> (Vec<WriteCallback>, io::Result<()>) {
         let mut requests = VecDeque::from(std::mem::take(requests));
         let mut waiting = Vec::new();
         let outcome = match self.take_database() {
@@ -59,7 +59,7 @@ impl Owner {
     fn take_database(&mut self) -> io::Result<Database> {
         match self.database.take() {
             Some(database) => Ok(database),
-            None if self.settings.goes_on_after_errors => {
+            None if self.settings.reopens_after_errors => {
                 Database::open(&self.path, &self.settings).map_err(io::Error::other)
             }
             None => Err(crate::stopped()),
@@ -70,7 +70,7 @@ impl Owner {
         &self,
         database: &mut Database,
         requests: &mut VecDeque<Request>,
-        waiting: &mut Vec<Done>,
+        waiting: &mut Vec<WriteCallback>,
     ) -> io::Result<()> {
         let mut unflushed = 0;
         while let Some(request) = requests.pop_front() {
@@ -79,9 +79,9 @@ impl Owner {
                 Request::Write { plan, done, _place } => {
                     waiting.extend(done);
                     for change in plan(&View(database))? {
-                        make(database, change)?;
+                        apply_change(database, change)?;
                         unflushed += 1;
-                        if unflushed >= self.settings.changes_a_flush {
+                        if unflushed >= self.settings.changes_per_flush {
                             flush(database, self.settings.segment_bytes)?;
                             unflushed = 0;
                         }
@@ -99,7 +99,7 @@ impl Owner {
     }
 }
 
-fn make(database: &Database, change: Change) -> io::Result<()> {
+fn apply_change(database: &Database, change: Change) -> io::Result<()> {
     match change {
         Change::Put { table, key, value } => database.table(table)?.insert(key, value)?,
         Change::Remove { table, key } => database.table(table)?.remove(key)?,
@@ -115,7 +115,7 @@ fn flush(database: &Database, segment_bytes: usize) -> io::Result<()> {
     Ok(())
 }
 
-fn answer_all(waiting: Vec<Done>, outcome: &io::Result<()>) {
+fn notify_waiters(waiting: Vec<WriteCallback>, outcome: &io::Result<()>) {
     for done in waiting {
         done(outcome.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())));
     }

@@ -13,8 +13,8 @@ fn settings() -> Settings {
         tables: &["records", "meta"],
         cache_bytes: 1024 * 1024,
         segment_bytes: 256 * 1024,
-        changes_a_flush: 16,
-        goes_on_after_errors: false,
+        changes_per_flush: 16,
+        reopens_after_errors: false,
     }
 }
 
@@ -56,14 +56,16 @@ async fn a_change_sees_all_before_it() {
 /// sled truncates its file all the time, while hundreds of tasks write to the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn many_writers_and_a_log_that_is_truncated_never_stand_still() {
-    let (log_dir, tasks_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let log_dir = tempfile::tempdir().unwrap();
+    let tasks_dir = tempfile::tempdir().unwrap();
     let log = Records::open(log_dir.path(), settings()).unwrap();
-    let lonely = Settings { changes_a_flush: 1, goes_on_after_errors: true, segment_bytes: 512 * 1024, ..settings() };
+    let lonely = Settings { changes_per_flush: 1, reopens_after_errors: true, segment_bytes: 512 * 1024, ..settings() };
     let tasks = Records::open(tasks_dir.path(), lonely).unwrap();
     let written = Arc::new(AtomicUsize::new(0));
     let writers: Vec<_> = (0..200u32)
         .map(|number| {
-            let (tasks, written) = (tasks.clone(), written.clone());
+            let tasks = tasks.clone();
+            let written = written.clone();
             tokio::spawn(async move {
                 for round in 0..10u8 {
                     let record = put(number.to_be_bytes(), vec![round; 3000]);

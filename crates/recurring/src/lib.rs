@@ -9,33 +9,33 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Intervals between log lines about the same failure.
-const PAUSES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
+const LOG_INTERVALS: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// Maximum number of keys that a [`RecurringEach`] tracks. The least recently logged key is evicted.
-const THINGS_MAX: usize = 1024;
+const KEYS_MAX: usize = 1024;
 
 /// Rate limiter for the log lines of one operation that may fail repeatedly.
 #[derive(Debug, Default)]
-pub struct Recurring(Mutex<Telling>);
+pub struct Recurring(Mutex<LogState>);
 
 /// A separate [`Recurring`] log rate limiter for each key.
 #[derive(Debug)]
-pub struct RecurringEach<K>(Mutex<BTreeMap<K, Telling>>);
+pub struct RecurringEach<K>(Mutex<BTreeMap<K, LogState>>);
 
 /// The rate limiter's state for one operation.
 #[derive(Debug, Default)]
-struct Telling {
-    last: Option<Line>,
+struct LogState {
+    last: Option<LastLogLine>,
 }
 
 /// The most recent log line about a failure.
 #[derive(Debug)]
-struct Line {
+struct LastLogLine {
     at: Instant,
     /// Number of consecutive log lines before this one. Each doubles the interval.
     repeats: u32,
     reason: String,
     /// Number of failures suppressed since this line.
-    left_out: u64,
+    suppressed: u64,
     /// Whether the operation has succeeded since this line.
     works: bool,
 }
@@ -63,8 +63,8 @@ impl<K: Ord + Clone> RecurringEach<K> {
     /// See [`Recurring::failed`].
     pub fn failed(&self, thing: &K, reason: impl ToString, now: Instant) -> Option<u64> {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !things.contains_key(thing) && things.len() >= THINGS_MAX {
-            let told_at = |telling: &Telling| telling.last.as_ref().map(|line| line.at);
+        if !things.contains_key(thing) && things.len() >= KEYS_MAX {
+            let told_at = |telling: &LogState| telling.last.as_ref().map(|line| line.at);
             let oldest = things.iter().min_by_key(|(_, telling)| told_at(telling)).map(|(thing, _)| thing.clone());
             oldest.map(|oldest| things.remove(&oldest));
         }
@@ -74,25 +74,25 @@ impl<K: Ord + Clone> RecurringEach<K> {
     /// See [`Recurring::worked`].
     pub fn worked(&self, thing: &K) -> bool {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        things.get_mut(thing).is_some_and(Telling::worked)
+        things.get_mut(thing).is_some_and(LogState::worked)
     }
 }
 
-impl Telling {
+impl LogState {
     fn failed(&mut self, reason: String, now: Instant) -> Option<u64> {
         let Some(line) = &mut self.last else {
-            self.last = Some(Line { at: now, repeats: 0, reason, left_out: 0, works: false });
+            self.last = Some(LastLogLine { at: now, repeats: 0, reason, suppressed: 0, works: false });
             return Some(0);
         };
         let is_news = line.works || line.reason != reason;
         let repeats = if is_news { 0 } else { line.repeats };
-        if now.saturating_duration_since(line.at) < PAUSES.after(repeats) {
-            line.left_out += 1;
+        if now.saturating_duration_since(line.at) < LOG_INTERVALS.after(repeats) {
+            line.suppressed += 1;
             return None;
         }
-        let left_out = line.left_out;
-        *line = Line { at: now, repeats: repeats.saturating_add(1), reason, left_out: 0, works: false };
-        Some(left_out)
+        let suppressed = line.suppressed;
+        *line = LastLogLine { at: now, repeats: repeats.saturating_add(1), reason, suppressed: 0, works: false };
+        Some(suppressed)
     }
 
     fn worked(&mut self) -> bool {
@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn a_failure_is_told_at_once_and_then_ever_more_seldom() {
-        let (recurring, start) = (Recurring::default(), Instant::now());
+        let recurring = Recurring::default();
+        let start = Instant::now();
         let day = 24 * 3600;
         let told: Vec<u64> = (0..day)
             .filter(|second| recurring.failed("no route", start + Duration::from_secs(*second)).is_some())
@@ -118,7 +119,8 @@ mod tests {
 
     #[test]
     fn what_is_left_out_is_counted() {
-        let (recurring, start) = (Recurring::default(), Instant::now());
+        let recurring = Recurring::default();
+        let start = Instant::now();
         let check = |second: u64, reason: &str, expect: Option<u64>| {
             let got = recurring.failed(reason, start + Duration::from_secs(second));
             assert_eq!(got, expect, "{reason} at {second}");
@@ -136,7 +138,8 @@ mod tests {
 
     #[test]
     fn a_success_is_told_once_and_one_that_comes_and_goes_fills_no_log() {
-        let (recurring, start) = (Recurring::default(), Instant::now());
+        let recurring = Recurring::default();
+        let start = Instant::now();
         assert!(!recurring.worked(), "it never failed");
         let mut lines = 0;
         for second in 0..3600 {
@@ -149,7 +152,8 @@ mod tests {
 
     #[test]
     fn each_thing_is_told_and_any_number_takes_bounded_room() {
-        let (each, start) = (RecurringEach::default(), Instant::now());
+        let each = RecurringEach::default();
+        let start = Instant::now();
         assert_eq!(each.failed(&1, "a", start), Some(0));
         assert_eq!(each.failed(&2, "a", start), Some(0));
         assert_eq!(each.failed(&1, "a", start), None);
@@ -157,6 +161,6 @@ mod tests {
         for number in 0..10_000u32 {
             each.failed(&number, "a", start + Duration::from_millis(u64::from(number)));
         }
-        assert_eq!(each.0.lock().unwrap().len(), THINGS_MAX);
+        assert_eq!(each.0.lock().unwrap().len(), KEYS_MAX);
     }
 }

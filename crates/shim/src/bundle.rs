@@ -11,7 +11,7 @@ use crate::error::{LaunchError, ShimError};
 use crate::users::Users;
 use libcontainer::oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, Spec};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use skep_cgroup::{Hierarchy, Visit};
+use skep_cgroup::{Hierarchy, TemporaryMembership};
 use skep_monitor::write_json;
 use std::collections::BTreeSet;
 use std::fs::Permissions;
@@ -32,7 +32,7 @@ pub(crate) struct Bundle {
     /// Set if a user-supplied `/dev` is covered by a temporary mount: the working directory to enter after
     /// [`uncover_devices`]. It cannot be entered earlier, because it may be below `/dev`.
     pub(crate) covered: Option<PathBuf>,
-    visit: Visit,
+    visit: TemporaryMembership,
     groups: Option<PathBuf>,
 }
 
@@ -47,11 +47,11 @@ impl Bundle {
     ) -> Result<Self, LaunchError> {
         let group = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default();
         let hierarchies = Hierarchy::all();
-        let visit = Visit::begin(&hierarchies, &group).map_err(LaunchError::runtime)?;
+        let visit = TemporaryMembership::begin(&hierarchies, &group).map_err(LaunchError::runtime)?;
         let mut bundle = Self { path: run_dir.to_owned(), covered: None, visit, groups: None };
         let mut revised = spec.clone();
         if let Some(users) = users {
-            revise_for(users, &mut revised, run_dir)?;
+            apply_user_namespace(users, &mut revised, run_dir)?;
         }
         let version_1: Vec<Hierarchy> = hierarchies.into_iter().filter(Hierarchy::is_version_1).collect();
         if let Some(mounts) = revised.mounts_mut()
@@ -59,13 +59,13 @@ impl Bundle {
             && !version_1.is_empty()
         {
             let tree = users.map_or(run_dir, Users::place).join(GROUPS);
-            make_groups(&tree, &version_1, &group, wanted.options().as_deref().unwrap_or_default())
+            mount_cgroup_tree(&tree, &version_1, &group, wanted.options().as_deref().unwrap_or_default())
                 .map_err(ShimError::at("mount control groups"))
                 .map_err(LaunchError::runtime)?;
             *wanted = bind_of_tree(&tree, wanted)?;
             bundle.groups = Some(tree);
         }
-        if brings_devices(spec) {
+        if has_dev_bind_mount(spec) {
             bundle.covered = Some(cover_devices(&mut revised)?);
         }
         if let Some(process) = revised.process_mut() {
@@ -92,7 +92,7 @@ impl Bundle {
 
 /// Revises the spec so that libcontainer joins the container's user namespace and uses paths that the remapped users
 /// can access.
-fn revise_for(users: &Users, revised: &mut Spec, run_dir: &Path) -> Result<(), LaunchError> {
+fn apply_user_namespace(users: &Users, revised: &mut Spec, run_dir: &Path) -> Result<(), LaunchError> {
     for mount in revised.mounts_mut().iter_mut().flatten() {
         let is_bind = mount.typ().as_deref() == Some("bind");
         if let Some(source) = mount.source().clone().filter(|_| is_bind) {
@@ -145,7 +145,7 @@ fn write_revised(run_dir: &Path, folder: &Path, mut revised: Spec) -> Result<(),
 
 /// Mounts a tmpfs that contains the container's cgroup of each hierarchy, laid out like the hierarchies on a host.
 /// Co-mounted controllers get one symlink each.
-fn make_groups(tree: &Path, hierarchies: &[Hierarchy], group: &Path, options: &[String]) -> std::io::Result<()> {
+fn mount_cgroup_tree(tree: &Path, hierarchies: &[Hierarchy], group: &Path, options: &[String]) -> std::io::Result<()> {
     std::fs::create_dir_all(tree)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount(Some("tmpfs"), tree, Some("tmpfs"), flags, Some("mode=755"))?;
@@ -188,7 +188,7 @@ fn bind_of_tree(tree: &Path, wanted: &Mount) -> Result<Mount, LaunchError> {
 }
 
 /// Returns whether the spec bind-mounts a host directory at `/dev`.
-fn brings_devices(spec: &Spec) -> bool {
+fn has_dev_bind_mount(spec: &Spec) -> bool {
     let mut mounts = spec.mounts().iter().flatten();
     mounts.any(|mount| mount.destination() == Path::new(DEVICES) && mount.typ().as_deref() == Some("bind"))
 }
@@ -216,7 +216,7 @@ fn cover_devices(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
 }
 
 /// Sets the subdirectories of `/dev` to mode 755, as on a host. Libcontainer creates them world-writable.
-pub(crate) fn close_folders(spec: &Spec) -> Result<(), LaunchError> {
+pub(crate) fn fix_device_dir_modes(spec: &Spec) -> Result<(), LaunchError> {
     let devices = spec.linux().as_ref().and_then(|linux| linux.devices().as_ref()).into_iter().flatten();
     let folders: BTreeSet<&Path> = devices
         .flat_map(|device| device.path().ancestors().skip(1))

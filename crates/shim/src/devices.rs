@@ -7,10 +7,10 @@ use std::fs::File;
 use std::path::Path;
 
 /// The kernel's constants for access types and device types, used in requests and rules.
-const ACCESS_MAKE: i32 = 1;
+const ACCESS_MKNOD: i32 = 1;
 const ACCESS_READ: i32 = 2;
 const ACCESS_WRITE: i32 = 4;
-const ACCESS_ALL: i32 = ACCESS_MAKE | ACCESS_READ | ACCESS_WRITE;
+const ACCESS_ALL: i32 = ACCESS_MKNOD | ACCESS_READ | ACCESS_WRITE;
 const KIND_BLOCK: i32 = 1;
 const KIND_CHARACTER: i32 = 2;
 
@@ -24,7 +24,7 @@ const JUMP_IF_NOT_EQUAL: u8 = 0x55;
 const EXIT: u8 = 0x95;
 
 /// BPF registers for the return value, the request, and the request's fields.
-const ANSWER: u8 = 0;
+const RETURN_VALUE: u8 = 0;
 const REQUEST: u8 = 1;
 const KIND: u8 = 2;
 const ACCESS: u8 = 3;
@@ -96,14 +96,14 @@ fn program(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Instructio
         }
     }
     let nothing_said = rules.is_empty();
-    program.extend(answer(nothing_said));
+    program.extend(return_verdict(nothing_said));
     Ok((!nothing_said).then_some(program))
 }
 
 /// Returns the instructions for one rule: return its verdict, unless a failed condition jumps past it.
 fn block(conditions: Vec<Condition>, allow: bool) -> Vec<Instruction> {
-    let answer = answer(allow);
-    let mut rest: usize = conditions.iter().map(Condition::length).sum::<usize>() + answer.len();
+    let return_verdict = return_verdict(allow);
+    let mut rest: usize = conditions.iter().map(Condition::length).sum::<usize>() + return_verdict.len();
     let mut block = Vec::with_capacity(rest);
     for condition in conditions {
         rest -= condition.length();
@@ -111,12 +111,12 @@ fn block(conditions: Vec<Condition>, allow: bool) -> Vec<Instruction> {
         let over = i16::try_from(rest).unwrap_or(i16::MAX);
         block.extend(condition.instructions(over));
     }
-    block.extend(answer);
+    block.extend(return_verdict);
     block
 }
 
-fn answer(allow: bool) -> [Instruction; 2] {
-    [Instruction::new(MOVE, ANSWER, 0, 0, i32::from(allow)), Instruction::new(EXIT, 0, 0, 0, 0)]
+fn return_verdict(allow: bool) -> [Instruction; 2] {
+    [Instruction::new(MOVE, RETURN_VALUE, 0, 0, i32::from(allow)), Instruction::new(EXIT, 0, 0, 0, 0)]
 }
 
 /// A condition under which a device rule matches.
@@ -183,7 +183,7 @@ fn conditions(rule: &LinuxDeviceCgroup) -> std::io::Result<Vec<Condition>> {
 fn access(text: Option<&str>) -> std::io::Result<i32> {
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(ACCESS_ALL) };
     text.chars().try_fold(0, |access, letter| match letter {
-        'm' => Ok(access | ACCESS_MAKE),
+        'm' => Ok(access | ACCESS_MKNOD),
         'r' => Ok(access | ACCESS_READ),
         'w' => Ok(access | ACCESS_WRITE),
         _ => Err(refused("an unknown way of access")),
@@ -211,7 +211,8 @@ mod tests {
         loop {
             let i = program[at];
             at += 1;
-            let (target, value) = (usize::from(i.target), i64::from(i.value));
+            let target = usize::from(i.target);
+            let value = i64::from(i.value);
             match i.code {
                 LOAD_WORD => registers[target] = [i64::from(access << 16 | kind), major, minor][i.offset as usize / 4],
                 MOVE_REGISTER => registers[target] = registers[usize::from(i.source)],
@@ -240,9 +241,9 @@ mod tests {
         };
         check(KIND_CHARACTER, ACCESS_READ | ACCESS_WRITE, 1, 3, true);
         check(KIND_CHARACTER, ACCESS_READ, 1, 4, false);
-        check(KIND_CHARACTER, ACCESS_MAKE, 1, 4, true);
-        check(KIND_CHARACTER, ACCESS_MAKE | ACCESS_READ, 1, 4, false);
-        check(KIND_BLOCK, ACCESS_MAKE, 8, 0, false);
+        check(KIND_CHARACTER, ACCESS_MKNOD, 1, 4, true);
+        check(KIND_CHARACTER, ACCESS_MKNOD | ACCESS_READ, 1, 4, false);
+        check(KIND_BLOCK, ACCESS_MKNOD, 8, 0, false);
         check(KIND_BLOCK, ACCESS_READ, 1, 3, false);
         check(KIND_CHARACTER, ACCESS_WRITE, 136, 5, true);
         check(KIND_CHARACTER, ACCESS_WRITE, 136, 9, false);

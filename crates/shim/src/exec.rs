@@ -42,7 +42,7 @@ struct Plan<'a> {
     namespaces: Vec<(File, CloneFlags)>,
     /// The files that the child writes to in order to join the init's v1 cgroups.
     groups: Vec<File>,
-    birthplace: Option<Birthplace>,
+    unified_cgroup: Option<UnifiedCgroup>,
     process: &'a Process,
     confinement: Confinement,
     apparmor_profile: Option<&'a str>,
@@ -53,7 +53,7 @@ struct Plan<'a> {
 
 /// The init's v2 cgroup. The child is cloned directly into it, because migrating the child would take the kernel lock
 /// described at [`Entry`].
-struct Birthplace {
+struct UnifiedCgroup {
     directory: File,
     /// The file for joining the cgroup after the fork, on kernels before 5.7.
     entry: File,
@@ -87,13 +87,23 @@ pub(crate) fn start(
     if start_ticks(started.pid) != Some(started.pid_start_ticks) {
         return Err(stopped());
     }
-    let (groups, birthplace) = open_groups(&Groups::of_process(started.pid));
+    let (groups, unified_cgroup) = open_groups(&Groups::of_process(started.pid));
     let (status_read, status) = pipe2(OFlag::O_CLOEXEC).map_err(runtime("pipe"))?;
     let (streams, ends, terminal) = make_streams(config, process)?;
     let confinement = Confinement::prepare(config, process.no_new_privileges().unwrap_or(false))?;
-    let (console_size, apparmor_profile) = (config.console_size, config.apparmor_profile.as_deref());
-    let plan =
-        Plan { namespaces, groups, birthplace, process, confinement, apparmor_profile, streams, status, console_size };
+    let console_size = config.console_size;
+    let apparmor_profile = config.apparmor_profile.as_deref();
+    let plan = Plan {
+        namespaces,
+        groups,
+        unified_cgroup,
+        process,
+        confinement,
+        apparmor_profile,
+        streams,
+        status,
+        console_size,
+    };
     // Joining a PID namespace affects only children, and this process has just one.
     if let Some(namespace) = process_namespace {
         setns(&namespace, CloneFlags::CLONE_NEWPID)
@@ -101,7 +111,7 @@ pub(crate) fn start(
     }
     // Keep the container's processes from inspecting the child before it calls `execve`.
     let _ = nix::sys::prctl::set_dumpable(false);
-    let born = plan.birthplace.as_ref().and_then(|place| sys::fork_into(&place.directory).ok());
+    let born = plan.unified_cgroup.as_ref().and_then(|place| sys::fork_into(&place.directory).ok());
     let is_placed = born.is_some();
     let pid = match born.map_or_else(sys::fork_single_threaded, Ok).map_err(|error| failed("cannot fork", &error))? {
         ForkResult::Child => become_process(plan, is_placed),
@@ -151,17 +161,18 @@ fn foreign_namespaces(pid: u32) -> std::io::Result<Vec<(File, CloneFlags)>> {
 }
 
 /// Opens the cgroups to join. A cgroup that no longer exists is skipped: it has no process left to join.
-fn open_groups(groups: &Groups) -> (Vec<File>, Option<Birthplace>) {
-    let (mut entries, mut birthplace) = (Vec::new(), None);
+fn open_groups(groups: &Groups) -> (Vec<File>, Option<UnifiedCgroup>) {
+    let mut entries = Vec::new();
+    let mut unified_cgroup = None;
     for group in groups.dirs() {
         let Entry { file, is_version_2 } = Entry::of(group);
         let Ok(entry) = OpenOptions::new().write(true).open(file) else { continue };
         match File::open(group) {
-            Ok(directory) if is_version_2 => birthplace = Some(Birthplace { directory, entry }),
+            Ok(directory) if is_version_2 => unified_cgroup = Some(UnifiedCgroup { directory, entry }),
             _ => entries.push(entry),
         }
     }
-    (entries, birthplace)
+    (entries, unified_cgroup)
 }
 
 type MadeStreams = (Streams, ShimEnds, Option<UnixStream>);
@@ -173,7 +184,7 @@ fn make_streams(config: &ShimConfig, process: &Process) -> Result<MadeStreams, L
         return Ok((Streams::Terminal(theirs), ShimEnds::default(), Some(ours.into())));
     }
     let (child, ends) = stdio::make_pipes(config.open_stdin).map_err(LaunchError::runtime)?;
-    child.give_to(config.outside(process.user().uid()));
+    child.chown_to(config.outside(process.user().uid()));
     Ok((Streams::Pipes(child), ends, None))
 }
 
@@ -196,7 +207,7 @@ fn become_process(plan: Plan<'_>, is_placed: bool) -> ! {
 
 fn enter(plan: &Plan<'_>, is_placed: bool) -> Result<(), LaunchError> {
     let _ = nix::unistd::setsid();
-    let missed = plan.birthplace.as_ref().filter(|_| !is_placed).map(|place| &place.entry);
+    let missed = plan.unified_cgroup.as_ref().filter(|_| !is_placed).map(|place| &place.entry);
     for mut group in plan.groups.iter().chain(missed) {
         group.write_all(b"0").map_err(runtime("enter control group"))?;
     }
@@ -215,9 +226,9 @@ fn enter(plan: &Plan<'_>, is_placed: bool) -> Result<(), LaunchError> {
         setns(namespace, *flag).map_err(runtime("enter namespace"))?;
     }
     connect_streams(plan)?;
-    stdio::open_null_whole();
+    stdio::reopen_null_read_write();
     enter_directory(plan.process.cwd())?;
-    drop_rights(plan)?;
+    drop_privileges(plan)?;
     sys::close_others_on_exec().map_err(runtime("close descriptors"))?;
     sys::reset_signals();
     Ok(())
@@ -279,7 +290,7 @@ fn limit_number(name: PosixRlimitType) -> u32 {
     }
 }
 
-fn drop_rights(plan: &Plan<'_>) -> Result<(), LaunchError> {
+fn drop_privileges(plan: &Plan<'_>) -> Result<(), LaunchError> {
     let user = plan.process.user();
     if let Some(umask) = user.umask() {
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(umask));

@@ -94,7 +94,7 @@ impl Filter {
         let flags = profile.flags().iter().flatten().map(|&flag| flag_bit(flag)).fold(0, |bits, bit| bits | bit);
         let mut instructions = instructions(&export(&context)?);
         if matches!(default, ScmpAction::Errno(_)) {
-            instructions.splice(0..0, newer_calls_are_missing());
+            instructions.splice(0..0, enosys_for_unknown_syscalls());
         }
         Ok(Self { flags, instructions })
     }
@@ -131,7 +131,7 @@ fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, FilterError> {
 
 /// Returns instructions that fail system calls unknown to libseccomp with ENOSYS, since those cannot be allowed by
 /// name. C libraries fall back to an older call on ENOSYS, as on an older kernel, but treat any other error as final.
-fn newer_calls_are_missing() -> [libc::sock_filter; 4] {
+fn enosys_for_unknown_syscalls() -> [libc::sock_filter; 4] {
     let is_known = |number: &i32| ScmpSyscall::from(*number).get_name().is_ok();
     let last = (FIRST_COMMON_CALL..).take_while(is_known).last().unwrap_or(FIRST_COMMON_CALL).unsigned_abs();
     let instruction = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
@@ -281,7 +281,8 @@ mod tests {
     #[test]
     fn a_profile_is_compiled_once() {
         let directory = tempfile::tempdir().unwrap();
-        let (source, compiled) = (directory.path().join("a.json"), directory.path().join("a.bpf"));
+        let source = directory.path().join("a.json");
+        let compiled = directory.path().join("a.bpf");
         std::fs::write(&source, SOME).unwrap();
         let profile = SeccompProfile { source: source.clone(), compiled };
         let first = Filter::of_profile(&profile).unwrap();

@@ -41,7 +41,7 @@ pub(crate) fn become_init(
     let child = match sys::fork_single_threaded() {
         Ok(ForkResult::Child) => {
             drop(here);
-            if meet(there).is_err() {
+            if sync_with_init(there).is_err() {
                 return EXIT_NOT_STARTED;
             }
             take_foreground();
@@ -54,7 +54,9 @@ pub(crate) fn become_init(
     drop(there);
     // Move these descriptors above `CHILD`, which `here` is about to take.
     let above = |fd| fcntl(sys::borrow(fd), FcntlArg::F_DUPFD_CLOEXEC(CHILD + 1)).unwrap_or(fd);
-    let (program, status, here) = (above(program), above(status), above(here.as_raw_fd()));
+    let program = above(program);
+    let status = above(status);
+    let here = above(here.as_raw_fd());
     let Err(error) = run(program, here, args, env);
     let _ = kill(child, Signal::SIGKILL);
     write_status(status, LaunchError::runtime(format!("run the program of --init: {error}")));
@@ -63,7 +65,7 @@ pub(crate) fn become_init(
 
 /// Sends this process's pid to the init and waits until the init is running, because the command may inspect PID 1
 /// immediately.
-fn meet(mut program: UnixStream) -> std::io::Result<()> {
+fn sync_with_init(mut program: UnixStream) -> std::io::Result<()> {
     program.write_all(&std::process::id().to_ne_bytes())?;
     program.read(&mut [0]).map(drop)
 }

@@ -51,7 +51,8 @@ pub(crate) fn create(
     let bundle = Bundle::prepare(run_dir, spec, users, config.apparmor_profile.as_deref())?;
     let covered = bundle.covered.clone();
     let init = config.init.then(init::program).transpose()?;
-    let (status, init_program) = (status_write.as_raw_fd(), init.as_ref().map(AsRawFd::as_raw_fd));
+    let status = status_write.as_raw_fd();
+    let init_program = init.as_ref().map(AsRawFd::as_raw_fd);
     let executor = ContainerProcess { status, init: init_program, confinement, covered };
     let builder = ContainerBuilder::new(config.container_id.clone(), SyscallType::default())
         .with_executor(executor)
@@ -104,7 +105,7 @@ fn create_with_pipes(
     spec: &Spec,
 ) -> Result<(LibContainer, ShimEnds), LaunchError> {
     let (child, ends) = stdio::make_pipes(config.open_stdin).map_err(LaunchError::runtime)?;
-    child.give_to(config.outside(spec.process().as_ref().map_or(0, |process| process.user().uid())));
+    child.chown_to(config.outside(spec.process().as_ref().map_or(0, |process| process.user().uid())));
     let ChildEnds { stdin, stdout, stderr } = child;
     let builder = builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr);
     Ok((build(builder, bundle)?, ends))
@@ -141,12 +142,12 @@ fn create_with_terminal(
 }
 
 fn build(builder: ContainerBuilder, bundle: &Bundle) -> Result<LibContainer, LaunchError> {
-    builder.as_init(&bundle.path).with_systemd(false).build().map_err(|error| explain(&error))
+    builder.as_init(&bundle.path).with_systemd(false).build().map_err(|error| to_launch_error(&error))
 }
 
 /// Converts a libcontainer error to a [`LaunchError`]. Text between two `MARK` characters is a failure from
 /// [`ContainerProcess::validate`]. Otherwise the message lists libcontainer's causes from outermost to innermost.
-fn explain(error: &dyn std::error::Error) -> LaunchError {
+fn to_launch_error(error: &dyn std::error::Error) -> LaunchError {
     let mut texts = vec![error.to_string()];
     let mut cause = error.source();
     while let Some(inner) = cause {
@@ -184,7 +185,8 @@ struct ContainerProcess {
 impl Executor for ContainerProcess {
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let (args, env) = command_of(spec);
-        let uncovered = self.covered.as_deref().map_or_else(|| bundle::close_folders(spec), bundle::uncover_devices);
+        let uncovered =
+            self.covered.as_deref().map_or_else(|| bundle::fix_device_dir_modes(spec), bundle::uncover_devices);
         let found = uncovered.and_then(|()| match args.first() {
             Some(program) => lookup::find_executable(program, env),
             None => Err(LaunchError::runtime("no command specified")),
@@ -203,7 +205,7 @@ impl Executor for ContainerProcess {
 
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
         let (args, env) = command_of(spec);
-        stdio::open_null_whole();
+        stdio::reopen_null_read_write();
         if let Err(failure) = self.confinement.apply() {
             let exit_code = failure.exit_code;
             write_status(self.status, failure);

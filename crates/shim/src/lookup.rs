@@ -20,12 +20,12 @@ pub(crate) fn find_executable(program: &str, environment: &[String]) -> Result<P
     Err(LaunchError::process(EXIT_NOT_FOUND, format!("exec: {program:?}: executable file not found in $PATH")))
 }
 
-enum Unfit {
+enum LookupError {
     Missing(String),
     Forbidden,
 }
 
-impl Unfit {
+impl LookupError {
     fn describe(&self, program: &str) -> LaunchError {
         match self {
             Self::Missing(text) => {
@@ -38,14 +38,14 @@ impl Unfit {
     }
 }
 
-fn check(path: &Path) -> Result<(), Unfit> {
+fn check(path: &Path) -> Result<(), LookupError> {
     let metadata = std::fs::metadata(path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => Unfit::Missing("no such file or directory".into()),
-        ErrorKind::NotADirectory => Unfit::Missing("not a directory".into()),
-        _ => Unfit::Forbidden,
+        ErrorKind::NotFound => LookupError::Missing("no such file or directory".into()),
+        ErrorKind::NotADirectory => LookupError::Missing("not a directory".into()),
+        _ => LookupError::Forbidden,
     })?;
     let executable = metadata.is_file() && metadata.permissions().mode() & 0o111 != 0;
-    executable.then_some(()).ok_or(Unfit::Forbidden)
+    executable.then_some(()).ok_or(LookupError::Forbidden)
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ const FLAGS: [(u64, c_ulong); 8] = [
     (libc::MOUNT_ATTR_NOSYMFOLLOW, libc::MS_NOSYMFOLLOW),
 ];
 /// Pairs the flags of statvfs(3) with the mount flags that they report.
-const PRESENT: [(c_ulong, c_ulong); 7] = [
+const STATVFS_FLAGS: [(c_ulong, c_ulong); 7] = [
     (libc::ST_RDONLY, libc::MS_RDONLY),
     (libc::ST_NOSUID, libc::MS_NOSUID),
     (libc::ST_NODEV, libc::MS_NODEV),
@@ -65,7 +65,7 @@ unsafe extern "C" fn syscall(
     if IS_USED.load(Relaxed) {
         if number == libc::SYS_mount_setattr && result == -c_long::from(libc::ENOSYS) {
             // SAFETY: the caller passes the attributes as the fourth argument.
-            result = unsafe { remember(a, c, d as *const libc::mount_attr) };
+            result = unsafe { defer_attributes(a, c, d as *const libc::mount_attr) };
         } else if number == libc::SYS_move_mount && result == 0 && MOUNT.swap(-1, Relaxed) == a {
             result = change_attached(a);
         }
@@ -90,7 +90,7 @@ unsafe fn call(number: c_long, arguments: [c_long; 6]) -> c_long {
     result
 }
 
-unsafe fn remember(mount: c_long, flags: c_long, attributes: *const libc::mount_attr) -> c_long {
+unsafe fn defer_attributes(mount: c_long, flags: c_long, attributes: *const libc::mount_attr) -> c_long {
     // SAFETY: like the kernel, this relies on the caller's pointer being valid.
     let attributes = unsafe { &*attributes };
     if flags & c_long::from(libc::AT_RECURSIVE) != 0 || attributes.propagation != 0 || attributes.userns_fd != 0 {
@@ -113,8 +113,8 @@ fn change_attached(mount: c_long) -> c_long {
     if unsafe { libc::fstatvfs(mount as c_int, &raw mut present) } != 0 {
         return -c_long::from(nix::errno::Errno::last_raw());
     }
-    let has = PRESENT.iter().filter(|(name, _)| present.f_flag & name != 0).fold(0, |all, (_, flag)| all | flag);
-    let flags = wanted(has, SET.load(Relaxed), CLEAR.load(Relaxed));
+    let has = STATVFS_FLAGS.iter().filter(|(name, _)| present.f_flag & name != 0).fold(0, |all, (_, flag)| all | flag);
+    let flags = remount_flags(has, SET.load(Relaxed), CLEAR.load(Relaxed));
     let Ok(path) = std::ffi::CString::new(format!("/proc/self/fd/{mount}")) else { return -c_long::from(libc::EINVAL) };
     let nothing = std::ptr::null();
     // SAFETY: the path is a C string, and a remount reads none of the other pointers.
@@ -124,7 +124,7 @@ fn change_attached(mount: c_long) -> c_long {
     if done == 0 { 0 } else { -c_long::from(nix::errno::Errno::last_raw()) }
 }
 
-fn wanted(has: c_ulong, set: u64, clear: u64) -> c_ulong {
+fn remount_flags(has: c_ulong, set: u64, clear: u64) -> c_ulong {
     let named = |attributes: u64| {
         let named = FLAGS.iter().filter(|(attribute, _)| attributes & attribute != 0);
         named.fold(0, |all, (_, flag)| all | flag)
@@ -142,13 +142,13 @@ mod tests {
     #[test]
     fn flags_that_nobody_names_stay() {
         let has = libc::MS_NOSUID | libc::MS_NOEXEC | libc::MS_RELATIME;
-        assert_eq!(wanted(has, 0, 0), has);
+        assert_eq!(remount_flags(has, 0, 0), has);
         assert_eq!(
-            wanted(has, libc::MOUNT_ATTR_RDONLY, libc::MOUNT_ATTR_NOEXEC),
+            remount_flags(has, libc::MOUNT_ATTR_RDONLY, libc::MOUNT_ATTR_NOEXEC),
             libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_RELATIME
         );
         assert_eq!(
-            wanted(has, libc::MOUNT_ATTR_NOATIME, libc::MOUNT_ATTR__ATIME),
+            remount_flags(has, libc::MOUNT_ATTR_NOATIME, libc::MOUNT_ATTR__ATIME),
             has & !libc::MS_RELATIME | libc::MS_NOATIME
         );
     }

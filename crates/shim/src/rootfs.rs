@@ -8,7 +8,7 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
     fsmount, fsopen, move_mount, open_tree,
 };
-use skep_model::shim::{ImageMount, OverlayMount, SubpathMount, takes_layers_one_by_one};
+use skep_model::shim::{ImageMount, OverlayMount, SubpathMount, supports_lowerdir_append};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
@@ -28,14 +28,14 @@ pub(crate) fn enter_mount_namespace() -> Result<(), ShimError> {
 }
 
 /// Clones the mounts that must stay shared with the host. Called before the shim leaves the host's mount namespace.
-pub(crate) fn take_shared(directories: &[PathBuf]) -> Result<Vec<(PathBuf, OwnedFd)>, ShimError> {
+pub(crate) fn clone_shared_mounts(directories: &[PathBuf]) -> Result<Vec<(PathBuf, OwnedFd)>, ShimError> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let take = |path: &PathBuf| Ok((path.clone(), open_tree(CWD, path, flags)?));
     directories.iter().map(take).collect::<rustix::io::Result<_>>().map_err(ShimError::at("copy shared mount"))
 }
 
 /// Attaches the cloned shared mounts at their original paths, over the slave mounts.
-pub(crate) fn put_back(shared: &[(PathBuf, OwnedFd)]) -> Result<(), ShimError> {
+pub(crate) fn attach_shared_mounts(shared: &[(PathBuf, OwnedFd)]) -> Result<(), ShimError> {
     let put =
         |(path, tree): &(PathBuf, OwnedFd)| move_mount(tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH);
     shared.iter().try_for_each(put).map_err(ShimError::at("place shared mount"))
@@ -71,7 +71,7 @@ pub(crate) fn mount_subpath(mount: &SubpathMount) -> Result<(), ShimError> {
 /// Mounts an overlayfs. `writable` holds its upper and work directories; without them the mount is read-only.
 fn mount_layers(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &Path) -> Result<(), ShimError> {
     let release = rustix::system::uname();
-    if !takes_layers_one_by_one(&release.release().to_string_lossy()) {
+    if !supports_lowerdir_append(&release.release().to_string_lossy()) {
         return mount_classic(lower, writable, target);
     }
     match mount_with_layers_one_by_one(lower, writable, target) {

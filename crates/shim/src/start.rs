@@ -3,7 +3,7 @@
 use crate::error::{LaunchError, ShimError};
 use crate::procfs::start_ticks;
 use crate::users::Users;
-use crate::{devices, exec, launch, rootfs, surroundings, sys, workdir};
+use crate::{devices, exec, inherited_state, launch, rootfs, sys, workdir};
 use libcontainer::oci_spec::runtime::{Process, Spec};
 use nix::sched::CloneFlags;
 use nix::unistd::Pid;
@@ -29,7 +29,7 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
     sys::close_inherited();
     let channel = UnixStream::from(sys::take_standard(sys::STDIN).map_err(ShimError::at("take start channel"))?);
     let monitor_program = sys::take_standard(sys::STDOUT).map_err(ShimError::at("take the monitor's program"))?;
-    surroundings::reset()?;
+    inherited_state::reset()?;
     // Fails only for a process group leader, which a freshly spawned process is not.
     let _ = nix::unistd::setsid();
     skep_monitor::set_name();
@@ -102,12 +102,12 @@ fn prepare_namespaces(config: &ShimConfig, run_dir: &Path) -> Result<Option<User
     if config.target != ShimTarget::Init {
         return Ok(None);
     }
-    let shared = rootfs::take_shared(&config.shared_mounts)?;
+    let shared = rootfs::clone_shared_mounts(&config.shared_mounts)?;
     rootfs::enter_mount_namespace()?;
-    rootfs::put_back(&shared)?;
+    rootfs::attach_shared_mounts(&shared)?;
     config.subpaths.iter().try_for_each(rootfs::mount_subpath)?;
-    if let Some(wish) = &config.users {
-        let users = Users::prepare(wish, &config.subpaths, config.new_network_namespace)?;
+    if let Some(settings) = &config.users {
+        let users = Users::prepare(settings, &config.subpaths, config.new_network_namespace)?;
         if let Some(overlay) = &config.rootfs {
             rootfs::mount_overlay(&users.layers(overlay)?, &users.rootfs())?;
         }
@@ -160,7 +160,7 @@ fn start(
     work: &Work,
     users: Option<&Users>,
 ) -> Result<(Pid, ShimEnds), LaunchError> {
-    surroundings::enter_keyring(&config.container_id)?;
+    inherited_state::enter_keyring(&config.container_id)?;
     match work {
         Work::Init { spec } => {
             set_network_sysctls(config)?;

@@ -41,7 +41,7 @@ pub(crate) fn make_pipes(open_stdin: bool) -> Result<(ChildEnds, ShimEnds), Shim
 
 impl ChildEnds {
     /// Changes the pipes' owner to `uid`, so that a non-root process can open `/dev/stdout` and similar paths.
-    pub(crate) fn give_to(&self, uid: u32) {
+    pub(crate) fn chown_to(&self, uid: u32) {
         for fd in [&self.stdin, &self.stdout, &self.stderr] {
             // Leave /dev/null owned by root: it is world-writable and shared with the host.
             let is_pipe =
@@ -61,7 +61,7 @@ pub(crate) fn terminal_ends(master: OwnedFd, open_stdin: bool) -> Result<ShimEnd
 }
 
 /// Reopens stdin read-write if it is `/dev/null`. Libcontainer opens the container's `/dev/null` read-only.
-pub(crate) fn open_null_whole() {
+pub(crate) fn reopen_null_read_write() {
     let is_null = nix::sys::stat::fstat(sys::STDIN)
         .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == libc::makedev(1, 3));
     if is_null && let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") {

@@ -107,7 +107,7 @@ pub(crate) fn reset_signals() {
 
 /// Restores the default action of SIGCHLD, so that children's exit statuses are reported even if the parent process
 /// ignored the signal.
-pub(crate) fn expect_children() -> nix::Result<()> {
+pub(crate) fn reset_sigchld() -> nix::Result<()> {
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
     // SAFETY: sets the default action; no handler function is involved.
     unsafe { sigaction(Signal::SIGCHLD, &default) }.map(drop)

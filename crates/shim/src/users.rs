@@ -24,25 +24,25 @@ const ROOTFS: &str = "rootfs";
 
 /// The user namespace of a container, and its settings.
 pub(crate) struct Users {
-    wish: ShimUsers,
+    settings: ShimUsers,
     /// The user namespace that the container's processes run in.
     pub(crate) namespace: OwnedFd,
     /// The user namespace for ID-mapped mounts. It maps the container's users and also the host's root, whose
     /// credentials overlayfs uses. No process ever runs in it.
     files: OwnedFd,
     /// Number of mount points created so far.
-    shown: Cell<usize>,
+    mount_count: Cell<usize>,
     /// The mount points of image mounts.
     images: RefCell<Vec<PathBuf>>,
     subpaths: Vec<SubpathMount>,
     /// Other containers' namespaces, held open.
-    kept: RefCell<Vec<File>>,
+    held_namespaces: RefCell<Vec<File>>,
 }
 
 /// A child process that only keeps namespaces alive.
-struct Holder(Pid);
+struct NamespaceHolder(Pid);
 
-impl Holder {
+impl NamespaceHolder {
     /// Forks a child that creates the namespaces in `flags`, inside the user namespace `of` if given. The calling
     /// process must be single-threaded.
     fn start(of: Option<&OwnedFd>, flags: CloneFlags) -> io::Result<Self> {
@@ -78,7 +78,7 @@ impl Holder {
     }
 }
 
-impl Drop for Holder {
+impl Drop for NamespaceHolder {
     fn drop(&mut self) {
         let _ = kill(self.0, Signal::SIGKILL);
         let _ = waitpid(self.0, None);
@@ -88,38 +88,43 @@ impl Drop for Holder {
 impl Users {
     /// Creates the container's user namespace. With `new_network`, this process also enters a new network namespace
     /// owned by it.
-    pub(crate) fn prepare(wish: &ShimUsers, subpaths: &[SubpathMount], new_network: bool) -> Result<Self, ShimError> {
-        let range = wish.range;
+    pub(crate) fn prepare(
+        settings: &ShimUsers,
+        subpaths: &[SubpathMount],
+        new_network: bool,
+    ) -> Result<Self, ShimError> {
+        let range = settings.range;
         let at = ShimError::at::<io::Error>;
         let own = format!("0 {} {}\n", range.first, range.count);
-        let files = Holder::start(None, CloneFlags::CLONE_NEWUSER).map_err(at("make a user namespace"))?;
+        let files = NamespaceHolder::start(None, CloneFlags::CLONE_NEWUSER).map_err(at("make a user namespace"))?;
         files.map(&format!("{own}{} 0 1\n", range.count)).map_err(at("map owners of files"))?;
         let files = files.open("user").map_err(at("open a user namespace"))?;
-        let namespace = match &wish.namespace {
+        let namespace = match &settings.namespace {
             Some(other) => File::open(other).map(OwnedFd::from).map_err(at("open a user namespace"))?,
             None => {
-                let holder = Holder::start(None, CloneFlags::CLONE_NEWUSER).map_err(at("make a user namespace"))?;
+                let holder =
+                    NamespaceHolder::start(None, CloneFlags::CLONE_NEWUSER).map_err(at("make a user namespace"))?;
                 holder.map(&own).map_err(at("map users"))?;
                 holder.open("user").map_err(at("open a user namespace"))?
             }
         };
         if new_network {
-            let holder = Holder::start(Some(&namespace), CloneFlags::CLONE_NEWNET);
+            let holder = NamespaceHolder::start(Some(&namespace), CloneFlags::CLONE_NEWNET);
             let holder = holder.map_err(at("make a network namespace"))?;
             let network = holder.open("net").map_err(at("open a network namespace"))?;
             setns(&network, CloneFlags::CLONE_NEWNET).map_err(ShimError::at("enter a network namespace"))?;
         }
         // Mount a tmpfs on top, because the directory's own mode denies access to the container's users.
-        mount(Some("tmpfs"), &wish.place, Some("tmpfs"), MsFlags::MS_NOSUID, Some("mode=755,size=1m"))
+        mount(Some("tmpfs"), &settings.place, Some("tmpfs"), MsFlags::MS_NOSUID, Some("mode=755,size=1m"))
             .map_err(ShimError::at("mount a place for the container's files"))?;
         let users = Self {
-            wish: wish.clone(),
+            settings: settings.clone(),
             namespace,
             files,
-            shown: Cell::default(),
+            mount_count: Cell::default(),
             images: RefCell::default(),
             subpaths: subpaths.to_vec(),
-            kept: RefCell::default(),
+            held_namespaces: RefCell::default(),
         };
         std::fs::create_dir(users.rootfs()).map_err(at("make the root's folder"))?;
         Ok(users)
@@ -127,27 +132,27 @@ impl Users {
 
     /// Returns the staging directory, which the container's users can access.
     pub(crate) fn place(&self) -> &Path {
-        &self.wish.place
+        &self.settings.place
     }
 
     /// Returns the mount point of the container's root filesystem.
     pub(crate) fn rootfs(&self) -> PathBuf {
-        self.wish.place.join(ROOTFS)
+        self.settings.place.join(ROOTFS)
     }
 
     /// Returns the overlay with its layers ID-mapped, so that the image's files are owned by the container's users.
     pub(crate) fn layers(&self, overlay: &OverlayMount) -> Result<OverlayMount, ShimError> {
-        let lower = overlay.lower.iter().map(|layer| self.show(layer)).collect::<Result<_, _>>()?;
+        let lower = overlay.lower.iter().map(|layer| self.mount_idmapped(layer)).collect::<Result<_, _>>()?;
         // The upper and work directories must be on the same mount.
         let folder = overlay.upper.parent().unwrap_or(&overlay.upper);
-        let writable = self.show(folder)?;
+        let writable = self.mount_idmapped(folder)?;
         let inside = |path: &Path| writable.join(path.strip_prefix(folder).unwrap_or(path));
         Ok(OverlayMount { lower, upper: inside(&overlay.upper), work: inside(&overlay.work) })
     }
 
     /// Returns an image mount with its layers ID-mapped to the container's users.
     pub(crate) fn image(&self, image: &ImageMount) -> Result<ImageMount, ShimError> {
-        let lower = image.lower.iter().map(|layer| self.show(layer)).collect::<Result<_, _>>()?;
+        let lower = image.lower.iter().map(|layer| self.mount_idmapped(layer)).collect::<Result<_, _>>()?;
         self.images.borrow_mut().push(image.target.clone());
         Ok(ImageMount { lower, ..image.clone() })
     }
@@ -160,9 +165,9 @@ impl Users {
         let subpath = self.subpaths.iter().find(|mount| mount.target == source);
         let origin = subpath.map_or(source, |mount| &mount.root);
         if origin.starts_with(run_dir) && !is_image {
-            self.give(source).map_err(ShimError::at("give a file to the container's users"))?;
-        } else if origin.starts_with(&self.wish.own_files) {
-            return self.show(source);
+            self.chown_remapped(source).map_err(ShimError::at("give a file to the container's users"))?;
+        } else if origin.starts_with(&self.settings.own_files) {
+            return self.mount_idmapped(source);
         }
         let target = self.mount_point(source)?;
         place(&clone_of(source).map_err(ShimError::at("copy a mount"))?, &target)?;
@@ -173,7 +178,7 @@ impl Users {
     pub(crate) fn keep(&self, namespace: &Path) -> Result<RawFd, ShimError> {
         let file = File::open(namespace).map_err(ShimError::at("open a namespace"))?;
         let fd = file.as_raw_fd();
-        self.kept.borrow_mut().push(file);
+        self.held_namespaces.borrow_mut().push(file);
         Ok(fd)
     }
 
@@ -186,10 +191,11 @@ impl Users {
             LinuxDeviceType::P => SFlag::S_IFIFO,
             _ => SFlag::S_IFCHR,
         };
-        let (path, mode) = (self.next_name(), Mode::from_bits_truncate(device.file_mode().unwrap_or(0o666)));
+        let path = self.next_name();
+        let mode = Mode::from_bits_truncate(device.file_mode().unwrap_or(0o666));
         mknod(&path, kind, mode, makedev(number(device.major()), number(device.minor())))
             .map_err(at("make a device"))?;
-        let owner = |id: Option<u32>| Some(self.wish.range.outside(id.unwrap_or(0)));
+        let owner = |id: Option<u32>| Some(self.settings.range.outside(id.unwrap_or(0)));
         lchown(&path, owner(device.uid()), owner(device.gid())).map_err(ShimError::at("make a device"))?;
         // `mknod` applied the umask, so set the mode again.
         std::fs::set_permissions(&path, Permissions::from_mode(mode.bits())).map_err(ShimError::at("make a device"))?;
@@ -197,8 +203,8 @@ impl Users {
     }
 
     fn next_name(&self) -> PathBuf {
-        let number = self.shown.replace(self.shown.get() + 1);
-        self.wish.place.join(number.to_string())
+        let number = self.mount_count.replace(self.mount_count.get() + 1);
+        self.settings.place.join(number.to_string())
     }
 
     fn mount_point(&self, source: &Path) -> Result<PathBuf, ShimError> {
@@ -209,7 +215,7 @@ impl Users {
 
     /// Creates an ID-mapped mount of a directory or file, so that the container's users own it. Returns the mount
     /// point.
-    fn show(&self, source: &Path) -> Result<PathBuf, ShimError> {
+    fn mount_idmapped(&self, source: &Path) -> Result<PathBuf, ShimError> {
         let tree = clone_of(source).map_err(ShimError::at("copy a mount"))?;
         sys::map_owners(&tree, self.files.as_fd()).map_err(|error| match error.raw_os_error() {
             Some(libc::EINVAL) => ShimError::System {
@@ -224,12 +230,13 @@ impl Users {
     }
 
     /// Recursively changes the owners of files created for the container to the corresponding remapped host IDs.
-    fn give(&self, path: &Path) -> io::Result<()> {
-        let (found, range) = (std::fs::symlink_metadata(path)?, self.wish.range);
+    fn chown_remapped(&self, path: &Path) -> io::Result<()> {
+        let found = std::fs::symlink_metadata(path)?;
+        let range = self.settings.range;
         lchown(path, Some(range.outside(found.uid())), Some(range.outside(found.gid())))?;
         if found.is_dir() {
             for entry in std::fs::read_dir(path)? {
-                self.give(&entry?.path())?;
+                self.chown_remapped(&entry?.path())?;
             }
         }
         Ok(())

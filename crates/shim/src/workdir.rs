@@ -42,7 +42,8 @@ fn make_below(root: &Path, path: &Path, owner: u32) -> Result<(), Errno> {
             Ok(_) => {}
             Err(Errno::NOENT) => {
                 mkdirat(&parent, part.as_os_str(), Mode::from_raw_mode(0o755))?;
-                let (user, group) = (Uid::from_raw(owner), Gid::from_raw(owner));
+                let user = Uid::from_raw(owner);
+                let group = Gid::from_raw(owner);
                 chownat(&parent, part.as_os_str(), Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
             }
             Err(errno) => return Err(errno),
@@ -75,12 +76,12 @@ pub(crate) fn enter_directory(cwd: &Path) -> Result<(), LaunchError> {
             format!("chdir to cwd ({:?}) set in config.json failed: {}", cwd.display(), errno.desc().to_lowercase()),
         )
     })?;
-    stay_inside()
+    check_cwd_inside_root()
 }
 
 /// Rejects a working directory outside the container's root. A path like `/proc/self/fd/7` can refer to a host
 /// directory that is open in this process.
-fn stay_inside() -> Result<(), LaunchError> {
+fn check_cwd_inside_root() -> Result<(), LaunchError> {
     // Use the raw system call, which prefixes a path outside the root with `(unreachable)`.
     let is_inside = rustix::process::getcwd(Vec::new()).is_ok_and(|cwd| cwd.to_bytes().starts_with(b"/"));
     is_inside.then_some(()).ok_or_else(|| {

@@ -11,18 +11,18 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
-use verifier::{Known, Verifier};
+use verifier::{TrustStore, Verifier};
 
 /// The local TLS identity: a certificate chain, leaf first, and its private key.
 #[derive(Debug)]
-pub struct Own {
+pub struct TlsIdentity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     /// Describes where the identity came from, for error messages.
     source: String,
 }
 
-impl Own {
+impl TlsIdentity {
     /// Reads the certificate chain and the key from PEM files.
     ///
     /// # Errors
@@ -51,39 +51,39 @@ impl Own {
 #[derive(Debug)]
 pub enum Trust {
     /// Accepts any server.
-    Anybody,
+    AnyServer,
     /// Accepts a server whose certificate is one of these or is signed by one of them.
     These(Vec<CertificateDer<'static>>),
     /// Accepts the given certificates, like `These`, and also the system's certificate authorities.
-    MachineAnd(Vec<CertificateDer<'static>>),
+    SystemAnd(Vec<CertificateDer<'static>>),
 }
 
 /// Builds a TLS client configuration.
 ///
 /// # Errors
 /// The certificate and key do not match, or there is no certificate authority at all.
-pub fn client(trust: Trust, own: Option<Own>) -> Result<ClientConfig> {
+pub fn client(trust: Trust, own: Option<TlsIdentity>) -> Result<ClientConfig> {
     let provider = Arc::new(ring::default_provider());
     let known = match trust {
-        Trust::Anybody => None,
-        Trust::These(certificates) => Some(Known::new(certificates, &provider)?),
-        Trust::MachineAnd(mut certificates) => {
+        Trust::AnyServer => None,
+        Trust::These(certificates) => Some(TrustStore::new(certificates, &provider)?),
+        Trust::SystemAnd(mut certificates) => {
             certificates.extend(rustls_native_certs::load_native_certs().certs);
-            Some(Known::new(certificates, &provider)?)
+            Some(TrustStore::new(certificates, &provider)?)
         }
     };
     let verifier = Arc::new(Verifier::new(known, &provider));
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(failed)?;
     let config = config.dangerous().with_custom_certificate_verifier(verifier);
-    let Some(Own { chain, key, source }) = own else { return Ok(config.with_no_client_auth()) };
-    config.with_client_auth_cert(chain, key).map_err(|error| Own::mismatched(&source, &error))
+    let Some(TlsIdentity { chain, key, source }) = own else { return Ok(config.with_no_client_auth()) };
+    config.with_client_auth_cert(chain, key).map_err(|error| TlsIdentity::mismatched(&source, &error))
 }
 
 /// Builds a TLS server configuration. With `authorities`, clients must present a certificate signed by one of them.
 ///
 /// # Errors
 /// The certificate and key do not match, or there is no usable certificate authority.
-pub fn server(own: Own, authorities: Option<Vec<CertificateDer<'static>>>) -> Result<ServerConfig> {
+pub fn server(own: TlsIdentity, authorities: Option<Vec<CertificateDer<'static>>>) -> Result<ServerConfig> {
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().map_err(failed)?;
@@ -98,8 +98,8 @@ pub fn server(own: Own, authorities: Option<Vec<CertificateDer<'static>>>) -> Re
             builder.with_client_cert_verifier(verifier)
         }
     };
-    let Own { chain, key, source } = own;
-    let mut config = builder.with_single_cert(chain, key).map_err(|error| Own::mismatched(&source, &error))?;
+    let TlsIdentity { chain, key, source } = own;
+    let mut config = builder.with_single_cert(chain, key).map_err(|error| TlsIdentity::mismatched(&source, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }

@@ -11,8 +11,8 @@ struct Made {
 }
 
 impl Made {
-    fn own(&self) -> Own {
-        Own::parse(self.certificate.as_bytes(), self.key.as_bytes(), "the test").unwrap()
+    fn own(&self) -> TlsIdentity {
+        TlsIdentity::parse(self.certificate.as_bytes(), self.key.as_bytes(), "the test").unwrap()
     }
 }
 
@@ -41,7 +41,7 @@ fn self_signed(change: impl FnOnce(&mut CertificateParams)) -> Made {
 }
 
 /// Runs a TLS handshake in memory and returns its error, if any.
-fn meet(client: ClientConfig, server: ServerConfig) -> std::result::Result<(), String> {
+fn handshake(client: ClientConfig, server: ServerConfig) -> std::result::Result<(), String> {
     let mut client = ClientConnection::new(Arc::new(client), NAME.try_into().unwrap()).unwrap();
     let mut server = ServerConnection::new(Arc::new(server)).unwrap();
     while client.is_handshaking() || server.is_handshaking() {
@@ -70,7 +70,8 @@ fn meet(client: ClientConfig, server: ServerConfig) -> std::result::Result<(), S
 #[test]
 fn a_server_is_known_by_its_own_certificate_or_by_who_signed_it() {
     let authority = authority();
-    let (signed, own) = (signed_by(&authority), self_signed(|_| {}));
+    let signed = signed_by(&authority);
+    let own = self_signed(|_| {});
     let plain = self_signed(|params| params.is_ca = IsCa::NoCa);
     let old = self_signed(|params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
     let other = self_signed(|params| {
@@ -78,12 +79,12 @@ fn a_server_is_known_by_its_own_certificate_or_by_who_signed_it() {
     });
     let check = |made: &Made, trusted: &str, expect: &str| {
         let trusted = || parse_certificates(trusted.as_bytes(), "the test").unwrap();
-        for trust in [Trust::These(trusted()), Trust::MachineAnd(trusted())] {
-            let outcome = meet(client(trust, None).unwrap(), server(made.own(), None).unwrap());
+        for trust in [Trust::These(trusted()), Trust::SystemAnd(trusted())] {
+            let outcome = handshake(client(trust, None).unwrap(), server(made.own(), None).unwrap());
             assert!(outcome.as_ref().err().map_or("", |why| why).contains(expect), "{expect}: {outcome:?}");
             assert_eq!(outcome.is_ok(), expect.is_empty(), "{outcome:?}");
         }
-        meet(client(Trust::Anybody, None).unwrap(), server(made.own(), None).unwrap()).unwrap();
+        handshake(client(Trust::AnyServer, None).unwrap(), server(made.own(), None).unwrap()).unwrap();
     };
     check(&signed, &authority.pem(), "");
     check(&signed, &own.certificate, "invalid peer certificate");
@@ -96,25 +97,27 @@ fn a_server_is_known_by_its_own_certificate_or_by_who_signed_it() {
 
 #[test]
 fn a_server_may_ask_who_its_clients_are() {
-    let (ours, others) = (authority(), authority());
+    let ours = authority();
+    let others = authority();
     let asks = || {
         let trusted = parse_certificates(ours.pem().as_bytes(), "the test").unwrap();
         server(self_signed(|_| {}).own(), Some(trusted)).unwrap()
     };
-    let shows = |own: Option<&Made>| client(Trust::Anybody, own.map(Made::own)).unwrap();
-    meet(shows(Some(&signed_by(&ours))), asks()).unwrap();
-    let why = meet(shows(None), asks()).unwrap_err();
+    let shows = |own: Option<&Made>| client(Trust::AnyServer, own.map(Made::own)).unwrap();
+    handshake(shows(Some(&signed_by(&ours))), asks()).unwrap();
+    let why = handshake(shows(None), asks()).unwrap_err();
     assert!(why.contains("peer sent no certificates"), "{why}");
-    assert!(meet(shows(Some(&signed_by(&others))), asks()).is_err());
+    assert!(handshake(shows(Some(&signed_by(&others))), asks()).is_err());
 }
 
 #[test]
 fn files_that_do_not_fit_are_named() {
     let folder = tempfile::tempdir().unwrap();
     let [certificate, key] = ["cert.pem", "key.pem"].map(|name| folder.path().join(name));
-    let (made, other) = (self_signed(|_| {}), self_signed(|_| {}));
+    let made = self_signed(|_| {});
+    let other = self_signed(|_| {});
     let refused = |expect: &str| {
-        let why = Own::read(&certificate, &key).and_then(|own| server(own, None)).unwrap_err().message;
+        let why = TlsIdentity::read(&certificate, &key).and_then(|own| server(own, None)).unwrap_err().message;
         assert!(why.contains(expect), "{expect}: {why}");
     };
     refused("cert.pem cannot be used");
@@ -125,5 +128,5 @@ fn files_that_do_not_fit_are_named() {
     std::fs::write(&key, &other.key).unwrap();
     refused("do not belong together");
     std::fs::write(&key, &made.key).unwrap();
-    assert!(Own::read(&certificate, &key).is_ok());
+    assert!(TlsIdentity::read(&certificate, &key).is_ok());
 }

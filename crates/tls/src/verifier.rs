@@ -14,11 +14,11 @@ use std::sync::Arc;
 pub(crate) struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
     /// The trusted certificates. `None` accepts any server.
-    known: Option<Known>,
+    known: Option<TrustStore>,
 }
 
 impl Verifier {
-    pub(crate) fn new(known: Option<Known>, provider: &CryptoProvider) -> Self {
+    pub(crate) fn new(known: Option<TrustStore>, provider: &CryptoProvider) -> Self {
         Self { algorithms: provider.signature_verification_algorithms, known }
     }
 }
@@ -26,12 +26,12 @@ impl Verifier {
 /// The trusted certificates. A server certificate is accepted if one of them signed it, or if it is itself one of them:
 /// `openssl req -x509` marks its output as a CA certificate, yet it is used as a server certificate.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct TrustStore {
     signed: Arc<WebPkiServerVerifier>,
     certificates: Vec<CertificateDer<'static>>,
 }
 
-impl Known {
+impl TrustStore {
     /// Creates a verifier that trusts `certificates`.
     ///
     /// # Errors

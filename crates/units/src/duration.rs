@@ -45,7 +45,8 @@ fn sum(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
         return Some(0);
     }
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let (mut rest, mut total) = (text, 0_i64);
+    let mut rest = text;
+    let mut total = 0_i64;
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));

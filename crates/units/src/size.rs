@@ -29,7 +29,8 @@ pub fn binary(bytes: f64) -> String {
 }
 
 fn scaled(bytes: f64, base: f64, units: [&str; 7], digits: usize) -> String {
-    let (mut value, mut unit) = (bytes, 0);
+    let mut value = bytes;
+    let mut unit = 0;
     while value >= base && unit + 1 < units.len() {
         value /= base;
         unit += 1;

@@ -10,7 +10,7 @@ use instant_acme::{
     NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use skep_identity::innermost_text;
+use skep_identity::root_cause_message;
 use skep_model::https::{ACCOUNT_SECRET, CHALLENGE_PATH, HTTP_PORT, THUMBPRINT_LABEL};
 use skep_model::node::NodeState;
 use skep_model::secret::SecretSpec;
@@ -23,37 +23,40 @@ use tokio::time::timeout;
 /// The label on account and certificate secrets that holds the ACME directory URL they belong to.
 pub(crate) const DIRECTORY_LABEL: &str = "skep.acme-directory";
 /// Timeout for the certificate authority's validation, and separately for its signing.
-const STEP_MAX: Duration = Duration::from_secs(90);
-const ORDER_MAX: Duration = Duration::from_secs(300);
+const STEP_TIMEOUT: Duration = Duration::from_secs(90);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time to wait for the nodes to learn of a new host. A node that is slower, or that the leader cannot reach, does not
 /// hold up the order.
-const NODES_MAX: Duration = Duration::from_secs(15);
+const PROXY_WAIT_MAX: Duration = Duration::from_secs(15);
 const NODE_PAUSE: Duration = Duration::from_millis(200);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Orders a certificate for `host`. Returns the chain and its new private key as PEM.
 pub(crate) async fn order(context: &Context, host: &str) -> Result<String> {
     let ordered = async {
         let account = account(context).await?;
         await_proxies(context, host, account.key_thumbprint()).await;
-        let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await.map_err(failed)?;
-        prove(&mut order).await?;
+        let mut order =
+            account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await.map_err(acme_error)?;
+        complete_challenges(&mut order).await?;
         let request = || {
-            let (key, mut subject) = (KeyPair::generate()?, CertificateParams::new([host.to_owned()])?);
+            let key = KeyPair::generate()?;
+            let mut subject = CertificateParams::new([host.to_owned()])?;
             subject.distinguished_name = DistinguishedName::new();
             subject.serialize_request(&key).map(|request| (request, key))
         };
         let (request, key) = request().map_err(|error| Error::internal(error.to_string()))?;
-        order.finalize_csr(request.der()).await.map_err(failed)?;
-        let chain = order.poll_certificate(&RetryPolicy::new().timeout(STEP_MAX)).await.map_err(failed)?;
+        order.finalize_csr(request.der()).await.map_err(acme_error)?;
+        let chain = order.poll_certificate(&RetryPolicy::new().timeout(STEP_TIMEOUT)).await.map_err(acme_error)?;
         Ok(format!("{}\n{}", chain.trim_end(), key.serialize_pem()))
     };
-    let ordered = timeout(ORDER_MAX, ordered).await.unwrap_or_else(|_| Err(Error::unavailable("no answer in time")));
+    let ordered =
+        timeout(ORDER_TIMEOUT, ordered).await.unwrap_or_else(|_| Err(Error::unavailable("no answer in time")));
     ordered.map_err(|error| error.context(&context.acme.directory))
 }
 
-fn failed(error: instant_acme::Error) -> Error {
-    Error::unavailable(innermost_text(&error))
+fn acme_error(error: instant_acme::Error) -> Error {
+    Error::unavailable(root_cause_message(&error))
 }
 
 async fn account(context: &Context) -> Result<Account> {
@@ -63,7 +66,7 @@ async fn account(context: &Context) -> Result<Account> {
     let stored = context.control.secret_for_upkeep(ACCOUNT_SECRET, None);
     let stored = stored.filter(|secret| secret.spec.labels.get(DIRECTORY_LABEL) == Some(&settings.directory));
     match stored.map(|secret| serde_json::from_slice(&secret.spec.data)) {
-        Some(Ok(credentials)) => return builder.from_credentials(credentials).await.map_err(failed),
+        Some(Ok(credentials)) => return builder.from_credentials(credentials).await.map_err(acme_error),
         // The parser's message could quote the account's key.
         Some(Err(_)) => {
             tracing::warn!(secret = ACCOUNT_SECRET, "the stored ACME account is unreadable: creating a new one")
@@ -73,7 +76,7 @@ async fn account(context: &Context) -> Result<Account> {
     let address = format!("mailto:{}", settings.email);
     let contact = if settings.email.is_empty() { Vec::new() } else { vec![address.as_str()] };
     let new = NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-    let (account, credentials) = builder.create(&new, settings.directory.clone(), None).await.map_err(failed)?;
+    let (account, credentials) = builder.create(&new, settings.directory.clone(), None).await.map_err(acme_error)?;
     let labels = [(DIRECTORY_LABEL, settings.directory.as_str()), (THUMBPRINT_LABEL, account.key_thumbprint())];
     let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
     let data = serde_json::to_vec(&credentials).map_err(|error| Error::internal(error.to_string()))?;
@@ -93,7 +96,7 @@ async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
             .await
             .ok()?;
         let mut answer = String::new();
-        stream.take(ANSWER_BYTES_MAX as u64).read_to_string(&mut answer).await.ok()?;
+        stream.take(RESPONSE_BYTES_MAX as u64).read_to_string(&mut answer).await.ok()?;
         answer.ends_with(thumbprint).then_some(())
     };
     let mut nodes = context.control.nodes();
@@ -105,26 +108,26 @@ async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
             tokio::time::sleep(NODE_PAUSE).await;
         }
     }));
-    drop(timeout(NODES_MAX, all).await);
+    drop(timeout(PROXY_WAIT_MAX, all).await);
 }
 
-async fn prove(order: &mut Order) -> Result<()> {
+async fn complete_challenges(order: &mut Order) -> Result<()> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
-        let mut authorization = authorization.map_err(failed)?;
+        let mut authorization = authorization.map_err(acme_error)?;
         if authorization.status == AuthorizationStatus::Pending {
             let challenge = authorization.challenge(ChallengeType::Http01);
             challenge
                 .ok_or_else(|| Error::unavailable("it offers no HTTP-01 challenge"))?
                 .set_ready()
                 .await
-                .map_err(failed)?;
+                .map_err(acme_error)?;
         }
     }
-    let reason = match order.poll_ready(&RetryPolicy::new().timeout(STEP_MAX)).await {
+    let reason = match order.poll_ready(&RetryPolicy::new().timeout(STEP_TIMEOUT)).await {
         Ok(OrderStatus::Ready) => return Ok(()),
         Ok(status) => format!("the order is {status:?}"),
-        Err(error) => failed(error).message,
+        Err(error) => acme_error(error).message,
     };
     // The challenge has more error detail than the order.
     let mut detail = None;
@@ -149,11 +152,11 @@ impl HttpClient for Client {
             let (head, body) = request.into_parts();
             let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
             let (head, body) = http::Response::from(client.execute(request.try_into()?).await?).into_parts();
-            let body = http_body_util::Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes();
+            let body = http_body_util::Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>(http::Response::from_parts(head, Full::new(body)).into())
         };
-        Box::pin(
-            async move { exchange.await.map_err(|error| instant_acme::Error::Other(innermost_text(&*error).into())) },
-        )
+        Box::pin(async move {
+            exchange.await.map_err(|error| instant_acme::Error::Other(root_cause_message(&*error).into()))
+        })
     }
 }

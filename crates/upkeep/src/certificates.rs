@@ -12,17 +12,17 @@ use skep_model::secret::{Secret, SecretSpec};
 use skep_model::{Error, Result};
 use skep_os::now;
 use skep_recurring::Backoff;
-use skep_tls::Own;
+use skep_tls::TlsIdentity;
 use std::time::Duration;
 
-pub(crate) const OWN_TOPIC: &str = "own certificate";
+pub(crate) const USER_CERTIFICATE_TOPIC: &str = "own certificate";
 /// The label on a certificate's secret that holds its expiry time.
 const EXPIRY_LABEL: &str = "skep.expires";
 /// Back-off between failed orders. Public certificate authorities allow only a few failed validations per hour.
 const ORDER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(1800));
-const LOOK_PERIOD: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time before its expiry from which a user-provided certificate is reported as a problem.
-const OWN_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
 pub(crate) fn topic(host: &str) -> String {
     format!("certificate of {host}")
@@ -33,7 +33,7 @@ fn validity(secret: &Secret) -> Result<Validity> {
 }
 
 /// Creates the certificate with which the proxies authenticate each other, whenever it is missing.
-pub(crate) async fn keep_peers(context: &Context) {
+pub(crate) async fn ensure_peer_certificate(context: &Context) {
     loop {
         if context.control.secret_for_upkeep(PEER_SECRET, None).is_none() {
             let make = || {
@@ -63,7 +63,8 @@ pub(crate) async fn keep_peers(context: &Context) {
 /// Orders a certificate for `host` whenever it has none from the configured authority, or two thirds of its lifetime
 /// have passed.
 pub(crate) async fn keep(context: &Context, host: &str) {
-    let (name, mut backoff) = (certificate_secret(host), ORDER_BACKOFF);
+    let name = certificate_secret(host);
+    let mut backoff = ORDER_BACKOFF;
     loop {
         let present = context.control.secret_for_upkeep(&name, None);
         let present =
@@ -83,7 +84,7 @@ pub(crate) async fn keep(context: &Context, host: &str) {
         if outcome.is_ok() {
             backoff.reset();
         }
-        tokio::time::sleep(if outcome.is_ok() { LOOK_PERIOD } else { backoff.next_delay() }).await;
+        tokio::time::sleep(if outcome.is_ok() { POLL_INTERVAL } else { backoff.next_delay() }).await;
     }
 }
 
@@ -105,22 +106,25 @@ async fn renew(context: &Context, host: &str, name: &str) -> Result<()> {
 }
 
 /// Reports a problem on the service if its user-provided certificate is unusable or about to expire.
-pub(crate) async fn watch_own(context: &Context, id: &ServiceId) {
+pub(crate) async fn watch_user_certificate(context: &Context, id: &ServiceId) {
     while let Ok(service) = context.control.service(id.as_str()) {
         let name = service.spec.labels.get(SECRET_LABEL).map_or("", |name| name.trim());
         let check = || {
             let secret = context.control.secret_for_upkeep(name, Some(&service));
             let secret = secret.ok_or_else(|| Error::not_found(format!("secret not found: {name}")))?;
-            skep_tls::server(Own::parse(&secret.spec.data, &secret.spec.data, &format!("secret {name}"))?, None)?;
+            skep_tls::server(
+                TlsIdentity::parse(&secret.spec.data, &secret.spec.data, &format!("secret {name}"))?,
+                None,
+            )?;
             match validity(&secret)?.not_after {
-                end if end.since(now()) > OWN_WARNING => Ok(()),
+                end if end.since(now()) > EXPIRY_WARNING => Ok(()),
                 end => Err(Error::invalid(format!(
                     "it holds until {}: renew it with skep secret update",
                     end.to_rfc3339()
                 ))),
             }
         };
-        context.note(id, OWN_TOPIC, &check()).await;
-        tokio::time::sleep(LOOK_PERIOD).await;
+        context.note(id, USER_CERTIFICATE_TOPIC, &check()).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 /// Polling interval of a job that waits for a point in time or for a change in the store.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
-const CONNECT_MAX: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Default timeout for a request, including its response.
-const REQUEST_MAX: Duration = Duration::from_secs(600);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of characters stored for a failure reason. Most reasons quote another server's message.
 const TROUBLE_LENGTH_MAX: usize = 600;
 
@@ -60,10 +60,10 @@ impl Context {
 /// Builds an HTTP client that trusts the system's CA certificates and those in `ca`, and does not follow redirects.
 pub(crate) fn http_client(ca: Option<&Path>) -> Result<reqwest::Client> {
     let tls =
-        skep_tls::client(Trust::MachineAnd(ca.map(skep_tls::certificates).transpose()?.unwrap_or_default()), None)?;
+        skep_tls::client(Trust::SystemAnd(ca.map(skep_tls::certificates).transpose()?.unwrap_or_default()), None)?;
     let builder = reqwest::Client::builder().tls_backend_preconfigured(tls).redirect(reqwest::redirect::Policy::none());
-    let builder = builder.user_agent(concat!("skep/", env!("CARGO_PKG_VERSION"))).connect_timeout(CONNECT_MAX);
-    builder.timeout(REQUEST_MAX).build().map_err(|error| Error::internal(error.to_string()))
+    let builder = builder.user_agent(concat!("skep/", env!("CARGO_PKG_VERSION"))).connect_timeout(CONNECT_TIMEOUT);
+    builder.timeout(REQUEST_TIMEOUT).build().map_err(|error| Error::internal(error.to_string()))
 }
 
 /// Appends a URL-encoded query to a path.

@@ -8,15 +8,15 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
-const LOOK_PERIOD: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay after a pass that removed nothing. It is long because each pass asks the leader about every unused image.
-const REST: Duration = Duration::from_secs(60);
+const IDLE_DELAY: Duration = Duration::from_secs(60);
 /// Minimum age of an image before it is pruned. One that was just built, loaded or pulled is probably about to be used.
-const YOUNG_FOR: Duration = Duration::from_secs(3600);
+const PRUNE_AGE_MIN: Duration = Duration::from_secs(3600);
 
 /// Prunes the oldest unused images whenever disk usage reaches `percent`, until it falls below that. Prunes only while
 /// `may` returns `true`.
-pub async fn keep_room(engine: Engine, data_root: &Path, percent: u8, may: impl Fn() -> bool) -> Infallible {
+pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, may: impl Fn() -> bool) -> Infallible {
     let is_full = || {
         rustix::fs::statvfs(data_root).is_ok_and(|disk| is_over(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
     };
@@ -32,7 +32,7 @@ pub async fn keep_room(engine: Engine, data_root: &Path, percent: u8, may: impl 
             );
         }
         logged = spared;
-        tokio::time::sleep(if round.has_tried && !round.has_removed { REST } else { LOOK_PERIOD }).await;
+        tokio::time::sleep(if round.has_tried && !round.has_removed { IDLE_DELAY } else { POLL_INTERVAL }).await;
     }
 }
 
@@ -92,7 +92,9 @@ fn is_over(used: u64, available: u64, percent: u8) -> bool {
 
 /// Lists the images that no container and no other image needs, oldest first.
 fn unused(engine: &Engine) -> Vec<ImageInfo> {
-    let (all, containers, now) = (engine.images().list(), engine.list(), skep_os::now());
+    let all = engine.images().list();
+    let containers = engine.list();
+    let now = skep_os::now();
     let touched = |image: &ImageInfo| last_touched(image, engine.images().added_at(&image.id));
     let is_needed = |image: &ImageInfo| {
         let mounted =
@@ -102,7 +104,7 @@ fn unused(engine: &Engine) -> Vec<ImageInfo> {
         ids.any(|id| *id == image.id)
     };
     let mut unused: Vec<ImageInfo> =
-        all.iter().filter(|image| now.since(touched(image)) >= YOUNG_FOR && !is_needed(image)).cloned().collect();
+        all.iter().filter(|image| now.since(touched(image)) >= PRUNE_AGE_MIN && !is_needed(image)).cloned().collect();
     unused.sort_by_cached_key(|image| touched(image).max(image.created));
     unused
 }

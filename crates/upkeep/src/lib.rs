@@ -2,7 +2,7 @@
 //! buckets and nodes' disks.
 //!
 //! The leader runs one job for each host name, followed tag, backup plan and volume move. A job keeps its essential
-//! state in the store, so the next leader resumes it. Any node may also run [`keep_room`].
+//! state in the store, so the next leader resumes it. Any node may also run [`auto_prune_images`].
 
 mod acme;
 mod backups;
@@ -18,7 +18,7 @@ mod tags;
 pub use backups::Backups;
 pub use context::AcmeSettings;
 use context::Context;
-pub use disk::keep_room;
+pub use disk::auto_prune_images;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use skep_engine::Engine;
@@ -35,15 +35,15 @@ use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Interval at which the store is checked for new jobs.
-const LOOK_PERIOD: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Chore {
+enum UpkeepJob {
     PeerCertificate,
     Certificate {
         host: String,
     },
-    OwnCertificate(ServiceId),
+    UserCertificate(ServiceId),
     Tag(ServiceId),
     Backups(ServiceId),
     /// One phase of a volume move: the source node, the move's ID, and the phase as a number.
@@ -54,31 +54,32 @@ enum Chore {
 /// Runs the upkeep jobs while this manager is the leader, until the future is dropped.
 pub async fn run(engine: Engine, control: Control, acme: AcmeSettings) -> Infallible {
     let context = Arc::new(Context::new(engine, control.clone(), acme));
-    let (mut running, mut seen) = (BTreeMap::<Chore, AbortOnDropHandle<()>>::new(), None);
+    let mut running = BTreeMap::<UpkeepJob, AbortOnDropHandle<()>>::new();
+    let mut seen = None;
     loop {
         let now = control.is_leader().then(|| *control.version().borrow());
-        if now != seen || running.values().any(|chore| chore.is_finished()) {
+        if now != seen || running.values().any(|job| job.is_finished()) {
             seen = now;
-            let wanted = if now.is_some() { wanted(&control).await } else { BTreeSet::new() };
-            running.retain(|chore, handle| wanted.contains(chore) && !handle.is_finished());
-            for chore in wanted {
+            let desired_jobs = if now.is_some() { desired_jobs(&control).await } else { BTreeSet::new() };
+            running.retain(|job, handle| desired_jobs.contains(job) && !handle.is_finished());
+            for job in desired_jobs {
                 running
-                    .entry(chore.clone())
-                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(work(context.clone(), chore))));
+                    .entry(job.clone())
+                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(run_job(context.clone(), job))));
             }
         }
-        tokio::time::sleep(LOOK_PERIOD).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Lists the jobs that should be running, and clears the recorded failures of jobs that no longer exist.
-async fn wanted(control: &Control) -> BTreeSet<Chore> {
-    let mut wanted = BTreeSet::new();
+async fn desired_jobs(control: &Control) -> BTreeSet<UpkeepJob> {
+    let mut desired_jobs = BTreeSet::new();
     for service in
         control.services().iter().filter(|service| (Level::INVENTORIES..=Level::OWN).contains(&service.level))
     {
-        let chores = chores_of(service);
-        let topics: Vec<String> = chores.iter().flat_map(topics).collect();
+        let jobs = jobs_of(service);
+        let topics: Vec<String> = jobs.iter().flat_map(topics).collect();
         if !service.troubles.keys().all(|topic| topics.contains(topic)) {
             // If this fails, the next change in the store triggers a retry.
             drop(
@@ -87,52 +88,56 @@ async fn wanted(control: &Control) -> BTreeSet<Chore> {
                     .await,
             );
         }
-        wanted.extend(chores);
+        desired_jobs.extend(jobs);
     }
     for node in control.nodes() {
-        wanted.extend(
-            node.moves.iter().map(|moving| Chore::Move(node.id.clone(), moving.id.clone(), moving.phase as u8)),
+        desired_jobs.extend(
+            node.moves.iter().map(|moving| UpkeepJob::Move(node.id.clone(), moving.id.clone(), moving.phase as u8)),
         );
     }
-    wanted.extend(control.stale_marks().into_iter().map(Chore::Mark));
-    wanted
+    desired_jobs.extend(control.stale_marks().into_iter().map(UpkeepJob::Mark));
+    desired_jobs
 }
 
-fn chores_of(service: &Service) -> Vec<Chore> {
-    let (labels, routes, id) = (&service.spec.labels, routes(service), || service.id.clone());
-    let mut chores = Vec::new();
+fn jobs_of(service: &Service) -> Vec<UpkeepJob> {
+    let labels = &service.spec.labels;
+    let routes = routes(service);
+    let id = || service.id.clone();
+    let mut jobs = Vec::new();
     if !routes.is_empty() {
-        chores.push(Chore::PeerCertificate);
+        jobs.push(UpkeepJob::PeerCertificate);
         match labels.get(SECRET_LABEL).is_some_and(|name| !name.trim().is_empty()) {
-            true => chores.push(Chore::OwnCertificate(id())),
-            false => chores.extend(routes.into_iter().map(|route| Chore::Certificate { host: route.host })),
+            true => jobs.push(UpkeepJob::UserCertificate(id())),
+            false => jobs.extend(routes.into_iter().map(|route| UpkeepJob::Certificate { host: route.host })),
         }
     }
-    chores.extend(follow_period(labels).ok().flatten().map(|_| Chore::Tag(id())));
-    chores.extend(backup_plan(labels).ok().flatten().map(|_| Chore::Backups(id())));
-    chores
+    jobs.extend(follow_period(labels).ok().flatten().map(|_| UpkeepJob::Tag(id())));
+    jobs.extend(backup_plan(labels).ok().flatten().map(|_| UpkeepJob::Backups(id())));
+    jobs
 }
 
 /// Returns the keys under which a job's failures are stored in a service's `troubles`.
-fn topics(chore: &Chore) -> Vec<String> {
-    match chore {
-        Chore::Certificate { host } => vec![certificates::topic(host)],
-        Chore::OwnCertificate(_) => vec![certificates::OWN_TOPIC.into()],
-        Chore::Tag(_) => vec![tags::TOPIC.into()],
-        Chore::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
-        Chore::PeerCertificate | Chore::Move(..) | Chore::Mark(_) => Vec::new(),
+fn topics(job: &UpkeepJob) -> Vec<String> {
+    match job {
+        UpkeepJob::Certificate { host } => vec![certificates::topic(host)],
+        UpkeepJob::UserCertificate(_) => vec![certificates::USER_CERTIFICATE_TOPIC.into()],
+        UpkeepJob::Tag(_) => vec![tags::TOPIC.into()],
+        UpkeepJob::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
+        UpkeepJob::PeerCertificate | UpkeepJob::Move(..) | UpkeepJob::Mark(_) => Vec::new(),
     }
 }
 
 /// Returns the future that runs a job. It is restarted if it returns while the job is still needed.
-fn work(context: Arc<Context>, chore: Chore) -> BoxFuture<'static, ()> {
-    match chore {
-        Chore::PeerCertificate => async move { certificates::keep_peers(&context).await }.boxed(),
-        Chore::Certificate { host } => async move { certificates::keep(&context, &host).await }.boxed(),
-        Chore::OwnCertificate(service) => async move { certificates::watch_own(&context, &service).await }.boxed(),
-        Chore::Tag(service) => async move { tags::follow(&context, &service).await }.boxed(),
-        Chore::Backups(service) => async move { backups::keep(&context, &service).await }.boxed(),
-        Chore::Move(from, id, _) => async move { moves::advance(&context, &from, &id).await }.boxed(),
-        Chore::Mark(mark) => async move { stale_copies::mark(&context, &mark).await }.boxed(),
+fn run_job(context: Arc<Context>, job: UpkeepJob) -> BoxFuture<'static, ()> {
+    match job {
+        UpkeepJob::PeerCertificate => async move { certificates::ensure_peer_certificate(&context).await }.boxed(),
+        UpkeepJob::Certificate { host } => async move { certificates::keep(&context, &host).await }.boxed(),
+        UpkeepJob::UserCertificate(service) => {
+            async move { certificates::watch_user_certificate(&context, &service).await }.boxed()
+        }
+        UpkeepJob::Tag(service) => async move { tags::follow(&context, &service).await }.boxed(),
+        UpkeepJob::Backups(service) => async move { backups::keep(&context, &service).await }.boxed(),
+        UpkeepJob::Move(from, id, _) => async move { moves::advance(&context, &from, &id).await }.boxed(),
+        UpkeepJob::Mark(mark) => async move { stale_copies::mark(&context, &mark).await }.boxed(),
     }
 }

@@ -21,8 +21,8 @@ use std::time::Duration;
 const ATTEMPTS: u32 = 4;
 /// Time to wait for a node to report a removed volume as gone. One that is still listed afterwards was recreated, or
 /// its node is gone.
-const REPORT_MAX: Duration = Duration::from_secs(30);
-const CLEAN_PAUSE: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Executes the current phase of the move `id` and stores the next phase.
 pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
@@ -40,7 +40,7 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
             // Wait until the node reports the removal, so that the removed copy is not mistaken for a live one. A copy
             // that stays listed is in use again.
             let is_reported = || Ok(control.node(from.as_str())?.volumes.is_disjoint(&removed));
-            drop(tokio::time::timeout(REPORT_MAX, wait(control, &[], is_reported)).await);
+            drop(tokio::time::timeout(REPORT_TIMEOUT, wait(control, &[], is_reported)).await);
             Ok(None)
         }
         MovePhase::Failed => {
@@ -157,7 +157,7 @@ async fn copy(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bo
 
 async fn pass(control: &Control, from: &NodeId, to: &NodeId, path: &str) -> Result<()> {
     let content = nodes::ask(control, from, Method::GET, path, Body::empty()).await?;
-    nodes::tell(control, to, Method::PUT, path, content).await
+    nodes::send(control, to, Method::PUT, path, content).await
 }
 
 /// Retries a failing step, unless a node rejects it with a conflict.
@@ -199,7 +199,7 @@ async fn clean(
                 removed.remove(volume);
                 break;
             }
-            tokio::time::sleep(CLEAN_PAUSE).await;
+            tokio::time::sleep(CLEANUP_RETRY_DELAY).await;
         }
     }
     removed

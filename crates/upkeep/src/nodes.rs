@@ -25,7 +25,7 @@ pub(crate) async fn ask(control: &Control, node: &NodeId, method: Method, path: 
 }
 
 /// Sends a request to a node and discards the response body.
-pub(crate) async fn tell(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<()> {
+pub(crate) async fn send(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<()> {
     ask(control, node, method, path, body).await.map(|_response| ())
 }
 

@@ -1,7 +1,7 @@
 //! Updates a service when its image tag points to a new image, and rolls back if the update fails.
 
 use crate::context::{Context, TICK};
-use skep_api::{Occasion, Pinned, pin_image, registry_auth};
+use skep_api::{PinOutcome, PinTrigger, pin_image, registry_auth};
 use skep_manager::follow_period;
 use skep_model::id::ServiceId;
 use skep_model::image::Reference;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 pub(crate) const TOPIC: &str = "following the tag";
-const REGISTRY_ANSWER_MAX: Duration = Duration::from_secs(60);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn follow(context: &Context, id: &ServiceId) {
     let mut looked_at = Instant::now();
@@ -25,7 +25,7 @@ pub(crate) async fn follow(context: &Context, id: &ServiceId) {
             }
             Some(UpdateState::Updating | UpdateState::RollbackStarted) => {}
             _ if looked_at.elapsed() >= period => {
-                context.note(id, TOPIC, &Box::pin(look(context, &service)).await).await;
+                context.note(id, TOPIC, &Box::pin(check_tag(context, &service)).await).await;
                 looked_at = Instant::now();
             }
             _ => {}
@@ -40,7 +40,7 @@ fn version(container: &TaskContainer) -> Option<String> {
     pinned.or_else(|| Reference::parse(&container.image).ok()?.digest)
 }
 
-async fn look(context: &Context, service: &Service) -> Result<()> {
+async fn check_tag(context: &Context, service: &Service) -> Result<()> {
     let present = &service.spec.task.container;
     let reference = Reference::parse(&present.image)?;
     if reference.tag.is_none() && reference.digest.is_some() {
@@ -51,11 +51,13 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
     let mut next = TaskContainer { image_pin: None, ..present.clone() };
     let looked_at = skep_os::now();
     let built = match is_in_registry {
-        true => Pinned::Needless,
-        false => pin_image(&context.engine, &context.control, &service.spec, Some(service), Occasion::Following).await,
+        true => PinOutcome::Needless,
+        false => {
+            pin_image(&context.engine, &context.control, &service.spec, Some(service), PinTrigger::Following).await
+        }
     };
     match (built, &present.image_pin) {
-        (Pinned::To { pin, .. }, Some(own)) if pin.content == own.content => {
+        (PinOutcome::To { pin, .. }, Some(own)) if pin.content == own.content => {
             // Updating the pin's timestamp would restart the tasks, so store the timestamp on the service instead.
             if own.named_at.max(service.followed_build_at) < pin.named_at && pin.named_at < looked_at {
                 let note = |service: &mut Service| service.followed_build_at = pin.named_at;
@@ -63,16 +65,16 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
             }
             return Ok(());
         }
-        (Pinned::To { pin, .. }, _) => next.image_pin = Some(pin),
-        (Pinned::Refused { pin, .. }, Some(own)) if pin.content == own.content => return Ok(()),
-        (Pinned::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason)),
+        (PinOutcome::To { pin, .. }, _) => next.image_pin = Some(pin),
+        (PinOutcome::Refused { pin, .. }, Some(own)) if pin.content == own.content => return Ok(()),
+        (PinOutcome::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason)),
         // An image built on a worker must not keep the service from following a slow registry.
-        (Pinned::Refused { reason, .. }, None) => {
+        (PinOutcome::Refused { reason, .. }, None) => {
             let digest = registry_digest(context, service, &tag).await;
             next.image = format!("{tag}@{}", digest.map_err(|error| error.context(reason))?);
         }
-        (Pinned::Unknown { reason }, _) => return Err(Error::unavailable(reason)),
-        (Pinned::Needless | Pinned::Nowhere, _) => {
+        (PinOutcome::Unknown { reason }, _) => return Err(Error::unavailable(reason)),
+        (PinOutcome::Needless | PinOutcome::Nowhere, _) => {
             next.image = format!("{tag}@{}", registry_digest(context, service, &tag).await?);
         }
     }
@@ -90,7 +92,8 @@ async fn look(context: &Context, service: &Service) -> Result<()> {
 /// Resolves a tag's digest with HEAD, and fetches the manifest only if the digest is new, because registries count each
 /// GET against a pull limit.
 async fn registry_digest(context: &Context, service: &Service, tag: &str) -> Result<String> {
-    let (images, present) = (context.engine.images(), &service.spec.task.container);
+    let images = context.engine.images();
+    let present = &service.spec.task.container;
     let asked = async {
         let stated = images.tag_digest(tag, registry_auth(&present.pull_auth)).await?;
         if version(present).as_ref() == Some(&stated) || stated == service.followed {
@@ -98,5 +101,5 @@ async fn registry_digest(context: &Context, service: &Service, tag: &str) -> Res
         }
         Ok(images.remote_digest(tag, registry_auth(&present.pull_auth)).await?.digest)
     };
-    timeout(REGISTRY_ANSWER_MAX, asked).await.map_err(|_| Error::unavailable("its registry does not answer"))?
+    timeout(REGISTRY_TIMEOUT, asked).await.map_err(|_| Error::unavailable("its registry does not answer"))?
 }

@@ -77,7 +77,8 @@ impl Host {
     }
 
     fn make_network(&self) -> Result<()> {
-        let (inside, outside) = (&self.namespace, &self.outside);
+        let inside = &self.namespace;
+        let outside = &self.outside;
         for line in [
             format!("ip netns add {inside}"),
             format!("ip netns add {outside}"),

@@ -2,7 +2,7 @@
 //! see the files of the machine that runs the tests.
 
 use crate::client::{environment, success};
-use crate::{Ending, Host, Node, wait};
+use crate::{Host, KillOnDrop, Node, wait};
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -14,7 +14,7 @@ const NAMESPACES: [&str; 7] = ["unshare", "--mount", "--uts", "--ipc", "--pid", 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// A running Debian machine with the release files in root's home directory. It stops when dropped.
-pub struct Machine(Ending);
+pub struct Machine(KillOnDrop);
 
 impl Machine {
     /// Boots a machine on the network of `host`.
@@ -38,7 +38,7 @@ impl Machine {
     fn boot(mut in_network: Command, name: &str, group: &str) -> Result<Self> {
         in_network.args(NAMESPACES).args(["sh", "-c", FIRST_PROCESS, "sh", name, group]);
         let first = in_network.arg(environment("SKEP_TEST_DEBIAN")).stdin(Stdio::null()).stdout(Stdio::piped());
-        let mut machine = Self(Ending(first.spawn()?));
+        let mut machine = Self(KillOnDrop(first.spawn()?));
         // Until then its namespaces are those of the machine that runs the tests.
         let said = BufReader::new(machine.0.0.stdout.take().context("a piped output")?).lines().next().transpose()?;
         ensure!(said.as_deref() == Some("ready"), "{name} does not boot");

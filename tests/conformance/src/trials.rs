@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Number of scenarios run in parallel. They mostly wait: two leave a two-CPU machine idle 40 % of the time, four 15 %.
-const SIDE_BY_SIDE: usize = 4;
+const PARALLEL_SCENARIOS: usize = 4;
 
 /// Limit on the reason of a failure in the summary.
 const REASON_CHARS_MAX: usize = 600;
@@ -62,7 +62,7 @@ pub fn trial(name: String, long: bool, attempt: impl Fn() -> Result<Completion, 
 /// Runs the trials in parallel and exits the process.
 pub fn run(trials: Vec<Trial>) -> ! {
     let mut arguments = Arguments::from_args();
-    arguments.test_threads = arguments.test_threads.or(Some(SIDE_BY_SIDE));
+    arguments.test_threads = arguments.test_threads.or(Some(PARALLEL_SCENARIOS));
     let conclusion = libtest_mimic::run(&arguments, trials);
     let mut times = std::mem::take(&mut *TIMES.lock().unwrap_or_else(PoisonError::into_inner));
     times.sort();

@@ -28,7 +28,9 @@ pub(crate) fn hierarchies() -> Vec<Hierarchy> {
 
 fn hierarchy(line: &str) -> Option<Hierarchy> {
     let mut words = line.split(' ').skip(1);
-    let (path, kind, options) = (words.next()?, words.next()?, words.next()?);
+    let path = words.next()?;
+    let kind = words.next()?;
+    let options = words.next()?;
     let mount = match kind {
         "cgroup2" => "-t cgroup2 cgroup2".to_owned(),
         "cgroup" => {

@@ -19,7 +19,7 @@ pub enum Disk {
 
 /// A Perl script that issues `EXT4_IOC_SHUTDOWN` with `NOLOGFLUSH`, as file system tests do. Afterwards neither dirty
 /// pages nor the in-memory journal reach the device.
-const GO_DOWN: &str =
+const EXT4_SHUTDOWN_SCRIPT: &str =
     r#"open(F, "<", $ARGV[0]) or die "$!"; my $how = pack("L", 2); ioctl(F, 0x8004587d, $how) or die "$!""#;
 
 /// One machine's disk. An image is mounted only in the machine's mount namespace, so stopping the machine unmounts it
@@ -62,7 +62,7 @@ impl MachineDisk {
     pub(crate) fn drop_unsynced(&self) -> Option<Command> {
         let Disk::Image { .. } = self.kind else { return None };
         let mut command = Command::new("perl");
-        command.args(["-e", GO_DOWN]).arg(&self.folder);
+        command.args(["-e", EXT4_SHUTDOWN_SCRIPT]).arg(&self.folder);
         Some(command)
     }
 

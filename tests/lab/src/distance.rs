@@ -51,10 +51,12 @@ impl Line {
         let names = ends.map(str::to_owned);
         let sockets = inside::thread_in_network(netns, move || Ok([open(&names[0])?, open(&names[1])?]))?;
         let [near, far] = sockets.join().map_err(|_| anyhow::anyhow!("the thread that opens sockets died"))??;
-        let (near, far) = (Arc::new(near), Arc::new(far));
+        let near = Arc::new(near);
+        let far = Arc::new(far);
         let stop = Arc::new(AtomicBool::new(false));
         // Two machines have a line each, and a frame passes both.
-        let (delay, lost) = (distance.round_trip / 4, distance.lost_per_thousand.div_ceil(2));
+        let delay = distance.round_trip / 4;
+        let lost = distance.lost_per_thousand.div_ceil(2);
         let directions = [(near.clone(), far.clone()), (far, near)].into_iter().map(|(from, to)| {
             let stop = stop.clone();
             std::thread::spawn(move || carry(&from, &to, delay, lost, &stop))

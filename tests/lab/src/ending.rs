@@ -3,9 +3,9 @@
 use std::process::Child;
 
 /// A child process that is killed and reaped when dropped.
-pub struct Ending(pub Child);
+pub struct KillOnDrop(pub Child);
 
-impl Drop for Ending {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // Errors are ignored, since the process may already have exited.
         let _ = self.0.kill();

@@ -4,7 +4,7 @@
 //! guest's end of the relays is in `xtask/src/guest/image.sh`.
 
 use crate::client::Client;
-use crate::{Cli, Ending, Lab, Node, sweep, wait};
+use crate::{Cli, KillOnDrop, Lab, Node, sweep, wait};
 use anyhow::{Context, Result, bail, ensure};
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -42,7 +42,7 @@ pub struct Guest {
     lab: String,
     cli: Cli,
     /// The emulator and the relays.
-    processes: Vec<Ending>,
+    processes: Vec<KillOnDrop>,
 }
 
 impl Deref for Guest {
@@ -77,7 +77,7 @@ impl Guest {
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors.map_or_else(Stdio::null, Stdio::from));
             // A terminal's interrupt is meant for the program that runs the lab.
             command.process_group(0);
-            guest.processes.push(Ending(lab.spawn_outside(command)?));
+            guest.processes.push(KillOnDrop(lab.spawn_outside(command)?));
         }
         guest.wait_for_shell()?;
         Ok(guest)
@@ -108,8 +108,10 @@ impl Guest {
     /// itself, and the kernel panics.
     fn emulator(&self, image: &Path, tsc_khz: u64) -> Command {
         let disk = format!("id=disk,if=none,format=raw,snapshot=on,file={}", image.join("disk.img").display());
-        let (socket, log) = (self.console_socket(), self.path(CONSOLE_LOG));
-        let (socket, log) = (socket.display(), log.display());
+        let socket = self.console_socket();
+        let log = self.path(CONSOLE_LOG);
+        let socket = socket.display();
+        let log = log.display();
         let console = format!("socket,id=console,path={socket},server=on,wait=off,logfile={log},logappend=on");
         let mut command = Command::new("qemu-system-x86_64");
         command
@@ -215,7 +217,8 @@ impl Guest {
     /// When the guest does not go down or does not come back.
     pub fn reboot(&mut self) -> Result<Duration> {
         let restarts = |guest: &Self| guest.console().matches(RESTART_LINE).count();
-        let (before, begin) = (restarts(self), Instant::now());
+        let before = restarts(self);
+        let begin = Instant::now();
         // The shutdown may end the shell before it has sent the exit code; the console tells what happened.
         let requested = self.run("systemctl reboot");
         wait::within(TIMEOUT, "the guest to shut down", || {

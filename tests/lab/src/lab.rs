@@ -121,7 +121,8 @@ impl Lab {
         if run_root.exists() {
             bail!("a lab called {} is there already", options.name);
         }
-        let (name, switch) = (options.name.clone(), Switch::new(&options.name));
+        let name = options.name.clone();
+        let switch = Switch::new(&options.name);
         let mut lab = Self { name, nodes: Vec::new(), switch, lines: Vec::new(), kept: false };
         let lab_home = options.home.join(&options.name);
         fs::create_dir_all(&lab_home).with_context(|| lab_home.display().to_string())?;
@@ -137,7 +138,8 @@ impl Lab {
         lab.switch.create()?;
         for (position, host) in options.hosts.iter().enumerate() {
             let number = position + 1;
-            let (home, run) = (lab_home.join(format!("h{number}")), run_root.join(format!("h{number}")));
+            let home = lab_home.join(format!("h{number}"));
+            let run = run_root.join(format!("h{number}"));
             fs::create_dir_all(&home)?;
             let disk = MachineDisk::create(options.disk, &home)?;
             let socket = run.join("skep/skep.sock").to_string_lossy().into_owned();
@@ -193,7 +195,8 @@ impl Lab {
         let address = first.address();
         first.ok(&[&["swarm", "init", "--advertise-addr", &address], options].concat())?;
         let token = |role: &str| first.ok(&["swarm", "join-token", "--quiet", role]);
-        let (manager, worker) = (token("manager")?, token("worker")?);
+        let manager = token("manager")?;
+        let worker = token("worker")?;
         let remote = format!("{}:2377", first.address());
         for node in &self.nodes[1..] {
             let token = if node.number() <= managers { &manager } else { &worker };
@@ -256,7 +259,7 @@ impl Lab {
     ///
     /// # Errors
     /// A machine is powered off, or the links cannot be changed.
-    pub fn move_apart(&mut self, distance: Distance) -> Result<()> {
+    pub fn add_latency(&mut self, distance: Distance) -> Result<()> {
         for node in &self.nodes {
             let [machine_end, switch_end] = self.switch.lengthen(node.number(), &node.namespace())?;
             self.lines.push(Line::new(&self.switch.namespace, [&machine_end, &switch_end], distance)?);

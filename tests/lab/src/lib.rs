@@ -29,7 +29,7 @@ pub use cli::Cli;
 pub use client::Client;
 pub use disk::Disk;
 pub use distance::Distance;
-pub use ending::Ending;
+pub use ending::KillOnDrop;
 pub use guest::Guest;
 pub use lab::{Lab, Options};
 pub use network::{OUTSIDE_ADDRESS, OUTSIDE_ADDRESS_IPV6, SWITCH_SUFFIX, address, address_ipv6};

@@ -59,7 +59,9 @@ impl Switch {
 
     /// Gives machine `number` a network namespace with a cable to the switch.
     pub(crate) fn plug_in(&self, number: usize, namespace: &str) -> Result<()> {
-        let (switch, address, address_ipv6) = (&self.namespace, address(number), address_ipv6(number));
+        let switch = &self.namespace;
+        let address = address(number);
+        let address_ipv6 = address_ipv6(number);
         ip(&[
             format!("netns add {namespace}"),
             format!("-n {switch} link add p{number} type veth peer name eth0 netns {namespace}"),

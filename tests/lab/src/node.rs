@@ -163,7 +163,8 @@ impl Node {
 
     /// Returns the script that process 1 runs before it sleeps for good.
     fn start_script(&self) -> String {
-        let (disk, run) = (self.disk.folder().display(), self.run.display());
+        let disk = self.disk.folder().display();
+        let run = self.run.display();
         let mut lines = vec![
             "mount --make-rprivate /".to_owned(),
             "mount -t proc proc /proc".to_owned(),
@@ -229,7 +230,8 @@ impl Node {
     /// Ends the machine's processes without a check, for the end of a lab.
     pub(crate) fn discard(&self) {
         let mut state = self.state();
-        let (first, daemon) = (state.first.take(), state.daemon.take());
+        let first = state.first.take();
+        let daemon = state.daemon.take();
         for mut child in [daemon, first].into_iter().flatten() {
             // Errors are ignored, since the process may already have exited.
             let _ = child.kill();
@@ -240,7 +242,8 @@ impl Node {
     /// Drops the process handles, so that the machine and its daemon outlive this process.
     pub(crate) fn release(&self) {
         let mut state = self.state();
-        (state.first, state.daemon) = (None, None);
+        state.first = None;
+        state.daemon = None;
     }
 
     /// Freezes all processes, including containers, to simulate a hung machine.
@@ -395,7 +398,8 @@ impl Node {
     /// # Errors
     /// The machine is off, or `tc` fails.
     pub fn slow_down(&self, megabits: u32, queue: Duration) -> Result<()> {
-        let (rate, latency) = (format!("{megabits}mbit"), format!("{}ms", queue.as_millis()));
+        let rate = format!("{megabits}mbit");
+        let latency = format!("{}ms", queue.as_millis());
         let shape = ["tbf", "rate", &rate, "burst", "32kb", "latency", &latency];
         self.inside_ok(&[&["tc", "qdisc", "replace", "dev", "eth0", "root"], &shape[..]].concat()).map(drop)
     }

@@ -48,7 +48,9 @@ fn stolen_of(text: &str) -> Option<Duration> {
 /// # Errors
 /// The last error of `fact`, after `deadline`.
 pub fn within<T>(deadline: Duration, what: &str, mut fact: impl FnMut() -> Result<T>) -> Result<T> {
-    let (begin, deadline, before) = (Instant::now(), deadline * patience(), stolen());
+    let begin = Instant::now();
+    let deadline = deadline * patience();
+    let before = stolen();
     loop {
         let look = Instant::now();
         let outcome = fact();

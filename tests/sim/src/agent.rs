@@ -132,7 +132,7 @@ impl Agent for SmallAgent {
     }
 
     fn step(&mut self, now_ms: u64, now: Timestamp, conditions: &Conditions) {
-        self.stop_strangers(now_ms, conditions);
+        self.stop_unassigned(now_ms, conditions);
         let ids: Vec<String> = self.tasks.keys().cloned().collect();
         for id in ids {
             self.step_task(&id, now_ms, now, conditions);
@@ -194,7 +194,7 @@ impl Agent for SmallAgent {
 
 impl SmallAgent {
     /// Containers of tasks that are not in the set are stopped.
-    fn stop_strangers(&mut self, now_ms: u64, conditions: &Conditions) {
+    fn stop_unassigned(&mut self, now_ms: u64, conditions: &Conditions) {
         let unknown: Vec<String> = self.containers.keys().filter(|id| !self.tasks.contains_key(*id)).cloned().collect();
         for id in unknown {
             self.stop(&id, now_ms, conditions);
@@ -215,7 +215,8 @@ impl SmallAgent {
 
     fn step_task(&mut self, id: &str, now_ms: u64, now: Timestamp, conditions: &Conditions) {
         let Some(local) = self.tasks.get(id) else { return };
-        let (state, desired) = (local.status.state, local.task.desired_state);
+        let state = local.status.state;
+        let desired = local.task.desired_state;
         if state.is_terminal() {
             self.stop(id, now_ms, conditions);
             return;

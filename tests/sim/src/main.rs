@@ -65,7 +65,8 @@ fn one(workload: Workload, seed: u64, show: bool) -> anyhow::Result<()> {
 #[allow(clippy::print_stdout, reason = "this is a program for people")]
 fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
     let started = Instant::now();
-    let (next, events) = (AtomicU64::new(from), AtomicU64::new(0));
+    let next = AtomicU64::new(from);
+    let events = AtomicU64::new(0);
     let failures = Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -92,7 +93,8 @@ fn many(from: u64, seeds: u64) -> anyhow::Result<()> {
     for (seed, flag, failure) in &failures {
         println!("seed {seed}: {failure}\n  repeat with: skep-sim --seed {seed}{flag} --show");
     }
-    let (count, took) = (failures.len(), started.elapsed().as_secs_f64());
+    let count = failures.len();
+    let took = started.elapsed().as_secs_f64();
     println!("sim: {seeds} seeds, {count} failures, {} steps, {took:.1} s", events.into_inner());
     if count > 0 {
         bail!("{count} of {seeds} seeds fail");

@@ -105,7 +105,8 @@ impl Net {
 
     pub fn heal(&mut self) {
         self.blocked.clear();
-        (self.loss_per_mille, self.duplicate_per_mille) = (0, 0);
+        self.loss_per_mille = 0;
+        self.duplicate_per_mille = 0;
     }
 
     /// Returns whether messages can pass in both directions.

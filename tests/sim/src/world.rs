@@ -305,7 +305,8 @@ impl World {
         if let Some((mut storage, mut operator)) = self.storage.take().zip(self.operator.take()) {
             operator.tick(self, &mut storage);
             storage.tick(self);
-            (self.storage, self.operator) = (Some(storage), Some(operator));
+            self.storage = Some(storage);
+            self.operator = Some(operator);
         }
         let mut checks = std::mem::take(&mut self.checks);
         let results: Vec<_> = checks.iter_mut().map(|check| (check.name(), check.tick(self))).collect();
@@ -386,7 +387,8 @@ impl World {
     }
 
     fn step_node(&mut self, node: usize) {
-        let (now_ms, now) = (self.now_ms, self.time_at(0));
+        let now_ms = self.now_ms;
+        let now = self.time_at(0);
         let managers = self.managers.len();
         let own = &mut self.nodes[node];
         if !own.up || own.removed {

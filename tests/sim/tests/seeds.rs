@@ -11,7 +11,8 @@ const FRESH_SEEDS: u64 = 10;
 
 /// Runs jobs on all cores and returns their failures.
 fn on_all_cores<T: Sync>(jobs: &[T], job: impl Fn(&T) -> Option<String> + Sync) -> Vec<String> {
-    let (next, failures) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let next = AtomicUsize::new(0);
+    let failures = Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -67,7 +68,8 @@ fn planted_bugs_are_found() {
 #[test]
 fn a_seed_decides_everything() {
     for seed in [3, 7] {
-        let (first, second) = (run(seed, None, false), run(seed, None, false));
+        let first = run(seed, None, false);
+        let second = run(seed, None, false);
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }
 }

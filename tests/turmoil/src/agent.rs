@@ -104,7 +104,8 @@ impl Session<'_> {
         self.shared.note(format_args!("agent{} has a session with {manager}", self.number));
         let request = AssignmentsRequest { session_id: session_id.clone(), ..Default::default() };
         let mut assignments = in_time(client.assignments(request)).await?;
-        let (mut report, mut heartbeat) = (interval(REPORT_INTERVAL), interval(HEARTBEAT_INTERVAL));
+        let mut report = interval(REPORT_INTERVAL);
+        let mut heartbeat = interval(HEARTBEAT_INTERVAL);
         let mut applied = None;
         loop {
             tokio::select! {

@@ -133,7 +133,7 @@ impl Checks {
 }
 
 /// Explains why the swarm is not at rest yet.
-pub(crate) fn unrest(shared: &Shared) -> Option<String> {
+pub(crate) fn convergence_problem(shared: &Shared) -> Option<String> {
     let mut controls = Vec::new();
     for manager in 0..MANAGERS {
         match shared.control(manager) {

@@ -17,7 +17,7 @@ const CONFIGS_MAX: usize = 6;
 
 /// One write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum WriteRequest {
     CreateConfig {
         name: String,
     },
@@ -31,7 +31,7 @@ pub(crate) enum Wish {
     },
 }
 
-impl fmt::Display for Wish {
+impl fmt::Display for WriteRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CreateConfig { name } => write!(f, "create {name}"),
@@ -80,40 +80,45 @@ impl Oracle {
     }
 
     /// Returns a writer's next request, which from now on may have taken effect.
-    pub(crate) fn wish(&mut self, writer: usize) -> Wish {
+    pub(crate) fn wish(&mut self, writer: usize) -> WriteRequest {
         let state = &mut self.writers[writer];
         if state.dice.chance(300) {
             let replicas = state.dice.between(1, REPLICAS_MAX);
-            return Wish::Service { name: service_name(writer), replicas };
+            return WriteRequest::Service { name: service_name(writer), replicas };
         }
         let there: Vec<String> =
             state.configs.iter().filter(|(_, config)| **config == Config::Is).map(|(name, _)| name.clone()).collect();
         let full = there.len() >= CONFIGS_MAX;
         if let Some(name) = state.dice.pick(&there).filter(|_| full).cloned() {
             state.configs.insert(name.clone(), Config::MayBeGone);
-            return Wish::RemoveConfig { name };
+            return WriteRequest::RemoveConfig { name };
         }
         state.serial += 1;
         let name = format!("config-{writer}-{}", state.serial);
         state.configs.insert(name.clone(), Config::MayBe);
-        Wish::CreateConfig { name }
+        WriteRequest::CreateConfig { name }
     }
 
     /// Records the response to a request; for a service, it holds the new counter. Returns the violated invariant, if
     /// any.
-    pub(crate) fn answered(&mut self, writer: usize, wish: &Wish, answer: &Result<u64, Error>) -> Option<String> {
+    pub(crate) fn answered(
+        &mut self,
+        writer: usize,
+        wish: &WriteRequest,
+        answer: &Result<u64, Error>,
+    ) -> Option<String> {
         let state = &mut self.writers[writer];
         match answer {
             Ok(_) => self.acknowledged += 1,
             Err(_) => self.refused += 1,
         }
         match (wish, answer) {
-            (Wish::CreateConfig { name }, Ok(_)) => drop(state.configs.insert(name.clone(), Config::Is)),
-            (Wish::CreateConfig { name }, Err(error)) if error.kind == ErrorKind::Conflict => {
+            (WriteRequest::CreateConfig { name }, Ok(_)) => drop(state.configs.insert(name.clone(), Config::Is)),
+            (WriteRequest::CreateConfig { name }, Err(error)) if error.kind == ErrorKind::Conflict => {
                 return Some(format!("{name} was made twice: {}", error.message));
             }
-            (Wish::RemoveConfig { name }, Ok(_)) => drop(state.configs.insert(name.clone(), Config::IsGone)),
-            (Wish::Service { name, .. }, Ok(count)) => {
+            (WriteRequest::RemoveConfig { name }, Ok(_)) => drop(state.configs.insert(name.clone(), Config::IsGone)),
+            (WriteRequest::Service { name, .. }, Ok(count)) => {
                 if *count <= state.count {
                     return Some(format!("{name} counted to {count} after {} was acknowledged", state.count));
                 }

@@ -67,7 +67,8 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, answer: *mut timespec) -> c
     // SAFETY: the caller's promise to the C library's function; checked for null.
     unsafe {
         if let Some(now) = now {
-            let (seconds, nanos) = (now.as_secs().cast_signed(), i64::from(now.subsec_nanos()));
+            let seconds = now.as_secs().cast_signed();
+            let nanos = i64::from(now.subsec_nanos());
             answer.write(timespec { tv_sec: seconds, tv_nsec: nanos });
             return 0;
         }

@@ -142,7 +142,8 @@ fn planted() -> Result<()> {
 
 /// Runs `job` for each seed, and returns its messages in the order of the seeds.
 fn on_all_cores(from: u64, seeds: u64, job: impl Fn(u64) -> Option<String> + Sync) -> Vec<String> {
-    let (next, said) = (AtomicU64::new(from), Mutex::new(Vec::new()));
+    let next = AtomicU64::new(from);
+    let said = Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {

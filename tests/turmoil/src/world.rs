@@ -1,6 +1,6 @@
 //! One simulation run: creates a swarm, injects faults while clients write, heals it, and checks the result.
 
-use crate::check::{Checks, unrest};
+use crate::check::{Checks, convergence_problem};
 use crate::faults::{Change, Faults};
 use crate::logs::{Logs, check_equal};
 use crate::shared::{AGENTS, MANAGERS, PORT, Shared, agent_name, manager_name};
@@ -23,7 +23,7 @@ const REPAIR_RATE: f64 = 0.1;
 
 const FOUNDING_MS_MAX: u64 = 60_000;
 const QUIET_START_MS: u64 = 1_000;
-const HARM_MS: u64 = 20_000;
+const FAULT_PHASE_MS: u64 = 20_000;
 /// From the end of all faults until the swarm must be at rest.
 const RECOVERY_MS_MAX: u64 = 60_000;
 /// How long the swarm must stay converged, with nothing planned.
@@ -133,15 +133,18 @@ impl World<'_> {
     }
 
     fn harm(&mut self, mut faults: Faults) -> anyhow::Result<()> {
-        let end_ms = self.now_ms() + HARM_MS;
+        let end_ms = self.now_ms() + FAULT_PHASE_MS;
         while self.now_ms() < end_ms {
             self.step()?;
-            let (now_ms, leader, trace) = (self.now_ms(), self.leader(), &mut self.trace);
+            let now_ms = self.now_ms();
+            let leader = self.leader();
+            let trace = &mut self.trace;
             let mut note = |text: String| trace.note(now_ms, format_args!("fault: {text}"));
             let changes = faults.step(&mut self.sim, now_ms, leader, &mut note);
             self.apply(changes)?;
         }
-        let (now_ms, trace) = (self.now_ms(), &mut self.trace);
+        let now_ms = self.now_ms();
+        let trace = &mut self.trace;
         let mut note = |text: String| trace.note(now_ms, format_args!("healed: {text}"));
         let changes = faults.heal(&mut self.sim, &mut note);
         self.apply(changes)
@@ -182,7 +185,8 @@ impl World<'_> {
             return Ok(());
         };
         self.shared.set_control(manager, None);
-        let (dir, left) = (self.shared.state_dir(manager), self.shared.dir.join("left"));
+        let dir = self.shared.state_dir(manager);
+        let left = self.shared.dir.join("left");
         disk::copy(&dir, &left).context("copying the files of a host")?;
         self.sim.crash(host);
         disk::replace(&left, &dir).context("a host's files after a power cut")?;
@@ -196,7 +200,7 @@ impl World<'_> {
         loop {
             self.step()?;
             let index = |world: &Self| world.shared.control(0).map(|control| control.raft_state().applied_index);
-            match (unrest(&self.shared), rests_since) {
+            match (convergence_problem(&self.shared), rests_since) {
                 (None, Some((since_ms, since_index))) if index(self) == since_index => {
                     if self.now_ms() - since_ms >= REST_MS {
                         return Ok(());

@@ -1,7 +1,7 @@
 //! A client that writes through one manager, one write after the other, for as long as that
 //! manager lives.
 
-use crate::oracle::{WRITERS, Wish, count_of, counted};
+use crate::oracle::{WRITERS, WriteRequest, count_of, counted};
 use crate::shared::{MANAGERS, Shared};
 use skep_manager::Control;
 use skep_model::secret::ConfigSpec;
@@ -41,15 +41,15 @@ pub(crate) async fn run(shared: Rc<Shared>, writer: usize, control: Control) {
 }
 
 /// Performs a write and returns the service's counter, or 0 if there is no service.
-async fn write(control: &Control, wish: &Wish) -> Result<u64> {
+async fn write(control: &Control, wish: &WriteRequest) -> Result<u64> {
     match wish {
-        Wish::CreateConfig { name } => {
+        WriteRequest::CreateConfig { name } => {
             let data = format!("the content of {name}").repeat(1 + name.len() % 5);
             let spec = ConfigSpec { name: name.clone(), data: data.into_bytes(), ..ConfigSpec::default() };
             control.create_config(spec).await.map(|_| 0)
         }
-        Wish::RemoveConfig { name } => control.remove_config(name).await.map(|()| 0),
-        Wish::Service { name, replicas } => match control.service(name) {
+        WriteRequest::RemoveConfig { name } => control.remove_config(name).await.map(|()| 0),
+        WriteRequest::Service { name, replicas } => match control.service(name) {
             Ok(service) => {
                 let spec = counted(service.spec.clone(), *replicas);
                 let count = count_of(&spec);

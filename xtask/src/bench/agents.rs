@@ -4,7 +4,7 @@
 use super::api::{Api, service};
 use super::engine::Skep;
 use super::machines::until_every;
-use super::scenario::Bed;
+use super::scenario::TestBed;
 use super::table::{exponent, number, plain};
 use crate::sh::{cmd, run, say, target};
 use anyhow::{Context, Result, ensure};
@@ -63,7 +63,7 @@ pub(crate) fn measure(skep: &Path, cli: &Path, build: bool) -> Result<String> {
         run(&mut cmd("cargo", args))?;
     }
     let engine = Skep { program: skep.to_owned(), core: Some(0) };
-    let bed = Bed::without_images(&engine, cli)?;
+    let bed = TestBed::without_images(&engine, cli)?;
     bed.docker(&SWARM)?;
     let token = bed.docker(&["swarm", "join-token", "--quiet", "worker"])?;
     let mut agents = Agents::start(&bed, &token)?;
@@ -83,18 +83,21 @@ fn step(agents: &mut Agents, api: &mut Api, leader: &Leader, size: u64) -> Resul
     let joined_cpu_secs = leader.cpu_secs()? - cpu;
     println!("    {} sessions after {:.1} s, {joined_cpu_secs:.1} s of processor", ready.agents, ready.secs);
 
-    let (begin, cpu) = (Instant::now(), leader.cpu_secs()?);
+    let begin = Instant::now();
+    let cpu = leader.cpu_secs()?;
     std::thread::sleep(IDLE_WINDOW);
     let idle_share = (leader.cpu_secs()? - cpu) / begin.elapsed().as_secs_f64();
     let pss_mib = leader.pss_mib()?;
     println!("    idle: {:.1} % of a core, {pss_mib:.0} MiB", idle_share * 100.0);
 
-    let (begin, cpu) = (Instant::now(), leader.cpu_secs()?);
+    let begin = Instant::now();
+    let cpu = leader.cpu_secs()?;
     let name = format!("s{size}");
     let (status, body) = api.call("POST", "/services/create", Some(&service(&name, size)))?;
     ensure!(status == 201, "{status} {}", String::from_utf8_lossy(&body));
     until_every(TASKS_POLL, TASKS_DEADLINE, "the tasks do not run", || Ok(running(api, &name)? == size))?;
-    let (tasks_secs, tasks_cpu_secs) = (begin.elapsed().as_secs_f64(), leader.cpu_secs()? - cpu);
+    let tasks_secs = begin.elapsed().as_secs_f64();
+    let tasks_cpu_secs = leader.cpu_secs()? - cpu;
     println!("    {size} tasks run after {tasks_secs:.2} s, {tasks_cpu_secs:.1} s of processor");
     let (status, _) = api.call("DELETE", &format!("/services/{name}"), None)?;
     ensure!(status == 200, "removing the service: {status}");
@@ -190,7 +193,7 @@ struct Agents {
 }
 
 impl Agents {
-    fn start(bed: &Bed<'_>, token: &str) -> Result<Self> {
+    fn start(bed: &TestBed<'_>, token: &str) -> Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let others = if cores > 1 { format!("1-{}", cores - 1) } else { "0".into() };
         let mut command = Command::new("taskset");

@@ -8,7 +8,7 @@ use std::path::Path;
 
 /// The report of the example `endpoint_table` for one size.
 #[derive(Deserialize)]
-struct Told {
+struct EndpointReport {
     services: f64,
     endpoints: f64,
     loaded_ms: f64,
@@ -30,7 +30,8 @@ pub(crate) fn measure(skep: &Path, build: bool) -> Result<String> {
     let text = output(cmd("unshare", ["--net", "--mount"]).arg(example).arg(skep).arg("--json"))?;
     println!("{text}");
     let lines = text.lines().filter(|line| line.starts_with('{'));
-    let sizes: Vec<Told> = lines.map(serde_json::from_str).collect::<Result<_, _>>().context("endpoint_table")?;
+    let sizes: Vec<EndpointReport> =
+        lines.map(serde_json::from_str).collect::<Result<_, _>>().context("endpoint_table")?;
     let head = [
         "endpoints of services",
         "time to apply one move",
@@ -41,7 +42,7 @@ pub(crate) fn measure(skep: &Path, build: bool) -> Result<String> {
         "time to apply the full state",
         "netd's PSS",
     ];
-    let mut before: Option<&Told> = None;
+    let mut before: Option<&EndpointReport> = None;
     let mut rows = Vec::new();
     for size in &sizes {
         let growth = before.map(|b| exponent((b.endpoints, b.changed_ms), (size.endpoints, size.changed_ms)));

@@ -1,13 +1,13 @@
 //! Benchmarks the HTTPS proxy against nginx, node-to-node image transfer against a registry pull, and the cost of
 //! metrics.
 
-use super::network::{by_turns, lab};
+use super::network::{lab, measure_alternately};
 use super::table::{Measured, number, plain};
 use crate::sh::say;
 use crate::{images, setup};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use skep_lab::{Ending, Lab, Node, wait};
+use skep_lab::{KillOnDrop, Lab, Node, wait};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -61,7 +61,7 @@ fn proxy(lab: &Lab) -> Result<Rows> {
     let config = node.scratch().join("nginx.conf");
     fs::write(&config, NGINX.replace("TASK", &task))?;
     shell(node, "mkdir -p /var/lib/nginx")?;
-    let _nginx = Ending(node.spawn_beside_daemon(&["nginx", "-c", &config.to_string_lossy()])?);
+    let _nginx = KillOnDrop(node.spawn_beside_daemon(&["nginx", "-c", &config.to_string_lossy()])?);
 
     let mut rows = Vec::new();
     for (title, options) in
@@ -69,7 +69,7 @@ fn proxy(lab: &Lab) -> Result<Rows> {
     {
         let ask = |port: u16| requests(lab, &format!("{options} --connect-to {}:{port}", node.address()));
         wait::until("both proxies", || ask(443).and_then(|_| ask(8443)))?;
-        let (ours, nginx) = by_turns(|| ask(443), || ask(8443))?;
+        let (ours, nginx) = measure_alternately(|| ask(443), || ask(8443))?;
         rows.push(row(
             &format!("{title}: proxy, nginx"),
             Measured::median(ours, "/s")?,
@@ -98,7 +98,8 @@ fn requests(lab: &Lab, options: &str) -> Result<f64> {
 
 fn spread(lab: &Lab) -> Result<Rows> {
     say("an image of 500 MB from a registry to one node, and from node to node");
-    let (builder, receiver) = (lab.node(1), lab.node(2));
+    let builder = lab.node(1);
+    let receiver = lab.node(2);
     lab.form_swarm(1, &[])?;
     builder.ok(&["import", &images::busybox_tar()?.to_string_lossy(), "busybox"])?;
     let context = builder.scratch().join("context");
@@ -131,8 +132,9 @@ fn pull(node: &Node) -> Result<Measured> {
     let config = json!({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}});
     let serve =
         format!("echo '{config}' >/run/registry.yml; exec docker-registry serve /run/registry.yml >/dev/null 2>&1");
-    let _registry = Ending(node.spawn_inside(&["sh", "-c", &serve])?);
-    let (name, saved) = ("127.0.0.1:5000/large", node.scratch().join("large.tar").display().to_string());
+    let _registry = KillOnDrop(node.spawn_inside(&["sh", "-c", &serve])?);
+    let name = "127.0.0.1:5000/large";
+    let saved = node.scratch().join("large.tar").display().to_string();
     node.ok(&["save", "-o", &saved, "large"])?;
     node.ok(&["tag", "large", name])?;
     wait::until("the registry", || node.ok(&["push", name]))?;

@@ -1,7 +1,7 @@
 //! Benchmarks of builds, images, and many containers at once.
 
 use super::api::Api;
-use super::scenario::{Bed, Scenario};
+use super::scenario::{Scenario, TestBed};
 use super::table::Measured;
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, File};
@@ -44,7 +44,7 @@ RUN mkdir d && echo three > d/3
 CMD [\"cat\", \"/app/1\"]
 ";
 
-fn run_many(bed: &Bed<'_>) -> Result<Vec<String>> {
+fn run_many(bed: &TestBed<'_>) -> Result<Vec<String>> {
     let names: Vec<String> = (0..CONTAINERS).map(|number| format!("m{number}")).collect();
     for name in &names {
         bed.docker(&["run", "-d", "--name", name, "busybox", "sleep", "1000"])?;
@@ -52,13 +52,13 @@ fn run_many(bed: &Bed<'_>) -> Result<Vec<String>> {
     Ok(names)
 }
 
-fn ps_of_50(bed: &mut Bed<'_>) -> Result<Measured> {
+fn ps_of_50(bed: &mut TestBed<'_>) -> Result<Measured> {
     run_many(bed)?;
     Measured::median((0..20).map(|_| bed.timed(&["ps"])).collect::<Result<_>>()?, "ms")
 }
 
 /// Measures the API call behind `ps`, excluding the CLI's startup time.
-fn list_of_50(bed: &mut Bed<'_>) -> Result<Measured> {
+fn list_of_50(bed: &mut TestBed<'_>) -> Result<Measured> {
     run_many(bed)?;
     let mut api = Api::new(Path::new(&bed.socket()))?;
     let mut ask = || {
@@ -70,7 +70,7 @@ fn list_of_50(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median((0..100).map(|_| ask()).collect::<Result<_>>()?, "ms")
 }
 
-fn rm_of_50(bed: &mut Bed<'_>) -> Result<Measured> {
+fn rm_of_50(bed: &mut TestBed<'_>) -> Result<Measured> {
     let mut values = Vec::new();
     for _ in 0..3 {
         let names = run_many(bed)?;
@@ -81,10 +81,10 @@ fn rm_of_50(bed: &mut Bed<'_>) -> Result<Measured> {
 }
 
 fn nine_steps<'a>(
-    bed: &Bed<'a>,
+    bed: &TestBed<'a>,
     options: &[&str],
     count: usize,
-    timed: fn(&Bed<'a>, &[&str]) -> Result<f64>,
+    timed: fn(&TestBed<'a>, &[&str]) -> Result<f64>,
 ) -> Result<Measured> {
     let context = bed.scratch().join("nine-steps");
     fs::create_dir_all(&context)?;
@@ -96,23 +96,23 @@ fn nine_steps<'a>(
     Measured::median((0..count).map(|_| timed(bed, &args)).collect::<Result<_>>()?, "ms")
 }
 
-fn build_anew(bed: &mut Bed<'_>) -> Result<Measured> {
-    nine_steps(bed, &["--no-cache"], 10, Bed::timed)
+fn build_anew(bed: &mut TestBed<'_>) -> Result<Measured> {
+    nine_steps(bed, &["--no-cache"], 10, TestBed::timed)
 }
 
-fn build_cached(bed: &mut Bed<'_>) -> Result<Measured> {
-    nine_steps(bed, &[], 20, Bed::timed)
+fn build_cached(bed: &mut TestBed<'_>) -> Result<Measured> {
+    nine_steps(bed, &[], 20, TestBed::timed)
 }
 
-fn buildkit_anew(bed: &mut Bed<'_>) -> Result<Measured> {
-    nine_steps(bed, &["--no-cache"], 10, Bed::timed_by_buildkit)
+fn buildkit_anew(bed: &mut TestBed<'_>) -> Result<Measured> {
+    nine_steps(bed, &["--no-cache"], 10, TestBed::timed_by_buildkit)
 }
 
-fn buildkit_cached(bed: &mut Bed<'_>) -> Result<Measured> {
-    nine_steps(bed, &[], 20, Bed::timed_by_buildkit)
+fn buildkit_cached(bed: &mut TestBed<'_>) -> Result<Measured> {
+    nine_steps(bed, &[], 20, TestBed::timed_by_buildkit)
 }
 
-fn build_copy(bed: &mut Bed<'_>) -> Result<Measured> {
+fn build_copy(bed: &mut TestBed<'_>) -> Result<Measured> {
     let context = bed.scratch().join("copy");
     fs::create_dir_all(&context)?;
     let mut noise = Noise(11);
@@ -127,7 +127,7 @@ fn build_copy(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median(values, "s")
 }
 
-fn load(bed: &mut Bed<'_>) -> Result<Measured> {
+fn load(bed: &mut TestBed<'_>) -> Result<Measured> {
     let image = make_image(bed, 1)?;
     let tar = bed.scratch().join("saved.tar").to_string_lossy().into_owned();
     bed.docker(&["save", "-o", &tar, &image])?;
@@ -141,7 +141,7 @@ fn load(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median(values, "s")
 }
 
-fn first_push(bed: &mut Bed<'_>) -> Result<Measured> {
+fn first_push(bed: &mut TestBed<'_>) -> Result<Measured> {
     let _registry = Registry::start(bed)?;
     let mut values = Vec::new();
     // Use images without shared layers, so that each push uploads everything.
@@ -156,7 +156,7 @@ fn first_push(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median(values, "s")
 }
 
-fn pull(bed: &mut Bed<'_>) -> Result<Measured> {
+fn pull(bed: &mut TestBed<'_>) -> Result<Measured> {
     let _registry = Registry::start(bed)?;
     let image = make_image(bed, 5)?;
     let name = format!("{REGISTRY}/{image}");
@@ -172,7 +172,7 @@ fn pull(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median(values, "s")
 }
 
-fn port_memory(bed: &mut Bed<'_>) -> Result<Measured> {
+fn port_memory(bed: &mut TestBed<'_>) -> Result<Measured> {
     let container = |port: Option<usize>| {
         let published = port.map(|port| format!("{port}:80"));
         let mut args = vec!["run", "-d"];
@@ -191,8 +191,9 @@ fn port_memory(bed: &mut Bed<'_>) -> Result<Measured> {
 }
 
 /// Builds an image of four layers, about half compressible, and returns its name.
-fn make_image(bed: &Bed<'_>, seed: u64) -> Result<String> {
-    let (base, image) = (format!("base{seed}"), format!("image{seed}"));
+fn make_image(bed: &TestBed<'_>, seed: u64) -> Result<String> {
+    let base = format!("base{seed}");
+    let image = format!("image{seed}");
     let mut noise = Noise(seed);
     let folder = bed.scratch().join(&image);
     fs::create_dir_all(folder.join("root"))?;
@@ -214,7 +215,7 @@ fn make_image(bed: &Bed<'_>, seed: u64) -> Result<String> {
     Ok(image)
 }
 
-fn forget_image(bed: &Bed<'_>, seed: u64) -> Result<()> {
+fn forget_image(bed: &TestBed<'_>, seed: u64) -> Result<()> {
     bed.docker(&["rmi", "-f", &format!("image{seed}"), &format!("base{seed}")]).map(drop)
 }
 
@@ -252,7 +253,7 @@ struct Registry {
 }
 
 impl Registry {
-    fn start(bed: &Bed<'_>) -> Result<Self> {
+    fn start(bed: &TestBed<'_>) -> Result<Self> {
         let folder = bed.scratch().join("registry");
         fs::create_dir_all(&folder)?;
         let config = folder.join("config.yml");

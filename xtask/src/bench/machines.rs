@@ -60,7 +60,8 @@ impl<'a> Machines<'a> {
     }
 
     fn add(&mut self, number: usize) -> Result<()> {
-        let (switch, namespace) = (self.switch(), format!("{}m{number}", self.name));
+        let switch = self.switch();
+        let namespace = format!("{}m{number}", self.name);
         let address = format!("10.97.0.{}", number + 1);
         run(&mut cmd("ip", ["netns", "add", &namespace]))?;
         ip(&switch, &format!("link add p{number} type veth peer name eth0 netns {namespace}"))?;

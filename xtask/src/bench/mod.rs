@@ -169,7 +169,7 @@ impl<'a> Run<'a> {
 
 fn measure(engine: &dyn Engine, cli: &Path, inputs: &scenario::Inputs, scenarios: &[&Scenario]) -> Result<Column> {
     let mut values = Vec::new();
-    let mut bed = scenario::Bed::new(engine, cli, inputs)?;
+    let mut bed = scenario::TestBed::new(engine, cli, inputs)?;
     for scenario in scenarios {
         say(&format!("{}: {}", engine.label(), scenario.line.title));
         match (scenario.run)(&mut bed) {

@@ -6,7 +6,7 @@ use crate::sh::{say, target};
 use crate::{images, setup};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use skep_lab::{Client, Disk, Ending, Lab, Node, Options, wait};
+use skep_lab::{Client, Disk, KillOnDrop, Lab, Node, Options, wait};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -34,7 +34,8 @@ pub(crate) fn measure(skep: &Path) -> Result<String> {
     let mut rows: Vec<Vec<String>> = Vec::new();
     let mut row = |title: &str, (ours, other): (Vec<f64>, Vec<f64>), unit: &'static str| -> Result<()> {
         let ratio = Measured::median(ours.iter().zip(&other).map(|(ours, other)| ours / other).collect(), "")?;
-        let (ours, other) = (Measured::median(ours, unit)?, Measured::median(other, unit)?);
+        let ours = Measured::median(ours, unit)?;
+        let other = Measured::median(other, unit)?;
         rows.push(vec![title.to_owned(), ours.show(), other.show(), number(ratio.value)]);
         Ok(())
     };
@@ -45,18 +46,18 @@ pub(crate) fn measure(skep: &Path) -> Result<String> {
     forward_by_hand(&lab, &tasks)?;
     let port = |port: u16| format!("{}:{port}", lab.node(2).address());
     for (title, header) in KINDS {
-        let pair = by_turns(|| outside(&lab, &port(8080), header), || outside(&lab, &port(8081), header))?;
+        let pair = measure_alternately(|| outside(&lab, &port(8080), header), || outside(&lab, &port(8081), header))?;
         row(&format!("{title}: mesh, DNAT made by hand"), pair, "/s")?;
     }
     say("requests to a virtual address");
     let by_hand = tasks.address_by_hand(&lab)?;
     for (title, header) in KINDS {
         let ours = || Tasks::ask(&lab, &tasks.client, &tasks.vip, header);
-        let pair = by_turns(ours, || Tasks::ask(&lab, &tasks.client_by_hand, &by_hand, header))?;
+        let pair = measure_alternately(ours, || Tasks::ask(&lab, &tasks.client_by_hand, &by_hand, header))?;
         row(&format!("{title}: virtual address, DNAT made by hand"), pair, "/s")?;
     }
     say("from running to the first answer through another machine");
-    let (median, worst) = first_answers(&lab)?;
+    let (median, worst) = first_response_times(&lab)?;
     let title = "running until the first answer through another machine: median, 99th of 100";
     rows.push([title, &median, &worst, "-"].map(str::to_owned).into());
     Ok(plain(&["scenario", "skep", "beside it", "ratio"].map(str::to_owned), &rows))
@@ -94,7 +95,8 @@ struct Tasks {
 
 impl Tasks {
     fn start(lab: &Lab) -> Result<Self> {
-        let (manager, worker) = (lab.node(1), lab.node(2));
+        let manager = lab.node(1);
+        let worker = lab.node(2);
         let create = ["service", "create", "--network", "bench", "--name"];
         for client in ["client", "by-hand"] {
             let client = [client, "--constraint", "node.hostname==h1", "whoami"];
@@ -113,7 +115,8 @@ impl Tasks {
             })
         };
         let process = |name: &str| manager.ok(&["inspect", "--format", "{{.State.Pid}}", &container(manager, name)?]);
-        let (client, client_by_hand) = (process("client")?, process("by-hand")?);
+        let client = process("client")?;
+        let client_by_hand = process("by-hand")?;
         container(worker, "web")?;
         let task = container(worker, "direct")?;
         let format = "{{.State.Pid}} {{(index .NetworkSettings.Networks \"bench\").IPAddress}}";
@@ -124,7 +127,8 @@ impl Tasks {
         let mut vips =
             service.as_array().into_iter().flatten().filter_map(|vip| vip["Addr"].as_str()?.split('/').next());
         let vip = vips.find(|vip| vip.starts_with(subnet)).context("no virtual address on the network")?;
-        let (vip, server) = (format!("{vip}:80"), format!("{server}:80"));
+        let vip = format!("{vip}:80");
+        let server = format!("{server}:80");
         Ok(Self { client, client_by_hand, serving: serving.to_owned(), vip, server })
     }
 
@@ -148,7 +152,7 @@ impl Tasks {
 }
 
 /// Measures skep and the baseline alternately in each round.
-pub(super) fn by_turns(
+pub(super) fn measure_alternately(
     ours: impl Fn() -> Result<f64>,
     other: impl Fn() -> Result<f64>,
 ) -> Result<(Vec<f64>, Vec<f64>)> {
@@ -159,9 +163,12 @@ pub(super) fn by_turns(
 /// Measures Gbit/s through the overlay and through an equivalent manual bridge and tunnel. Like the overlay's, that
 /// bridge has its own namespace; in the host's, its frames would pass through the host's packet filter.
 fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
-    let (client, server) = (lab.node(1), lab.node(2));
+    let client = lab.node(1);
+    let server = lab.node(2);
     for (node, other) in [(client, server), (server, client)] {
-        let (own, remote, number) = (node.address(), other.address(), node.number());
+        let own = node.address();
+        let remote = other.address();
+        let number = node.number();
         node.inside_ok(&[
             "sh",
             "-euc",
@@ -176,7 +183,7 @@ fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
         ])?;
     }
     let hand = "--net=/run/netns/hand";
-    by_turns(
+    measure_alternately(
         || overlay_throughput(lab, tasks),
         || iperf([server, client], [&[hand], &[hand]], &format!("10.96.0.{}", server.number())),
     )
@@ -184,9 +191,13 @@ fn throughput(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
 
 /// Measures Gbit/s through the overlay and over the hosts' direct link.
 fn beside_no_tunnel(lab: &Lab, tasks: &Tasks) -> Result<(Vec<f64>, Vec<f64>)> {
-    let (client, server) = (lab.node(1), lab.node(2));
+    let client = lab.node(1);
+    let server = lab.node(2);
     let own = "--net=/proc/self/ns/net";
-    by_turns(|| overlay_throughput(lab, tasks), || iperf([server, client], [&[own], &[own]], &server.address()))
+    measure_alternately(
+        || overlay_throughput(lab, tasks),
+        || iperf([server, client], [&[own], &[own]], &server.address()),
+    )
 }
 
 fn overlay_throughput(lab: &Lab, tasks: &Tasks) -> Result<f64> {
@@ -198,7 +209,7 @@ fn overlay_throughput(lab: &Lab, tasks: &Tasks) -> Result<f64> {
 /// namespaces.
 fn iperf([server, client]: [&Node; 2], [to, from]: [&[&str]; 2], address: &str) -> Result<f64> {
     let listen = ["iperf3", "--server", "--one-off"];
-    let _server = Ending(server.spawn_inside(&[&["nsenter"], to, &listen].concat())?);
+    let _server = KillOnDrop(server.spawn_inside(&[&["nsenter"], to, &listen].concat())?);
     let send = ["iperf3", "--json", "--time", SECONDS, "--client", address];
     // If the server is not listening yet, iperf3 exits successfully with an error in its report.
     wait::until("iperf3 to answer", || {
@@ -222,7 +233,8 @@ fn forward_by_hand(lab: &Lab, tasks: &Tasks) -> Result<()> {
 }
 
 fn wrk(target: &str, header: &str) -> Vec<String> {
-    let (seconds, url) = (format!("{SECONDS}s"), format!("http://{target}/bench"));
+    let seconds = format!("{SECONDS}s");
+    let url = format!("http://{target}/bench");
     let words = ["wrk", "--threads", "2", "--connections", "32", "--duration", &seconds, "--header", header, &url];
     words.map(str::to_owned).into()
 }
@@ -240,7 +252,7 @@ fn rate(report: &str) -> Result<f64> {
 }
 
 /// Measures the time to a new service's first response. Returns the median and the 99th percentile.
-fn first_answers(lab: &Lab) -> Result<(String, String)> {
+fn first_response_times(lab: &Lab) -> Result<(String, String)> {
     let manager = lab.node(1);
     let mut values = Vec::new();
     for port in 9000..9000 + FIRST_ANSWERS {
@@ -258,7 +270,7 @@ fn first_answers(lab: &Lab) -> Result<(String, String)> {
         // Go through a host that is not the leader and does not run the task.
         let asked = lab.node(3 + usize::from(port) % (MACHINES - 2));
         let target: SocketAddr = format!("{}:{port}", asked.address()).parse()?;
-        let answered = match lab.thread_outside(move || first_answer(target))?.join() {
+        let answered = match lab.thread_outside(move || first_response_at(target))?.join() {
             Ok(answered) => answered?,
             Err(panic) => std::panic::resume_unwind(panic),
         };
@@ -274,7 +286,7 @@ fn first_answers(lab: &Lab) -> Result<(String, String)> {
 }
 
 /// Returns the time of the first complete response from `target`, since the Unix epoch.
-fn first_answer(target: SocketAddr) -> Result<Duration> {
+fn first_response_at(target: SocketAddr) -> Result<Duration> {
     let ask = || -> Result<bool> {
         let mut stream = TcpStream::connect_timeout(&target, Duration::from_millis(50))?;
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;

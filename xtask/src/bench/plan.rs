@@ -17,7 +17,6 @@ struct Planned {
     memory_bytes_per_task: f64,
 }
 
-
 pub(crate) fn measure(build: bool) -> Result<String> {
     if build {
         say("building the planner's example (profile dist)");

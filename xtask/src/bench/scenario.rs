@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 /// A row of the comparison table and the function that measures it.
 pub(crate) struct Scenario {
     pub(crate) line: Line,
-    pub(crate) run: fn(&mut Bed<'_>) -> Result<Measured>,
+    pub(crate) run: fn(&mut TestBed<'_>) -> Result<Measured>,
 }
 
 impl Scenario {
     pub(crate) const fn new(
         name: &'static str,
         title: &'static str,
-        run: fn(&mut Bed<'_>) -> Result<Measured>,
+        run: fn(&mut TestBed<'_>) -> Result<Measured>,
     ) -> Self {
         Self { line: Line { name, title }, run }
     }
@@ -43,7 +43,7 @@ pub(crate) struct Inputs {
 }
 
 /// A test bed: a running engine in its own network namespace.
-pub(crate) struct Bed<'a> {
+pub(crate) struct TestBed<'a> {
     engine: &'a dyn Engine,
     cli: &'a Path,
     state: PathBuf,
@@ -54,7 +54,7 @@ pub(crate) struct Bed<'a> {
 
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-impl<'a> Bed<'a> {
+impl<'a> TestBed<'a> {
     pub(crate) fn new(engine: &'a dyn Engine, cli: &'a Path, inputs: &Inputs) -> Result<Self> {
         let bed = Self::without_images(engine, cli)?;
         bed.docker(&["import", "-c", "CMD [\"sh\"]", &inputs.busybox_tar.to_string_lossy(), "busybox"])?;
@@ -190,7 +190,7 @@ fn timed(command: &mut Command) -> Result<f64> {
     Ok(begin.elapsed().as_secs_f64() * 1000.0)
 }
 
-impl Drop for Bed<'_> {
+impl Drop for TestBed<'_> {
     fn drop(&mut self) {
         let _ = self.clean();
         while let Some(mut process) = self.processes.pop() {
@@ -209,7 +209,7 @@ impl Drop for Bed<'_> {
     }
 }
 
-fn run_rm(bed: &mut Bed<'_>) -> Result<Measured> {
+fn run_rm(bed: &mut TestBed<'_>) -> Result<Measured> {
     let args = ["run", "--rm", "busybox", "true"];
     for _ in 0..3 {
         bed.docker(&args)?;
@@ -217,12 +217,12 @@ fn run_rm(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median((0..30).map(|_| bed.timed(&args)).collect::<Result<_>>()?, "ms")
 }
 
-fn exec(bed: &mut Bed<'_>) -> Result<Measured> {
+fn exec(bed: &mut TestBed<'_>) -> Result<Measured> {
     bed.docker(&["run", "-d", "--name", "box", "busybox", "sleep", "1000"])?;
     Measured::median((0..30).map(|_| bed.timed(&["exec", "box", "true"])).collect::<Result<_>>()?, "ms")
 }
 
-fn concurrent(bed: &mut Bed<'_>) -> Result<Measured> {
+fn concurrent(bed: &mut TestBed<'_>) -> Result<Measured> {
     let mut totals = Vec::new();
     for _ in 0..5 {
         let begin = Instant::now();
@@ -238,7 +238,7 @@ fn concurrent(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median(totals, "s")
 }
 
-fn daemon_start(bed: &mut Bed<'_>) -> Result<Measured> {
+fn daemon_start(bed: &mut TestBed<'_>) -> Result<Measured> {
     let mut values = Vec::new();
     for _ in 0..10 {
         bed.stop_daemon()?;
@@ -247,11 +247,11 @@ fn daemon_start(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median(values, "ms")
 }
 
-fn idle_memory(bed: &mut Bed<'_>) -> Result<Measured> {
+fn idle_memory(bed: &mut TestBed<'_>) -> Result<Measured> {
     Ok(Measured::once(bed.memory_mib()?, "MiB"))
 }
 
-fn container_memory(bed: &mut Bed<'_>) -> Result<Measured> {
+fn container_memory(bed: &mut TestBed<'_>) -> Result<Measured> {
     let before = bed.memory_mib()?;
     for _ in 0..20 {
         bed.docker(&["run", "-d", "busybox", "sleep", "1000"])?;
@@ -259,7 +259,7 @@ fn container_memory(bed: &mut Bed<'_>) -> Result<Measured> {
     Ok(Measured::once((bed.memory_mib()? - before) / 20.0, "MiB"))
 }
 
-fn replicas_3(bed: &mut Bed<'_>) -> Result<Measured> {
+fn replicas_3(bed: &mut TestBed<'_>) -> Result<Measured> {
     bed.docker(&["swarm", "init", "--advertise-addr", "10.98.0.1"])?;
     let mut values = Vec::new();
     for number in 0..5 {
@@ -268,13 +268,13 @@ fn replicas_3(bed: &mut Bed<'_>) -> Result<Measured> {
     Measured::median(values, "s")
 }
 
-fn replicas_100(bed: &mut Bed<'_>) -> Result<Measured> {
+fn replicas_100(bed: &mut TestBed<'_>) -> Result<Measured> {
     bed.docker(&["swarm", "init", "--advertise-addr", "10.98.0.1"])?;
     Ok(Measured::once(until_running(bed, "big", 100)?, "s"))
 }
 
 /// Creates a service and waits until the engine reports all replicas as running.
-fn until_running(bed: &Bed<'_>, name: &str, replicas: u32) -> Result<f64> {
+fn until_running(bed: &TestBed<'_>, name: &str, replicas: u32) -> Result<f64> {
     let wanted = format!("{replicas}/{replicas}");
     let begin = Instant::now();
     let count = replicas.to_string();

@@ -64,10 +64,7 @@ impl Column {
 /// Formats the engines' results side by side, omitting rows without measurements.
 pub(crate) fn comparison(lines: &[Line], columns: &[Column]) -> String {
     let labels = columns.iter().map(|column| column.label.to_owned());
-    let head: Vec<String> = std::iter::once("scenario".to_owned())
-        .chain(labels)
-        .chain(["ratio".to_owned()])
-        .collect();
+    let head: Vec<String> = std::iter::once("scenario".to_owned()).chain(labels).chain(["ratio".to_owned()]).collect();
     let mut rows = Vec::new();
     for line in lines {
         let cells: Vec<Option<Measured>> = columns.iter().map(|column| column.find(line.name)).collect();
@@ -100,7 +97,8 @@ pub(crate) fn plain(head: &[String], rows: &[Vec<String>]) -> String {
 
 /// Replaces the table between a group's markers. If the markers are missing, appends them with the table.
 pub(crate) fn replace(text: &str, group: &str, table: &str) -> String {
-    let (begin, end) = (format!("<!-- {group}: begin -->"), format!("<!-- {group}: end -->"));
+    let begin = format!("<!-- {group}: begin -->");
+    let end = format!("<!-- {group}: end -->");
     let parts = text.split_once(&begin).and_then(|(head, rest)| Some((head, rest.split_once(&end)?.1)));
     let Some((head, tail)) = parts else {
         return format!("{text}\n{begin}\n{table}{end}\n");

@@ -94,7 +94,9 @@ impl Module {
 
     /// Collects paths from tokens, as the syntax tree does not look into macro calls.
     fn scan(&mut self, tokens: TokenStream) {
-        let (mut path, mut continues, mut is_member) = (Segments::new(), false, false);
+        let mut path = Segments::new();
+        let mut continues = false;
+        let mut is_member = false;
         for token in tokens {
             match &token {
                 TokenTree::Punct(colon) if colon.as_char() == ':' => continues |= colon.spacing() == Spacing::Joint,

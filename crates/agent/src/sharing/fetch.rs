@@ -1,8 +1,8 @@
 //! Fetches an image from the nodes that the leader names, one after the other.
 
-use super::{Sharing, in_time};
-use skep_engine::image::{Described, Duplex, Offered};
-use skep_model::inventory::{ImagePin, ImageSource, ImageWish, held_name};
+use super::{Sharing, with_call_timeout};
+use skep_engine::image::{Duplex, ImageDescription, OfferedImage};
+use skep_model::inventory::{ImagePin, ImageRequest, ImageSource, inventory_name};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use skep_proto::codec::{decode, encode};
@@ -19,7 +19,7 @@ use tonic::{Code, Status, Streaming};
 pub(super) const SENDERS_MAX: usize = 5;
 /// How long to keep retrying during a leader change.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
-const ASK_AGAIN_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// An open `Fetch` RPC.
 pub(crate) struct Call {
@@ -27,7 +27,7 @@ pub(crate) struct Call {
     outgoing: mpsc::Sender<TunnelPiece>,
 }
 
-pub(crate) enum Fetched {
+pub(crate) enum FetchOutcome {
     Here,
     /// This node should pull the image. Other nodes, and other tasks on this node, wait until the value is dropped.
     Pull(Box<(Call, OwnedMutexGuard<()>)>),
@@ -46,32 +46,33 @@ impl Sharing {
         pin: Option<&ImagePin>,
         may_pull: bool,
         is_here: &(dyn Fn() -> bool + Sync),
-    ) -> Fetched {
+    ) -> FetchOutcome {
         if is_here() {
-            return Fetched::Here;
+            return FetchOutcome::Here;
         }
         let turn = self
-            .lock_of(pin.map_or_else(|| held_name(name).unwrap_or_default(), |pin| pin.id.clone()))
+            .lock_of(pin.map_or_else(|| inventory_name(name).unwrap_or_default(), |pin| pin.id.clone()))
             .lock_owned()
             .await;
-        let mut wish = ImageWish { task: task.id.clone(), image: name.to_owned(), may_pull, ..ImageWish::default() };
+        let mut wish =
+            ImageRequest { task: task.id.clone(), image: name.to_owned(), may_pull, ..ImageRequest::default() };
         let mut failure = None;
         let outcome = loop {
             if is_here() {
-                break Fetched::Here;
+                break FetchOutcome::Here;
             }
-            let (source, call) = match self.ask_patiently(&wish).await {
-                Ok((source, call)) if source.node.is_empty() => return Fetched::Pull(Box::new((call, turn))),
+            let (source, call) = match self.request_source_with_retry(&wish).await {
+                Ok((source, call)) if source.node.is_empty() => return FetchOutcome::Pull(Box::new((call, turn))),
                 Ok(answer) => answer,
-                Err(status) if status.code() == Code::Unimplemented => break Fetched::OldLeader,
+                Err(status) if status.code() == Code::Unimplemented => break FetchOutcome::OldLeader,
                 Err(status) if status.code() == Code::Unavailable => {
-                    break Fetched::Failed(Error::unavailable(status.message()));
+                    break FetchOutcome::Failed(Error::unavailable(status.message()));
                 }
                 Err(status) if status.code() == Code::PermissionDenied => {
-                    break Fetched::Failed(Error::forbidden(status.message()));
+                    break FetchOutcome::Failed(Error::forbidden(status.message()));
                 }
                 Err(status) => {
-                    break Fetched::Failed(failure.clone().unwrap_or_else(|| Error::not_found(status.message())));
+                    break FetchOutcome::Failed(failure.clone().unwrap_or_else(|| Error::not_found(status.message())));
                 }
             };
             // A tag without digest cannot be verified, and a 0.3 leader offers any worker's image for it.
@@ -79,12 +80,12 @@ impl Sharing {
                 true => self.receive(&source, name, None, call).await,
                 false => Err(Error::forbidden("only a worker has an image of that name")),
             };
-            let Err(error) = received else { break Fetched::Here };
+            let Err(error) = received else { break FetchOutcome::Here };
             tracing::warn!(image = name, node = %source.node, %error, "an image did not come from a node");
             let error = Error::internal(format!("from {}: {}", source.address, error.message));
             wish.failed.insert(source.node);
             if wish.failed.len() == SENDERS_MAX {
-                break Fetched::Failed(error);
+                break FetchOutcome::Failed(error);
             }
             failure = Some(error);
         };
@@ -105,7 +106,7 @@ impl Sharing {
     }
 
     /// Asks the leader for a source, retrying during a leader change.
-    pub(super) async fn ask_patiently(&self, wish: &ImageWish) -> Result<(ImageSource, Call), Status> {
+    pub(super) async fn request_source_with_retry(&self, wish: &ImageRequest) -> Result<(ImageSource, Call), Status> {
         let mut give_up = None;
         loop {
             match self.ask(wish).await {
@@ -115,19 +116,19 @@ impl Sharing {
                     if Instant::now() >= *give_up.get_or_insert_with(|| Instant::now() + LEADER_WAIT_MAX) {
                         return Err(Status::unavailable(status.message()));
                     }
-                    tokio::time::sleep(ASK_AGAIN_PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 answer => return answer,
             }
         }
     }
 
-    async fn ask(&self, wish: &ImageWish) -> Result<(ImageSource, Call), Status> {
+    async fn ask(&self, wish: &ImageRequest) -> Result<(ImageSource, Call), Status> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         // Cannot fail: the queue is empty.
         let _ = outgoing.try_send(TunnelPiece { data: encode(wish), ..TunnelPiece::default() });
         let opened = async { self.connect(&self.session()?.1).await?.fetch(ReceiverStream::new(pieces)).await };
-        let mut incoming = in_time(opened).await?.into_inner();
+        let mut incoming = with_call_timeout(opened).await?.into_inner();
         // No timeout: the response comes when it is this node's turn, and keepalives detect a dead leader.
         let first = incoming.message().await?.ok_or_else(|| Status::unavailable("the leader has stopped"))?;
         Ok((decode(&first.data)?, Call { incoming, outgoing }))
@@ -138,11 +139,12 @@ impl Sharing {
         &self,
         source: &ImageSource,
         name: &str,
-        pulled: Option<&Described>,
+        pulled: Option<&ImageDescription>,
         Call { incoming, outgoing }: Call,
     ) -> Result<()> {
         let (mut tunnel, far_end) = buffer();
-        let offered = Offered { id: source.image_id.clone(), name: name.to_owned(), is_trusted: source.is_manager };
+        let offered =
+            OfferedImage { id: source.image_id.clone(), name: name.to_owned(), is_trusted: source.is_manager };
         let received = async {
             let direct = self.door.accept_offer(source, &mut tunnel).await?;
             let way = if direct.is_some() { "directly" } else { "through the leader" };

@@ -3,15 +3,15 @@
 use super::Sharing;
 use super::fetch::{Call, SENDERS_MAX};
 use async_trait::async_trait;
-use skep_engine::image::{Described, LayerSource};
-use skep_model::inventory::ImageWish;
+use skep_engine::image::{ImageDescription, LayerSource};
+use skep_model::inventory::ImageRequest;
 use skep_model::task::Task;
 use tokio::sync::Mutex;
 
 /// The swarm as a source of the layers of one image.
 pub(crate) struct SwarmLayers<'a> {
     sharing: &'a Sharing,
-    wish: ImageWish,
+    wish: ImageRequest,
     /// This node's turn to download the remaining layers. Other nodes that need them wait while it is held.
     turn: Mutex<Option<Call>>,
 }
@@ -19,15 +19,17 @@ pub(crate) struct SwarmLayers<'a> {
 impl<'a> SwarmLayers<'a> {
     /// Creates a layer source for `image`, which must be the task's reference including its digest.
     pub(crate) fn new(sharing: &'a Sharing, task: &Task, image: &str) -> Self {
-        let wish = ImageWish { task: task.id.clone(), image: image.to_owned(), may_pull: true, ..ImageWish::default() };
+        let wish =
+            ImageRequest { task: task.id.clone(), image: image.to_owned(), may_pull: true, ..ImageRequest::default() };
         Self { sharing, wish, turn: Mutex::default() }
     }
 }
 
 #[async_trait]
 impl LayerSource for SwarmLayers<'_> {
-    async fn bring(&self, image: &Described) {
-        let (mut wish, mut turn) = (self.wish.clone(), self.turn.lock().await);
+    async fn bring(&self, image: &ImageDescription) {
+        let mut wish = self.wish.clone();
+        let mut turn = self.turn.lock().await;
         // A mirror failed midway. Release the turn, since its holder must never wait for another node.
         *turn = None;
         while wish.failed.len() < SENDERS_MAX {
@@ -36,7 +38,7 @@ impl LayerSource for SwarmLayers<'_> {
                 return;
             }
             // If the leader is unreachable, pull all layers from the registry.
-            let Ok((source, call)) = self.sharing.ask_patiently(&wish).await else { return };
+            let Ok((source, call)) = self.sharing.request_source_with_retry(&wish).await else { return };
             if source.node.is_empty() {
                 *turn = Some(call);
                 return;

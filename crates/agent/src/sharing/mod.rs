@@ -1,17 +1,17 @@
 //! Shares this node's images with the swarm: reports them and the volumes to the leader, asks it before a prune,
 //! sends images to other nodes and fetches theirs.
 
-mod door;
+mod direct;
 mod fetch;
 mod layers;
 mod volumes;
 
 use crate::swarm_view::SwarmView;
 use async_trait::async_trait;
-use door::Door;
-pub(crate) use fetch::Fetched;
+use direct::DirectListener;
+pub(crate) use fetch::FetchOutcome;
 pub(crate) use layers::SwarmLayers;
-use skep_engine::image::Granted;
+use skep_engine::image::ImageGrant;
 use skep_engine::{Engine, ImageGuard, VolumeWatcher};
 use skep_identity::Identity;
 use skep_model::id::NodeId;
@@ -34,11 +34,11 @@ use volumes::VolumeMeter;
 pub(crate) use volumes::check_copies;
 
 /// Timeout for one call to the leader, including connecting.
-const CALL_MAX: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the response to a user's volume change waits for the change to be reported to the leader.
 const CHANGE_REPORT_MAX: Duration = Duration::from_secs(3);
 /// Interval for polling the inventory, since not every change emits an event.
-const LOOK_PERIOD: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// Pause after a report that failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum number of images in a report, named ones first. A message is limited to 4 MiB.
@@ -48,7 +48,7 @@ const LAYERS_MAX: usize = 50_000;
 pub(crate) struct Sharing {
     engine: Engine,
     identity: Identity,
-    door: Door,
+    door: DirectListener,
     view: OnceLock<watch::Receiver<SwarmView>>,
     /// The last report that the leader accepted in full, with its session number. Locked while reporting, so that an
     /// older report cannot overtake a newer one.
@@ -64,7 +64,7 @@ pub(crate) struct Sharing {
 impl Sharing {
     /// Starts image sharing, and registers as the engine's image guard for as long as the result lives.
     pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
-        let door = Door::new(identity.clone(), address);
+        let door = DirectListener::new(identity.clone(), address);
         let sharing = Arc::new(Self {
             engine,
             identity,
@@ -89,13 +89,14 @@ impl Sharing {
         let mut view = self.view.get_or_init(|| view).clone();
         let (_, mut events) = self.engine.events().subscribe(None);
         loop {
-            let (session, is_connected) = (view.borrow().sessions, view.borrow().connected);
+            let session = view.borrow().sessions;
+            let is_connected = view.borrow().connected;
             let pause = match self.report().await {
                 Err(status) if is_connected && status.code() != Code::Unimplemented => {
                     tracing::debug!(%status, "the leader did not take the list of images and volumes");
                     RETRY_PAUSE
                 }
-                _ => LOOK_PERIOD,
+                _ => POLL_INTERVAL,
             };
             let changed = async {
                 loop {
@@ -151,7 +152,7 @@ impl Sharing {
         }
         *reported = None;
         let call = async { self.connect(&leader).await?.report(Encoded { value: encode(&present.1) }).await };
-        let is_whole: bool = decode(&in_time(call).await?.into_inner().value)?;
+        let is_whole: bool = decode(&with_call_timeout(call).await?.into_inner().value)?;
         *reported = is_whole.then_some(present);
         Ok(())
     }
@@ -170,7 +171,7 @@ impl Sharing {
     }
 
     /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
-    pub(crate) async fn send(&self, granted: Granted<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    pub(crate) async fn send(&self, granted: ImageGrant<'_>, receiver: NodeId, tunnel: DuplexStream) {
         let sent = match self.door.offer(&receiver, tunnel).await {
             // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.
             Ok((Some(direct), _tunnel)) => self.engine.images().send(granted, Box::new(direct)).await,
@@ -183,8 +184,8 @@ impl Sharing {
     }
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    timeout(CALL_MAX, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not answer"))?
+async fn with_call_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    timeout(CALL_TIMEOUT, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not answer"))?
 }
 
 #[async_trait]
@@ -205,7 +206,7 @@ impl ImageGuard for Sharing {
             let answer = self.connect(&self.session()?.1).await?.release(Encoded { value: encode(&ids) }).await?;
             Ok(decode(&answer.into_inner().value)?)
         };
-        match in_time(asked).await {
+        match with_call_timeout(asked).await {
             Ok(needed) => needed,
             Err(status) if status.code() == Code::Unimplemented => BTreeSet::new(),
             Err(status) => {
@@ -225,7 +226,7 @@ impl ImageGuard for Sharing {
             Ok(decode(&answer.into_inner().value)?)
         };
         // A leader before 0.4 does not know the call.
-        in_time(asked).await.unwrap_or_else(|status| {
+        with_call_timeout(asked).await.unwrap_or_else(|status| {
             tracing::debug!(%status, image = id, "the leader does not say whether another node keeps an image");
             false
         })

@@ -18,7 +18,7 @@ const CHANGE_SHARE: u64 = 10;
 
 /// The most recent reportable volume sizes and free space.
 #[derive(Default)]
-struct Figures {
+struct Measurements {
     /// Volume sizes by name and creation time.
     sizes: BTreeMap<(String, Timestamp), Size>,
     free_bytes: Option<u64>,
@@ -31,7 +31,7 @@ struct Size {
 
 #[derive(Default)]
 pub(super) struct VolumeMeter {
-    figures: Mutex<Figures>,
+    figures: Mutex<Measurements>,
     /// Notified when a size or the free space has changed.
     pub(super) changed: Notify,
 }
@@ -101,7 +101,7 @@ impl VolumeMeter {
         has_changed
     }
 
-    fn figures(&self) -> MutexGuard<'_, Figures> {
+    fn figures(&self) -> MutexGuard<'_, Measurements> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

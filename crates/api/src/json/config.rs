@@ -1,6 +1,6 @@
 //! `Config`: the host-independent configuration of a container or image.
 
-use super::{Empty, Words, duration, list_or_null, map_or_null, nanos, wire, zero};
+use super::{Empty, StringOrList, duration, is_default, list_or_null, map_or_null, nanos, wire};
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortKey;
 use skep_model::stored::Unknown;
@@ -21,32 +21,32 @@ wire!(
         attach_stdin: bool,
         attach_stdout: bool,
         attach_stderr: bool,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         exposed_ports: BTreeMap<String, Empty>,
         tty: bool,
         open_stdin: bool,
         stdin_once: bool,
         env: Option<Vec<String>>,
-        cmd: Option<Words>,
-        #[serde(skip_serializing_if = "zero")]
+        cmd: Option<StringOrList>,
+        #[serde(skip_serializing_if = "is_default")]
         healthcheck: Option<Healthcheck>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         args_escaped: bool,
         image: String,
         volumes: Option<BTreeMap<String, Empty>>,
         working_dir: String,
-        entrypoint: Option<Words>,
-        #[serde(skip_serializing_if = "zero")]
+        entrypoint: Option<StringOrList>,
+        #[serde(skip_serializing_if = "is_default")]
         network_disabled: bool,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         mac_address: String,
         on_build: Option<Vec<String>>,
         labels: Option<BTreeMap<String, String>>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         stop_signal: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         stop_timeout: Option<i64>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         shell: Option<Vec<String>>,
     }
 );
@@ -54,17 +54,17 @@ wire!(
 wire!(
     /// A health check definition. Durations are in nanoseconds, and zero means inherit.
     Healthcheck {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         test: Vec<String>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         interval: i64,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         timeout: i64,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         start_period: i64,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         start_interval: i64,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         retries: i64,
     }
 );
@@ -130,13 +130,13 @@ impl Config {
             open_stdin: config.open_stdin,
             stdin_once: config.stdin_once,
             env: list_or_null(config.env.clone()),
-            cmd: config.cmd.clone().map(Words),
+            cmd: config.cmd.clone().map(StringOrList),
             healthcheck: config.healthcheck.as_ref().map(Healthcheck::of),
             args_escaped: false,
             image: config.image.clone(),
             volumes: map_or_null(set(&config.volumes)),
             working_dir: config.working_dir.clone(),
-            entrypoint: config.entrypoint.clone().map(Words),
+            entrypoint: config.entrypoint.clone().map(StringOrList),
             network_disabled: config.network_disabled,
             mac_address: config.mac_address.clone(),
             on_build: list_or_null(config.on_build.clone()),

@@ -2,7 +2,7 @@
 
 use super::config::Config;
 use super::endpoint::EndpointSettings;
-use super::host_config::{HostConfig, PortBinding, listening_at};
+use super::host_config::{HostConfig, PortBinding, listen_addresses};
 use super::mount::MountPoint;
 use super::wire;
 use crate::version::ApiVersion;
@@ -43,7 +43,7 @@ type Options = BTreeMap<String, String>;
 
 /// Returns warnings for options that are accepted but have no effect. `networks` yields network names with their driver
 /// options.
-pub(crate) fn without_effect<'a>(
+pub(crate) fn ignored_option_warnings<'a>(
     log_options: &Options,
     networks: impl Iterator<Item = (&'a str, &'a Options)>,
 ) -> Vec<String> {
@@ -89,7 +89,7 @@ impl CreateBody {
             add_links(&host.network_mode, links, &mut networks)?;
         }
         let driver_options = networks.iter().map(|(name, config)| (name.as_str(), &config.driver_opts));
-        warnings.extend(without_effect(&host.log_config.options, driver_options));
+        warnings.extend(ignored_option_warnings(&host.log_config.options, driver_options));
         Ok((ContainerSpec { name: name.into(), config, host, networks, ..ContainerSpec::default() }, warnings))
     }
 }
@@ -315,7 +315,7 @@ impl State {
             started_at: state.started_at.to_rfc3339(),
             finished_at: state.finished_at.to_rfc3339(),
             health: state.health.as_ref().map(|health| Health {
-                status: health_word(health.status),
+                status: health_status_name(health.status),
                 failing_streak: health.failing_streak,
                 log: health
                     .log
@@ -332,7 +332,7 @@ impl State {
     }
 }
 
-pub(crate) fn health_word(status: HealthStatus) -> &'static str {
+pub(crate) fn health_status_name(status: HealthStatus) -> &'static str {
     match status {
         HealthStatus::None => "none",
         HealthStatus::Starting => "starting",
@@ -399,7 +399,7 @@ fn port_map(info: &ContainerInfo) -> BTreeMap<String, Option<Vec<PortBinding>>> 
     let exposed = info.config.exposed_ports.iter().map(|port: &PortKey| (port.to_string(), None));
     let at = |binding: &ModelBinding| {
         let host_port = binding.host_port.to_string();
-        listening_at(binding).map(move |ip| PortBinding { host_ip: ip.to_string(), host_port: host_port.clone() })
+        listen_addresses(binding).map(move |ip| PortBinding { host_ip: ip.to_string(), host_port: host_port.clone() })
     };
     let bound = info.ports.iter().map(|(port, list)| (port.to_string(), Some(list.iter().flat_map(at).collect())));
     exposed.chain(bound).collect()

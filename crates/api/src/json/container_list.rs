@@ -1,10 +1,10 @@
 //! Filtering and response types for `GET /containers/json`.
 
-use super::container::health_word;
+use super::container::health_status_name;
 use super::endpoint::EndpointSettings;
-use super::host_config::listening_at;
+use super::host_config::listen_addresses;
+use super::is_default;
 use super::mount::MountPoint;
-use super::zero;
 use crate::filters::Filters;
 use serde::Serialize;
 use skep_model::container::{ContainerInfo, ContainerStatus, HealthStatus};
@@ -49,9 +49,9 @@ pub(crate) struct Summary {
     command: String,
     created: i64,
     ports: Vec<Port>,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     size_rw: u64,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     size_root_fs: u64,
     labels: BTreeMap<String, String>,
     state: &'static str,
@@ -65,7 +65,7 @@ pub(crate) struct Summary {
 #[serde(rename_all = "PascalCase")]
 struct SummaryHost {
     network_mode: String,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     annotations: BTreeMap<String, String>,
 }
 
@@ -78,10 +78,10 @@ struct SummaryNetworks {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Port {
-    #[serde(rename = "IP", skip_serializing_if = "zero")]
+    #[serde(rename = "IP", skip_serializing_if = "is_default")]
     ip: String,
     private_port: u16,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     public_port: u16,
     #[serde(rename = "Type")]
     kind: &'static str,
@@ -130,7 +130,7 @@ fn ports(info: &ContainerInfo) -> Vec<Port> {
         |key: &PortKey| Port { ip: String::new(), private_port: key.port, public_port: 0, kind: key.protocol.as_str() };
     let bound = |key: PortKey, binding: &PortBinding| {
         let public_port = binding.host_port;
-        listening_at(binding).map(move |ip| Port { ip: ip.to_string(), public_port, ..exposed(&key) })
+        listen_addresses(binding).map(move |ip| Port { ip: ip.to_string(), public_port, ..exposed(&key) })
     };
     let only_exposed = info.config.exposed_ports.iter().filter(|key| !info.ports.contains_key(key)).map(exposed);
     let published = info.ports.iter().flat_map(|(key, list)| list.iter().flat_map(|binding| bound(*key, binding)));
@@ -154,7 +154,7 @@ fn state_text(info: &ContainerInfo, now: Timestamp) -> String {
             let health = match state.health.as_ref().map(|health| health.status) {
                 None | Some(HealthStatus::None) => String::new(),
                 Some(HealthStatus::Starting) => " (health: starting)".into(),
-                Some(other) => format!(" ({})", health_word(other)),
+                Some(other) => format!(" ({})", health_status_name(other)),
             };
             format!("Up {}{health}", since(state.started_at))
         }
@@ -187,7 +187,8 @@ pub(crate) fn select(
     let filters = &request.filters;
     check_values(filters)?;
     let bound = |key: &str| filters.values(key).next().map(|name| find(containers, name)).transpose();
-    let (before, since) = (bound("before")?, bound("since")?);
+    let before = bound("before")?;
+    let since = bound("since")?;
     let ancestors: Vec<String> =
         filters.values("ancestor").filter_map(|name| image_of(name).map(|image| image.id)).collect();
     let is_task = filters.boolean("is-task")?;
@@ -249,7 +250,7 @@ fn matches(info: &ContainerInfo, filters: &Filters) -> bool {
     }) && filters.prefix("id", info.id.as_str())
         && filters.labels("label", &info.config.labels)
         && filters.exact("status", info.state.status.as_str())
-        && filters.exact("health", health_word(health))
+        && filters.exact("health", health_status_name(health))
         && filters.any("exited", |code| exited && code.parse() == Ok(info.state.exit_code))
         && filters.any("network", |wanted| {
             info.endpoints.iter().any(|(name, leg)| name == wanted || leg.network_id.as_str() == wanted)
@@ -275,7 +276,8 @@ fn port_range(text: &str) -> Result<(u16, u16, &str)> {
     let bad = || Error::invalid(format!("invalid port specification: \"{text}\""));
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-    let (first, last) = (first.parse().map_err(|_| bad())?, last.parse().map_err(|_| bad())?);
+    let first = first.parse().map_err(|_| bad())?;
+    let last = last.parse().map_err(|_| bad())?;
     if first > last { Err(bad()) } else { Ok((first, last, protocol)) }
 }
 

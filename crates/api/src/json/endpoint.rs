@@ -1,7 +1,7 @@
 //! `EndpointSettings`: the requested and actual settings of a network endpoint.
 
 use super::host_config::or;
-use super::{list_or_null, map_or_null, refuse, wire, zero};
+use super::{is_default, list_or_null, map_or_null, refuse, wire};
 use skep_model::container::{EndpointConfig, EndpointInfo};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
@@ -38,11 +38,11 @@ wire!(
 
 wire!(
     EndpointIpam {
-        #[serde(rename = "IPv4Address", skip_serializing_if = "zero")]
+        #[serde(rename = "IPv4Address", skip_serializing_if = "is_default")]
         ipv4_address: String,
-        #[serde(rename = "IPv6Address", skip_serializing_if = "zero")]
+        #[serde(rename = "IPv6Address", skip_serializing_if = "is_default")]
         ipv6_address: String,
-        #[serde(rename = "LinkLocalIPs", skip_serializing_if = "zero")]
+        #[serde(rename = "LinkLocalIPs", skip_serializing_if = "is_default")]
         link_local_ips: Vec<String>,
     }
 );

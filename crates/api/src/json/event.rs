@@ -1,7 +1,7 @@
 //! The JSON format and filters of events. Swarm events are derived by comparing two snapshots of the store.
 
 use crate::filters::Filters;
-use crate::json::node::{availability_word, state_word};
+use crate::json::node::{availability_name, state_name};
 use serde::Serialize;
 use skep_engine::events::{Event, Scope};
 use skep_model::Timestamp;
@@ -66,14 +66,14 @@ impl<'a> Line<'a> {
             kind: event.kind,
             action: &event.action,
             actor: Actor { id: &event.id, attributes: &event.attributes },
-            scope: scope_word(event.scope),
+            scope: scope_name(event.scope),
             time: event.at.as_secs(),
             time_nano: event.at.0,
         }
     }
 }
 
-fn scope_word(scope: Scope) -> &'static str {
+fn scope_name(scope: Scope) -> &'static str {
     match scope {
         Scope::Local => "local",
         Scope::Swarm => "swarm",
@@ -97,7 +97,7 @@ pub(crate) fn matches(event: &Event, filters: &Filters) -> bool {
     };
     let plain = ["config", "daemon", "network", "node", "plugin", "secret", "service", "volume"];
     filters.exact("type", event.kind)
-        && filters.exact("scope", scope_word(event.scope))
+        && filters.exact("scope", scope_name(event.scope))
         && filters.any("event", |wanted| event.action == wanted || event.action.split(':').next() == Some(wanted))
         && filters.labels("label", &event.attributes)
         && filters.any("image", image)
@@ -107,7 +107,7 @@ pub(crate) fn matches(event: &Event, filters: &Filters) -> bool {
 
 /// A snapshot of a swarm object, used to detect changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ObjectSnapshot {
     pub(crate) version: u64,
     pub(crate) name: String,
     /// Attributes whose changes are reported in events, such as `replicas`.
@@ -118,8 +118,8 @@ pub(crate) struct Seen {
 pub(crate) fn event_between(
     kind: &'static str,
     id: &str,
-    before: Option<&Seen>,
-    after: Option<&Seen>,
+    before: Option<&ObjectSnapshot>,
+    after: Option<&ObjectSnapshot>,
     at: Timestamp,
 ) -> Option<Event> {
     let (action, seen) = match (before, after) {
@@ -130,12 +130,12 @@ pub(crate) fn event_between(
     };
     let mut attributes = BTreeMap::from([("name".to_owned(), seen.name.clone())]);
     if let (Some(old), Some(new)) = (before, after) {
-        attributes.extend(changed_facts(old, new));
+        attributes.extend(changed_attributes(old, new));
     }
     Some(Event { kind, action: action.to_owned(), id: id.to_owned(), attributes, at, scope: Scope::Swarm })
 }
 
-fn changed_facts(old: &Seen, new: &Seen) -> BTreeMap<String, String> {
+fn changed_attributes(old: &ObjectSnapshot, new: &ObjectSnapshot) -> BTreeMap<String, String> {
     let mut changed = BTreeMap::new();
     for (fact, value) in &new.facts {
         let was = old.facts.get(fact).cloned().unwrap_or_default();
@@ -148,34 +148,34 @@ fn changed_facts(old: &Seen, new: &Seen) -> BTreeMap<String, String> {
     changed
 }
 
-pub(crate) fn see_service(service: &Service) -> Seen {
+pub(crate) fn snapshot_service(service: &Service) -> ObjectSnapshot {
     let mut facts = BTreeMap::from([("image", service.spec.task.container.image.clone())]);
     if let ServiceMode::Replicated { replicas } = service.spec.mode {
         facts.insert("replicas", replicas.to_string());
     }
-    let state = service.update_status.as_ref().map(|status| update_word(status.state));
+    let state = service.update_status.as_ref().map(|status| update_state_name(status.state));
     facts.insert("updatestate", state.unwrap_or_default().to_owned());
-    Seen { version: service.meta.version, name: service.spec.name.clone(), facts }
+    ObjectSnapshot { version: service.meta.version, name: service.spec.name.clone(), facts }
 }
 
-pub(crate) fn see_node(node: &Node) -> Seen {
+pub(crate) fn snapshot_node(node: &Node) -> ObjectSnapshot {
     let manager = node.manager_status.as_ref();
     let reachability = manager.map(|m| if m.reachable { "reachable" } else { "unreachable" });
     let facts = BTreeMap::from([
-        ("availability", availability_word(node.spec.availability).to_owned()),
+        ("availability", availability_name(node.spec.availability).to_owned()),
         ("role", node.spec.role.as_str().to_owned()),
-        ("state", state_word(node.status.state).to_owned()),
+        ("state", state_name(node.status.state).to_owned()),
         ("leader", manager.map(|m| m.leader.to_string()).unwrap_or_default()),
         ("reachability", reachability.unwrap_or_default().to_owned()),
     ]);
-    Seen { version: node.meta.version, name: node.description.hostname.clone(), facts }
+    ObjectSnapshot { version: node.meta.version, name: node.description.hostname.clone(), facts }
 }
 
-pub(crate) fn see_plain(version: u64, name: &str) -> Seen {
-    Seen { version, name: name.into(), facts: BTreeMap::new() }
+pub(crate) fn snapshot_named_object(version: u64, name: &str) -> ObjectSnapshot {
+    ObjectSnapshot { version, name: name.into(), facts: BTreeMap::new() }
 }
 
-pub(crate) fn update_word(state: UpdateState) -> &'static str {
+pub(crate) fn update_state_name(state: UpdateState) -> &'static str {
     match state {
         UpdateState::Updating => "updating",
         UpdateState::Paused => "paused",
@@ -192,7 +192,9 @@ mod tests {
 
     fn event(kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]) -> Event {
         let attributes = attributes.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        let (action, id, at) = (action.into(), id.into(), Timestamp(1_500_000_000_000_000_007));
+        let action = action.into();
+        let id = id.into();
+        let at = Timestamp(1_500_000_000_000_000_007);
         Event { kind, action, id, attributes, at, scope: Scope::Local }
     }
 
@@ -221,17 +223,18 @@ mod tests {
 
     #[test]
     fn two_looks_make_events() {
-        let seen = |version, replicas: &str| Seen {
+        let seen = |version, replicas: &str| ObjectSnapshot {
             version,
             name: "web".into(),
             facts: BTreeMap::from([("replicas", replicas.to_owned()), ("updatestate", String::new())]),
         };
-        let between = |before: Option<&Seen>, after: Option<&Seen>| {
+        let between = |before: Option<&ObjectSnapshot>, after: Option<&ObjectSnapshot>| {
             let event = event_between("service", "s1", before, after, Timestamp(1))?;
             assert!(matches(&event, &Filters::parse(r#"{"scope":["swarm"]}"#).unwrap()));
             Some((event.action, event.attributes))
         };
-        let (one, three) = (seen(1, "1"), seen(2, "3"));
+        let one = seen(1, "1");
+        let three = seen(2, "3");
         let attributes = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };

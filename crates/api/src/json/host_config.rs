@@ -5,7 +5,7 @@ mod validate;
 
 use super::config::parse_port;
 use super::mount::Mount;
-use super::{refuse, wire, zero};
+use super::{is_default, refuse, wire};
 use limits::{DeviceJson, DeviceRequest, Rates, ThrottleDevice};
 use serde_json::Value;
 use skep_engine::container::{MASKED_PATHS, READONLY_PATHS};
@@ -40,7 +40,7 @@ wire!(
         volume_driver: String,
         volumes_from: List,
         console_size: Option<(u16, u16)>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         annotations: BTreeMap<String, String>,
         cap_add: List,
         cap_drop: List,
@@ -59,15 +59,15 @@ wire!(
         publish_all_ports: bool,
         readonly_rootfs: bool,
         security_opt: List,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         storage_opt: BTreeMap<String, String>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         tmpfs: BTreeMap<String, String>,
         #[serde(rename = "UTSMode")]
         uts_mode: String,
         userns_mode: String,
         shm_size: i64,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         sysctls: BTreeMap<String, String>,
         runtime: String,
         isolation: String,
@@ -92,9 +92,9 @@ wire!(
         devices: Vec<DeviceJson>,
         device_cgroup_rules: List,
         device_requests: Option<Vec<DeviceRequest>>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         kernel_memory: i64,
-        #[serde(rename = "KernelMemoryTCP", skip_serializing_if = "zero")]
+        #[serde(rename = "KernelMemoryTCP", skip_serializing_if = "is_default")]
         kernel_memory_tcp: i64,
         memory_reservation: i64,
         memory_swap: i64,
@@ -108,11 +108,11 @@ wire!(
         io_maximum_iops: u64,
         #[serde(rename = "IOMaximumBandwidth")]
         io_maximum_bandwidth: u64,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         mounts: Vec<Mount>,
         masked_paths: List,
         readonly_paths: List,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         init: Option<bool>,
     }
 );
@@ -139,7 +139,8 @@ impl HostConfig {
         if self.auto_remove && restart_policy.mode != RestartMode::No {
             return Err(Error::invalid("can't create 'AutoRemove' container with restart policy"));
         }
-        let (mut binds, mut mounts) = (self.binds.unwrap_or_default(), Vec::new());
+        let mut binds = self.binds.unwrap_or_default();
+        let mut mounts = Vec::new();
         for mount in self.mounts {
             if mount.creates_source() {
                 binds.push(mount.into_bind()?);
@@ -289,8 +290,8 @@ impl HostConfig {
             pids_limit: (resources.pids_limit != 0).then_some(resources.pids_limit),
             ulimits: host.ulimits.iter().map(Ulimit::of).collect(),
             mounts: host.mounts.iter().map(Mount::of).collect(),
-            masked_paths: hidden(host.masked_paths.as_ref(), &MASKED_PATHS, host.privileged),
-            readonly_paths: hidden(host.readonly_paths.as_ref(), &READONLY_PATHS, host.privileged),
+            masked_paths: restricted_paths(host.masked_paths.as_ref(), &MASKED_PATHS, host.privileged),
+            readonly_paths: restricted_paths(host.readonly_paths.as_ref(), &READONLY_PATHS, host.privileged),
             init: host.init,
             ..Self::default()
         }
@@ -298,7 +299,7 @@ impl HostConfig {
 }
 
 /// Returns the masked or read-only paths: `given` if set, otherwise the defaults, or none for a privileged container.
-fn hidden(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> List {
+fn restricted_paths(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> List {
     let usual = (!is_privileged).then(|| usual.iter().map(|path| (*path).to_owned()).collect());
     given.cloned().or(usual)
 }
@@ -336,7 +337,7 @@ fn write_bindings(bindings: &BTreeMap<PortKey, Vec<ModelBinding>>) -> BTreeMap<S
 
 /// Returns the addresses that a published port listens on. Without a host IP, these are the wildcard addresses of each
 /// IP family the host has.
-pub(crate) fn listening_at(binding: &ModelBinding) -> impl Iterator<Item = IpAddr> + use<> {
+pub(crate) fn listen_addresses(binding: &ModelBinding) -> impl Iterator<Item = IpAddr> + use<> {
     let every: &[IpAddr] = match host_has_ipv6() {
         true => &[IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)],
         false => &[IpAddr::V4(Ipv4Addr::UNSPECIFIED)],
@@ -350,7 +351,8 @@ impl PortBinding {
         let bad = || Error::invalid(format!("invalid port specification: \"{}\"", self.host_port));
         let (first, last) = self.host_port.split_once('-').unwrap_or((&self.host_port, ""));
         let port = |text: &str| if text.is_empty() { Ok(0) } else { text.parse::<u16>().map_err(|_| bad()) };
-        let (host_port, host_port_end) = (port(first)?, port(last)?);
+        let host_port = port(first)?;
+        let host_port_end = port(last)?;
         if host_port_end != 0 && host_port_end < host_port {
             return Err(bad());
         }

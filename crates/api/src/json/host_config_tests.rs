@@ -107,7 +107,9 @@ fn port_ranges() {
 fn a_port_without_an_address_listens_at_all_that_there_are() {
     let at = |host_ip: Option<&str>| {
         let host_ip = host_ip.map(|ip| ip.parse().unwrap());
-        listening_at(&ModelBinding { host_ip, ..ModelBinding::default() }).map(|ip| ip.to_string()).collect::<Vec<_>>()
+        listen_addresses(&ModelBinding { host_ip, ..ModelBinding::default() })
+            .map(|ip| ip.to_string())
+            .collect::<Vec<_>>()
     };
     let every = if host_has_ipv6() { &["0.0.0.0", "::"][..] } else { &["0.0.0.0"] };
     assert_eq!(at(None), every);

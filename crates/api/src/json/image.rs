@@ -2,7 +2,7 @@
 
 use super::config::Config;
 use super::container::{GraphDriver, STORAGE_DRIVER};
-use super::{map_or_null, zero};
+use super::{is_default, map_or_null};
 use crate::filters::Filters;
 use crate::version::ApiVersion;
 use regex::Regex;
@@ -28,13 +28,14 @@ pub(crate) struct Summary {
     repo_tags: Vec<String>,
     pub(crate) shared_size: i64,
     size: u64,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     virtual_size: u64,
 }
 
 impl Summary {
     pub(crate) fn of(image: &ImageInfo, version: ApiVersion) -> Self {
-        let (mut repo_tags, mut repo_digests) = (image.repo_tags.clone(), image.repo_digests.clone());
+        let mut repo_tags = image.repo_tags.clone();
+        let mut repo_digests = image.repo_digests.clone();
         if !version.at_least(43) && repo_tags.is_empty() && repo_digests.is_empty() {
             repo_tags.push("<none>:<none>".into());
             repo_digests.push("<none>@<none>".into());
@@ -68,7 +69,8 @@ pub(crate) fn select(
 ) -> Result<Vec<ImageInfo>> {
     let dangling = filters.boolean("dangling")?;
     let bound = |key: &str| filters.values(key).next().map(&find).transpose();
-    let (before, since) = (bound("before")?, bound("since")?);
+    let before = bound("before")?;
+    let since = bound("since")?;
     let patterns = filters.values("reference").map(Pattern::new).collect::<Result<Vec<_>>>()?;
     let parents: BTreeSet<String> = images.iter().map(|image| image.parent.clone()).collect();
     let mut chosen: Vec<ImageInfo> = images
@@ -82,7 +84,7 @@ pub(crate) fn select(
                 && before.as_ref().is_none_or(|other| image.created < other.created)
                 && since.as_ref().is_none_or(|other| image.created > other.created)
                 && until.is_none_or(|until| image.created < until)
-                && filters.labels_and_not(&image.config.labels)
+                && filters.matches_label_filters(&image.config.labels)
         })
         .collect();
     if !patterns.is_empty() {
@@ -143,11 +145,11 @@ pub(crate) struct Inspect {
     /// to recreate a container.
     container_config: Config,
     architecture: String,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     variant: String,
     os: String,
     size: u64,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     virtual_size: u64,
     graph_driver: GraphDriver,
     #[serde(rename = "RootFS")]

@@ -21,8 +21,8 @@ pub(crate) mod privileges;
 pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod service_in;
+mod service_omitted;
 pub(crate) mod service_out;
-mod service_sent;
 mod service_state;
 pub(crate) mod stats;
 pub(crate) mod swarm;
@@ -60,7 +60,7 @@ pub(crate) fn null_is_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + D
 }
 
 /// Whether a value equals its default. Used with `skip_serializing_if` to mimic Go's `omitempty`.
-pub(crate) fn zero<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
@@ -95,9 +95,9 @@ impl std::fmt::Debug for Redacted {
 /// A command line, given in JSON as an array of strings or as a single string.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(transparent)]
-pub(crate) struct Words(pub(crate) Vec<String>);
+pub(crate) struct StringOrList(pub(crate) Vec<String>);
 
-impl<'de> Deserialize<'de> for Words {
+impl<'de> Deserialize<'de> for StringOrList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
@@ -173,7 +173,7 @@ mod random_tests;
 pub(crate) mod tests {
     use super::*;
 
-    wire!(Sample { name: String, words: Words, number: Option<u64>, #[serde(skip_serializing_if = "crate::json::zero")] set: BTreeMap<String, Empty> });
+    wire!(Sample { name: String, words: StringOrList, number: Option<u64>, #[serde(skip_serializing_if = "crate::json::is_default")] set: BTreeMap<String, Empty> });
 
     #[test]
     fn null_and_absent_are_zero() {
@@ -181,7 +181,7 @@ pub(crate) mod tests {
         assert_eq!(read("{}"), Sample::default());
         assert_eq!(read(r#"{"Name":null,"Words":null,"Number":null,"Set":null,"Unknown":1}"#), Sample::default());
         let sample = read(r#"{"Words":"sh","Set":{"a":null}}"#);
-        assert_eq!(sample.words, Words(vec!["sh".into()]));
+        assert_eq!(sample.words, StringOrList(vec!["sh".into()]));
         let written = serde_json::to_string(&sample).unwrap();
         assert_eq!(written, r#"{"Name":"","Words":["sh"],"Number":null,"Set":{"a":{}}}"#);
     }

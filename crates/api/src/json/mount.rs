@@ -1,84 +1,84 @@
 //! The long-form `Mount`, shared by containers and services, and `MountPoint`.
 
-use super::{refuse, unsupported, wire, zero};
-use skep_model::container::{BindReach, Mount as ModelMount, MountKind, MountPoint as ModelMountPoint};
+use super::{is_default, refuse, unsupported, wire};
+use skep_model::container::{BindRecursion, Mount as ModelMount, MountKind, MountPoint as ModelMountPoint};
 use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
 wire!(
     Mount {
-        #[serde(rename = "Type", skip_serializing_if = "zero")]
+        #[serde(rename = "Type", skip_serializing_if = "is_default")]
         kind: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         source: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         target: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         read_only: bool,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         consistency: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         bind_options: Option<BindOptions>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         volume_options: Option<VolumeOptions>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         image_options: Option<ImageOptions>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         tmpfs_options: Option<TmpfsOptions>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         cluster_options: Option<serde_json::Value>,
     }
 );
 
 wire!(BindOptions {
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     propagation: String,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     non_recursive: bool,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     create_mountpoint: bool,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     read_only_non_recursive: bool,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     read_only_force_recursive: bool,
 });
 
 wire!(
     VolumeOptions {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         no_copy: bool,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         labels: BTreeMap<String, String>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         subpath: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         driver_config: Option<Driver>,
     }
 );
 
 wire!(ImageOptions {
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     subpath: String,
 });
 
 wire!(
     /// The name and options of a volume, log, network or IPAM driver.
     Driver {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         name: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         options: BTreeMap<String, String>,
     }
 );
 
 wire!(
     TmpfsOptions {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         size_bytes: i64,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         mode: u32,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         options: Vec<Vec<String>>,
     }
 );
@@ -148,9 +148,9 @@ impl Mount {
             return invalid("ReadOnlyForceRecursive conflicts with the other options");
         }
         let reach = match (bind.non_recursive, bind.read_only_non_recursive) {
-            (true, _) => BindReach::Alone,
-            (false, true) => BindReach::WritableBelow,
-            (false, false) => BindReach::Whole,
+            (true, _) => BindRecursion::Alone,
+            (false, true) => BindRecursion::WritableBelow,
+            (false, false) => BindRecursion::Whole,
         };
         check_propagation(&bind.propagation)?;
         let volume = self.volume_options.unwrap_or_default();
@@ -186,8 +186,8 @@ impl Mount {
         };
         let bind = BindOptions {
             propagation: mount.propagation.clone(),
-            non_recursive: mount.reach == BindReach::Alone,
-            read_only_non_recursive: mount.reach == BindReach::WritableBelow,
+            non_recursive: mount.reach == BindRecursion::Alone,
+            read_only_non_recursive: mount.reach == BindRecursion::WritableBelow,
             ..BindOptions::default()
         };
         let driver = Driver { name: mount.volume_driver.clone(), options: mount.volume_options.clone() };
@@ -203,7 +203,7 @@ impl Mount {
             options: mount.tmpfs_options.iter().map(|text| text.splitn(2, '=').map(str::to_owned).collect()).collect(),
         };
         Self {
-            kind: kind_word(mount.kind).into(),
+            kind: mount_type_name(mount.kind).into(),
             source: mount.source.clone(),
             target: mount.target.clone(),
             read_only: mount.readonly,
@@ -220,7 +220,7 @@ fn set<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
-fn kind_word(kind: MountKind) -> &'static str {
+fn mount_type_name(kind: MountKind) -> &'static str {
     match kind {
         MountKind::Bind => "bind",
         MountKind::Volume => "volume",
@@ -239,13 +239,13 @@ fn check_propagation(text: &str) -> Result<()> {
 wire!(
     /// A container's actual mount, as shown by `inspect` and `ps`.
     MountPoint {
-        #[serde(rename = "Type", skip_serializing_if = "zero")]
+        #[serde(rename = "Type", skip_serializing_if = "is_default")]
         kind: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         name: String,
         source: String,
         destination: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         driver: String,
         mode: String,
         #[serde(rename = "RW")]
@@ -257,7 +257,7 @@ wire!(
 impl MountPoint {
     pub(crate) fn of(point: &ModelMountPoint) -> Self {
         Self {
-            kind: kind_word(point.kind).into(),
+            kind: mount_type_name(point.kind).into(),
             name: point.name.clone(),
             source: point.source.clone(),
             destination: point.destination.clone(),

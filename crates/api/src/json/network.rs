@@ -1,7 +1,7 @@
 //! API types for networks. Local and swarm networks share one representation.
 
 use super::swarm::Meta;
-use super::{map_or_null, refuse, wire, zero};
+use super::{is_default, map_or_null, refuse, wire};
 use crate::filters::Filters;
 use crate::json::endpoint::EndpointSettings;
 use crate::json::mount::Driver;
@@ -54,13 +54,13 @@ wire!(
 );
 wire!(
     IpamConfig {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         subnet: String,
-        #[serde(rename = "IPRange", skip_serializing_if = "zero")]
+        #[serde(rename = "IPRange", skip_serializing_if = "is_default")]
         ip_range: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         gateway: String,
-        #[serde(rename = "AuxiliaryAddresses", skip_serializing_if = "zero")]
+        #[serde(rename = "AuxiliaryAddresses", skip_serializing_if = "is_default")]
         auxiliary: BTreeMap<String, String>,
     }
 );
@@ -277,7 +277,7 @@ impl Network {
     }
 
     /// Combines a swarm network's stored state with its containers and peers on this node.
-    pub(crate) fn of_both(stored: &ClusterNetwork, local: &NetworkInfo) -> Self {
+    pub(crate) fn of_swarm_and_local(stored: &ClusterNetwork, local: &NetworkInfo) -> Self {
         let Self { containers, peers, .. } = Self::of_local(local);
         Self { containers, peers, ..Self::of_swarm(stored) }
     }
@@ -394,7 +394,7 @@ impl Network {
         !self.predefined()
             && !self.ingress
             && until.is_none_or(|until| self.created_at < until)
-            && filters.labels_and_not(self.labels.as_ref().unwrap_or(&empty))
+            && filters.matches_label_filters(self.labels.as_ref().unwrap_or(&empty))
     }
 }
 

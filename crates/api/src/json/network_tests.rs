@@ -82,7 +82,7 @@ fn an_overlay_shows_its_identifier_and_local_containers() {
     let wire = serde_json::to_value(Network::of_swarm(&overlay()).without_containers()).unwrap();
     assert_eq!(wire["Options"], json!({"com.docker.network.driver.overlay.vxlanid_list": "4097"}));
     assert_eq!((&wire["Scope"], &wire["Containers"]), (&json!("swarm"), &json!(null)));
-    let both = serde_json::to_value(Network::of_both(&overlay(), &bridge())).unwrap();
+    let both = serde_json::to_value(Network::of_swarm_and_local(&overlay(), &bridge())).unwrap();
     assert_eq!((&both["Name"], &both["Containers"]["c1"]["Name"]), (&json!("gnet"), &json!("web")));
     let in_task = serde_json::to_value(TaskNetwork::of(&overlay())).unwrap();
     assert_eq!(in_task["DriverState"]["Name"], "overlay");
@@ -104,7 +104,8 @@ fn verbose_tells_the_services_and_where_their_tasks_are() {
         vec![TaskAttachment { network: "lsgk".into(), addresses: vec![address("10.0.1.3/24")], ..Default::default() }];
     let mut running =
         Task { id: "t1".into(), service_id: "s1".into(), service_name: "web".into(), slot: 1, ..Task::default() };
-    (running.attachments, running.node_id) = (attachments, "n1".into());
+    running.attachments = attachments;
+    running.node_id = "n1".into();
     let ended = Task { id: "t0".into(), ..running.clone() };
     running.status.state = TaskState::Running;
     let mut node = Node { id: "n1".into(), ..Node::default() };
@@ -124,8 +125,10 @@ fn verbose_tells_the_services_and_where_their_tasks_are() {
 fn all_but_what_always_exists_may_be_pruned() {
     let prunes = |network: Network| network.may_prune(&Filters::default(), None);
     assert!(prunes(Network::of_local(&bridge())) && prunes(Network::of_swarm(&overlay())));
-    let (mut mesh, mut host) = (overlay(), overlay());
-    (mesh.spec.ingress, host.spec.name) = (true, "host".into());
+    let mut mesh = overlay();
+    let mut host = overlay();
+    mesh.spec.ingress = true;
+    host.spec.name = "host".into();
     assert!(!prunes(Network::of_swarm(&mesh)) && !prunes(Network::of_swarm(&host)));
 }
 

@@ -1,7 +1,7 @@
 //! Nodes of the swarm.
 
 use super::swarm::{Meta, TlsInfo, read_availability};
-use super::{wire, zero};
+use super::{is_default, wire};
 use crate::filters::Filters;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ pub(crate) const FILTERS: [&str; 7] = ["id", "label", "membership", "name", "nod
 
 wire!(
     NodeSpec {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         name: String,
         labels: BTreeMap<String, String>,
         role: String,
@@ -43,7 +43,7 @@ impl NodeSpec {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
             role: spec.role.as_str().into(),
-            availability: availability_word(spec.availability).into(),
+            availability: availability_name(spec.availability).into(),
         }
     }
 }
@@ -56,7 +56,7 @@ fn read_role(text: &str) -> Result<Role> {
     }
 }
 
-pub(crate) fn availability_word(availability: Availability) -> &'static str {
+pub(crate) fn availability_name(availability: Availability) -> &'static str {
     match availability {
         Availability::Active => "active",
         Availability::Pause => "pause",
@@ -64,7 +64,7 @@ pub(crate) fn availability_word(availability: Availability) -> &'static str {
     }
 }
 
-pub(crate) fn state_word(state: NodeState) -> &'static str {
+pub(crate) fn state_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Unknown => "unknown",
         NodeState::Down => "down",
@@ -106,7 +106,7 @@ struct Resources {
     nano_cpus: i64,
     #[serde(rename = "MemoryBytes")]
     memory_bytes: i64,
-    #[serde(rename = "GenericResources", skip_serializing_if = "zero")]
+    #[serde(rename = "GenericResources", skip_serializing_if = "is_default")]
     generic: Vec<Value>,
 }
 
@@ -114,7 +114,7 @@ struct Resources {
 #[serde(rename_all = "PascalCase")]
 struct Engine {
     engine_version: String,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     labels: BTreeMap<String, String>,
     plugins: Vec<Value>,
 }
@@ -123,16 +123,16 @@ struct Engine {
 #[serde(rename_all = "PascalCase")]
 struct Status {
     state: &'static str,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     message: String,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     addr: String,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct ManagerStatus {
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     leader: bool,
     reachability: &'static str,
     addr: String,
@@ -161,7 +161,7 @@ impl Node {
                 tls_info: TlsInfo::of(told),
             },
             status: Status {
-                state: state_word(node.status.state),
+                state: state_name(node.status.state),
                 message: node.status.message.clone(),
                 addr: node.status.address.clone(),
             },

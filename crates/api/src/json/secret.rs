@@ -1,7 +1,7 @@
 //! API types for secrets and configs. A secret's data is write-only and never returned.
 
 use super::mount::Driver;
-use super::swarm::{Meta, base64, only_driver};
+use super::swarm::{Meta, base64, check_driver};
 use super::wire;
 use crate::filters::Filters;
 use base64::Engine as _;
@@ -49,8 +49,8 @@ impl Body {
     }
 
     fn into_parts(self) -> Result<Parts> {
-        only_driver("Driver", self.driver.as_ref(), &[""])?;
-        only_driver("Templating", self.templating.as_ref(), &["", TEMPLATE_DRIVER])?;
+        check_driver("Driver", self.driver.as_ref(), &[""])?;
+        check_driver("Templating", self.templating.as_ref(), &["", TEMPLATE_DRIVER])?;
         let template_driver = self.templating.map(|driver| driver.name).unwrap_or_default();
         let text = self.data.unwrap_or_default();
         let engine = base64::engine::general_purpose::STANDARD;

@@ -1,7 +1,7 @@
 //! Converts a service from the model to the API type, so that it round-trips unchanged through a client.
 
 use super::config::Healthcheck;
-use super::event::update_word;
+use super::event::update_state_name;
 use super::host_config::Ulimit;
 use super::mount::{Driver, Mount};
 use super::service::{
@@ -53,7 +53,9 @@ pub fn replicas<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Ta
 impl ServiceStatus {
     /// Counts running, desired and completed tasks. `tasks` must all belong to `service`.
     pub(crate) fn of<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> Self {
-        let (mut running_tasks, mut wanted, mut completed_tasks) = (0, 0, 0);
+        let mut running_tasks = 0;
+        let mut wanted = 0;
+        let mut completed_tasks = 0;
         // Tasks from a job's earlier runs do not count.
         let iteration = service.job_status.as_ref().map(|status| status.iteration);
         for task in tasks.filter(|task| iteration.is_none() || task.job_iteration == iteration) {
@@ -84,12 +86,12 @@ impl JobStatus {
 
 impl ServiceSpec {
     pub(crate) fn of(spec: &model::ServiceSpec) -> Self {
-        let mut sent = Self::whole(spec);
-        sent.leave_out(&spec.left_out);
+        let mut sent = Self::with_all_parts(spec);
+        sent.remove_parts(&spec.left_out);
         sent
     }
 
-    fn whole(spec: &model::ServiceSpec) -> Self {
+    fn with_all_parts(spec: &model::ServiceSpec) -> Self {
         Self {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
@@ -106,9 +108,9 @@ impl ServiceSpec {
     }
 
     fn with_defaults(spec: &model::ServiceSpec) -> Self {
-        let mut whole = Self::whole(spec);
-        whole.insert_defaults();
-        whole
+        let mut with_all_parts = Self::with_all_parts(spec);
+        with_all_parts.insert_defaults();
+        with_all_parts
     }
 
     fn insert_defaults(&mut self) {
@@ -167,7 +169,7 @@ impl UpdateStatus {
     fn of(status: &model::UpdateStatus) -> Self {
         let time = |at: skep_model::Timestamp| at.is_set().then(|| at.to_rfc3339());
         Self {
-            state: update_word(status.state),
+            state: update_state_name(status.state),
             started_at: time(status.started_at),
             completed_at: time(status.completed_at),
             message: status.message.clone(),

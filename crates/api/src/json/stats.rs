@@ -1,6 +1,6 @@
 //! Response types for `GET /containers/ID/stats`.
 
-use super::zero;
+use super::is_default;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_engine::container::{CpuCounters, Stats as Counters};
@@ -21,16 +21,16 @@ pub(crate) struct Stats {
     cpu_stats: Cpu,
     precpu_stats: Cpu,
     memory_stats: Value,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     networks: BTreeMap<String, Value>,
 }
 
 #[derive(Debug, Serialize)]
 struct Cpu {
     cpu_usage: Value,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     system_cpu_usage: u64,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     online_cpus: u32,
     throttling_data: Value,
 }

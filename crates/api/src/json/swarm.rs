@@ -1,7 +1,7 @@
 //! API types for swarm init, join, settings and tokens, and the metadata that all swarm objects share.
 
 use super::mount::Driver;
-use super::{Redacted, duration, nanos, unsupported, wire, zero};
+use super::{Redacted, duration, is_default, nanos, unsupported, wire};
 use crate::backend::{InitRequest, JoinRequest};
 use serde::Serialize;
 use skep_model::cluster::{Cluster, ClusterSpec, ExternalCa as ModelExternalCa, Meta as ModelMeta, SecretBytes};
@@ -42,7 +42,7 @@ impl Meta {
 
 wire!(
     SwarmSpec {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         name: String,
         labels: Option<BTreeMap<String, String>>,
         orchestration: Orchestration,
@@ -54,34 +54,34 @@ wire!(
         encryption_config: EncryptionConfig,
     }
 );
-wire!(Orchestration { #[serde(skip_serializing_if = "zero")] task_history_retention_limit: Option<i64> });
+wire!(Orchestration { #[serde(skip_serializing_if = "is_default")] task_history_retention_limit: Option<i64> });
 wire!(
     Raft {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         snapshot_interval: u64,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         keep_old_snapshots: Option<u64>,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         log_entries_for_slow_followers: u64,
         election_tick: u32,
         heartbeat_tick: u32,
     }
 );
 wire!(Dispatcher {
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     heartbeat_period: i64
 });
 wire!(
     CaConfig {
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         node_cert_expiry: i64,
-        #[serde(rename = "ExternalCAs", skip_serializing_if = "zero")]
+        #[serde(rename = "ExternalCAs", skip_serializing_if = "is_default")]
         external_cas: Vec<ExternalCa>,
-        #[serde(rename = "SigningCACert", skip_serializing_if = "zero")]
+        #[serde(rename = "SigningCACert", skip_serializing_if = "is_default")]
         signing_ca_cert: String,
         #[serde(rename = "SigningCAKey", skip_serializing)]
         signing_ca_key: Redacted,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         force_rotate: u64,
     }
 );
@@ -90,13 +90,13 @@ wire!(
         protocol: String,
         #[serde(rename = "URL")]
         url: String,
-        #[serde(skip_serializing_if = "zero")]
+        #[serde(skip_serializing_if = "is_default")]
         options: BTreeMap<String, String>,
         #[serde(rename = "CACert")]
         ca_cert: String,
     }
 );
-wire!(TaskDefaults { #[serde(skip_serializing_if = "zero")] log_driver: Option<Driver> });
+wire!(TaskDefaults { #[serde(skip_serializing_if = "is_default")] log_driver: Option<Driver> });
 wire!(EncryptionConfig { auto_lock_managers: bool });
 
 impl SwarmSpec {
@@ -119,15 +119,15 @@ impl SwarmSpec {
         if let Some(limit) = self.orchestration.task_history_retention_limit {
             spec.task_history_retention_limit = limit;
         }
-        keep_zero(&mut spec.snapshot_interval, self.raft.snapshot_interval);
+        set_if_nonzero(&mut spec.snapshot_interval, self.raft.snapshot_interval);
         if let Some(count) = self.raft.keep_old_snapshots {
             spec.keep_old_snapshots = count;
         }
-        keep_zero(&mut spec.log_entries_for_slow_followers, self.raft.log_entries_for_slow_followers);
-        keep_tick("ElectionTick", spec.election_tick, self.raft.election_tick)?;
-        keep_tick("HeartbeatTick", spec.heartbeat_tick, self.raft.heartbeat_tick)?;
-        keep_zero(&mut spec.heartbeat_period, duration("HeartbeatPeriod", self.dispatcher.heartbeat_period)?);
-        keep_zero(&mut spec.node_cert_expiry, duration("NodeCertExpiry", self.ca_config.node_cert_expiry)?);
+        set_if_nonzero(&mut spec.log_entries_for_slow_followers, self.raft.log_entries_for_slow_followers);
+        check_tick_unchanged("ElectionTick", spec.election_tick, self.raft.election_tick)?;
+        check_tick_unchanged("HeartbeatTick", spec.heartbeat_tick, self.raft.heartbeat_tick)?;
+        set_if_nonzero(&mut spec.heartbeat_period, duration("HeartbeatPeriod", self.dispatcher.heartbeat_period)?);
+        set_if_nonzero(&mut spec.node_cert_expiry, duration("NodeCertExpiry", self.ca_config.node_cert_expiry)?);
         spec.ca_force_rotate = spec.ca_force_rotate.max(self.ca_config.force_rotate);
         spec.external_cas =
             self.ca_config.external_cas.into_iter().map(ExternalCa::into_model).collect::<Result<_>>()?;
@@ -187,7 +187,7 @@ impl ExternalCa {
 ///
 /// # Errors
 /// The value differs from the current one. Managers choose their election timing themselves.
-fn keep_tick(name: &str, present: u32, wanted: u32) -> Result<()> {
+fn check_tick_unchanged(name: &str, present: u32, wanted: u32) -> Result<()> {
     if wanted == 0 || wanted == present {
         return Ok(());
     }
@@ -196,7 +196,7 @@ fn keep_tick(name: &str, present: u32, wanted: u32) -> Result<()> {
     )))
 }
 
-fn keep_zero<T: Default + PartialEq>(present: &mut T, wanted: T) {
+fn set_if_nonzero<T: Default + PartialEq>(present: &mut T, wanted: T) {
     if wanted != T::default() {
         *present = wanted;
     }
@@ -339,11 +339,11 @@ struct JoinTokens {
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct TlsInfo {
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) trust_root: String,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) cert_issuer_subject: String,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) cert_issuer_public_key: String,
 }
 
@@ -385,7 +385,7 @@ impl ClusterInfo {
 }
 
 /// Rejects a driver whose name is not in `allowed`.
-pub(crate) fn only_driver(field: &str, driver: Option<&Driver>, allowed: &[&str]) -> Result<()> {
+pub(crate) fn check_driver(field: &str, driver: Option<&Driver>, allowed: &[&str]) -> Result<()> {
     match driver {
         Some(driver) if !allowed.contains(&driver.name.as_str()) => {
             Err(unsupported(&format!("{field} {:?}", driver.name)))

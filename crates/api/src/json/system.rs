@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Information about the host and its operating system.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Machine {
+pub(crate) struct HostInfo {
     pub(crate) kernel: String,
     pub(crate) os_name: String,
     pub(crate) os_version: String,
@@ -26,7 +26,7 @@ pub(crate) struct Machine {
     pub(crate) proxies: [String; 3],
 }
 
-impl Machine {
+impl HostInfo {
     /// Reads host information from /proc, /sys and /etc/os-release. Unreadable values are left empty.
     pub(crate) fn read() -> Self {
         let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
@@ -101,7 +101,7 @@ struct Component {
 }
 
 impl Version {
-    pub(crate) fn of(machine: &Machine) -> Self {
+    pub(crate) fn of(machine: &HostInfo) -> Self {
         let details = [
             ("ApiVersion", API_VERSION.to_string()),
             ("Arch", host_architecture().to_owned()),
@@ -150,9 +150,9 @@ pub(crate) struct SwarmSection {
 }
 
 /// The inputs for building the `/info` response.
-pub(crate) struct InfoFacts<'a> {
+pub(crate) struct InfoInputs<'a> {
     pub(crate) system: &'a SystemInfo,
-    pub(crate) machine: &'a Machine,
+    pub(crate) machine: &'a HostInfo,
     pub(crate) counts: Counts,
     pub(crate) swarm: SwarmSection,
     /// The load balancer that netd uses, or the reason why it is unknown.
@@ -267,8 +267,8 @@ struct Peer {
 }
 
 impl Info {
-    pub(crate) fn of(facts: InfoFacts<'_>) -> Self {
-        let InfoFacts { system, machine, counts, swarm, balancer, apparmor, warnings, now } = facts;
+    pub(crate) fn of(facts: InfoInputs<'_>) -> Self {
+        let InfoInputs { system, machine, counts, swarm, balancer, apparmor, warnings, now } = facts;
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let commit = || json!({ "ID": env!("CARGO_PKG_VERSION") });
         let v1 = machine.cgroup_version == 1;
@@ -356,7 +356,7 @@ impl Swarm {
         Self {
             node_id: status.node_id.to_string(),
             node_addr: status.node_addr,
-            local_node_state: state_word(status.state),
+            local_node_state: state_name(status.state),
             control_available: status.control_available,
             error: status.error,
             remote_managers: super::list_or_null(peers.collect()),
@@ -368,7 +368,7 @@ impl Swarm {
     }
 }
 
-pub(crate) fn state_word(state: LocalNodeState) -> &'static str {
+pub(crate) fn state_name(state: LocalNodeState) -> &'static str {
     match state {
         LocalNodeState::Inactive => "inactive",
         LocalNodeState::Pending => "pending",
@@ -383,12 +383,13 @@ pub(crate) fn swarm_header(status: &SwarmStatus) -> &'static str {
     match (status.state, status.control_available) {
         (LocalNodeState::Active, true) => "active/manager",
         (LocalNodeState::Active, false) => "active/worker",
-        (state, _) => state_word(state),
+        (state, _) => state_name(state),
     }
 }
 
 fn registry_config(system: &SystemInfo) -> Value {
-    let (mut cidrs, mut indexes) = (vec!["127.0.0.0/8".to_owned(), "::1/128".to_owned()], serde_json::Map::new());
+    let mut cidrs = vec!["127.0.0.0/8".to_owned(), "::1/128".to_owned()];
+    let mut indexes = serde_json::Map::new();
     for registry in &system.insecure_registries {
         if registry.parse::<ipnet::IpNet>().is_ok() {
             cidrs.push(registry.clone());
@@ -424,13 +425,13 @@ mod tests {
         assert_eq!(parse_os_release(""), ("Linux".into(), String::new()));
         assert_eq!(parse_memory_total("MemTotal:       24684092 kB\nMemFree: 1 kB\n"), 24_684_092 * 1024);
         assert_eq!(parse_memory_total("x"), 0);
-        assert!(Machine::read().memory_bytes > 0);
+        assert!(HostInfo::read().memory_bytes > 0);
     }
 
-    fn facts<'a>(system: &'a SystemInfo, machine: &'a Machine, swarm: SwarmSection) -> InfoFacts<'a> {
+    fn facts<'a>(system: &'a SystemInfo, machine: &'a HostInfo, swarm: SwarmSection) -> InfoInputs<'a> {
         let counts = Counts { running: 2, paused: 0, stopped: 1, images: 3 };
         let balancer = "nftables".to_owned();
-        InfoFacts { system, machine, counts, swarm, balancer, apparmor: false, warnings: vec![], now: Timestamp(1) }
+        InfoInputs { system, machine, counts, swarm, balancer, apparmor: false, warnings: vec![], now: Timestamp(1) }
     }
 
     #[test]
@@ -440,7 +441,7 @@ mod tests {
             labels: BTreeMap::from([("disk".to_owned(), "ssd".to_owned())]),
             ..SystemInfo::default()
         };
-        let machine = Machine { cgroup_version: 1, ..Machine::default() };
+        let machine = HostInfo { cgroup_version: 1, ..HostInfo::default() };
         let wire = serde_json::to_value(Info::of(facts(&system, &machine, SwarmSection::default()))).unwrap();
         assert_eq!((&wire["Containers"], &wire["NCPU"], &wire["CgroupVersion"]), (&json!(3), &json!(0), &json!("1")));
         assert!(wire["DriverStatus"].as_array().unwrap().contains(&json!(["Load Balancer", "nftables"])));
@@ -465,7 +466,7 @@ mod tests {
 
     #[test]
     fn version_names_the_engine_component() {
-        let wire = serde_json::to_value(Version::of(&Machine::default())).unwrap();
+        let wire = serde_json::to_value(Version::of(&HostInfo::default())).unwrap();
         assert_eq!((&wire["ApiVersion"], &wire["MinAPIVersion"]), (&json!("1.50"), &json!("1.24")));
         assert_eq!(wire["Components"][0]["Name"], "Engine");
     }

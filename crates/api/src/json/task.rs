@@ -1,10 +1,10 @@
 //! API types and filters for swarm tasks.
 
+use super::is_default;
 use super::network::TaskNetwork;
 use super::node::write_assigned;
 use super::service::{PortConfig, TaskSpec};
 use super::swarm::{Meta, Version};
-use super::zero;
 use crate::filters::Filters;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -29,11 +29,11 @@ pub(crate) struct Task {
     labels: Map<String, Value>,
     #[serde(rename = "Spec")]
     spec: TaskSpec,
-    #[serde(rename = "ServiceID", skip_serializing_if = "zero")]
+    #[serde(rename = "ServiceID", skip_serializing_if = "is_default")]
     service_id: String,
-    #[serde(rename = "Slot", skip_serializing_if = "zero")]
+    #[serde(rename = "Slot", skip_serializing_if = "is_default")]
     slot: u64,
-    #[serde(rename = "NodeID", skip_serializing_if = "zero")]
+    #[serde(rename = "NodeID", skip_serializing_if = "is_default")]
     node_id: String,
     #[serde(rename = "Status")]
     status: Status,
@@ -52,9 +52,9 @@ pub(crate) struct Task {
 struct Status {
     timestamp: String,
     state: &'static str,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     message: String,
-    #[serde(skip_serializing_if = "zero")]
+    #[serde(skip_serializing_if = "is_default")]
     err: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     container_status: Option<Value>,
@@ -79,13 +79,13 @@ impl Task {
             let addresses: Vec<String> = leg.addresses.iter().map(ToString::to_string).collect();
             Some(json!({ "Network": TaskNetwork::of(network), "Addresses": addresses }))
         });
-        let attachments = mesh_attachment(task, node, networks).into_iter().chain(attachments).collect();
+        let attachments = ingress_attachment(task, node, networks).into_iter().chain(attachments).collect();
         Self {
             id: task.id.to_string(),
             meta: Meta::of(&task.meta),
             labels: Map::new(),
             spec: match made_from {
-                Some(spec) => TaskSpec::of(&task.spec).without_unsent(&spec.left_out),
+                Some(spec) => TaskSpec::of(&task.spec).without_omitted_parts(&spec.left_out),
                 None => TaskSpec::of(&task.spec),
             },
             service_id: task.service_id.to_string(),
@@ -102,7 +102,7 @@ impl Task {
 
 /// Returns the ingress attachment of a task that publishes ports, which is its node's address on the ingress network.
 /// Monitoring tools discover tasks by this entry.
-fn mesh_attachment(task: &Model, node: Option<&Node>, networks: &[Arc<ClusterNetwork>]) -> Option<Value> {
+fn ingress_attachment(task: &Model, node: Option<&Node>, networks: &[Arc<ClusterNetwork>]) -> Option<Value> {
     let is_served = |port: &Published| port.publish_mode == PublishMode::Ingress;
     let is_there = (TaskState::Starting..=TaskState::Running).contains(&task.status.state);
     if !is_there || !task.endpoint.ports.iter().any(is_served) {
@@ -134,13 +134,13 @@ impl Status {
 
 /// The filters of a task listing, with names already resolved to ids.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct TaskFilters {
     pub(crate) filters: Filters,
     pub(crate) services: Option<Vec<String>>,
     pub(crate) nodes: Option<Vec<String>>,
 }
 
-impl Wanted {
+impl TaskFilters {
     /// Validates the filters.
     ///
     /// # Errors
@@ -209,7 +209,8 @@ mod tests {
     #[test]
     fn who_is_held_says_what_it_waits_for() {
         let mut held = task();
-        (held.status.state, held.desired_state) = (TaskState::Ready, TaskState::Ready);
+        held.status.state = TaskState::Ready;
+        held.desired_state = TaskState::Ready;
         let error =
             |task: &Model| serde_json::to_value(Task::of(task, None, None, &[])).unwrap()["Status"]["Err"].clone();
         held.replaces = Some("old".into());
@@ -288,7 +289,7 @@ mod tests {
     fn filters_choose() {
         let check = |filters: &str, services: Option<&[&str]>| {
             let services = services.map(|ids| ids.iter().map(|id| (*id).to_owned()).collect());
-            let wanted = Wanted { filters: Filters::parse(filters).unwrap(), services, nodes: None };
+            let wanted = TaskFilters { filters: Filters::parse(filters).unwrap(), services, nodes: None };
             wanted.check().unwrap();
             wanted.matches(&task(), || true)
         };
@@ -296,7 +297,8 @@ mod tests {
         assert!(check(r#"{"label":["com.docker.stack.namespace=s"],"_up-to-date":["true"]}"#, None));
         assert!(!check(r#"{"desired-state":["shutdown"]}"#, None) && !check("", Some(&["other"])));
         assert!(!check(r#"{"_up-to-date":["false"]}"#, None));
-        let odd = Wanted { filters: Filters::parse(r#"{"desired-state":["x"]}"#).unwrap(), ..Wanted::default() };
+        let odd =
+            TaskFilters { filters: Filters::parse(r#"{"desired-state":["x"]}"#).unwrap(), ..TaskFilters::default() };
         assert!(odd.check().is_err());
     }
 }

@@ -3,7 +3,7 @@
 
 use skep_manager::Control;
 use skep_model::Timestamp;
-use skep_model::inventory::{Holdings, ImagePin, held_name};
+use skep_model::inventory::{ImagePin, ImagesByNode, inventory_name};
 use skep_model::service::Service;
 use skep_model::task::Task;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub(super) async fn is_downgrade(
     service: &Service,
     image: &str,
     found: &ImagePin,
-    tagged: &Holdings,
+    tagged: &ImagesByNode,
 ) -> bool {
     let Some(running) = other_build(service, image, found) else { return false };
     if found.named_at < running.named_at.max(service.followed_build_at) {
@@ -26,7 +26,7 @@ pub(super) async fn is_downgrade(
     }
     // Pins from before feature level 0.4 have no timestamp. The image's node may report one. Otherwise we only know
     // that it was tagged before the service was pinned.
-    if found.named_at > pinned_by(service, running, &control.tasks_of_service(&service.id)) {
+    if found.named_at > earliest_pin_time(service, running, &control.tasks_of_service(&service.id)) {
         return false;
     }
     if let Some(named_at) = reported_time(tagged, running) {
@@ -45,12 +45,12 @@ pub(super) async fn is_downgrade(
 /// Returns the pin of `service` if it has the same tag as `found` but is a different build.
 fn other_build<'a>(service: &'a Service, image: &str, found: &ImagePin) -> Option<&'a ImagePin> {
     let container = &service.spec.task.container;
-    let is_same_tag = held_name(&container.image) == held_name(image);
+    let is_same_tag = inventory_name(&container.image) == inventory_name(image);
     container.image_pin.as_ref().filter(|running| is_same_tag && running.content != found.content)
 }
 
 /// Returns the earliest time at which the service is known to have had its pin.
-fn pinned_by(service: &Service, running: &ImagePin, tasks: &[Arc<Task>]) -> Timestamp {
+fn earliest_pin_time(service: &Service, running: &ImagePin, tasks: &[Arc<Task>]) -> Timestamp {
     let with_pin = tasks.iter().filter(|task| task.spec.container.image_pin.as_ref() == Some(running));
     let updated = service.update_status.as_ref().map(|status| status.started_at);
     let created = (service.previous_spec.is_none() && updated.is_none()).then_some(service.meta.created_at);
@@ -58,7 +58,7 @@ fn pinned_by(service: &Service, running: &ImagePin, tasks: &[Arc<Task>]) -> Time
     times.filter(|at| at.is_set()).fold(service.meta.updated_at, Timestamp::min)
 }
 
-fn reported_time(holdings: &Holdings, running: &ImagePin) -> Option<Timestamp> {
+fn reported_time(holdings: &ImagesByNode, running: &ImagePin) -> Option<Timestamp> {
     let copies = holdings.values().flatten().filter(|held| held.id == running.id);
     copies.map(|held| held.named_at).filter(|at| at.is_set()).max()
 }
@@ -66,7 +66,7 @@ fn reported_time(holdings: &Holdings, running: &ImagePin) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_model::inventory::HeldImage;
+    use skep_model::inventory::InventoryImage;
 
     fn pin(name: &str) -> ImagePin {
         ImagePin { id: name.into(), content: name.into(), ..ImagePin::default() }
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn a_pin_without_a_time_is_no_younger_than_its_first_task() {
         let mut service = service();
-        assert_eq!(pinned_by(&service, &pin("running"), &[]), Timestamp(1));
+        assert_eq!(earliest_pin_time(&service, &pin("running"), &[]), Timestamp(1));
         service.previous_spec = Some(Box::default());
         let task = |name: &str, at| {
             let mut task = Task::default();
@@ -101,14 +101,15 @@ mod tests {
             Arc::new(task)
         };
         let tasks = [task("former", 2), task("running", 7), task("running", 5)];
-        assert_eq!(pinned_by(&service, &pin("running"), &tasks), Timestamp(5));
-        assert_eq!(pinned_by(&service, &pin("running"), &[]), Timestamp(9));
+        assert_eq!(earliest_pin_time(&service, &pin("running"), &tasks), Timestamp(5));
+        assert_eq!(earliest_pin_time(&service, &pin("running"), &[]), Timestamp(9));
     }
 
     #[test]
     fn a_copy_does_not_tell_the_age_of_a_build() {
-        let held = |at| vec![HeldImage { id: "running".into(), named_at: Timestamp(at), ..HeldImage::default() }];
-        let mut holdings = Holdings::from([("copy".into(), held(0))]);
+        let held =
+            |at| vec![InventoryImage { id: "running".into(), named_at: Timestamp(at), ..InventoryImage::default() }];
+        let mut holdings = ImagesByNode::from([("copy".into(), held(0))]);
         assert_eq!(reported_time(&holdings, &pin("running")), None);
         holdings.insert("builder".into(), held(4));
         assert_eq!(reported_time(&holdings, &pin("running")), Some(Timestamp(4)));

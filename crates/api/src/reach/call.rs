@@ -32,7 +32,9 @@ impl<'a> Call<'a> {
     /// Parses a request whose `path` has no version prefix. Returns `None` if the call cannot be forwarded.
     pub(crate) fn parse(method: &Method, path: &'a str) -> Option<Self> {
         let mut words = path.strip_prefix('/')?.split('/');
-        let (kind, name, verb) = (words.next()?, words.next()?, words.next()?);
+        let kind = words.next()?;
+        let name = words.next()?;
+        let verb = words.next()?;
         if name.is_empty() || words.next().is_some() {
             return None;
         }

@@ -6,7 +6,7 @@ use crate::backend::Backend;
 use crate::error::Reply;
 use crate::log_query::log_options;
 use crate::request::{Name, Query};
-use crate::stream::{LogFormat, MULTIPLEXED_STREAM, log_body, streamed};
+use crate::stream::{LogFormat, MULTIPLEXED_STREAM, log_body, streaming_response};
 use crate::version::API_VERSION;
 use axum::body::BodyDataStream;
 use axum::extract::State;
@@ -29,7 +29,7 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 pub(crate) async fn serve(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let lines = backend.engine.logs(&name, log_options(&query)?).await?;
     let format = LogFormat { tty: false, timestamps: true, details: false };
-    Ok(streamed(MULTIPLEXED_STREAM, log_body(lines, String::new(), format)))
+    Ok(streaming_response(MULTIPLEXED_STREAM, log_body(lines, String::new(), format)))
 }
 
 /// Opens the log stream of a task's container on its node. Runs on a manager.

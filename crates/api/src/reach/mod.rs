@@ -38,12 +38,12 @@ const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
 /// Maximum number of remote execs whose node is remembered. The oldest are evicted first.
 const EXECS_MAX: usize = 4096;
 /// Maximum size of a response that is parsed before it is relayed (exec create and container inspect).
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// Middleware that forwards calls for task containers on other nodes, and passes all other requests to the inner
 /// router.
 #[derive(Clone)]
-pub(crate) struct Reaching {
+pub(crate) struct TaskForwarder {
     inner: Router,
     backend: Backend,
     execs: Arc<Mutex<VecDeque<(String, NodeId)>>>,
@@ -54,14 +54,14 @@ enum Destination {
     /// The local router, with the request unchanged.
     Here,
     /// A task's container on this node or another.
-    Task(Box<Found>),
+    Task(Box<ResolvedTask>),
     /// The local container with this ID.
     HereAs(String),
     /// An exec on another node.
     Exec(NodeId),
 }
 
-struct Found {
+struct ResolvedTask {
     control: Control,
     task: Arc<Task>,
     container: String,
@@ -69,7 +69,7 @@ struct Found {
     by_task_id: bool,
 }
 
-impl Reaching {
+impl TaskForwarder {
     pub(crate) fn new(inner: Router, backend: Backend) -> Self {
         Self { inner, backend, execs: Arc::default() }
     }
@@ -77,22 +77,22 @@ impl Reaching {
     async fn answer(self, request: Request) -> Result<Response, ApiError> {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
-        let Some(call) = Call::parse(&method, &path) else { return self.inward(request).await };
+        let Some(call) = Call::parse(&method, &path) else { return self.serve_locally(request).await };
         match self.destination(call)? {
-            Destination::Here => self.inward(request).await,
+            Destination::Here => self.serve_locally(request).await,
             Destination::HereAs(container) => {
-                let Call::Container { verb, .. } = call else { return self.inward(request).await };
-                self.inward(renamed(request, &container, verb)?).await
+                let Call::Container { verb, .. } = call else { return self.serve_locally(request).await };
+                self.serve_locally(with_container_id(request, &container, verb)?).await
             }
             Destination::Exec(node) => Ok(forward(&self.backend.swarm.control()?, &node, request).await?),
             Destination::Task(found) => {
-                let Call::Container { verb, .. } = call else { return self.inward(request).await };
-                self.of_task(*found, verb, request).await
+                let Call::Container { verb, .. } = call else { return self.serve_locally(request).await };
+                self.serve_for_task(*found, verb, request).await
             }
         }
     }
 
-    async fn inward(&self, request: Request) -> Result<Response, ApiError> {
+    async fn serve_locally(&self, request: Request) -> Result<Response, ApiError> {
         match self.inner.clone().oneshot(request).await {
             Ok(response) => Ok(response),
             Err(never) => match never {},
@@ -118,7 +118,7 @@ impl Reaching {
         }
         // Workers know only their own tasks, which they find by container labels.
         let Ok(control) = self.backend.swarm.control() else {
-            return Ok(self.own_task(name).map_or(Destination::Here, Destination::HereAs));
+            return Ok(self.find_local_task_container(name).map_or(Destination::Here, Destination::HereAs));
         };
         let task = match control.task_of_container(name) {
             Ok(task) => task,
@@ -129,42 +129,43 @@ impl Reaching {
             return Err(no_container(name, &task));
         };
         let by_task_id = task.id.as_str().starts_with(name);
-        Ok(Destination::Task(Box::new(Found { control, task, container, by_task_id })))
+        Ok(Destination::Task(Box::new(ResolvedTask { control, task, container, by_task_id })))
     }
 
     /// Finds the local container of the task or slot `name`, preferring a running one.
-    fn own_task(&self, name: &str) -> Option<String> {
-        let is_meant = |info: &ContainerInfo| {
+    fn find_local_task_container(&self, name: &str) -> Option<String> {
+        let matches_task_image = |info: &ContainerInfo| {
             let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
             let slot = label(TASK_NAME_LABEL).rsplit_once('.').map_or("", |(slot, _)| slot);
             is_task(info) && (label(TASK_ID_LABEL) == name || slot == name)
         };
         // The list is newest first, and the stable sort keeps that order for ties.
         let mut own = self.backend.engine.list();
-        own.retain(|info| is_meant(info));
+        own.retain(|info| matches_task_image(info));
         own.sort_by_key(|info| !info.state.status.is_running());
         own.first().map(|info| info.id.to_string())
     }
 
-    async fn of_task(&self, found: Found, verb: &str, request: Request) -> Result<Response, ApiError> {
-        let request = renamed(request, &found.container, verb)?;
+    async fn serve_for_task(&self, found: ResolvedTask, verb: &str, request: Request) -> Result<Response, ApiError> {
+        let request = with_container_id(request, &found.container, verb)?;
         let method = request.method().clone();
         let node = &found.task.node_id;
         let here = found.control.node_id() == node;
-        let response = if here { self.inward(request).await? } else { forward(&found.control, node, request).await? };
+        let response =
+            if here { self.serve_locally(request).await? } else { forward(&found.control, node, request).await? };
         match (method.as_str(), verb) {
             ("POST", "exec") if !here && response.status() == StatusCode::CREATED => {
-                self.note_exec(node.clone(), response).await
+                self.record_exec_node(node.clone(), response).await
             }
             ("GET", "json") if found.by_task_id && response.status() == StatusCode::OK => {
-                with_task(&found, response).await
+                add_task_fields(&found, response).await
             }
             _ => Ok(response),
         }
     }
 
     /// Records the node of the exec whose ID is in `response`.
-    async fn note_exec(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
+    async fn record_exec_node(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
         let (parts, body) = response.into_parts();
         let body = read(body).await?;
         let answer: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed())?;
@@ -178,7 +179,7 @@ impl Reaching {
     }
 }
 
-impl Service<Request> for Reaching {
+impl Service<Request> for TaskForwarder {
     type Response = Response;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
@@ -195,7 +196,7 @@ impl Service<Request> for Reaching {
 }
 
 /// Rewrites the request's path to address the container with the given ID.
-fn renamed(mut request: Request, container: &str, verb: &str) -> Result<Request> {
+fn with_container_id(mut request: Request, container: &str, verb: &str) -> Result<Request> {
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let path = format!("/containers/{container}/{verb}{query}");
     *request.uri_mut() = path.parse().map_err(|_| Error::invalid("malformed request path"))?;
@@ -205,7 +206,7 @@ fn renamed(mut request: Request, container: &str, verb: &str) -> Result<Request>
 /// Adds the task's fields to a container inspect response. Clients always try a name as a container first, so a lookup
 /// by task ID must serve as both a container and a task. The task's `ID` is omitted, because clients would mistake it
 /// for the container's `Id`.
-async fn with_task(found: &Found, response: Response) -> Result<Response, ApiError> {
+async fn add_task_fields(found: &ResolvedTask, response: Response) -> Result<Response, ApiError> {
     let mut shown: serde_json::Map<String, serde_json::Value> =
         serde_json::from_slice(&read(response.into_body()).await?).map_err(|_| malformed())?;
     let service = found.control.service(found.task.service_id.as_str()).ok();
@@ -221,7 +222,7 @@ async fn with_task(found: &Found, response: Response) -> Result<Response, ApiErr
 }
 
 async fn read(body: Body) -> Result<bytes::Bytes> {
-    let limited = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    let limited = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
     limited.map(|collected| collected.to_bytes()).map_err(|_| malformed())
 }
 

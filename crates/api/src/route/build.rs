@@ -15,7 +15,7 @@ use chrono::{DateTime, Utc};
 use http::HeaderMap;
 use serde_json::json;
 use skep_buildkit::BuildKit;
-use skep_engine::build::{BuildInput, Context, Given, NamedContext, PruneOptions, Style, build as run_build};
+use skep_engine::build::{BuildInput, Context, NamedContext, PruneOptions, StaticClient, Style, build as run_build};
 use skep_engine::progress::Progress;
 use skep_model::{Error, Result, Timestamp};
 use skep_units::duration;
@@ -41,7 +41,7 @@ pub(crate) async fn build(
         return super::buildkit::build(&buildkit, &backend, &query, body).await;
     }
     let (options, warnings) = read_options(&query)?;
-    let client = Given {
+    let client = StaticClient {
         auth: registry_config(&headers),
         secrets: secrets(&headers)?,
         agents: json_parameter(&query, AGENTS_PARAMETER)?,
@@ -58,7 +58,8 @@ pub(crate) async fn build(
         for warning in warnings {
             let _ = progress.send(Progress::Stream(warning)).await;
         }
-        let (style, told) = (options.style, progress.clone());
+        let style = options.style;
+        let told = progress.clone();
         let built = run_build(&backend.engine, input, options, progress).await?;
         if built.images.len() > 1 {
             let _ = told.send(Progress::Images(built.images)).await;
@@ -104,7 +105,7 @@ fn prune_options(query: &Query, now: DateTime<Utc>) -> Result<PruneOptions> {
     let filters = query.filters(&["until", "unused-for", "id"])?;
     let first = |name: &str| filters.values(name).next().map(str::to_owned);
     let unused_since = match first("until").or_else(|| first("unused-for")) {
-        Some(text) => Some(point_in_time(&text, now)?),
+        Some(text) => Some(parse_time_or_age(&text, now)?),
         None => None,
     };
     let keep = match query.integer("keep-storage")? {
@@ -120,7 +121,7 @@ fn prune_options(query: &Query, now: DateTime<Utc>) -> Result<PruneOptions> {
 }
 
 /// Parses a timestamp, or a duration that is subtracted from `now`.
-fn point_in_time(text: &str, now: DateTime<Utc>) -> Result<Timestamp> {
+fn parse_time_or_age(text: &str, now: DateTime<Utc>) -> Result<Timestamp> {
     // A bare 0 means the Unix epoch. As a duration it would prune everything.
     match duration::parse(text).filter(|_| text != "0") {
         Some(age) => Ok(Timestamp::from_chrono(now - age)),

@@ -4,7 +4,7 @@ use super::build_options::read_options;
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply};
 use crate::request::Query;
-use crate::stream::{PROGRESS_QUEUE, error_line, json_line, streamed};
+use crate::stream::{PROGRESS_QUEUE, error_line, json_line, streaming_response};
 use crate::upload::reader;
 use axum::Extension;
 use axum::body::Body;
@@ -15,10 +15,10 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use serde_json::json;
-use skep_buildkit::session::Announced;
+use skep_buildkit::session::SessionInfo;
 use skep_buildkit::trace::Tracer;
 use skep_buildkit::{BuildKit, Request as BuildRequest, Running};
-use skep_engine::build::{BuildInput, BuildOptions, Built, Given, Rules, Style, build as run_build};
+use skep_engine::build::{BuildInput, BuildOptions, Built, Rules, StaticClient, Style, build as run_build};
 use skep_engine::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
 use std::pin::Pin;
@@ -39,8 +39,8 @@ pub(crate) async fn session(
     Extension(buildkit): Extension<BuildKit>,
     mut request: Request,
 ) -> std::result::Result<Response, ApiError> {
-    let announced = Announced::of(request.headers())?;
-    upgraded(&mut request, |upgrade| async move {
+    let announced = SessionInfo::of(request.headers())?;
+    upgrade_to_h2c(&mut request, |upgrade| async move {
         let served = match upgrade.await {
             Ok(connection) => buildkit.serve_session(announced, connection).await,
             Err(error) => Err(Error::internal(error.to_string())),
@@ -52,11 +52,11 @@ pub(crate) async fn session(
 }
 
 /// `POST /grpc`: upgrades to a connection on which the daemon serves the client's gRPC calls.
-pub(crate) async fn calls(
+pub(crate) async fn grpc(
     Extension(buildkit): Extension<BuildKit>,
     mut request: Request,
 ) -> std::result::Result<Response, ApiError> {
-    upgraded(&mut request, |upgrade| async move {
+    upgrade_to_h2c(&mut request, |upgrade| async move {
         match upgrade.await {
             Ok(connection) => buildkit.serve_calls(connection).await,
             Err(error) => tracing::debug!(%error, "client left before the upgrade"),
@@ -64,7 +64,7 @@ pub(crate) async fn calls(
     })
 }
 
-fn upgraded<F: Future<Output = ()> + Send + 'static>(
+fn upgrade_to_h2c<F: Future<Output = ()> + Send + 'static>(
     request: &mut Request,
     serve: impl FnOnce(OnUpgrade) -> F,
 ) -> std::result::Result<Response, ApiError> {
@@ -85,7 +85,7 @@ fn wants_http2(headers: &HeaderMap) -> bool {
 pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query, body: Body) -> Reply {
     let name = query.get("buildid").to_owned();
     if let Some(name) = name.strip_prefix(UPLOAD_PREFIX) {
-        let (noted, taken) = Noted::new(reader(body));
+        let (noted, taken) = NotifyOnDrop::new(reader(body));
         buildkit.upload(name, Box::new(noted))?;
         // The client treats the response as the end of its upload.
         let _ = taken.await;
@@ -95,13 +95,14 @@ pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query,
     let quiet = options.style == Style::Quiet;
     let request = BuildRequest::new(query.get("session"), options.clone());
     let running = buildkit.begin(&name);
-    let (buildkit, engine) = (buildkit.clone(), backend.engine.clone());
+    let buildkit = buildkit.clone();
+    let engine = backend.engine.clone();
     let remote = query.get("remote").to_owned();
     let work = move |progress: ProgressSender| async move {
         match remote.as_str() {
             UPLOAD_REMOTE => buildkit.solve_upload(&name, request, progress).await,
             "" => {
-                let input = BuildInput::of_tar(Box::new(reader(body)), Arc::new(Given::default()));
+                let input = BuildInput::of_tar(Box::new(reader(body)), Arc::new(StaticClient::default()));
                 run_build(
                     &engine,
                     input,
@@ -114,11 +115,11 @@ pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query,
             address => buildkit.solve(request.with_address(address), progress).await,
         }
     };
-    Ok(traced(work, quiet, running))
+    Ok(stream_build_traces(work, quiet, running))
 }
 
 /// Runs a build and streams its progress as BuildKit traces, followed by the image ID or the error.
-fn traced<F>(work: impl FnOnce(ProgressSender) -> F, quiet: bool, running: Running) -> Response
+fn stream_build_traces<F>(work: impl FnOnce(ProgressSender) -> F, quiet: bool, running: Running) -> Response
 where
     F: Future<Output = Result<Built>> + Send + 'static,
 {
@@ -158,23 +159,23 @@ where
             let _ = lines.send(line).await;
         }
     });
-    streamed("application/json", ReceiverStream::new(body))
+    streaming_response("application/json", ReceiverStream::new(body))
 }
 
 /// A reader wrapper that signals a channel when it is dropped.
-struct Noted<R> {
+struct NotifyOnDrop<R> {
     inner: R,
     _done: oneshot::Sender<()>,
 }
 
-impl<R> Noted<R> {
+impl<R> NotifyOnDrop<R> {
     fn new(inner: R) -> (Self, oneshot::Receiver<()>) {
         let (done, dropped) = oneshot::channel();
         (Self { inner, _done: done }, dropped)
     }
 }
 
-impl<R: AsyncRead + Unpin> AsyncRead for Noted<R> {
+impl<R: AsyncRead + Unpin> AsyncRead for NotifyOnDrop<R> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -190,7 +191,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_is_over_when_its_reader_is_gone() {
-        let (noted, taken) = Noted::new(&b"x"[..]);
+        let (noted, taken) = NotifyOnDrop::new(&b"x"[..]);
         drop(noted);
         assert!(taken.await.is_err(), "dropped, without a word");
     }

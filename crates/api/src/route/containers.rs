@@ -186,7 +186,7 @@ fn may_prune(info: &ContainerInfo, until: Option<Timestamp>, filters: &Filters) 
     ended
         && !is_job_run
         && until.is_none_or(|until| info.created < until)
-        && filters.labels_and_not(&info.config.labels)
+        && filters.matches_label_filters(&info.config.labels)
 }
 
 /// Parses the `until` filter of the prune endpoints: a timestamp, or a duration before now.

@@ -6,7 +6,7 @@ use crate::json::container_list::Summary as ContainerSummary;
 use crate::json::image::{Summary as ImageSummary, layer_usage};
 use crate::json::volume::{Usage, Volume};
 use crate::request::Query;
-use crate::route::images::sized_images;
+use crate::route::images::images_with_layer_sizes;
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::extract::State;
@@ -68,7 +68,7 @@ fn build_cache(cache: &CacheRecord) -> Value {
 
 fn images(backend: &Backend, version: ApiVersion) -> (u64, Value) {
     let containers = backend.engine.list();
-    let sized = sized_images(backend);
+    let sized = images_with_layer_sizes(backend);
     let layers = layer_usage(&sized);
     let summaries = sized.iter().zip(&layers.shared).map(|((image, _), shared)| {
         let mut summary = ImageSummary::of(image, version);

@@ -5,7 +5,7 @@ use crate::error::{Reply, ok};
 use crate::filters::Filters;
 use crate::json::event::{FILTERS, Line, matches};
 use crate::request::{Name, Query};
-use crate::stream::streamed;
+use crate::stream::streaming_response;
 use axum::extract::State;
 use bytes::Bytes;
 use skep_engine::events::Event;
@@ -20,7 +20,8 @@ const LINES_MAX: usize = 64;
 
 pub(crate) async fn events(State(backend): State<Backend>, query: Query) -> Reply {
     let filters = query.filters(&FILTERS)?;
-    let (since, until) = (query.time("since")?, query.time("until")?);
+    let since = query.time("since")?;
+    let until = query.time("until")?;
     // `until=0` is in the past, not "never".
     let until = until.or_else(|| query.nonempty("until").map(|_| Timestamp(1)));
     let (history, live) = backend.engine.events().subscribe(since);
@@ -30,7 +31,7 @@ pub(crate) async fn events(State(backend): State<Backend>, query: Query) -> Repl
         // Fails when the client has gone, which ends the task.
         let _ = feed.run(history, live).await;
     });
-    Ok(streamed("application/json", ReceiverStream::new(body)))
+    Ok(streaming_response("application/json", ReceiverStream::new(body)))
 }
 
 /// Lists the past events of one container. This skep extension lets a manager fetch them from a task's node.
@@ -46,10 +47,10 @@ struct Feed {
     until: Option<Timestamp>,
 }
 
-type Gone = mpsc::error::SendError<Bytes>;
+type ClientDisconnected = mpsc::error::SendError<Bytes>;
 
 impl Feed {
-    async fn run(&self, history: Vec<Event>, mut live: broadcast::Receiver<Event>) -> Result<(), Gone> {
+    async fn run(&self, history: Vec<Event>, mut live: broadcast::Receiver<Event>) -> Result<(), ClientDisconnected> {
         for event in history.iter().filter(|event| self.until.is_none_or(|until| event.at <= until)) {
             self.send(event).await?;
         }
@@ -70,7 +71,7 @@ impl Feed {
         }
     }
 
-    async fn send(&self, event: &Event) -> Result<(), Gone> {
+    async fn send(&self, event: &Event) -> Result<(), ClientDisconnected> {
         if !matches(event, &self.filters) {
             return Ok(());
         }

@@ -5,7 +5,7 @@ use crate::detach::DetachKeys;
 use crate::error::{ApiError, Reply, json_reply, ok};
 use crate::json::exec::{ExecCreate, ExecInspect, ExecStart};
 use crate::request::{Json, Name, Query, decode};
-use crate::stream::{Conversation, converse, wants_upgrade};
+use crate::stream::{AttachStreamOptions, serve_attach_stream, wants_upgrade};
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::body::Body;
@@ -50,12 +50,12 @@ pub(crate) async fn start(
         return Ok(StatusCode::OK.into_response());
     }
     // The `Tty` flag of this request decides the stream format, whether or not the process has a TTY.
-    let conversation = Conversation { tty: wish.tty, keys, version };
+    let conversation = AttachStreamOptions { tty: wish.tty, keys, version };
     let process = async move {
         let mut attached = match backend.engine.exec_start(&id, false, size).await {
             Ok(Some(attached)) => attached,
-            Ok(None) => told_as_output(wish.tty, ""),
-            Err(error) => told_as_output(wish.tty, &format!("{error}\r\n")),
+            Ok(None) => text_output_stream(wish.tty, ""),
+            Err(error) => text_output_stream(wish.tty, &format!("{error}\r\n")),
         };
         attached.tty = wish.tty;
         if !upgrading {
@@ -64,12 +64,12 @@ pub(crate) async fn start(
         }
         attached
     };
-    Ok(converse(Request::from_parts(parts, Body::empty()), conversation, process).await)
+    Ok(serve_attach_stream(Request::from_parts(parts, Body::empty()), conversation, process).await)
 }
 
 /// Returns a stream that only outputs `text`. Clients expect a stream even if the exec fails to start: they print it
 /// and read the exit code from `inspect`.
-fn told_as_output(tty: bool, text: &str) -> Attached {
+fn text_output_stream(tty: bool, text: &str) -> Attached {
     let (sender, output) = mpsc::channel(1);
     // The channel has capacity for this single chunk.
     let _ = sender.try_send(Chunk { stream: Stream::Stdout, data: Bytes::copy_from_slice(text.as_bytes()) });

@@ -5,7 +5,7 @@ use crate::error::{ApiError, Reply, ok};
 use crate::json::stats::Stats;
 use crate::json::swarm::base64;
 use crate::request::{Name, Query};
-use crate::stream::streamed;
+use crate::stream::streaming_response;
 use crate::upload::reader;
 use axum::body::Body;
 use axum::extract::State;
@@ -27,23 +27,23 @@ const STAT_HEADER: &str = "X-Docker-Container-Path-Stat";
 const STATS_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) async fn stat(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    let stat = backend.engine.archive_stat(&name, need_path(&query)?).await?;
+    let stat = backend.engine.archive_stat(&name, require_path(&query)?).await?;
     Ok(([(STAT_HEADER, stat_header(&stat)?)], StatusCode::OK).into_response())
 }
 
 pub(crate) async fn get(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    let (stat, archive) = backend.engine.archive_get(&name, need_path(&query)?).await?;
+    let (stat, archive) = backend.engine.archive_get(&name, require_path(&query)?).await?;
     Ok(([(STAT_HEADER, stat_header(&stat)?)], tar(archive)).into_response())
 }
 
 pub(crate) async fn put(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
-    let path = need_path(&query)?;
+    let path = require_path(&query)?;
     let options = PutOptions { keep_kinds: query.flag("noOverwriteDirNonDir"), as_user: query.flag("copyUIDGID") };
     backend.engine.archive_put(&name, path, reader(body), options).await?;
     Ok(StatusCode::OK.into_response())
 }
 
-fn need_path(query: &Query) -> Result<&str> {
+fn require_path(query: &Query) -> Result<&str> {
     query.nonempty("path").ok_or_else(|| Error::invalid("bad parameter: path is required"))
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn stats(State(backend): State<Backend>, Name(name): Name, quer
     if query.flag_or("stream", true) {
         let (lines, body) = mpsc::channel(1);
         tokio::spawn(follow_stats(backend, id, lines));
-        return Ok(streamed("application/json", ReceiverStream::new(body)));
+        return Ok(streaming_response("application/json", ReceiverStream::new(body)));
     }
     if query.flag("one-shot") || !info.state.status.is_running() {
         return ok(&Stats::of(&info, None, &first));

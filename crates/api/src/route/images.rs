@@ -7,7 +7,7 @@ use crate::json::config::Config;
 use crate::json::image::{FILTERS, History, Inspect, Summary, distribution, layer_sizes, layer_usage, removed, select};
 use crate::request::{Name, OptionalJson, Query, registry_auth};
 use crate::route::containers::until;
-use crate::stream::{error_line, json_line, streamed, with_progress};
+use crate::stream::{error_line, json_line, streaming_response, with_progress};
 use crate::upload::reader;
 use crate::version::ApiVersion;
 use axum::Extension;
@@ -60,7 +60,7 @@ pub(crate) async fn get(
     match what {
         "json" => {
             let image = images.resolve(name)?;
-            check_is_for(&image, query.get("platform"))?;
+            check_image_platform(&image, query.get("platform"))?;
             let layers = images.layer_dirs(&image.id)?;
             ok(&Inspect::of(&image, &layers, version))
         }
@@ -71,7 +71,7 @@ pub(crate) async fn get(
 }
 
 /// Checks that the image matches `platform`, which is a JSON object or empty.
-fn check_is_for(image: &ImageInfo, platform: &str) -> Result<()> {
+fn check_image_platform(image: &ImageInfo, platform: &str) -> Result<()> {
     #[derive(serde::Deserialize, Default)]
     #[serde(default)]
     struct Platform {
@@ -213,7 +213,7 @@ fn push_references(backend: &Backend, name: &str, tag: &str) -> Result<Vec<Strin
 pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let force = query.flag("force");
     ok(&removed(&match query.flag("noprune") {
-        true => backend.engine.image_remove_alone(&name, force).await?,
+        true => backend.engine.image_remove_keep_parents(&name, force).await?,
         false => backend.engine.image_remove(&name, force).await?,
     }))
 }
@@ -227,7 +227,8 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
     let mut names = Vec::new();
     let before = layer_bytes(&backend);
     for image in select(images.list(), true, &crate::filters::Filters::default(), until, |name| images.resolve(name))? {
-        let spared = (only_dangling && !image.repo_tags.is_empty()) || !filters.labels_and_not(&image.config.labels);
+        let spared =
+            (only_dangling && !image.repo_tags.is_empty()) || !filters.matches_label_filters(&image.config.labels);
         if spared {
             continue;
         }
@@ -250,11 +251,11 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
 
 /// Returns the total size of all layers in bytes, counting shared layers once.
 fn layer_bytes(backend: &Backend) -> u64 {
-    layer_usage(&sized_images(backend)).total
+    layer_usage(&images_with_layer_sizes(backend)).total
 }
 
 /// All images with the sizes of their layers.
-pub(crate) fn sized_images(backend: &Backend) -> Vec<(ImageInfo, Vec<u64>)> {
+pub(crate) fn images_with_layer_sizes(backend: &Backend) -> Vec<(ImageInfo, Vec<u64>)> {
     let store = backend.engine.images();
     let sizes = |image: &ImageInfo| store.history(&image.id).map(|history| layer_sizes(&history)).unwrap_or_default();
     store.list().into_iter().map(|image| (sizes(&image), image)).map(|(sizes, image)| (image, sizes)).collect()
@@ -304,7 +305,8 @@ pub(crate) async fn load(State(backend): State<Backend>, query: Query, body: Bod
     // The engine itself reports each name it loaded.
     let answer = with_progress(work, quiet, |_names| vec![]).await;
     // Docker responds with a stream even for a bad archive, and clients expect the error in the stream.
-    answer.or_else(|error| Ok(streamed("application/json", futures_util::stream::iter([error_line(&error.0)]))))
+    answer
+        .or_else(|error| Ok(streaming_response("application/json", futures_util::stream::iter([error_line(&error.0)]))))
 }
 
 pub(crate) async fn search() -> ApiError {

@@ -1,6 +1,6 @@
 //! skep extensions for live monitoring: the resource usage of nodes and tasks, and change notifications.
 
-use super::networks_verify::ask_all;
+use super::networks_verify::query_all_nodes;
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
 use crate::reach::is_task;
@@ -16,18 +16,19 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 pub(crate) const LOAD_PATH: &str = "/skep/load";
-/// Minimum interval between lines of the change stream. `SILENCE_MAX` is the maximum.
-const CHANGES_PAUSE: Duration = Duration::from_millis(100);
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Minimum interval between lines of the change stream. `KEEPALIVE_INTERVAL` is the maximum.
+const CHANGES_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reports resource usage: on a manager for all nodes and their tasks, otherwise for this host and all its containers.
 /// CPU times and request counts are cumulative, so clients sample twice to get rates.
 pub(crate) async fn load(State(backend): State<Backend>) -> Reply {
     if let Ok(control) = backend.swarm.control() {
-        return ok(&json!({"Nodes": ask_all(&control, LOAD_PATH).await}));
+        return ok(&json!({"Nodes": query_all_nodes(&control, LOAD_PATH).await}));
     }
     let mut own = measure(&backend, |_| true).await?;
-    (own["ID"], own["Hostname"]) = (json!(backend.swarm.status().node_id), json!(backend.system.borrow().hostname));
+    own["ID"] = json!(backend.swarm.status().node_id);
+    own["Hostname"] = json!(backend.system.borrow().hostname);
     ok(&json!({"Nodes": [own]}))
 }
 
@@ -48,13 +49,14 @@ async fn measure(backend: &Backend, is_shown: fn(&ContainerInfo) -> bool) -> Res
         };
         let running = engine.list().into_iter().filter(|info| info.state.pid != 0 && is_shown(info));
         let containers: Vec<Value> = running.filter_map(|info| container(&info)).collect();
-        let mut node = machine(&file("/proc/stat"), &file("/proc/meminfo"));
+        let mut node = host_usage(&file("/proc/stat"), &file("/proc/meminfo"));
         if let Ok(disk) = rustix::fs::statvfs(engine.images().root()) {
             let used = disk.f_blocks - disk.f_bfree;
-            (node["Disk"], node["DiskLimit"]) =
-                (json!(used * disk.f_frsize), json!((used + disk.f_bavail) * disk.f_frsize));
+            node["Disk"] = json!(used * disk.f_frsize);
+            node["DiskLimit"] = json!((used + disk.f_bavail) * disk.f_frsize);
         }
-        (node["Containers"], node["Seconds"]) = (containers.into(), json!(skep_os::now().0 as f64 / 1e9));
+        node["Containers"] = containers.into();
+        node["Seconds"] = json!(skep_os::now().0 as f64 / 1e9);
         node
     };
     let mut node = tokio::task::spawn_blocking(read).await.map_err(|error| Error::internal(error.to_string()))?;
@@ -68,7 +70,7 @@ fn file(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-fn machine(stat: &str, meminfo: &str) -> Value {
+fn host_usage(stat: &str, meminfo: &str) -> Value {
     let numbers = |text: &str, start: &str| -> Vec<u64> {
         let line = text.lines().find_map(|line| line.strip_prefix(start)).unwrap_or_default();
         line.split_whitespace().filter_map(|word| word.parse().ok()).collect()
@@ -76,7 +78,8 @@ fn machine(stat: &str, meminfo: &str) -> Value {
     let bytes = |key| numbers(meminfo, key).first().map_or(0, |kib| kib * 1024);
     // Fields 4 and 5 are idle and iowait. Guest time is already included in the first two.
     let ticks = numbers(stat, "cpu ");
-    let (all, idle) = (ticks.iter().take(8).sum::<u64>(), ticks.iter().skip(3).take(2).sum::<u64>());
+    let all = ticks.iter().take(8).sum::<u64>();
+    let idle = ticks.iter().skip(3).take(2).sum::<u64>();
     json!({
         "Ticks": all, "BusyTicks": all - idle,
         "Memory": bytes("MemTotal:").saturating_sub(bytes("MemAvailable:")), "MemoryLimit": bytes("MemTotal:"),
@@ -89,7 +92,7 @@ pub(crate) async fn changes(State(backend): State<Backend>) -> Reply {
     let (_, events) = backend.engine.events().subscribe(None);
     let version = backend.swarm.control().ok().map(|control| control.version());
     let lines = futures_util::stream::unfold((events, version), |(mut events, mut version)| async move {
-        tokio::time::sleep(CHANGES_PAUSE).await;
+        tokio::time::sleep(CHANGES_INTERVAL_MIN).await;
         let stored = async {
             match &mut version {
                 Some(version) => version.changed().await,
@@ -99,7 +102,7 @@ pub(crate) async fn changes(State(backend): State<Backend>) -> Reply {
         let line = tokio::select! {
             changed = stored => changed.ok().map(|()| "changed\n")?,
             _ = events.recv() => "changed\n",
-            () = tokio::time::sleep(SILENCE_MAX) => "\n",
+            () = tokio::time::sleep(KEEPALIVE_INTERVAL) => "\n",
         };
         Some((Ok::<_, Infallible>(line), (events.resubscribe(), version)))
     });
@@ -112,7 +115,7 @@ mod tests {
 
     #[test]
     fn waiting_for_a_disk_is_not_busy_and_page_cache_is_not_used() {
-        let read = machine(
+        let read = host_usage(
             "cpu  10 1 5 80 4 0 0 0 7 0\ncpu0 1 1 1 1\n",
             "MemTotal: 8 kB\nMemFree: 1 kB\nMemAvailable: 6 kB\n",
         );

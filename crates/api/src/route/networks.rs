@@ -48,11 +48,11 @@ fn all(backend: &Backend) -> Vec<Network> {
 }
 
 fn of_stored(stored: &ClusterNetwork, adopted: Option<&NetworkInfo>) -> Network {
-    adopted.map_or_else(|| Network::of_swarm(stored), |info| Network::of_both(stored, info))
+    adopted.map_or_else(|| Network::of_swarm(stored), |info| Network::of_swarm_and_local(stored, info))
 }
 
 /// Looks up a swarm network by name or ID. Returns `None` if it does not exist or this node is not a manager.
-fn find_stored(backend: &Backend, name: &str) -> Option<Arc<ClusterNetwork>> {
+fn find_swarm_network(backend: &Backend, name: &str) -> Option<Arc<ClusterNetwork>> {
     backend.swarm.control().ok()?.network(name).ok()
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn inspect(State(backend): State<Backend>, Name(name): Name, qu
     {
         return ok(&Network::of_local(info));
     }
-    let stored = find_stored(&backend, &name).filter(|_| matches!(scope, "" | "swarm"));
+    let stored = find_swarm_network(&backend, &name).filter(|_| matches!(scope, "" | "swarm"));
     let network = match (stored, known) {
         (Some(stored), _) => {
             let adopted = backend.engine.network_inspect(stored.id.as_str()).ok();
@@ -134,7 +134,7 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name) -> 
 }
 
 pub(crate) async fn connect(State(backend): State<Backend>, Name(name): Name, Json(body): Json<ConnectBody>) -> Reply {
-    need_container(&body.container)?;
+    require_container(&body.container)?;
     let config = body.endpoint_config.into_model()?;
     crate::attachment::connect(&backend, &name, &body.container, config).await?;
     Ok(StatusCode::OK.into_response())
@@ -145,12 +145,12 @@ pub(crate) async fn disconnect(
     Name(name): Name,
     Json(body): Json<DisconnectBody>,
 ) -> Reply {
-    need_container(&body.container)?;
+    require_container(&body.container)?;
     backend.engine.network_disconnect(&name, &body.container, body.force).await?;
     Ok(StatusCode::OK.into_response())
 }
 
-fn need_container(name: &str) -> Result<()> {
+fn require_container(name: &str) -> Result<()> {
     if name.is_empty() { Err(Error::invalid("a container is needed")) } else { Ok(()) }
 }
 

@@ -1,6 +1,6 @@
 //! skep extension that traces the path of a service's packets on this node or on all nodes.
 
-use super::networks_verify::ask_all;
+use super::networks_verify::query_all_nodes;
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
 use crate::request::Query;
@@ -14,7 +14,7 @@ pub(crate) const PATH: &str = "/skep/networks/trace";
 
 /// Traces the service given by `?service=NAME`. With `&all=1`, every node is queried.
 pub(crate) async fn trace(State(backend): State<Backend>, query: Query) -> Reply {
-    let named = wanted_service(&query)?;
+    let named = service_parameter(&query)?;
     // A worker has no cluster store, so netd resolves the name among its own networks.
     let (id, name) = match backend.swarm.control() {
         Ok(control) => {
@@ -25,7 +25,7 @@ pub(crate) async fn trace(State(backend): State<Backend>, query: Query) -> Reply
         Err(_) => (named.to_owned(), named.to_owned()),
     };
     if query.flag("all") {
-        let nodes = ask_all(&backend.swarm.control()?, &format!("{PATH}?service={id}")).await;
+        let nodes = query_all_nodes(&backend.swarm.control()?, &format!("{PATH}?service={id}")).await;
         return ok(&json!({ "ID": id, "Name": name, "Nodes": nodes }));
     }
     let traced = backend.network.trace(&id).await?;
@@ -40,10 +40,10 @@ pub(crate) async fn trace(State(backend): State<Backend>, query: Query) -> Reply
 
 /// Traces a service on this node only. An unknown service yields an empty trace.
 pub(crate) async fn trace_here(State(backend): State<Backend>, query: Query) -> Reply {
-    ok(&body(&backend.network.trace(wanted_service(&query)?).await?))
+    ok(&body(&backend.network.trace(service_parameter(&query)?).await?))
 }
 
-fn wanted_service(query: &Query) -> Result<&str> {
+fn service_parameter(query: &Query) -> Result<&str> {
     match query.get("service") {
         "" => Err(Error::invalid("a service is needed")),
         service => Ok(service),
@@ -85,7 +85,7 @@ fn port(trace: &PortTrace) -> Value {
 
 fn backend(trace: &BackendTrace) -> Value {
     let way = match &trace.way {
-        Way::Here { link, counters } => json!({ "Kind": "here", "Link": link, "Counters": counted(counters) }),
+        Way::Here { link, counters } => json!({ "Kind": "here", "Link": link, "Counters": counters_json(counters) }),
         Way::Tunnel { node } => json!({ "Kind": "tunnel", "Node": node }),
         Way::Nowhere => json!({ "Kind": "nowhere" }),
     };
@@ -105,10 +105,14 @@ fn backend(trace: &BackendTrace) -> Value {
 }
 
 fn links(links: &BTreeMap<String, LinkCounters>) -> Value {
-    links.iter().map(|(name, counters)| (name.clone(), counted(counters))).collect::<serde_json::Map<_, _>>().into()
+    links
+        .iter()
+        .map(|(name, counters)| (name.clone(), counters_json(counters)))
+        .collect::<serde_json::Map<_, _>>()
+        .into()
 }
 
-fn counted(counters: &LinkCounters) -> Value {
+fn counters_json(counters: &LinkCounters) -> Value {
     json!({
         "ReceivedPackets": counters.received_packets,
         "SentPackets": counters.sent_packets,

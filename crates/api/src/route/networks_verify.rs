@@ -18,27 +18,27 @@ use std::time::Duration;
 pub(crate) const PATH: &str = "/skep/networks/verify";
 
 /// Timeout for each node's response.
-const NODE_MAX: Duration = Duration::from_secs(10);
+const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of nodes queried concurrently.
-const NODES_AT_ONCE: usize = 16;
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const CONCURRENT_NODES_MAX: usize = 16;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// Verifies this node's network state, or that of every node with `?all=1`.
 pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
     if !query.flag("all") {
         return verify_here(state).await;
     }
-    let answers = ask_all(&state.0.swarm.control()?, PATH).await;
+    let answers = query_all_nodes(&state.0.swarm.control()?, PATH).await;
     ok(&json!({ "Nodes": answers }))
 }
 
 /// Sends a GET request for `path` to every node. Returns the responses in store order, each with the node's ID and
 /// hostname.
-pub(super) async fn ask_all(control: &Control, path: &str) -> Vec<Value> {
+pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value> {
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
         async move {
-            let answer = tokio::time::timeout(NODE_MAX, ask(&control, &node, path)).await;
+            let answer = tokio::time::timeout(NODE_TIMEOUT, ask(&control, &node, path)).await;
             let late = || Err(Error::unavailable("it did not answer in time"));
             let mut facts = answer.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
             facts["ID"] = json!(node.id);
@@ -46,7 +46,7 @@ pub(super) async fn ask_all(control: &Control, path: &str) -> Vec<Value> {
             facts
         }
     });
-    futures_util::stream::iter(asked).buffered(NODES_AT_ONCE).collect().await
+    futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect().await
 }
 
 /// Verifies the network state of this node only.
@@ -81,7 +81,7 @@ async fn ask(control: &Control, node: &Node, path: &str) -> Result<Value> {
     let response = reach::get(control, &node.id, &format!("/v{API_VERSION}{path}")).await?;
     let status = response.status();
     let malformed = || Error::internal("its answer is malformed");
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(|_| malformed())?;
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await.map_err(|_| malformed())?;
     let answer: Value = serde_json::from_slice(&body.to_bytes()).map_err(|_| malformed())?;
     match (status, &answer) {
         (StatusCode::OK, Value::Object(_)) => Ok(answer),

@@ -61,10 +61,10 @@ pub(crate) fn paths() -> Router<Backend> {
 
 /// Tests whether backups can be written to a directory.
 async fn check(query: Query) -> Reply {
-    let directory = absolute(Path::new(query.get("directory")))?.to_owned();
+    let directory = require_absolute(Path::new(query.get("directory")))?.to_owned();
     own_thread::run("backup", move || {
         let probe = directory.join(format!(".skep-check-{}", skep_os::now().0));
-        create(&probe).and_then(|_| fs::remove_file(&probe)).map_err(|error| unusable(&directory, &error))
+        create(&probe).and_then(|_| fs::remove_file(&probe)).map_err(|error| directory_error(&directory, &error))
     })
     .await?;
     no_content()
@@ -118,16 +118,16 @@ fn engine_request(backup: &NodeBackup) -> BackupRequest {
 
 /// Writes the backup to temporary files, renames them once all are complete, and only then removes older backups.
 fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup> {
-    let directory = absolute(&backup.directory)?;
+    let directory = require_absolute(&backup.directory)?;
     if backup.keep == 0 || backup.series.iter().any(|series| series.name.contains('/')) {
         return Err(Error::invalid("a backup needs a name without a slash, and a number of backups to keep"));
     }
-    let failed = |error: io::Error| unusable(directory, &error);
+    let failed = |error: io::Error| directory_error(directory, &error);
     remove_partial_files(backup).map_err(failed)?;
     // Use unique names: a backup requested by a previous leader may still be running, and must not publish these files.
     let attempt = skep_os::now().0;
     let partial = |series: &Series| directory.join(format!("{}{attempt}{PARTIAL}", series.prefix()));
-    let mut files = Unpublished(backup.series.iter().map(partial).collect());
+    let mut files = PartialFiles(backup.series.iter().map(partial).collect());
     let opened = files.0.iter().map(|path| create(path)).collect::<io::Result<_>>().map_err(failed)?;
     Handle::current().block_on(engine.volumes_backup_to_files(engine_request(backup), opened))?;
     for (path, series) in files.0.iter_mut().zip(&backup.series) {
@@ -141,9 +141,9 @@ fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup
 }
 
 /// The files of an incomplete backup, which are removed on drop.
-struct Unpublished(Vec<PathBuf>);
+struct PartialFiles(Vec<PathBuf>);
 
-impl Drop for Unpublished {
+impl Drop for PartialFiles {
     fn drop(&mut self) {
         for path in &self.0 {
             if let Err(error) = remove(path) {
@@ -188,13 +188,13 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-fn absolute(directory: &Path) -> Result<&Path> {
+fn require_absolute(directory: &Path) -> Result<&Path> {
     if directory.is_absolute() { Ok(directory) } else { Err(Error::invalid("a backup needs an absolute directory")) }
 }
 
 /// Builds the error for an unusable backup directory. A missing directory is not created, because it may be the mount
 /// point of an unmounted disk.
-fn unusable(directory: &Path, error: &io::Error) -> Error {
+fn directory_error(directory: &Path, error: &io::Error) -> Error {
     let advice = if error.kind() == io::ErrorKind::NotFound { ": create or mount it on that node" } else { "" };
     Error::internal(format!("{}: {error}{advice}", directory.display()))
 }

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 pub(crate) const PATH: &str = "/skep/nodes/health";
 /// Timeout for reading a node's clock. After it, the offset is reported as unknown.
-const NODE_MAX: Duration = Duration::from_secs(5);
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of nodes queried concurrently.
-const NODES_AT_ONCE: usize = 16;
+const CONCURRENT_NODES_MAX: usize = 16;
 
 pub(crate) async fn health(State(backend): State<Backend>) -> Reply {
     let control = backend.swarm.control()?;
@@ -29,7 +29,7 @@ pub(crate) async fn health(State(backend): State<Backend>) -> Reply {
             entry(&node, ahead)
         }
     });
-    let nodes: Vec<Value> = futures_util::stream::iter(asked).buffered(NODES_AT_ONCE).collect().await;
+    let nodes: Vec<Value> = futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect().await;
     ok(&json!({ "Leader": control.check_leader().is_ok(), "Nodes": nodes }))
 }
 
@@ -46,15 +46,16 @@ async fn clock_ahead_s(control: &Control, node: &Node) -> Option<i64> {
     // Every response has a `Date` header, even a 404.
     let path = format!("/v{API_VERSION}{PATH}");
     let before = Utc::now();
-    let answer = tokio::time::timeout(NODE_MAX, reach::get(control, &node.id, &path)).await.ok()?.ok()?;
+    let answer = tokio::time::timeout(NODE_TIMEOUT, reach::get(control, &node.id, &path)).await.ok()?.ok()?;
     let date = DateTime::parse_from_rfc2822(answer.headers().get(DATE)?.to_str().ok()?).ok()?;
-    Some(apart_s(before, date.into(), Utc::now()))
+    Some(offset_seconds(before, date.into(), Utc::now()))
 }
 
 /// Returns how many seconds `told`, a time truncated to whole seconds, lies outside the interval from `before` to
 /// `after`.
-fn apart_s(before: DateTime<Utc>, told: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
-    let (ahead, behind) = (told - after, before - told - chrono::Duration::seconds(1));
+fn offset_seconds(before: DateTime<Utc>, told: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
+    let ahead = told - after;
+    let behind = before - told - chrono::Duration::seconds(1);
     ahead.num_seconds().max(0) - behind.num_seconds().max(0)
 }
 
@@ -65,7 +66,7 @@ mod tests {
     #[test]
     fn a_clock_is_apart_only_where_the_answers_way_does_not_explain_it() {
         let at = |millis: i64| DateTime::from_timestamp_millis(1_000_000_000 + millis).unwrap();
-        let check = |told: i64, expect: i64| assert_eq!(apart_s(at(500), at(told), at(2500)), expect, "{told}");
+        let check = |told: i64, expect: i64| assert_eq!(offset_seconds(at(500), at(told), at(2500)), expect, "{told}");
         check(0, 0);
         check(2000, 0);
         check(10_000, 7);

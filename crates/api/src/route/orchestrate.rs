@@ -23,7 +23,7 @@ pub(crate) async fn rebalance(State(backend): State<Backend>, Name(name): Name, 
 
 pub(crate) async fn why_service(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let control = backend.swarm.control()?;
-    let mut why = Why::of(&with_leader(&control, control.why(&name)?));
+    let mut why = Why::of(&with_no_leader_cause(&control, control.why(&name)?));
     let service = control.service(&name)?;
     why.warnings = Box::pin(image_warnings(&backend, &control, &service.spec, false)).await;
     ok(&why)
@@ -31,18 +31,18 @@ pub(crate) async fn why_service(State(backend): State<Backend>, Name(name): Name
 
 pub(crate) async fn why_task(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let control = backend.swarm.control()?;
-    ok(&Why::of(&with_leader(&control, control.why_task(&name)?)))
+    ok(&Why::of(&with_no_leader_cause(&control, control.why_task(&name)?)))
 }
 
 /// Prepends "no leader" to the causes if the swarm has none, since the other causes may then be stale.
-fn with_leader(control: &Control, mut why: ModelWhy) -> ModelWhy {
+fn with_no_leader_cause(control: &Control, mut why: ModelWhy) -> ModelWhy {
     if control.check_leader().is_err() {
-        why.causes.insert(0, leaderless(&control.nodes()));
+        why.causes.insert(0, no_leader_message(&control.nodes()));
     }
     why
 }
 
-fn leaderless(nodes: &[Arc<Node>]) -> String {
+fn no_leader_message(nodes: &[Arc<Node>]) -> String {
     let managers: Vec<_> = nodes.iter().filter_map(|node| Some((node, node.manager_status.as_ref()?))).collect();
     let away: Vec<&str> = managers
         .iter()
@@ -67,6 +67,6 @@ mod tests {
             Arc::new(node)
         };
         let nodes = [node("a", Some(true)), node("b", Some(false)), node("c", Some(false)), node("d", None)];
-        assert!(leaderless(&nodes).contains("(b, c cannot be reached)"));
+        assert!(no_leader_message(&nodes).contains("(b, c cannot be reached)"));
     }
 }

@@ -71,13 +71,16 @@ pub(crate) async fn post(
             no_content()
         }
         Some((name, "push")) => {
-            let (name, auth) = (name.to_owned(), registry_auth(&headers));
+            let name = name.to_owned();
+            let auth = registry_auth(&headers);
             let work = move |progress| async move { backend.engine.plugin_push(&name, auth, progress).await };
             with_progress(work, false, |()| vec![]).await
         }
         Some((name, "upgrade")) => {
             let JsonList(granted) = JsonList::from_request(request, &()).await?;
-            let (name, remote, auth) = (name.to_owned(), remote(&query)?.to_owned(), registry_auth(&headers));
+            let name = name.to_owned();
+            let remote = remote(&query)?.to_owned();
+            let auth = registry_auth(&headers);
             let work = move |progress| async move {
                 backend.engine.plugin_upgrade(&name, &remote, granted, auth, progress).await
             };
@@ -92,7 +95,8 @@ fn remote(query: &Query) -> Result<&str, ApiError> {
 }
 
 async fn pull(backend: Backend, query: &Query, headers: &HeaderMap, granted: Vec<Privilege>) -> Reply {
-    let (remote, alias) = (remote(query)?.to_owned(), query.get("name").to_owned());
+    let remote = remote(query)?.to_owned();
+    let alias = query.get("name").to_owned();
     let name = Reference::parse(if alias.is_empty() { &remote } else { &alias })?.with_default_tag().familiar();
     let auth = registry_auth(headers);
     let work =

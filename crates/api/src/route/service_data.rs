@@ -67,7 +67,8 @@ async fn image_volumes(
     let unknown = |error: &skep_model::Error| tracing::debug!(%error, image, "the volumes of an image are not known");
     let reported = tokio::time::timeout(LOOKUP_TIMEOUT, control.holdings(image)).await.ok()?;
     let holdings = reported.inspect_err(unknown).unwrap_or_default();
-    let copies = holdings.into_values().flatten().filter(|held| held.volumes.is_some() && held.is_meant(image, pin));
+    let copies =
+        holdings.into_values().flatten().filter(|held| held.volumes.is_some() && held.matches_task_image(image, pin));
     if let Some(newest) = copies.max_by_key(|held| held.named_at) {
         return newest.volumes;
     }
@@ -108,13 +109,13 @@ fn is_host_directory(backend: &Backend, mount: &Mount) -> bool {
         return false;
     }
     if !mount.volume_options.is_empty() {
-        return binds(&mount.volume_driver, &mount.volume_options);
+        return is_bind_volume(&mount.volume_driver, &mount.volume_options);
     }
     let existing = backend.engine.volume_list();
-    existing.iter().any(|volume| volume.name == mount.source && binds(&volume.driver, &volume.options))
+    existing.iter().any(|volume| volume.name == mount.source && is_bind_volume(&volume.driver, &volume.options))
 }
 
-fn binds(driver: &str, options: &BTreeMap<String, String>) -> bool {
+fn is_bind_volume(driver: &str, options: &BTreeMap<String, String>) -> bool {
     let mut flags = options.get("o").into_iter().flat_map(|flags| flags.split(','));
     matches!(driver, "" | "local") && flags.any(|flag| matches!(flag.trim(), "bind" | "rbind"))
 }
@@ -150,7 +151,7 @@ mod tests {
 
     #[test]
     fn only_the_bind_option_of_the_local_driver_is_a_host_directory() {
-        let is = |driver, flags: &str| binds(driver, &[("o".to_owned(), flags.to_owned())].into());
+        let is = |driver, flags: &str| is_bind_volume(driver, &[("o".to_owned(), flags.to_owned())].into());
         assert!(is("", "bind") && is("local", "ro,rbind"));
         assert!(!is("local", "addr=bind.example") && !is("plugin", "bind"));
     }

@@ -6,7 +6,7 @@ use crate::error::Reply;
 use crate::log_query::log_options;
 use crate::reach::{RemoteLines, remote_lines};
 use crate::request::{Name, Query};
-use crate::stream::{LogFormat, log_line, stream_type, streamed, system_error};
+use crate::stream::{LogFormat, log_line, stream_type, streaming_response, system_error};
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::extract::State;
@@ -29,7 +29,7 @@ const LINES_MAX: usize = 256;
 /// Maximum number of logs read concurrently when not following. Each needs a connection to a node.
 const READERS_MAX: usize = 32;
 /// Minimum interval between checks for new tasks when following.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const TASK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before retrying an unreachable node.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,7 +42,7 @@ pub(crate) async fn of_service(
     let control = backend.swarm.control()?;
     let service = control.service(&name)?;
     let tty = service.spec.task.container.tty;
-    let subject = Subject::Service(service.id.clone());
+    let subject = LogTarget::Service(service.id.clone());
     Ok(logs(backend, control, subject, log_options(&query)?, format(&query, tty), version))
 }
 
@@ -59,7 +59,7 @@ pub(crate) async fn of_task(
         return Err(Error::invalid(format!("task {name} has not been started yet")).into());
     }
     let tty = task.spec.container.tty;
-    Ok(logs(backend, control, Subject::Task(task.id.clone()), options, format(&query, tty), version))
+    Ok(logs(backend, control, LogTarget::Task(task.id.clone()), options, format(&query, tty), version))
 }
 
 fn format(query: &Query, tty: bool) -> LogFormat {
@@ -69,7 +69,7 @@ fn format(query: &Query, tty: bool) -> LogFormat {
 fn logs(
     backend: Backend,
     control: Control,
-    subject: Subject,
+    subject: LogTarget,
     options: LogOptions,
     format: LogFormat,
     version: ApiVersion,
@@ -77,16 +77,16 @@ fn logs(
     let (lines, body) = mpsc::channel(LINES_MAX);
     let slots = Arc::new(Semaphore::new(if options.follow { Semaphore::MAX_PERMITS } else { READERS_MAX }));
     tokio::spawn(collect(subject, Reader { backend, control, options, format, lines, slots }));
-    streamed(stream_type(format.tty, version), ReceiverStream::new(body))
+    streaming_response(stream_type(format.tty, version), ReceiverStream::new(body))
 }
 
 /// The service or task whose logs are asked for.
-enum Subject {
+enum LogTarget {
     Service(ServiceId),
     Task(TaskId),
 }
 
-impl Subject {
+impl LogTarget {
     /// Returns the tasks that have a container, or `None` if there are none and no more can appear.
     fn tasks(&self, control: &Control) -> Option<Vec<Arc<Task>>> {
         let (all, more) = match self {
@@ -107,7 +107,7 @@ impl Subject {
 }
 
 /// Reads the tasks' logs concurrently. When following, new tasks are included as they start.
-async fn collect(subject: Subject, reader: Reader) {
+async fn collect(subject: LogTarget, reader: Reader) {
     let mut version = reader.control.version();
     let mut known = BTreeSet::new();
     let mut readers = JoinSet::new();
@@ -129,7 +129,7 @@ async fn collect(subject: Subject, reader: Reader) {
         tokio::select! {
             () = reader.lines.closed() => return,
             Some(ended) = readers.join_next() => missing.extend(failure(ended)),
-            () = next_look(&mut version) => {}
+            () = wait_for_change(&mut version) => {}
         }
     }
     while let Some(ended) = readers.join_next().await {
@@ -137,12 +137,12 @@ async fn collect(subject: Subject, reader: Reader) {
     }
     if !missing.is_empty() {
         // A send error only means that the client has disconnected.
-        let _ = reader.lines.send(system_error(&incomplete(&missing))).await;
+        let _ = reader.lines.send(system_error(&incomplete_logs_warning(&missing))).await;
     }
 }
 
-async fn next_look(version: &mut watch::Receiver<u64>) {
-    tokio::time::sleep(LOOK_INTERVAL).await;
+async fn wait_for_change(version: &mut watch::Receiver<u64>) {
+    tokio::time::sleep(TASK_POLL_INTERVAL).await;
     if version.changed().await.is_err() {
         // The manager has stopped, so no more changes will arrive.
         std::future::pending::<()>().await;
@@ -157,7 +157,7 @@ fn failure(ended: Result<Result<()>, tokio::task::JoinError>) -> Option<String> 
     }
 }
 
-fn incomplete(reasons: &[String]) -> String {
+fn incomplete_logs_warning(reasons: &[String]) -> String {
     format!(
         "warning: incomplete log stream. some logs could not be retrieved for the following reasons: {}",
         reasons.join(", ")

@@ -5,11 +5,11 @@ use super::service_data::data_warnings;
 use crate::backend::Backend;
 use crate::error::{Reply, json_reply, ok};
 use crate::filters::Filters;
-use crate::json::container::without_effect;
+use crate::json::container::ignored_option_warnings;
 use crate::json::list_or_null;
 use crate::json::service::{Service, ServiceSpec, ServiceStatus};
-use crate::json::task::{FILTERS as TASK_FILTERS, Task, Wanted};
-use crate::pin::{Occasion, Pinned, pin_image};
+use crate::json::task::{FILTERS as TASK_FILTERS, Task, TaskFilters};
+use crate::pin::{PinOutcome, PinTrigger, pin_image};
 use crate::request::{Json, Name, Query, registry_auth};
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -18,7 +18,7 @@ use serde_json::json;
 use skep_engine::image::RegistryAuth;
 use skep_manager::Control;
 use skep_model::container::MountKind;
-use skep_model::inventory::held_name;
+use skep_model::inventory::inventory_name;
 use skep_model::service::{ClusterNetwork, PullAuth, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
 use skep_model::stored::Unknown;
 use skep_model::task::Task as TaskModel;
@@ -78,7 +78,7 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
         spec.name = skep_engine::container::random_name();
     }
     spec.task.container.pull_auth = pull_auth(&headers).unwrap_or_default();
-    let mut warnings = complete(&backend, &control, &mut spec, None, true).await?;
+    let mut warnings = pin_and_collect_warnings(&backend, &control, &mut spec, None, true).await?;
     let id = control.create_service(spec).await?;
     warnings.extend(service_backups::warning(&backend, id.as_str(), None).await);
     let answer = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
@@ -87,7 +87,7 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
 
 /// Pins the image of a new or updated spec, and returns the warnings for the response. `present` is the service being
 /// updated, if any.
-async fn complete(
+async fn pin_and_collect_warnings(
     backend: &Backend,
     control: &Control,
     spec: &mut ModelSpec,
@@ -97,7 +97,8 @@ async fn complete(
     let before = present.map(|present| &present.spec);
     spec.followed_nodes = control.followed_nodes(spec, before)?;
     let container = &spec.task.container;
-    let same = present.filter(|present| held_name(&present.spec.task.container.image) == held_name(&container.image));
+    let same = present
+        .filter(|present| inventory_name(&present.spec.task.container.image) == inventory_name(&container.image));
     let pinned = look_up_image(backend, control, spec, same, is_anew).await;
     let mut all = warnings(spec, &control.networks());
     all.extend(pinned.warning(&container.image));
@@ -118,15 +119,15 @@ async fn look_up_image(
     spec: &ModelSpec,
     same: Option<&Model>,
     is_anew: bool,
-) -> Pinned {
+) -> PinOutcome {
     let unforced = same.map(|same| &same.spec).filter(|same| same.task.force_update == spec.task.force_update);
     if unforced.is_some() && !is_anew {
-        return Pinned::Nowhere;
+        return PinOutcome::Nowhere;
     }
-    match pin_image(&backend.engine, control, spec, same, Occasion::Request).await {
+    match pin_image(&backend.engine, control, spec, same, PinTrigger::Request).await {
         // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
-        Pinned::To { worker: None, .. } if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) => {
-            Pinned::Nowhere
+        PinOutcome::To { worker: None, .. } if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) => {
+            PinOutcome::Nowhere
         }
         pinned => pinned,
     }
@@ -146,9 +147,10 @@ async fn mount_warnings(
         if mount.kind != MountKind::Image || known.contains(mount) {
             continue;
         }
-        let (mut mounted, image) = (ModelSpec::default(), &mount.source);
+        let mut mounted = ModelSpec::default();
+        let image = &mount.source;
         mounted.task.container.image.clone_from(image);
-        let pinned = pin_image(&backend.engine, control, &mounted, None, Occasion::Request).await;
+        let pinned = pin_image(&backend.engine, control, &mounted, None, PinTrigger::Request).await;
         let of_worker = |worker| {
             format!(
                 "image {image} was built on worker {worker}, and other nodes cannot mount it: build it on a manager, or push it."
@@ -169,7 +171,8 @@ fn warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
     };
     let named: Vec<_> = task.networks.iter().map(|wanted| (name(&wanted.target), &wanted.driver_opts)).collect();
     let log_options = task.log_driver.as_ref().map(|(_, options)| options.clone()).unwrap_or_default();
-    let mut warnings = without_effect(&log_options, named.iter().map(|(name, options)| (name.as_str(), *options)));
+    let mut warnings =
+        ignored_option_warnings(&log_options, named.iter().map(|(name, options)| (name.as_str(), *options)));
     if named.iter().any(|(name, _)| name == "host") && !spec.endpoint.ports.is_empty() {
         warnings.push("Published ports are discarded when using host network mode.".into());
     }
@@ -200,11 +203,13 @@ pub(crate) async fn update(
     let mut spec = body.into_model()?;
     spec.task.container.pull_auth = match pull_auth(&headers) {
         Some(auth) => auth,
-        None => known_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
+        None => stored_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
     };
     let before = control.service(&name).ok();
     let mut warnings = match &before {
-        Some(present) if !rollback => complete(&backend, &control, &mut spec, Some(present), is_anew).await?,
+        Some(present) if !rollback => {
+            pin_and_collect_warnings(&backend, &control, &mut spec, Some(present), is_anew).await?
+        }
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         _ => Vec::new(),
     };
@@ -215,7 +220,7 @@ pub(crate) async fn update(
 }
 
 /// Returns the registry credentials from the service's current or previous spec, for updates that send none.
-fn known_pull_auth(service: &Model, from: &str) -> Result<PullAuth> {
+fn stored_pull_auth(service: &Model, from: &str) -> Result<PullAuth> {
     let spec = match from {
         "" | "spec" => &service.spec,
         "previous-spec" => {
@@ -234,7 +239,7 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name) -> 
 
 pub(crate) async fn tasks(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
-    let wanted = wanted_tasks(&control, query.filters(&TASK_FILTERS)?)?;
+    let wanted = resolve_task_filters(&control, query.filters(&TASK_FILTERS)?)?;
     let networks = control.networks();
     let all = control.tasks();
     let chosen = all.iter().filter(|task| wanted.matches(task, || control.is_up_to_date(task)));
@@ -249,7 +254,7 @@ pub(crate) async fn tasks(State(backend): State<Backend>, query: Query) -> Reply
 }
 
 /// Builds the task filters, resolving service and node names to IDs.
-fn wanted_tasks(control: &Control, filters: Filters) -> Result<Wanted> {
+fn resolve_task_filters(control: &Control, filters: Filters) -> Result<TaskFilters> {
     let ids = |key: &str, find: &dyn Fn(&str) -> Result<String>| -> Result<Option<Vec<String>>> {
         if !filters.has(key) {
             return Ok(None);
@@ -258,7 +263,7 @@ fn wanted_tasks(control: &Control, filters: Filters) -> Result<Wanted> {
     };
     let services = ids("service", &|name| control.service(name).map(|service| service.id.to_string()))?;
     let nodes = ids("node", &|name| control.node(name).map(|node| node.id.to_string()))?;
-    let wanted = Wanted { filters, services, nodes };
+    let wanted = TaskFilters { filters, services, nodes };
     wanted.check()?;
     Ok(wanted)
 }

@@ -5,7 +5,7 @@ use crate::detach::DetachKeys;
 use crate::error::{ApiError, Reply};
 use crate::log_query::log_options;
 use crate::request::{Name, Query};
-use crate::stream::{Conversation, LogFormat, converse, log_body, stream_type, streamed};
+use crate::stream::{AttachStreamOptions, LogFormat, log_body, serve_attach_stream, stream_type, streaming_response};
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::extract::{Request, State};
@@ -34,8 +34,8 @@ pub(crate) async fn attach(
         stream: query.flag("stream"),
     };
     let attached = backend.engine.attach(&name, options).await?;
-    let conversation = Conversation { tty: attached.tty, keys, version };
-    Ok(converse(request, conversation, std::future::ready(attached)).await)
+    let conversation = AttachStreamOptions { tty: attached.tty, keys, version };
+    Ok(serve_attach_stream(request, conversation, std::future::ready(attached)).await)
 }
 
 pub(crate) async fn logs(
@@ -49,7 +49,7 @@ pub(crate) async fn logs(
     let tty = info.config.tty;
     let format = LogFormat { tty, timestamps: query.flag("timestamps"), details: query.flag("details") };
     let lines = backend.engine.logs(&name, options).await?;
-    Ok(streamed(stream_type(tty, version), log_body(lines, details(&log_details(&info)), format)))
+    Ok(streaming_response(stream_type(tty, version), log_body(lines, details(&log_details(&info)), format)))
 }
 
 /// Formats log details as URL-encoded `name=value` pairs, separated by commas.
@@ -70,7 +70,7 @@ pub(crate) async fn wait(State(backend): State<Backend>, Name(name): Name, query
     };
     let result = backend.engine.wait(&name, condition)?;
     let body = stream::once(async move { wait_line(&result.await) });
-    Ok(streamed("application/json", body))
+    Ok(streaming_response("application/json", body))
 }
 
 fn wait_line(result: &WaitResult) -> Bytes {

@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
-use crate::pin::{Occasion, pin_image};
+use crate::pin::{PinTrigger, pin_image};
 use crate::reach::forward;
 use crate::request::{Name, Query};
 use axum::extract::{Path, Request, State};
@@ -20,10 +20,12 @@ pub(super) fn hostname(control: &Control, node: &NodeId) -> String {
 /// Lists every image on every node, with the services whose current or previous spec uses it.
 pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
     let control = backend.swarm.control()?;
-    let (services, mut copies) = (control.services(), Vec::new());
+    let services = control.services();
+    let mut copies = Vec::new();
     for (node, images) in Box::pin(control.holdings("")).await? {
         for held in images {
-            let means = |container: &TaskContainer| held.is_meant(&container.image, container.image_pin.as_ref());
+            let means =
+                |container: &TaskContainer| held.matches_task_image(&container.image, container.image_pin.as_ref());
             let users = services.iter().filter_map(|service| match &service.previous_spec {
                 _ if means(&service.spec.task.container) => Some(service.spec.name.clone()),
                 Some(previous) if means(&previous.task.container) => Some(format!("{} (previous)", service.spec.name)),
@@ -44,7 +46,7 @@ pub(crate) async fn pin(State(backend): State<Backend>, query: Query) -> Reply {
     let followed_nodes = before.as_ref().map(|service| service.spec.followed_nodes.clone()).unwrap_or_default();
     let mut spec = ServiceSpec { followed_nodes, ..ServiceSpec::default() };
     query.get("image").clone_into(&mut spec.task.container.image);
-    let pinned = pin_image(&backend.engine, &control, &spec, before.as_deref(), Occasion::Request).await;
+    let pinned = pin_image(&backend.engine, &control, &spec, before.as_deref(), PinTrigger::Request).await;
     let before = before.as_ref().and_then(|service| service.spec.task.container.image_pin.as_ref());
     let worker = pinned.worker().map(str::to_owned);
     ok(&json!({"ImageID": pinned.after(before).map(|pin| pin.id), "Worker": worker}))
@@ -56,7 +58,7 @@ pub(crate) async fn run_job(State(backend): State<Backend>, Name(name): Name) ->
 }
 
 /// Forwards the rest of the path to a node. The node only serves the routes of `TaskService`.
-pub(crate) async fn on_node(
+pub(crate) async fn forward_to_node(
     State(backend): State<Backend>,
     Path((node, _)): Path<(String, String)>,
     mut request: Request,

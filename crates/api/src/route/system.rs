@@ -3,7 +3,7 @@
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
 use crate::json::swarm::ClusterInfo;
-use crate::json::system::{AuthBody, Counts, Info, InfoFacts, Machine, SwarmSection, Version, swarm_header};
+use crate::json::system::{AuthBody, Counts, HostInfo, Info, InfoInputs, SwarmSection, Version, swarm_header};
 use crate::request::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -26,7 +26,7 @@ pub(crate) async fn ping(State(backend): State<Backend>) -> Response {
 }
 
 pub(crate) async fn version() -> Reply {
-    ok(&Version::of(&Machine::read()))
+    ok(&Version::of(&HostInfo::read()))
 }
 
 const LEADERLESS_WARNING: &str = "WARNING: The swarm does not have a leader. What this node knows of the swarm may be \
@@ -38,7 +38,7 @@ const TWO_MANAGERS_WARNING: &str = "WARNING: Running Swarm in a two-manager conf
          Swarm for fault-tolerance.";
 
 pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
-    let machine = Machine::read();
+    let machine = HostInfo::read();
     let mut warnings = Vec::new();
     let balancer = match backend.network.status().await {
         Ok(status) => {
@@ -63,7 +63,7 @@ pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
     let swarm = swarm_section(&backend);
     warnings.extend(swarm_warnings(&backend, swarm.managers).map(str::to_owned));
     warnings.extend(swarm.status.warning.iter().map(|text| format!("WARNING: {text}")));
-    let facts = InfoFacts {
+    let facts = InfoInputs {
         system: &backend.system.borrow(),
         machine: &machine,
         counts: count(&backend),

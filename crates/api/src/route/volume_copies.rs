@@ -33,17 +33,17 @@ pub(crate) fn leader_paths() -> Router<Backend> {
     Router::new()
         .route("/skep/volumes/{name}/size", get(size))
         .route("/skep/volumes/{name}/space", get(space))
-        .route("/skep/volumes/{name}/pass", get(send).put(receive).delete(give_up))
+        .route("/skep/volumes/{name}/pass", get(send).put(receive).delete(abort_move))
         .route("/skep/volumes/{name}/moved", post(remove_moved))
 }
 
-fn streamed(content: Box<dyn AsyncRead + Send + Unpin>) -> Reply {
+fn streaming_response(content: Box<dyn AsyncRead + Send + Unpin>) -> Reply {
     let body = Body::from_stream(ReaderStream::with_capacity(content, CHUNK_BYTES));
     Ok(([(header::CONTENT_TYPE, "application/zstd")], body).into_response())
 }
 
 async fn backup(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    streamed(backend.engine.volume_backup(&name, query.get("command")).await?)
+    streaming_response(backend.engine.volume_backup(&name, query.get("command")).await?)
 }
 
 async fn restore(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
@@ -83,7 +83,7 @@ async fn send(State(backend): State<Backend>, Name(name): Name, query: Query) ->
             Error::conflict(format!("volume {name} is in use by container {other}, which would not go along")).into()
         );
     }
-    streamed(backend.engine.volume_send(&name, pass(&query)).await?)
+    streaming_response(backend.engine.volume_send(&name, pass(&query)).await?)
 }
 
 async fn receive(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
@@ -91,8 +91,8 @@ async fn receive(State(backend): State<Backend>, Name(name): Name, query: Query,
     no_content()
 }
 
-async fn give_up(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    backend.engine.volume_give_up(&name, query.get("move")).await?;
+async fn abort_move(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+    backend.engine.volume_abort_move(&name, query.get("move")).await?;
     no_content()
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn paths() -> Router<Backend> {
         .route("/skep/volumes/{name}/move", post(move_volume))
         .route("/skep/volumes/{name}/use", post(use_copy))
         .route("/skep/volumes/{name}/abandon", post(abandon))
-        .route("/skep/volumes/{name}/backed-up", post(backed_up))
+        .route("/skep/volumes/{name}/backed-up", post(record_backup))
 }
 
 /// Lists the named volumes on all nodes, including nodes that are down. With `all`, also lists volumes whose current
@@ -75,7 +75,7 @@ async fn abandon(State(backend): State<Backend>, Name(name): Name, query: Query)
 
 /// Records that a client has stored a backup of the volume with record ID `id`. Only the client knows when that
 /// succeeded.
-async fn backed_up(State(backend): State<Backend>, query: Query) -> Reply {
+async fn record_backup(State(backend): State<Backend>, query: Query) -> Reply {
     backend.swarm.control()?.note_backup(&[query.get("id").into()], skep_os::now()).await?;
     no_content()
 }

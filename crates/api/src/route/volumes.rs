@@ -77,7 +77,7 @@ pub(crate) async fn prune(
     for volume in backend.engine.volume_list() {
         let spared = in_use.contains(&volume.name)
             || !(volume.anonymous || named_too)
-            || !filters.labels_and_not(&volume.labels);
+            || !filters.matches_label_filters(&volume.labels);
         if spared {
             continue;
         }

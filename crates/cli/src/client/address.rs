@@ -52,7 +52,7 @@ impl Address {
     }
 
     /// Returns the error message for a connection that closed without a response.
-    pub(super) fn closed(&self) -> &'static str {
+    pub(super) fn closed_message(&self) -> &'static str {
         match self {
             Self::Ssh(_) => "ssh ended without an answer: is there a skep on that machine's PATH, and may you use it?",
             Self::Tls(..) => "the daemon closed the connection, which it does without a certificate that it trusts",
@@ -61,7 +61,7 @@ impl Address {
     }
 
     /// Explains who may use the socket, if the connection failed for lack of permission.
-    pub(super) fn forbidden(&self, error: &anyhow::Error) -> Option<String> {
+    pub(super) fn permission_hint(&self, error: &anyhow::Error) -> Option<String> {
         let Self::Unix(path) = self else { return None };
         let kind = error.downcast_ref::<std::io::Error>()?.kind();
         if kind != std::io::ErrorKind::PermissionDenied {

@@ -60,7 +60,7 @@ impl Ssh {
     ///
     /// # Errors
     /// `ssh` cannot be started.
-    pub(super) fn connect(&self) -> Result<Program> {
+    pub(super) fn connect(&self) -> Result<ChildConnection> {
         let mut child = Command::new("ssh")
             .args(self.arguments())
             .stdin(Stdio::piped())
@@ -68,20 +68,21 @@ impl Ssh {
             .kill_on_drop(true)
             .spawn()
             .context("cannot start ssh, which ssh:// addresses need")?;
-        let (input, output) = (child.stdin.take(), child.stdout.take().context("ssh has no output")?);
-        Ok(Program { _child: child, input, output })
+        let input = child.stdin.take();
+        let output = child.stdout.take().context("ssh has no output")?;
+        Ok(ChildConnection { _child: child, input, output })
     }
 }
 
 /// A connection over a child process's stdin and stdout.
-pub(super) struct Program {
+pub(super) struct ChildConnection {
     _child: Child,
     /// `None` after the write side is shut down.
     input: Option<ChildStdin>,
     output: ChildStdout,
 }
 
-impl AsyncRead for Program {
+impl AsyncRead for ChildConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut task::Context<'_>,
@@ -91,7 +92,7 @@ impl AsyncRead for Program {
     }
 }
 
-impl AsyncWrite for Program {
+impl AsyncWrite for ChildConnection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut self.input {
             Some(input) => Pin::new(input).poll_write(context, bytes),

@@ -3,7 +3,7 @@
 use crate::docker_config;
 use crate::flags::TlsFlags;
 use anyhow::Result;
-use skep_tls::{Own, Trust};
+use skep_tls::{TlsIdentity, Trust};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 ///
 /// # Errors
 /// A key or certificate cannot be used.
-pub(crate) fn asked_for(flags: &TlsFlags) -> Result<Option<TlsConnector>> {
+pub(crate) fn connector_from_flags(flags: &TlsFlags) -> Result<Option<TlsConnector>> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let checks = flags.tlsverify || variable("DOCKER_TLS_VERIFY").is_some();
     if !checks && !flags.tls && variable("DOCKER_TLS").is_none() {
@@ -31,13 +31,13 @@ pub(crate) fn asked_for(flags: &TlsFlags) -> Result<Option<TlsConnector>> {
     let authorities = file(&flags.tlscacert, "ca.pem").filter(|_| checks);
     let authorities = authorities.map(|path| skep_tls::certificates(&path)).transpose()?;
     let own = match (file(&flags.tlscert, "cert.pem"), file(&flags.tlskey, "key.pem")) {
-        (Some(certificate), Some(key)) => Some(Own::read(&certificate, &key)?),
+        (Some(certificate), Some(key)) => Some(TlsIdentity::read(&certificate, &key)?),
         _ => None,
     };
     let trust = match authorities {
         Some(authorities) => Trust::These(authorities),
-        None if checks => Trust::MachineAnd(Vec::new()),
-        None => Trust::Anybody,
+        None if checks => Trust::SystemAnd(Vec::new()),
+        None => Trust::AnyServer,
     };
     Ok(Some(connector(trust, own)?))
 }
@@ -47,9 +47,9 @@ pub(crate) fn asked_for(flags: &TlsFlags) -> Result<Option<TlsConnector>> {
 /// # Errors
 /// The host has no CA certificates.
 pub(crate) fn usual() -> Result<TlsConnector> {
-    connector(Trust::MachineAnd(Vec::new()), None)
+    connector(Trust::SystemAnd(Vec::new()), None)
 }
 
-pub(crate) fn connector(trust: Trust, own: Option<Own>) -> Result<TlsConnector> {
+pub(crate) fn connector(trust: Trust, own: Option<TlsIdentity>) -> Result<TlsConnector> {
     Ok(Arc::new(skep_tls::client(trust, own)?).into())
 }

@@ -28,7 +28,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Builder) -> Outcome {
 }
 
 /// The style of progress output.
-enum Shown {
+enum ProgressDisplay {
     Nothing,
     /// Prints the classic builder's output lines as they arrive.
     Classic,
@@ -36,7 +36,7 @@ enum Shown {
     Live(Box<Live>),
 }
 
-impl Shown {
+impl ProgressDisplay {
     fn of(flags: &Build) -> anyhow::Result<Self> {
         let is_terminal = crate::terminal::output_is_terminal();
         Ok(match flags.progress.as_str() {
@@ -61,12 +61,12 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     let output = flags.output.as_deref().map(Output::parse).transpose()?.flatten();
     let mut shown = match &output {
         // Progress output would corrupt the archive on stdout.
-        Some(output) if output.is_standard() => Shown::Nothing,
-        _ => Shown::of(&flags)?,
+        Some(output) if output.is_stdout() => ProgressDisplay::Nothing,
+        _ => ProgressDisplay::of(&flags)?,
     };
     let headers = headers(&flags)?;
     let context = build_context::context(&flags).await?;
-    let mut options = options(client, &flags, &context.dockerfile, !matches!(shown, Shown::Classic))?;
+    let mut options = options(client, &flags, &context.dockerfile, !matches!(shown, ProgressDisplay::Classic))?;
     if output.is_none() {
         for tag in &flags.tag {
             add_parameter(&mut options, "t", tag);
@@ -81,7 +81,8 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     let payload = Payload::Stream { reader: context.reader, content_type: "application/x-tar" };
     let sent = client.send(Method::POST, &format!("/build{options}"), &headers, payload).await;
     let answer = context.packing.explain(sent)?;
-    let (mut image_id, mut images) = (String::new(), Vec::new());
+    let mut image_id = String::new();
+    let mut images = Vec::new();
     let told = stream::json_lines(answer, |line| {
         stream::progress_error(&line)?;
         if let Some(id) = line["aux"]["ID"].as_str() {
@@ -92,18 +93,18 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
             return Ok(());
         }
         match &mut shown {
-            Shown::Nothing => {}
-            Shown::Classic => classic(&line),
-            Shown::Plain(plain) => print!("{}", plain.show(&line["aux"])),
-            Shown::Live(live) => live.show(&line["aux"]),
+            ProgressDisplay::Nothing => {}
+            ProgressDisplay::Classic => classic(&line),
+            ProgressDisplay::Plain(plain) => print!("{}", plain.show(&line["aux"])),
+            ProgressDisplay::Live(live) => live.show(&line["aux"]),
         }
         Ok(())
     })
     .await;
     let failed = match &shown {
-        Shown::Nothing | Shown::Classic => None,
-        Shown::Plain(plain) => plain_error(plain),
-        Shown::Live(live) => live.end(),
+        ProgressDisplay::Nothing | ProgressDisplay::Classic => None,
+        ProgressDisplay::Plain(plain) => plain_error(plain),
+        ProgressDisplay::Live(live) => live.end(),
     };
     if let (Err(_), Some(text)) = (&told, failed) {
         eprint!("{text}");
@@ -111,7 +112,7 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     context.packing.explain(told)?;
     if let Some(output) = output {
         output.fetch(client, if images.is_empty() { slice::from_ref(&image_id) } else { &images }, &flags.tag).await?;
-    } else if !matches!(shown, Shown::Classic) {
+    } else if !matches!(shown, ProgressDisplay::Classic) {
         println!("Successfully built {}", human::short_id(&image_id));
         flags.tag.iter().for_each(|tag| println!("Successfully tagged {tag}"));
     }
@@ -261,7 +262,9 @@ fn headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
 /// Reads a secret given as `id=x[,src=file|,env=NAME]`. Without a source, uses the environment variable or file named
 /// like the ID.
 fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
-    let (mut id, mut file, mut variable) = ("", None, None);
+    let mut id = "";
+    let mut file = None;
+    let mut variable = None;
     for pair in text.split(',') {
         match pair.split_once('=') {
             Some(("id", value)) => id = value,

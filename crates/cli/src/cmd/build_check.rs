@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::fmt::Write as _;
 
 /// Number of context lines shown before and after a lint warning.
-const AROUND: usize = 2;
+const CONTEXT_LINES: usize = 2;
 const RULE: &str = "--------------------";
 
 pub(super) async fn check(client: &Client, flags: &Build) -> Outcome {
@@ -17,7 +17,7 @@ pub(super) async fn check(client: &Client, flags: &Build) -> Outcome {
     let path = format!("/build/check{}", query(&[("dockerfile", &name)]));
     let reader = Box::new(std::io::Cursor::new(text.clone().into_bytes()));
     let found =
-        client.value_with(Method::POST, &path, &[], Payload::Stream { reader, content_type: "text/plain" }).await?;
+        client.request_json(Method::POST, &path, &[], Payload::Stream { reader, content_type: "text/plain" }).await?;
     let warnings = found["warnings"].as_array().map(Vec::as_slice).unwrap_or_default();
     if let Some(error) = found["buildError"]["message"].as_str() {
         println!("{error}\n{}", excerpt(&name, &text, line_of(&found["buildError"])));
@@ -46,7 +46,7 @@ fn line_of(found: &Value) -> usize {
 fn excerpt(name: &str, text: &str, at: usize) -> String {
     let mut shown = format!("{name}:{at}\n{RULE}\n");
     for (number, line) in (1..).zip(text.lines()) {
-        if number + AROUND >= at && number <= at + AROUND {
+        if number + CONTEXT_LINES >= at && number <= at + CONTEXT_LINES {
             let mark = if number == at { ">>>" } else { "   " };
             let _ = writeln!(shown, "{number:4} | {mark} {line}");
         }

@@ -1,7 +1,7 @@
 //! Packs the build context: the directory without its ignored files, plus the Dockerfile, which may be outside it.
 
 use crate::flags::image::Build;
-use crate::pack::{Pack, Packing};
+use crate::pack::{Pack, PackProgress};
 use anyhow::{Context, anyhow};
 use serde_json::{Map, Value};
 use skep_model::ignore::Ignore;
@@ -15,13 +15,13 @@ const IGNORE_FILE: &str = ".dockerignore";
 /// Size of a tar block. The first block is enough to tell an archive from text.
 const BLOCK_BYTES: usize = 512;
 /// Magic numbers of gzip, bzip2, xz and zstd.
-const COMPRESSED: [&[u8]; 4] =
+const COMPRESSION_MAGIC: [&[u8]; 4] =
     [&[0x1f, 0x8b, 0x08], b"BZh", &[0xfd, b'7', b'z', b'X', b'Z', 0], &[0x28, 0xb5, 0x2f, 0xfd]];
 
 /// The directory in the archive that holds the `--build-context` directories.
-const NAMED_FOLDERS: &str = ".skep-contexts";
+const NAMED_CONTEXTS_DIR: &str = ".skep-contexts";
 /// Prefixes that identify a build context as a URL or Git remote.
-const ADDRESSES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
+const URL_PREFIXES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
 
 /// A build context, ready to be sent to the daemon.
 pub(super) struct BuildContext {
@@ -32,12 +32,12 @@ pub(super) struct BuildContext {
     pub(super) reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     /// The Dockerfile's path in the archive, or empty for the default.
     pub(super) dockerfile: String,
-    pub(super) packing: Packing,
+    pub(super) packing: PackProgress,
 }
 
 pub(super) async fn context(flags: &Build) -> anyhow::Result<BuildContext> {
     let (named, folders) = named(&flags.build_context)?;
-    if is_address(&flags.context) {
+    if is_remote_context(&flags.context) {
         if flags.file.as_deref() == Some("-") {
             return Err(anyhow!("the Dockerfile of {} is there, not on the standard input", flags.context));
         }
@@ -52,7 +52,7 @@ pub(super) async fn context(flags: &Build) -> anyhow::Result<BuildContext> {
         if !folders.is_empty() {
             return Err(anyhow!("--build-context takes no folders when the context is the standard input"));
         }
-        return Ok(BuildContext { named, ..from_input(flags).await? });
+        return Ok(BuildContext { named, ..from_stdin(flags).await? });
     }
     let folder = Path::new(&flags.context)
         .canonicalize()
@@ -60,14 +60,14 @@ pub(super) async fn context(flags: &Build) -> anyhow::Result<BuildContext> {
     if !folder.is_dir() {
         return Err(anyhow!("unable to prepare context: context must be a directory: {}", folder.display()));
     }
-    let (mut pack, dockerfile) = folder_pack(folder, flags.file.as_deref(), std::io::stdin())?;
+    let (mut pack, dockerfile) = pack_directory(folder, flags.file.as_deref(), std::io::stdin())?;
     pack.also = folders;
     Ok(BuildContext { named, ..packed((pack, dockerfile))? })
 }
 
 /// Reads only the Dockerfile, and returns its name and content.
 pub(super) fn dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
-    if is_address(&flags.context) {
+    if is_remote_context(&flags.context) {
         return Err(anyhow!("only a Dockerfile of this machine can be looked at without a build"));
     }
     let found = Dockerfile::find(Path::new(&flags.context), flags.file.as_deref(), std::io::stdin())?;
@@ -84,25 +84,26 @@ pub(super) fn dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
     Ok((name.into_owned(), String::from_utf8_lossy(&text).into_owned()))
 }
 
-fn is_address(context: &str) -> bool {
-    ADDRESSES.iter().any(|start| context.starts_with(start)) && !Path::new(context).exists()
+fn is_remote_context(context: &str) -> bool {
+    URL_PREFIXES.iter().any(|start| context.starts_with(start)) && !Path::new(context).exists()
 }
 
 /// Parses `--build-context` flags into the daemon's parameter and the directories to send.
 fn named(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
-    let (mut named, mut folders) = (Map::new(), Vec::new());
+    let mut named = Map::new();
+    let mut folders = Vec::new();
     for (number, text) in given.iter().enumerate() {
         let (name, value) = text
             .split_once('=')
             .with_context(|| format!("--build-context {text}: give NAME=FOLDER, or an address or image"))?;
-        if value.contains("://") || is_address(value) {
+        if value.contains("://") || is_remote_context(value) {
             named.insert(name.to_owned(), value.into());
             continue;
         }
         let source = Path::new(value).canonicalize().with_context(|| format!("--build-context {text}"))?;
         let rules = read_rules(&source.join(IGNORE_FILE))?.unwrap_or_default();
         let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
-        let entry = format!("{NAMED_FOLDERS}/{number}");
+        let entry = format!("{NAMED_CONTEXTS_DIR}/{number}");
         named.insert(name.to_owned(), format!("folder:{entry}").into());
         folders.push(Pack { source, name: Some(entry.into()), ignore, ..Pack::default() });
     }
@@ -111,20 +112,22 @@ fn named(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
 
 fn packed((pack, dockerfile): (Pack, String)) -> anyhow::Result<BuildContext> {
     let (reader, packing) = pack.start();
-    let (address, named) = (String::new(), Map::new());
+    let address = String::new();
+    let named = Map::new();
     Ok(BuildContext { address, named, reader: Box::new(reader), dockerfile, packing })
 }
 
 /// Reads the context for `build -` from stdin, which holds either an archive or a bare Dockerfile.
-async fn from_input(flags: &Build) -> anyhow::Result<BuildContext> {
+async fn from_stdin(flags: &Build) -> anyhow::Result<BuildContext> {
     let mut input = tokio::io::stdin();
     let mut first = Vec::new();
     (&mut input).take(BLOCK_BYTES as u64).read_to_end(&mut first).await.context("read the standard input")?;
     if is_archive(&first) {
         let reader = Box::new(AsyncReadExt::chain(std::io::Cursor::new(first), input));
         let dockerfile = flags.file.clone().unwrap_or_default();
-        let (address, named) = (String::new(), Map::new());
-        return Ok(BuildContext { address, named, reader, dockerfile, packing: Packing::default() });
+        let address = String::new();
+        let named = Map::new();
+        return Ok(BuildContext { address, named, reader, dockerfile, packing: PackProgress::default() });
     }
     if flags.file.is_some() {
         return Err(anyhow!("the standard input is a Dockerfile, and --file names another: leave one out"));
@@ -135,7 +138,7 @@ async fn from_input(flags: &Build) -> anyhow::Result<BuildContext> {
 
 fn is_archive(first: &[u8]) -> bool {
     let is_tar = || tar::Header::from_byte_slice(first).cksum().is_ok_and(|sum| sum == checksum(first));
-    COMPRESSED.iter().any(|magic| first.starts_with(magic)) || (first.len() == BLOCK_BYTES && is_tar())
+    COMPRESSION_MAGIC.iter().any(|magic| first.starts_with(magic)) || (first.len() == BLOCK_BYTES && is_tar())
 }
 
 /// Computes a tar header's checksum: the sum of its bytes, with the checksum field counted as spaces.
@@ -146,7 +149,7 @@ fn checksum(block: &[u8]) -> u32 {
 
 /// Prepares the archive of a context directory, and returns it with the Dockerfile's path in it. A Dockerfile from
 /// outside the directory is added under a name that is hidden from `COPY`.
-fn folder_pack(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
+fn pack_directory(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
     let dockerfile = Dockerfile::find(&folder, file, input)?;
     // A Dockerfile-specific ignore file takes precedence over `.dockerignore`.
     let own = dockerfile.path.as_deref().map_or(Ok(None), |path| read_rules(&with_suffix(path, IGNORE_FILE)))?;

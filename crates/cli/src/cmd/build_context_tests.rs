@@ -10,7 +10,7 @@ fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
 }
 
 fn of(folder: &Path, file: Option<&str>) -> (Pack, String) {
-    folder_pack(folder.canonicalize().unwrap(), file, &b"FROM input"[..]).unwrap()
+    pack_directory(folder.canonicalize().unwrap(), file, &b"FROM input"[..]).unwrap()
 }
 
 #[test]
@@ -26,7 +26,8 @@ fn a_dockerfile_of_the_folder_travels_with_it() {
 
 #[test]
 fn a_dockerfile_from_elsewhere_is_added_and_hidden() {
-    let (context, other) = (folder(&[(".dockerignore", "secret")]), folder(&[("D", "FROM other")]));
+    let context = folder(&[(".dockerignore", "secret")]);
+    let other = folder(&[("D", "FROM other")]);
     let path = other.path().join("D");
     for (file, text) in [(path.to_str().unwrap(), "FROM other"), ("-", "FROM input")] {
         let (pack, name) = of(context.path(), Some(file));
@@ -36,7 +37,7 @@ fn a_dockerfile_from_elsewhere_is_added_and_hidden() {
         let rules = Ignore::parse(std::str::from_utf8(rules).unwrap()).unwrap();
         assert!(rules.excludes("secret") && rules.excludes(&name) && rules.excludes(rules_name), "{file}");
     }
-    assert!(folder_pack(context.path().to_owned(), Some("nope"), std::io::empty()).is_err());
+    assert!(pack_directory(context.path().to_owned(), Some("nope"), std::io::empty()).is_err());
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 /// The format of a build's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum OutputFormat {
     Folder,
     Tar,
     /// An image archive for `load`, which is also an OCI layout.
@@ -18,7 +18,7 @@ enum Form {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Output {
-    form: Form,
+    form: OutputFormat,
     /// The destination path, or `-` for stdout.
     to: String,
 }
@@ -29,12 +29,13 @@ impl Output {
     pub(super) fn parse(text: &str) -> anyhow::Result<Option<Self>> {
         let output = |form, to: &str| Ok(Some(Self { form, to: to.to_owned() }));
         if text == "-" {
-            return output(Form::Tar, text);
+            return output(OutputFormat::Tar, text);
         }
         if !text.contains('=') {
-            return output(Form::Folder, text);
+            return output(OutputFormat::Folder, text);
         }
-        let (mut kind, mut to) = ("", None);
+        let mut kind = "";
+        let mut to = None;
         for pair in text.split(',') {
             match pair.split_once('=') {
                 Some(("type", value)) => kind = value,
@@ -43,40 +44,40 @@ impl Output {
             }
         }
         match (kind, to) {
-            ("local", Some(to)) => output(Form::Folder, to),
-            ("tar", to) => output(Form::Tar, to.unwrap_or("-")),
-            ("docker" | "oci", Some(to)) => output(Form::Image, to),
-            ("oci", None) => output(Form::Image, "-"),
+            ("local", Some(to)) => output(OutputFormat::Folder, to),
+            ("tar", to) => output(OutputFormat::Tar, to.unwrap_or("-")),
+            ("docker" | "oci", Some(to)) => output(OutputFormat::Image, to),
+            ("oci", None) => output(OutputFormat::Image, "-"),
             ("docker" | "image", None) => Ok(None),
             ("local", None) => Err(anyhow!("--output {text}: dest=FOLDER is needed")),
             _ => Err(anyhow!("--output {text}: the types are local, tar, docker and oci")),
         }
     }
 
-    pub(super) fn is_standard(&self) -> bool {
-        self.to == "-" && self.form != Form::Folder
+    pub(super) fn is_stdout(&self) -> bool {
+        self.to == "-" && self.form != OutputFormat::Folder
     }
 
     /// Downloads the build result to the destination. Multiple `images` are the platform variants of one image.
     pub(super) async fn fetch(&self, client: &Client, images: &[String], names: &[String]) -> Outcome {
         let form = match self.form {
-            Form::Image if images.len() > 1 => "platforms",
-            Form::Image => "",
-            Form::Folder | Form::Tar => "files",
+            OutputFormat::Image if images.len() > 1 => "platforms",
+            OutputFormat::Image => "",
+            OutputFormat::Folder | OutputFormat::Tar => "files",
         };
         let (first, others) = images.split_first().context("the daemon told of no image")?;
         let mut options = query(&[("names", first), ("form", form)]);
         for image in others {
             add_parameter(&mut options, "names", image);
         }
-        for name in names.iter().filter(|_| self.form == Form::Image) {
+        for name in names.iter().filter(|_| self.form == OutputFormat::Image) {
             add_parameter(&mut options, "as", name);
         }
         let answer = client.send(Method::GET, &format!("/images/get{options}"), &[], Payload::Empty).await?;
-        if self.is_standard() {
+        if self.is_stdout() {
             return stream::print_body(answer).await;
         }
-        if self.form != Form::Folder {
+        if self.form != OutputFormat::Folder {
             let file = tokio::fs::File::create(&self.to).await.with_context(|| self.to.clone())?;
             return stream::download(answer, file).await.map(drop);
         }
@@ -95,11 +96,11 @@ mod tests {
         let check = |text: &str, form, to: &str| {
             assert_eq!(Output::parse(text).unwrap(), Some(Output { form, to: to.into() }), "{text}");
         };
-        check("out", Form::Folder, "out");
-        check("-", Form::Tar, "-");
-        check("type=local,dest=x", Form::Folder, "x");
-        check("type=tar", Form::Tar, "-");
-        check("type=oci,dest=x.tar", Form::Image, "x.tar");
+        check("out", OutputFormat::Folder, "out");
+        check("-", OutputFormat::Tar, "-");
+        check("type=local,dest=x", OutputFormat::Folder, "x");
+        check("type=tar", OutputFormat::Tar, "-");
+        check("type=oci,dest=x.tar", OutputFormat::Image, "x.tar");
         assert_eq!(Output::parse("type=docker").unwrap(), None);
         for (text, expect) in
             [("type=local", "dest=FOLDER"), ("type=registry", "the types are"), ("type=tar,push=true", "push=true")]

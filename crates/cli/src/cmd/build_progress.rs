@@ -142,7 +142,8 @@ impl Live {
                 (true, false) => format!("= {} {took:.1}s", step.name),
             });
         } else if let Some(layer) = event["Transfer"].as_str() {
-            let (current, total) = (event["Current"].as_f64().unwrap_or(0.0), event["Total"].as_f64().unwrap_or(0.0));
+            let current = event["Current"].as_f64().unwrap_or(0.0);
+            let total = event["Total"].as_f64().unwrap_or(0.0);
             let share = if total > 0.0 { format!(" {:.0}%", current * 100.0 / total) } else { String::new() };
             let what = event["What"].as_str().unwrap_or_default();
             bar.set_message(format!("{} | {layer} {what}{share}", step.name));

@@ -13,8 +13,9 @@ use std::path::Path;
 
 /// Returns a command for running this executable with the current connection flags. The path stays valid even after an
 /// upgrade replaces the binary.
-pub(super) fn same_daemon(parsed: &Skep) -> Program {
-    let (tls, mut flags) = (&parsed.tls, Vec::<OsString>::new());
+pub(super) fn self_with_connection_flags(parsed: &Skep) -> Program {
+    let tls = &parsed.tls;
+    let mut flags = Vec::<OsString>::new();
     let files = [("--tlscacert", &tls.tlscacert), ("--tlscert", &tls.tlscert), ("--tlskey", &tls.tlskey)];
     let files = files
         .map(|(flag, path)| (flag, Path::new(path)))
@@ -43,7 +44,8 @@ pub(super) async fn dispatch(client: &Client, program: Program, flags: Console) 
         Some((address, certificate)) => Access::Users { address, certificate, users: flags.file.users },
         None => client.get("/version").await.map(|_| Access::Link { port: flags.port })?,
     };
-    let (client, is_link) = (client.clone(), matches!(access, Access::Link { .. }));
+    let client = client.clone();
+    let is_link = matches!(access, Access::Link { .. });
     let dial: Dial = Box::new(move || {
         let client = client.clone();
         async move { Ok(Box::new(client.connect().await?) as Box<dyn Stream>) }.boxed()
@@ -54,7 +56,8 @@ pub(super) async fn dispatch(client: &Client, program: Program, flags: Console) 
     }
     println!("{}", console.url);
     output::flush()?;
-    let (mut input, mut nowhere) = (tokio::io::stdin(), tokio::io::sink());
+    let mut input = tokio::io::stdin();
+    let mut nowhere = tokio::io::sink();
     tokio::select! {
         never = console.serve() => match never {},
         _ = tokio::io::copy(&mut input, &mut nowhere), if flags.until_eof => Ok(()),
@@ -64,7 +67,8 @@ pub(super) async fn dispatch(client: &Client, program: Program, flags: Console) 
 fn manage(verb: Account) -> anyhow::Result<()> {
     match verb {
         Account::Adduser { role, name, file } => {
-            let (mut all, password) = (users::read(&file.users)?, ask("Password: ")?);
+            let mut all = users::read(&file.users)?;
+            let password = ask("Password: ")?;
             ensure!(!terminal::input_is_terminal() || ask("Again: ")? == password, "the passwords differ");
             all.retain(|user| user.name != name);
             all.push(User::new(&name, Role::parse(&role)?, &password)?);

@@ -2,11 +2,11 @@
 
 use super::inspect::{CONTAINER, inspect_with};
 use super::ports::ports;
-use super::{container_files, container_tune, copy, for_each, process};
+use super::{container_files, container_resources, copy, for_each, process};
 use crate::cell::text;
 use crate::client::{filters, query, segment};
 use crate::flags::container::{Container, Kill, Logs, Port, Ps, Rename, Rm, Stop, Top};
-use crate::format::{Listing, asked_for, joined_labels, table_with};
+use crate::format::{Listing, effective_format, joined_labels, table_with_min_width};
 use crate::template::Format;
 use crate::{Client, Failure, Outcome, human, raw, stream};
 use anyhow::anyhow;
@@ -22,8 +22,8 @@ pub(crate) async fn dispatch(client: &Client, verb: Container) -> Outcome {
         Container::Cp(flags) => copy::cp(client, &flags).await,
         Container::Diff(flags) => container_files::diff(client, &flags).await,
         Container::Export(flags) => container_files::export(client, &flags).await,
-        Container::Stats(flags) => container_tune::stats(client, &flags).await,
-        Container::Update(flags) => container_tune::update(client, &flags).await,
+        Container::Stats(flags) => container_resources::stats(client, &flags).await,
+        Container::Update(flags) => container_resources::update(client, &flags).await,
         Container::Create(flags) => process::create(client, *flags).await,
         Container::Exec(flags) => process::exec(client, flags).await,
         Container::Inspect(flags) => {
@@ -66,7 +66,7 @@ pub(crate) async fn list(client: &Client, flags: &Ps) -> Outcome {
         eprintln!("WARNING: Ignoring custom format, because both --format and --quiet are set.");
         String::new()
     } else {
-        asked_for(&flags.list.format, &formats, flags.list.quiet)
+        effective_format(&flags.list.format, &formats, flags.list.quiet)
     };
     // Only request sizes if they are shown, because the daemon must walk the files to compute them.
     let size = flags.size || shows_size(&format)?;
@@ -216,8 +216,8 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         ("timestamps", one(flags.timestamps)),
         ("details", one(flags.details)),
         ("tail", &flags.tail),
-        ("since", &super::system::point_in_time(&flags.since, now)?),
-        ("until", &super::system::point_in_time(&flags.until, now)?),
+        ("since", &super::system::parse_time_argument(&flags.since, now)?),
+        ("until", &super::system::parse_time_argument(&flags.until, now)?),
     ]);
     let answer =
         stream::get_stream(client, &format!("/containers/{}/logs{options}", segment(&flags.container))).await?;
@@ -234,7 +234,8 @@ pub(crate) async fn port(client: &Client, flags: &Port) -> Outcome {
             continue;
         }
         for binding in bindings.as_array().into_iter().flatten() {
-            let (ip, host) = (text(&binding["HostIp"]), text(&binding["HostPort"]));
+            let ip = text(&binding["HostIp"]);
+            let host = text(&binding["HostPort"]);
             let ip = if ip.contains(':') { format!("[{ip}]") } else { ip };
             let _ = match &wanted {
                 Some(_) => writeln!(lines, "{ip}:{host}"),
@@ -259,6 +260,6 @@ pub(crate) async fn top(client: &Client, flags: &Top) -> Outcome {
     let answer = client.get(&format!("/containers/{}/top{options}", segment(&flags.container))).await?;
     let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let rows: Vec<Vec<String>> = answer["Processes"].as_array().into_iter().flatten().map(words).collect();
-    print!("{}", table_with(&words(&answer["Titles"]), &rows, TOP_WIDTH_MIN));
+    print!("{}", table_with_min_width(&words(&answer["Titles"]), &rows, TOP_WIDTH_MIN));
     Ok(())
 }

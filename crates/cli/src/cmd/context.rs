@@ -1,9 +1,9 @@
 //! The `context` subcommands, none of which contacts a daemon.
 
 use super::for_each;
-use crate::context::{Context, DEFAULT, Said, Store, TlsFile, check_name, pack, unpack};
+use crate::context::{ConnectionSettings, Context, DEFAULT, Store, TlsFile, check_name, pack, unpack};
 use crate::flags::context::{Context as Verb, Create, Export, Import, Inspect, Ls, Rm, Settings, Update};
-use crate::format::{Listing, asked_for, inspect as print_objects};
+use crate::format::{Listing, effective_format, inspect as print_objects};
 use crate::{Client, Failure, Outcome, parse, raw, terminal};
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::json;
@@ -15,7 +15,7 @@ use std::os::unix::fs::OpenOptionsExt;
 const TABLE: &str = "table {{.Name}}{{if .Current}} *{{end}}\t{{.Description}}\t{{.DockerEndpoint}}\t{{.Error}}";
 const DEFAULT_DESCRIPTION: &str = "Current DOCKER_HOST based configuration";
 
-pub(crate) async fn dispatch(said: &Said, verb: Verb) -> Outcome {
+pub(crate) async fn dispatch(said: &ConnectionSettings, verb: Verb) -> Outcome {
     match verb {
         Verb::Create(flags) => Ok(create(said, &flags)?),
         Verb::Export(flags) => Ok(export(said, &flags)?),
@@ -33,7 +33,7 @@ pub(crate) async fn dispatch(said: &Said, verb: Verb) -> Outcome {
 }
 
 /// Looks up a context by name. The default context is derived from the environment.
-fn find(said: &Said, store: &Store, name: &str) -> Result<Context> {
+fn find(said: &ConnectionSettings, store: &Store, name: &str) -> Result<Context> {
     if name != DEFAULT {
         return store.get(name);
     }
@@ -42,7 +42,7 @@ fn find(said: &Said, store: &Store, name: &str) -> Result<Context> {
     Ok(Context { name: DEFAULT.into(), endpoints, ..Context::default() })
 }
 
-fn list(said: &Said, flags: &Ls) -> Outcome {
+fn list(said: &ConnectionSettings, flags: &Ls) -> Outcome {
     let store = Store::open()?;
     let default = find(said, &store, DEFAULT)?;
     let mut contexts = store.list()?;
@@ -62,7 +62,7 @@ fn list(said: &Said, flags: &Ls) -> Outcome {
         // Has no column: it only controls the `*` after the name.
         ("Current", ""),
     ];
-    let format = match asked_for(&flags.format, &raw::NONE, flags.quiet).as_str() {
+    let format = match effective_format(&flags.format, &raw::NONE, flags.quiet).as_str() {
         "" | "table" if !flags.quiet => TABLE.to_owned(),
         other => other.to_owned(),
     };
@@ -77,13 +77,14 @@ fn list(said: &Said, flags: &Ls) -> Outcome {
     Ok(())
 }
 
-fn inspect(said: &Said, flags: &Inspect) -> Outcome {
+fn inspect(said: &ConnectionSettings, flags: &Inspect) -> Outcome {
     let store = Store::open()?;
     let names = if flags.names.is_empty() { vec![said.current().to_owned()] } else { flags.names.clone() };
-    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut missing = Vec::new();
     for name in &names {
         match find(said, &store, name) {
-            Ok(context) => found.push(("context", described(&store, &context).into())),
+            Ok(context) => found.push(("context", inspect_json(&store, &context).into())),
             Err(error) => missing.push(error),
         }
     }
@@ -93,7 +94,7 @@ fn inspect(said: &Said, flags: &Inspect) -> Outcome {
 }
 
 /// Builds the `context inspect` JSON: the context's metadata, TLS files and storage paths.
-fn described(store: &Store, context: &Context) -> String {
+fn inspect_json(store: &Store, context: &Context) -> String {
     let place = |part: &str| match context.name.as_str() {
         DEFAULT => "<IN MEMORY>".to_owned(),
         name => store.place(part, name).display().to_string(),
@@ -105,31 +106,31 @@ fn described(store: &Store, context: &Context) -> String {
     format!("{},\"TLSMaterial\":{keys},\"Storage\":{storage}}}", meta.strip_suffix('}').unwrap_or(&meta))
 }
 
-fn create(said: &Said, flags: &Create) -> Result<()> {
+fn create(said: &ConnectionSettings, flags: &Create) -> Result<()> {
     let store = Store::open()?;
     check_name(&flags.name)?;
-    check_free(&store, &flags.name)?;
+    check_name_unused(&store, &flags.name)?;
     let from = match (flags.from.as_str(), flags.settings.docker.is_empty()) {
         ("", true) => DEFAULT,
         ("", false) => "",
         (from, _) => from,
     };
     let begun = if from.is_empty() { Context::default() } else { find(said, &store, from)? };
-    let context = changed(said, &store, Context { name: flags.name.clone(), ..begun }, &flags.settings)?;
+    let context = apply_settings(said, &store, Context { name: flags.name.clone(), ..begun }, &flags.settings)?;
     store.put(&context)?;
     println!("{}", flags.name);
     eprintln!("Successfully created context \"{}\"", flags.name);
     Ok(())
 }
 
-fn check_free(store: &Store, name: &str) -> Result<()> {
+fn check_name_unused(store: &Store, name: &str) -> Result<()> {
     if store.has(name) { Err(anyhow!("context \"{name}\" already exists")) } else { Ok(()) }
 }
 
 fn update(flags: &Update) -> Result<()> {
     let store = Store::open()?;
     check_name(&flags.name)?;
-    let context = changed(&Said::default(), &store, store.get(&flags.name)?, &flags.settings)?;
+    let context = apply_settings(&ConnectionSettings::default(), &store, store.get(&flags.name)?, &flags.settings)?;
     store.put(&context)?;
     println!("{}", flags.name);
     eprintln!("Successfully updated context \"{}\"", flags.name);
@@ -137,7 +138,12 @@ fn update(flags: &Update) -> Result<()> {
 }
 
 /// Applies the settings flags to a context. `--docker` replaces the whole endpoint.
-fn changed(said: &Said, store: &Store, mut context: Context, settings: &Settings) -> Result<Context> {
+fn apply_settings(
+    said: &ConnectionSettings,
+    store: &Store,
+    mut context: Context,
+    settings: &Settings,
+) -> Result<Context> {
     if let Some(description) = &settings.description {
         context.metadata = json!({"Description": description});
     }
@@ -163,7 +169,8 @@ fn changed(said: &Said, store: &Store, mut context: Context, settings: &Settings
                 "ca" | "cert" | "key" => context.tls.push(file(&format!("{key}.pem"))?),
                 "from" => {
                     let from = find(said, store, &value)?;
-                    (endpoint, context.tls) = (from.endpoints["docker"].clone(), from.tls);
+                    endpoint = from.endpoints["docker"].clone();
+                    context.tls = from.tls;
                 }
                 _ => bail!("unable to create docker endpoint config: {key}: unrecognized config key"),
             }
@@ -183,7 +190,7 @@ fn checked_host(host: &str) -> Result<String> {
     }
 }
 
-async fn remove(said: &Said, flags: &Rm) -> Outcome {
+async fn remove(said: &ConnectionSettings, flags: &Rm) -> Outcome {
     let store = Store::open()?;
     let store = &store;
     for_each(&flags.names, |name| async move {
@@ -205,7 +212,7 @@ async fn remove(said: &Said, flags: &Rm) -> Outcome {
     .await
 }
 
-fn choose(said: &Said, name: &str) -> Result<()> {
+fn choose(said: &ConnectionSettings, name: &str) -> Result<()> {
     let store = Store::open()?;
     if name != DEFAULT {
         store.get(name)?;
@@ -222,7 +229,7 @@ fn choose(said: &Said, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn export(said: &Said, flags: &Export) -> Result<()> {
+fn export(said: &ConnectionSettings, flags: &Export) -> Result<()> {
     let context = find(said, &Store::open()?, &flags.name)?;
     let own = format!("{}.dockercontext", flags.name);
     let path = flags.file.as_deref().unwrap_or(&own);
@@ -243,7 +250,7 @@ fn export(said: &Said, flags: &Export) -> Result<()> {
 fn import(flags: &Import) -> Result<()> {
     let store = Store::open()?;
     check_name(&flags.name)?;
-    check_free(&store, &flags.name)?;
+    check_name_unused(&store, &flags.name)?;
     let from: Box<dyn Read> = match flags.file.as_str() {
         "-" => Box::new(io::stdin().lock()),
         path => Box::new(File::open(path).with_context(|| format!("open {path}"))?),
@@ -270,7 +277,7 @@ mod tests {
         let change = |description: Option<&str>, docker: &[&str]| {
             let docker = docker.iter().map(|&text| text.to_owned()).collect();
             let settings = Settings { description: description.map(str::to_owned), docker };
-            changed(&Said::default(), &store, old.clone(), &settings)
+            apply_settings(&ConnectionSettings::default(), &store, old.clone(), &settings)
         };
         let renamed = change(Some("new"), &[]).unwrap();
         assert_eq!((renamed.description(), renamed.tls.len()), ("new", 1));

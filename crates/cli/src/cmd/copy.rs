@@ -1,9 +1,9 @@
 //! `cp`: copies files between a container and the host as a tar stream.
 
-use super::copy_paths::{Target, land, split};
+use super::copy_paths::{Target, split, unpack_target};
 use crate::client::{Payload, query, segment};
 use crate::flags::container_files::Cp;
-use crate::pack::{Pack, Packing};
+use crate::pack::{Pack, PackProgress};
 use crate::{Client, Failure, Outcome, stream};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
@@ -17,12 +17,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Buffer size of the pipe between the threads that rename and unpack entries.
-const PIECE_BYTES: usize = 64 * 1024;
+const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 /// The directory bit of Go's `os.FileMode`. `MODE_LINK` is the symlink bit.
-const MODE_FOLDER: u64 = 1 << 31;
+const MODE_DIR: u64 = 1 << 31;
 const MODE_LINK: u64 = 1 << 27;
 /// Maximum number of symlinks followed inside a container.
-const LINKS_MAX: usize = 8;
+const SYMLINKS_MAX: usize = 8;
 
 pub(crate) async fn cp(client: &Client, flags: &Cp) -> Outcome {
     match (split(&flags.source), split(&flags.destination)) {
@@ -39,15 +39,16 @@ async fn from_container(client: &Client, flags: &Cp, container: &str, path: &str
         path = follow(client, container, &path).await?.0;
     }
     let answer = archive(client, Method::GET, container, &path, false, Payload::Empty).await?;
-    let is_folder = mode(answer.headers())? & MODE_FOLDER != 0;
+    let is_folder = mode(answer.headers())? & MODE_DIR != 0;
     if target == "-" {
         return stream::print_body(answer).await;
     }
-    let landing = land(&path, is_folder, target, local(target)).map_err(Failure::from)?;
-    let (folder, keep_owner) = (PathBuf::from(&landing.folder), flags.archive);
+    let landing = unpack_target(&path, is_folder, target, local(target)).map_err(Failure::from)?;
+    let folder = PathBuf::from(&landing.folder);
+    let keep_owner = flags.archive;
     let unpacking = move |reader: &mut dyn Read| unpack(reader, &folder, landing.rename, keep_owner);
     let bytes = stream::read_blocking(answer, unpacking).await?;
-    told(flags, bytes, target);
+    report_copied(flags, bytes, target);
     Ok(())
 }
 
@@ -55,7 +56,7 @@ async fn to_container(client: &Client, flags: &Cp, path: &str, container: &str, 
     let (target, state) = destination(client, container, target).await?;
     let body: Box<dyn tokio::io::AsyncRead + Send + Sync + Unpin>;
     let folder;
-    let mut packing = Packing::default();
+    let mut packing = PackProgress::default();
     if path == "-" {
         if state != Target::Folder {
             return Err(anyhow!("destination \"{container}:{target}\" must be a directory").into());
@@ -66,19 +67,20 @@ async fn to_container(client: &Client, flags: &Cp, path: &str, container: &str, 
         let source = if flags.follow_link { std::fs::canonicalize(path) } else { Ok(PathBuf::from(path)) };
         let source = source.with_context(|| format!("lstat {path}"))?;
         let seen = std::fs::symlink_metadata(&source).with_context(|| format!("lstat {path}"))?;
-        let landing = land(path, seen.is_dir(), &target, state).map_err(Failure::from)?;
+        let landing = unpack_target(path, seen.is_dir(), &target, state).map_err(Failure::from)?;
         folder = landing.folder.clone();
         let name = landing.rename.unwrap_or_else(|| base_name(path));
         let (packed, progress) = Pack { source, name: Some(name.into()), ..Pack::default() }.start();
-        (body, packing) = (Box::new(packed), progress);
+        body = Box::new(packed);
+        packing = progress;
     }
     let payload = Payload::Stream { reader: body, content_type: "application/x-tar" };
     packing.explain(archive(client, Method::PUT, container, &folder, flags.archive, payload).await)?;
-    told(flags, packing.bytes(), &format!("{container}:{target}"));
+    report_copied(flags, packing.bytes(), &format!("{container}:{target}"));
     Ok(())
 }
 
-fn told(flags: &Cp, bytes: u64, target: &str) {
+fn report_copied(flags: &Cp, bytes: u64, target: &str) {
     if !flags.quiet && flags.source != "-" {
         eprintln!("Successfully copied {} to {target}", size::decimal(bytes as f64));
     }
@@ -119,12 +121,12 @@ async fn destination(client: &Client, container: &str, path: &str) -> Outcome<(S
 /// Follows symlinks in a container. Returns the final path and whether it is a directory.
 async fn follow(client: &Client, container: &str, path: &str) -> Outcome<(String, bool)> {
     let mut path = path.to_owned();
-    for _ in 0..LINKS_MAX {
+    for _ in 0..SYMLINKS_MAX {
         let answer = archive(client, Method::HEAD, container, &path, false, Payload::Empty).await?;
         let seen = stat(answer.headers())?;
         let mode = seen["mode"].as_u64().unwrap_or(0);
         if mode & MODE_LINK == 0 {
-            return Ok((path, mode & MODE_FOLDER != 0));
+            return Ok((path, mode & MODE_DIR != 0));
         }
         let link = seen["linkTarget"].as_str().unwrap_or_default();
         let parent = Path::new(&path).parent().unwrap_or_else(|| Path::new("/"));
@@ -160,8 +162,9 @@ fn unpack(reader: &mut dyn Read, folder: &Path, rename: Option<String>, keep_own
     let Some(name) = rename else { return extract(reader, folder, keep_owner) };
     let (renamed, writer) = std::io::pipe()?;
     std::thread::scope(|scope| {
-        let extracting = scope.spawn(|| extract(BufReader::with_capacity(PIECE_BYTES, renamed), folder, keep_owner));
-        let result = rename_entries(reader, BufWriter::with_capacity(PIECE_BYTES, writer), &name);
+        let extracting =
+            scope.spawn(|| extract(BufReader::with_capacity(PIPE_BUFFER_BYTES, renamed), folder, keep_owner));
+        let result = rename_entries(reader, BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer), &name);
         let extracted = extracting.join().map_err(|_| anyhow!("the archive could not be read"))?;
         extracted.and(result)
     })
@@ -175,14 +178,14 @@ pub(super) fn extract(reader: impl Read, folder: &Path, keep_owner: bool) -> any
     for entry in archive.entries()? {
         let mut entry = entry?;
         let is_inside = entry.unpack_in(folder)?;
-        if is_inside && let Some(kind) = special(entry.header().entry_type()) {
+        if is_inside && let Some(kind) = special_file_type(entry.header().entry_type()) {
             make_special(&entry, folder, kind)?;
         }
     }
     Ok(())
 }
 
-fn special(kind: tar::EntryType) -> Option<SFlag> {
+fn special_file_type(kind: tar::EntryType) -> Option<SFlag> {
     match kind {
         tar::EntryType::Fifo => Some(SFlag::S_IFIFO),
         tar::EntryType::Char => Some(SFlag::S_IFCHR),
@@ -195,7 +198,8 @@ fn special(kind: tar::EntryType) -> Option<SFlag> {
 fn make_special(entry: &tar::Entry<'_, impl Read>, folder: &Path, kind: SFlag) -> anyhow::Result<()> {
     let name = entry.path()?.into_owned();
     let place = folder.join(name.components().filter(|part| matches!(part, Component::Normal(_))).collect::<PathBuf>());
-    let (header, made) = (entry.header(), std::fs::metadata(&place)?);
+    let header = entry.header();
+    let made = std::fs::metadata(&place)?;
     // A FIFO has no device numbers, and some tar writers leave those fields blank.
     let number = |field: std::io::Result<Option<u32>>| field.ok().flatten().unwrap_or_default().into();
     let device = makedev(number(header.device_major()), number(header.device_minor()));
@@ -215,7 +219,7 @@ fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) ->
     for entry in archive.entries()? {
         let mut entry = entry?;
         let topmost = *topmost.get_or_insert(named_parts(&entry.path()?).count());
-        let path = under(name, &entry.path()?, topmost);
+        let path = replace_top_level(name, &entry.path()?, topmost);
         if path == Path::new(".") {
             continue;
         }
@@ -223,7 +227,7 @@ fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) ->
         let link = entry.link_name()?.map(std::borrow::Cow::into_owned);
         match (header.entry_type(), link) {
             (tar::EntryType::Link, Some(link)) => {
-                renamed.append_link(&mut header, path, under(name, &link, topmost))?;
+                renamed.append_link(&mut header, path, replace_top_level(name, &link, topmost))?;
             }
             (tar::EntryType::Symlink, Some(link)) => renamed.append_link(&mut header, path, link)?,
             _ => renamed.append_data(&mut header, path, &mut entry)?,
@@ -237,7 +241,7 @@ fn named_parts(path: &Path) -> impl Iterator<Item = Component<'_>> {
 }
 
 /// Replaces the first `topmost` components of `path` with `name`.
-fn under(name: &str, path: &Path, topmost: usize) -> PathBuf {
+fn replace_top_level(name: &str, path: &Path, topmost: usize) -> PathBuf {
     named_parts(path).skip(topmost).fold(PathBuf::from(name), |path, part| path.join(part))
 }
 

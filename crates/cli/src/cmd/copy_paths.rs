@@ -12,23 +12,23 @@ pub(super) enum Target {
 
 /// The directory to unpack the archive into, and the new name of its top-level entry, if any.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Landing {
+pub(super) struct UnpackTarget {
     pub(super) folder: String,
     pub(super) rename: Option<String>,
 }
 
 /// Why a copy's destination is invalid.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-pub(super) enum Misfit {
+pub(super) enum DestinationError {
     #[error("cannot copy directory")]
     FolderOverFile,
     #[error("no such directory")]
     NoSuchFolder,
 }
 
-impl From<Misfit> for crate::Failure {
-    fn from(misfit: Misfit) -> Self {
-        Self::Other(misfit.into())
+impl From<DestinationError> for crate::Failure {
+    fn from(incompatibility: DestinationError) -> Self {
+        Self::Other(incompatibility.into())
     }
 }
 
@@ -47,7 +47,12 @@ pub(super) fn split(text: &str) -> (Option<&str>, &str) {
 ///
 /// # Errors
 /// A directory would replace a file, or a file is copied into a directory that does not exist.
-pub(super) fn land(source: &str, is_folder: bool, target: &str, there: Target) -> Result<Landing, Misfit> {
+pub(super) fn unpack_target(
+    source: &str,
+    is_folder: bool,
+    target: &str,
+    there: Target,
+) -> Result<UnpackTarget, DestinationError> {
     // `dir/.` means the directory's contents. The root directory is treated the same way, as it has no name.
     let content_only = source == "." || source.ends_with("/.") || source.trim_end_matches('/').is_empty();
     let parent = |path: &str| {
@@ -62,13 +67,13 @@ pub(super) fn land(source: &str, is_folder: bool, target: &str, there: Target) -
         |path: &str| Path::new(path.trim_end_matches('/')).file_name().map(|name| name.to_string_lossy().into_owned());
     match (there, is_folder) {
         (Target::Folder, true) if content_only => {
-            Ok(Landing { folder: target.to_owned(), rename: Some(".".to_owned()) })
+            Ok(UnpackTarget { folder: target.to_owned(), rename: Some(".".to_owned()) })
         }
-        (Target::Folder, _) => Ok(Landing { folder: target.to_owned(), rename: None }),
-        (Target::File, true) => Err(Misfit::FolderOverFile),
-        (Target::File, false) => Ok(Landing { folder: parent(target), rename: name(target) }),
-        (Target::Nothing, false) if target.ends_with('/') => Err(Misfit::NoSuchFolder),
-        (Target::Nothing, _) => Ok(Landing { folder: parent(target), rename: name(target) }),
+        (Target::Folder, _) => Ok(UnpackTarget { folder: target.to_owned(), rename: None }),
+        (Target::File, true) => Err(DestinationError::FolderOverFile),
+        (Target::File, false) => Ok(UnpackTarget { folder: parent(target), rename: name(target) }),
+        (Target::Nothing, false) if target.ends_with('/') => Err(DestinationError::NoSuchFolder),
+        (Target::Nothing, _) => Ok(UnpackTarget { folder: parent(target), rename: name(target) }),
     }
 }
 
@@ -91,21 +96,21 @@ mod tests {
                      is_folder: bool,
                      target: &str,
                      there: Target,
-                     expect: Result<(&str, Option<&str>), Misfit>| {
+                     expect: Result<(&str, Option<&str>), DestinationError>| {
             let expect =
-                expect.map(|(folder, rename)| Landing { folder: folder.into(), rename: rename.map(Into::into) });
-            assert_eq!(land(source, is_folder, target, there), expect, "{source} to {target}");
+                expect.map(|(folder, rename)| UnpackTarget { folder: folder.into(), rename: rename.map(Into::into) });
+            assert_eq!(unpack_target(source, is_folder, target, there), expect, "{source} to {target}");
         };
         check("/a/f", false, "/t", Target::Folder, Ok(("/t", None)));
         check("/a/f", false, "/t/g", Target::File, Ok(("/t", Some("g"))));
         check("/a/f", false, "g", Target::Nothing, Ok((".", Some("g"))));
         check("/a/f", false, "/g", Target::Nothing, Ok(("/", Some("g"))));
-        check("/a/f", false, "/t/none/", Target::Nothing, Err(Misfit::NoSuchFolder));
+        check("/a/f", false, "/t/none/", Target::Nothing, Err(DestinationError::NoSuchFolder));
         check("/a", true, "/t", Target::Folder, Ok(("/t", None)));
         check("/a/.", true, "/t", Target::Folder, Ok(("/t", Some("."))));
         check("/", true, "/t", Target::Folder, Ok(("/t", Some("."))));
         check("/a", true, "/t/b", Target::Nothing, Ok(("/t", Some("b"))));
         check("/a/.", true, "/t/b", Target::Nothing, Ok(("/t", Some("b"))));
-        check("/a", true, "/t/b", Target::File, Err(Misfit::FolderOverFile));
+        check("/a", true, "/t/b", Target::File, Err(DestinationError::FolderOverFile));
     }
 }

@@ -115,7 +115,8 @@ fn host_config(flags: &CreateFlags, bindings: Value, network_mode: String, auto_
         host.extend(limits);
     }
     if flags.security_opt.iter().any(|option| option == OPEN_SYSTEM_PATHS) {
-        (host["MaskedPaths"], host["ReadonlyPaths"]) = (json!([]), json!([]));
+        host["MaskedPaths"] = json!([]);
+        host["ReadonlyPaths"] = json!([]);
     }
     if flags.init {
         host["Init"] = true.into();

@@ -41,7 +41,8 @@ fn details(usage: &Value) -> String {
         &|image| {
             let name = text(&image["RepoTags"][0]);
             let (repository, tag) = name.rsplit_once(':').unwrap_or(("<none>", "<none>"));
-            let (whole, shared) = (&image["Size"], &image["SharedSize"]);
+            let whole = &image["Size"];
+            let shared = &image["SharedSize"];
             let unique = whole.as_f64().unwrap_or(0.0) - shared.as_f64().unwrap_or(0.0).max(0.0);
             let id = human::short_id(&text(&image["Id"]));
             let sizes = [size(whole), size(shared), size::precise(unique), image["Containers"].to_string()];
@@ -55,7 +56,8 @@ fn details(usage: &Value) -> String {
         &|container| {
             let name = text(&container["Names"][0]).trim_start_matches('/').to_owned();
             let written = size::decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
-            let (id, created) = (human::short_id(&text(&container["Id"])), ago(&container["Created"]));
+            let id = human::short_id(&text(&container["Id"]));
+            let created = ago(&container["Created"]);
             vec![id, text(&container["Image"]), written, created, text(&container["Status"]), name]
         },
     );

@@ -73,7 +73,8 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
 fn rows(image: &Value, flags: &Images) -> Vec<Value> {
     let id = text(&image["Id"]);
     let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
-    let (tags, digests) = (words(&image["RepoTags"]), words(&image["RepoDigests"]));
+    let tags = words(&image["RepoTags"]);
+    let digests = words(&image["RepoDigests"]);
     let digest_of = |repository: &str| {
         digests.iter().find_map(|d| d.strip_prefix(repository)?.strip_prefix('@')).unwrap_or("<none>").to_owned()
     };
@@ -112,7 +113,8 @@ pub(crate) async fn history(client: &Client, flags: &History) -> Outcome {
         if flags.no_trunc { text } else { human::ellipsis(&text.replace(['\t', '\n'], " "), width) }
     };
     let rows = answer.as_array().into_iter().flatten().map(|entry| {
-        let (id, created) = (text(&entry["Id"]), entry["Created"].as_i64().unwrap_or(0));
+        let id = text(&entry["Id"]);
+        let created = entry["Created"].as_i64().unwrap_or(0);
         let size = entry["Size"].as_f64().unwrap_or(0.0);
         json!({
             "ID": if flags.no_trunc || id == "<missing>" { id } else { human::short_id(&id) },

@@ -35,7 +35,8 @@ fn rows(id: &str, copies: &[&Value], flags: &Images) -> Vec<Value> {
             .flat_map(|copy| copy[field].as_array().map_or_else(|| std::slice::from_ref(&copy[field]), Vec::as_slice));
         values.map(text).collect()
     };
-    let (names, services) = (all("Names"), all("Services"));
+    let names = all("Names");
+    let services = all("Services");
     let mut tags: Vec<(&str, &str)> =
         names.iter().filter(|name| !name.contains('@')).filter_map(|name| name.rsplit_once(':')).collect();
     if tags.is_empty() && (flags.all || !names.is_empty() || !services.is_empty()) {

@@ -2,7 +2,7 @@
 
 use super::secret_text::without_line_end;
 use crate::cell::text;
-use crate::docker_config::{DockerConfig, Kept, registry_key};
+use crate::docker_config::{DockerConfig, LoginStorage, registry_key};
 use crate::flags::image::{Login, Logout};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
@@ -26,7 +26,7 @@ pub(crate) async fn login(client: &Client, flags: &Login) -> Outcome {
     let mut config = DockerConfig::read()?;
     let body = json!({"username": username, "password": password, "serveraddress": server});
     let answer = client.post("/auth", body).await?;
-    if let Kept::InFile(path) = config.log_in(&server, &username, &password)? {
+    if let LoginStorage::InFile(path) = config.log_in(&server, &username, &password)? {
         eprintln!(
             "WARNING! Your credentials are stored unencrypted in '{}'.\n\
              Configure a credential helper (\"credsStore\" there) to remove this warning.\n",

@@ -31,7 +31,8 @@ pub(crate) async fn dispatch(verb: Manifest) -> Outcome {
 }
 
 async fn create(flags: &Create) -> Result<()> {
-    let (store, target) = (Store::open()?, reference(&flags.list)?);
+    let store = Store::open()?;
+    let target = reference(&flags.list)?;
     if !flags.amend && !store.entries(&target)?.is_empty() {
         bail!("refusing to amend an existing manifest list with no --amend flag");
     }
@@ -48,7 +49,9 @@ async fn create(flags: &Create) -> Result<()> {
 }
 
 fn annotate(flags: &Annotate) -> Result<()> {
-    let (store, target, image) = (Store::open()?, reference(&flags.list)?, reference(&flags.image)?);
+    let store = Store::open()?;
+    let target = reference(&flags.list)?;
+    let image = reference(&flags.image)?;
     let entry = store.entries(&target)?.into_iter().find(|entry| entry.reference() == image.whole());
     let mut entry = entry.ok_or_else(|| anyhow!("manifest for image {image} does not exist in {target}"))?;
     entry.annotate(&Annotations {
@@ -90,7 +93,8 @@ async fn inspect(flags: &Inspect) -> Result<()> {
 }
 
 async fn push(flags: &Push) -> Result<()> {
-    let (store, target) = (Store::open()?, reference(&flags.list)?);
+    let store = Store::open()?;
+    let target = reference(&flags.list)?;
     let entries = store.entries(&target)?;
     if entries.is_empty() {
         bail!("No such manifest: {target}");
@@ -102,7 +106,7 @@ async fn push(flags: &Push) -> Result<()> {
         if from.registry() != target.registry() {
             bail!("cannot use source images from a different registry than the target image: {from}, {target}");
         }
-        registry.bring(entry, &from, &target).await?;
+        registry.copy_to_repository(entry, &from, &target).await?;
         let digest = entry.digest();
         println!("Pushed ref {}/{}@{digest} with digest: {digest}", target.registry(), target.repository());
     }

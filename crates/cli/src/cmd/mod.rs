@@ -8,10 +8,11 @@ mod build_output;
 mod build_progress;
 mod cidfile;
 mod compose;
+pub(crate) mod conflict_retry;
 mod console;
 pub(crate) mod container;
 pub(crate) mod container_files;
-pub(crate) mod container_tune;
+pub(crate) mod container_resources;
 mod context;
 pub(crate) mod copy;
 mod copy_paths;
@@ -36,14 +37,13 @@ pub(crate) mod process;
 pub(crate) mod registry;
 mod secret;
 mod secret_text;
-pub(crate) mod sequence;
 mod service;
-mod service_answer;
 mod service_backup;
+mod service_extensions;
 mod service_logs;
-mod service_own;
 mod service_pretty;
 mod service_progress;
+mod service_response;
 mod service_runs;
 mod service_scale;
 pub(crate) mod service_spec;
@@ -60,7 +60,7 @@ mod volume_copies;
 mod volume_loss;
 mod volume_swarm;
 
-use crate::context::Said;
+use crate::context::ConnectionSettings;
 use crate::flags::container::Top;
 use crate::flags::system::AnyTop;
 use crate::flags::{Skep, Verb};
@@ -72,9 +72,10 @@ use std::os::unix::process::CommandExt as _;
 /// Runs the subcommand of a parsed command line.
 pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
     if let Some(folder) = parsed.config.clone() {
-        docker_config::use_folder(folder);
+        docker_config::set_config_dir(folder);
     }
-    let (said, program) = (Said::here(&parsed), console::same_daemon(&parsed));
+    let said = ConnectionSettings::here(&parsed);
+    let program = console::self_with_connection_flags(&parsed);
     let verb = match parsed.verb {
         Verb::Context(verb) => return context::dispatch(&said, verb).await,
         Verb::Manifest(verb) => return manifest::dispatch(verb).await,
@@ -89,8 +90,8 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
                 anyhow!("checkpoints are not supported: 'skep pause' stops a container and keeps its memory").into()
             );
         }
-        Verb::Daemon(passed) => return pass_on("daemon", &passed.words),
-        Verb::Raft(passed) => return pass_on("raft", &passed.words),
+        Verb::Daemon(passed) => return exec_role("daemon", &passed.words),
+        Verb::Raft(passed) => return exec_role("raft", &passed.words),
         verb => verb,
     };
     let (host, tls) = crate::context::endpoint(&said, &parsed.tls)?;
@@ -106,8 +107,8 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Cp(flags) => copy::cp(client, &flags).await,
         Verb::Diff(flags) => container_files::diff(client, &flags).await,
         Verb::Export(flags) => container_files::export(client, &flags).await,
-        Verb::Stats(flags) => container_tune::stats(client, &flags).await,
-        Verb::Update(flags) => container_tune::update(client, &flags).await,
+        Verb::Stats(flags) => container_resources::stats(client, &flags).await,
+        Verb::Update(flags) => container_resources::update(client, &flags).await,
         Verb::Ps(flags) => container::list(client, &flags).await,
         Verb::Kill(flags) => container::kill(client, &flags).await,
         Verb::Logs(flags) => container::logs(client, &flags).await,
@@ -173,7 +174,7 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
 }
 
 /// Re-executes this binary in another role, which is only recognized as the first argument.
-fn pass_on(verb: &str, words: &[OsString]) -> Outcome {
+fn exec_role(verb: &str, words: &[OsString]) -> Outcome {
     let program = std::env::current_exe()?;
     Err(std::process::Command::new(program).arg(verb).args(words).exec().into())
 }

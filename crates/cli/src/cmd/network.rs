@@ -3,7 +3,7 @@
 use super::for_each;
 use super::inspect::{NETWORK, VOLUME, inspect_kind, inspect_with};
 use crate::cell::text;
-use crate::client::refusal::own_words;
+use crate::client::error_hints::reword;
 use crate::client::{filters, query, segment};
 use crate::flags::network::{Connect, Network, NetworkCreate, VerifyFlags, Volume, VolumeCreate};
 use crate::flags::{ListFlags, RemoveFlags};
@@ -45,7 +45,7 @@ pub(crate) async fn networks(client: &Client, verb: Network) -> Outcome {
 async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
     let options = query(&[("all", if flags.all_nodes { "1" } else { "" })]);
     let answer = client.get(&format!("/skep/networks/verify{options}")).await?;
-    let lines = verified(&answer);
+    let lines = verify_lines(&answer);
     if flags.format == "json" {
         println!("{answer}");
     } else {
@@ -59,21 +59,22 @@ async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
 }
 
 /// Returns the lines to print for one node or all nodes, each with a flag that is `false` if it reports a problem.
-fn verified(answer: &Value) -> Vec<(String, bool)> {
-    let Some(nodes) = answer["Nodes"].as_array() else { return verified_node(answer, "") };
-    nodes.iter().flat_map(|node| verified_node(node, &format!("{}: ", text(&node["Hostname"])))).collect()
+fn verify_lines(answer: &Value) -> Vec<(String, bool)> {
+    let Some(nodes) = answer["Nodes"].as_array() else { return verify_node_lines(answer, "") };
+    nodes.iter().flat_map(|node| verify_node_lines(node, &format!("{}: ", text(&node["Hostname"])))).collect()
 }
 
-fn verified_node(node: &Value, prefix: &str) -> Vec<(String, bool)> {
+fn verify_node_lines(node: &Value, prefix: &str) -> Vec<(String, bool)> {
     if let Some(error) = node["Error"].as_str() {
-        return vec![(format!("{prefix}{}", own_words(error)), false)];
+        return vec![(format!("{prefix}{}", reword(error)), false)];
     }
     let list = |field: &str| node[field].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let mut lines: Vec<(String, bool)> =
         list("Differences").into_iter().map(|line| (format!("{prefix}{line}"), false)).collect();
     lines.extend(list("Failing").into_iter().map(|line| (format!("{prefix}failing: {line}"), false)));
     if lines.is_empty() {
-        let (generation, repairs) = (&node["Generation"], &node["Repairs"]);
+        let generation = &node["Generation"];
+        let repairs = &node["Repairs"];
         lines.push((format!("{prefix}as wanted (generation {generation}, {repairs} repairs)"), true));
     }
     lines
@@ -252,7 +253,7 @@ mod tests {
     use super::*;
 
     fn check(answer: &Value, expect: &[(&str, bool)]) {
-        let lines = verified(answer);
+        let lines = verify_lines(answer);
         let lines: Vec<(&str, bool)> = lines.iter().map(|(line, fine)| (line.as_str(), *fine)).collect();
         assert_eq!(lines, expect);
     }

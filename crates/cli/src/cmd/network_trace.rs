@@ -1,8 +1,8 @@
 //! `skep network trace`: shows the path of a service's packets, for troubleshooting.
 
 use crate::cell::text;
+use crate::client::error_hints::reword;
 use crate::client::query;
-use crate::client::refusal::own_words;
 use crate::flags::network::TraceFlags;
 use crate::{Client, Outcome};
 use serde_json::Value;
@@ -15,13 +15,13 @@ pub(crate) async fn trace(client: &Client, flags: &TraceFlags) -> Outcome {
     if flags.format == "json" {
         println!("{answer}");
     } else {
-        print!("{}", shown(&answer));
+        print!("{}", format_trace(&answer));
     }
     Ok(())
 }
 
 /// Formats a trace with one block per node and one line per hop.
-fn shown(answer: &Value) -> String {
+fn format_trace(answer: &Value) -> String {
     let mut out = format!("service {} ({})\n", text(&answer["Name"]), text(&answer["ID"]));
     match answer["Nodes"].as_array() {
         Some(nodes) => nodes.iter().for_each(|node| show_node(node, &mut out)),
@@ -38,7 +38,7 @@ macro_rules! line {
 fn show_node(node: &Value, out: &mut String) {
     match node["Error"].as_str() {
         Some(error) => {
-            line!(out, "node {}: {}", text(&node["Hostname"]), own_words(error));
+            line!(out, "node {}: {}", text(&node["Hostname"]), reword(error));
         }
         None => {
             line!(out, "node {}", text(&node["Hostname"]));
@@ -71,7 +71,8 @@ fn show_paths(node: &Value, out: &mut String) {
         }
     }
     for port in list(&node["Ports"]) {
-        let (from, to) = (&port["PublishedPort"], &port["TargetPort"]);
+        let from = &port["PublishedPort"];
+        let to = &port["TargetPort"];
         line!(out, "  port {from}/{} to {to}: balanced by {balancer} on the host", text(&port["Protocol"]));
         show_hops(port, out);
     }
@@ -79,7 +80,7 @@ fn show_paths(node: &Value, out: &mut String) {
 
 fn show_hops(path: &Value, out: &mut String) {
     for (name, counters) in path["Links"].as_object().into_iter().flatten() {
-        line!(out, "    link {name}: {}", carried(counters));
+        line!(out, "    link {name}: {}", format_counters(counters));
     }
     if list(&path["Tasks"]).is_empty() {
         line!(out, "    no task takes connections");
@@ -91,7 +92,7 @@ fn show_hops(path: &Value, out: &mut String) {
         };
         let way = &task["Way"];
         let way = match way["Kind"].as_str() {
-            Some("here") => format!("here by {}: {}", text(&way["Link"]), carried(&way["Counters"])),
+            Some("here") => format!("here by {}: {}", text(&way["Link"]), format_counters(&way["Counters"])),
             Some("tunnel") => format!("by the tunnel to {}", text(&way["Node"])),
             _ => "NOWHERE: this node does not know where it is".to_owned(),
         };
@@ -104,9 +105,11 @@ fn show_hops(path: &Value, out: &mut String) {
     }
 }
 
-fn carried(counters: &Value) -> String {
+fn format_counters(counters: &Value) -> String {
     let number = |field: &str| counters[field].as_u64().unwrap_or(0);
-    let (received, sent, dropped) = (number("ReceivedPackets"), number("SentPackets"), number("DroppedPackets"));
+    let received = number("ReceivedPackets");
+    let sent = number("SentPackets");
+    let dropped = number("DroppedPackets");
     format!("{received} packets in, {sent} out, {dropped} dropped")
 }
 
@@ -161,6 +164,6 @@ node b
   no path here: neither its networks nor a port of it are on this node
 node c: it did not answer in time
 ";
-        assert_eq!(shown(&json!({"ID": "s1", "Name": "web", "Nodes": nodes})), expect);
+        assert_eq!(format_trace(&json!({"ID": "s1", "Name": "web", "Nodes": nodes})), expect);
     }
 }

@@ -1,13 +1,13 @@
 //! The `node` subcommands.
 
+use super::conflict_retry::retry_on_conflict;
 use super::inspect::{NODE, inspect_kind};
-use super::sequence::in_sequence;
 use super::{for_each, task};
 use crate::cell::text;
 use crate::client::{filters, query, segment};
 use crate::flags::ListFlags;
 use crate::flags::swarm::{Node, NodePs, NodeUpdate};
-use crate::format::{Listing, asked_for};
+use crate::format::{Listing, effective_format};
 use crate::{Client, Outcome, raw};
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
@@ -21,13 +21,13 @@ pub(crate) async fn dispatch(client: &Client, verb: Node) -> Outcome {
         Node::Demote(names) => change_role(client, &names.names, "worker").await,
         Node::Promote(names) => change_role(client, &names.names, "manager").await,
         Node::Inspect(flags) if flags.pretty => {
-            for name in &with_self(client, flags.names).await? {
+            for name in &resolve_self(client, flags.names).await? {
                 print!("{}", super::node_pretty::pretty(&client.get(&format!("/nodes/{}", segment(name))).await?));
             }
             Ok(())
         }
         Node::Inspect(flags) => {
-            inspect_kind(client, &with_self(client, flags.names).await?, &flags.format, &NODE).await
+            inspect_kind(client, &resolve_self(client, flags.names).await?, &flags.format, &NODE).await
         }
         Node::Ls(flags) => list(client, &flags).await,
         Node::Ps(flags) => tasks(client, flags).await,
@@ -50,7 +50,7 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     let swarm = client.get("/info").await?["Swarm"].clone();
     let me = text(&swarm["NodeID"]);
     let mut nodes: Vec<&Value> = answer.as_array().into_iter().flatten().collect();
-    nodes.sort_by(|a, b| task::natural(&text(&a["Description"]["Hostname"]), &text(&b["Description"]["Hostname"])));
+    nodes.sort_by(|a, b| task::natural_cmp(&text(&a["Description"]["Hostname"]), &text(&b["Description"]["Hostname"])));
     let rows = nodes.into_iter().map(|node| row(node, &me, &swarm["Cluster"]["TLSInfo"])).collect();
     let columns = [
         ("ID", "ID"),
@@ -60,7 +60,7 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
         ("ManagerStatus", "MANAGER STATUS"),
         ("EngineVersion", "ENGINE VERSION"),
     ];
-    let format = match asked_for(&flags.format, &raw::NODES, flags.quiet).as_str() {
+    let format = match effective_format(&flags.format, &raw::NODES, flags.quiet).as_str() {
         "" | "table" if !flags.quiet => TABLE.to_owned(),
         other => other.to_owned(),
     };
@@ -73,13 +73,13 @@ fn row(node: &Value, me: &str, trust: &Value) -> Value {
     let manager = &node["ManagerStatus"];
     let manager_status = match manager["Leader"] == true {
         true => "Leader".to_owned(),
-        false => task::capital(&text(&manager["Reachability"])),
+        false => task::capitalize(&text(&manager["Reachability"])),
     };
     json!({
         "ID": id, "Self": is_self,
         "Hostname": node["Description"]["Hostname"],
-        "Status": task::capital(&text(&node["Status"]["State"])),
-        "Availability": task::capital(&text(&node["Spec"]["Availability"])),
+        "Status": task::capitalize(&text(&node["Status"]["State"])),
+        "Availability": task::capitalize(&text(&node["Spec"]["Availability"])),
         "ManagerStatus": manager_status,
         "EngineVersion": node["Description"]["Engine"]["EngineVersion"],
         "TLSStatus": tls_status(&node["Description"]["TLSInfo"], trust),
@@ -97,7 +97,7 @@ fn tls_status(told: &Value, wanted: &Value) -> &'static str {
 }
 
 /// Replaces `self` in a list of node names with the current node's ID.
-async fn with_self(client: &Client, mut names: Vec<String>) -> Outcome<Vec<String>> {
+async fn resolve_self(client: &Client, mut names: Vec<String>) -> Outcome<Vec<String>> {
     for name in names.iter_mut().filter(|name| *name == "self") {
         *name = text(&client.get("/info").await?["Swarm"]["NodeID"]);
     }
@@ -106,13 +106,13 @@ async fn with_self(client: &Client, mut names: Vec<String>) -> Outcome<Vec<Strin
 
 async fn tasks(client: &Client, flags: NodePs) -> Outcome {
     let names = if flags.nodes.is_empty() { vec!["self".to_owned()] } else { flags.nodes };
-    task::print_of(client, &with_self(client, names).await?, "node", &flags.list, !flags.no_resolve).await
+    task::print_tasks_of(client, &resolve_self(client, names).await?, "node", &flags.list, !flags.no_resolve).await
 }
 
 /// Updates a node's spec with a read-modify-write. Nothing is written if `edit` fails.
 async fn change(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> Outcome {
     let edit = &edit;
-    in_sequence(|| async move {
+    retry_on_conflict(|| async move {
         let node = client.get(&format!("/nodes/{}", segment(name))).await?;
         let mut spec = node["Spec"].clone();
         edit(&mut spec)?;

@@ -1,6 +1,6 @@
 //! `node inspect --pretty`.
 
-use super::task::capital;
+use super::task::capitalize;
 use crate::cell::text;
 use crate::format::pairs;
 use crate::human;
@@ -11,22 +11,23 @@ use std::fmt::Write as _;
 
 /// Formats a node in Docker's `--pretty` layout.
 pub(crate) fn pretty(node: &Value) -> String {
-    let (description, status) = (&node["Description"], &node["Status"]);
+    let description = &node["Description"];
+    let status = &node["Status"];
     let mut out = format!("ID:\t\t\t{}\n", text(&node["ID"]));
     labels(&mut out, "Labels:", &node["Spec"]["Labels"]);
     let _ = writeln!(out, "Hostname:              \t{}", text(&description["Hostname"]));
-    let _ = writeln!(out, "Joined at:             \t{}", human::moment(&text(&node["CreatedAt"])));
-    let _ = writeln!(out, "Status:\n State:\t\t\t{}", capital(&text(&status["State"])));
+    let _ = writeln!(out, "Joined at:             \t{}", human::pretty_timestamp(&text(&node["CreatedAt"])));
+    let _ = writeln!(out, "Status:\n State:\t\t\t{}", capitalize(&text(&status["State"])));
     if let Some(message) = status["Message"].as_str().filter(|message| !message.is_empty()) {
-        let _ = writeln!(out, " Message:              \t{}", capital(message));
+        let _ = writeln!(out, " Message:              \t{}", capitalize(message));
     }
-    let _ = writeln!(out, " Availability:         \t{}", capital(&text(&node["Spec"]["Availability"])));
+    let _ = writeln!(out, " Availability:         \t{}", capitalize(&text(&node["Spec"]["Availability"])));
     let _ = writeln!(out, " Address:\t\t{}", text(&status["Addr"]));
     let manager = &node["ManagerStatus"];
     if !manager.is_null() {
         let leader = if manager["Leader"] == true { "Yes" } else { "No" };
         let _ = writeln!(out, "Manager Status:\n Address:\t\t{}", text(&manager["Addr"]));
-        let _ = writeln!(out, " Raft Status:\t\t{}\n Leader:\t\t{leader}", capital(&text(&manager["Reachability"])));
+        let _ = writeln!(out, " Raft Status:\t\t{}\n Leader:\t\t{leader}", capitalize(&text(&manager["Reachability"])));
     }
     let platform = &description["Platform"];
     let _ = writeln!(out, "Platform:\n Operating System:\t{}", text(&platform["OS"]));

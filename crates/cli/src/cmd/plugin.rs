@@ -98,8 +98,8 @@ fn repository(name: &str) -> &str {
 async fn fetch(client: &Client, remote: &str, verb: &str, grant_all: bool, doing: &str) -> Outcome {
     let auth = auth_header(remote);
     let privileges = format!("/plugins/privileges{}", query(&[("remote", remote)]));
-    let wanted = client.value_with(Method::GET, &privileges, &auth, Payload::Empty).await?;
-    if !grant_all && !is_granted(remote, &wanted)? {
+    let wanted = client.request_json(Method::GET, &privileges, &auth, Payload::Empty).await?;
+    if !grant_all && !confirm_privileges(remote, &wanted)? {
         return Err(anyhow!("permission denied while {doing} plugin {remote}").into());
     }
     let answer = client.send(Method::POST, verb, &auth, Payload::Json(wanted)).await?;
@@ -108,7 +108,7 @@ async fn fetch(client: &Client, remote: &str, verb: &str, grant_all: bool, doing
 }
 
 /// Asks the user to grant a plugin's privileges. Returns `true` without asking if it requests none.
-fn is_granted(name: &str, wanted: &Value) -> anyhow::Result<bool> {
+fn confirm_privileges(name: &str, wanted: &Value) -> anyhow::Result<bool> {
     let lines: Vec<String> = wanted.as_array().into_iter().flatten().map(privilege_line).collect();
     if lines.is_empty() {
         return Ok(true);

@@ -4,14 +4,14 @@ use crate::cell::text;
 use serde_json::Value;
 
 /// A range of consecutive ports that are either unpublished or published under the same numbers.
-struct Run {
+struct PortRange {
     address: String,
     protocol: String,
     first: u64,
     last: u64,
 }
 
-impl Run {
+impl PortRange {
     /// Formats the range, such as `80/tcp` or `0.0.0.0:9000-9002->9000-9002/udp`.
     fn shown(&self) -> String {
         let ports =
@@ -31,12 +31,14 @@ pub(crate) fn ports(list: &Value) -> String {
     ports.sort_by_key(|port| {
         (number(port, "PrivatePort"), text(&port["IP"]), number(port, "PublicPort"), text(&port["Type"]))
     });
-    let mut open: Vec<Run> = Vec::new();
+    let mut open: Vec<PortRange> = Vec::new();
     let mut shown = Vec::new();
     let mut moved = Vec::new();
     for port in ports {
-        let (inside, outside) = (number(port, "PrivatePort"), number(port, "PublicPort"));
-        let (address, protocol) = (text(&port["IP"]), text(&port["Type"]));
+        let inside = number(port, "PrivatePort");
+        let outside = number(port, "PublicPort");
+        let address = text(&port["IP"]);
+        let protocol = text(&port["Type"]);
         if !address.is_empty() && inside != outside {
             moved.push(format!("{}:{outside}->{inside}/{protocol}", bracketed(&address)));
             continue;
@@ -45,12 +47,13 @@ pub(crate) fn ports(list: &Value) -> String {
             Some(run) if run.last + 1 == inside => run.last = inside,
             Some(run) => {
                 shown.push(run.shown());
-                (run.first, run.last) = (inside, inside);
+                run.first = inside;
+                run.last = inside;
             }
-            None => open.push(Run { address, protocol, first: inside, last: inside }),
+            None => open.push(PortRange { address, protocol, first: inside, last: inside }),
         }
     }
-    shown.extend(open.iter().map(Run::shown));
+    shown.extend(open.iter().map(PortRange::shown));
     shown.extend(moved);
     shown.join(", ")
 }

@@ -81,7 +81,7 @@ pub(crate) async fn run_attached(client: &Client, flags: &Run, id: &str) -> Outc
         ("detachKeys", &flags.detach_keys),
     ]);
     let (stream, multiplexed) = client.hijack(&format!("/containers/{id}/attach{attach}"), Value::Null).await?;
-    let end = Ending::of(client, id, if flags.rm { "removed" } else { "next-exit" }).await?;
+    let end = PendingWait::of(client, id, if flags.rm { "removed" } else { "next-exit" }).await?;
     client.post(&format!("/containers/{id}/start"), Value::Null).await?;
     let session = Session {
         path: format!("/containers/{id}"),
@@ -113,7 +113,7 @@ impl Session {
         T: hyper::rt::Read + hyper::rt::Write + Send + Unpin + 'static,
     {
         let raw = if self.tty && self.with_input { RawMode::enter() } else { None };
-        let resize = self.tty.then(|| stream::follow_size(client.clone(), self.path));
+        let resize = self.tty.then(|| stream::sync_tty_size(client.clone(), self.path));
         let signals = self.signals_to.map(|id| stream::forward_signals(client.clone(), id));
         let input = match (self.with_input, self.tty) {
             (false, _) => Input::Nothing,
@@ -131,9 +131,9 @@ impl Session {
 
 /// A pending `wait` request. It is sent before the container can exit, since the container may be removed right
 /// afterwards.
-struct Ending(hyper::Response<hyper::body::Incoming>);
+struct PendingWait(hyper::Response<hyper::body::Incoming>);
 
-impl Ending {
+impl PendingWait {
     async fn of(client: &Client, id: &str, condition: &str) -> Outcome<Self> {
         let path = format!("/containers/{id}/wait?condition={condition}");
         client.send(http::Method::POST, &path, &[], crate::client::Payload::Empty).await.map(Self)
@@ -212,7 +212,7 @@ pub(crate) async fn start(client: &Client, flags: &Start) -> Outcome {
     let (stream, multiplexed) =
         client.hijack(&format!("/containers/{id}/attach{}", query(&attach)), Value::Null).await?;
     let is_removed = seen["HostConfig"]["AutoRemove"] == true;
-    let end = Ending::of(client, &id, if is_removed { "removed" } else { "next-exit" }).await?;
+    let end = PendingWait::of(client, &id, if is_removed { "removed" } else { "next-exit" }).await?;
     client.post(&format!("/containers/{id}/start"), Value::Null).await?;
     let tty = seen["Config"]["Tty"] == true;
     let path = format!("/containers/{id}");
@@ -246,18 +246,18 @@ pub(crate) async fn attach(client: &Client, flags: &Attach) -> Outcome {
         ("stderr", "1"),
         ("detachKeys", &flags.detach_keys),
     ]);
-    let end = Ending::of(client, &id, "not-running").await?;
+    let end = PendingWait::of(client, &id, "not-running").await?;
     let (stream, multiplexed) = client.hijack(&format!("/containers/{id}/attach{attach}"), Value::Null).await?;
     let path = format!("/containers/{id}");
     let signals_to = (flags.sig_proxy && !tty).then_some(id);
     match (Session { path, tty, with_input, keys, signals_to }).run(client, stream, multiplexed).await? {
         End::Output => end.exit().await,
-        End::Detached => Err(detached()),
+        End::Detached => Err(detach_error()),
     }
 }
 
 /// Returns Docker's error for detaching from a running process.
-fn detached() -> Failure {
+fn detach_error() -> Failure {
     anyhow!("read escape sequence").into()
 }
 
@@ -296,7 +296,7 @@ pub(crate) async fn exec(client: &Client, flags: Exec) -> Outcome {
     let path = format!("/exec/{id}");
     let session = Session { path, tty: flags.tty, with_input: flags.interactive, keys, signals_to: None };
     if session.run(client, stream, multiplexed).await? == End::Detached {
-        return Err(detached());
+        return Err(detach_error());
     }
     let seen = client.get(&format!("/exec/{id}/json")).await?;
     match seen["ExitCode"].as_i64() {

@@ -133,8 +133,10 @@ async fn inspect(client: &Client, flags: &PrettyInspect, kind: &str) -> Outcome 
 /// Formats a secret or config in Docker's `--pretty` layout, which differs between the two.
 fn pretty(object: &Value, kind: &str) -> anyhow::Result<String> {
     let spec = &object["Spec"];
-    let (id, name) = (text(&object["ID"]), text(&spec["Name"]));
-    let (created, updated) = (human::moment(&text(&object["CreatedAt"])), human::moment(&text(&object["UpdatedAt"])));
+    let id = text(&object["ID"]);
+    let name = text(&spec["Name"]);
+    let created = human::pretty_timestamp(&text(&object["CreatedAt"]));
+    let updated = human::pretty_timestamp(&text(&object["UpdatedAt"]));
     let lines: String = pairs(&spec["Labels"]).iter().map(|label| format!(" - {label}\n")).collect();
     let labels = if lines.is_empty() { lines } else { format!("Labels:\n{lines}") };
     if kind == "secrets" {

@@ -1,9 +1,9 @@
 //! The `service` subcommands.
 
+use super::conflict_retry::retry_on_conflict;
 use super::inspect::{SERVICE, inspect_kind};
-use super::sequence::in_sequence;
-use super::service_answer::{mode, read, warn};
 use super::service_progress::converge;
+use super::service_response::{mode, read, warn};
 use super::{for_each, service_scale, service_spec, service_update, task};
 use crate::cell::text;
 use crate::client::{Payload, filters, query, segment};
@@ -33,7 +33,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
         Service::Ps(mut flags) => {
             // Only `service ps -q` prints full IDs. `node ps` and `stack ps` truncate them.
             flags.list.no_trunc |= flags.list.quiet;
-            task::print_of(client, &flags.services, "service", &flags.list, !flags.no_resolve).await
+            task::print_tasks_of(client, &flags.services, "service", &flags.list, !flags.no_resolve).await
         }
         Service::Rebalance(flags) => super::orchestrate::rebalance(client, &flags).await,
         Service::Rm(names) => {
@@ -68,7 +68,7 @@ async fn create(client: &Client, flags: &Create) -> Outcome {
         pin(client, &mut spec).await?;
     }
     let headers = registry_auth(&spec, flags.with_registry_auth);
-    let answer = client.value_with(Method::POST, "/services/create", &headers, Payload::Json(spec)).await?;
+    let answer = client.request_json(Method::POST, "/services/create", &headers, Payload::Json(spec)).await?;
     warn(&answer);
     let id = text(&answer["ID"]);
     println!("{id}");
@@ -92,7 +92,7 @@ pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
     }
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone().into();
     let path = format!("/distribution/{}/json", image.split('/').map(segment).collect::<Vec<_>>().join("/"));
-    match client.value_with(Method::GET, &path, &super::registry::auth_header(&image), Payload::Empty).await {
+    match client.request_json(Method::GET, &path, &super::registry::auth_header(&image), Payload::Empty).await {
         Ok(answer) => {
             let digest = text(&answer["Descriptor"]["digest"]);
             spec["TaskTemplate"]["ContainerSpec"]["Image"] = format!("{image}@{digest}").into();
@@ -133,7 +133,7 @@ async fn wait(client: &Client, id: &str, convergence: &Convergence) -> Outcome {
 }
 
 async fn update(client: &Client, flags: &Update) -> Outcome {
-    let id = in_sequence(|| async {
+    let id = retry_on_conflict(|| async {
         let (id, version, mut spec) = read(client, &flags.service).await?;
         service_update::edit(client, &mut spec, flags).await?;
         if flags.image.is_some() && !flags.no_resolve_image {
@@ -144,7 +144,7 @@ async fn update(client: &Client, flags: &Update) -> Outcome {
         let options = query(&[("version", &version), ("rollback", rollback), ("resolveImage", resolve)]);
         let path = format!("/services/{id}/update{options}");
         let headers = registry_auth(&spec, flags.with_registry_auth);
-        warn(&client.value_with(Method::POST, &path, &headers, Payload::Json(spec)).await?);
+        warn(&client.request_json(Method::POST, &path, &headers, Payload::Json(spec)).await?);
         Ok(id)
     })
     .await?;
@@ -171,7 +171,7 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
 /// # Errors
 /// The format template is malformed.
 pub(crate) fn print(mut services: Vec<Value>, flags: &ListFlags) -> Outcome {
-    services.sort_by(|a, b| task::natural(&text(&a["Spec"]["Name"]), &text(&b["Spec"]["Name"])));
+    services.sort_by(|a, b| task::natural_cmp(&text(&a["Spec"]["Name"]), &text(&b["Spec"]["Name"])));
     let rows = services.iter().map(|service| row(service, flags.no_trunc)).collect();
     let columns = [
         ("ID", "ID"),
@@ -185,10 +185,12 @@ pub(crate) fn print(mut services: Vec<Value>, flags: &ListFlags) -> Outcome {
 }
 
 fn row(service: &Value, whole: bool) -> Value {
-    let (spec, status) = (&service["Spec"], &service["ServiceStatus"]);
+    let spec = &service["Spec"];
+    let status = &service["ServiceStatus"];
     let mode = mode(&spec["Mode"]);
     let count = |field: &str| status[field].as_u64().unwrap_or(0);
-    let (desired, completed) = (count("DesiredTasks"), count("CompletedTasks"));
+    let desired = count("DesiredTasks");
+    let completed = count("CompletedTasks");
     let mut replicas = format!("{}/{desired}", count("RunningTasks"));
     if let Some(schedule) = service["Skep"].get("Schedule") {
         replicas.push_str(&schedule["Next"].as_str().map(|next| format!(" (next at {next})")).unwrap_or_default());
@@ -202,7 +204,7 @@ fn row(service: &Value, whole: bool) -> Value {
     let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
     let image = image.split('@').next().unwrap_or_default();
     let id = text(&service["ID"]);
-    let mut published = super::service_own::shown_routes(spec);
+    let mut published = super::service_extensions::format_routes(spec);
     published.extend(Some(ports(&service["Endpoint"]["Ports"])).filter(|ports| !ports.is_empty()));
     json!({
         "ID": if whole { id } else { human::short_id(&id) },
@@ -221,7 +223,7 @@ fn ports(list: &Value) -> String {
     impl Run {
         /// Whether a port extends this range. The target port must either increase with the published port or stay
         /// constant.
-        fn leads_to(&self, protocol: &str, published: u64, target: u64) -> bool {
+        fn is_extended_by(&self, protocol: &str, published: u64, target: u64) -> bool {
             let moves_along = target == self.target.1 + 1 && target - self.target.0 == published - self.published.0;
             let stays = self.target == (target, target);
             self.protocol == protocol && published == self.published.1 + 1 && (moves_along || stays)
@@ -237,8 +239,9 @@ fn ports(list: &Value) -> String {
     let mut runs: Vec<Run> = Vec::new();
     for (protocol, published, target) in ports {
         match runs.last_mut() {
-            Some(run) if run.leads_to(&protocol, published, target) => {
-                (run.published.1, run.target.1) = (published, target);
+            Some(run) if run.is_extended_by(&protocol, published, target) => {
+                run.published.1 = published;
+                run.target.1 = target;
             }
             _ => runs.push(Run { protocol, published: (published, published), target: (target, target) }),
         }

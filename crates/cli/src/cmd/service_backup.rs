@@ -1,6 +1,6 @@
 //! `service backup`: runs a service's backup plan now.
 
-use super::service_answer::warn;
+use super::service_response::warn;
 use crate::cell::text;
 use crate::client::segment;
 use crate::flags::service::Backup;

@@ -10,15 +10,15 @@ use skep_model::task::SERVICE_ID_LABEL;
 use std::collections::BTreeMap;
 
 /// Length of a truncated task ID.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LENGTH: usize = 12;
 /// The stream number on which the daemon reports its own errors.
-const TROUBLE: u8 = 3;
+const ERROR_STREAM: u8 = 3;
 const TASK: &str = "com.docker.swarm.task.id";
 const NODE: &str = "com.docker.swarm.node.id";
 
 pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
     let one = |on: bool| if on { "1" } else { "" };
-    let since = super::system::point_in_time(&flags.since, Utc::now())?;
+    let since = super::system::parse_time_argument(&flags.since, Utc::now())?;
     let options = query(&[
         ("stdout", "1"),
         ("stderr", "1"),
@@ -41,10 +41,11 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
     if flags.raw || tty {
         return stream::copy_output(reader, !tty).await;
     }
-    let mut names = Names { client, flags, services: BTreeMap::new(), tasks: BTreeMap::new(), nodes: BTreeMap::new() };
+    let mut names =
+        NameResolver { client, flags, services: BTreeMap::new(), tasks: BTreeMap::new(), nodes: BTreeMap::new() };
     let mut frames = stream::Frames::new(reader);
     while let Some((number, line)) = frames.next().await? {
-        if number == TROUBLE {
+        if number == ERROR_STREAM {
             // The available logs were printed. This message explains why the rest is missing.
             output::emit(number, &[&line[..], b"\n"].concat())?;
             continue;
@@ -60,7 +61,7 @@ fn tty(task: &Value) -> bool {
 }
 
 /// Resolves IDs to names, caching each result.
-struct Names<'a> {
+struct NameResolver<'a> {
     client: &'a Client,
     flags: &'a Logs,
     services: BTreeMap<String, String>,
@@ -68,32 +69,32 @@ struct Names<'a> {
     nodes: BTreeMap<String, String>,
 }
 
-impl Names<'_> {
+impl NameResolver<'_> {
     /// Rewrites a log line from `[time ]details text` to `[time ]web.1.id@node    | text`.
     async fn line(&mut self, line: &[u8]) -> Outcome<Vec<u8>> {
         let mut rest = line;
         let mut out = Vec::with_capacity(line.len() + 64);
         if self.flags.timestamps {
-            let (time, after) = word(rest);
+            let (time, after) = split_first_word(rest);
             out.extend_from_slice(time);
             out.push(b' ');
             rest = after;
         }
-        let (details, written) = word(rest);
+        let (details, written) = split_first_word(rest);
         let details = String::from_utf8_lossy(details);
         let details = details_of(&details);
         let detail = |key: &str| details.get(key).map_or("", String::as_str);
         let prefix = self.prefix(detail(TASK), detail(NODE), detail(SERVICE_ID_LABEL)).await?;
         out.extend_from_slice(format!("{prefix}    | ").as_bytes());
         if self.flags.details {
-            out.extend_from_slice(format!("{} ", others(&details)).as_bytes());
+            out.extend_from_slice(format!("{} ", other_details(&details)).as_bytes());
         }
         out.extend_from_slice(written);
         Ok(out)
     }
 
     async fn prefix(&mut self, task: &str, node: &str, service: &str) -> Outcome<String> {
-        let id = if self.flags.no_trunc { task } else { task.get(..SHORT_ID).unwrap_or(task) };
+        let id = if self.flags.no_trunc { task } else { task.get(..SHORT_ID_LENGTH).unwrap_or(task) };
         let id = if self.flags.no_task_ids { String::new() } else { format!(".{id}") };
         let slot = self.slot(task).await?;
         let (service, node) = if self.flags.no_resolve {
@@ -109,19 +110,20 @@ impl Names<'_> {
             Some(slot) if slot > 0 => slot.to_string(),
             _ => text(&task["NodeID"]),
         };
-        ask(self.client, &mut self.tasks, "tasks", task, name).await
+        cached_name(self.client, &mut self.tasks, "tasks", task, name).await
     }
 
     async fn service(&mut self, service: &str) -> Outcome<String> {
-        ask(self.client, &mut self.services, "services", service, |service| text(&service["Spec"]["Name"])).await
+        cached_name(self.client, &mut self.services, "services", service, |service| text(&service["Spec"]["Name"]))
+            .await
     }
 
     async fn node(&mut self, node: &str) -> Outcome<String> {
-        ask(self.client, &mut self.nodes, "nodes", node, |node| text(&node["Description"]["Hostname"])).await
+        cached_name(self.client, &mut self.nodes, "nodes", node, |node| text(&node["Description"]["Hostname"])).await
     }
 }
 
-async fn ask(
+async fn cached_name(
     client: &Client,
     known: &mut BTreeMap<String, String>,
     kind: &str,
@@ -142,7 +144,7 @@ async fn ask(
 }
 
 /// Splits a line at its first space.
-fn word(line: &[u8]) -> (&[u8], &[u8]) {
+fn split_first_word(line: &[u8]) -> (&[u8], &[u8]) {
     match line.iter().position(|byte| *byte == b' ') {
         Some(space) => (&line[..space], &line[space + 1..]),
         None => (line, &[]),
@@ -154,9 +156,9 @@ fn details_of(text: &str) -> BTreeMap<&str, String> {
 }
 
 /// Formats a line's log details, except for the task, node and service IDs.
-fn others(details: &BTreeMap<&str, String>) -> String {
-    let others = details.iter().filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL].contains(key));
-    others.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+fn other_details(details: &BTreeMap<&str, String>) -> String {
+    let other_details = details.iter().filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL].contains(key));
+    other_details.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -165,10 +167,10 @@ mod tests {
 
     #[test]
     fn lines_are_taken_apart() {
-        assert_eq!(word(b"a=b,c=d two words\n"), (&b"a=b,c=d"[..], &b"two words\n"[..]));
-        assert_eq!(word(b"alone"), (&b"alone"[..], &b""[..]));
+        assert_eq!(split_first_word(b"a=b,c=d two words\n"), (&b"a=b,c=d"[..], &b"two words\n"[..]));
+        assert_eq!(split_first_word(b"alone"), (&b"alone"[..], &b""[..]));
         assert_eq!(details_of("a=b,c=d")["c"], "d");
         assert!(details_of("").is_empty());
-        assert_eq!(others(&details_of("b=2,com.docker.swarm.task.id=t,a=1")), "a=1,b=2");
+        assert_eq!(other_details(&details_of("b=2,com.docker.swarm.task.id=t,a=1")), "a=1,b=2");
     }
 }

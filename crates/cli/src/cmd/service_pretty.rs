@@ -1,7 +1,7 @@
 //! `service inspect --pretty`.
 
-use super::service_answer::mode;
-use super::task::capital;
+use super::service_response::mode;
+use super::task::capitalize;
 use crate::cell::text;
 use crate::client::segment;
 use crate::format::pairs;
@@ -27,7 +27,8 @@ pub(crate) async fn print(client: &Client, service: &Value) -> Outcome {
 
 /// Formats a service in Docker's `--pretty` layout.
 fn pretty(service: &Value, networks: &[String]) -> String {
-    let (spec, task) = (&service["Spec"], &service["Spec"]["TaskTemplate"]);
+    let spec = &service["Spec"];
+    let task = &service["Spec"]["TaskTemplate"];
     let mut out = format!("\nID:\t\t{}\nName:\t\t{}\n", text(&service["ID"]), text(&spec["Name"]));
     lines(&mut out, "Labels:\n", &pairs(&spec["Labels"]));
     let own = &service["Skep"];
@@ -39,7 +40,7 @@ fn pretty(service: &Value, networks: &[String]) -> String {
         out.extend(value.as_str().map(|value| format!("{title}\t{value}\n")));
     }
     lines(&mut out, "Troubles:\n", &pairs(&own["Troubles"]));
-    how_many(&mut out, &spec["Mode"]);
+    service_mode(&mut out, &spec["Mode"]);
     update_status(&mut out, &service["UpdateStatus"]);
     placement(&mut out, &task["Placement"]);
     update_config(&mut out, "Update", &spec["UpdateConfig"]);
@@ -82,8 +83,8 @@ fn line(out: &mut String, title: &str, words: &[String]) {
     }
 }
 
-fn how_many(out: &mut String, wanted: &Value) {
-    let _ = writeln!(out, "Service Mode:\t{}", capital(mode(wanted)));
+fn service_mode(out: &mut String, wanted: &Value) {
+    let _ = writeln!(out, "Service Mode:\t{}", capitalize(mode(wanted)));
     if let Some(replicas) = wanted["Replicated"]["Replicas"].as_u64() {
         let _ = writeln!(out, " Replicas:\t{replicas}");
     }
@@ -145,7 +146,8 @@ fn container(out: &mut String, spec: &Value) {
     line(out, " Dir:\t\t", one("Dir").as_slice());
     let _ = writeln!(out, " Init:\t\t{}", spec["Init"] == true);
     line(out, " User: ", one("User").as_slice());
-    let (added, dropped) = (texts(&spec["CapabilityAdd"]), texts(&spec["CapabilityDrop"]));
+    let added = texts(&spec["CapabilityAdd"]);
+    let dropped = texts(&spec["CapabilityDrop"]);
     if !(added.is_empty() && dropped.is_empty()) {
         out.push_str("Capabilities:\n");
     }
@@ -161,7 +163,9 @@ fn container(out: &mut String, spec: &Value) {
 /// Prints a service's mounts, configs and secrets.
 fn files(out: &mut String, spec: &Value) {
     let mount = |mount: &Value| {
-        let (target, source, kind) = (text(&mount["Target"]), text(&mount["Source"]), text(&mount["Type"]));
+        let target = text(&mount["Target"]);
+        let source = text(&mount["Source"]);
+        let kind = text(&mount["Type"]);
         let read_only = mount["ReadOnly"] == true;
         format!("Target:\t{target}\n  Source:\t{source}\n  ReadOnly:\t{read_only}\n  Type:\t\t{kind}")
     };
@@ -198,8 +202,10 @@ fn resources(out: &mut String, resources: &Value) {
 
 fn ports(out: &mut String, ports: &Value) {
     let port = |port: &Value| {
-        let (protocol, mode) = (text(&port["Protocol"]), text(&port["PublishMode"]));
-        let (published, target) = (&port["PublishedPort"], &port["TargetPort"]);
+        let protocol = text(&port["Protocol"]);
+        let mode = text(&port["PublishMode"]);
+        let published = &port["PublishedPort"];
+        let target = &port["TargetPort"];
         format!("PublishedPort = {published}\n  Protocol = {protocol}\n  TargetPort = {target}\n  PublishMode = {mode}")
     };
     lines(out, "Ports:\n", &list(ports).map(port).collect::<Vec<_>>());

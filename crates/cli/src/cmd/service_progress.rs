@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of task bars. Larger services only show the overall progress.
 const BARS_MAX: usize = 20;
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MONITOR_DEFAULT: Duration = Duration::from_secs(5);
 /// The task filter for tasks that match their service's current spec.
 pub(crate) const UP_TO_DATE: &str = "_up-to-date=true";
 
 /// A service's progress at one poll.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Look {
+pub(crate) struct ServiceProgress {
     /// The desired number of slots: replicas, job completions, or nodes that have a task.
     pub(crate) wanted: usize,
     pub(crate) running: usize,
@@ -53,33 +53,33 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
     let mut told = String::new();
     let mut last_wait = None;
     loop {
-        let (service, look) = read(client, id).await?;
+        let (service, progress) = read(client, id).await?;
         if let Some(schedule) = service["Skep"].get("Schedule") {
             if let Some(next) = schedule["Next"].as_str().filter(|_| !quiet) {
                 println!("next run at {next}");
             }
             return Ok(());
         }
-        if let Some(message) = &look.ended {
+        if let Some(message) = &progress.ended {
             return Err(anyhow!("service {}: {message}", text(&service["Spec"]["Name"])).into());
         }
-        let line = look.line();
+        let line = progress.line();
         // Print the reason explicitly, since there are no bars to show it without a terminal.
-        let wait = look.wait.clone().filter(|_| !quiet && last_wait != look.wait);
+        let wait = progress.wait.clone().filter(|_| !quiet && last_wait != progress.wait);
         match (&display, wait) {
             (Some(display), Some(wait)) => display.verify(&wait),
             (None, Some(wait)) => eprintln!("{wait}"),
             (_, None) => {}
         }
-        last_wait.clone_from(&look.wait);
+        last_wait.clone_from(&progress.wait);
         match &display {
-            Some(display) => display.show(&line, &look),
+            Some(display) => display.show(&line, &progress),
             None if !quiet && line != told => println!("{line}"),
             None => {}
         }
         told = line;
         // A completed job needs no monitoring period.
-        if look.is_job && look.wanted > 0 && look.reached() {
+        if progress.is_job && progress.wanted > 0 && progress.reached() {
             match &display {
                 Some(display) => display.verify("job complete"),
                 None if !quiet => println!("job complete"),
@@ -87,10 +87,10 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
             }
             return Ok(());
         }
-        if look.reached() {
+        if progress.reached() {
             let since = *stable_since.get_or_insert_with(Instant::now);
             let monitor = monitor(&service);
-            if since.elapsed() >= monitor && !look.updating {
+            if since.elapsed() >= monitor && !progress.updating {
                 if let Some(display) = &display {
                     display.verify("verify: Service converged");
                 } else if !quiet {
@@ -105,7 +105,7 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
         } else {
             stable_since = None;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -113,12 +113,12 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(crate) async fn read(client: &Client, name: &str) -> Outcome<(Value, Look)> {
+pub(crate) async fn read(client: &Client, name: &str) -> Outcome<(Value, ServiceProgress)> {
     let service = client.get(&format!("/services/{}", segment(name))).await?;
     let given = [format!("service={}", text(&service["ID"])), UP_TO_DATE.to_owned()];
     let tasks = client.get(&format!("/tasks{}", query(&[("filters", &filters(&given)?)]))).await?;
-    let look = look(&service, tasks.as_array().into_iter().flatten());
-    Ok((service, look))
+    let progress = progress(&service, tasks.as_array().into_iter().flatten());
+    Ok((service, progress))
 }
 
 /// Returns how long tasks must stay up before the service counts as converged.
@@ -127,7 +127,7 @@ pub(crate) fn monitor(service: &Value) -> Duration {
     given.map_or(MONITOR_DEFAULT, Duration::from_nanos)
 }
 
-impl Look {
+impl ServiceProgress {
     pub(crate) fn done(&self) -> usize {
         if self.is_job { self.over } else { self.running + self.over }
     }
@@ -149,7 +149,7 @@ impl Look {
 }
 
 /// Computes a service's progress. `tasks` must be its up-to-date tasks (see `UP_TO_DATE`).
-pub(crate) fn look<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> Look {
+pub(crate) fn progress<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> ServiceProgress {
     let mode = &service["Spec"]["Mode"];
     let per_node = mode["Global"].is_object() || mode["GlobalJob"].is_object();
     let run = |of: &Value| of["JobIteration"]["Index"].as_u64().unwrap_or(0);
@@ -188,7 +188,7 @@ pub(crate) fn look<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) 
         let error = text(&task["Status"]["Err"]);
         (position(state(task)), if error.is_empty() { state(task).to_owned() } else { error })
     };
-    Look {
+    ServiceProgress {
         wanted: number.map_or(slots.len(), |number| usize::try_from(number).unwrap_or(usize::MAX)),
         running: count(&|task| state(task) == "running" && task["DesiredState"] == "running"),
         over: count(&is_over),
@@ -269,7 +269,7 @@ struct Display {
 }
 
 /// Sets a bar's message only if it changed, to avoid a redraw.
-fn say(bar: &ProgressBar, text: &str) {
+fn set_message_if_changed(bar: &ProgressBar, text: &str) {
     if bar.message() != text {
         bar.set_message(text.to_owned());
     }
@@ -288,35 +288,35 @@ impl Display {
         Self { bars, overall, verify, slots: Default::default() }
     }
 
-    fn show(&self, line: &str, look: &Look) {
-        say(&self.overall, line);
+    fn show(&self, line: &str, progress: &ServiceProgress) {
+        set_message_if_changed(&self.overall, line);
         let mut slots = self.slots.borrow_mut();
-        let is_shown = |slot: &String| look.wanted <= BARS_MAX && look.slots.contains_key(slot);
+        let is_shown = |slot: &String| progress.wanted <= BARS_MAX && progress.slots.contains_key(slot);
         slots.extract_if(.., |slot, _| !is_shown(slot)).for_each(|(_, bar)| self.bars.remove(&bar));
-        if look.wanted > BARS_MAX {
+        if progress.wanted > BARS_MAX {
             return;
         }
-        for (number, (slot, (position, state))) in look.slots.iter().enumerate() {
+        for (number, (slot, (position, state))) in progress.slots.iter().enumerate() {
             let bar = slots.entry(slot.clone()).or_insert_with(|| {
-                let steps = if look.is_job { 10 } else { 9 };
+                let steps = if progress.is_job { 10 } else { 9 };
                 let bar = self.bars.insert_before(&self.verify, ProgressBar::new(steps));
                 let style = ProgressStyle::with_template("{prefix}: {msg:9} [{bar:50}]");
                 bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "));
                 bar
             });
-            let prefix = format!("{}/{}", number + 1, look.wanted);
+            let prefix = format!("{}/{}", number + 1, progress.wanted);
             if bar.prefix() != prefix {
                 bar.set_prefix(prefix);
             }
             if bar.position() != *position {
                 bar.set_position(*position);
             }
-            say(bar, state);
+            set_message_if_changed(bar, state);
         }
     }
 
     fn verify(&self, line: &str) {
-        say(&self.verify, line);
+        set_message_if_changed(&self.verify, line);
     }
 }
 
@@ -335,8 +335,8 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn check(service: &Value, tasks: Value) -> Look {
-        look(service, tasks.as_array().unwrap().iter())
+    fn check(service: &Value, tasks: Value) -> ServiceProgress {
+        progress(service, tasks.as_array().unwrap().iter())
     }
 
     fn replicated(replicas: u64, policy: Value) -> Value {
@@ -350,10 +350,10 @@ mod tests {
             {"Slot": 2, "DesiredState": "running", "Status": {"State": "pending", "Err": "no suitable node"}},
             {"Slot": 1, "DesiredState": "shutdown", "Status": {"State": "failed"}},
         ]);
-        let look = check(&replicated(2, Value::Null), tasks);
-        assert_eq!((look.wanted, look.running, look.reached()), (2, 1, false));
-        assert_eq!(look.slots["000000002"], (3, "no suitable node".into()));
-        assert_eq!((look.error.as_deref(), look.ended), (Some("no suitable node"), None));
+        let progress = check(&replicated(2, Value::Null), tasks);
+        assert_eq!((progress.wanted, progress.running, progress.reached()), (2, 1, false));
+        assert_eq!(progress.slots["000000002"], (3, "no suitable node".into()));
+        assert_eq!((progress.error.as_deref(), progress.ended), (Some("no suitable node"), None));
     }
 
     #[test]
@@ -366,9 +366,9 @@ mod tests {
             {"JobIteration": {"Index": 1}, "Slot": 1, "DesiredState": "shutdown", "Status": {"State": "failed"}},
             {"JobIteration": {"Index": 1}, "Slot": 1, "DesiredState": "complete", "Status": {"State": "running"}},
         ]);
-        let look = check(&service, tasks);
-        assert_eq!((look.wanted, look.over, look.is_job, look.reached()), (3, 1, true, false));
-        assert_eq!(look.line(), "job progress: 1 out of 3 complete, 1 active");
+        let progress = check(&service, tasks);
+        assert_eq!((progress.wanted, progress.over, progress.is_job, progress.reached()), (3, 1, true, false));
+        assert_eq!(progress.line(), "job progress: 1 out of 3 complete, 1 active");
     }
 
     #[test]
@@ -408,8 +408,8 @@ mod tests {
         service["UpdateStatus"] = json!({"State": "updating"});
         assert!(check(&service, both).partial, "the update may still get to other nodes");
         let job = json!({"Spec": {"Mode": {"GlobalJob": {}}}, "JobStatus": {"JobIteration": {}}});
-        let look = check(&job, json!([task("a", "complete"), task("b", "running")]));
-        assert_eq!((look.wanted, look.done()), (2, 1));
+        let progress = check(&job, json!([task("a", "complete"), task("b", "running")]));
+        assert_eq!((progress.wanted, progress.done()), (2, 1));
     }
 
     #[test]
@@ -417,8 +417,8 @@ mod tests {
         let running = |slot: u64| json!({"Slot": slot, "DesiredState": "running", "Status": {"State": "running"}});
         let display = Display::new();
         for (replicas, expect) in [(3, 3), (2, 2), (BARS_MAX as u64 + 1, 0)] {
-            let look = check(&replicated(replicas, json!({})), (1..=replicas).map(running).collect());
-            display.show("", &look);
+            let progress = check(&replicated(replicas, json!({})), (1..=replicas).map(running).collect());
+            display.show("", &progress);
             assert_eq!(display.slots.borrow().len(), expect, "{replicas} replicas");
         }
     }

@@ -13,11 +13,11 @@ use skep_model::Timestamp;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The stream in which the daemon reports its own errors.
 const ERROR_STREAM: u8 = 3;
 /// The start of the daemon's message about missing logs.
-const INCOMPLETE: &[u8] = b"warning: incomplete log stream";
+const INCOMPLETE_LOGS_PREFIX: &[u8] = b"warning: incomplete log stream";
 /// Longer lines of TTY output are printed in chunks.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
@@ -31,7 +31,8 @@ fn runs(service: &Value) -> &[Value] {
 
 /// Runs a job now, and exits with its exit code.
 pub(super) async fn run(client: &Client, flags: &Rollback) -> Outcome {
-    let (name, before) = (&flags.service, read(client, &flags.service).await?);
+    let name = &flags.service;
+    let before = read(client, &flags.service).await?;
     client.post(&format!("/services/{}/run", segment(name)), Value::Null).await?;
     println!("{name}");
     if flags.convergence.detach {
@@ -51,7 +52,7 @@ pub(super) async fn run(client: &Client, flags: &Rollback) -> Outcome {
             let code = run["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok()).filter(|code| *code != 0);
             return if run["Result"] == "complete" { Ok(()) } else { Err(Failure::Code(code.unwrap_or(1))) };
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -156,7 +157,8 @@ async fn print_output(client: &Client, task: &Value) -> Outcome<Option<String>> 
 fn split_error_frame(line: &[u8]) -> (&[u8], Option<&[u8]>) {
     let is_frame = |at: &usize| {
         let rest = &line[*at..];
-        rest.starts_with(&[ERROR_STREAM, 0, 0, 0]) && rest.get(8..).is_some_and(|text| text.starts_with(INCOMPLETE))
+        rest.starts_with(&[ERROR_STREAM, 0, 0, 0])
+            && rest.get(8..).is_some_and(|text| text.starts_with(INCOMPLETE_LOGS_PREFIX))
     };
     match (0..line.len()).find(is_frame) {
         Some(at) => (&line[..at], Some(&line[at + 8..])),

@@ -1,9 +1,9 @@
 //! `service scale`, `stop`, `start` and `restart`: change the number of tasks or replace them.
 
+use super::conflict_retry::retry_on_conflict;
 use super::for_each;
-use super::sequence::in_sequence;
-use super::service_answer::{read, warn};
 use super::service_progress::converge;
+use super::service_response::{read, warn};
 use super::service_update::{replace_tasks, set_count};
 use crate::client::query;
 use crate::flags::service::{Scale, Services};
@@ -43,7 +43,7 @@ pub(crate) async fn restart(client: &Client, flags: &Services) -> Outcome {
 
 pub(crate) async fn stop(client: &Client, flags: &Services) -> Outcome {
     change_each(client, &flags.services, &flags.convergence, |name, spec| {
-        stopped(name, spec)?;
+        apply_stop(name, spec)?;
         Ok(name.to_owned())
     })
     .await
@@ -51,7 +51,7 @@ pub(crate) async fn stop(client: &Client, flags: &Services) -> Outcome {
 
 pub(crate) async fn start(client: &Client, flags: &Services) -> Outcome {
     change_each(client, &flags.services, &flags.convergence, |name, spec| {
-        started(name, spec)?;
+        apply_start(name, spec)?;
         Ok(name.to_owned())
     })
     .await
@@ -67,9 +67,10 @@ async fn change_each(
     edit: impl Fn(&str, &mut Value) -> Result<String>,
 ) -> Outcome {
     let changed = RefCell::new(Vec::new());
-    let (list, edit) = (&changed, &edit);
+    let list = &changed;
+    let edit = &edit;
     let all_changed = for_each(given, |text| async move {
-        let (id, line) = in_sequence(|| async move {
+        let (id, line) = retry_on_conflict(|| async move {
             let (id, version, mut spec) = read(client, text.split('=').next().unwrap_or(text)).await?;
             let line = edit(text, &mut spec)?;
             warn(&client.post(&format!("/services/{id}/update{}", query(&[("version", &version)])), spec).await?);
@@ -100,7 +101,7 @@ fn replicas(name: &str, spec: &Value) -> Result<u64> {
 
 /// Scales a spec to zero and stores the previous replica count in a label. An already stopped service is left
 /// unchanged.
-fn stopped(name: &str, spec: &mut Value) -> Result<()> {
+fn apply_stop(name: &str, spec: &mut Value) -> Result<()> {
     let count = replicas(name, spec)?;
     if count > 0 {
         if !spec["Labels"].is_object() {
@@ -113,7 +114,7 @@ fn stopped(name: &str, spec: &mut Value) -> Result<()> {
 }
 
 /// Restores the replica count stored by `stop`, unless the service has been scaled up since.
-fn started(name: &str, spec: &mut Value) -> Result<()> {
+fn apply_start(name: &str, spec: &mut Value) -> Result<()> {
     let count = replicas(name, spec)?;
     let remembered = spec["Labels"].as_object_mut().and_then(|labels| labels.remove(STOPPED_REPLICAS));
     if count > 0 {
@@ -158,14 +159,14 @@ mod tests {
     fn a_stopped_service_starts_with_the_replicas_it_had() {
         let before = json!({"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 3}}});
         let mut spec = before.clone();
-        stopped("web", &mut spec).unwrap();
+        apply_stop("web", &mut spec).unwrap();
         let expect = json!({"Labels": {"a": "b", STOPPED_REPLICAS: "3"}, "Mode": {"Replicated": {"Replicas": 0}}});
         assert_eq!(spec, expect);
-        stopped("web", &mut spec).unwrap();
+        apply_stop("web", &mut spec).unwrap();
         assert_eq!(spec, expect, "stopping twice forgets nothing");
-        started("web", &mut spec).unwrap();
+        apply_start("web", &mut spec).unwrap();
         assert_eq!(spec, before);
-        started("web", &mut spec).unwrap();
+        apply_start("web", &mut spec).unwrap();
         assert_eq!(spec, before, "what runs is left alone");
     }
 
@@ -173,8 +174,8 @@ mod tests {
     fn what_cannot_be_stopped_or_started_says_what_to_do() {
         let error = |result: Result<()>| result.unwrap_err().to_string();
         let mut global = json!({"Mode": {"Global": {}}});
-        assert!(error(stopped("agent", &mut global)).contains("--constraint-add"));
+        assert!(error(apply_stop("agent", &mut global)).contains("--constraint-add"));
         let mut empty = json!({"Labels": null, "Mode": {"Replicated": {"Replicas": 0}}});
-        assert!(error(started("web", &mut empty)).contains("skep service scale web=N"));
+        assert!(error(apply_start("web", &mut empty)).contains("skep service scale web=N"));
     }
 }

@@ -45,7 +45,7 @@ pub(crate) fn spec(flags: &Create) -> Result<Value> {
         spec["TaskTemplate"]["Resources"]["Reservations"]["GenericResources"] = reserved.into();
     }
     apply(&mut spec, &flags.common)?;
-    super::service_own::change_routes(&mut spec, &flags.publish, &[])?;
+    super::service_extensions::change_routes(&mut spec, &flags.publish, &[])?;
     // A schedule implies job mode.
     if let (true, Some(replicas)) =
         (spec["Labels"]["skep.schedule"].is_string(), spec["Mode"]["Replicated"].get("Replicas"))
@@ -143,7 +143,7 @@ pub(crate) fn network(text: &str) -> Result<Value> {
 
 pub(crate) fn ports(given: &[String]) -> Result<Vec<Value>> {
     let mut all = Vec::new();
-    for text in given.iter().filter(|text| !super::service_own::is_route(text)) {
+    for text in given.iter().filter(|text| !super::service_extensions::is_route(text)) {
         all.extend(parse::service_publish(text)?);
     }
     Ok(all)
@@ -151,7 +151,7 @@ pub(crate) fn ports(given: &[String]) -> Result<Vec<Value>> {
 
 /// Applies the flags that `create` and `update` share.
 pub(crate) fn apply(spec: &mut Value, flags: &Common) -> Result<()> {
-    super::service_own::apply(spec, &flags.own);
+    super::service_extensions::apply(spec, &flags.own);
     if let Some(mode) = &flags.endpoint_mode {
         spec["EndpointSpec"]["Mode"] = mode.clone().into();
     }
@@ -272,7 +272,10 @@ fn container(container: &mut Value, flags: &Common) -> Result<()> {
 
 /// Splits text into words like a shell, honouring quotes but without expansion.
 pub(crate) fn split_words(text: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote, mut inside) = (Vec::new(), String::new(), None, false);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
+    let mut inside = false;
     for c in text.chars() {
         match (quote, c) {
             (Some(q), _) if q == c => quote = None,
@@ -298,8 +301,11 @@ pub(crate) fn split_words(text: &str) -> Vec<String> {
 /// Parses a secret or config reference (`name`, or `source=x,target=y,uid=..,gid=..,mode=..`) and looks up the object's
 /// ID.
 pub(crate) async fn file_reference(client: &Client, given: &str, kind: &str) -> Outcome<Value> {
-    let (mut source, mut target, mut uid, mut gid, mut mode) =
-        (given.to_owned(), String::new(), "0".to_owned(), "0".to_owned(), 0o444);
+    let mut source = given.to_owned();
+    let mut target = String::new();
+    let mut uid = "0".to_owned();
+    let mut gid = "0".to_owned();
+    let mut mode = 0o444;
     if given.contains('=') {
         for (key, value) in parse::fields(given)? {
             match key.as_str() {

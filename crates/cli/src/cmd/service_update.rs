@@ -27,7 +27,7 @@ pub(crate) async fn edit(client: &Client, spec: &mut Value, flags: &Update) -> O
         spec["Mode"]["ReplicatedJob"]["MaxConcurrent"] = limit.into();
     }
     change_map(&mut spec["Labels"], &flags.label_add, &flags.label_rm);
-    super::service_own::change_routes(spec, &flags.publish_add, &flags.publish_rm)?;
+    super::service_extensions::change_routes(spec, &flags.publish_add, &flags.publish_rm)?;
     if flags.force {
         replace_tasks(spec);
     }
@@ -40,7 +40,7 @@ pub(crate) async fn edit(client: &Client, spec: &mut Value, flags: &Update) -> O
     }
     container(&mut task["ContainerSpec"], flags)?;
     flags.constraint_add.iter().try_for_each(|text| parse::constraint(text))?;
-    change_texts(&mut task["Placement"]["Constraints"], &flags.constraint_add, &flags.constraint_rm);
+    change_string_list(&mut task["Placement"]["Constraints"], &flags.constraint_add, &flags.constraint_rm);
     let preference = |entry: &Value| format!("spread={}", text(&entry["Spread"]["SpreadDescriptor"]));
     change_list(
         &mut task["Placement"]["Preferences"],
@@ -91,14 +91,14 @@ fn container(spec: &mut Value, flags: &Update) -> anyhow::Result<()> {
     change_list(&mut spec["Mounts"], mounts, &flags.mount_rm, |mount| text(&mount["Target"]));
     let ulimits = flags.ulimit_add.iter().map(|u| parse::ulimit(u)).collect::<anyhow::Result<_>>()?;
     change_list(&mut spec["Ulimits"], ulimits, &flags.ulimit_rm, |limit| text(&limit["Name"]));
-    change_texts(&mut spec["Groups"], &flags.group_add, &flags.group_rm);
+    change_string_list(&mut spec["Groups"], &flags.group_add, &flags.group_rm);
     for (field, add, remove) in [
         ("Nameservers", &flags.dns_add, &flags.dns_rm),
         ("Options", &flags.dns_option_add, &flags.dns_option_rm),
         ("Search", &flags.dns_search_add, &flags.dns_search_rm),
     ] {
         if !(add.is_empty() && remove.is_empty()) {
-            change_texts(&mut spec["DNSConfig"][field], add, remove);
+            change_string_list(&mut spec["DNSConfig"][field], add, remove);
         }
     }
     capabilities(spec, flags);
@@ -112,7 +112,8 @@ fn capabilities(spec: &mut Value, flags: &Update) {
         if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
     };
     let names = |given: &[String]| given.iter().map(|text| name(text)).collect::<Vec<_>>();
-    let (add, mut drop) = (names(&flags.cap_add), names(&flags.cap_drop));
+    let add = names(&flags.cap_add);
+    let mut drop = names(&flags.cap_drop);
     drop.retain(|dropped| !add.contains(dropped));
     for (field, add, remove) in [("CapabilityAdd", &add, &drop), ("CapabilityDrop", &drop, &add)] {
         let add = add.iter().cloned().map(Value::from).collect();
@@ -128,7 +129,7 @@ fn hosts(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
     };
     let removed: Vec<String> = list.as_array().into_iter().flatten().map(text).filter(is_removed).collect();
     let added = flags.host_add.iter().map(|given| host(given)).collect::<anyhow::Result<Vec<_>>>()?;
-    change_texts(list, &added, &removed);
+    change_string_list(list, &added, &removed);
     Ok(())
 }
 
@@ -150,7 +151,7 @@ pub(crate) fn set_count(spec: &mut Value, count: u64) -> Option<()> {
 }
 
 /// Adds and removes entries in a JSON list of strings.
-fn change_texts(list: &mut Value, add: &[String], remove: &[String]) {
+fn change_string_list(list: &mut Value, add: &[String], remove: &[String]) {
     change_list(list, add.iter().cloned().map(Value::from).collect(), remove, text);
 }
 

@@ -23,7 +23,7 @@ const FILE_MODE: u32 = 0o600;
 const STANDARD: &str = "-";
 
 pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
-    let is_output = is_standard(&flags.file);
+    let is_output = is_stdio(&flags.file);
     if is_output && terminal::output_is_terminal() {
         return Err(anyhow!("a backup is no text: name a file, or lead standard output into one").into());
     }
@@ -32,7 +32,7 @@ pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
     let passphrase = match &flags.passphrase_file {
         Some(path) => Some(read_passphrase(path)?),
         None if is_locked => None,
-        None => Some(prompted("Enter a passphrase for the backup: ", "the backup").await?),
+        None => Some(prompt_passphrase("Enter a passphrase for the backup: ", "the backup").await?),
     };
     let headers: Vec<(&str, String)> = passphrase.iter().map(|text| (SECRET_HEADER, BASE64.encode(text))).collect();
     let answer = client.send(Method::POST, "/swarm/backup", &headers, Payload::Empty).await?;
@@ -55,20 +55,20 @@ pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
 pub(crate) async fn restore(client: &Client, flags: &Restore) -> Outcome {
     let mut secrets = match &flags.passphrase_file {
         Some(path) => read_old_passphrases(path)?,
-        None => vec![prompted("Enter the backup's passphrase or unlock key: ", "the backup").await?],
+        None => vec![prompt_passphrase("Enter the backup's passphrase or unlock key: ", "the backup").await?],
     };
     let last = secrets.pop().context("a passphrase is needed")?;
     let backup = read_file(&flags.file).with_context(|| flags.file.display().to_string())?;
     for secret in secrets {
         if let Ok(id) = restore_with(client, flags, &backup, &secret).await {
-            return restored(&id);
+            return print_restored(&id);
         }
     }
     let id = restore_with(client, flags, &backup, &last).await?;
-    restored(&id)
+    print_restored(&id)
 }
 
-fn restored(id: &str) -> Outcome {
+fn print_restored(id: &str) -> Outcome {
     println!("Swarm restored: current node ({id}) is its only manager.");
     println!("Other managers of before are not members any more: let them leave, and join again.");
     Ok(())
@@ -96,18 +96,18 @@ async fn restore_with(client: &Client, flags: &Restore, backup: &Bytes, secret: 
 ///
 /// # Errors
 /// No passphrase is entered. The message suggests `--passphrase-file`.
-async fn prompted(prompt: &'static str, what: &str) -> anyhow::Result<String> {
+async fn prompt_passphrase(prompt: &'static str, what: &str) -> anyhow::Result<String> {
     let answer = tokio::task::spawn_blocking(move || ask(prompt)).await?;
     answer.map_err(|error| anyhow!("{error}: {what} needs a passphrase, which --passphrase-file FILE reads"))
 }
 
-fn is_standard(path: &Path) -> bool {
+fn is_stdio(path: &Path) -> bool {
     path.as_os_str() == STANDARD
 }
 
 fn read_file(path: &Path) -> std::io::Result<Bytes> {
     let mut bytes = Vec::new();
-    if is_standard(path) {
+    if is_stdio(path) {
         std::io::stdin().lock().read_to_end(&mut bytes)?;
     } else {
         std::fs::File::open(path)?.read_to_end(&mut bytes)?;

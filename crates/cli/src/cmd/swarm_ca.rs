@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use std::path::Path;
 use std::time::Duration;
 
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CERT_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
@@ -24,7 +24,8 @@ pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
     if let Some(expiry) = &flags.cert_expiry {
         spec["CAConfig"]["NodeCertExpiry"] = parse::duration_ns(expiry)?.into();
     }
-    let (cert, key) = (read(flags.ca_cert.as_deref())?, read(flags.ca_key.as_deref())?);
+    let cert = read(flags.ca_cert.as_deref())?;
+    let key = read(flags.ca_key.as_deref())?;
     if !flags.external_ca.is_empty() {
         let mut externals = external_cas(&flags.external_ca)?;
         externals.iter_mut().for_each(|external| external["CACert"] = cert.clone().into());
@@ -79,7 +80,9 @@ pub(crate) fn external_cas(texts: &[String]) -> anyhow::Result<Vec<Value>> {
 }
 
 fn external_ca(text: &str) -> anyhow::Result<Value> {
-    let (mut protocol, mut url, mut cert) = (String::new(), String::new(), String::new());
+    let mut protocol = String::new();
+    let mut url = String::new();
+    let mut cert = String::new();
     let mut options = Map::new();
     for field in text.split(',') {
         let (key, value) =
@@ -122,7 +125,7 @@ fn print_root(swarm: &Value) -> Outcome {
 
 /// The progress of a root CA rotation across the nodes.
 #[derive(Debug, PartialEq, Eq)]
-struct Look {
+struct RotationProgress {
     digest: String,
     certs: u64,
     roots: u64,
@@ -135,18 +138,18 @@ async fn watch(client: &Client, quiet: bool) -> Outcome {
     let mut display = (!quiet).then(Display::new);
     loop {
         let swarm = client.get("/swarm").await?;
-        let look = look(&swarm, &client.get("/nodes").await?);
+        let progress = progress(&swarm, &client.get("/nodes").await?);
         if let Some(display) = &mut display {
-            display.show(&look);
+            display.show(&progress);
         }
-        if look.done {
+        if progress.done {
             return Ok(());
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn look(swarm: &Value, nodes: &Value) -> Look {
+fn progress(swarm: &Value, nodes: &Value) -> RotationProgress {
     let wanted = &swarm["TLSInfo"];
     let root = text(&wanted["TrustRoot"]);
     let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
@@ -161,7 +164,7 @@ fn look(swarm: &Value, nodes: &Value) -> Look {
     // No trust root counts as rotated while certificates are still being reissued.
     let roots = if in_progress { 0 } else { trusting };
     let digest = format!("sha256:{}", hex::encode(Sha256::digest(root.as_bytes())));
-    Look { digest, certs, roots, total, done: !in_progress && trusting == total }
+    RotationProgress { digest, certs, roots, total, done: !in_progress && trusting == total }
 }
 
 /// Shows rotation progress: two bars on a terminal, otherwise a message for each change.
@@ -189,11 +192,11 @@ impl Display {
         Self { bars, told: String::new() }
     }
 
-    fn show(&mut self, look: &Look) {
+    fn show(&mut self, progress: &RotationProgress) {
         let Some([digest, certs, roots]) = &self.bars else {
             let line = format!(
                 "desired root digest: {}\n  rotated TLS certificates:  {}/{} nodes\n  rotated CA certificates:   {}/{} nodes",
-                look.digest, look.certs, look.total, look.roots, look.total
+                progress.digest, progress.certs, progress.total, progress.roots, progress.total
             );
             if line != self.told {
                 println!("{line}");
@@ -201,9 +204,9 @@ impl Display {
             }
             return;
         };
-        digest.set_message(look.digest.clone());
-        for (bar, position) in [(certs, look.certs), (roots, look.roots)] {
-            bar.set_length(look.total);
+        digest.set_message(progress.digest.clone());
+        for (bar, position) in [(certs, progress.certs), (roots, progress.roots)] {
+            bar.set_length(progress.total);
             bar.set_position(position);
         }
     }
@@ -233,8 +236,8 @@ mod tests {
             json!({"Description": {"TLSInfo": info}})
         };
         let check = |swarm: &Value, nodes: &[Value], expect: (u64, u64, bool)| {
-            let look = look(swarm, &json!(nodes));
-            assert_eq!((look.certs, look.roots, look.done), expect, "{nodes:?}");
+            let progress = progress(swarm, &json!(nodes));
+            assert_eq!((progress.certs, progress.roots, progress.done), expect, "{nodes:?}");
         };
         check(&swarm(true), &[node("new", "old"), node("new", "k")], (1, 0, false));
         check(&swarm(true), &[node("new", "k"), node("new", "k")], (2, 0, false));

@@ -68,7 +68,7 @@ pub(crate) fn print_key(key: &str) {
 /// # Errors
 /// The input is empty.
 pub(crate) fn ask(prompt: &str) -> anyhow::Result<String> {
-    let hidden = terminal::Hidden::enter();
+    let hidden = terminal::NoEcho::enter();
     if hidden.is_some() {
         eprint!("{prompt}");
         std::io::stderr().flush()?;

@@ -175,7 +175,7 @@ fn swarm_section(swarm: &Value) {
 ///
 /// # Errors
 /// The argument is neither a duration nor a time.
-pub(crate) fn point_in_time(given: &str, now: DateTime<Utc>) -> anyhow::Result<String> {
+pub(crate) fn parse_time_argument(given: &str, now: DateTime<Utc>) -> anyhow::Result<String> {
     if given.is_empty() || given.parse::<f64>().is_ok() {
         return Ok(given.to_owned());
     }
@@ -191,8 +191,8 @@ pub(crate) fn point_in_time(given: &str, now: DateTime<Utc>) -> anyhow::Result<S
 pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
     let now = Utc::now();
     let options = query(&[
-        ("since", &point_in_time(&flags.since, now)?),
-        ("until", &point_in_time(&flags.until, now)?),
+        ("since", &parse_time_argument(&flags.since, now)?),
+        ("until", &parse_time_argument(&flags.until, now)?),
         ("filters", &filters(&flags.filter)?),
     ]);
     let format = match flags.format.as_str() {
@@ -330,7 +330,8 @@ async fn prune_at(client: &Client, place: &str, kinds: &[(&str, String)]) -> Out
 async fn prune_nodes(client: &Client, kinds: &[(&str, String)]) -> Outcome<(f64, bool)> {
     let mut nodes = client.get("/nodes").await?.as_array().cloned().unwrap_or_default();
     nodes.sort_by_key(|node| text(&node["Description"]["Hostname"]));
-    let (mut reclaimed, mut is_whole) = (0.0, true);
+    let mut reclaimed = 0.0;
+    let mut is_whole = true;
     for node in nodes {
         println!("Node {}:", text(&node["Description"]["Hostname"]));
         match prune_at(client, &format!("/skep/nodes/{}", text(&node["ID"])), kinds).await {
@@ -351,9 +352,9 @@ mod tests {
     #[test]
     fn spans_count_back_from_now() {
         let now = DateTime::from_timestamp(1_000_000, 0).unwrap();
-        assert_eq!(point_in_time("10m", now).unwrap(), "999400.000000000");
-        assert_eq!(point_in_time("1234.5", now).unwrap(), "1234.5");
-        assert_eq!(point_in_time("1970-01-01T00:00:01Z", now).unwrap(), "1.000000000");
-        assert!(point_in_time("yesterday", now).is_err());
+        assert_eq!(parse_time_argument("10m", now).unwrap(), "999400.000000000");
+        assert_eq!(parse_time_argument("1234.5", now).unwrap(), "1234.5");
+        assert_eq!(parse_time_argument("1970-01-01T00:00:01Z", now).unwrap(), "1.000000000");
+        assert!(parse_time_argument("yesterday", now).is_err());
     }
 }

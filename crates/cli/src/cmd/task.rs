@@ -4,7 +4,7 @@ use super::for_each;
 use crate::cell::text;
 use crate::client::{filters, query, segment};
 use crate::flags::ListFlags;
-use crate::format::{Listing, asked_for};
+use crate::format::{Listing, effective_format};
 use crate::{Client, Outcome, human, raw};
 use chrono::Utc;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ const COLUMNS: [(&str, &str); 8] = [
 ///
 /// # Errors
 /// A filter or template is malformed, or the daemon returns an error.
-pub(crate) async fn print_of(
+pub(crate) async fn print_tasks_of(
     client: &Client,
     names: &[String],
     kind: &str,
@@ -60,12 +60,12 @@ pub(crate) async fn print(client: &Client, mut tasks: Vec<Value>, flags: &ListFl
     let names = if resolve { Names::fetch(client).await? } else { Names::default() };
     tasks.sort_by(|a, b| {
         let key = |task: &Value| (names.task(task), std::cmp::Reverse(text(&task["CreatedAt"])));
-        natural(&key(a).0, &key(b).0).then_with(|| key(a).1.cmp(&key(b).1))
+        natural_cmp(&key(a).0, &key(b).0).then_with(|| key(a).1.cmp(&key(b).1))
     });
     let mut previous = String::new();
     let mut rows = Vec::new();
     // Only tables indent the names of older tasks. Templates get the plain name.
-    let format = asked_for(&flags.format, &raw::TASKS, false);
+    let format = effective_format(&flags.format, &raw::TASKS, false);
     let is_table = !flags.quiet && (format.is_empty() || format.starts_with("table"));
     for task in &tasks {
         let name = names.task(task);
@@ -95,8 +95,8 @@ fn row(task: &Value, names: &Names, whole: bool, indent: bool) -> Value {
         "Name": if indent { format!(" \\_ {name}") } else { name },
         "Image": image,
         "Node": names.node(&text(&task["NodeID"])),
-        "DesiredState": capital(&text(&task["DesiredState"])),
-        "CurrentState": format!("{} {}", capital(&text(&status["State"])), human::ago(&text(&status["Timestamp"]), Utc::now()).to_lowercase()),
+        "DesiredState": capitalize(&text(&task["DesiredState"])),
+        "CurrentState": format!("{} {}", capitalize(&text(&status["State"])), human::ago(&text(&status["Timestamp"]), Utc::now()).to_lowercase()),
         "Error": error,
         "Ports": ports(&status["PortStatus"]["Ports"]),
     })
@@ -108,7 +108,7 @@ fn ports(list: &Value) -> String {
     list.as_array().into_iter().flatten().map(show).collect::<Vec<_>>().join(",")
 }
 
-pub(crate) fn capital(word: &str) -> String {
+pub(crate) fn capitalize(word: &str) -> String {
     let mut letters = word.chars();
     letters.next().map(|first| first.to_uppercase().collect::<String>() + letters.as_str()).unwrap_or_default()
 }
@@ -152,10 +152,11 @@ impl Names {
 }
 
 /// Compares strings in natural order, so that `web.2` sorts before `web.10`.
-pub(crate) fn natural(a: &str, b: &str) -> std::cmp::Ordering {
+pub(crate) fn natural_cmp(a: &str, b: &str) -> std::cmp::Ordering {
     fn key(text: &str) -> Vec<(u64, String)> {
         let mut parts = Vec::new();
-        let (mut digits, mut letters) = (String::new(), String::new());
+        let mut digits = String::new();
+        let mut letters = String::new();
         for c in text.chars() {
             if c.is_ascii_digit() {
                 digits.push(c);
@@ -182,7 +183,7 @@ mod tests {
     #[test]
     fn slots_sort_by_number() {
         let mut names = vec!["web.10", "web.2", "db.1", "web.1"];
-        names.sort_by(|a, b| natural(a, b));
+        names.sort_by(|a, b| natural_cmp(a, b));
         assert_eq!(names, ["db.1", "web.1", "web.2", "web.10"]);
     }
 

@@ -1,6 +1,8 @@
 //! `volume backup` and `volume restore`.
 
-use super::volume_swarm::{Copy, choose, copies, copies_if_manager, meant, missing, recorded};
+use super::volume_swarm::{
+    Copy, copies, copies_if_manager, current_copies, make_current, missing_copy_error, resolve_copy,
+};
 use crate::cell::text;
 use crate::client::{Payload, query, segment};
 use crate::flags::network::{VolumeBackup, VolumeRestore};
@@ -16,7 +18,7 @@ use tokio::io::AsyncRead;
 const REPLACED_HEADER: &str = "Skep-Replaced-Volume";
 
 /// The copy of a volume that a command reads or writes.
-struct Place {
+struct VolumeLocation {
     /// The API path for the volume's content.
     path: String,
     node_id: String,
@@ -26,7 +28,7 @@ struct Place {
     is_worker: bool,
 }
 
-impl Place {
+impl VolumeLocation {
     /// Selects a volume's copy, in order of preference: on the named node, the current copy, the local copy, the only
     /// copy.
     async fn find(client: &Client, volume: &str, node: Option<&String>) -> Outcome<Self> {
@@ -52,13 +54,13 @@ impl Place {
 }
 
 async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str) -> Outcome<String> {
-    let recorded = recorded(all, volume);
-    let is_here = match recorded.is_empty() {
+    let current_copies = current_copies(all, volume);
+    let is_here = match current_copies.is_empty() {
         true => client.get(&format!("/volumes/{}", segment(volume))).await.is_ok(),
-        false => recorded.iter().any(|copy| copy.is_current() && copy.node_id() == own_id),
+        false => current_copies.iter().any(|copy| copy.is_current() && copy.node_id() == own_id),
     };
-    if is_here && recorded.len() > 1 {
-        let nodes: Vec<String> = recorded.iter().map(|copy| copy.node()).collect();
+    if is_here && current_copies.len() > 1 {
+        let nodes: Vec<String> = current_copies.iter().map(|copy| copy.node()).collect();
         eprintln!(
             "WARNING: the nodes {} each have a volume {volume} of their own. This node's is taken; --node names another.",
             nodes.join(", ")
@@ -67,7 +69,7 @@ async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str)
     if is_here {
         return Ok(own_id.to_owned());
     }
-    match meant(all, volume, "--node")? {
+    match resolve_copy(all, volume, "--node")? {
         None => Ok(own_id.to_owned()),
         Some(copy) if copy.is_reachable() => Ok(copy.node_id()),
         Some(copy) => Err(anyhow!(
@@ -79,7 +81,7 @@ async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str)
 }
 
 /// Rejects a backup of a copy that services do not use, unless the user named its node.
-async fn check_source(client: &Client, place: &Place, flags: &VolumeBackup) -> Outcome {
+async fn check_source(client: &Client, place: &VolumeLocation, flags: &VolumeBackup) -> Outcome {
     let volume = &flags.volume;
     if place.is_worker {
         let status = client.get(&format!("/volumes/{}", segment(volume))).await?["Status"].take();
@@ -101,7 +103,7 @@ async fn check_source(client: &Client, place: &Place, flags: &VolumeBackup) -> O
     let all = place.swarm.as_deref().unwrap_or_default();
     let lost = all.iter().find(|copy| copy.name() == *volume && copy.is_missing() && copy.node_id() == place.node_id);
     if let Some(lost) = lost.filter(|_| flags.node.is_none()) {
-        return Err(missing(lost));
+        return Err(missing_copy_error(lost));
     }
     let Some(copy) = place.copy(volume) else { return Ok(()) };
     if copy.is_stale() && flags.node.is_none() {
@@ -138,7 +140,7 @@ fn meter() -> ProgressBar {
 }
 
 pub(super) async fn backup(client: &Client, flags: &VolumeBackup) -> Outcome {
-    let place = Place::find(client, &flags.volume, flags.node.as_ref()).await?;
+    let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
     check_source(client, &place, flags).await?;
     download(client, &format!("{}{}", place.path, query(&[("command", &flags.command)])), flags).await?;
     if let Some(id) = place.copy(&flags.volume).and_then(Copy::record_id) {
@@ -172,7 +174,7 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
             meter().wrap_async_read(tokio::fs::File::open(path).await.with_context(|| format!("open {path}"))?),
         ),
     };
-    let place = Place::find(client, &flags.volume, flags.node.as_ref()).await?;
+    let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
     let path = format!("{}{}", place.path, query(&[("force", if flags.force { "1" } else { "" })]));
     let response =
         client.send(Method::PUT, &path, &[], Payload::Stream { reader, content_type: "application/x-tar" }).await?;
@@ -185,14 +187,14 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
         eprintln!("WARNING: there was no volume {}, so it was created.", flags.volume);
     }
     if place.swarm.is_some() {
-        settle_restored(client, &place, flags).await?;
+        promote_restored_copy(client, &place, flags).await?;
     }
     println!("{}", flags.volume);
     Ok(())
 }
 
 /// Makes a restored copy the current one if the current copy is lost. Warns if services keep using another copy.
-async fn settle_restored(client: &Client, place: &Place, flags: &VolumeRestore) -> Outcome {
+async fn promote_restored_copy(client: &Client, place: &VolumeLocation, flags: &VolumeRestore) -> Outcome {
     let volume = &flags.volume;
     let all = copies(client).await?;
     let named: Vec<&Copy> = all.iter().filter(|copy| copy.name() == *volume).collect();
@@ -213,7 +215,7 @@ async fn settle_restored(client: &Client, place: &Place, flags: &VolumeRestore) 
         _ => {
             let not_chosen =
                 |failure: Failure| anyhow!("volume {volume} is restored, but services do not use it yet: {failure}");
-            choose(client, volume, &place.node_id, flags.from.as_deref()).await.map_err(not_chosen)?;
+            make_current(client, volume, &place.node_id, flags.from.as_deref()).await.map_err(not_chosen)?;
             eprintln!("The restored copy of volume {volume} is now the current one.");
         }
     }

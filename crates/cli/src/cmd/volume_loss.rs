@@ -60,7 +60,7 @@ async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<V
         Some(all) => {
             let is_it =
                 |copy: &&Copy| copy.may_be_newest() && copy.node_id() == own_id && volume["Name"] == copy.name();
-            all.iter().find(is_it).map(facts_of)
+            all.iter().find(is_it).map(describe_copy)
         }
         // A worker only has the status that its tasks and the leader recorded on the volume.
         None => {
@@ -72,7 +72,7 @@ async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<V
     Ok(volumes.filter_map(|volume| Some((text(&volume["Name"]), facts(volume)?))).collect())
 }
 
-fn facts_of(copy: &Copy) -> String {
+fn describe_copy(copy: &Copy) -> String {
     if !copy.is_current() {
         return "the current copy is missing, so this may be the newest".to_owned();
     }
@@ -89,7 +89,7 @@ pub(super) async fn confirm_node_removal(client: &Client, nodes: &[String], forc
         // The removal itself reports a missing node.
         let Ok(node) = client.get(&format!("/nodes/{}", segment(name))).await else { continue };
         for copy in current.iter().filter(|copy| node["ID"] == copy.node_id()) {
-            lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node(), facts_of(copy)));
+            lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node(), describe_copy(copy)));
         }
     }
     if lines.is_empty() {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use skep_units::size;
 use std::time::Duration;
 
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One copy of a volume, as a row of the swarm's volume list.
 #[derive(Debug, Clone)]
@@ -152,7 +152,9 @@ pub(super) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcom
     }
     let id = text(&client.get(&format!("/nodes/{}", segment(node))).await?["ID"]);
     for (copy, obstacle) in blocked.filter(|(copy, _)| copy.node_id() == id) {
-        let (volume, owner, node) = (copy.name(), copy.owner(), copy.node());
+        let volume = copy.name();
+        let owner = copy.owner();
+        let node = copy.node();
         eprintln!("WARNING: volume {volume} cannot move, so {owner} stays on node {node} for now: {obstacle}");
     }
     Ok(())
@@ -168,7 +170,9 @@ pub(super) async fn warn_of_data_elsewhere(client: &Client, project: &str) -> Ou
     }
     let info = client.get("/info").await?;
     for copy in all.iter().filter(|copy| info["Swarm"]["NodeID"] != copy.node_id()) {
-        let (volume, node, here) = (copy.name(), copy.node(), text(&info["Name"]));
+        let volume = copy.name();
+        let node = copy.node();
+        let here = text(&info["Name"]);
         eprintln!(
             "WARNING: the swarm's volume {volume} is on node {node}, and this project gets a separate one without that \
              data. To use that data here, first run skep volume move {volume} {here}"
@@ -178,13 +182,13 @@ pub(super) async fn warn_of_data_elsewhere(client: &Client, project: &str) -> Ou
 }
 
 pub(super) async fn use_copy(client: &Client, flags: &VolumeUse) -> Outcome {
-    choose(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
+    make_current(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
     println!("{}", flags.volume);
     Ok(())
 }
 
 /// Makes the copy on `node` the current one.
-pub(super) async fn choose(client: &Client, volume: &str, node: &str, from: Option<&str>) -> Outcome {
+pub(super) async fn make_current(client: &Client, volume: &str, node: &str, from: Option<&str>) -> Outcome {
     let options = query(&[("node", node), ("from", from.unwrap_or_default())]);
     client.post(&format!("/skep/volumes/{}/use{options}", segment(volume)), Value::Null).await?;
     Ok(())
@@ -211,7 +215,7 @@ pub(super) async fn abandon(client: &Client, flags: &VolumeAbandon) -> Outcome {
 
 /// Lists the current copies of volumes named `volume`, whether present or missing. If services use some of them, only
 /// those are returned.
-pub(super) fn recorded<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
+pub(super) fn current_copies<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
     let mut found: Vec<&Copy> =
         all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
     if found.iter().any(|copy| !copy.services().is_empty()) {
@@ -222,8 +226,8 @@ pub(super) fn recorded<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
 
 /// Resolves a volume name to the current copy, or else the only copy. If several match, the error suggests `flag` to
 /// choose a node.
-pub(super) fn meant<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Option<&'a Copy>> {
-    let mut found = recorded(all, volume);
+pub(super) fn resolve_copy<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Option<&'a Copy>> {
+    let mut found = current_copies(all, volume);
     if found.is_empty() {
         found = all.iter().filter(|copy| copy.name() == volume && copy.exists()).collect();
     }
@@ -234,8 +238,9 @@ pub(super) fn meant<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Op
     Ok(found.pop())
 }
 
-pub(super) fn missing(copy: &Copy) -> Failure {
-    let (volume, node) = (copy.name(), copy.node());
+pub(super) fn missing_copy_error(copy: &Copy) -> Failure {
+    let volume = copy.name();
+    let node = copy.node();
     anyhow!("the current copy of volume {volume}, last seen on node {node}, is missing: see skep volume ls --swarm")
         .into()
 }
@@ -244,9 +249,9 @@ pub(super) async fn move_to(client: &Client, flags: &VolumeMove) -> Outcome {
     let volume = &flags.volume;
     let from = match &flags.from {
         Some(from) => from.clone(),
-        None => match meant(&copies(client).await?, volume, "--from")? {
+        None => match resolve_copy(&copies(client).await?, volume, "--from")? {
             None => return Err(anyhow!("no node has a volume {volume} on its disk").into()),
-            Some(copy) if copy.is_missing() => return Err(missing(copy)),
+            Some(copy) if copy.is_missing() => return Err(missing_copy_error(copy)),
             Some(copy) => copy.node_id(),
         },
     };
@@ -275,7 +280,7 @@ async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
             eprintln!("{state}");
         }
         told = state;
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -307,7 +312,7 @@ mod tests {
     fn node_meant(rows: &[(&str, &str)]) -> Result<Option<String>, String> {
         let copy = |(node, role): &(&str, &str)| Copy(json!({"Name": "pg", "Node": node, "Copy": role}));
         let all: Vec<Copy> = rows.iter().map(copy).collect();
-        meant(&all, "pg", "--node").map(|found| found.map(Copy::node)).map_err(|failure| failure.to_string())
+        resolve_copy(&all, "pg", "--node").map(|found| found.map(Copy::node)).map_err(|failure| failure.to_string())
     }
 
     #[test]
@@ -316,7 +321,7 @@ mod tests {
             Copy(json!({"Name": "pg", "Node": node, "Copy": "current", "Services": services}))
         };
         let all = [copy("one", &[]), copy("two", &["db"])];
-        assert_eq!(recorded(&all, "pg").into_iter().map(Copy::node).collect::<Vec<_>>(), ["two"]);
+        assert_eq!(current_copies(&all, "pg").into_iter().map(Copy::node).collect::<Vec<_>>(), ["two"]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::Context;
 use crate::client::tls::connector;
 use anyhow::Result;
-use skep_tls::{Own, Trust};
+use skep_tls::{TlsIdentity, Trust};
 use tokio_rustls::TlsConnector;
 
 /// Builds a connector from a context's keys; `None` if the context uses no TLS.
@@ -18,12 +18,12 @@ pub(crate) fn of_context(context: &Context) -> Result<Option<TlsConnector>> {
     let source = format!("context \"{}\"", context.name);
     let file = |name: &str| context.tls.iter().find(|file| file.name == name).map(|file| file.content.as_slice());
     let own = match (file("cert.pem"), file("key.pem")) {
-        (Some(certificate), Some(key)) => Some(Own::parse(certificate, key, &source)?),
+        (Some(certificate), Some(key)) => Some(TlsIdentity::parse(certificate, key, &source)?),
         _ => None,
     };
     let trust = match file("ca.pem") {
-        _ if !checks => Trust::Anybody,
-        None => Trust::MachineAnd(Vec::new()),
+        _ if !checks => Trust::AnyServer,
+        None => Trust::SystemAnd(Vec::new()),
         Some(pem) => Trust::These(skep_tls::parse_certificates(pem, &format!("ca.pem of {source}"))?),
     };
     Ok(Some(connector(trust, own)?))

@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 
 /// The settings that select the daemon, each empty if unset.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Said {
+pub(crate) struct ConnectionSettings {
     /// The `--host` flag.
     pub(crate) host: String,
     /// The `--context` flag.
@@ -29,7 +29,7 @@ pub(crate) struct Said {
     pub(crate) used: String,
 }
 
-impl Said {
+impl ConnectionSettings {
     /// Reads the settings from the command line, the environment and the user's configuration.
     pub(crate) fn here(flags: &Skep) -> Self {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
@@ -59,13 +59,13 @@ impl Said {
 ///
 /// # Errors
 /// The context does not exist, or a key cannot be used.
-pub(crate) fn endpoint(said: &Said, flags: &TlsFlags) -> Result<(Option<String>, Option<TlsConnector>)> {
+pub(crate) fn endpoint(said: &ConnectionSettings, flags: &TlsFlags) -> Result<(Option<String>, Option<TlsConnector>)> {
     if !said.host.is_empty() && !said.context.is_empty() {
         bail!("conflicting options: cannot specify both --host and --context");
     }
     let name = said.current();
     if name == DEFAULT {
-        return Ok((Some(said.host.clone()).filter(|host| !host.is_empty()), tls::asked_for(flags)?));
+        return Ok((Some(said.host.clone()).filter(|host| !host.is_empty()), tls::connector_from_flags(flags)?));
     }
     let context = match Store::open()?.get(name) {
         Ok(context) => context,
@@ -88,16 +88,21 @@ mod tests {
 
     #[test]
     fn what_is_nearest_to_the_command_chooses() {
-        let used = Said { used: "used".into(), ..Said::default() };
-        let variable = Said { context_variable: "variable".into(), ..used.clone() };
-        let host = Said { host_variable: "unix:///x".into(), ..variable.clone() };
-        let typed = Said { context: "typed".into(), ..host.clone() };
-        for (said, expect) in
-            [(Said::default(), DEFAULT), (used, "used"), (variable, "variable"), (host, DEFAULT), (typed, "typed")]
-        {
+        let used = ConnectionSettings { used: "used".into(), ..ConnectionSettings::default() };
+        let variable = ConnectionSettings { context_variable: "variable".into(), ..used.clone() };
+        let host = ConnectionSettings { host_variable: "unix:///x".into(), ..variable.clone() };
+        let typed = ConnectionSettings { context: "typed".into(), ..host.clone() };
+        for (said, expect) in [
+            (ConnectionSettings::default(), DEFAULT),
+            (used, "used"),
+            (variable, "variable"),
+            (host, DEFAULT),
+            (typed, "typed"),
+        ] {
             assert_eq!(said.current(), expect, "{said:?}");
         }
-        let both = Said { host: "unix:///x".into(), context: "typed".into(), ..Said::default() };
+        let both =
+            ConnectionSettings { host: "unix:///x".into(), context: "typed".into(), ..ConnectionSettings::default() };
         assert!(super::endpoint(&both, &TlsFlags::default()).is_err());
     }
 }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const DEFAULT: &str = "default";
 
 /// The file in the contexts directory that names skep's current context.
-const CHOSEN: &str = "used-by-skep";
+const CURRENT_CONTEXT_FILE: &str = "used-by-skep";
 
 /// A named daemon endpoint with its metadata and TLS files.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -49,7 +49,8 @@ impl Context {
     /// Serializes the context as `meta.json`, with fields in Docker's order.
     pub(crate) fn meta(&self) -> String {
         let or_empty = |value: &Value| if value.is_null() { json!({}) } else { value.clone() };
-        let (metadata, endpoints) = (or_empty(&self.metadata), or_empty(&self.endpoints));
+        let metadata = or_empty(&self.metadata);
+        let endpoints = or_empty(&self.endpoints);
         format!("{{\"Name\":{},\"Metadata\":{metadata},\"Endpoints\":{endpoints}}}", Value::from(self.name.as_str()))
     }
 
@@ -78,7 +79,9 @@ impl Store {
 
     /// Returns the context selected with `context use`, or an empty string for the default.
     pub(crate) fn chosen(&self) -> String {
-        fs::read_to_string(self.folder.join(CHOSEN)).map(|name| name.trim().to_owned()).unwrap_or_default()
+        fs::read_to_string(self.folder.join(CURRENT_CONTEXT_FILE))
+            .map(|name| name.trim().to_owned())
+            .unwrap_or_default()
     }
 
     /// Sets the current context. `None` selects the default.
@@ -87,8 +90,8 @@ impl Store {
     /// The selection cannot be saved.
     pub(crate) fn choose(&self, name: Option<&str>) -> Result<()> {
         match name {
-            Some(name) => write(&self.folder, CHOSEN, name.as_bytes()),
-            None => match fs::remove_file(self.folder.join(CHOSEN)) {
+            Some(name) => write(&self.folder, CURRENT_CONTEXT_FILE, name.as_bytes()),
+            None => match fs::remove_file(self.folder.join(CURRENT_CONTEXT_FILE)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
                 _ => Ok(()),
             },

@@ -62,7 +62,7 @@ pub(super) struct Facts {
     pub(super) memory_bytes: u64,
     /// This process's limit on open files.
     pub(super) open_files_max: u64,
-    pub(super) watches_max: u64,
+    pub(super) inotify_instances_max: u64,
     pub(super) docker_socket: bool,
 }
 
@@ -103,7 +103,7 @@ pub(super) fn probe(
         inodes_free: disk.files_available(),
         memory_bytes: field(&read("proc/meminfo"), "MemTotal:") * 1024,
         open_files_max: limit(&read("proc/self/limits"), "Max open files"),
-        watches_max: read("proc/sys/fs/inotify/max_user_instances").trim().parse().unwrap_or(0),
+        inotify_instances_max: read("proc/sys/fs/inotify/max_user_instances").trim().parse().unwrap_or(0),
         docker_socket: ["run/docker.sock", "var/run/docker.sock"]
             .iter()
             .any(|path| fs::symlink_metadata(root.join(path)).is_ok_and(|seen| !seen.is_symlink())),
@@ -141,7 +141,7 @@ fn options(root: &Path, release: &str) -> Option<BTreeMap<String, String>> {
 }
 
 /// Parses `mountinfo` into pairs of mount point and filesystem type.
-fn mounted(mounts: &str) -> impl Iterator<Item = (&str, &str)> {
+fn parse_mountinfo(mounts: &str) -> impl Iterator<Item = (&str, &str)> {
     mounts.lines().filter_map(|line| {
         let (before, after) = line.split_once(" - ")?;
         Some((before.split(' ').nth(4)?, after.split(' ').next()?))
@@ -149,7 +149,7 @@ fn mounted(mounts: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 fn cgroups(mounts: &str) -> Cgroups {
-    let below = |kind: &str| mounted(mounts).any(|(at, seen)| seen == kind && at.starts_with("/sys/fs/cgroup"));
+    let below = |kind: &str| parse_mountinfo(mounts).any(|(at, seen)| seen == kind && at.starts_with("/sys/fs/cgroup"));
     match (below("cgroup"), below("cgroup2")) {
         (false, false) => Cgroups::None,
         (true, false) => Cgroups::V1,
@@ -210,7 +210,7 @@ fn programs(root: &Path) -> BTreeSet<String> {
 /// Returns the filesystem type of a directory, from its longest matching mount point.
 fn file_system(mounts: &str, folder: &Path) -> String {
     let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
-    let above = mounted(mounts).filter(|(at, _)| folder.starts_with(at));
+    let above = parse_mountinfo(mounts).filter(|(at, _)| folder.starts_with(at));
     // Of two mounts on the same point, the later one hides the earlier.
     above.max_by_key(|(at, _)| at.len()).map(|(_, kind)| kind.to_owned()).unwrap_or_default()
 }

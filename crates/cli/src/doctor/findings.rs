@@ -18,13 +18,13 @@ const FREE_SHARE_MIN: f64 = 0.1;
 /// The minimum open file limit. Each container uses several descriptors in its shim and in the daemon.
 const OPEN_FILES_MIN: u64 = 1024;
 /// The minimum number of inotify instances. `logs -f` and health checks watch files.
-const WATCHES_MIN: u64 = 128;
+const INOTIFY_INSTANCES_MIN: u64 = 128;
 /// A clock that shows an earlier year than this is wrong.
 const YEAR_MIN: i32 = 2025;
 /// Filesystems that work as the upper layer of overlayfs.
 const GOOD_FILE_SYSTEMS: [&str; 6] = ["ext4", "xfs", "btrfs", "tmpfs", "f2fs", "ext3"];
 /// Process names of time synchronisation services.
-const TIME_PROGRAMS: [&str; 5] = ["chronyd", "ntpd", "systemd-timesyn", "openntpd", "ntpsec"];
+const TIME_SERVICES: [&str; 5] = ["chronyd", "ntpd", "systemd-timesyn", "openntpd", "ntpsec"];
 /// The ports that a swarm needs: port, protocol, and the consequence if another program uses it.
 const SWARM_PORTS: [(u16, &str, &str); 2] = [
     (
@@ -45,20 +45,20 @@ const CONTROLLERS: [(&str, &str, &str); 6] = [
 ];
 
 /// Runs all checks and returns the findings in display order.
-pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
+pub(super) fn evaluate(facts: &Facts) -> Vec<Finding> {
     let mut found = vec![user(facts), daemon(facts)];
     found.extend(kernel(facts));
     found.extend(cgroups(facts));
     found.extend(apparmor(facts));
     found.extend(ports(facts));
-    found.extend(network::judge(facts));
+    found.extend(network::evaluate(facts));
     if let Ok(info) = &facts.daemon {
-        found.extend(swarm::judge(&info["Swarm"], facts.swarm.as_ref(), facts.now));
+        found.extend(swarm::evaluate(&info["Swarm"], facts.swarm.as_ref(), facts.now));
     }
     found.push(clock(facts));
     found.extend(disk(facts));
-    found.extend(room(facts));
-    found.extend(neighbours(facts));
+    found.extend(resource_limits(facts));
+    found.extend(docker_conflicts(facts));
     found
 }
 
@@ -112,7 +112,7 @@ fn kernel(facts: &Facts) -> Vec<Finding> {
     for feature in FEATURES {
         let name = feature.option.to_lowercase();
         match facts.kernel.presence(feature) {
-            Presence::There | Presence::OnDemand => well.push(name),
+            Presence::Present | Presence::OnDemand => well.push(name),
             Presence::Unknown => unknown.push(name),
             Presence::Missing => {
                 let level = if feature.required { Level::Problem } else { Level::Warning };
@@ -207,7 +207,7 @@ fn clock(facts: &Facts) -> Finding {
         let cost = "every certificate is refused as not yet valid: no pull over TLS, no swarm";
         return Finding::bad(Level::Problem, "clock", shown, cost, "set it, and let a time service keep it");
     }
-    let keeper = TIME_PROGRAMS.iter().find(|name| facts.programs.contains(**name));
+    let keeper = TIME_SERVICES.iter().find(|name| facts.programs.contains(**name));
     match (facts.clock_is_synchronised, keeper) {
         (true, _) => Finding::ok("clock", format!("{shown}, synchronised")),
         (false, Some(keeper)) => Finding::ok("clock", format!("{shown}, kept by {keeper}")),
@@ -227,7 +227,8 @@ fn clock(facts: &Facts) -> Finding {
 
 fn disk(facts: &Facts) -> Vec<Finding> {
     let root = facts.data_root.display();
-    let (free, all) = (size::binary(facts.disk_free_bytes as f64), size::binary(facts.disk_bytes as f64));
+    let free = size::binary(facts.disk_free_bytes as f64);
+    let all = size::binary(facts.disk_bytes as f64);
     let shown = format!("{root}: {free} of {all} free, {}", facts.file_system);
     let share = |free: u64, all: u64| if all == 0 { 1.0 } else { free as f64 / all as f64 };
     let mut found = Vec::new();
@@ -268,7 +269,7 @@ fn disk(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn room(facts: &Facts) -> Vec<Finding> {
+fn resource_limits(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     let memory = size::binary(facts.memory_bytes as f64);
     found.push(if facts.memory_bytes < MEMORY_BYTES_MIN {
@@ -286,8 +287,8 @@ fn room(facts: &Facts) -> Vec<Finding> {
         ),
         (
             "inotify instances",
-            facts.watches_max,
-            WATCHES_MIN,
+            facts.inotify_instances_max,
+            INOTIFY_INSTANCES_MIN,
             "programs that watch files fail, and so does logs -f with many followers",
             "sysctl fs.inotify.max_user_instances=512",
         ),
@@ -300,7 +301,7 @@ fn room(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Checks for a Docker installation that conflicts with skep.
-fn neighbours(facts: &Facts) -> Vec<Finding> {
+fn docker_conflicts(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     if facts.programs.contains("dockerd") {
         let cost = "both want the bridge docker0 and its addresses";
@@ -342,7 +343,7 @@ mod tests {
             inodes_free: 50,
             memory_bytes: 4 << 30,
             open_files_max: 1 << 20,
-            watches_max: 128,
+            inotify_instances_max: 128,
             docker_socket: false,
         }
     }
@@ -351,7 +352,7 @@ mod tests {
     fn check(change: impl FnOnce(&mut Facts), expect: &[&str]) {
         let mut facts = healthy();
         change(&mut facts);
-        let found = judge(&facts);
+        let found = evaluate(&facts);
         let bad: Vec<String> = found
             .iter()
             .filter(|finding| finding.level != Level::Ok)
@@ -419,7 +420,7 @@ mod tests {
                        program may change it: set NftablesTableOwner=no, then type: firewall-cmd --reload";
         let mut facts = healthy();
         facts.daemon = Ok(json!({"Warnings": [warning]}));
-        let found = network::judge(&facts);
+        let found = network::evaluate(&facts);
         assert_eq!((found.len(), found[0].level), (1, Level::Problem));
         assert_eq!(found[0].remedy, "set NftablesTableOwner=no, then type: firewall-cmd --reload");
     }
@@ -447,7 +448,8 @@ mod tests {
         );
         check(|facts| facts.daemon = Err("refused".into()), &["problem daemon"]);
         let forbidden = format!("{FORBIDDEN} unix:///x: it is for root alone. Use sudo");
-        let (mut facts, remedy) = (healthy(), "unix:///x: it is for root alone. Use sudo");
+        let mut facts = healthy();
+        let remedy = "unix:///x: it is for root alone. Use sudo";
         facts.daemon = Err(forbidden);
         assert_eq!(daemon(&facts).remedy, remedy, "it is not told to start what runs");
         check(|facts| facts.network_drivers = [("ens192".into(), "vmxnet3".into())].into(), &["warning ens192"]);

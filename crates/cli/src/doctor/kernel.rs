@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     /// The feature is built in, or its module is loaded.
-    There,
+    Present,
     /// The feature's module is loaded on demand.
     OnDemand,
     Missing,
@@ -26,53 +26,57 @@ pub(super) struct Feature {
     pub(super) cost: &'static str,
 }
 
-const fn must(option: &'static str, module: &'static str, cost: &'static str) -> Feature {
+const fn required_feature(option: &'static str, module: &'static str, cost: &'static str) -> Feature {
     Feature { option, module, required: true, cost }
 }
 
-const fn may(option: &'static str, module: &'static str, cost: &'static str) -> Feature {
+const fn optional_feature(option: &'static str, module: &'static str, cost: &'static str) -> Feature {
     Feature { option, module, required: false, cost }
 }
 
 pub(super) const FEATURES: &[Feature] = &[
-    must("OVERLAY_FS", "overlay", "no container gets a file system"),
-    must("NAMESPACES", "", "no container can be isolated"),
-    must("PID_NS", "", "no container can be isolated"),
-    must("NET_NS", "", "no container gets a network of its own"),
-    must("VETH", "veth", "containers cannot be connected to networks"),
-    must("BRIDGE", "bridge", "no bridge networks, which is what containers join by default"),
-    must("NF_TABLES", "nf_tables", "no published ports, no way out for containers"),
+    required_feature("OVERLAY_FS", "overlay", "no container gets a file system"),
+    required_feature("NAMESPACES", "", "no container can be isolated"),
+    required_feature("PID_NS", "", "no container can be isolated"),
+    required_feature("NET_NS", "", "no container gets a network of its own"),
+    required_feature("VETH", "veth", "containers cannot be connected to networks"),
+    required_feature("BRIDGE", "bridge", "no bridge networks, which is what containers join by default"),
+    required_feature("NF_TABLES", "nf_tables", "no published ports, no way out for containers"),
     // All nftables rules are applied in one transaction, so one missing expression breaks them all.
-    must("NF_TABLES_INET", "", "no published ports, no way out for containers"),
-    must("NFT_FIB_INET", "nft_fib_inet", "no published ports, no way out for containers"),
-    must("NFT_REJECT_INET", "nft_reject_inet", "no published ports, no way out for containers"),
-    must("NFT_NAT", "nft_chain_nat", "no published ports"),
-    must("NFT_MASQ", "nft_masq", "containers cannot reach other machines"),
-    must("NFT_CT", "nft_ct", "answers to containers are not let in"),
-    must("NF_CONNTRACK", "nf_conntrack", "no published ports"),
-    may("NFT_NUMGEN", "nft_numgen", "connections are not spread over a service's tasks where IPVS is missing too"),
-    may("NFT_HASH", "nft_hash", "no session affinity where IPVS is missing too"),
+    required_feature("NF_TABLES_INET", "", "no published ports, no way out for containers"),
+    required_feature("NFT_FIB_INET", "nft_fib_inet", "no published ports, no way out for containers"),
+    required_feature("NFT_REJECT_INET", "nft_reject_inet", "no published ports, no way out for containers"),
+    required_feature("NFT_NAT", "nft_chain_nat", "no published ports"),
+    required_feature("NFT_MASQ", "nft_masq", "containers cannot reach other machines"),
+    required_feature("NFT_CT", "nft_ct", "answers to containers are not let in"),
+    required_feature("NF_CONNTRACK", "nf_conntrack", "no published ports"),
+    optional_feature(
+        "NFT_NUMGEN",
+        "nft_numgen",
+        "connections are not spread over a service's tasks where IPVS is missing too",
+    ),
+    optional_feature("NFT_HASH", "nft_hash", "no session affinity where IPVS is missing too"),
     // When built as `m`, this is part of the nf_tables module.
-    may("NF_TABLES_BRIDGE", "nf_tables", "no overlay networks"),
-    may("VXLAN", "vxlan", "no overlay networks: services of a swarm cannot reach other nodes"),
-    may(
+    optional_feature("NF_TABLES_BRIDGE", "nf_tables", "no overlay networks"),
+    optional_feature("VXLAN", "vxlan", "no overlay networks: services of a swarm cannot reach other nodes"),
+    optional_feature(
         "IP_VS",
         "ip_vs",
         "services are balanced by nftables instead, which is as good for few and slower for thousands of tasks",
     ),
-    may("INET_ESP", "esp4", "overlay networks with --opt encrypted cannot be made"),
-    may("MACVLAN", "macvlan", "no macvlan networks"),
-    may("SECCOMP_FILTER", "", "containers may make every system call: run nothing you do not trust"),
-    may("USER_NS", "", "no user namespaces"),
-    may("MEMCG", "", "--memory limits nothing"),
-    may("CFS_BANDWIDTH", "", "--cpus limits nothing"),
-    may("CGROUP_PIDS", "", "--pids-limit limits nothing"),
-    may("CPUSETS", "", "--cpuset-cpus has no effect"),
-    may("BLK_CGROUP", "", "no limits of disk traffic"),
-    may("CGROUP_FREEZER", "", "pause does not work on cgroup v1"),
-    may("IPV6", "ipv6", "no networks with IPv6"),
-    may("FUSE_FS", "fuse", "volumes of the driver sshfs cannot be mounted"),
-    may("NFS_FS", "nfs", "volumes with type=nfs cannot be mounted"),
+    optional_feature("INET_ESP", "esp4", "overlay networks with --opt encrypted cannot be made"),
+    optional_feature("MACVLAN", "macvlan", "no macvlan networks"),
+    optional_feature("SECCOMP_FILTER", "", "containers may make every system call: run nothing you do not trust"),
+    optional_feature("USER_NS", "", "no user namespaces"),
+    optional_feature("MEMCG", "", "--memory limits nothing"),
+    optional_feature("CFS_BANDWIDTH", "", "--cpus limits nothing"),
+    optional_feature("CGROUP_PIDS", "", "--pids-limit limits nothing"),
+    optional_feature("CPUSETS", "", "--cpuset-cpus has no effect"),
+    optional_feature("BLK_CGROUP", "", "no limits of disk traffic"),
+    optional_feature("CGROUP_FREEZER", "", "pause does not work on cgroup v1"),
+    optional_feature("IPV6", "ipv6", "no networks with IPv6"),
+    optional_feature("FUSE_FS", "fuse", "volumes of the driver sshfs cannot be mounted"),
+    optional_feature("NFS_FS", "nfs", "volumes with type=nfs cannot be mounted"),
 ];
 
 /// A kernel's release and configuration.
@@ -94,8 +98,8 @@ impl Kernel {
         let option = self.options.as_ref().map(|options| options.get(feature.option).map(String::as_str));
         match option {
             Some(None) => Presence::Missing,
-            _ if is(&self.loaded) => Presence::There,
-            Some(Some("y")) => Presence::There,
+            _ if is(&self.loaded) => Presence::Present,
+            Some(Some("y")) => Presence::Present,
             Some(Some("m")) if is(&self.available) => Presence::OnDemand,
             Some(_) => Presence::Missing,
             None if is(&self.available) => Presence::OnDemand,
@@ -130,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_feature_is_there_when_built_in_or_loaded_and_on_demand_when_its_module_lies_ready() {
-        let feature = must("VXLAN", "vxlan", "");
+        let feature = required_feature("VXLAN", "vxlan", "");
         let kernel = |config: Option<&str>, loaded: &[&str], available: &[&str]| Kernel {
             release: "6".into(),
             options: config.map(options),
@@ -144,11 +148,11 @@ mod tests {
                 "{config:?} {loaded:?} {available:?}"
             );
         };
-        check(Some("CONFIG_VXLAN=y"), &[], &[], Presence::There);
+        check(Some("CONFIG_VXLAN=y"), &[], &[], Presence::Present);
         check(Some("CONFIG_VXLAN=m"), &[], &["vxlan"], Presence::OnDemand);
         check(Some("CONFIG_VXLAN=m"), &[], &[], Presence::Missing);
         check(Some("# CONFIG_VXLAN is not set"), &[], &[], Presence::Missing);
-        check(None, &["vxlan"], &[], Presence::There);
+        check(None, &["vxlan"], &[], Presence::Present);
         check(None, &[], &["vxlan"], Presence::OnDemand);
         check(None, &[], &[], Presence::Unknown);
     }

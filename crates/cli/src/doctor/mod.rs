@@ -42,7 +42,7 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
     let network =
         if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
     let facts = facts::probe(&PathBuf::from("/"), &data_root, daemon, swarm, network)?;
-    let found = findings::judge(&facts);
+    let found = findings::evaluate(&facts);
     if flags.format == "json" {
         println!("{}", serde_json::to_string_pretty(&found.iter().map(json_of).collect::<Vec<_>>())?);
     } else {

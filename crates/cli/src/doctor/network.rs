@@ -7,26 +7,26 @@ use crate::cell::text;
 use serde_json::Value;
 
 /// The prefix of netd's warnings in `/info`.
-const FAILING: &str = "WARNING: network: ";
+const NETD_WARNING_PREFIX: &str = "WARNING: network: ";
 /// The separator between a failure and the commands that fix it.
-const COMMANDS: &str = ": type ";
+const REMEDY_SEPARATOR: &str = ": type ";
 /// Substrings of failures caused by a firewall that skep cannot open.
 const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses what comes for ports"];
 /// The separator between a firewall failure and its remedy, if another program owns the firewall's table.
-const OWNED: &str = "only its program may change it: ";
+const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
-pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
+pub(super) fn evaluate(facts: &Facts) -> Vec<Finding> {
     let warnings = facts.daemon.iter().filter_map(|info| info["Warnings"].as_array()).flatten();
-    let failures = warnings.filter_map(|warning| warning.as_str()?.strip_prefix(FAILING)).map(failure);
+    let failures = warnings.filter_map(|warning| warning.as_str()?.strip_prefix(NETD_WARNING_PREFIX)).map(failure);
     let cards = facts.network_drivers.iter().filter(|(_, driver)| *driver == "vmxnet3");
     let conflicts = facts.network["HostFindings"].as_array().into_iter().flatten().map(conflict);
     failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_card(card))).collect()
 }
 
 fn failure(line: &str) -> Finding {
-    let (found, remedy) = match line.split_once(OWNED) {
+    let (found, remedy) = match line.split_once(OWNED_TABLE_SEPARATOR) {
         Some((_, remedy)) => (line[..line.len() - remedy.len()].trim_end_matches([':', ' ']), remedy),
-        None => line.split_once(COMMANDS).unwrap_or((line, "skep network verify")),
+        None => line.split_once(REMEDY_SEPARATOR).unwrap_or((line, "skep network verify")),
     };
     if FIREWALL_REFUSES.iter().any(|words| found.contains(words)) {
         let cost = "containers reach nothing outside this machine, or their published ports are closed";
@@ -36,7 +36,8 @@ fn failure(line: &str) -> Finding {
 }
 
 fn conflict(finding: &Value) -> Finding {
-    let (subject, found) = (text(&finding["Subject"]), text(&finding["Found"]));
+    let subject = text(&finding["Subject"]);
+    let found = text(&finding["Found"]);
     let level = match finding["Level"].as_str() {
         Some("note") => return Finding::ok(&subject, format!("{found}; {}", text(&finding["Remedy"]))),
         Some("problem") => Level::Problem,

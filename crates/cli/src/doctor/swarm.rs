@@ -7,12 +7,12 @@ use chrono::{DateTime, Utc};
 use serde_json::Value;
 
 /// Maximum clock skew between nodes. More makes the timestamps in logs and events misleading.
-const CLOCK_APART_SECONDS_MAX: i64 = 5;
+const CLOCK_SKEW_SECONDS_MAX: i64 = 5;
 /// Certificates are renewed after 50% to 80% of their lifetime, so less than this fraction remaining means that renewal
 /// has failed.
-const LIFE_LEFT_MIN: f64 = 0.15;
+const CERT_LIFETIME_LEFT_MIN: f64 = 0.15;
 /// The default lifetime of node certificates.
-const LIFE_SECONDS: f64 = 90.0 * 24.0 * 3600.0;
+const CERT_LIFETIME_SECONDS: f64 = 90.0 * 24.0 * 3600.0;
 
 /// The API responses that the swarm checks evaluate.
 #[derive(Debug, Clone, Default)]
@@ -30,7 +30,7 @@ pub(super) struct SwarmFacts {
 }
 
 /// Runs the swarm checks. A node outside a swarm has no findings, and a worker only reports its membership.
-pub(super) fn judge(section: &Value, facts: Option<&SwarmFacts>, now: DateTime<Utc>) -> Vec<Finding> {
+pub(super) fn evaluate(section: &Value, facts: Option<&SwarmFacts>, now: DateTime<Utc>) -> Vec<Finding> {
     let state = text(&section["LocalNodeState"]);
     let error = text(&section["Error"]);
     match (state.as_str(), facts) {
@@ -48,7 +48,7 @@ pub(super) fn judge(section: &Value, facts: Option<&SwarmFacts>, now: DateTime<U
             found.extend(nodes(facts));
             found.extend(clocks(facts));
             found.extend(certificates(facts, now));
-            found.extend(super::volumes::judge(&facts.services, &facts.volumes));
+            found.extend(super::volumes::evaluate(&facts.services, &facts.volumes));
             found
         }
         (state, None) => vec![Finding::ok("swarm", format!("{state}, a worker: a manager's doctor knows more"))],
@@ -72,7 +72,8 @@ fn managers(facts: &SwarmFacts) -> Vec<Finding> {
         .filter(is_away)
         .map(|node| format!("{} ({})", name(node), text(&node["ManagerStatus"]["Addr"])))
         .collect();
-    let (all, answer) = (managers.len(), managers.len() - away.len());
+    let all = managers.len();
+    let answer = managers.len() - away.len();
     let count = if all == 1 { "1 manager".to_owned() } else { format!("{all} managers") };
     if facts.health["Leader"] == false {
         let missing = if away.is_empty() { String::new() } else { format!("; {} cannot be reached", away.join(", ")) };
@@ -102,7 +103,8 @@ fn managers(facts: &SwarmFacts) -> Vec<Finding> {
 }
 
 fn nodes(facts: &SwarmFacts) -> Vec<Finding> {
-    let (mut all, mut found) = (0, Vec::new());
+    let mut all = 0;
+    let mut found = Vec::new();
     for node in list(&facts.nodes) {
         all += 1;
         let state = text(&node["Status"]["State"]);
@@ -128,7 +130,7 @@ fn nodes(facts: &SwarmFacts) -> Vec<Finding> {
 /// Checks the other nodes' clocks against this manager's, which may itself be the wrong one.
 fn clocks(facts: &SwarmFacts) -> Vec<Finding> {
     let apart = list(&facts.health["Nodes"]).filter_map(|node| {
-        let ahead = node["ClockAheadSeconds"].as_i64().filter(|ahead| ahead.abs() > CLOCK_APART_SECONDS_MAX)?;
+        let ahead = node["ClockAheadSeconds"].as_i64().filter(|ahead| ahead.abs() > CLOCK_SKEW_SECONDS_MAX)?;
         let way = if ahead > 0 { "ahead of" } else { "behind" };
         Some(Finding::bad(
             Level::Warning,
@@ -143,11 +145,11 @@ fn clocks(facts: &SwarmFacts) -> Vec<Finding> {
 
 fn certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
     let life = facts.swarm["Spec"]["CAConfig"]["NodeCertExpiry"].as_f64().filter(|life| *life > 0.0);
-    let life = life.map_or(LIFE_SECONDS, |nanoseconds| nanoseconds / 1e9);
+    let life = life.map_or(CERT_LIFETIME_SECONDS, |nanoseconds| nanoseconds / 1e9);
     let ending = list(&facts.health["Nodes"]).filter_map(|node| {
         let until = DateTime::parse_from_rfc3339(node["CertificateExpiry"].as_str()?).ok()?.with_timezone(&Utc);
         let left = (until - now).num_seconds();
-        if left as f64 > life * LIFE_LEFT_MIN {
+        if left as f64 > life * CERT_LIFETIME_LEFT_MIN {
             return None;
         }
         let found = match left {
@@ -189,7 +191,7 @@ mod tests {
         let mut facts = facts();
         change(&mut facts);
         let now = "2026-12-24T00:00:00Z".parse().unwrap();
-        let found = judge(&json!({"LocalNodeState": "active"}), Some(&facts), now);
+        let found = evaluate(&json!({"LocalNodeState": "active"}), Some(&facts), now);
         let bad: Vec<String> = found
             .iter()
             .filter(|finding| finding.level != Level::Ok)
@@ -202,7 +204,7 @@ mod tests {
     #[test]
     fn a_whole_swarm_has_nothing_to_say() {
         check(|_| {}, &[]);
-        assert_eq!(judge(&json!({"LocalNodeState": "inactive"}), None, Utc::now()), []);
+        assert_eq!(evaluate(&json!({"LocalNodeState": "inactive"}), None, Utc::now()), []);
     }
 
     #[test]

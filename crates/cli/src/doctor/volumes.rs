@@ -4,9 +4,9 @@ use super::verdict::{Finding, Level};
 use crate::cell::text;
 use serde_json::Value;
 
-pub(super) fn judge(services: &Value, volumes: &Value) -> Vec<Finding> {
+pub(super) fn evaluate(services: &Value, volumes: &Value) -> Vec<Finding> {
     let risks = services.as_array().into_iter().flatten().filter_map(overlapping_writers);
-    risks.chain(volumes.as_array().into_iter().flatten().filter_map(trouble)).collect()
+    risks.chain(volumes.as_array().into_iter().flatten().filter_map(volume_finding)).collect()
 }
 
 fn overlapping_writers(service: &Value) -> Option<Finding> {
@@ -21,7 +21,7 @@ fn overlapping_writers(service: &Value) -> Option<Finding> {
     ))
 }
 
-fn trouble(copy: &Value) -> Option<Finding> {
+fn volume_finding(copy: &Value) -> Option<Finding> {
     let service = text(copy["Services"].get(0)?);
     let subject = format!("volume {}", text(&copy["Name"]));
     let node = text(&copy["Node"]);
@@ -57,7 +57,7 @@ mod tests {
             {"Name": "forgotten", "Node": "two", "Copy": "missing", "Services": []},
             {"Name": "fine", "Node": "one", "Copy": "current", "NodeState": "ready", "Services": ["web"]},
         ]);
-        let subjects: Vec<String> = judge(&services, &volumes).into_iter().map(|finding| finding.subject).collect();
+        let subjects: Vec<String> = evaluate(&services, &volumes).into_iter().map(|finding| finding.subject).collect();
         assert_eq!(subjects, ["service old", "volume lost"]);
     }
 }

@@ -48,7 +48,7 @@ pub(crate) enum Container {
     /// Start stopped containers
     Start(Start),
     /// Show live resource usage of containers
-    Stats(super::container_tune::Stats),
+    Stats(super::container_resources::Stats),
     /// Stop running containers
     Stop(Stop),
     /// Show the processes of a container
@@ -56,7 +56,7 @@ pub(crate) enum Container {
     /// Unpause all processes of containers
     Unpause(Names),
     /// Update the resource limits of containers
-    Update(Box<super::container_tune::Update>),
+    Update(Box<super::container_resources::Update>),
     /// Wait until containers stop and print their exit codes
     Wait(Names),
 }

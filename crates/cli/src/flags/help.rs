@@ -12,11 +12,11 @@ const NO_VALUES: [&str; 3] = ["", "0", "-1"];
 
 /// Completes the help pages of a command and all its subcommands.
 pub(super) fn complete(command: Command) -> Command {
-    below(command, "")
+    complete_recursively(command, "")
 }
 
 /// Completes the help pages recursively. `path` is the command's name without the program name, such as `service ls`.
-fn below(command: Command, path: &str) -> Command {
+fn complete_recursively(command: Command, path: &str) -> Command {
     let command = command.mut_args(|arg| argument(arg, path));
     let command = match entry(EXAMPLES, path) {
         Some(words) => command.after_help(format!("Example:\n  {}", example(path, words))),
@@ -24,7 +24,7 @@ fn below(command: Command, path: &str) -> Command {
     };
     command.mut_subcommands(|verb| {
         let path = format!("{path} {}", verb.get_name());
-        below(verb, path.trim_start())
+        complete_recursively(verb, path.trim_start())
     })
 }
 
@@ -107,9 +107,9 @@ mod tests {
                 assert!(Skep::read(&typed).is_ok(), "{line}: {}", Skep::read(&typed).unwrap_err());
                 let mut matches = &Skep::grammar().try_get_matches_from(&typed).unwrap();
                 let mut taken = Vec::new();
-                while let Some((name, below)) = matches.subcommand() {
+                while let Some((name, complete_recursively)) = matches.subcommand() {
                     taken.push(name.to_owned());
-                    matches = below;
+                    matches = complete_recursively;
                 }
                 assert_eq!(taken.join(" "), *path, "{line}");
             }

@@ -8,22 +8,22 @@ pub(crate) mod container;
 pub(crate) mod container_files;
 pub(crate) mod container_limits;
 pub(crate) mod container_rare;
-pub(crate) mod container_tune;
+pub(crate) mod container_resources;
 pub(crate) mod context;
-mod forms;
+mod flag_hints;
 mod help;
 pub(crate) mod image;
 pub(crate) mod manifest;
 pub(crate) mod network;
 pub(crate) mod plugin;
 pub(crate) mod service;
-pub(crate) mod service_own;
+pub(crate) mod service_extensions;
 pub(crate) mod service_settings;
 pub(crate) mod service_update;
 pub(crate) mod stack;
-mod strangers;
 pub(crate) mod swarm;
 pub(crate) mod system;
+mod value_syntax;
 mod words;
 
 use clap::error::ErrorKind;
@@ -100,23 +100,23 @@ impl Skep {
         let is_help = |error: &clap::Error| {
             matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
         };
-        let matches = forms::read(Self::command()).try_get_matches_from(&words).map_err(|error| {
+        let matches = value_syntax::read(Self::command()).try_get_matches_from(&words).map_err(|error| {
             let shown = if is_help(&error) { Self::grammar().try_get_matches_from(&words).err() } else { None };
-            let explained = || strangers::explained(&error, verb(&words).as_deref());
-            shown.filter(is_help).or_else(explained).unwrap_or(error)
+            let error_with_hint = || flag_hints::error_with_hint(&error, verb(&words).as_deref());
+            shown.filter(is_help).or_else(error_with_hint).unwrap_or(error)
         })?;
         Self::from_arg_matches(&matches)
     }
 
     /// Returns the command definition as shown in help, completion scripts and man pages.
     pub(crate) fn grammar() -> clap::Command {
-        help::complete(forms::shown(Self::command()))
+        help::complete(value_syntax::shown(Self::command()))
     }
 }
 
 /// Extracts the subcommand name from a command line that may be invalid.
 fn verb(words: &[OsString]) -> Option<String> {
-    let matches = forms::read(Skep::command()).ignore_errors(true).try_get_matches_from(words).ok()?;
+    let matches = value_syntax::read(Skep::command()).ignore_errors(true).try_get_matches_from(words).ok()?;
     matches.subcommand_name().map(str::to_owned)
 }
 
@@ -258,7 +258,7 @@ pub(crate) enum Verb {
     /// Start stopped containers
     Start(container::Start),
     /// Show live resource usage of containers
-    Stats(container_tune::Stats),
+    Stats(container_resources::Stats),
     /// Stop running containers
     Stop(container::Stop),
     /// Add a tag to an image
@@ -268,7 +268,7 @@ pub(crate) enum Verb {
     /// Unpause all processes of containers
     Unpause(Names),
     /// Update the resource limits of containers
-    Update(Box<container_tune::Update>),
+    Update(Box<container_resources::Update>),
     /// Wait until containers stop and print their exit codes
     Wait(Names),
     /// Import from a Docker host: images, volumes with their data, networks, containers and compose projects

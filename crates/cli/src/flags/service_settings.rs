@@ -126,5 +126,5 @@ pub(crate) struct Common {
     #[command(flatten)]
     pub(crate) health: HealthFlags,
     #[command(flatten)]
-    pub(crate) own: super::service_own::OwnSettings,
+    pub(crate) own: super::service_extensions::OwnSettings,
 }

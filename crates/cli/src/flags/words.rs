@@ -21,7 +21,7 @@ impl TypedValueParser for OneOf {
             Some(word) if word.is_empty() || self.0.contains(&word) => Ok(word.to_owned()),
             _ => {
                 let flag = arg.map(|arg| arg.get_id().as_str().replace('_', " ")).unwrap_or_default();
-                let text = format!("invalid {flag} {value:?}: use {}\n", enumerated(self.0));
+                let text = format!("invalid {flag} {value:?}: use {}\n", join_alternatives(self.0));
                 Err(Error::raw(ErrorKind::InvalidValue, text).with_cmd(command))
             }
         }
@@ -33,7 +33,7 @@ impl TypedValueParser for OneOf {
 }
 
 /// Joins words as alternatives, such as `active, pause or drain`.
-fn enumerated(words: &[&str]) -> String {
+fn join_alternatives(words: &[&str]) -> String {
     match words {
         [] => String::new(),
         [only] => (*only).to_owned(),

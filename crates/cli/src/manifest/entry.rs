@@ -109,8 +109,10 @@ pub(crate) fn list(entries: &[Entry]) -> Result<String> {
         {
             bail!("manifest {} must have an OS and Architecture to be pushed to a registry", entry.reference());
         }
-        let (kind, size) = (Value::from(entry.media_type()), &descriptor["size"]);
-        let (digest, platform) = (Value::from(entry.digest()), &descriptor["platform"]);
+        let kind = Value::from(entry.media_type());
+        let size = &descriptor["size"];
+        let digest = Value::from(entry.digest());
+        let platform = &descriptor["platform"];
         parts.push(format!("{{\"mediaType\":{kind},\"size\":{size},\"digest\":{digest},\"platform\":{platform}}}"));
     }
     let kind = Value::from(LIST_TYPE);

@@ -29,12 +29,12 @@ pub(crate) struct Registry {
 }
 
 /// A manifest fetched from a registry, with its digest.
-pub(crate) struct Found {
+pub(crate) struct FetchedManifest {
     pub(crate) text: Vec<u8>,
     pub(crate) digest: String,
 }
 
-impl Found {
+impl FetchedManifest {
     /// Whether this is a manifest list.
     pub(crate) fn is_list(&self) -> bool {
         serde_json::from_slice::<Value>(&self.text).is_ok_and(|manifest| manifest["manifests"].is_array())
@@ -62,7 +62,7 @@ impl Registry {
             Client::try_from(config).context("cannot set up TLS")
         };
         let secure = client(ClientProtocol::Https)?;
-        if is_insecure && !answers(&secure, image, &auth).await {
+        if is_insecure && !is_reachable(&secure, image, &auth).await {
             return Ok(Self { client: client(ClientProtocol::Http)?, auth });
         }
         Ok(Self { client: secure, auth })
@@ -72,9 +72,9 @@ impl Registry {
     ///
     /// # Errors
     /// The manifest does not exist, or the registry returns an error.
-    pub(crate) async fn manifest(&self, image: &Reference) -> Result<Found> {
+    pub(crate) async fn manifest(&self, image: &Reference) -> Result<FetchedManifest> {
         match self.client.pull_manifest_raw(image, &self.auth, &TYPES).await {
-            Ok((text, digest)) => Ok(Found { text: text.to_vec(), digest }),
+            Ok((text, digest)) => Ok(FetchedManifest { text: text.to_vec(), digest }),
             Err(error) if is_missing(&error) => bail!("no such manifest: {image}"),
             Err(error) => Err(anyhow!("cannot read the manifest of {image}: {error}")),
         }
@@ -100,7 +100,7 @@ impl Registry {
     ///
     /// # Errors
     /// The registry returns an error.
-    pub(crate) async fn bring(&self, entry: &Entry, from: &Reference, to: &Reference) -> Result<()> {
+    pub(crate) async fn copy_to_repository(&self, entry: &Entry, from: &Reference, to: &Reference) -> Result<()> {
         self.log_in(to).await?;
         if from.repository() != to.repository() {
             for digest in entry.blobs() {
@@ -133,7 +133,7 @@ impl Registry {
 }
 
 /// Whether the registry responds at all. An HTTP error counts as a response.
-async fn answers(client: &Client, image: &Reference, auth: &RegistryAuth) -> bool {
+async fn is_reachable(client: &Client, image: &Reference, auth: &RegistryAuth) -> bool {
     let answer = client.pull_manifest_raw(image, auth, &TYPES).await;
     !matches!(answer, Err(OciDistributionError::RequestError(error)) if error.status().is_none())
 }

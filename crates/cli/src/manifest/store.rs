@@ -81,7 +81,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let store = Store { folder: folder.path().to_owned() };
         let name = |text: &str| crate::manifest::reference(text).unwrap();
-        let (list, image) = (name("127.0.0.1:5000/t/all:1"), name("busybox"));
+        let list = name("127.0.0.1:5000/t/all:1");
+        let image = name("busybox");
         store.put(&list, &image, &Entry(json!({"Ref": "x"}))).unwrap();
         assert!(folder.path().join("127.0.0.1-5000_t_all-1/docker.io_library_busybox-latest").exists());
         assert_eq!(store.entries(&list).unwrap().len(), 1);

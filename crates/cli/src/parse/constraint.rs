@@ -7,7 +7,7 @@ const KEYS: [&str; 6] = ["node.id", "node.hostname", "node.ip", "node.role", "no
 /// The prefixes of constraint keys that refer to labels.
 const LABELS: [&str; 2] = ["node.labels", "engine.labels"];
 /// The minimum similarity for suggesting a valid key.
-const LIKENESS_MIN: f32 = 0.6;
+const SIMILARITY_MIN: f32 = 0.6;
 
 /// Rejects a constraint with an unknown key, and suggests the closest valid key.
 ///
@@ -23,8 +23,8 @@ pub(crate) fn constraint(text: &str) -> Result<()> {
     if KEYS.contains(&key.as_str()) || (label.is_some() && LABELS.contains(&prefix.as_str())) {
         return Ok(());
     }
-    let whole = similar::get_close_matches(key.as_str(), &KEYS, 1, LIKENESS_MIN).first().map(|key| (*key).to_owned());
-    let of_label = similar::get_close_matches(prefix.as_str(), &LABELS, 1, LIKENESS_MIN);
+    let whole = similar::get_close_matches(key.as_str(), &KEYS, 1, SIMILARITY_MIN).first().map(|key| (*key).to_owned());
+    let of_label = similar::get_close_matches(prefix.as_str(), &LABELS, 1, SIMILARITY_MIN);
     let guess = match (label, of_label.first()) {
         (Some(label), Some(prefix)) => Some(format!("{prefix}.{label}")),
         _ => whole,

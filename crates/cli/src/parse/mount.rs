@@ -12,7 +12,10 @@ pub(crate) fn mount(text: &str) -> Result<Value> {
     };
     let mut object = Map::new();
     object.insert("Type".into(), "volume".into());
-    let (mut bind, mut volume, mut tmpfs, mut image) = (Map::new(), Map::new(), Map::new(), Map::new());
+    let mut bind = Map::new();
+    let mut volume = Map::new();
+    let mut tmpfs = Map::new();
+    let mut image = Map::new();
     for (key, value) in fields(text)? {
         match key.as_str() {
             "type" => drop(object.insert("Type".into(), value.to_ascii_lowercase().into())),

@@ -79,10 +79,10 @@ pub(crate) fn environment(given: &[String], files: &[String]) -> Result<Vec<Stri
     if let Some(bad) = given.iter().find(|text| text.is_empty() || text.starts_with('=')) {
         bail!("invalid environment variable: {bad}");
     }
-    Ok(with_files(given, files)?.iter().filter_map(|text| own_value(text)).collect())
+    Ok(with_files(given, files)?.iter().filter_map(|text| with_inherited_value(text)).collect())
 }
 
-fn own_value(text: &str) -> Option<String> {
+fn with_inherited_value(text: &str) -> Option<String> {
     if text.contains('=') {
         return Some(text.to_owned());
     }

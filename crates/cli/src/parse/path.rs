@@ -5,13 +5,13 @@ use std::path::{Component, Path, PathBuf};
 /// Makes a mount source absolute if it starts with a dot. Absolute paths and volume names are returned unchanged.
 pub(crate) fn mount_source(typed: &str) -> String {
     match typed.starts_with('.') {
-        true => here().map_or_else(|| typed.to_owned(), |folder| joined(&folder, typed)),
+        true => working_dir().map_or_else(|| typed.to_owned(), |folder| join_lexically(&folder, typed)),
         false => typed.to_owned(),
     }
 }
 
 /// Returns the working directory, preferring `$PWD` if it still refers to it.
-fn here() -> Option<PathBuf> {
+fn working_dir() -> Option<PathBuf> {
     let same = |a: &Path, b: &Path| {
         use std::os::unix::fs::MetadataExt as _;
         let id = |path: &Path| path.metadata().map(|data| (data.dev(), data.ino()));
@@ -22,7 +22,7 @@ fn here() -> Option<PathBuf> {
 }
 
 /// Joins a relative path to a directory, resolving `.` and `..` lexically.
-fn joined(folder: &Path, relative: &str) -> String {
+fn join_lexically(folder: &Path, relative: &str) -> String {
     let mut path = PathBuf::new();
     for part in folder.join(relative).components() {
         match part {
@@ -49,7 +49,7 @@ mod tests {
             ("../../../../x", "/x"),
             (".hidden", "/home/me/project/.hidden"),
         ] {
-            assert_eq!(joined(folder, typed), expect, "{typed}");
+            assert_eq!(join_lexically(folder, typed), expect, "{typed}");
         }
         for typed in ["data", "/data", "~/data", ""] {
             assert_eq!(mount_source(typed), typed);

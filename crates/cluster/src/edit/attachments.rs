@@ -6,7 +6,7 @@ use crate::overlay::{Family, families, is_overlay};
 use crate::plan::{claim, encrypts, is_allocated, next_free, note_last};
 use crate::store::Store;
 use skep_model::id::{NetworkId, NodeId};
-use skep_model::node::{AttachmentWish, ContainerAttachment, GrantedAttachments, Node};
+use skep_model::node::{AttachmentRequest, ContainerAttachment, GrantedAttachments, Node};
 use skep_model::service::ClusterNetwork;
 use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
@@ -18,7 +18,7 @@ const ATTACHMENTS_MAX: usize = 4096;
 /// Maximum number of DNS names per attachment.
 const NAMES_MAX: usize = 64;
 
-type Wishes = BTreeMap<skep_model::id::AttachmentId, AttachmentWish>;
+type AttachmentRequests = BTreeMap<skep_model::id::AttachmentId, AttachmentRequest>;
 
 /// Replaces a node's container attachments with its full list of requests. Attachments no longer listed are released;
 /// existing ones keep their addresses.
@@ -26,7 +26,11 @@ type Wishes = BTreeMap<skep_model::id::AttachmentId, AttachmentWish>;
 /// # Errors
 /// The node is not in the swarm, or requests too much. A request that cannot be granted is reported in the result
 /// instead.
-pub fn set_attachments(store: &Store, id: &NodeId, wishes: &Wishes) -> Result<(GrantedAttachments, Vec<Write>)> {
+pub fn set_attachments(
+    store: &Store,
+    id: &NodeId,
+    wishes: &AttachmentRequests,
+) -> Result<(GrantedAttachments, Vec<Write>)> {
     let Some(present) = store.node(id.as_str()) else { return Err(super::not_found("node", id.as_str())) };
     if wishes.len() > ATTACHMENTS_MAX || wishes.values().any(|wish| wish.names.len() > NAMES_MAX) {
         return Err(super::invalid("too many containers or names"));
@@ -54,7 +58,11 @@ struct Draft {
 }
 
 impl Draft {
-    fn attachment(&self, present: Option<&ContainerAttachment>, wish: &AttachmentWish) -> Result<ContainerAttachment> {
+    fn attachment(
+        &self,
+        present: Option<&ContainerAttachment>,
+        wish: &AttachmentRequest,
+    ) -> Result<ContainerAttachment> {
         let named = self.store.network(&wish.network).or_else(|| self.store.network_by_name(&wish.network));
         let Some(network) = named.filter(|network| !network.pending_delete) else {
             return Err(super::not_found("network", &wish.network));
@@ -97,7 +105,7 @@ impl Draft {
         }
     }
 
-    fn address(&self, network: &ClusterNetwork, family: Family, wish: &AttachmentWish) -> Result<ipnet::IpNet> {
+    fn address(&self, network: &ClusterNetwork, family: Family, wish: &AttachmentRequest) -> Result<ipnet::IpNet> {
         let wanted = wish.addresses.iter().find(|address| Family::of(**address) == family);
         match wanted {
             Some(address) => claim(&self.store, network, *address).map_err(Error::forbidden),
@@ -136,12 +144,12 @@ mod tests {
     use crate::testing::World;
     use skep_model::network::{IpamConfig, NetworkSpec};
 
-    fn wish(network: &str, addresses: &[&str], name: &str) -> AttachmentWish {
+    fn wish(network: &str, addresses: &[&str], name: &str) -> AttachmentRequest {
         let addresses = addresses.iter().map(|text| text.parse().unwrap()).collect();
-        AttachmentWish { network: network.into(), addresses, names: vec![name.into()] }
+        AttachmentRequest { network: network.into(), addresses, names: vec![name.into()] }
     }
 
-    fn wishes<const N: usize>(wishes: [(&str, AttachmentWish); N]) -> Wishes {
+    fn wishes<const N: usize>(wishes: [(&str, AttachmentRequest); N]) -> AttachmentRequests {
         wishes.into_iter().map(|(id, wish)| (id.into(), wish)).collect()
     }
 
@@ -164,7 +172,7 @@ mod tests {
         world
     }
 
-    fn request_attachments(world: &mut World, node: &str, wishes: &Wishes) -> GrantedAttachments {
+    fn request_attachments(world: &mut World, node: &str, wishes: &AttachmentRequests) -> GrantedAttachments {
         let (attached, writes) = set_attachments(&world.store, &node.into(), wishes).unwrap();
         world.apply(writes).unwrap();
         world.work();
@@ -177,7 +185,7 @@ mod tests {
         attached.attachments[id].addresses[0].to_string()
     }
 
-    fn refusal(world: &World, wish: AttachmentWish) -> String {
+    fn refusal(world: &World, wish: AttachmentRequest) -> String {
         let (attached, writes) = set_attachments(&world.store, &"n2".into(), &wishes([("x", wish)])).unwrap();
         assert_eq!(writes, Vec::new());
         attached.refused["x"].message.clone()
@@ -214,7 +222,7 @@ mod tests {
         let id = world.store.network_by_name("open").unwrap().id.clone();
         let error = crate::edit::remove_network(&world.store, &id).unwrap_err().message;
         assert!(error.ends_with(&format!("network {id} is in use by a container on node n1")), "{error}");
-        request_attachments(&mut world, "n1", &Wishes::new());
+        request_attachments(&mut world, "n1", &AttachmentRequests::new());
         world.apply(crate::edit::remove_network(&world.store, &id).unwrap()).unwrap();
     }
 

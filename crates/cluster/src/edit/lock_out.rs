@@ -8,14 +8,14 @@ use skep_model::id::NodeId;
 use std::time::Duration;
 
 /// How long a removed node stays blocked after its certificate expires, to allow for clock skew.
-const REMEMBERED_LONGER: Duration = Duration::from_secs(7 * 24 * 3600);
+const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Blocks a node that is being removed, and drops entries whose certificates have expired. Must be proposed in the same
 /// command as the removal.
 pub fn lock_out(store: &Store, id: &NodeId, now: Timestamp) -> Vec<Write> {
     let (Some(cluster), Some(node)) = (store.cluster(), store.node(id.as_str())) else { return Vec::new() };
     let newest = now.plus(cluster.spec.node_cert_expiry);
-    let until = node.certificate.not_after.max(newest).plus(REMEMBERED_LONGER);
+    let until = node.certificate.not_after.max(newest).plus(CLOCK_SKEW_MARGIN);
     let mut cluster = Cluster::clone(cluster);
     cluster.removed_nodes.retain(|_, until| *until > now);
     cluster.removed_nodes.insert(id.clone(), until);

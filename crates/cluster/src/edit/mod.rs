@@ -3,10 +3,10 @@
 
 mod attachments;
 mod cluster;
-mod facts;
 mod lock_out;
 mod network;
 mod node;
+mod node_reports;
 mod renew;
 mod secret;
 mod service;
@@ -18,10 +18,10 @@ mod volumes;
 
 pub use attachments::set_attachments;
 pub use cluster::{Bootstrap, bootstrap, check_spec, update_cluster};
-pub use facts::{join_node, node_ready, node_state, task_status};
 pub use lock_out::{is_locked_out, lock_out};
 pub use network::{create_network, remove_network};
 pub use node::{admit_manager, demote_others, has_quorum, remove_node, update_node};
+pub use node_reports::{join_node, node_ready, node_state, task_status};
 pub use renew::{update_config, update_secret};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};
 pub use service::{create_service, remove_service, run_job, update_service};
@@ -56,8 +56,8 @@ fn check_version(present: u64, given: u64) -> Result<()> {
 
 /// Like [`check_version`], for nodes and services, whose status managers also write. Only user changes since `given`
 /// cause a conflict.
-fn check_wish(store: &Store, id: &str, present: u64, given: u64) -> Result<()> {
-    let missed_nothing = given < present && store.is_wanted_since(id, given);
+fn check_spec_version(store: &Store, id: &str, present: u64, given: u64) -> Result<()> {
+    let missed_nothing = given < present && store.is_spec_unchanged_since(id, given);
     if missed_nothing { Ok(()) } else { check_version(present, given) }
 }
 

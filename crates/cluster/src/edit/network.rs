@@ -97,7 +97,7 @@ fn check_options(store: &Store, spec: &NetworkSpec) -> Result<()> {
         check_subnet(store, spec, config, &spec.ipam[..at])?;
     }
     // Without a cluster object there are no networks that could have exhausted the pools.
-    if overlay && store.cluster().is_some() { check_room(store, spec) } else { Ok(()) }
+    if overlay && store.cluster().is_some() { check_free_subnets(store, spec) } else { Ok(()) }
 }
 
 /// Checks that at least one node supports encryption. Tasks are scheduled only on such nodes.
@@ -110,12 +110,13 @@ fn check_encryption(store: &Store, spec: &NetworkSpec) -> Result<()> {
     if store.nodes().any(|node| encrypts(node)) || names.is_empty() {
         return Ok(());
     }
-    let (names, name) = (Vec::from_iter(names).join(", "), &spec.name);
+    let names = Vec::from_iter(names).join(", ");
+    let name = &spec.name;
     Err(Error::forbidden(format!("network {name} cannot be encrypted: no IPsec (ESP) in the kernel of {names}")))
 }
 
 /// Checks that the address pools have a free subnet for each family that has none specified.
-fn check_room(store: &Store, spec: &NetworkSpec) -> Result<()> {
+fn check_free_subnets(store: &Store, spec: &NetworkSpec) -> Result<()> {
     let any_open = spec.ipam.iter().any(|config| config.subnet.is_none());
     if (any_open || !has_family(spec, Family::V4)) && free_subnet(store).is_err() {
         let text = "could not find an available, non-overlapping IPv4 address pool among the defaults to assign to \
@@ -258,7 +259,8 @@ mod tests {
     }
 
     fn option(key: &str, value: &str) -> impl FnOnce(&mut NetworkSpec) + use<> {
-        let (key, value) = (key.to_owned(), value.to_owned());
+        let key = key.to_owned();
+        let value = value.to_owned();
         move |spec| drop(spec.options.insert(key, value))
     }
 

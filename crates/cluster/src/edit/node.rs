@@ -1,6 +1,6 @@
 //! Updates, removal and manager admission of nodes.
 
-use super::{check_wish, not_found, precondition};
+use super::{check_spec_version, not_found, precondition};
 use crate::command::{Key, Kind, Object, Write};
 use crate::store::Store;
 use skep_model::Result;
@@ -17,7 +17,7 @@ const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would resu
 /// `version` is stale, or the update would demote the last manager or lose the quorum.
 pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> Result<Vec<Write>> {
     let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
-    check_wish(store, id.as_str(), present.meta.version, version)?;
+    check_spec_version(store, id.as_str(), present.meta.version, version)?;
     let demoted = present.spec.role == Role::Manager && spec.role == Role::Worker;
     if demoted && is_last_manager(store, present) {
         return Err(precondition("attempting to demote the last manager of the swarm"));
@@ -26,7 +26,7 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
         return Err(precondition(LOSS_OF_QUORUM));
     }
     let promoted = present.spec.role == Role::Worker && spec.role == Role::Manager;
-    if promoted && let Some(reason) = crate::levels::misfit_of(store, present) {
+    if promoted && let Some(reason) = crate::levels::incompatibility_of(store, present) {
         return Err(precondition(format!("node {id} cannot be promoted: {reason}")));
     }
     let mut node = (**present).clone();

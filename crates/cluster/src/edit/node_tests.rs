@@ -16,7 +16,8 @@ fn managers(count: usize, reachable: &[&str]) -> World {
         world.apply(writes).unwrap();
         let mut node = Node::clone(world.store.node(&id).unwrap());
         let status = node.manager_status.as_mut().unwrap();
-        (status.reachable, status.learner) = (reachable.contains(&id.as_str()), false);
+        status.reachable = reachable.contains(&id.as_str());
+        status.learner = false;
         world.apply(vec![Write::put(Object::Node(Arc::new(node)))]).unwrap();
     }
     world.settle();
@@ -119,7 +120,8 @@ fn one_manager_left_alone_demotes_the_others() {
     world.apply(writes).unwrap();
     let roles: Vec<_> =
         world.store.nodes().map(|node| (node.role, node.spec.role, node.manager_status.is_some())).collect();
-    let (worker, manager) = ((Role::Worker, Role::Worker, false), (Role::Manager, Role::Manager, true));
+    let worker = (Role::Worker, Role::Worker, false);
+    let manager = (Role::Manager, Role::Manager, true);
     assert_eq!(roles, [worker, manager, worker, worker]);
 }
 

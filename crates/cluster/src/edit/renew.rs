@@ -4,7 +4,7 @@
 use super::secret::{CONFIG_BYTES_LIMIT, SECRET_BYTES_LIMIT, check_size};
 use super::{check_version, invalid, not_found};
 use crate::command::{Object, Write};
-use crate::former::{File, former_config, former_secret, renew_users};
+use crate::previous_versions::{File, previous_config, previous_secret, update_dependent_services};
 use crate::store::Store;
 use skep_model::Result;
 use skep_model::id::{ConfigId, SecretId};
@@ -29,8 +29,8 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
     }
     let mut writes = vec![Write::put(Object::Secret(secret.into()))];
     if renewed {
-        let former = former_secret(present);
-        let users = renew_users(store, File::Secret, id.as_str(), former.id.as_str());
+        let former = previous_secret(present);
+        let users = update_dependent_services(store, File::Secret, id.as_str(), former.id.as_str());
         if !users.is_empty() {
             writes.push(Write::put(Object::Secret(former.into())));
         }
@@ -58,8 +58,8 @@ pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpe
     }
     let mut writes = vec![Write::put(Object::Config(config.into()))];
     if renewed {
-        let former = former_config(present);
-        let users = renew_users(store, File::Config, id.as_str(), former.id.as_str());
+        let former = previous_config(present);
+        let users = update_dependent_services(store, File::Config, id.as_str(), former.id.as_str());
         if !users.is_empty() {
             writes.push(Write::put(Object::Config(former.into())));
         }

@@ -2,8 +2,8 @@
 
 use super::{exists, invalid, not_found};
 use crate::command::{Key, Kind, Object, Write};
-use crate::former::{File, may_return, removed_config, removed_secret};
 use crate::ids::IdSource;
+use crate::previous_versions::{File, is_needed_for_rollback, removed_config, removed_secret};
 use crate::store::Store;
 use skep_model::Result;
 use skep_model::id::{ConfigId, SecretId};
@@ -45,10 +45,11 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
         !service.pending_delete && named.any(|named| named.id == *id)
     };
     if let Some(service) = store.services().find(names_it) {
-        let (name, user) = (&secret.spec.name, &service.spec.name);
+        let name = &secret.spec.name;
+        let user = &service.spec.name;
         return Err(super::invalid(format!("secret '{name}' is in use by the following service: {user}")));
     }
-    if may_return(store, File::Secret, id.as_str()) {
+    if is_needed_for_rollback(store, File::Secret, id.as_str()) {
         return Ok(vec![Write::put(Object::Secret(removed_secret(secret).into()))]);
     }
     let key = Key::new(Kind::Secret, id.as_str());
@@ -78,7 +79,7 @@ pub fn remove_config(store: &Store, id: &ConfigId) -> Result<Vec<Write>> {
     let Some(config) = store.config(id.as_str()) else { return Err(not_found("config", id.as_str())) };
     let uses = |spec: &TaskSpec| File::Config.is_used(store, &spec.container, id.as_str());
     check_unused(store, "config", &config.spec.name, uses)?;
-    if may_return(store, File::Config, id.as_str()) {
+    if is_needed_for_rollback(store, File::Config, id.as_str()) {
         return Ok(vec![Write::put(Object::Config(removed_config(config).into()))]);
     }
     let key = Key::new(Kind::Config, id.as_str());

@@ -2,10 +2,10 @@
 
 use super::service_check::{check, check_change};
 use super::service_labels;
-use super::{check_wish, exists, invalid, precondition};
+use super::{check_spec_version, exists, invalid, precondition};
 use crate::command::{Object, Write};
-use crate::former::previous_spec;
 use crate::ids::IdSource;
+use crate::previous_versions::previous_spec;
 use crate::store::Store;
 use crate::{backups, labels, levels, runs, volumes};
 use skep_model::cluster::Meta;
@@ -67,7 +67,7 @@ pub fn update_service(
     if let Some(reason) = levels::too_new(present) {
         return Err(precondition(reason));
     }
-    check_wish(store, id.as_str(), present.meta.version, version)?;
+    check_spec_version(store, id.as_str(), present.meta.version, version)?;
     let mut service = (**present).clone();
     let before = service.spec.clone();
     if rollback {
@@ -109,7 +109,8 @@ pub fn update_service(
         }
     } else if let Some(job) = &mut service.job_status {
         // Every update of a job runs it again, as in Docker Swarm.
-        (job.iteration, job.last_execution) = (job.iteration + 1, now);
+        job.iteration = job.iteration + 1;
+        job.last_execution = now;
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { previous_spec(store, present, before) }));
     put_with_level(store, service)
@@ -128,7 +129,8 @@ pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Writ
     match (&service.schedule, &mut service.job_status) {
         (_, None) => return Err(invalid(format!("service {name} is no job: skep service restart replaces its tasks"))),
         (None, Some(job)) => {
-            (job.iteration, job.last_execution) = (job.iteration + 1, now);
+            job.iteration = job.iteration + 1;
+            job.last_execution = now;
             service.restarts.clear();
         }
         (Some(schedule), Some(_)) => {
@@ -222,7 +224,8 @@ fn check_ports(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) 
                 continue;
             }
             let what = if mode == PublishMode::Ingress { "an ingress port" } else { "a host-published port" };
-            let (name, id) = (&other.spec.name, &other.id);
+            let name = &other.spec.name;
+            let id = &other.id;
             return Err(invalid(format!("port '{number}' is already in use by service '{name}' ({id}) as {what}")));
         }
     }

@@ -31,7 +31,8 @@ pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Serv
             let replicas = labels::cronjob(&spec.labels).1;
             spec.mode = ServiceMode::ReplicatedJob { max_concurrent: replicas, total_completions: replicas };
         }
-        (spec.update, spec.rollback) = (None, None);
+        spec.update = None;
+        spec.rollback = None;
         spec.left_out.insert(SENT_AS_SERVICE.to_owned());
     } else if !is_scheduled {
         return Ok(spec);

@@ -42,12 +42,12 @@ fn is_enabled(spec: &ServiceSpec) -> bool {
 pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),
-        None => is_enabled(spec) && obstacle(store, spec).is_none(),
+        None => is_enabled(spec) && cronjob_obstacle(store, spec).is_none(),
     }
 }
 
 /// Explains why skep cannot run a new service by its enabled swarm-cronjob labels, and how to fix that.
-fn obstacle(store: &Store, spec: &ServiceSpec) -> Option<String> {
+fn cronjob_obstacle(store: &Store, spec: &ServiceSpec) -> Option<String> {
     let (schedule, _) = labels::cronjob(&spec.labels);
     if let Err(reason) = Timetable::parse(&schedule.pattern, &schedule.zone) {
         return Some(format!("they cannot be read: {reason}"));
@@ -90,7 +90,7 @@ pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Serv
         warnings.push(format!("service {name} will not run on a schedule: add the label {CRONJOB}schedule."));
     } else if !is_cronjob(store, spec, present) {
         let too_late = || "they count only when a service is created: remove it and create it again".to_owned();
-        let reason = obstacle(store, spec).unwrap_or_else(too_late);
+        let reason = cronjob_obstacle(store, spec).unwrap_or_else(too_late);
         warnings.push(format!("skep will not run service {name} by its swarm-cronjob labels, because {reason}."));
     }
     warnings

@@ -22,15 +22,18 @@ pub fn note_service(store: &Store, id: &ServiceId, note: impl FnOnce(&mut Servic
 /// Updates the credentials of all services that use the same user name for `registry`. Returns the names of those
 /// services and the writes.
 pub fn renew_login(store: &Store, registry: &str, login: &PullAuth) -> (Vec<String>, Vec<Write>) {
-    let (mut names, mut writes) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut writes = Vec::new();
     for present in store.services().filter(|service| !service.pending_delete && levels::too_new(service).is_none()) {
-        let (mut service, mut is_changed) = (Service::clone(present), false);
+        let mut service = Service::clone(present);
+        let mut is_changed = false;
         for spec in [Some(&mut service.spec), service.previous_spec.as_deref_mut()].into_iter().flatten() {
             let container = &mut spec.task.container;
             let is_there = Reference::parse(&container.image).is_ok_and(|image| image.registry == registry);
             let known = &mut container.pull_auth;
             if is_there && !known.username.is_empty() && known.username == login.username && !known.is_same(login) {
-                (*known, is_changed) = (login.clone(), true);
+                *known = login.clone();
+                is_changed = true;
             }
         }
         if is_changed {

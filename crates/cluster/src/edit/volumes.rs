@@ -221,7 +221,7 @@ pub fn use_copy(
             return Ok(Vec::new());
         }
         Some(record) => {
-            check_at_rest(store, record)?;
+            check_not_in_use(store, record)?;
             Volume::clone(record)
         }
         None if levels::of_swarm(store) < Level::INVENTORIES => return Err(no_copy(&node, volume)),
@@ -250,7 +250,7 @@ pub fn abandon_volume(
     if record.state == VolumeState::Reserved {
         return Ok(Vec::new());
     }
-    check_at_rest(store, record)?;
+    check_not_in_use(store, record)?;
     let mut superseded = record.superseded.clone();
     superseded.push(record.copy);
     let is_current_on = |node: &Node| record_on(store, node, volume).is_some_and(|other| is_current(other, node));
@@ -297,11 +297,12 @@ fn find_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) -> Result
     }
 }
 
-fn check_at_rest(store: &Store, record: &Volume) -> Result<()> {
+fn check_not_in_use(store: &Store, record: &Volume) -> Result<()> {
     let Some(node) = store.node(record.node.as_str()).filter(|node| node.status.state != NodeState::Down) else {
         return Ok(());
     };
-    let (volume, host) = (&record.name, &node.description.hostname);
+    let volume = &record.name;
+    let host = &node.description.hostname;
     if move_of(node, &BTreeSet::from([volume.clone()])).is_some_and(|moving| moving.phase != MovePhase::Failed) {
         return Err(precondition(format!("volume {volume} is being moved: wait for the end of the move")));
     }

@@ -27,7 +27,8 @@ pub(super) fn causes(store: &Store, service: &Service, now: Timestamp) -> Vec<St
     let mut lines = placement(store, service, &all);
     lines.extend(service.troubles.iter().map(|(topic, reason)| format!("{topic}: {reason}")));
     lines.extend(images(store, service, &attempts));
-    let others: Vec<String> = attempts.iter().filter_map(|attempts| ends(store, service, attempts, now)).collect();
+    let others: Vec<String> =
+        attempts.iter().filter_map(|attempts| describe_exits(store, service, attempts, now)).collect();
     let more = others.len().saturating_sub(SLOTS_MAX);
     lines.extend(others.into_iter().take(SLOTS_MAX));
     if more > 0 {
@@ -98,8 +99,9 @@ fn images(store: &Store, service: &Service, attempts: &[Vec<&Arc<Task>>]) -> Vec
 }
 
 /// Describes how often a slot's tasks have exited, and how the last one did.
-fn ends(store: &Store, service: &Service, attempts: &[&Arc<Task>], now: Timestamp) -> Option<String> {
-    let (first, last) = (attempts.first()?, attempts.last()?);
+fn describe_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>], now: Timestamp) -> Option<String> {
+    let first = attempts.first()?;
+    let last = attempts.last()?;
     if last.status.err.starts_with(NO_IMAGE) {
         return None;
     }

@@ -31,7 +31,8 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, schedule: &Sche
 /// next plan: otherwise they could be stored while the write that advances the schedule loses a conflict, and the run
 /// would happen twice.
 pub(super) fn begin(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule) -> bool {
-    let (now, id) = (draft.now, service.id.as_str());
+    let now = draft.now;
+    let id = service.id.as_str();
     let timetable = || Timetable::parse(&schedule.pattern, &schedule.zone).ok();
     let after = |at: Timestamp| timetable().and_then(|timetable| timetable.after(at)).unwrap_or(Timestamp::NEVER);
     if schedule.queued.is_set() && schedule.running().is_none() {
@@ -71,7 +72,8 @@ fn end(draft: &mut Draft<'_>, service: &Service, is_complete: bool) {
     draft.edit_service(service.id.as_str(), |service| {
         let mut runs = service.schedule.iter_mut().flat_map(|schedule| &mut schedule.runs);
         let Some(run) = runs.find(|run| run.result == RunResult::Running) else { return };
-        (run.ended_at, run.result) = (now, if is_complete { RunResult::Complete } else { RunResult::Failed });
+        run.ended_at = now;
+        run.result = if is_complete { RunResult::Complete } else { RunResult::Failed };
         let Some(task) = last else {
             run.error = if is_complete { String::new() } else { "no node suits".into() };
             return;
@@ -79,6 +81,7 @@ fn end(draft: &mut Draft<'_>, service: &Service, is_complete: bool) {
         let has_ended = task.status.state.is_terminal();
         run.exit_code = task.status.container.as_ref().filter(|_| has_ended).map(|container| container.exit_code);
         run.error = if has_ended { task.status.err.clone() } else { "the task had to leave its node".into() };
-        (run.task, run.node) = (task.id.clone(), task.node_id.clone());
+        run.task = task.id.clone();
+        run.node = task.node_id.clone();
     });
 }

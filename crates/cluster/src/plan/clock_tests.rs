@@ -175,7 +175,8 @@ fn a_renewed_login_reaches_services_of_that_user_and_registry_and_replaces_no_ta
     let ids =
         [("a", "one.test/x", "u"), ("b", "two.test/x", "u"), ("c", "one.test/x", "v")].map(|(name, image, user)| {
             let mut spec = spec(name, 1);
-            (spec.task.container.image, spec.task.container.pull_auth) = (image.into(), login(user, "old"));
+            spec.task.container.image = image.into();
+            spec.task.container.pull_auth = login(user, "old");
             world.create(spec)
         });
     world.work();

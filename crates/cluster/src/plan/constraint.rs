@@ -57,7 +57,8 @@ fn parse_one(expression: &str) -> Result<Constraint, String> {
     let Some((at, equal)) = operator else {
         return Err("constraint expected one operator from ==, !=".into());
     };
-    let (key, value) = (expression[..at].trim(), expression[at + 2..].trim());
+    let key = expression[..at].trim();
+    let value = expression[at + 2..].trim();
     if !legal_key(key) {
         return Err(format!("key '{key}' is invalid"));
     }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Maximum number of lines in the human-readable plan report.
 const REPORT_LINES_MAX: usize = 200;
 /// Maximum number of ids generated in advance. Further ids are not sorted.
-const DRAWN_MAX: u64 = 1 << 20;
+const PREGENERATED_IDS_MAX: u64 = 1 << 20;
 
 pub(crate) struct Draft<'a> {
     base: &'a Store,
@@ -105,7 +105,7 @@ impl<'a> Draft<'a> {
     /// adjacent in every table. With a million tasks, random lookups would dominate the cost per task.
     pub(crate) fn expect_tasks(&mut self, count: u64) {
         let ids = &mut self.ids;
-        self.drawn.extend((0..count.min(DRAWN_MAX)).map(|_| ids.next()));
+        self.drawn.extend((0..count.min(PREGENERATED_IDS_MAX)).map(|_| ids.next()));
         self.drawn.sort_unstable_by(|a, b| b.cmp(a));
     }
 
@@ -166,7 +166,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Sets a task's error text to the reason why it is waiting or was stopped.
-    pub(crate) fn say_why(&mut self, id: &str, reason: &str) {
+    pub(crate) fn set_task_reason(&mut self, id: &str, reason: &str) {
         if self.store.task(id).is_some_and(|task| task.status.err != reason) {
             self.change_task(id, |task| task.status.err = reason.to_owned());
         }
@@ -274,7 +274,9 @@ impl<'a> Draft<'a> {
     /// Returns the plan: the writes that differ from the snapshot, ordered so that resources are freed before they are
     /// reused. Objects created and removed within the same plan are omitted.
     pub(crate) fn finish(mut self) -> Plan {
-        let (mut removes, mut changes, mut creates) = (Vec::new(), Vec::new(), Vec::new());
+        let mut removes = Vec::new();
+        let mut changes = Vec::new();
+        let mut creates = Vec::new();
         for key in std::mem::take(&mut self.touched) {
             let (before, after) = match key.kind {
                 // There are many tasks, so move them out of the working copy instead of cloning.
@@ -290,7 +292,8 @@ impl<'a> Draft<'a> {
                     (before.map(|task| task.meta.version), task.map(Object::Task))
                 }
                 _ => {
-                    let (before, after) = (self.base.get(&key), self.store.get(&key));
+                    let before = self.base.get(&key);
+                    let after = self.store.get(&key);
                     if before == after {
                         continue;
                     }
@@ -315,10 +318,11 @@ impl<'a> Draft<'a> {
 /// Reorders writes after those they depend on, such as the one that frees an address. Writes that no order makes valid
 /// go last, for the store to reject.
 fn in_order(mut store: Store, writes: Vec<Write>, now: Timestamp) -> Vec<Write> {
-    let (mut ordered, mut left) = (Vec::with_capacity(writes.len()), writes);
+    let mut ordered = Vec::with_capacity(writes.len());
+    let mut left = writes;
     while !left.is_empty() {
         let before = left.len();
-        let (taken, refused): (Vec<_>, Vec<_>) = left.into_iter().partition(|write| store.takes(write, now));
+        let (taken, refused): (Vec<_>, Vec<_>) = left.into_iter().partition(|write| store.try_apply(write, now));
         ordered.extend(taken);
         left = refused;
         if left.len() == before {

@@ -2,8 +2,8 @@
 //! reservations.
 
 use super::draft::Draft;
-use super::homes::{self, Relocation};
-use super::slots::{SlotKey, Vacancy, after, age, fill, placement_allows, relieve, slot_key};
+use super::slots::{SlotKey, Vacancy, after, age, fill, placement_allows, slot_key, start_replacement};
+use super::volume_affinity::{self, Relocation};
 use crate::store::Store;
 use crate::volumes;
 use skep_model::node::{Availability, Node, NodeState};
@@ -55,7 +55,7 @@ pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
             if let Some(reason) = reason.filter(|_| task.is_wanted())
                 && !stays_for_now(draft, task, reason)
             {
-                displace(draft, task, reason);
+                evict(draft, task, reason);
             }
             orphan(draft, node.as_deref(), task);
         }
@@ -67,10 +67,10 @@ fn stays_for_now(draft: &mut Draft<'_>, task: &Task, reason: Reason) -> bool {
     match reason {
         // A task with bound volumes is stopped by the last phase of their move. Without a move, stopping it would only
         // cause downtime.
-        Reason::Drained => !volumes::binding(&draft.store, task).is_empty() || stays_until_relieved(draft, task),
+        Reason::Drained => !volumes::binding(&draft.store, task).is_empty() || stays_until_replaced(draft, task),
         Reason::Constraints => {
             let service = draft.store.service(task.service_id.as_str()).cloned();
-            let relocation = service.and_then(|service| homes::follow_constraint(draft, &service, task));
+            let relocation = service.and_then(|service| volume_affinity::follow_constraint(draft, &service, task));
             matches!(relocation, Some(Relocation::Moving(_)))
         }
         _ => false,
@@ -104,7 +104,7 @@ fn overfull(node: &Node, tasks: &[Arc<Task>]) -> BTreeSet<String> {
     }
     let mut kept: Vec<&Arc<Task>> = tasks.iter().filter(|task| task.is_wanted()).collect();
     kept.sort_by(|a, b| age(a).cmp(&age(b)));
-    let mut left = Left::of(node);
+    let mut left = RemainingResources::of(node);
     let reserves = |task: &&Arc<Task>| reserves(&task.spec.resources);
     kept.into_iter().filter(reserves).filter(|task| !left.take(task)).map(|task| task.id.0.clone()).collect()
 }
@@ -115,14 +115,14 @@ pub(super) fn reserves(resources: &TaskResources) -> bool {
 }
 
 /// A node's resources, less its tasks' reservations.
-struct Left<'a> {
+struct RemainingResources<'a> {
     nano_cpus: i64,
     memory_bytes: i64,
     counted: BTreeMap<&'a str, i64>,
     named: BTreeMap<&'a str, BTreeSet<&'a str>>,
 }
 
-impl<'a> Left<'a> {
+impl<'a> RemainingResources<'a> {
     fn of(node: &'a Node) -> Self {
         let has = &node.description;
         let names = |(kind, names): (&'a String, &'a BTreeSet<String>)| {
@@ -178,10 +178,11 @@ impl<'a> Left<'a> {
 /// replacements for start-first tasks on drained nodes that lost theirs.
 pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
     if volumes::binds(service) {
-        let is_misplaced = |task: &&Arc<Task>| task.is_wanted() && homes::uses_superseded_copy(&draft.store, task);
+        let is_misplaced =
+            |task: &&Arc<Task>| task.is_wanted() && volume_affinity::uses_superseded_copy(&draft.store, task);
         let tasks = draft.store.tasks_of_service(service.id.as_str()).filter(is_misplaced);
         for task in tasks.cloned().collect::<Vec<_>>() {
-            displace(draft, &task, Reason::StaleCopy);
+            evict(draft, &task, Reason::StaleCopy);
         }
     }
     if !starts_first(service) {
@@ -194,7 +195,7 @@ pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
     };
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(drained).cloned().collect();
     for task in tasks {
-        stays_until_relieved(draft, &task);
+        stays_until_replaced(draft, &task);
     }
 }
 
@@ -205,7 +206,7 @@ fn starts_first(service: &Service) -> bool {
 
 /// Keeps a running task on its drained node until its replacement runs elsewhere, if the service is start-first or the
 /// slot is already being moved. Returns whether the task stays.
-fn stays_until_relieved(draft: &mut Draft<'_>, task: &Task) -> bool {
+fn stays_until_replaced(draft: &mut Draft<'_>, task: &Task) -> bool {
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
     let running = task.status.state == TaskState::Running;
     let key = slot_key(task);
@@ -225,17 +226,17 @@ fn stays_until_relieved(draft: &mut Draft<'_>, task: &Task) -> bool {
     let successor = slot.iter().any(|other| other.id != task.id && (other.is_wanted() || stored(other)));
     // An outdated task is replaced by one with the current spec, regardless of the update's parallelism and delay.
     if !successor {
-        relieve(draft, &service, &key, task, &slot);
+        start_replacement(draft, &service, &key, task, &slot);
     }
     draft.waiting(|| format!("task {} stays on drained node {} until its successor runs", task.id, task.node_id));
     true
 }
 
 /// Stops a task and, for replicated services, immediately refills its slot elsewhere.
-fn displace(draft: &mut Draft<'_>, task: &Task, reason: Reason) {
+fn evict(draft: &mut Draft<'_>, task: &Task, reason: Reason) {
     draft.desire(task.id.as_str(), TaskState::Shutdown);
     if matches!(reason, Reason::Constraints | Reason::Resources | Reason::Grants) {
-        draft.say_why(task.id.as_str(), reason.text());
+        draft.set_task_reason(task.id.as_str(), reason.text());
     }
     draft.done(|| format!("task {} leaves node {}: {}", task.id, task.node_id, reason.text()));
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return };

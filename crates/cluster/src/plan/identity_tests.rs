@@ -154,7 +154,8 @@ fn a_swarm_from_an_older_backup_does_not_use_a_copy_that_was_replaced_since() {
     fail_over(&mut world, &id);
     world.node_state("n2", NodeState::Ready);
     world.work_with_volumes();
-    let (stale, newer) = (Arc::clone(world.store.node("n2").unwrap()), Arc::clone(world.store.node("n3").unwrap()));
+    let stale = Arc::clone(world.store.node("n2").unwrap());
+    let newer = Arc::clone(world.store.node("n3").unwrap());
 
     world.store = backup;
     remove_node(&mut world, "n2");

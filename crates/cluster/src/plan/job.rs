@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// The state of a slot in the current job iteration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum SlotState {
     /// The slot has not been tried yet, or its next attempt may start.
     Vacant,
     Active,
@@ -54,7 +54,7 @@ fn retire_earlier(draft: &mut Draft<'_>, service: &Service) {
 
 fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, total: u64) -> Progress {
     let slots = slots(&draft.store, service.id.as_str());
-    let mut taken: BTreeMap<u64, Standing> = BTreeMap::new();
+    let mut taken: BTreeMap<u64, SlotState> = BTreeMap::new();
     for (key, slot) in &slots {
         let SlotKey::Number(number) = *key else { continue };
         if number > total {
@@ -62,13 +62,15 @@ fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, tot
             wanted(slot).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
             continue;
         }
-        match standing(draft, service, key, slot) {
-            Standing::Vacant => {}
-            standing => drop(taken.insert(number, standing)),
+        match slot_state(draft, service, key, slot) {
+            SlotState::Vacant => {}
+            slot_state => drop(taken.insert(number, slot_state)),
         }
     }
-    let count = |wanted: Standing| taken.values().filter(|standing| **standing == wanted).count() as u64;
-    let (active, done, given_up) = (count(Standing::Active), count(Standing::Done), count(Standing::GivenUp));
+    let count = |wanted: SlotState| taken.values().filter(|slot_state| **slot_state == wanted).count() as u64;
+    let active = count(SlotState::Active);
+    let done = count(SlotState::Done);
+    let given_up = count(SlotState::GivenUp);
     let left = total.saturating_sub(done + active + given_up);
     let mut new = max_concurrent.saturating_sub(active).min(left);
     for number in (1..=total).filter(|number| !taken.contains_key(number)) {
@@ -92,21 +94,23 @@ fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, tot
 
 /// Runs a global job once on every eligible node.
 fn per_node(draft: &mut Draft<'_>, service: &Service) -> Progress {
-    let (mut is_active, mut done, mut given_up) = (false, 0, 0);
+    let mut is_active = false;
+    let mut done = 0;
+    let mut given_up = 0;
     let slots = slots(&draft.store, service.id.as_str());
     let nodes: Vec<Arc<Node>> = draft.store.nodes().cloned().collect();
     for node in &nodes {
         let key = SlotKey::Node(node.id.0.clone());
         let slot = slots.get(&key).cloned().unwrap_or_default();
-        let standing = standing(draft, service, &key, &slot);
-        done += usize::from(standing == Standing::Done);
-        given_up += usize::from(standing == Standing::GivenUp);
+        let slot_state = slot_state(draft, service, &key, &slot);
+        done += usize::from(slot_state == SlotState::Done);
+        given_up += usize::from(slot_state == SlotState::GivenUp);
         // A node that has not reported to a new leader yet will be ready or down soon.
-        let will_start = standing == Standing::Vacant && node.spec.availability == Availability::Active;
-        is_active |= node_is_eligible(service, node) && (standing == Standing::Active || will_start);
+        let will_start = slot_state == SlotState::Vacant && node.spec.availability == Availability::Active;
+        is_active |= node_is_eligible(service, node) && (slot_state == SlotState::Active || will_start);
         if !node_is_eligible(service, node) {
             wanted(&slot).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
-        } else if standing == Standing::Vacant && takes_new_tasks(node) {
+        } else if slot_state == SlotState::Vacant && takes_new_tasks(node) {
             fill(draft, service, &key, predecessor(service, &slot).as_deref());
         }
     }
@@ -116,26 +120,26 @@ fn per_node(draft: &mut Draft<'_>, service: &Service) -> Progress {
     Progress { is_active, is_complete: done > 0 && given_up == 0 }
 }
 
-fn standing(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> Standing {
+fn slot_state(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> SlotState {
     let present: Slot = slot.iter().filter(|task| task.job_iteration == iteration(service)).cloned().collect();
     if present.iter().any(|task| task.status.state == TaskState::Complete) {
         // A task completed after its successor was created; one result is enough.
         wanted(&present).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
-        return Standing::Done;
+        return SlotState::Done;
     }
     if wanted(&present).next().is_some() {
-        return Standing::Active;
+        return SlotState::Active;
     }
     match vacancy(service, key, &present, draft.now) {
-        Vacancy::Fill => Standing::Vacant,
+        Vacancy::Fill => SlotState::Vacant,
         // The slot still counts towards the concurrency limit.
         Vacancy::Held { until } => {
             draft.wake(until);
-            Standing::Active
+            SlotState::Active
         }
         Vacancy::Finished { until } => {
             until.into_iter().for_each(|at| draft.wake(at));
-            Standing::GivenUp
+            SlotState::GivenUp
         }
     }
 }

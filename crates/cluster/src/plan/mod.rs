@@ -9,7 +9,6 @@ mod draft;
 mod enforce;
 mod fit;
 mod global;
-mod homes;
 mod job;
 mod overlay_keys;
 mod predefined;
@@ -22,6 +21,7 @@ mod schedule;
 mod scope;
 mod slots;
 mod update;
+mod volume_affinity;
 mod waiting;
 mod why;
 
@@ -31,12 +31,12 @@ pub(crate) use allocate::{
 };
 pub use constraint::is_constrained_to_one_node;
 pub(crate) use constraint::{matches as meets_constraints, parse as parse_constraints};
-pub(crate) use homes::refusal as move_refusal;
-pub use homes::{adopt_volumes, drain_obstacle, takeover_warnings};
 pub(crate) use overlay_keys::encrypts;
 pub(crate) use predefined::{PREDEFINED, predefined_network};
 pub use rebalance::{Move, Rebalance, rebalance};
 pub use slots::is_current;
+pub(crate) use volume_affinity::refusal as move_refusal;
+pub use volume_affinity::{adopt_volumes, drain_obstacle, takeover_warnings};
 pub use why::{TaskReason, Why, why};
 
 use crate::command::{Key, Write};
@@ -91,17 +91,17 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
     predefined::run(draft);
     allocate::networks(draft);
     overlay_keys::run(draft);
-    homes::reattach(draft, &scope.nodes);
+    volume_affinity::reattach(draft, &scope.nodes);
     enforce::run(draft, &scope.nodes);
     scope.calm.clear();
     for id in scope.services.clone() {
         match draft.store.service(&id).cloned().filter(|service| !service.pending_delete) {
-            None => reap::withdraw(draft, &id),
+            None => reap::remove_all_tasks(draft, &id),
             Some(service) if !scope.postponed.contains(&id) => orchestrate(draft, scope, &service),
             Some(_) => {}
         }
     }
-    homes::tend_moves(draft);
+    volume_affinity::reconcile_moves(draft);
     // Tasks waiting for addresses, ports or a node may be able to use what was just freed.
     let (mut waiters, owners) = waiting::collect(&draft.store);
     scope.services.extend(owners);
@@ -112,7 +112,7 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
         reap::service(draft, id);
     }
     scope.balancers.append(&mut draft.touched_nodes);
-    homes::of_nodes(draft, &scope.balancers);
+    volume_affinity::of_nodes(draft, &scope.balancers);
     if allocate::any_is_nearly_full(&draft.store) {
         scope.balancers.extend(draft.store.nodes().map(|node| node.id.0.clone()));
     }
@@ -131,9 +131,9 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
         scope.postponed.insert(service.id.0.clone());
         return;
     }
-    homes::of_service(draft, service);
+    volume_affinity::of_service(draft, service);
     enforce::service(draft, service);
-    if is_calm(draft, service) {
+    if is_converged(draft, service) {
         scope.calm.insert(service.id.0.clone());
         return;
     }
@@ -168,9 +168,9 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
 }
 
 /// Whether a single pass over a replicated service's tasks shows that it is converged.
-fn is_calm(draft: &Draft<'_>, service: &Service) -> bool {
+fn is_converged(draft: &Draft<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
-    !update::is_under_way(service) && slots::is_calm(&draft.store, service, replicas)
+    !update::is_under_way(service) && slots::is_converged(&draft.store, service, replicas)
 }
 
 #[cfg(test)]
@@ -179,8 +179,6 @@ mod attempt_tests;
 mod causes_tests;
 #[cfg(test)]
 mod clock_tests;
-#[cfg(test)]
-mod homes_tests;
 #[cfg(test)]
 mod identity_tests;
 #[cfg(test)]
@@ -193,5 +191,7 @@ mod schedule_tests;
 mod tests;
 #[cfg(test)]
 mod update_tests;
+#[cfg(test)]
+mod volume_affinity_tests;
 #[cfg(test)]
 mod writers_tests;

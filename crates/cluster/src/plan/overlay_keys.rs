@@ -34,7 +34,8 @@ pub(super) fn run(draft: &mut Draft<'_>) {
         draft.wake(due);
         return;
     }
-    let (made_at, key) = (draft.now, SecretBytes(draft.fresh_key()));
+    let made_at = draft.now;
+    let key = SecretBytes(draft.fresh_key());
     draft.edit_cluster(|cluster| {
         let keys = &mut cluster.overlay_keys;
         keys.push(OverlayKey { made_at, key, unknown: Unknown::NONE });

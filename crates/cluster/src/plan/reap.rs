@@ -3,7 +3,7 @@
 use super::draft::Draft;
 use super::slots::{Slot, is_result, may_still_run, slots, wanted};
 use crate::command::{Key, Kind};
-use crate::former::forgotten;
+use crate::previous_versions::unused_previous_versions;
 use skep_model::service::{Service, UpdateState};
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 const HISTORY_DURING_UPDATE_MIN: usize = 5;
 
 /// Marks all tasks of a removed service for removal.
-pub(super) fn withdraw(draft: &mut Draft<'_>, service: &str) {
+pub(super) fn remove_all_tasks(draft: &mut Draft<'_>, service: &str) {
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service).cloned().collect();
     tasks.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Remove));
 }
@@ -39,8 +39,11 @@ fn tasks(draft: &mut Draft<'_>, service: Option<&Service>, id: &str) {
     let all = slots(&draft.store, id);
     let limit = service.map_or(Some(0), |service| history_limit(draft, service));
     for slot in all.values() {
-        let (gone, history): (Slot, Slot) =
-            slot.iter().filter(|task| is_over(task) && !is_kept(service, task)).cloned().partition(|t| is_worthless(t));
+        let (gone, history): (Slot, Slot) = slot
+            .iter()
+            .filter(|task| is_over(task) && !is_kept(service, task))
+            .cloned()
+            .partition(|t| is_discardable(t));
         gone.iter().for_each(|task| draft.remove_task(task));
         // As in Docker Swarm, current tasks count towards the limit too.
         let present = slot.len() - gone.len() - history.len();
@@ -64,7 +67,7 @@ fn is_kept(service: Option<&Service>, task: &Task) -> bool {
 }
 
 /// Whether a stopped task is deleted immediately instead of being kept as history.
-fn is_worthless(task: &Task) -> bool {
+fn is_discardable(task: &Task) -> bool {
     task.desired_state == TaskState::Remove || task.status.state < TaskState::Assigned
 }
 
@@ -93,5 +96,5 @@ pub(super) fn networks(draft: &mut Draft<'_>) {
 
 /// Removes previous versions of secrets and configs that no service can be rolled back to.
 pub(super) fn contents(draft: &mut Draft<'_>) {
-    forgotten(&draft.store).into_iter().for_each(|key| draft.remove(key));
+    unused_previous_versions(&draft.store).into_iter().for_each(|key| draft.remove(key));
 }

@@ -48,7 +48,7 @@ pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &
     let mut shares = Vec::new();
     let services = store.services().filter(|service| only.is_none_or(|id| service.id == *id));
     for service in services.filter(|service| !service.pending_delete) {
-        match Share::of(store, service, &loads) {
+        match Distribution::of(store, service, &loads) {
             Ok(share) => shares.extend(share),
             Err(reason) => found.skipped.push(format!("service {}: {reason}", service.spec.name)),
         }
@@ -66,8 +66,9 @@ pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &
     }
     let mut draft = Draft::new(store, now, ids);
     for (number, task, to) in chosen {
-        let (service, to) = (&shares[number].service, loads.0[to].node.id.clone());
-        start_there(&mut draft, service, &task, &to);
+        let service = &shares[number].service;
+        let to = loads.0[to].node.id.clone();
+        start_replacement_on(&mut draft, service, &task, &to);
         found.moves.push(Move {
             service: service.id.clone(),
             service_name: service.spec.name.clone(),
@@ -84,7 +85,7 @@ pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &
     found
 }
 
-fn start_there(draft: &mut Draft<'_>, service: &Service, old: &Task, to: &NodeId) {
+fn start_replacement_on(draft: &mut Draft<'_>, service: &Service, old: &Task, to: &NodeId) {
     let mut task = new_task(draft, service, &SlotKey::Number(old.slot));
     task.beside = Some(old.id.clone());
     task.node_id = to.clone();
@@ -95,7 +96,7 @@ fn start_there(draft: &mut Draft<'_>, service: &Service, old: &Task, to: &NodeId
 type Siblings<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
 /// The current distribution of a replicated service's tasks across nodes.
-struct Share {
+struct Distribution {
     service: Arc<Service>,
     filters: Filters,
     /// Task count per node, indexed like [`Loads`].
@@ -107,7 +108,7 @@ struct Share {
     movable: BTreeMap<usize, Vec<Arc<Task>>>,
 }
 
-impl Share {
+impl Distribution {
     /// Computes a service's distribution, or returns `None` if it has no movable tasks.
     ///
     /// # Errors
@@ -224,15 +225,15 @@ fn is_movable(service: &Service, task: &Task) -> bool {
 }
 
 /// Moves single tasks from heavily loaded nodes to lightly loaded ones.
-fn even_out_nodes(shares: &mut [Share], loads: &mut Loads, chosen: &mut Vec<(usize, Arc<Task>, usize)>) {
+fn even_out_nodes(shares: &mut [Distribution], loads: &mut Loads, chosen: &mut Vec<(usize, Arc<Task>, usize)>) {
     while chosen.len() < MOVES_MAX {
-        let Some((number, from, to)) = next_of_all(shares, loads) else { return };
+        let Some((number, from, to)) = next_move_of_any_service(shares, loads) else { return };
         let task = shares[number].shift(loads, from, to);
         chosen.extend(task.map(|task| (number, task, to)));
     }
 }
 
-fn next_of_all(shares: &[Share], loads: &Loads) -> Option<(usize, usize, usize)> {
+fn next_move_of_any_service(shares: &[Distribution], loads: &Loads) -> Option<(usize, usize, usize)> {
     let mut order: Vec<usize> = (0..loads.0.len()).collect();
     order.sort_by_key(|at| (loads.0[*at].active, *at));
     for from in order.iter().rev() {
@@ -240,7 +241,7 @@ fn next_of_all(shares: &[Share], loads: &Loads) -> Option<(usize, usize, usize)>
             if loads.0[*from].active < loads.0[*to].active + DIFFERENCE_MIN {
                 break;
             }
-            let fits = |share: &Share| {
+            let fits = |share: &Distribution| {
                 share.suits[*from]
                     && share.movable.contains_key(from)
                     && share.takes(loads, *to)

@@ -1,8 +1,8 @@
 //! The orchestrator for replicated services, which keeps one occupied slot per replica.
 
 use super::draft::Draft;
-use super::homes;
 use super::slots::{Slot, SlotKey, Vacancy, fill, is_leaving, slots, vacancy, wanted};
+use super::volume_affinity;
 use crate::volumes;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
@@ -53,7 +53,7 @@ fn scale_up(
     missing: u64,
 ) {
     draft.expect_tasks(missing);
-    let mut preferred = homes::preferred_slots(&draft.store, service);
+    let mut preferred = volume_affinity::preferred_slots(&draft.store, service);
     let mut seen = BTreeSet::new();
     preferred.retain(|number| seen.insert(*number));
     let others = (1..).filter(|number| !seen.contains(number));

@@ -2,8 +2,8 @@
 
 use super::draft::Draft;
 use super::slots::{
-    Slot, SlotKey, Vacancy, after, fill, goal, is_leaving, is_result, iteration, may_still_run, node_is_eligible,
-    record_restart, slots, wanted,
+    Slot, SlotKey, Vacancy, after, fill, final_desired_state, is_leaving, is_result, iteration, may_still_run,
+    node_is_eligible, record_restart, slots, wanted,
 };
 use crate::volumes::stopping_writer;
 use skep_model::service::Service;
@@ -43,7 +43,9 @@ fn is_held(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, ended: &Task
     let Vacancy::Held { until } = after(service, key, ended, draft.now) else { return false };
     draft.wake(until);
     draft.waiting(|| {
-        let (name, state, error) = (ended.slot_name(), ended.status.state.as_str(), &ended.status.err);
+        let name = ended.slot_name();
+        let state = ended.status.state.as_str();
+        let error = &ended.status.err;
         format!(
             "service {}: {name} was {state} ({error}) and is tried again at {}",
             service.spec.name,
@@ -95,7 +97,7 @@ pub(super) fn release(draft: &mut Draft<'_>, service: &Service) {
             continue;
         }
         match held_until(draft, &slot, task) {
-            None => draft.desire(task.id.as_str(), goal(service)),
+            None => draft.desire(task.id.as_str(), final_desired_state(service)),
             Some(at) => {
                 draft.wake(at);
                 draft.waiting(|| format!("task {} is held until {}", task.id, at.to_rfc3339()));

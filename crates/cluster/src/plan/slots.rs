@@ -2,7 +2,7 @@
 
 use super::constraint;
 use super::draft::Draft;
-use crate::former::has_content;
+use crate::previous_versions::has_content;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::{Availability, Node, NodeState};
@@ -20,7 +20,7 @@ pub(crate) enum SlotKey {
 
 impl SlotKey {
     /// Returns the slot's key in [`Service::restarts`].
-    pub(crate) fn fact(&self) -> String {
+    pub(crate) fn restarts_key(&self) -> String {
         match self {
             Self::Number(number) => number.to_string(),
             Self::Node(node) => node.clone(),
@@ -43,7 +43,7 @@ pub(crate) fn slots(store: &Store, service: &str) -> BTreeMap<SlotKey, Slot> {
 
 /// Whether a replicated service is converged: each of `replicas` slots has exactly one current task, so there is
 /// nothing to restart, scale, update or release.
-pub(crate) fn is_calm(store: &Store, service: &Service, replicas: u64) -> bool {
+pub(crate) fn is_converged(store: &Store, service: &Service, replicas: u64) -> bool {
     let mut numbers: Vec<u64> = Vec::new();
     for task in store.tasks_of_service(service.id.as_str()) {
         let plain = task.replaces.is_none() && task.beside.is_none() && task.desired_state == TaskState::Running;
@@ -141,7 +141,7 @@ fn attempts_left(service: &Service, key: &SlotKey, now: Timestamp) -> Vacancy {
     if policy.max_attempts == 0 {
         return Vacancy::Fill;
     }
-    let made = service.restarts.get(&key.fact()).map_or(&[][..], Vec::as_slice);
+    let made = service.restarts.get(&key.restarts_key()).map_or(&[][..], Vec::as_slice);
     let counted: Vec<Timestamp> = made.iter().copied().filter(|at| in_window(*at, service, now)).collect();
     let limit = usize::try_from(policy.max_attempts).unwrap_or(usize::MAX);
     if counted.len() < limit {
@@ -167,12 +167,12 @@ pub(crate) fn record_restart(draft: &mut Draft<'_>, service: &Service, key: &Slo
     }
     let now = draft.now;
     draft.edit_service(service.id.as_str(), |service| {
-        let mut made = service.restarts.remove(&key.fact()).unwrap_or_default();
+        let mut made = service.restarts.remove(&key.restarts_key()).unwrap_or_default();
         made.retain(|at| in_window(*at, service, now));
         made.push(now);
         let excess = made.len().saturating_sub(RESTARTS_REMEMBERED_MAX);
         made.drain(..excess);
-        service.restarts.insert(key.fact(), made);
+        service.restarts.insert(key.restarts_key(), made);
     });
 }
 
@@ -191,13 +191,19 @@ pub(crate) fn fill(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, pred
         }
         _ => {}
     }
-    draft.done(|| format!("service {}: new task {} for slot {}", service.spec.name, task.id, key.fact()));
+    draft.done(|| format!("service {}: new task {} for slot {}", service.spec.name, task.id, key.restarts_key()));
     draft.put_task(task);
 }
 
 /// Creates a start-first replacement for `old`, which is stopped once the new task runs. After a failure, the next
 /// attempt is delayed like a restart.
-pub(crate) fn relieve(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, old: &Task, slot: &[Arc<Task>]) {
+pub(crate) fn start_replacement(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    key: &SlotKey,
+    old: &Task,
+    slot: &[Arc<Task>],
+) {
     let before = |task: &&Arc<Task>| task.beside.as_ref() == Some(&old.id) && ended_by_itself(task);
     let failed = slot.iter().filter(before).max_by(|a, b| age(a).cmp(&age(b)));
     if let Some(until) = failed.and_then(|failed| retry_at(service, failed, draft.now)) {
@@ -243,7 +249,7 @@ pub(crate) fn new_task(draft: &mut Draft<'_>, service: &Service, key: &SlotKey) 
         spec: draft.shared.spec(&service.spec.task),
         spec_version: service.spec_version,
         job_iteration: iteration(service),
-        desired_state: goal(service),
+        desired_state: final_desired_state(service),
         shares_volumes: crate::volumes::is_shared(&service.spec),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
         ..Task::default()
@@ -312,7 +318,7 @@ pub(crate) fn takes_new_tasks(node: &Node) -> bool {
 }
 
 /// Returns the final desired state of a service's tasks: COMPLETE for jobs, otherwise RUNNING.
-pub(crate) fn goal(service: &Service) -> TaskState {
+pub(crate) fn final_desired_state(service: &Service) -> TaskState {
     if service.spec.mode.is_job() { TaskState::Complete } else { TaskState::Running }
 }
 

@@ -2,11 +2,11 @@
 //! new leader continues where the previous one stopped.
 
 use super::draft::Draft;
-use super::homes::{self, Relocation};
 use super::slots::{
     Slot, SlotKey, Vacancy, ended_by_itself, fill, hold_back, is_current, new_task, node_is_eligible, retry_at, slots,
     vacancy, wanted,
 };
+use super::volume_affinity::{self, Relocation};
 use crate::volumes;
 use skep_model::Timestamp;
 use skep_model::id::TaskId;
@@ -188,7 +188,7 @@ fn failed_early(task: &Task, monitor: Duration) -> bool {
 
 fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig, progress: &Progress<'_>) {
     if let Some(failed) = too_many_failed(config, progress)
-        && react(draft, service, config, failed)
+        && apply_failure_action(draft, service, config, failed)
     {
         return;
     }
@@ -202,7 +202,7 @@ fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig,
         }
         // A task whose volumes must move first keeps running until the last step of that move stops it.
         let running = wanted(slot).find(|task| task.status.state == TaskState::Running);
-        match running.and_then(|task| Some((task, homes::follow_constraint(draft, service, task)?))) {
+        match running.and_then(|task| Some((task, volume_affinity::follow_constraint(draft, service, task)?))) {
             Some((task, Relocation::Moving(to))) => {
                 free -= 1;
                 obstacle = Some(format!("the volumes of {} are being copied to node {to}", task.slot_name()));
@@ -224,7 +224,8 @@ fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig,
         }
     }
     note_obstacle(draft, service, obstacle);
-    let (outdated, busy) = (progress.outdated.len(), progress.busy);
+    let outdated = progress.outdated.len();
+    let busy = progress.busy;
     if outdated > 0 {
         progress.free_at.into_iter().for_each(|at| draft.wake(at));
         draft.waiting(|| format!("service {}: {outdated} slots to update, {busy} busy", service.spec.name));
@@ -259,7 +260,7 @@ fn too_many_failed<'a>(config: &UpdateConfig, progress: &Progress<'a>) -> Option
 }
 
 /// Applies the update's failure action, and returns whether the update stops.
-fn react(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, failed: &Task) -> bool {
+fn apply_failure_action(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, failed: &Task) -> bool {
     let rolling_back = service.update_status.as_ref().is_some_and(|s| s.state == UpdateState::RollbackStarted);
     let cause = format!("due to failure or early termination of task {}", failed.id);
     match config.failure_action {

@@ -2,7 +2,7 @@
 
 use super::causes::causes;
 use super::slots::{Slot, SlotKey, Vacancy, iteration, slots, vacancy, wanted};
-use super::{Plan, homes, plan};
+use super::{Plan, plan, volume_affinity};
 use crate::command::{Key, Kind};
 use crate::ids::IdSource;
 use crate::store::Store;
@@ -41,9 +41,9 @@ pub struct Why {
 }
 
 /// An id source for dry-run plans.
-struct Throwaway(u128);
+struct DryRunIds(u128);
 
-impl IdSource for Throwaway {
+impl IdSource for DryRunIds {
     fn next(&mut self) -> u128 {
         self.0 += 1;
         self.0
@@ -53,7 +53,7 @@ impl IdSource for Throwaway {
 /// Explains why a service has not converged. Works on any manager, by doing a dry-run plan and keeping only its report.
 pub fn why(store: &Store, service: &Service, now: Timestamp) -> Why {
     let dirty = BTreeSet::from([Key::new(Kind::Service, service.id.as_str())]);
-    let Plan { report, .. } = plan(store, &dirty, now, &mut Throwaway(0));
+    let Plan { report, .. } = plan(store, &dirty, now, &mut DryRunIds(0));
     let tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).collect();
     let named = [format!("service {}:", service.spec.name), format!("service {} ", service.spec.name)];
     let about = |line: &&String| {
@@ -61,14 +61,14 @@ pub fn why(store: &Store, service: &Service, now: Timestamp) -> Why {
             || tasks.iter().any(|task| line.contains(task.id.as_str()))
     };
     let mut waiting: Vec<String> = report.iter().filter(about).cloned().collect();
-    waiting.extend(given_up(store, service, now));
+    waiting.extend(abandoned_slots(store, service, now));
     waiting.dedup();
     let mut reasons: Vec<TaskReason> = tasks.iter().filter_map(|task| reason(store, service, task, now)).collect();
     reasons.sort_by(|a, b| (a.name.len(), &a.name, &a.task).cmp(&(b.name.len(), &b.name, &b.task)));
     Why {
         service: service.spec.name.clone(),
         summary: summary(service, &tasks),
-        causes: [homes::advice(store, service), causes(store, service, now)].concat(),
+        causes: [volume_affinity::advice(store, service), causes(store, service, now)].concat(),
         waiting,
         tasks: reasons,
     }
@@ -102,7 +102,7 @@ fn summary(service: &Service, tasks: &[&Arc<Task>]) -> String {
 }
 
 /// Returns one line for every slot that is not being restarted.
-fn given_up(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
+fn abandoned_slots(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, slot) in slots(store, service.id.as_str()) {
         let result = slot.iter().any(|task| super::slots::is_result(service, task));

@@ -15,7 +15,7 @@ impl Store {
         match new {
             Object::Cluster(cluster) => {
                 let other = self.cluster().is_some_and(|present| present.id != cluster.id);
-                unless(other, || "there is a cluster object already".into())
+                fail_if(other, || "there is a cluster object already".into())
             }
             Object::Node(node) => {
                 self.check_certificate(old, node)?;
@@ -26,10 +26,12 @@ impl Store {
                 let old = if let Some(Object::Service(old)) = old { Some(&**old) } else { None };
                 self.check_references(old, service)?;
                 let named = self.service_by_name(&service.spec.name).filter(|_| !service.pending_delete);
-                unless(named.is_some_and(|named| named.id != service.id), || taken("service", &service.spec.name))?;
+                fail_if(named.is_some_and(|named| named.id != service.id), || {
+                    name_conflict("service", &service.spec.name)
+                })?;
                 for (protocol, port) in service_ports(service) {
                     let holder = self.port_holder(protocol, port).filter(|holder| *holder != id);
-                    unless(holder.is_some(), || format!("port {port}/{} is taken", protocol.as_str()))?;
+                    fail_if(holder.is_some(), || format!("port {port}/{} is taken", protocol.as_str()))?;
                 }
                 self.check_addresses(&service_addresses(service), &Holder::Service(id.into()))
             }
@@ -52,11 +54,11 @@ impl Store {
             }
             Object::Secret(secret) => {
                 let named = self.secret_by_name(&secret.spec.name);
-                unless(named.is_some_and(|named| named.id != secret.id), || taken("secret", &secret.spec.name))
+                fail_if(named.is_some_and(|named| named.id != secret.id), || name_conflict("secret", &secret.spec.name))
             }
             Object::Config(config) => {
                 let named = self.config_by_name(&config.spec.name);
-                unless(named.is_some_and(|named| named.id != config.id), || taken("config", &config.spec.name))
+                fail_if(named.is_some_and(|named| named.id != config.id), || name_conflict("config", &config.spec.name))
             }
             Object::Volume(_) | Object::Unknown(_) => Ok(()),
         }
@@ -70,12 +72,12 @@ impl Store {
             Object::Secret(secret) => {
                 let uses =
                     |service: &Service| service.spec.task.container.secrets.iter().any(|s| s.secret_id == secret.id);
-                unless(!self.services_where(uses).is_empty(), || format!("secret {} is in use", secret.spec.name))
+                fail_if(!self.services_where(uses).is_empty(), || format!("secret {} is in use", secret.spec.name))
             }
             Object::Config(config) => {
                 let uses =
                     |service: &Service| service.spec.task.container.configs.iter().any(|c| c.config_id == config.id);
-                unless(!self.services_where(uses).is_empty(), || format!("config {} is in use", config.spec.name))
+                fail_if(!self.services_where(uses).is_empty(), || format!("config {} is in use", config.spec.name))
             }
             Object::Network(_)
             | Object::Cluster(_)
@@ -93,7 +95,7 @@ impl Store {
         let issuer = new.certificate.issuer.as_str();
         let signing = self.cluster().map_or("", |cluster| cluster.root_ca.signing_digest());
         let stale = !issuer.is_empty() && issuer != before && !signing.is_empty() && issuer != signing;
-        unless(stale, || "the certificate is of a root that does not sign any more".into())
+        fail_if(stale, || "the certificate is of a root that does not sign any more".into())
     }
 
     /// Checks that the networks, secrets and configs of a service exist. Edits check this too, but can race. Rollbacks
@@ -110,34 +112,34 @@ impl Store {
             return Err(format!("network {} not found", gone.target));
         }
         let secret = task.container.secrets.iter().find(|secret| self.secret(secret.secret_id.as_str()).is_none());
-        unless(secret.is_some(), || format!("secret not found: {}", secret.map_or("", |s| &s.secret_name)))?;
+        fail_if(secret.is_some(), || format!("secret not found: {}", secret.map_or("", |s| &s.secret_name)))?;
         let config = task.container.configs.iter().find(|config| self.config(config.config_id.as_str()).is_none());
-        unless(config.is_some(), || format!("config not found: {}", config.map_or("", |c| &c.config_name)))
+        fail_if(config.is_some(), || format!("config not found: {}", config.map_or("", |c| &c.config_name)))
     }
 
     fn check_network_unused(&self, network: &ClusterNetwork) -> Check {
         let id = network.id.as_str();
         let users = self.services_where(|service| service.spec.task.networks.iter().any(|config| config.target == id));
-        unless(!users.is_empty(), || format!("network {id} is in use by service {}", users.join(", ")))?;
+        fail_if(!users.is_empty(), || format!("network {id} is in use by service {}", users.join(", ")))?;
         let container = self.container_on(id);
-        unless(container.is_some(), || format!("network {id} is in use by {}", container.unwrap_or_default()))
+        fail_if(container.is_some(), || format!("network {id} is in use by {}", container.unwrap_or_default()))
     }
 
     fn check_task_over(&self, task: &Task) -> Check {
         let state = task.status.state;
         let may_run = state >= TaskState::Assigned && !state.is_terminal();
         let reachable = self.node(task.node_id.as_str()).is_some();
-        unless(may_run && reachable, || format!("task {} may still run on its node", task.id))
+        fail_if(may_run && reachable, || format!("task {} may still run on its node", task.id))
     }
 
     fn check_network(&self, network: &ClusterNetwork) -> Check {
         let id = network.id.as_str();
         if let Some(name) = network_in_use_name(network) {
             let named = self.network_by_name(name);
-            unless(named.is_some_and(|named| named.id != network.id), || taken("network", name))?;
+            fail_if(named.is_some_and(|named| named.id != network.id), || name_conflict("network", name))?;
         }
         let holder = self.vni_holder(network.vni).filter(|holder| *holder != id);
-        unless(holder.is_some(), || format!("VNI {} is taken", network.vni))
+        fail_if(holder.is_some(), || format!("VNI {} is taken", network.vni))
     }
 
     fn check_addresses(&self, wanted: &[(String, IpAddr)], holder: &Holder) -> Check {
@@ -155,20 +157,20 @@ impl Store {
 fn check_task_change(old: &Task, new: &Task) -> Check {
     let id = &old.id;
     let moved = !old.node_id.is_empty() && old.node_id != new.node_id;
-    unless(moved, || format!("task {id} must not change its node"))?;
+    fail_if(moved, || format!("task {id} must not change its node"))?;
     let other = old.service_id != new.service_id || old.slot != new.slot || old.spec_version != new.spec_version;
-    unless(other || old.spec != new.spec, || format!("task {id} must not change its spec"))?;
-    unless(new.status.state < old.status.state, || format!("task {id} must not go back in state"))?;
-    unless(new.desired_state < old.desired_state, || format!("task {id} must not go back in desired state"))?;
+    fail_if(other || old.spec != new.spec, || format!("task {id} must not change its spec"))?;
+    fail_if(new.status.state < old.status.state, || format!("task {id} must not go back in state"))?;
+    fail_if(new.desired_state < old.desired_state, || format!("task {id} must not go back in desired state"))?;
     let readdressed = !old.attachments.is_empty() && old.attachments != new.attachments;
-    unless(readdressed, || format!("task {id} must not change its addresses"))
+    fail_if(readdressed, || format!("task {id} must not change its addresses"))
 }
 
-fn unless(broken: bool, text: impl FnOnce() -> String) -> Check {
+fn fail_if(broken: bool, text: impl FnOnce() -> String) -> Check {
     if broken { Err(text()) } else { Ok(()) }
 }
 
-fn taken(kind: &str, name: &str) -> String {
+fn name_conflict(kind: &str, name: &str) -> String {
     format!(
         "rpc error: code = AlreadyExists desc = name conflicts with an existing object: {kind} {name} already exists"
     )

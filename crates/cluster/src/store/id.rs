@@ -21,7 +21,8 @@ impl Id {
     pub(super) fn of(text: &str) -> Self {
         let (head, tail) = text.as_bytes().split_at(text.len().min(HEAD_BYTES));
         let (first, second) = head.split_at(head.len().min(START_BYTES));
-        let (mut start, mut middle) = ([0; START_BYTES], [0; MIDDLE_BYTES]);
+        let mut start = [0; START_BYTES];
+        let mut middle = [0; MIDDLE_BYTES];
         start[..first.len()].copy_from_slice(first);
         middle[..second.len()].copy_from_slice(second);
         let len = u8::try_from(head.len()).expect("a head is shorter than 256 bytes");

@@ -100,7 +100,8 @@ impl Indices {
 
     /// Updates the indices after a task was assigned to a node.
     pub(super) fn assign_task(&mut self, task: &Task) {
-        let (id, node) = (Id::of(task.id.as_str()), Id::of(node_key(task)));
+        let id = Id::of(task.id.as_str());
+        let node = Id::of(node_key(task));
         change_group(&mut self.tasks_of_node, &id, Some(Id::of("")), Some(node));
     }
 

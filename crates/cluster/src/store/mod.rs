@@ -9,14 +9,14 @@ mod recent;
 mod snapshot;
 mod table;
 mod tables;
-mod wishes;
+mod user_changes;
 mod working;
 
 pub use index::Holder;
 
 use crate::command::{Command, Key, Object, Write};
 use index::Indices;
-use recent::Recent;
+use recent::RecentCommands;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::cluster::Cluster;
@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tables::Tables;
-use wishes::Wishes;
+use user_changes::UserChangeVersions;
 
 /// Why a command was rejected. This is stored in snapshots, so new reasons must use `Invariant`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -60,9 +60,9 @@ pub struct Applied {
 pub struct Store {
     index: u64,
     tables: Tables,
-    recent: Recent,
+    recent: RecentCommands,
     indices: Indices,
-    wishes: Wishes,
+    wishes: UserChangeVersions,
 }
 
 impl Store {
@@ -151,7 +151,7 @@ impl Store {
     }
 
     /// Tries to apply a write to a planner's copy, and returns whether it was accepted.
-    pub(crate) fn takes(&mut self, write: &Write, at: Timestamp) -> bool {
+    pub(crate) fn try_apply(&mut self, write: &Write, at: Timestamp) -> bool {
         self.apply_write(write, at).is_ok()
     }
 
@@ -206,7 +206,7 @@ impl Store {
 
     /// Whether no user has changed a node or service since version `seen`. Status writes by managers do not count.
     /// Returns `false` if this is no longer known.
-    pub(crate) fn is_wanted_since(&self, id: &str, seen: u64) -> bool {
+    pub(crate) fn is_spec_unchanged_since(&self, id: &str, seen: u64) -> bool {
         self.wishes.unchanged_since(id, seen)
     }
 
@@ -408,7 +408,9 @@ fn verdict(check: Result<(), String>, object: &Object) -> Result<(), Rejection> 
 fn stamped(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) -> Object {
     let created_at = old.map_or(at, |old| old.meta().created_at);
     let meta = object.meta_mut();
-    (meta.version, meta.created_at, meta.updated_at) = (index, created_at, at);
+    meta.version = index;
+    meta.created_at = created_at;
+    meta.updated_at = at;
     match (&mut object, old) {
         (Object::Service(service), Some(Object::Service(old))) => {
             let same = service.spec.task == old.spec.task && service.spec.endpoint == old.spec.endpoint;

@@ -10,7 +10,7 @@ const RECENT_COMMANDS_MAX: usize = 1024;
 
 /// The outcomes of recent commands, shared between clones of the store.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Recent(Arc<List>);
+pub(super) struct RecentCommands(Arc<List>);
 
 #[derive(Debug, Clone, Default, PartialEq)]
 struct List {
@@ -19,7 +19,7 @@ struct List {
     outcomes: BTreeMap<Arc<str>, Option<Rejection>>,
 }
 
-impl Recent {
+impl RecentCommands {
     /// The earlier outcome of a command with this id, if it is known.
     pub(super) fn outcome(&self, id: &str) -> Option<&Option<Rejection>> {
         self.0.outcomes.get(id)
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn forgets_the_oldest_beyond_its_limit() {
-        let mut recent = Recent::default();
+        let mut recent = RecentCommands::default();
         for number in 0..=RECENT_COMMANDS_MAX {
             recent.remember(&number.to_string(), None);
         }

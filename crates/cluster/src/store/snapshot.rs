@@ -77,7 +77,8 @@ impl<'de> Visitor<'de> for SnapshotVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Store, A::Error> {
-        let (mut store, mut index) = (Store::default(), None);
+        let mut store = Store::default();
+        let mut index = None;
         while let Some(name) = map.next_key::<String>()? {
             match name.as_str() {
                 "index" => index = Some(map.next_value()?),

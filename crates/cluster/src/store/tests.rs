@@ -106,7 +106,8 @@ fn names_ports_and_identifiers_are_unique() {
     let write = Write::Put { object: Object::Service(Arc::new(twin)), expected: 0 };
     refused(world.apply(vec![write]), "service web already exists");
     let mut mesh = (**world.store.ingress_network().unwrap()).clone();
-    (mesh.id, mesh.spec.name) = ("other".into(), "other".into());
+    mesh.id = "other".into();
+    mesh.spec.name = "other".into();
     refused(world.apply(vec![Write::Put { object: Object::Network(mesh.into()), expected: 0 }]), "VNI 4096 is taken");
 }
 

@@ -164,7 +164,8 @@ fn backup_unit(store: &Store, service: &Service, slot: u64, mut volumes: Vec<Arc
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     let node = volumes.first()?.node.clone();
     let problem_of = |record: &Arc<Volume>| {
-        let (name, host) = (&record.name, &record.hostname);
+        let name = &record.name;
+        let host = &record.hostname;
         match presence(store, record) {
             Presence::Present | Presence::Unmarking if record.node == node => None,
             Presence::Present | Presence::Unmarking => {

@@ -2,7 +2,7 @@
 //! are not reported by nodes and cause no volume affinity.
 //!
 //! Nodes report their copies of volumes. The swarm keeps a record ([`Volume`]) of each volume that a service has used,
-//! which says which copy is current. The planners in `plan::homes` place tasks by these records.
+//! which says which copy is current. The planners in `plan::volume_affinity` place tasks by these records.
 
 mod listing;
 mod records;
@@ -44,10 +44,10 @@ pub fn holds(node: &Node, volume: &str) -> bool {
 
 /// Whether a service has volume affinity, i.e. its tasks run on the node of their volumes.
 pub(crate) fn binds(service: &Service) -> bool {
-    spec_binds(&service.spec)
+    spec_has_volume_affinity(&service.spec)
 }
 
-pub(crate) fn spec_binds(spec: &ServiceSpec) -> bool {
+pub(crate) fn spec_has_volume_affinity(spec: &ServiceSpec) -> bool {
     !spec.mode.is_per_node()
         && has_named_volume(&spec.task)
         && !labels::volume_policy(&spec.labels).is_ok_and(|policy| policy.runs_anywhere)

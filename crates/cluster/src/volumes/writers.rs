@@ -21,13 +21,13 @@ pub(crate) fn stopping_writer<'a>(store: &'a Store, task: &Task, node: &str) -> 
             && (other.desired_state > TaskState::Complete || is_removed())
     };
     let mut stopping = store.tasks_of_node(node).filter(is_stopping);
-    stopping.find_map(|other| Some((other, SlotMounts::of_task(other).written_under(SlotMounts::of_task(task))?)))
+    stopping.find_map(|other| Some((other, SlotMounts::of_task(other).write_conflict_with(SlotMounts::of_task(task))?)))
 }
 
 /// Whether an update must stop `old` before its replacement starts, whatever order the service asks for.
 pub(crate) fn stops_first(service: &Service, old: &Task) -> bool {
     is_exclusive(&service.spec, service.has_single_writer)
-        && SlotMounts::of_task(old).written_under(SlotMounts::of_service(service, old.slot)).is_some()
+        && SlotMounts::of_task(old).write_conflict_with(SlotMounts::of_service(service, old.slot)).is_some()
 }
 
 /// Whether the user has said that several tasks may write to the service's volumes at once.
@@ -86,7 +86,7 @@ fn volume_of_replicas(spec: &ServiceSpec) -> Option<String> {
         return None;
     }
     let mounts = |public_slot| SlotMounts { spec: &spec.task, service_id: "ID", service_name: &spec.name, public_slot };
-    mounts(1).written_under(mounts(2))
+    mounts(1).write_conflict_with(mounts(2))
 }
 
 fn order_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {

@@ -17,7 +17,8 @@ const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/versions/golden
 
 #[test]
 fn the_golden_bytes_of_this_level_are_up_to_date() {
-    let (file, bytes) = (format!("{GOLDEN}/{}.msgpack", Level::OWN), rmp_serde::to_vec(&samples()).unwrap());
+    let file = format!("{GOLDEN}/{}.msgpack", Level::OWN);
+    let bytes = rmp_serde::to_vec(&samples()).unwrap();
     if std::env::var_os("SKEP_TEST_WRITE_GOLDEN").is_some() {
         fs::write(&file, &bytes).unwrap();
     }

@@ -19,8 +19,8 @@ macro_rules! with_types {
         use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim::*, task::*, volume::*};
         $make!(
             Cluster Node Service Task ClusterNetwork Secret Config Volume ContainerInfo VolumeInfo NetworkInfo;
-            ClusterNetState ClusterNetChange LocalNetState NetdStatus AttachmentWish GrantedAttachments Applied Rejection
-            ShimConfig Started ExitRecord Inventory ImageWish ImageSource ProxyTable ProxyStatus
+            ClusterNetState ClusterNetChange LocalNetState NetdStatus AttachmentRequest GrantedAttachments Applied Rejection
+            ShimConfig Started ExitRecord Inventory ImageRequest ImageSource ProxyTable ProxyStatus
         )
     }};
 }

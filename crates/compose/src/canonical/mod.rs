@@ -4,7 +4,7 @@
 mod values;
 
 use crate::error::{Error, Result};
-use crate::merge::{first_double, once};
+use crate::merge::{first_duplicate, once};
 use crate::shape::Purpose;
 use crate::short::{device, hosts, mount, ports, published_range, table};
 use crate::tree::{Entry, Map, Node, Value};
@@ -39,7 +39,7 @@ impl<'a> Base<'a> {
     }
 
     /// Whether a short form still contains uninterpolated variables, so that it cannot be parsed.
-    fn is_open(&self, short: &Node) -> bool {
+    fn has_variables(&self, short: &Node) -> bool {
         !self.interpolated && short.as_text().is_some_and(|text| text.contains('$'))
     }
 
@@ -116,7 +116,7 @@ fn service(node: &mut Node, base: &Base<'_>) -> Result<()> {
     replace(node, "ports", |value| all_ports(value, base))?;
     replace(node, "volumes", |value| {
         long_forms(value, |item| {
-            let long = if base.is_open(item) { Ok(item.clone()) } else { mount(item) };
+            let long = if base.has_variables(item) { Ok(item.clone()) } else { mount(item) };
             Ok(vec![base.or(|| item.clone(), long)?])
         })
     })?;
@@ -130,7 +130,7 @@ fn service(node: &mut Node, base: &Base<'_>) -> Result<()> {
         replace(node, key, references)?;
     }
     for key in ["ports", "volumes", "secrets", "configs", "devices", "expose"] {
-        replace(node, key, |value| each_once(key, value, base))?;
+        replace(node, key, |value| handle_duplicates(key, value, base))?;
     }
     if let Some(health) = child_mut(node, "healthcheck") {
         replace(health, "test", |value| Ok(health_test(value)))?;
@@ -144,10 +144,10 @@ fn service(node: &mut Node, base: &Base<'_>) -> Result<()> {
 
 /// Handles duplicate list entries. In a local project the later entry wins. In a stack, duplicate ports and volumes are
 /// an error, because the swarm would reject them midway through the deployment.
-fn each_once(key: &str, value: &Node, base: &Base<'_>) -> Result<Value> {
-    match first_double(key, value.items()) {
+fn handle_duplicates(key: &str, value: &Node, base: &Base<'_>) -> Result<Value> {
+    match first_duplicate(key, value.items()) {
         Some(double) if base.purpose == Purpose::Stack && matches!(key, "ports" | "volumes") => {
-            Err(double.wrong(&format!("{key}: another entry is for the same thing: take one of them away")))
+            Err(double.error_here(&format!("{key}: another entry is for the same thing: take one of them away")))
         }
         Some(_) if base.purpose == Purpose::Local => Ok(Value::List(once(key, value.items().to_vec()))),
         _ => Ok(value.value.clone()),
@@ -157,7 +157,7 @@ fn each_once(key: &str, value: &Node, base: &Base<'_>) -> Result<Value> {
 /// Rewrites the keys that only local services have.
 fn local(node: &mut Node, base: &Base<'_>) -> Result<()> {
     replace(node, "devices", |value| {
-        long_forms(value, |item| Ok(vec![if base.is_open(item) { item.clone() } else { device(item) }]))
+        long_forms(value, |item| Ok(vec![if base.has_variables(item) { item.clone() } else { device(item) }]))
     })?;
     for watched in child_mut(node, "develop").map(|develop| items_mut(develop, "watch")).into_iter().flatten() {
         replace(watched, "path", |path| Ok(Value::Text(base.path(&path.as_text().unwrap_or_default()))))?;
@@ -174,7 +174,7 @@ fn local(node: &mut Node, base: &Base<'_>) -> Result<()> {
 
 fn command(value: &Node, base: &Base<'_>) -> Result<Value> {
     let written = || value.value.clone();
-    if base.is_open(value) { Ok(written()) } else { base.or(written, words(value, base.purpose)) }
+    if base.has_variables(value) { Ok(written()) } else { base.or(written, words(value, base.purpose)) }
 }
 
 fn hook(node: &mut Node, base: &Base<'_>) -> Result<()> {
@@ -272,7 +272,7 @@ fn extends(node: &Node, base: &Base<'_>) -> Result<Value> {
         return Ok(table(&node.at, vec![("service", node.value.clone())]).value);
     }
     if node.get("service").is_none() {
-        return Err(node.wrong("extends needs the name of a service"));
+        return Err(node.error_here("extends needs the name of a service"));
     }
     let mut long = node.clone();
     if let Some(file) = node.get("file").and_then(Node::as_text) {
@@ -334,10 +334,10 @@ fn env_file(item: &Node, base: &Base<'_>) -> Result<Node> {
         (item.text_of("path"), required, item.text_of("format"))
     };
     if path.is_empty() {
-        return Err(item.wrong("env_file needs a path"));
+        return Err(item.error_here("env_file needs a path"));
     }
     if !matches!(format.as_str(), "" | "raw") {
-        return Err(item.wrong(&format!("env_file format \"{format}\" is not known: leave it out, or type raw")));
+        return Err(item.error_here(&format!("env_file format \"{format}\" is not known: leave it out, or type raw")));
     }
     let mut fields = vec![("path", Value::Text(below(base, &path))), ("required", Value::Bool(required))];
     if !format.is_empty() {
@@ -351,14 +351,14 @@ fn all_ports(node: &Node, base: &Base<'_>) -> Result<Value> {
     let mut items = Vec::new();
     for item in node.items() {
         let added = match base.purpose {
-            _ if base.is_open(item) => vec![item.clone()],
+            _ if base.has_variables(item) => vec![item.clone()],
             _ if item.is_scalar() => base.or(|| vec![item.clone()], ports(item, base.purpose))?,
             Purpose::Stack => published_range(item)?,
             Purpose::Local => vec![item.clone()],
         };
         base.ports.set(base.ports.get() + added.len());
         if base.ports.get() > PORTS_MAX {
-            return Err(item.wrong(&format!("more than {PORTS_MAX} ports (ranges count in full)")));
+            return Err(item.error_here(&format!("more than {PORTS_MAX} ports (ranges count in full)")));
         }
         items.extend(added);
     }
@@ -369,7 +369,7 @@ fn mount_paths(mount: &mut Node, base: &Base<'_>) -> Result<()> {
     if mount.text_of("type") == "bind" {
         let source = mount.text_of("source");
         if source.is_empty() {
-            return Err(mount.wrong("invalid mount config for type \"bind\": field Source must not be empty"));
+            return Err(mount.error_here("invalid mount config for type \"bind\": field Source must not be empty"));
         }
         set(mount, "source", Value::Text(base.path(&source)));
     }

@@ -47,7 +47,7 @@ pub(super) fn words(node: &Node, purpose: Purpose) -> Result<Value> {
         _ => {
             let line = node.as_text().unwrap_or_default();
             let words = if purpose == Purpose::Local { words::split(&line) } else { shlex::split(&line) };
-            let words = words.ok_or_else(|| node.wrong("a quote or parenthesis is opened and never closed"))?;
+            let words = words.ok_or_else(|| node.error_here("a quote or parenthesis is opened and never closed"))?;
             words.into_iter().map(|word| Node::text(&node.at, word)).collect()
         }
     };

@@ -19,13 +19,13 @@ pub(super) fn mode(service: &Node) -> Result<Json> {
     let mode = plan.map(|plan| plan.text_of("mode")).unwrap_or_default();
     match (mode.as_str(), replicas) {
         ("global" | "global-job", Some(replicas)) => {
-            Err(replicas.wrong("replicas can only be used with replicated or replicated-job mode"))
+            Err(replicas.error_here("replicas can only be used with replicated or replicated-job mode"))
         }
         ("global", None) => Ok(json!({"Global": {}})),
         ("global-job", None) => Ok(json!({"GlobalJob": {}})),
         ("replicated-job", _) => Ok(json!({"ReplicatedJob": {"MaxConcurrent": count, "TotalCompletions": count}})),
         ("replicated" | "", _) => Ok(json!({"Replicated": {"Replicas": count}})),
-        (other, _) => Err(plan.unwrap_or(service).wrong(&format!("Unknown mode: {other}"))),
+        (other, _) => Err(plan.unwrap_or(service).error_here(&format!("Unknown mode: {other}"))),
     }
 }
 
@@ -35,7 +35,8 @@ pub(super) fn mode(service: &Node) -> Result<Json> {
 /// A size or count is malformed.
 pub(super) fn resources(service: &Node) -> Result<Json> {
     let group = |name: &str| service.get("deploy").and_then(|plan| plan.get("resources")).and_then(|all| all.get(name));
-    let (limits, reservations) = (group("limits"), group("reservations"));
+    let limits = group("limits");
+    let reservations = group("reservations");
     // The legacy key applies if `deploy` does not set the value.
     let pick = |group: Option<&Node>, key: &str, older: &str| {
         group.and_then(|group| group.get(key)).or_else(|| service.get(older).filter(|_| !older.is_empty())).cloned()
@@ -90,7 +91,7 @@ pub(super) fn restart_policy(service: &Node) -> Result<Option<Json>> {
         let condition = policy.text_of("condition");
         if !matches!(condition.as_str(), "" | "none" | "on-failure" | "any") {
             return Err(
-                policy.wrong(&format!("restart condition \"{condition}\" is not known: none, on-failure or any"))
+                policy.error_here(&format!("restart condition \"{condition}\" is not known: none, on-failure or any"))
             );
         }
         let mut wire = json!({ "Condition": condition });
@@ -105,13 +106,13 @@ pub(super) fn restart_policy(service: &Node) -> Result<Option<Json>> {
     let (name, attempts) = word.split_once(':').unwrap_or((&word, ""));
     let attempts = match attempts {
         "" => None,
-        count => Some(count.parse::<u64>().map_err(|_| node.wrong("maximum retry count must be an integer"))?),
+        count => Some(count.parse::<u64>().map_err(|_| node.error_here("maximum retry count must be an integer"))?),
     };
     let condition = match name {
         "no" | "" => return Ok(None),
         "always" | "unless-stopped" => "any",
         "on-failure" => "on-failure",
-        other => return Err(node.wrong(&format!("unknown restart policy: {other}"))),
+        other => return Err(node.error_here(&format!("unknown restart policy: {other}"))),
     };
     let mut wire = json!({ "Condition": condition });
     set(&mut wire, "MaxAttempts", attempts.filter(|count| *count > 0).map(Json::from));

@@ -62,15 +62,16 @@ pub(super) fn convert(
             let content = content(project, kind, key, node, files)?;
             // In an update, empty data would mean "keep the existing content".
             if content.is_empty() {
-                return Err(
-                    node.wrong(&format!("{} {key}: its content is empty, which a swarm does not store", kind.word()))
-                );
+                return Err(node.error_here(&format!(
+                    "{} {key}: its content is empty, which a swarm does not store",
+                    kind.word()
+                )));
             }
             body["Data"] = STANDARD.encode(content).into();
         } else if node.get("file").is_some() {
             let word = kind.word();
             let message = format!("{word} {key}: {word}.driver and {word}.file conflict; only use {word}.driver");
-            return Err(node.wrong(&message));
+            return Err(node.error_here(&message));
         } else {
             body["Driver"] = json!({"Name": driver, "Options": super::texts(node.get("driver_opts"))});
         }
@@ -90,11 +91,11 @@ fn content(project: &Project, kind: Kind, key: &str, node: &Node, files: &dyn Fi
         ["content"] => Ok(node.text_of("content").into_bytes()),
         ["environment"] => {
             let variable = node.text_of("environment");
-            let missing = || node.wrong(&format!("{what}: environment variable {variable} is not set"));
+            let missing = || node.error_here(&format!("{what}: environment variable {variable} is not set"));
             project.variable(&variable).map(|value| value.as_bytes().to_vec()).ok_or_else(missing)
         }
-        [] => Err(node.wrong(&format!("{what}: file, environment or external is needed"))),
-        _ => Err(node.wrong(&format!("{what}: {} conflict; only use one", sources.join(" and ")))),
+        [] => Err(node.error_here(&format!("{what}: file, environment or external is needed"))),
+        _ => Err(node.error_here(&format!("{what}: {} conflict; only use one", sources.join(" and ")))),
     }
 }
 
@@ -102,7 +103,7 @@ fn content(project: &Project, kind: Kind, key: &str, node: &Node, files: &dyn Fi
 ///
 /// # Errors
 /// It has no content source, or more than one.
-pub(super) fn own_content(project: &Project, section: &str, key: &str, node: &Node) -> Result<Vec<u8>> {
+pub(super) fn inline_content(project: &Project, section: &str, key: &str, node: &Node) -> Result<Vec<u8>> {
     let kind = if section == Kind::Secret.section() { Kind::Secret } else { Kind::Config };
     let nothing = crate::files::NoFiles;
     content(project, kind, key, node, &nothing)
@@ -123,14 +124,14 @@ pub(super) fn references(
     for node in service.get(kind.section()).map_or(&[][..], Node::items) {
         let source = node.text_of("source");
         let Some(defined) = project.object(kind.section(), &source) else {
-            return Err(node.wrong(&format!("undefined {} \"{source}\"", kind.word())));
+            return Err(node.error_here(&format!("undefined {} \"{source}\"", kind.word())));
         };
         let or = |key: &str, default: &str| {
             Some(node.text_of(key)).filter(|t| !t.is_empty()).unwrap_or_else(|| default.to_owned())
         };
         let target = or("target", &source);
         if !targets.insert(target.clone()) {
-            return Err(node.wrong(&format!("duplicate {} target for {source} not allowed", kind.word())));
+            return Err(node.error_here(&format!("duplicate {} target for {source} not allowed", kind.word())));
         }
         let mode = node.get("mode").map_or(Ok(MODE_DEFAULT), units::file_mode)?;
         let file = json!({"Name": target, "UID": or("uid", "0"), "GID": or("gid", "0"), "Mode": mode});

@@ -1,11 +1,11 @@
 //! Converts a project to the same API objects that `docker stack deploy` creates.
 
 mod deploy;
+mod extensions;
 mod files;
 mod local;
 mod mounts;
 mod networks;
-mod own;
 mod service;
 
 use crate::error::Result;

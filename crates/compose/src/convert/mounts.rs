@@ -28,7 +28,8 @@ pub(super) fn convert(project: &Project, service: &Node, namespace: &Namespace<'
 fn tmpfs(service: &Node, text: &str) -> Result<Json> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     let mut mount = json!({"Type": "tmpfs", "Target": target});
-    let (mut wire, mut others) = (json!({}), Vec::new());
+    let mut wire = json!({});
+    let mut others = Vec::new();
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {
             Some(("size", size)) => wire["SizeBytes"] = units::bytes(&Node::text(&service.at, size))?.into(),
@@ -49,11 +50,11 @@ fn one(project: &Project, node: &Node, namespace: &Namespace<'_>) -> Result<Json
     let kind = match node.text_of("type").as_str() {
         "" => "volume".to_owned(),
         known @ ("volume" | "bind" | "tmpfs" | "npipe" | "cluster" | "image") => known.to_owned(),
-        _ => return Err(node.wrong("volume type must be volume, bind, tmpfs, npipe, cluster or image")),
+        _ => return Err(node.error_here("volume type must be volume, bind, tmpfs, npipe, cluster or image")),
     };
     for options in ["volume", "bind", "tmpfs", "image"] {
         if node.get(options).is_some() && options != kind && !(options == "bind" && kind == "npipe") {
-            return Err(node.wrong(&format!("{options} options are incompatible with type {kind}")));
+            return Err(node.error_here(&format!("{options} options are incompatible with type {kind}")));
         }
     }
     let mut mount = json!({
@@ -63,7 +64,7 @@ fn one(project: &Project, node: &Node, namespace: &Namespace<'_>) -> Result<Json
     match kind.as_str() {
         "volume" => volume(project, node, namespace, &mut mount)?,
         "tmpfs" if !node.text_of("source").is_empty() => {
-            return Err(node.wrong("invalid tmpfs source, source must be empty"));
+            return Err(node.error_here("invalid tmpfs source, source must be empty"));
         }
         "tmpfs" => {
             if let Some(options) = node.get("tmpfs") {
@@ -74,7 +75,7 @@ fn one(project: &Project, node: &Node, namespace: &Namespace<'_>) -> Result<Json
             }
         }
         other if node.text_of("source").is_empty() => {
-            return Err(node.wrong(&format!("invalid {other} source, source cannot be empty")));
+            return Err(node.error_here(&format!("invalid {other} source, source cannot be empty")));
         }
         "cluster" => mount["ClusterOptions"] = json!({}),
         "image" => {
@@ -97,7 +98,7 @@ fn volume(project: &Project, node: &Node, namespace: &Namespace<'_>, mount: &mut
         return Ok(());
     }
     let Some(defined) = project.object("volumes", &source) else {
-        return Err(node.wrong(&format!("undefined volume \"{source}\"")));
+        return Err(node.error_here(&format!("undefined volume \"{source}\"")));
     };
     let name = defined.text_of("name");
     mount["Source"] = if name.is_empty() { namespace.scope(&source) } else { name }.into();

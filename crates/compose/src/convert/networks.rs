@@ -15,16 +15,17 @@ const DEFAULT: &str = "default";
 const DEFAULT_DRIVER: &str = "overlay";
 
 /// Networks to create, as pairs of name and request body.
-pub(super) type Made = Vec<(String, Json)>;
+pub(super) type NetworksToCreate = Vec<(String, Json)>;
 
 /// Returns the networks to create, sorted by name, and the names of the external ones. Only networks that services use
 /// are included.
 ///
 /// # Errors
 /// A value is invalid.
-pub(super) fn convert(project: &Project, namespace: &Namespace<'_>) -> Result<(Made, Vec<String>)> {
+pub(super) fn convert(project: &Project, namespace: &Namespace<'_>) -> Result<(NetworksToCreate, Vec<String>)> {
     let used: BTreeSet<String> = project.section("services").flat_map(|(_, service)| names(service)).collect();
-    let (mut made, mut external) = (Vec::new(), Vec::new());
+    let mut made = Vec::new();
+    let mut external = Vec::new();
     for key in used {
         let node = project.object("networks", &key);
         if node.map_or(Ok(false), |node| node.flag("external"))? {
@@ -50,7 +51,7 @@ pub(super) fn attachments(
     let mut all: Vec<(String, Json)> = Vec::new();
     for name in names(service) {
         if name != DEFAULT && project.object("networks", &name).is_none() {
-            return Err(service.wrong(&format!("service {key}: undefined network \"{name}\"")));
+            return Err(service.error_here(&format!("service {key}: undefined network \"{name}\"")));
         }
         let given = service.get("networks").and_then(|networks| networks.get(&name));
         let target = target(project, &name, namespace);

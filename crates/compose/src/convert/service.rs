@@ -19,11 +19,11 @@ pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -
     let plan = node.get("deploy");
 
     let mut labels = namespace.labels(plan.and_then(|plan| plan.get("labels")));
-    labels.extend(super::own::labels(node)?);
+    labels.extend(super::extensions::labels(node)?);
     labels.insert(IMAGE_LABEL.into(), image.clone().into());
 
     let health = node.get("healthcheck").map(health_check).transpose()?;
-    let has_health_check = checks(health.as_ref());
+    let has_health_check = has_test(health.as_ref());
     let mut task = json!({
         "ContainerSpec": container(project, node, namespace, health)?,
         "Resources": deploy::resources(node)?,
@@ -125,7 +125,7 @@ fn hosts(node: &Node) -> Vec<String> {
 }
 
 /// Whether a health check has a test to run.
-pub(super) fn checks(health: Option<&Json>) -> bool {
+pub(super) fn has_test(health: Option<&Json>) -> bool {
     let test = health.and_then(|health| health["Test"].as_array());
     test.is_some_and(|test| test.first().is_some_and(|first| first != "NONE"))
 }
@@ -134,7 +134,7 @@ pub(super) fn health_check(node: &Node) -> Result<Json> {
     let test = list(node.get("test"));
     if node.flag("disable")? {
         if !test.is_empty() {
-            return Err(node.wrong("test and disable can't be set at the same time"));
+            return Err(node.error_here("test and disable can't be set at the same time"));
         }
         return Ok(json!({"Test": ["NONE"]}));
     }
@@ -172,7 +172,8 @@ fn capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String
         list.dedup();
         if list.iter().any(|name| name == "ALL") { vec!["ALL".to_owned()] } else { list }
     };
-    let (add, mut drop) = (normal(add), normal(drop));
+    let add = normal(add);
+    let mut drop = normal(drop);
     if add != ["ALL"] {
         drop.retain(|name| !add.contains(name));
     }
@@ -182,25 +183,26 @@ fn capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String
 /// Converts a service's ports, sorted by published port as Docker does.
 fn ports(node: &Node) -> Result<Vec<Json>> {
     let mut ports = Vec::new();
-    for port in node.get("ports").map_or(&[][..], Node::items).iter().filter(|port| !super::own::is_route(port)) {
+    for port in node.get("ports").map_or(&[][..], Node::items).iter().filter(|port| !super::extensions::is_route(port))
+    {
         let Some(target) = port.get("target") else {
-            return Err(port.wrong("a port needs a target"));
+            return Err(port.error_here("a port needs a target"));
         };
         let target = number(target, target.as_int()?)?;
         let published = published(port)?;
         let protocol = match port.text_of("protocol").to_lowercase().as_str() {
             "" => "tcp".to_owned(),
             known @ ("tcp" | "udp" | "sctp") => known.to_owned(),
-            other => return Err(port.wrong(&format!("protocol \"{other}\" is not known"))),
+            other => return Err(port.error_here(&format!("protocol \"{other}\" is not known"))),
         };
         let mode = port.text_of("mode");
         if !matches!(mode.as_str(), "" | "ingress" | "host") {
-            return Err(port.wrong(&format!("port mode \"{mode}\" is not known: use ingress or host")));
+            return Err(port.error_here(&format!("port mode \"{mode}\" is not known: use ingress or host")));
         }
         if !matches!(port.text_of("host_ip").as_str(), "" | "0.0.0.0" | "::") {
             let why = "a service is reached at every address of every node";
             let instead = "leave the address out, or the port: services of one network reach each other without";
-            return Err(port.wrong(&format!("hostip is not supported: {why}; {instead}")));
+            return Err(port.error_here(&format!("hostip is not supported: {why}; {instead}")));
         }
         let mut one = json!({"Protocol": protocol, "TargetPort": target, "PublishMode": mode});
         set(&mut one, "PublishedPort", (published > 0).then(|| published.into()));
@@ -223,5 +225,5 @@ fn published(port: &Node) -> Result<u16> {
 }
 
 pub(super) fn number(node: &Node, port: i64) -> Result<u16> {
-    u16::try_from(port).ok().filter(|port| *port > 0).ok_or_else(|| node.wrong(&format!("{port} is not a port")))
+    u16::try_from(port).ok().filter(|port| *port > 0).ok_or_else(|| node.error_here(&format!("{port} is not a port")))
 }

@@ -26,7 +26,7 @@ pub(crate) fn resolve<'l>(root: &mut Node, loader: &mut Loader<'l>, file: &Path,
     let services = services.clone();
     let mut resolved = Map::new();
     for (name, entry) in &services {
-        let node = one(&services, name, &entry.key_at, file, loader, open, &mut Vec::new())?;
+        let node = resolve_service(&services, name, &entry.key_at, file, loader, open, &mut Vec::new())?;
         resolved.insert(name.clone(), Entry { key_at: entry.key_at.clone(), node });
     }
     if let Some(entry) = root.map_mut().and_then(|map| map.get_mut("services")) {
@@ -35,7 +35,7 @@ pub(crate) fn resolve<'l>(root: &mut Node, loader: &mut Loader<'l>, file: &Path,
     Ok(())
 }
 
-fn one<'l>(
+fn resolve_service<'l>(
     services: &Map,
     name: &str,
     asked_at: &Position,
@@ -63,15 +63,16 @@ fn one<'l>(
         chain.pop();
         return Ok(node);
     };
-    let (target, other) = (extends.node.text_of("service"), extends.node.text_of("file"));
+    let target = extends.node.text_of("service");
+    let other = extends.node.text_of("file");
     let base = if other.is_empty() {
-        one(services, &target, &extends.key_at, file, loader, open, chain)?
+        resolve_service(services, &target, &extends.key_at, file, loader, open, chain)?
     } else {
         let path = PathBuf::from(other);
         let document = open(loader, &path)?;
         let empty = Map::new();
         let services = document.get("services").and_then(Node::map).unwrap_or(&empty);
-        one(services, &target, &extends.key_at, &path, loader, open, chain)?
+        resolve_service(services, &target, &extends.key_at, &path, loader, open, chain)?
     };
     chain.pop();
     loader.copied += count(&base);

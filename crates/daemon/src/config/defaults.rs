@@ -74,8 +74,8 @@ pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaul
         shm_size: text("default-shm-size").map(parse_size).transpose()?.unwrap_or(0).unsigned_abs(),
         ulimits: list("default-ulimit").iter().map(|text| parse_limit(text)).collect::<Result<_>>()?,
         log: log(text("log-driver"), list("log-opt"), warnings)?,
-        cgroupns_mode: word("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
-        ipc_mode: word("default-ipc-mode", text("default-ipc-mode"), &["private", "shareable"])?,
+        cgroupns_mode: parse_choice("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
+        ipc_mode: parse_choice("default-ipc-mode", text("default-ipc-mode"), &["private", "shareable"])?,
         seccomp_profile: text("seccomp-profile").map(seccomp_profile).transpose()?.unwrap_or_default(),
         // The daemon sets this later, because it may have to reserve an ID range.
         users: None,
@@ -102,7 +102,7 @@ fn subnet(option: &str, text: Option<&str>, like: IpNet) -> Result<Option<IpNet>
     text.filter(|text| !text.is_empty()).map(parse).transpose()
 }
 
-fn word(option: &str, text: Option<&str>, known: &[&str]) -> Result<String> {
+fn parse_choice(option: &str, text: Option<&str>, known: &[&str]) -> Result<String> {
     let text = text.unwrap_or_default();
     ensure!(text.is_empty() || known.contains(&text), "invalid {option} \"{text}\": use {}", known.join(" or "));
     Ok(text.to_owned())

@@ -4,13 +4,13 @@ use super::absolute;
 use crate::options::Values;
 use anyhow::{Context, Result, bail, ensure};
 use rustls::ServerConfig;
-use skep_tls::Own;
+use skep_tls::TlsIdentity;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The directory under the user's home in which dockerd looks for `ca.pem`, `cert.pem` and `key.pem`.
-const KEY_FOLDER: &str = ".docker";
+const CERT_DIR: &str = ".docker";
 const PORT: u16 = 2375;
 const TLS_PORT: u16 = 2376;
 
@@ -53,12 +53,12 @@ fn read_tls(values: &Values) -> Result<Option<Tls>> {
     }
     let folder = match std::env::var_os("DOCKER_CERT_PATH").filter(|folder| !folder.is_empty()) {
         Some(folder) => PathBuf::from(folder),
-        None => std::env::home_dir().unwrap_or_else(|| "/root".into()).join(KEY_FOLDER),
+        None => std::env::home_dir().unwrap_or_else(|| "/root".into()).join(CERT_DIR),
     };
     let file = |option: &str, usual: &str| text(option).map_or_else(|| folder.join(usual), PathBuf::from);
     let checks_clients = text("tlsverify") != Some("false");
     let hint = "TLS for the API, by --tlscacert, --tlscert and --tlskey";
-    let own = Own::read(&file("tlscert", "cert.pem"), &file("tlskey", "key.pem")).context(hint)?;
+    let own = TlsIdentity::read(&file("tlscert", "cert.pem"), &file("tlskey", "key.pem")).context(hint)?;
     let authorities =
         checks_clients.then(|| skep_tls::certificates(&file("tlscacert", "ca.pem"))).transpose().context(hint)?;
     let server = skep_tls::server(own, authorities).context(hint)?;

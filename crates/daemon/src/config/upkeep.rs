@@ -1,7 +1,7 @@
 //! Parses the options for services' host access, image pruning and ACME certificates.
 
 use anyhow::{Context, Result, ensure};
-use skep_model::host_access::GRANT_WORDS;
+use skep_model::host_access::GRANT_KEYWORDS;
 use skep_upkeep::AcmeSettings;
 use std::collections::BTreeSet;
 
@@ -12,9 +12,9 @@ pub(super) fn allowed(given: &[String]) -> Result<BTreeSet<String>> {
         given.iter().flat_map(|text| text.split(',')).map(|word| word.trim().to_owned()).collect();
     for word in &words {
         let is_device = word.starts_with('/') || word.split_once('=').is_some_and(|(kind, _)| kind.contains('/'));
-        let known = GRANT_WORDS.join(", ");
+        let known = GRANT_KEYWORDS.join(", ");
         ensure!(
-            is_device || GRANT_WORDS.contains(&word.as_str()),
+            is_device || GRANT_KEYWORDS.contains(&word.as_str()),
             "invalid allow-service {word:?}: want {known}, a device's path or its CDI name"
         );
     }

@@ -3,7 +3,7 @@
 use super::rules::{ALREADY_IN_SWARM, JOIN_TIMEOUT};
 use super::{Participant, Shared, State};
 use crate::address::{self, Interface, source_address_towards};
-use crate::swarm_settings::{Named, SwarmSettings};
+use crate::swarm_settings::{AddressFlags, SwarmSettings};
 use skep_api::backend::JoinRequest;
 use skep_model::{Error, Result};
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time that a join request waits. A slower join continues in the background.
-const JOIN_MAX: Duration = Duration::from_secs(20);
+const JOIN_WAIT_MAX: Duration = Duration::from_secs(20);
 
 impl Shared {
     pub(crate) async fn join(&self, request: JoinRequest) -> Result<()> {
@@ -21,25 +21,26 @@ impl Shared {
         if request.remote_addrs.is_empty() {
             return Err(Error::invalid("at least 1 RemoteAddr is required to join"));
         }
-        let settings = self.joining(&request).await?;
+        let settings = self.join_settings(&request).await?;
         self.set(State::Pending);
         let joined = self.try_join(request, settings).await;
-        self.settle(&joined)?;
-        if is_up(&*joined?).await { Ok(()) } else { Err(Error::unavailable(JOIN_TIMEOUT)) }
+        self.record_outcome(&joined)?;
+        if wait_until_up(&*joined?).await { Ok(()) } else { Err(Error::unavailable(JOIN_TIMEOUT)) }
     }
 
     /// Obtains a certificate and starts the roles. From then on the node is a member, whatever it still waits for: a
     /// manager that the others have admitted must not back out after a timeout, because they may lose quorum without
     /// it.
     async fn try_join(&self, request: JoinRequest, settings: SwarmSettings) -> Result<Arc<Participant>> {
-        self.around.store.save(&settings)?;
+        self.deps.store.save(&settings)?;
         let certificates = self.certificates();
-        let (token, availability) = (&request.join_token, request.availability);
+        let token = &request.join_token;
+        let availability = request.availability;
         let identity = skep_agent::join(&certificates, &settings.managers, token, availability).await?;
-        self.participate(settings, identity, None).await
+        self.start_roles(settings, identity, None).await
     }
 
-    async fn joining(&self, request: &JoinRequest) -> Result<SwarmSettings> {
+    async fn join_settings(&self, request: &JoinRequest) -> Result<SwarmSettings> {
         let interfaces = address::interfaces();
         let managers: Vec<String> =
             request.remote_addrs.iter().map(|text| address::remote(text)).collect::<Result<_>>()?;
@@ -51,7 +52,7 @@ impl Shared {
             listen_addr: SocketAddr::new(listen.ip, listen.port),
             advertise_addr: advertise.map(|endpoint| endpoint.to_string()).unwrap_or_default(),
             data_path_addr: data_path.map(|ip| ip.to_string()).unwrap_or_default(),
-            named: Named {
+            named: AddressFlags {
                 advertise: Some(request.advertise_addr.clone()),
                 data_path: Some(request.data_path_addr.clone()),
             },
@@ -69,7 +70,7 @@ impl Shared {
         listen: address::Endpoint,
         interfaces: &[Interface],
     ) -> Result<Option<address::Endpoint>> {
-        let default = &self.around.default_advertise_addr;
+        let default = &self.deps.default_advertise_addr;
         if !wanted.is_empty() || !default.is_empty() {
             return address::advertise(wanted, default, listen, interfaces, &self.own_subnets()).map(Some);
         }
@@ -79,11 +80,12 @@ impl Shared {
 }
 
 /// Waits until the node has a session and, on a manager node, its manager is running. Returns `false` on timeout.
-async fn is_up(participant: &Participant) -> bool {
-    let (mut view, mut manager) = (participant.view.clone(), participant.manager.clone());
+async fn wait_until_up(participant: &Participant) -> bool {
+    let mut view = participant.view.clone();
+    let mut manager = participant.manager.clone();
     let up = async {
         let connected = view.wait_for(|view| view.connected).await.is_ok();
         connected && manager.wait_for(|manager| !manager.wanted || manager.control.is_some()).await.is_ok()
     };
-    tokio::time::timeout(JOIN_MAX, up).await.unwrap_or(false)
+    tokio::time::timeout(JOIN_WAIT_MAX, up).await.unwrap_or(false)
 }

@@ -1,6 +1,6 @@
 //! Handles a change of the host's address, for example by DHCP or a move, and reports the new address to the swarm.
 
-use super::rules::{not_ready, outside};
+use super::rules::{not_in_swarm_error, not_ready};
 use super::{Participant, Shared, State};
 use crate::address::{self, Endpoint, Interface, host_of};
 use crate::swarm_settings::SwarmSettings;
@@ -11,28 +11,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between checks of the host's addresses.
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Shared {
     /// Restarts the roles with a new address whenever the advertised one disappears. Tasks keep running.
     pub(super) async fn follow_addresses(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
             let State::Participant(participant) = self.state() else { continue };
-            if !is_gone(&participant.settings, &address::interfaces()) {
+            if !is_address_gone(&participant.settings, &address::interfaces()) {
                 continue;
             }
             let _changing = self.changing.lock().await;
-            if let Err(error) = self.move_to_present_addresses().await {
+            if let Err(error) = self.move_to_current_addresses().await {
                 tracing::warn!(%error, "cannot follow this machine to its new address");
             }
         }
     }
 
-    async fn move_to_present_addresses(&self) -> Result<()> {
+    async fn move_to_current_addresses(&self) -> Result<()> {
         let State::Participant(participant) = self.state() else { return Ok(()) };
-        let settings = self.with_present_addresses(participant.settings.clone()).await?;
-        if settings == participant.settings { Ok(()) } else { self.go_on_as(&participant, settings).await }
+        let settings = self.with_current_addresses(participant.settings.clone()).await?;
+        if settings == participant.settings { Ok(()) } else { self.restart_roles(&participant, settings).await }
     }
 
     /// Changes the node's addresses at the user's request. They have the same forms as for `swarm join`, and an empty
@@ -41,7 +41,7 @@ impl Shared {
         let AddressRequest { advertise_addr: advertise, data_path_addr: data_path, manager_addr } = request;
         let participant = match self.state() {
             State::Participant(participant) => participant,
-            State::Outside => return Err(outside()),
+            State::Outside => return Err(not_in_swarm_error()),
             State::Pending | State::Locked(_) | State::Broken(_) => return Err(not_ready()),
         };
         let interfaces = address::interfaces();
@@ -62,17 +62,17 @@ impl Shared {
         if !manager_addr.is_empty() {
             settings.managers = vec![checked_manager(&participant, manager_addr).await?];
         }
-        self.around.store.save(&settings)?;
-        self.go_on_as(&participant, settings).await
+        self.deps.store.save(&settings)?;
+        self.restart_roles(&participant, settings).await
     }
 
     /// Restarts the roles with new address settings.
-    async fn go_on_as(&self, participant: &Participant, settings: SwarmSettings) -> Result<()> {
+    async fn restart_roles(&self, participant: &Participant, settings: SwarmSettings) -> Result<()> {
         let Some(parts) = participant.parts.lock().await.take() else { return Ok(()) };
         self.set(State::Pending);
         let identity = parts.identity.clone();
         parts.shutdown().await;
-        let participant = self.participate(settings, identity, None).await;
+        let participant = self.start_roles(settings, identity, None).await;
         self.set(match &participant {
             Ok(participant) => State::Participant(participant.clone()),
             Err(error) => State::Broken(error.message.clone()),
@@ -82,16 +82,16 @@ impl Shared {
 
     /// Returns the settings with newly detected addresses in place of those that the host no longer has. Addresses that
     /// the user gave explicitly are kept.
-    pub(super) async fn with_present_addresses(&self, settings: SwarmSettings) -> Result<SwarmSettings> {
+    pub(super) async fn with_current_addresses(&self, settings: SwarmSettings) -> Result<SwarmSettings> {
         let interfaces = address::interfaces();
-        if !is_gone(&settings, &interfaces) {
+        if !is_address_gone(&settings, &interfaces) {
             return Ok(settings);
         }
         let listen = Endpoint { ip: settings.listen_addr.ip(), port: settings.listen_addr.port() };
-        let Some(found) = self.found_again(&settings, listen, &interfaces).await else { return Ok(settings) };
+        let Some(found) = self.detect_address(&settings, listen, &interfaces).await else { return Ok(settings) };
         let moved = moved(&settings, found, &interfaces);
         if moved != settings {
-            self.around.store.save(&moved)?;
+            self.deps.store.save(&moved)?;
             tracing::info!(from = settings.advertise_addr, to = moved.advertise_addr, "this machine has a new address");
         }
         Ok(moved)
@@ -99,7 +99,7 @@ impl Shared {
 
     /// Detects the address that a joining node would advertise. Returns `None` if there is no route to the swarm or
     /// there are several candidates.
-    async fn found_again(
+    async fn detect_address(
         &self,
         present: &SwarmSettings,
         listen: Endpoint,
@@ -107,7 +107,7 @@ impl Shared {
     ) -> Option<Endpoint> {
         let named = present.named.advertise.as_deref().unwrap_or_default();
         let found = if present.managers.is_empty() {
-            let default = &self.around.default_advertise_addr;
+            let default = &self.deps.default_advertise_addr;
             address::advertise(named, default, listen, interfaces, &self.own_subnets()).map(Some)
         } else {
             self.advertise_to(named, &present.managers, listen, interfaces).await
@@ -129,20 +129,20 @@ async fn checked_manager(participant: &Participant, typed: &str) -> Result<Strin
 }
 
 /// Returns whether an automatically detected address is no longer on any interface.
-fn is_gone(settings: &SwarmSettings, interfaces: &[Interface]) -> bool {
+fn is_address_gone(settings: &SwarmSettings, interfaces: &[Interface]) -> bool {
     let is_here = |text: &str| {
         let ip = host_of(text).parse::<IpAddr>();
         ip.is_ok_and(|ip| interfaces.iter().any(|interface| interface.addresses.contains(&ip)))
     };
     let gone = |named: &Option<String>, address: &str| {
-        named.as_deref().is_some_and(is_found) && !address.is_empty() && !is_here(address)
+        named.as_deref().is_some_and(is_auto_detected) && !address.is_empty() && !is_here(address)
     };
     gone(&settings.named.advertise, &settings.advertise_addr)
         || gone(&settings.named.data_path, &settings.data_path_addr)
 }
 
 /// Returns whether an address is detected automatically, which is the case if the flag was empty or named an interface.
-fn is_found(named: &str) -> bool {
+fn is_auto_detected(named: &str) -> bool {
     let host = named.rsplit_once(':').map_or(named, |(host, _)| host);
     named.parse::<IpAddr>().is_err() && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }
@@ -150,10 +150,10 @@ fn is_found(named: &str) -> bool {
 /// Returns the settings with the automatically detected addresses updated to `found`.
 fn moved(present: &SwarmSettings, found: Endpoint, interfaces: &[Interface]) -> SwarmSettings {
     let mut moved = present.clone();
-    if present.named.advertise.as_deref().is_some_and(is_found) {
+    if present.named.advertise.as_deref().is_some_and(is_auto_detected) {
         moved.advertise(SocketAddr::new(found.ip, found.port).to_string());
     }
-    if let Some(named) = present.named.data_path.as_deref().filter(|named| is_found(named)) {
+    if let Some(named) = present.named.data_path.as_deref().filter(|named| is_auto_detected(named)) {
         match address::data_path(named, interfaces) {
             Ok(data_path) => moved.data_path_addr = data_path.unwrap_or(found.ip).to_string(),
             // The interface has no address yet.
@@ -166,7 +166,7 @@ fn moved(present: &SwarmSettings, found: Endpoint, interfaces: &[Interface]) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm_settings::Named;
+    use crate::swarm_settings::AddressFlags;
 
     fn interfaces(address: &str) -> Vec<Interface> {
         let eth0 =
@@ -179,7 +179,7 @@ mod tests {
             listen_addr: "0.0.0.0:2377".parse().unwrap(),
             advertise_addr: "10.0.0.3:2377".into(),
             data_path_addr: "10.0.0.3".into(),
-            named: Named { advertise: advertise.map(Into::into), data_path: data_path.map(Into::into) },
+            named: AddressFlags { advertise: advertise.map(Into::into), data_path: data_path.map(Into::into) },
             managers: Vec::new(),
             moved_from: None,
             leaving: false,
@@ -198,8 +198,8 @@ mod tests {
             (None, None, false),
         ] {
             let settings = joined(advertise, data_path);
-            assert!(!is_gone(&settings, &interfaces("10.0.0.3")), "{advertise:?}");
-            assert_eq!(is_gone(&settings, &interfaces("10.0.0.33")), follows, "{advertise:?}");
+            assert!(!is_address_gone(&settings, &interfaces("10.0.0.3")), "{advertise:?}");
+            assert_eq!(is_address_gone(&settings, &interfaces("10.0.0.33")), follows, "{advertise:?}");
         }
     }
 

@@ -2,7 +2,7 @@
 //! that was off during the move may return days later.
 
 use crate::address::DEFAULT_PORT;
-use crate::manager_keeper::ManagerState;
+use crate::manager_supervisor::ManagerState;
 use crate::swarm_settings::SwarmSettings;
 use futures_util::{StreamExt, stream};
 use skep_identity::{Identity, notice};
@@ -17,7 +17,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// The delay between rounds is the elapsed time divided by this number.
 const PAUSE_DIVISOR: u32 = 30;
-const CALLS_AT_ONCE: usize = 128;
+const CONCURRENT_CALLS_MAX: usize = 128;
 
 /// Notifies disconnected workers until the node's roles stop. Returns immediately if the node's address never changed.
 pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: watch::Receiver<ManagerState>) {
@@ -27,7 +27,8 @@ pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: w
         tracing::info!(address = former, "a manager answers at this node's former address; workers are left to it");
         return;
     }
-    let (begin, identity) = (Instant::now(), &identity);
+    let begin = Instant::now();
+    let identity = &identity;
     while manager.has_changed().is_ok() {
         let workers = manager.borrow().control.as_ref().map(missing_workers).unwrap_or_default();
         let tell = |worker| async move {
@@ -35,7 +36,7 @@ pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: w
                 tracing::debug!(%worker, %error, "cannot tell a worker this manager's new address");
             }
         };
-        stream::iter(workers).for_each_concurrent(CALLS_AT_ONCE, tell).await;
+        stream::iter(workers).for_each_concurrent(CONCURRENT_CALLS_MAX, tell).await;
         tokio::time::sleep((begin.elapsed() / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }

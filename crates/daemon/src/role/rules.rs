@@ -24,7 +24,7 @@ const LEAVING_LOCKED: &str = "Swarm is encrypted and locked. Please unlock it fi
      ignore this message.";
 
 /// Returns the error for a swarm request to a node that is not in a swarm.
-pub(crate) fn outside() -> Error {
+pub(crate) fn not_in_swarm_error() -> Error {
     Error::unavailable(format!(
         "{NOT_A_MANAGER} Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again."
     ))
@@ -44,7 +44,7 @@ pub(crate) fn not_ready() -> Error {
 
 /// Checks whether the node may leave the swarm. A manager needs `--force`, even if it is not running: `has_manager`
 /// means that its files exist, and they may be the last copy of the swarm's state.
-pub(crate) fn may_leave(state: &State, has_manager: bool, force: bool) -> Result<()> {
+pub(crate) fn check_may_leave(state: &State, has_manager: bool, force: bool) -> Result<()> {
     match state {
         State::Outside => Err(Error::unavailable(NOT_IN_SWARM)),
         _ if force => Ok(()),
@@ -66,7 +66,8 @@ fn check_leave(control: Option<Control>) -> Result<()> {
     let nodes = control.nodes();
     let voters = nodes.iter().filter_map(|node| node.manager_status.as_ref()).filter(|status| !status.learner);
     let managers: Vec<bool> = voters.map(|status| status.reachable).collect();
-    let (total, up) = (managers.len(), managers.iter().filter(|up| **up).count());
+    let total = managers.len();
+    let up = managers.iter().filter(|up| **up).count();
     if total <= 1 {
         return Err(Error::unavailable(format!(
             "{LEAVING_MANAGER}Removing the last manager erases all current state of the swarm. Use `--force` to \
@@ -119,11 +120,11 @@ mod tests {
     #[test]
     fn a_manager_that_is_not_up_leaves_only_by_force() {
         let broken = State::Broken("no space left on device".into());
-        let refusal = may_leave(&broken, true, false).unwrap_err();
+        let refusal = check_may_leave(&broken, true, false).unwrap_err();
         assert!(refusal.message.contains("participating as a manager"), "{refusal}");
-        may_leave(&broken, true, true).unwrap();
-        may_leave(&broken, false, false).unwrap();
-        may_leave(&State::Outside, false, true).unwrap_err();
+        check_may_leave(&broken, true, true).unwrap();
+        check_may_leave(&broken, false, false).unwrap();
+        check_may_leave(&State::Outside, false, true).unwrap_err();
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! `swarm unlock`: unlocks a locked manager with its key.
 
-use super::rules::{not_ready, outside, worker};
+use super::rules::{not_in_swarm_error, not_ready, worker};
 use super::{Shared, State};
 use crate::swarm_settings::SwarmSettings;
 use skep_identity::{IdentityError, UnlockKey};
@@ -11,7 +11,7 @@ impl Shared {
     pub(crate) async fn unlock(&self, key: &str) -> Result<()> {
         let settings = match self.state() {
             State::Locked(settings) => settings,
-            State::Outside => return Err(outside()),
+            State::Outside => return Err(not_in_swarm_error()),
             State::Participant(participant) if !participant.is_manager() => return Err(worker()),
             State::Participant(_) => return Err(Error::conflict("swarm is not locked")),
             State::Pending | State::Broken(_) => return Err(not_ready()),
@@ -25,7 +25,7 @@ impl Shared {
         };
         self.vault.unlock(&key).map_err(refused)?;
         self.set(State::Pending);
-        let taken_up = self.take_up(SwarmSettings::clone(&settings)).await;
+        let taken_up = self.resume_roles(SwarmSettings::clone(&settings)).await;
         match taken_up {
             Ok(state) => {
                 self.set(state);

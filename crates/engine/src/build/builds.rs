@@ -4,7 +4,7 @@ use super::cache;
 use super::cache_mounts::{CacheMounts, CacheRecord};
 use crate::build::StepContainers;
 use crate::image::ImageStore;
-use crate::image_usage::{Images, sparing};
+use crate::image_usage::{Images, protecting};
 use crate::shared::Shared;
 use crate::tasks::Tasks;
 use skep_model::{Error, Result, Timestamp};
@@ -80,7 +80,7 @@ impl Builds {
     /// The task that measures their sizes panics or is cancelled.
     pub async fn list(&self) -> Result<Vec<CacheRecord>> {
         let caches = Arc::clone(&self.caches);
-        tokio::task::spawn_blocking(move || caches.list()).await.map_err(broken_off)
+        tokio::task::spawn_blocking(move || caches.list()).await.map_err(join_error)
     }
 }
 
@@ -96,12 +96,12 @@ pub(crate) async fn prune(builds: Builds, options: PruneOptions, needed: BTreeSe
         Ok(pruned)
     })
     .await
-    .map_err(broken_off)?
+    .map_err(join_error)?
 }
 
 fn prune_caches(caches: &CacheMounts, options: &PruneOptions) -> Result<Pruned> {
     let mut pruned = Pruned::default();
-    for record in chosen(&caches.list(), options) {
+    for record in select_for_pruning(&caches.list(), options) {
         let removed = caches
             .remove(&record.id)
             .map_err(|error| Error::from(error).context(format!("remove the build cache {}", record.id)))?;
@@ -114,9 +114,9 @@ fn prune_caches(caches: &CacheMounts, options: &PruneOptions) -> Result<Pruned> 
 }
 
 /// Selects the caches to prune from `records`, which are sorted least recently used first. Pure.
-fn chosen<'a>(records: &'a [CacheRecord], options: &PruneOptions) -> Vec<&'a CacheRecord> {
+fn select_for_pruning<'a>(records: &'a [CacheRecord], options: &PruneOptions) -> Vec<&'a CacheRecord> {
     let mut left: u64 = records.iter().map(|record| record.size).sum();
-    let mut chosen = Vec::new();
+    let mut select_for_pruning = Vec::new();
     for record in records {
         let spared = record.in_use
             || left <= options.keep_bytes && options.keep_bytes > 0
@@ -124,10 +124,10 @@ fn chosen<'a>(records: &'a [CacheRecord], options: &PruneOptions) -> Vec<&'a Cac
             || options.id.as_ref().is_some_and(|id| !record.id.starts_with(id.as_str()));
         if !spared {
             left -= record.size;
-            chosen.push(record);
+            select_for_pruning.push(record);
         }
     }
-    chosen
+    select_for_pruning
 }
 
 /// Clears the step cache and removes its images that are untagged and unused.
@@ -143,7 +143,10 @@ fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<Pruned> {
         if image.repo_tags.is_empty()
             && image.repo_digests.is_empty()
             && !is_used
-            && builds.images.remove_with(|images, in_use| images.remove(&id, false, &sparing(needed, in_use))).is_ok()
+            && builds
+                .images
+                .remove_with(|images, in_use| images.remove(&id, false, &protecting(needed, in_use)))
+                .is_ok()
         {
             pruned.ids.push(id);
         }
@@ -152,7 +155,7 @@ fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<Pruned> {
     Ok(pruned)
 }
 
-fn broken_off(error: tokio::task::JoinError) -> Error {
+fn join_error(error: tokio::task::JoinError) -> Error {
     Error::internal(format!("looking at the build cache broke off: {error}"))
 }
 
@@ -174,7 +177,7 @@ mod tests {
 
     fn check(options: &PruneOptions, expect: &[&str]) {
         let records = [record("a", 1, 10, false), record("b", 2, 20, true), record("c", 3, 30, false)];
-        let ids: Vec<&str> = chosen(&records, options).iter().map(|record| record.id.as_str()).collect();
+        let ids: Vec<&str> = select_for_pruning(&records, options).iter().map(|record| record.id.as_str()).collect();
         assert_eq!(ids, expect, "{options:?}");
     }
 

@@ -62,7 +62,7 @@ impl Cache {
         Arc::clone(&self.known)
     }
 
-    pub(crate) fn learn(&mut self, key: String, image: String) {
+    pub(crate) fn insert(&mut self, key: String, image: String) {
         Arc::make_mut(&mut self.known).insert(key.clone(), image.clone());
         self.learned.push((key, image));
     }
@@ -132,12 +132,12 @@ impl Step<'_> {
 
 /// Reads the cache file. A missing, damaged or newer-format file counts as empty.
 fn read(path: &Path) -> File {
-    understood(path).ok().flatten().unwrap_or_default()
+    read_versioned(path).ok().flatten().unwrap_or_default()
 }
 
 /// Reads the cache file before overwriting it. An unreadable file is renamed aside and counts as empty.
 fn read_to_replace(path: &Path) -> BuildResult<File> {
-    let found = understood(path);
+    let found = read_versioned(path);
     if let Err(error) = &found {
         let aside = state_file::put_aside(path).map_err(BuildError::io(format!("rename {}", path.display())))?;
         tracing::warn!(%error, put_aside = %aside.display(), "builds begin without what earlier ones have learned");
@@ -145,7 +145,7 @@ fn read_to_replace(path: &Path) -> BuildResult<File> {
     Ok(found.ok().flatten().unwrap_or_default())
 }
 
-fn understood(path: &Path) -> Result<Option<File>, Unreadable> {
+fn read_versioned(path: &Path) -> Result<Option<File>, Unreadable> {
     match state_file::read::<File>(path)? {
         Some(file) if file.version != FORMAT_VERSION => {
             Err(Unreadable::new(path, format!("version {} is unknown", file.version), Vec::new()))
@@ -161,9 +161,10 @@ mod tests {
     #[test]
     fn two_builds_keep_each_others_entries() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut a, mut b) = (Cache::load(dir.path()), Cache::load(dir.path()));
-        a.learn("k1".into(), "i1".into());
-        b.learn("k2".into(), "i2".into());
+        let mut a = Cache::load(dir.path());
+        let mut b = Cache::load(dir.path());
+        a.insert("k1".into(), "i1".into());
+        b.insert("k2".into(), "i2".into());
         a.save().unwrap();
         b.save().unwrap();
         let again = Cache::load(dir.path());
@@ -176,7 +177,7 @@ mod tests {
         std::fs::write(dir.path().join("build-cache.json"), b"{\"version\":1,\"entr").unwrap();
         let mut cache = Cache::load(dir.path());
         assert_eq!(cache.get("k"), None);
-        cache.learn("k".into(), "i".into());
+        cache.insert("k".into(), "i".into());
         cache.save().unwrap();
         assert_eq!(Cache::load(dir.path()).get("k"), Some("i"));
         let aside = std::fs::read_to_string(dir.path().join("build-cache.json.damaged")).unwrap();
@@ -185,7 +186,8 @@ mod tests {
 
     #[test]
     fn every_part_of_a_step_changes_the_key() {
-        let (plain, other) = (ContainerConfig::default(), ContainerConfig { user: "a".into(), ..Default::default() });
+        let plain = ContainerConfig::default();
+        let other = ContainerConfig { user: "a".into(), ..Default::default() };
         let step = Step { parent: "p", created_by: "c", config: &plain, extra: &["x"] };
         for changed in [
             Step { parent: "q", ..step },

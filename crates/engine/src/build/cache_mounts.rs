@@ -29,7 +29,7 @@ const BLOCK_BYTES: u64 = 512;
 
 /// A build step's request for a cache mount.
 #[derive(Debug, Clone)]
-pub(crate) struct CacheWish {
+pub(crate) struct CacheMountSpec {
     pub(crate) id: String,
     /// The mount target, used only for display.
     pub(crate) target: String,
@@ -40,7 +40,7 @@ pub(crate) struct CacheWish {
 }
 
 /// A cache's initial content: layers, topmost first, and a path in them.
-pub(crate) type Beginning = (Vec<PathBuf>, String);
+pub(crate) type InitialContent = (Vec<PathBuf>, String);
 
 /// Metadata and size of a cache mount on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,22 +142,22 @@ impl CacheMounts {
     /// Returns the requested cache, creating it if needed. For `sharing=locked` the caller must already hold the lock.
     pub(crate) async fn take(
         self: &Arc<Self>,
-        wish: CacheWish,
-        beginning: Option<Beginning>,
+        wish: CacheMountSpec,
+        initial_content: Option<InitialContent>,
     ) -> BuildResult<CacheMount> {
         let (id, name) = self.reserve(&wish);
         let path = self.root.join(&name).join(DATA);
         let mount = CacheMount { caches: Arc::clone(self), name, path };
         let caches = Arc::clone(self);
         let preparing = tokio::task::spawn_blocking(move || {
-            caches.prepare(&mount.name, &id, &wish, beginning)?;
+            caches.prepare(&mount.name, &id, &wish, initial_content)?;
             Ok(mount)
         });
         preparing.await.map_err(|error| BuildError::io("prepare a cache")(std::io::Error::other(error)))?
     }
 
     /// Registers a user of the cache and returns its ID and directory name. `sharing=private` picks an unused instance.
-    fn reserve(&self, wish: &CacheWish) -> (String, String) {
+    fn reserve(&self, wish: &CacheMountSpec) -> (String, String) {
         let mut state = self.state();
         let mut number = 1;
         loop {
@@ -171,7 +171,13 @@ impl CacheMounts {
         }
     }
 
-    fn prepare(&self, name: &str, id: &str, wish: &CacheWish, beginning: Option<Beginning>) -> BuildResult<()> {
+    fn prepare(
+        &self,
+        name: &str,
+        id: &str,
+        wish: &CacheMountSpec,
+        initial_content: Option<InitialContent>,
+    ) -> BuildResult<()> {
         let directory = self.root.join(name);
         let failed = || format!("prepare the cache {id}");
         let now = now();
@@ -190,8 +196,8 @@ impl CacheMounts {
             std::fs::set_permissions(new.join(DATA), Permissions::from_mode(wish.mode))
         };
         make().map_err(BuildError::io(failed()))?;
-        if let Some((layers, path)) = beginning {
-            begin(&layers, &path, &new.join(DATA))?;
+        if let Some((layers, path)) = initial_content {
+            populate(&layers, &path, &new.join(DATA))?;
         }
         write(&new, &record).map_err(BuildError::io(failed()))?;
         match std::fs::rename(&new, &directory) {
@@ -254,8 +260,8 @@ fn name_of(id: &str) -> String {
 }
 
 /// Fills a new cache with the directory `path` of an image's layers.
-fn begin(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()> {
-    let layered::Part::Directories(lower) = layered::find(layers, path)? else {
+fn populate(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()> {
+    let layered::LayeredPath::Directories(lower) = layered::find(layers, path)? else {
         return Err(BuildError::Instruction(format!("a cache cannot begin with a file: {path}")));
     };
     if lower.is_empty() {
@@ -291,8 +297,8 @@ pub(crate) fn disk_size(directory: &Path) -> u64 {
 mod tests {
     use super::*;
 
-    fn wish(id: &str, sharing: Sharing) -> CacheWish {
-        CacheWish { id: id.into(), target: "/c".into(), sharing, mode: 0o750, uid: 5, gid: 6 }
+    fn wish(id: &str, sharing: Sharing) -> CacheMountSpec {
+        CacheMountSpec { id: id.into(), target: "/c".into(), sharing, mode: 0o750, uid: 5, gid: 6 }
     }
 
     fn caches() -> (tempfile::TempDir, Arc<CacheMounts>) {
@@ -343,7 +349,8 @@ mod tests {
         let second = caches.take(wish("p", Sharing::Private), None).await.unwrap();
         assert_ne!(first.path(), second.path());
         let ids = |ids: &[&str]| ids.iter().map(|&id| id.to_owned()).collect::<BTreeSet<_>>();
-        let (one, both) = (ids(&["l"]), ids(&["k", "l"]));
+        let one = ids(&["l"]);
+        let both = ids(&["k", "l"]);
         let held = caches.lock(&one).await;
         assert!(caches.is_locked("l"));
         let mut waiting = Box::pin(caches.lock(&both));
@@ -370,8 +377,8 @@ mod tests {
         let layer = dir.path().join("layer");
         std::fs::create_dir_all(layer.join("sub")).unwrap();
         std::fs::write(layer.join("sub/x"), "from").unwrap();
-        let beginning = Some((vec![layer], "/sub".to_owned()));
-        let cache = caches.take(wish("a", Sharing::Shared), beginning).await.unwrap();
+        let initial_content = Some((vec![layer], "/sub".to_owned()));
+        let cache = caches.take(wish("a", Sharing::Shared), initial_content).await.unwrap();
         assert_eq!(std::fs::read_to_string(cache.path().join("x")).unwrap(), "from");
     }
 }

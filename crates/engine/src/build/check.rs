@@ -70,7 +70,7 @@ pub fn targets(text: &str) -> skep_model::Result<Vec<Target>> {
 
 /// The result of linting a Dockerfile.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct LintResult {
     pub warnings: Vec<Warning>,
     /// The parse error that prevents any build, with its line number if it has one.
     pub error: Option<(String, usize)>,
@@ -88,9 +88,9 @@ pub fn check(
     text: &str,
     arguments: &BTreeMap<String, Option<String>>,
     variables: &dyn Fn(&str) -> Option<Vec<String>>,
-) -> Checked {
+) -> LintResult {
     let given = arguments.get(SETTINGS_ARGUMENT).and_then(Option::as_deref);
-    let settings = given.or_else(|| own_settings(text)).unwrap_or_default();
+    let settings = given.or_else(|| check_directive(text)).unwrap_or_default();
     let mut found = Findings::default();
     let error = match parse::lines(text).and_then(|lines| Ok((lines, parse::parse(text, "Dockerfile")?))) {
         Ok(((lines, _), dockerfile)) => {
@@ -104,11 +104,11 @@ pub fn check(
     let mut warnings = found.0;
     warnings.retain(|warning| !setting(settings, "skip").any(|rule| rule == "all" || rule == warning.rule));
     warnings.sort_by_key(|warning| warning.line);
-    Checked { warnings, error, is_strict: setting(settings, "error").any(|value| value == "true") }
+    LintResult { warnings, error, is_strict: setting(settings, "error").any(|value| value == "true") }
 }
 
 /// Returns the value of a leading `# check=...` directive, such as `skip=A,B;error=true`.
-fn own_settings(text: &str) -> Option<&str> {
+fn check_directive(text: &str) -> Option<&str> {
     let mut top = text.lines().map_while(|line| line.strip_prefix('#')).map(str::trim);
     top.find_map(|line| line.strip_prefix("check="))
 }
@@ -238,16 +238,16 @@ impl Findings {
     }
 
     fn stages(&mut self, dockerfile: &Dockerfile, variables: &dyn Fn(&str) -> Option<Vec<String>>) {
-        let mut ends: Vec<Known> = Vec::new();
+        let mut ends: Vec<StageState> = Vec::new();
         for (index, stage) in dockerfile.stages.iter().enumerate() {
             let parent = super::stages::by_name(&dockerfile.stages, index, &stage.image);
             let mut known = match parent {
                 Some(parent) => ends[parent].clone(),
-                None if stage.image == SCRATCH => Known { names: Some(BTreeSet::new()), ..Known::default() },
+                None if stage.image == SCRATCH => StageState { names: Some(BTreeSet::new()), ..StageState::default() },
                 None => {
                     let names = variables(&stage.image);
                     let names = names.map(|names| names.iter().map(|entry| name_of(entry)).collect());
-                    Known { names, ..Known::default() }
+                    StageState { names, ..StageState::default() }
                 }
             };
             self.stage(stage, dockerfile.escape, &mut known);
@@ -255,7 +255,7 @@ impl Findings {
         }
     }
 
-    fn stage(&mut self, stage: &Stage, escape: char, known: &mut Known) {
+    fn stage(&mut self, stage: &Stage, escape: char, known: &mut StageState) {
         let mut last: [Option<usize>; 3] = [None; 3];
         let mut arguments: BTreeSet<String> = BTreeSet::new();
         for step in &stage.steps {
@@ -368,7 +368,7 @@ impl Findings {
 
 /// The lint state that a stage passes on to the stages based on it.
 #[derive(Debug, Clone, Default)]
-struct Known {
+struct StageState {
     /// Names of the defined environment variables; `None` if the base image is not available locally.
     names: Option<BTreeSet<String>>,
     has_workdir: bool,

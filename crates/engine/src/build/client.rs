@@ -30,7 +30,7 @@ pub trait BuildClient: Send + Sync + 'static {
 
 /// A [`BuildClient`] whose secrets, agents and credentials were all supplied with the request.
 #[derive(Clone, Default)]
-pub struct Given {
+pub struct StaticClient {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// Paths of SSH agent sockets on this host, by ID.
     pub agents: BTreeMap<String, PathBuf>,
@@ -38,14 +38,14 @@ pub struct Given {
     pub auth: BTreeMap<String, RegistryAuth>,
 }
 
-impl std::fmt::Debug for Given {
+impl std::fmt::Debug for StaticClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Given").field("agents", &self.agents).finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl BuildClient for Given {
+impl BuildClient for StaticClient {
     async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>> {
         Ok(self.secrets.get(id).cloned())
     }

@@ -2,7 +2,7 @@
 
 use super::copy::SourceTree;
 use super::error::{BuildError, BuildResult};
-use super::limited::Limited;
+use super::limited::LimitedReader;
 use super::parse::DOCKERFILE_BYTES_MAX;
 use crate::image::{compress, unpack};
 use crate::own_thread;
@@ -34,7 +34,7 @@ fn unpack_all(stream: impl Read, target: &Path) -> BuildResult<()> {
     let failed = |error: Error| BuildError::Context(format!("Error processing tar file: {error}"));
     let (compression, stream) = compress::detect(stream).map_err(|error| failed(error.into()))?;
     let plain = compress::decoder(compression, stream).map_err(|error| failed(error.into()))?;
-    unpack::unpack(Limited::new(plain, CONTEXT_BYTES_MAX), target).map(drop).map_err(|error| failed(error.into()))
+    unpack::unpack(LimitedReader::new(plain, CONTEXT_BYTES_MAX), target).map(drop).map_err(|error| failed(error.into()))
 }
 
 /// Removes the files that `.dockerignore` excludes. Call this after reading the Dockerfile.

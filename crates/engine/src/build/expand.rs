@@ -61,13 +61,13 @@ pub(crate) fn text(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Strin
 
 /// The expansion so far, both as one string and split into words.
 #[derive(Default)]
-struct Out {
+struct Expansion {
     text: String,
     words: Vec<String>,
     word: Option<String>,
 }
 
-impl Out {
+impl Expansion {
     fn push(&mut self, text: &str, quoted: bool) -> Result<(), ExpandError> {
         if self.text.len() + text.len() > EXPANDED_LENGTH_MAX {
             return Err(ExpandError::TooLong);
@@ -98,12 +98,12 @@ struct Expander<'a> {
     depth: usize,
     escape: char,
     lookup: Lookup<'a>,
-    out: Out,
+    out: Expansion,
 }
 
 impl<'a> Expander<'a> {
     fn new(text: &str, escape: char, lookup: Lookup<'a>) -> Self {
-        Self { characters: text.chars().collect(), position: 0, depth: 0, escape, lookup, out: Out::default() }
+        Self { characters: text.chars().collect(), position: 0, depth: 0, escape, lookup, out: Expansion::default() }
     }
 
     fn peek(&self, ahead: usize) -> Option<char> {

@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 const FILE_BYTES_MAX: u64 = 16 << 30;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The read timeout of a download.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const REDIRECTS_MAX: usize = 10;
 /// Mode of a downloaded file: accessible only to its owner, as in Docker.
 const FILE_MODE: u32 = 0o600;
@@ -38,7 +38,7 @@ pub(crate) async fn fetch(url: &str, directory: &Path, checksum: Option<&str>) -
     let failed = |what: String| BuildError::Instruction(format!("ADD failed: {what}"));
     let parsed = url::Url::parse(url).map_err(|error| failed(format!("parse {url:?}: {error}")))?;
     if let Some(checksum) = checksum {
-        check_form(checksum).map_err(failed)?;
+        validate_checksum(checksum).map_err(failed)?;
     }
     let name = file_name(&parsed);
     std::fs::create_dir(directory).map_err(BuildError::io("create a directory for ADD"))?;
@@ -71,7 +71,7 @@ fn file_name(url: &url::Url) -> String {
     if matches!(name, "." | "..") || name.contains('\0') { String::new() } else { name.to_owned() }
 }
 
-fn check_form(checksum: &str) -> Result<(), String> {
+fn validate_checksum(checksum: &str) -> Result<(), String> {
     let is_digest =
         |hex: &str| hex.len() == 64 && hex.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
     match checksum.strip_prefix("sha256:") {
@@ -95,7 +95,7 @@ async fn download(url: url::Url, path: &Path) -> Result<(SystemTime, String), St
     };
     let client = reqwest::Client::builder()
         .connect_timeout(CONNECT_TIMEOUT)
-        .read_timeout(SILENCE_TIMEOUT)
+        .read_timeout(READ_TIMEOUT)
         .redirect(reqwest::redirect::Policy::limited(REDIRECTS_MAX))
         .build()
         .map_err(explain)?;

@@ -49,7 +49,8 @@ async fn serve(listener: UnixListener, client: Arc<dyn BuildClient>, id: String)
         }
         while connections.try_join_next().is_some() {}
         let Ok((mut stream, _)) = listener.accept().await else { return };
-        let (client, id) = (Arc::clone(&client), id.clone());
+        let client = Arc::clone(&client);
+        let id = id.clone();
         connections.spawn(async move {
             match client.connect_agent(&id).await {
                 Ok(mut agent) => {
@@ -65,7 +66,7 @@ async fn serve(listener: UnixListener, client: Arc<dyn BuildClient>, id: String)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::client::Given;
+    use crate::build::client::StaticClient;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixStream;
 
@@ -74,7 +75,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let agent = dir.path().join("agent");
         let real = UnixListener::bind(&agent).unwrap();
-        let given = Given { agents: [("default".to_owned(), agent)].into(), ..Given::default() };
+        let given = StaticClient { agents: [("default".to_owned(), agent)].into(), ..StaticClient::default() };
         let socket = AgentSocket::listen(dir.path(), Arc::new(given), "default".into()).unwrap();
         let mut command = UnixStream::connect(socket.path()).await.unwrap();
         let (mut answering, _) = real.accept().await.unwrap();

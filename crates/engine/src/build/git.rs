@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// The timeout for one `git` command.
-const FETCH_MAX: Duration = Duration::from_secs(600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of bytes of git's stderr included in an error.
 const ERROR_BYTES_MAX: usize = 2000;
 /// Minimum length of an abbreviated commit hash.
@@ -78,7 +78,9 @@ pub(crate) async fn clone(
         return Err(failed(remote, &format!("expected checksum to match {expected}, got {}", commit.trim())));
     }
     git(directory, &["submodule", "--quiet", "update", "--init", "--recursive", "--depth=1"]).await?;
-    let (directory, wanted, remote) = (directory.to_owned(), wanted.clone(), remote.clone());
+    let directory = directory.to_owned();
+    let wanted = wanted.clone();
+    let remote = remote.clone();
     let finish = move || finish(&directory, &wanted, keep_git_dir, &remote);
     tokio::task::spawn_blocking(finish)
         .await
@@ -127,7 +129,7 @@ async fn git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
         .stdin(Stdio::null())
         .kill_on_drop(true);
     let text = || arguments.join(" ");
-    let output = match tokio::time::timeout(FETCH_MAX, command.output()).await {
+    let output = match tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await {
         Ok(Ok(output)) => output,
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
             let message = "ADD failed: a git repository needs the program git on this machine, which is not there: \

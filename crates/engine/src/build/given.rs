@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use tokio::io::AsyncRead;
 
 /// The prefix of repository addresses that may omit the URL scheme.
-const PLAIN_HOST: &str = "github.com/";
+const GITHUB_PREFIX: &str = "github.com/";
 
 /// The source of a build context, the files that `COPY` reads.
 pub enum Context {
@@ -33,22 +33,22 @@ pub enum NamedContext {
 
 /// A [`NamedContext`] whose files have been received.
 #[derive(Debug, Clone)]
-pub(crate) enum Named {
+pub(crate) enum ResolvedContext {
     Image(String),
     Files(SourceTree),
 }
 
 /// A [`Context`] that has been unpacked on disk.
-pub(crate) struct Received {
+pub(crate) struct ReceivedContext {
     pub(crate) tree: SourceTree,
     /// The Dockerfile's text, if the context URL pointed to a Dockerfile.
     pub(crate) dockerfile: Option<String>,
 }
 
 /// Creates `directory` and unpacks, clones or downloads the context into it.
-pub(crate) async fn receive(context: Context, directory: &Path) -> BuildResult<Received> {
+pub(crate) async fn receive(context: Context, directory: &Path) -> BuildResult<ReceivedContext> {
     let address = match context {
-        Context::Tar(stream) => return unpacked(stream, directory).await,
+        Context::Tar(stream) => return unpack_context(stream, directory).await,
         Context::Address(address) => address,
     };
     let failed = |error: BuildError| match error {
@@ -61,23 +61,23 @@ pub(crate) async fn receive(context: Context, directory: &Path) -> BuildResult<R
     if let Some(repository) = repository(&address) {
         let tree = git::clone(&repository, directory, false, None).await.map_err(failed)?;
         // Open the clone as a context, so that its files count as owned by root.
-        return Ok(Received { tree: SourceTree::open(tree.path(), true)?, dockerfile: None });
+        return Ok(ReceivedContext { tree: SourceTree::open(tree.path(), true)?, dockerfile: None });
     }
     if !fetch::is_url(&address) {
         return Err(BuildError::Context(format!("unable to prepare context: {address} is no address of files")));
     }
-    let fetched = fetch::fetch(&address, &fetched_into(directory), None).await.map_err(failed)?;
+    let fetched = fetch::fetch(&address, &download_dir(directory), None).await.map_err(failed)?;
     let file = fetched.tree.path().join(CONTENT);
     if is_archive(&fetched.tree, Path::new(CONTENT))? {
         let file = tokio::fs::File::open(&file).await.map_err(BuildError::io("open a fetched context"))?;
-        return unpacked(Box::new(file), directory).await;
+        return unpack_context(Box::new(file), directory).await;
     }
     make(directory)?;
     let mut text = Vec::new();
     let read = std::fs::File::open(&file).and_then(|file| file.take(DOCKERFILE_BYTES_MAX).read_to_end(&mut text));
     read.map_err(BuildError::io(format!("read {address} as a Dockerfile")))?;
     let text = String::from_utf8_lossy(&text).into_owned();
-    Ok(Received { tree: SourceTree::open(directory, true)?, dockerfile: Some(text) })
+    Ok(ReceivedContext { tree: SourceTree::open(directory, true)?, dockerfile: Some(text) })
 }
 
 /// Receives all named contexts, each into its own subdirectory of `directory`.
@@ -85,24 +85,24 @@ pub(crate) async fn receive_named(
     contexts: BTreeMap<String, NamedContext>,
     context: &SourceTree,
     directory: &Path,
-) -> BuildResult<BTreeMap<String, Named>> {
+) -> BuildResult<BTreeMap<String, ResolvedContext>> {
     let mut named = BTreeMap::new();
     for (number, (name, wanted)) in contexts.into_iter().enumerate() {
         let found = match wanted {
-            NamedContext::Image(image) => Named::Image(image),
+            NamedContext::Image(image) => ResolvedContext::Image(image),
             NamedContext::Folder(path) => {
-                Named::Files(taken_out(context, &path, &directory.join(format!("named-{number}")))?)
+                ResolvedContext::Files(move_out_of_context(context, &path, &directory.join(format!("named-{number}")))?)
             }
             NamedContext::Files(files) => {
-                Named::Files(receive(files, &directory.join(format!("named-{number}"))).await?.tree)
+                ResolvedContext::Files(receive(files, &directory.join(format!("named-{number}"))).await?.tree)
             }
         };
-        named.insert(normal(&name), found);
+        named.insert(normalize_name(&name), found);
     }
     Ok(named)
 }
 
-fn taken_out(context: &SourceTree, path: &str, to: &Path) -> BuildResult<SourceTree> {
+fn move_out_of_context(context: &SourceTree, path: &str, to: &Path) -> BuildResult<SourceTree> {
     let inside = context.resolve(Path::new(path))?.filter(|inside| !inside.as_os_str().is_empty());
     let inside = inside.ok_or_else(|| BuildError::Context(format!("the context has no folder {path}")))?;
     let from = context.path().join(&inside);
@@ -113,29 +113,29 @@ fn taken_out(context: &SourceTree, path: &str, to: &Path) -> BuildResult<SourceT
 }
 
 /// Normalizes a context name, so that `alpine`, `alpine:latest` and `docker.io/library/alpine` are equal.
-pub(crate) fn normal(name: &str) -> String {
+pub(crate) fn normalize_name(name: &str) -> String {
     let familiar = Reference::parse(name).map(|reference| reference.familiar());
     let name = familiar.unwrap_or_else(|_| name.to_lowercase());
     name.strip_suffix(":latest").map_or_else(|| name.clone(), str::to_owned)
 }
 
 fn repository(address: &str) -> Option<Repository> {
-    let Some(path) = address.strip_prefix(PLAIN_HOST) else { return Repository::parse(address) };
+    let Some(path) = address.strip_prefix(GITHUB_PREFIX) else { return Repository::parse(address) };
     let (path, fragment) = path.split_once('#').unwrap_or((path, ""));
     let path = path.trim_end_matches('/').trim_end_matches(".git");
-    Repository::parse(&format!("https://{PLAIN_HOST}{path}.git#{fragment}"))
+    Repository::parse(&format!("https://{GITHUB_PREFIX}{path}.git#{fragment}"))
 }
 
-async fn unpacked(stream: Box<dyn AsyncRead + Send + Unpin>, directory: &Path) -> BuildResult<Received> {
+async fn unpack_context(stream: Box<dyn AsyncRead + Send + Unpin>, directory: &Path) -> BuildResult<ReceivedContext> {
     make(directory)?;
-    Ok(Received { tree: context::receive(stream, directory).await?, dockerfile: None })
+    Ok(ReceivedContext { tree: context::receive(stream, directory).await?, dockerfile: None })
 }
 
 fn make(directory: &Path) -> BuildResult<()> {
     std::fs::create_dir(directory).map_err(BuildError::io("create the context's directory"))
 }
 
-fn fetched_into(directory: &Path) -> PathBuf {
+fn download_dir(directory: &Path) -> PathBuf {
     directory.with_extension("fetched")
 }
 
@@ -152,7 +152,7 @@ mod tests {
             ("golang:1.17", "golang:1.17"),
             ("Src", "src"),
         ] {
-            assert_eq!(normal(name), expect);
+            assert_eq!(normalize_name(name), expect);
         }
     }
 

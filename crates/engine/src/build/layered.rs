@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 
 /// The content at a path of stacked layers.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum LayeredPath {
     /// The layers' directories that together form this directory, topmost first.
     Directories(Vec<PathBuf>),
     File(PathBuf),
@@ -22,17 +22,17 @@ pub(crate) enum Part {
 ///
 /// # Errors
 /// The path does not exist.
-pub(crate) fn find(layers: &[PathBuf], path: &str) -> BuildResult<Part> {
+pub(crate) fn find(layers: &[PathBuf], path: &str) -> BuildResult<LayeredPath> {
     let real = real_path(layers, path)?;
     let mut directories = Vec::new();
     for layer in layers {
-        match look(layer, &real)? {
-            Look::Nothing => {}
-            Look::Hidden => break,
-            Look::File(path) if directories.is_empty() => return Ok(Part::File(path)),
+        match lookup_in_layer(layer, &real)? {
+            LayerLookup::Nothing => {}
+            LayerLookup::Hidden => break,
+            LayerLookup::File(path) if directories.is_empty() => return Ok(LayeredPath::File(path)),
             // A directory in a higher layer hides this file.
-            Look::File(_) => break,
-            Look::Directory { path, is_bottom } => {
+            LayerLookup::File(_) => break,
+            LayerLookup::Directory { path, is_bottom } => {
                 directories.push(path);
                 if is_bottom {
                     break;
@@ -43,7 +43,7 @@ pub(crate) fn find(layers: &[PathBuf], path: &str) -> BuildResult<Part> {
     if directories.is_empty() && !real.as_os_str().is_empty() {
         return Err(missing(path));
     }
-    Ok(Part::Directories(directories))
+    Ok(LayeredPath::Directories(directories))
 }
 
 /// Copies the merged content of the layers (topmost first) into an empty directory.
@@ -55,7 +55,7 @@ pub(crate) fn copy(layers: &[PathBuf], to: &Path) -> BuildResult<()> {
 }
 
 /// Copies the owner and mode of `other` to the directory `new`.
-pub(crate) fn like(new: &Path, other: &Path) -> BuildResult<()> {
+pub(crate) fn copy_owner_and_mode(new: &Path, other: &Path) -> BuildResult<()> {
     let doing = || format!("prepare {}", new.display());
     let found = std::fs::metadata(other).map_err(BuildError::io(doing()))?;
     std::os::unix::fs::chown(new, Some(found.uid()), Some(found.gid())).map_err(BuildError::io(doing()))?;
@@ -77,7 +77,7 @@ fn missing(path: &str) -> BuildError {
 }
 
 /// The result of looking up a path in one layer.
-enum Look {
+enum LayerLookup {
     Nothing,
     /// The path is deleted or hidden in this layer, so lower layers are ignored.
     Hidden,
@@ -89,7 +89,7 @@ enum Look {
     },
 }
 
-fn look(layer: &Path, path: &Path) -> BuildResult<Look> {
+fn lookup_in_layer(layer: &Path, path: &Path) -> BuildResult<LayerLookup> {
     let mut at = layer.to_owned();
     let mut is_bottom = false;
     for part in std::iter::once(Path::new("")).chain(path.components().map(|part| Path::new(part.as_os_str()))) {
@@ -99,20 +99,20 @@ fn look(layer: &Path, path: &Path) -> BuildResult<Look> {
         let found = match at.symlink_metadata() {
             Ok(found) => found,
             Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {
-                return Ok(if is_bottom { Look::Hidden } else { Look::Nothing });
+                return Ok(if is_bottom { LayerLookup::Hidden } else { LayerLookup::Nothing });
             }
             Err(error) => return Err(BuildError::io(format!("look at {}", at.display()))(error)),
         };
         if found.file_type().is_char_device() && found.rdev() == 0 {
-            return Ok(Look::Hidden);
+            return Ok(LayerLookup::Hidden);
         }
         if !found.is_dir() {
-            return Ok(if at == layer.join(path) { Look::File(at) } else { Look::Hidden });
+            return Ok(if at == layer.join(path) { LayerLookup::File(at) } else { LayerLookup::Hidden });
         }
         let directory = std::fs::File::open(&at).map_err(BuildError::io(format!("open {}", at.display())))?;
         is_bottom |= is_opaque(directory.as_fd());
     }
-    Ok(Look::Directory { path: at, is_bottom })
+    Ok(LayerLookup::Directory { path: at, is_bottom })
 }
 
 #[cfg(test)]
@@ -137,14 +137,14 @@ mod tests {
             .unwrap();
         let layers = [top.clone(), middle.clone(), bottom.clone()];
         let stacked = |path: &str| find(&layers, path);
-        assert_eq!(stacked("/a/b").unwrap(), Part::Directories(vec![top.join("a/b"), middle.join("a/b")]));
+        assert_eq!(stacked("/a/b").unwrap(), LayeredPath::Directories(vec![top.join("a/b"), middle.join("a/b")]));
         assert_eq!(stacked("link").unwrap(), stacked("a/b").unwrap());
-        assert_eq!(stacked("").unwrap(), Part::Directories(layers.to_vec()));
-        assert_eq!(stacked("deep").unwrap(), Part::Directories(vec![bottom.join("deep")]));
+        assert_eq!(stacked("").unwrap(), LayeredPath::Directories(layers.to_vec()));
+        assert_eq!(stacked("deep").unwrap(), LayeredPath::Directories(vec![bottom.join("deep")]));
         for gone in ["gone", "a/file", "nope", "../../etc/passwd"] {
             assert!(stacked(gone).is_err(), "{gone}");
         }
-        assert_eq!(find(std::slice::from_ref(&bottom), "a/file").unwrap(), Part::File(bottom.join("a/file")));
-        assert_eq!(find(&[], "/").unwrap(), Part::Directories(Vec::new()));
+        assert_eq!(find(std::slice::from_ref(&bottom), "a/file").unwrap(), LayeredPath::File(bottom.join("a/file")));
+        assert_eq!(find(&[], "/").unwrap(), LayeredPath::Directories(Vec::new()));
     }
 }

@@ -3,18 +3,18 @@
 use std::io::{self, Read};
 
 /// A reader that returns an error, rather than EOF, when a size limit is exceeded.
-pub(crate) struct Limited<R> {
+pub(crate) struct LimitedReader<R> {
     inner: R,
     left: u64,
 }
 
-impl<R> Limited<R> {
+impl<R> LimitedReader<R> {
     pub(crate) fn new(inner: R, bytes_max: u64) -> Self {
         Self { inner, left: bytes_max }
     }
 }
 
-impl<R: Read> Read for Limited<R> {
+impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.left = self

@@ -1,7 +1,7 @@
 //! Builds an image from a Dockerfile and a context.
 //!
 //! [`parse`], [`expand`], [`args`] and [`stages`] are pure. [`given`], [`context`], [`fetch`], [`git`], [`copy`],
-//! [`layered`] and [`space`] work on files. [`cache`] and [`cache_mounts`] hold the caches, and [`execute`] runs the
+//! [`layered`] and [`mount_namespace`] work on files. [`cache`] and [`cache_mounts`] hold the caches, and [`execute`] runs the
 //! stages. Temporary files live in one directory of the image store, which is removed at the end. Each `RUN` step
 //! removes its own container.
 
@@ -22,9 +22,9 @@ mod git;
 mod given;
 mod layered;
 mod limited;
+mod mount_namespace;
 mod output;
 mod parse;
-mod space;
 mod stages;
 mod step_containers;
 
@@ -34,8 +34,8 @@ use crate::progress::ProgressSender;
 pub(crate) use builds::prune;
 pub use builds::{Builds, PruneOptions, Pruned};
 pub use cache_mounts::CacheRecord;
-pub use check::{Checked, Target, Warning, check, targets};
-pub use client::{AgentStream, BuildClient, Given, SECRET_BYTES_MAX};
+pub use check::{LintResult, Target, Warning, check, targets};
+pub use client::{AgentStream, BuildClient, SECRET_BYTES_MAX, StaticClient};
 use error::{BuildError, BuildResult};
 use execute::Files;
 pub(crate) use execute::run::remove_leftovers;
@@ -146,7 +146,7 @@ pub fn build(
             let mut printer = Printer::new(progress, options.style);
             let result = build_in_temporary(builds, input, options, &mut printer).await;
             if result.is_err() {
-                printer.reveal().await;
+                printer.flush_quiet_output().await;
             }
             result
         });
@@ -194,7 +194,9 @@ async fn receive_and_run(
     let client = input.client.clone();
     let platforms = platforms(&options.platform)?;
     let (dockerfile, files) = receive(builds, input, &options, directory).await?;
-    let (files, mut images, mut runs_here) = (Arc::new(files), Vec::new(), 0);
+    let files = Arc::new(files);
+    let mut images = Vec::new();
+    let mut runs_here = 0;
     for (number, platform) in platforms.iter().enumerate() {
         if platforms.len() > 1 {
             printer.name_platform(platform);
@@ -206,7 +208,9 @@ async fn receive_and_run(
         let directory = &directory.join(format!("platform-{number}"));
         std::fs::create_dir(directory).map_err(BuildError::io("create a build directory"))?;
         let options = BuildOptions { platform: platform.clone(), ..options.clone() };
-        let (client, dockerfile, files) = (client.clone(), dockerfile.clone(), files.clone());
+        let client = client.clone();
+        let dockerfile = dockerfile.clone();
+        let files = files.clone();
         let build = execute::Build::new(builds.clone(), options, client, dockerfile, files, directory)?;
         images.push(build.run(printer).await?);
     }
@@ -245,7 +249,7 @@ async fn receive(
     let name = if options.dockerfile.is_empty() { DEFAULT_DOCKERFILE.to_owned() } else { options.dockerfile.clone() };
     // Parse first, so that an invalid Dockerfile fails before the context is transferred.
     let strict =
-        Strict { images: builds.images().clone(), arguments: options.build_args.clone(), rules: options.rules };
+        LintingParser { images: builds.images().clone(), arguments: options.build_args.clone(), rules: options.rules };
     let dockerfile = input.dockerfile.map(|text| strict.parse(&text, &name)).transpose()?;
     let received = given::receive(input.context, &directory.join("context")).await?;
     let named = given::receive_named(input.named, &received.tree, directory).await?;
@@ -268,13 +272,13 @@ async fn receive(
 }
 
 /// Parses a Dockerfile and rejects lint warnings if it contains `# check=error=true`.
-struct Strict {
+struct LintingParser {
     images: ImageStore,
     arguments: BTreeMap<String, Option<String>>,
     rules: Rules,
 }
 
-impl Strict {
+impl LintingParser {
     fn parse(&self, text: &str, name: &str) -> BuildResult<Dockerfile> {
         let dockerfile = parse::parse(text, name)?;
         if self.rules == Rules::Classic {

@@ -16,12 +16,12 @@ use tokio_util::sync::CancellationToken;
 /// Number of hex digits of an ID shown in the output.
 const SHORT_ID_LENGTH: usize = 12;
 /// Maximum bytes of output that a quiet build buffers to show on failure.
-const HELD_BYTES_MAX: usize = 1 << 20;
+const QUIET_BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Capacity of a stage's output channel.
-const LANE_PIECES_MAX: usize = 256;
+const STAGE_QUEUE_MAX: usize = 256;
 /// Maximum bytes of a stage's output buffered while earlier stages run. Further output is dropped, because a blocked
 /// stage could hold a cache lock that an earlier stage needs.
-const LANE_BYTES_MAX: usize = 64 << 20;
+const STAGE_BUFFER_BYTES_MAX: usize = 64 << 20;
 /// Base step number for warnings, far above the Dockerfile's step numbers.
 const FIRST_WARNING: u32 = 1 << 21;
 /// Capacity of the queue of pull progress reports waiting to become events.
@@ -54,17 +54,17 @@ pub(crate) struct Printer {
 
 /// A stage's output, buffered while earlier stages run.
 #[derive(Debug, Default)]
-struct Lane {
+struct StageBuffer {
     pieces: VecDeque<Progress>,
     bytes: usize,
     left_out: usize,
     ended: bool,
 }
 
-impl Lane {
+impl StageBuffer {
     fn push(&mut self, progress: Progress) {
         let Progress::Stream(text) = &progress else { return self.pieces.push_back(progress) };
-        if self.bytes + text.len() > LANE_BYTES_MAX {
+        if self.bytes + text.len() > STAGE_BUFFER_BYTES_MAX {
             self.left_out += text.len();
             return;
         }
@@ -126,13 +126,13 @@ impl Printer {
         if self.style == Style::Events {
             return ((0..count).map(|_| output(self.sender.clone())).collect(), Vec::new());
         }
-        let lanes = (0..count).map(|_| mpsc::channel(LANE_PIECES_MAX));
+        let lanes = (0..count).map(|_| mpsc::channel(STAGE_QUEUE_MAX));
         lanes.map(|(sender, receiver)| (output(sender), receiver)).unzip()
     }
 
     /// Forwards the stages' output to the client in stage order, until all channels are closed.
     pub(crate) async fn relay(&mut self, lanes: Vec<mpsc::Receiver<Progress>>) {
-        let mut held: Vec<Lane> = lanes.iter().map(|_| Lane::default()).collect();
+        let mut held: Vec<StageBuffer> = lanes.iter().map(|_| StageBuffer::default()).collect();
         let mut arriving = select_all(lanes.into_iter().enumerate().map(|(number, mut lane)| {
             let pieces = stream::poll_fn(move |context| lane.poll_recv(context)).map(Some);
             pieces.chain(stream::iter([None])).map(move |piece| (number, piece))
@@ -140,7 +140,7 @@ impl Printer {
         let mut current = 0;
         while let Some(lane) = held.get_mut(current) {
             while let Some(progress) = lane.pop() {
-                if self.tell(progress).await.is_err() {
+                if self.emit(progress).await.is_err() {
                     // Dropping the receivers cancels the stages.
                     return;
                 }
@@ -164,16 +164,17 @@ impl Printer {
 
     /// Prints text in the classic output format. Does nothing in event mode.
     pub(crate) async fn print(&mut self, text: impl Into<String>) -> BuildResult<()> {
-        if self.style == Style::Events { Ok(()) } else { self.tell(Progress::Stream(text.into())).await }
+        if self.style == Style::Events { Ok(()) } else { self.emit(Progress::Stream(text.into())).await }
     }
 
     /// Reports a warning about the whole build.
     pub(crate) async fn warn(&mut self, text: &str) -> BuildResult<()> {
         if self.style != Style::Events {
-            return self.tell(Progress::Stream(format!("[Warning] {text}\n"))).await;
+            return self.emit(Progress::Stream(format!("[Warning] {text}\n"))).await;
         }
         self.warnings += 1;
-        let (step, at) = (FIRST_WARNING + self.warnings, now());
+        let step = FIRST_WARNING + self.warnings;
+        let at = now();
         let name = format!("[internal] warning: {text}");
         self.send(Progress::Build(BuildEvent::Started { step, name, at })).await?;
         let ended = BuildEvent::Finished { step, cached: false, error: String::new(), at };
@@ -186,7 +187,7 @@ impl Printer {
     }
 
     /// Prints the output that a quiet build has buffered.
-    pub(crate) async fn reveal(&mut self) {
+    pub(crate) async fn flush_quiet_output(&mut self) {
         let held = std::mem::take(&mut self.held);
         if !held.is_empty() {
             // The build has already failed, so a disconnected client does not matter.
@@ -194,7 +195,7 @@ impl Printer {
         }
     }
 
-    async fn tell(&mut self, progress: Progress) -> BuildResult<()> {
+    async fn emit(&mut self, progress: Progress) -> BuildResult<()> {
         if self.style != Style::Quiet {
             return self.send(progress).await;
         }
@@ -202,7 +203,7 @@ impl Printer {
             return Err(BuildError::Cancelled);
         }
         if let Progress::Stream(text) = progress
-            && self.held.len() + text.len() <= HELD_BYTES_MAX
+            && self.held.len() + text.len() <= QUIET_BUFFER_BYTES_MAX
         {
             self.held.push_str(&text);
         }
@@ -251,13 +252,16 @@ impl Output {
     }
 
     /// Runs a pull and reports its progress as build output.
-    pub(crate) async fn pulling<T, F: Future<Output = T>>(&self, pull: impl FnOnce(ProgressSender) -> F) -> T {
+    pub(crate) async fn with_pull_progress<T, F: Future<Output = T>>(
+        &self,
+        pull: impl FnOnce(ProgressSender) -> F,
+    ) -> T {
         if self.style != Style::Events {
             return pull(self.sender.clone()).await;
         }
         let (sender, mut reports) = mpsc::channel(PULL_REPORTS_MAX);
         let step = self.step.unwrap_or_default();
-        let tell = async {
+        let emit = async {
             while let Some(report) = reports.recv().await {
                 let Progress::Status { id: Some(id), status, current, total } = report else { continue };
                 let event = BuildEvent::Transfer { step, id, what: status, current, total, at: now() };
@@ -267,7 +271,7 @@ impl Output {
                 }
             }
         };
-        let (pulled, ()) = tokio::join!(pull(sender), tell);
+        let (pulled, ()) = tokio::join!(pull(sender), emit);
         pulled
     }
 
@@ -311,7 +315,8 @@ mod tests {
         let (sender, mut told) = mpsc::channel(16);
         let mut printer = Printer::new(sender, Style::Text);
         let (mut outputs, lanes) = printer.lanes(2, &CancellationToken::new());
-        let (second, first) = (outputs.pop().unwrap(), outputs.pop().unwrap());
+        let second = outputs.pop().unwrap();
+        let first = outputs.pop().unwrap();
         second.print("second").await.unwrap();
         first.print("first").await.unwrap();
         drop((first, second));
@@ -324,11 +329,12 @@ mod tests {
         let (sender, mut told) = mpsc::channel(1);
         let mut printer = Printer::new(sender, Style::Text);
         let (mut outputs, lanes) = printer.lanes(2, &CancellationToken::new());
-        let (second, first) = (outputs.pop().unwrap(), outputs.pop().unwrap());
+        let second = outputs.pop().unwrap();
+        let first = outputs.pop().unwrap();
         let (release, released) = tokio::sync::oneshot::channel();
         let stages = async move {
             let later = async move {
-                for _ in 0..10 * LANE_PIECES_MAX {
+                for _ in 0..10 * STAGE_QUEUE_MAX {
                     second.print("later\n").await.unwrap();
                 }
                 release.send(()).unwrap();
@@ -349,13 +355,13 @@ mod tests {
         };
         let telling = async move { printer.relay(lanes).await };
         let (lines, (), ()) = tokio::join!(listening, telling, stages);
-        assert_eq!((lines.len(), lines[0].as_str()), (1 + 10 * LANE_PIECES_MAX, "earlier\n"));
+        assert_eq!((lines.len(), lines[0].as_str()), (1 + 10 * STAGE_QUEUE_MAX, "earlier\n"));
     }
 
     #[test]
     fn what_is_left_out_of_a_stages_output_is_said() {
-        let mut lane = Lane::default();
-        let piece = "x".repeat(LANE_BYTES_MAX / 2);
+        let mut lane = StageBuffer::default();
+        let piece = "x".repeat(STAGE_BUFFER_BYTES_MAX / 2);
         (0..3).for_each(|_| lane.push(stream(&piece)));
         assert_eq!((lane.pop(), lane.pop()), (Some(stream(&piece)), Some(stream(&piece))));
         let Some(Progress::Stream(last)) = lane.pop() else { panic!("nothing is said") };
@@ -369,7 +375,7 @@ mod tests {
         let mut printer = Printer::new(sender, Style::Quiet);
         printer.print("step\n").await.unwrap();
         assert!(told.try_recv().is_err());
-        printer.reveal().await;
+        printer.flush_quiet_output().await;
         assert_eq!(told.recv().await, Some(stream("step\n")));
     }
 

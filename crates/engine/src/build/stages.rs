@@ -5,7 +5,7 @@ use super::parse::{Instruction, Stage};
 
 /// Returns the indexes of the stages to build, in file order, ending with the target. `images` holds each stage's
 /// expanded base name.
-pub(crate) fn needed(stages: &[Stage], images: &[String], target: &str) -> BuildResult<Vec<usize>> {
+pub(crate) fn required_stages(stages: &[Stage], images: &[String], target: &str) -> BuildResult<Vec<usize>> {
     let target = if target.is_empty() {
         stages.len() - 1
     } else {
@@ -55,7 +55,7 @@ mod tests {
     fn check(text: &str, target: &str, expect: &[usize]) {
         let dockerfile = parse(text, "Dockerfile").unwrap();
         let images: Vec<_> = dockerfile.stages.iter().map(|stage| stage.image.clone()).collect();
-        assert_eq!(needed(&dockerfile.stages, &images, target).unwrap(), expect);
+        assert_eq!(required_stages(&dockerfile.stages, &images, target).unwrap(), expect);
     }
 
     #[test]
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn an_unknown_target_is_named() {
         let dockerfile = parse("FROM a", "Dockerfile").unwrap();
-        let error = needed(&dockerfile.stages, &["a".to_owned()], "nope").unwrap_err();
+        let error = required_stages(&dockerfile.stages, &["a".to_owned()], "nope").unwrap_err();
         assert_eq!(error.to_string(), "failed to reach build target nope in Dockerfile");
     }
 }

@@ -32,12 +32,14 @@ impl StepContainers {
     }
 
     pub(super) async fn start(&self, id: &str) -> Result<()> {
-        let (containers, id) = (self.containers.clone(), id.to_owned());
+        let containers = self.containers.clone();
+        let id = id.to_owned();
         self.tasks.run(async move { containers.start(&id).await }).await
     }
 
     pub(super) async fn remove(&self, id: &str, options: RemoveOptions) -> Result<()> {
-        let (containers, id) = (self.containers.clone(), id.to_owned());
+        let containers = self.containers.clone();
+        let id = id.to_owned();
         self.tasks.run(async move { containers.remove(&id, options).await }).await
     }
 

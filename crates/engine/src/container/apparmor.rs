@@ -171,7 +171,8 @@ mod tests {
         kernel.capabilities.insert("CAP_SYS_ADMIN".into());
         let chosen = |privileged, cap_add: &[&str], security_opt: &[&str]| {
             let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
-            let (cap_add, security_opt) = (owned(cap_add), owned(security_opt));
+            let cap_add = owned(cap_add);
+            let security_opt = owned(security_opt);
             choose(&HostConfig { privileged, cap_add, security_opt, ..HostConfig::default() }, &kernel).unwrap()
         };
         assert_eq!(chosen(false, &[], &[]), DEFAULT);

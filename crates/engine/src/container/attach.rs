@@ -83,7 +83,7 @@ impl Stdio {
             drop(queue);
             tokio::spawn(async move {
                 if replay_lines(replay, &pending.output).await {
-                    pass_on(behind.output, &pending.output).await;
+                    forward_output(behind.output, &pending.output).await;
                 }
             });
             return Ok(attached);
@@ -100,7 +100,7 @@ impl Stdio {
                 return;
             }
             if let Some(stream) = live {
-                bridge_to_the_end(&container, stream, pending).await;
+                bridge_until_exit(&container, stream, pending).await;
             }
         });
         Ok(attached)
@@ -127,7 +127,7 @@ pub(crate) async fn connect_pending(container: &Arc<Container>, run_dir: &Path) 
         let PendingAttach { options, .. } = pending;
         let stream = shim::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
         let container = Arc::clone(container);
-        tokio::spawn(async move { bridge_to_the_end(&container, stream, pending).await });
+        tokio::spawn(async move { bridge_until_exit(&container, stream, pending).await });
     }
     Ok(())
 }
@@ -151,7 +151,7 @@ async fn replay_lines(mut lines: mpsc::Receiver<LogLine>, to: &mpsc::Sender<Chun
     true
 }
 
-async fn pass_on(mut output: mpsc::Receiver<Chunk>, to: &mpsc::Sender<Chunk>) {
+async fn forward_output(mut output: mpsc::Receiver<Chunk>, to: &mpsc::Sender<Chunk>) {
     loop {
         let chunk = tokio::select! {
             chunk = output.recv() => chunk,
@@ -166,9 +166,10 @@ async fn pass_on(mut output: mpsc::Receiver<Chunk>, to: &mpsc::Sender<Chunk>) {
 
 /// Runs [`bridge`] for a container's main process. Delays the end of the output until the exit is recorded, because
 /// clients then ask for the exit code immediately.
-async fn bridge_to_the_end(container: &Container, stream: BufReader<UnixStream>, client: PendingAttach) {
+async fn bridge_until_exit(container: &Container, stream: BufReader<UnixStream>, client: PendingAttach) {
     let mut snapshots = container.subscribe();
-    let (exits, hold) = (snapshots.borrow().exits, client.hold());
+    let exits = snapshots.borrow().exits;
+    let hold = client.hold();
     bridge(stream, client).await;
     tokio::select! {
         _ = snapshots.wait_for(|now| now.removed || now.exits > exits) => {}

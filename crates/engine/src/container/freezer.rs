@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::Interest;
 
 /// The timeout for a freeze, which a process in uninterruptible sleep can delay.
-const FREEZE_MAX: Duration = Duration::from_secs(10);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to poll the freezer state on cgroup v1, which has no notification.
 const STATE_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -16,7 +16,7 @@ const STATE_INTERVAL: Duration = Duration::from_millis(1);
 pub(crate) async fn set(kernel: &Kernel, cgroup_path: &str, frozen: bool) -> Result<bool> {
     let dir = kernel.cgroup_dir("freezer", cgroup_path);
     let done = async { if kernel.cgroup_v2 { set_v2(&dir, frozen).await } else { set_v1(&dir, frozen).await } };
-    match tokio::time::timeout(FREEZE_MAX, done).await {
+    match tokio::time::timeout(FREEZE_TIMEOUT, done).await {
         Ok(Ok(())) => Ok(true),
         Ok(Err(error)) if !dir.exists() || error.raw_os_error() == Some(libc::ENODEV) => Ok(false),
         Ok(Err(error)) => Err(Error::internal(format!("freeze {}: {error}", dir.display()))),

@@ -1,7 +1,7 @@
 //! Image mounts (`type=image`). The shim mounts the image's layers in the run directory, in its own mount namespace,
 //! and they are bind-mounted from there into the container.
 
-use crate::container::mounts::Wish;
+use crate::container::mounts::MountRequest;
 use crate::image::ImageStore;
 use crate::sys::mounts::Tree;
 use skep_model::container::{ContainerInfo, ImagePart, MountKind, MountPoint};
@@ -15,16 +15,16 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// The image or the subpath does not exist.
-pub(super) fn image_point(store: &ImageStore, wish: Wish) -> Result<MountPoint> {
-    let image = store.resolve(&wish.source)?;
+pub(super) fn image_point(store: &ImageStore, request: MountRequest) -> Result<MountPoint> {
+    let image = store.resolve(&request.source)?;
     let tree = Tree::of_layers(&store.layer_dirs(&image.id)?)?;
-    let path = tree
-        .real_path(&wish.subpath)
-        .map_err(|error| Error::invalid(format!("cannot mount {} of image {}: {error}", wish.subpath, wish.source)))?;
+    let path = tree.real_path(&request.subpath).map_err(|error| {
+        Error::invalid(format!("cannot mount {} of image {}: {error}", request.subpath, request.source))
+    })?;
     Ok(MountPoint {
         kind: MountKind::Image,
-        source: wish.source,
-        destination: wish.target,
+        source: request.source,
+        destination: request.target,
         image: Some(ImagePart { id: image.id, path, unknown: Unknown::NONE }),
         ..MountPoint::default()
     })

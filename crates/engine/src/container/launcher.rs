@@ -54,7 +54,8 @@ impl Launcher {
 
     /// Returns the loaded AppArmor profile for a container's processes, if they get one.
     pub(super) async fn apparmor_profile(&self, info: &ContainerInfo) -> Result<Option<String>> {
-        let (apparmor, profile) = (self.apparmor.clone(), info.apparmor_profile.clone());
+        let apparmor = self.apparmor.clone();
+        let profile = info.apparmor_profile.clone();
         let prepared = tokio::task::spawn_blocking(move || apparmor.prepare(&profile)).await;
         prepared.map_err(|error| Error::internal(error.to_string()))?
     }
@@ -159,7 +160,7 @@ impl Launcher {
             init: info.host.init.unwrap_or(false),
             shared_process_namespace: !info.host.pid_mode.is_empty() && info.host.pid_mode != "private",
             shared_mounts: crate::sys::propagation::shared_sources(&info.mounts)?,
-            network_sysctls: sysctls::of_new_network(info, plan.new_namespace),
+            network_sysctls: sysctls::for_new_network_namespace(info, plan.new_namespace),
             capabilities: confinement.capabilities,
             seccomp: self.seccomp_profile(confinement.seccomp.as_ref())?,
             apparmor_profile: self.apparmor_profile(info).await?,

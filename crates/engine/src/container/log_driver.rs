@@ -1,7 +1,7 @@
 //! Log drivers and their options. Every driver except `none` writes a file that `logs` reads. External log services
 //! also receive each line: from the shim if they accept datagrams, otherwise through `shipping`.
 
-use super::log_options::{chosen, facility, option, pattern, short_id, split_address, syslog_format, tag};
+use super::log_options::{facility, option, pattern, selected_attributes, short_id, split_address, syslog_format, tag};
 use super::shipping::Service;
 use skep_model::container::{ContainerInfo, HostConfig, LogConfig};
 use skep_model::shim::{LogAddress, LogForward};
@@ -123,7 +123,7 @@ pub(crate) async fn forward(info: &ContainerInfo) -> Result<Option<LogForward>> 
         "syslog" => {
             let to = syslog_address(option(config, "syslog-address")).await.map_err(|error| failed(error.message))?;
             if let LogAddress::Unix(path) = &to {
-                reach(path).map_err(|_| failed("Unix syslog delivery error".into()))?;
+                check_listening(path).map_err(|_| failed("Unix syslog delivery error".into()))?;
             }
             let format = syslog_format(option(config, "syslog-format"), matches!(to, LogAddress::Unix(_)))?;
             let facility = facility(option(config, "syslog-facility"))?;
@@ -133,7 +133,7 @@ pub(crate) async fn forward(info: &ContainerInfo) -> Result<Option<LogForward>> 
         }
         "journald" => {
             let socket = PathBuf::from(JOURNAL_SOCKET);
-            reach(&socket).map_err(|_| failed("journald is not enabled on this host".into()))?;
+            check_listening(&socket).map_err(|_| failed("journald is not enabled on this host".into()))?;
             Ok(Some(LogForward::Journal { socket, fields: journal_fields(info, tag) }))
         }
         _ => Ok(None),
@@ -141,7 +141,7 @@ pub(crate) async fn forward(info: &ContainerInfo) -> Result<Option<LogForward>> 
 }
 
 /// Checks that something is listening on a Unix datagram socket.
-fn reach(path: &Path) -> std::io::Result<()> {
+fn check_listening(path: &Path) -> std::io::Result<()> {
     UnixDatagram::unbound()?.connect(path)
 }
 
@@ -154,14 +154,14 @@ fn journal_fields(info: &ContainerInfo, tag: String) -> BTreeMap<String, String>
         ("IMAGE_NAME".to_owned(), info.config.image.clone()),
         ("SYSLOG_IDENTIFIER".to_owned(), tag),
     ]);
-    fields.extend(chosen(info).into_iter().map(|(name, value)| (field_name(&name), value)));
+    fields.extend(selected_attributes(info).into_iter().map(|(name, value)| (field_name(&name), value)));
     fields
 }
 
 /// Returns the attributes of each log line, as `logs --details` shows them.
 #[must_use]
 pub fn log_details(info: &ContainerInfo) -> BTreeMap<String, String> {
-    let mut details = chosen(info);
+    let mut details = selected_attributes(info);
     let template = option(&info.host.log_config, "tag");
     if let Some(tag) = tag(template, info).ok().filter(|_| !template.is_empty()) {
         details.insert("tag".into(), tag);

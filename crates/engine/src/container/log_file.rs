@@ -37,7 +37,7 @@ pub(super) struct Position {
 
 /// Sends the existing log lines and returns the position reached. Returns `None` if the client disconnected or `until`
 /// was passed.
-pub(super) async fn read_present(
+pub(super) async fn read_existing(
     path: &Path,
     options: LogOptions,
     sender: &mpsc::Sender<LogLine>,
@@ -95,7 +95,8 @@ fn skip_until(files: &[PathBuf], current: &mut File, end: u64, since: Timestamp)
 /// Binary-searches for the offset of the first line not older than `since`. Returns `end` if there is none.
 fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64> {
     // Invariant: lines starting before `low` are older; those from `high` on are not.
-    let (mut low, mut high) = (0, end);
+    let mut low = 0;
+    let mut high = end;
     while low < high {
         let middle = low + (high - low) / 2;
         file.seek(SeekFrom::Start(middle.saturating_sub(1)))?;
@@ -202,7 +203,9 @@ fn send_from(
     for (index, path) in files.iter().enumerate().skip(first) {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(if index == first { offset } else { 0 }))?;
-        if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut Lines::all(sender))? == Sent::Enough {
+        if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut LineSender::all(sender))?
+            == SendOutcome::Enough
+        {
             return Ok(None);
         }
     }
@@ -210,20 +213,20 @@ fn send_from(
     let begin = file.seek(SeekFrom::Start(if first == files.len() { offset } else { 0 }))?;
     let mut rest = Vec::new();
     let mut reader = BufReader::new(file.take(end.saturating_sub(begin)));
-    if send_lines(&mut reader, &mut rest, options, &mut Lines::all(sender))? == Sent::Enough {
+    if send_lines(&mut reader, &mut rest, options, &mut LineSender::all(sender))? == SendOutcome::Enough {
         return Ok(None);
     }
     Ok(Some(Position { file: reader.into_inner().into_inner(), rest }))
 }
 
 /// Sends log lines to a client, optionally up to a limit.
-struct Lines<'a> {
+struct LineSender<'a> {
     sender: &'a mpsc::Sender<LogLine>,
     /// How many more lines can be sent without blocking; `None` allows blocking.
     room: Option<usize>,
 }
 
-impl<'a> Lines<'a> {
+impl<'a> LineSender<'a> {
     fn all(sender: &'a mpsc::Sender<LogLine>) -> Self {
         Self { sender, room: None }
     }
@@ -231,7 +234,7 @@ impl<'a> Lines<'a> {
 
 /// Why sending stopped.
 #[derive(PartialEq, Eq)]
-enum Sent {
+enum SendOutcome {
     /// All available lines were sent.
     All,
     /// The client's channel is full.
@@ -245,22 +248,22 @@ fn send_lines(
     reader: &mut impl BufRead,
     rest: &mut Vec<u8>,
     options: LogOptions,
-    lines: &mut Lines<'_>,
-) -> std::io::Result<Sent> {
+    lines: &mut LineSender<'_>,
+) -> std::io::Result<SendOutcome> {
     loop {
         if lines.room == Some(0) {
-            return Ok(Sent::Full);
+            return Ok(SendOutcome::Full);
         }
         if reader.read_until(b'\n', rest)? == 0 || !rest.ends_with(b"\n") {
-            return Ok(Sent::All);
+            return Ok(SendOutcome::All);
         }
         if let Some(line) = parse(rest) {
             if options.until.is_some_and(|until| line.at > until) {
-                return Ok(Sent::Enough);
+                return Ok(SendOutcome::Enough);
             }
             if is_wanted(&line, options) {
                 if lines.sender.blocking_send(line).is_err() {
-                    return Ok(Sent::Enough);
+                    return Ok(SendOutcome::Enough);
                 }
                 lines.room = lines.room.map(|room| room - 1);
             }
@@ -304,10 +307,12 @@ pub(super) async fn follow(
         if sender.reserve().await.is_err() {
             return Ok(());
         }
-        let (moved, options_now, sender_now) = (path.to_owned(), options, sender.clone());
+        let moved = path.to_owned();
+        let options_now = options;
+        let sender_now = sender.clone();
         let step = tokio::task::spawn_blocking(move || {
             let room = Some(sender_now.capacity());
-            catch_up(&moved, position, options_now, &mut Lines { sender: &sender_now, room })
+            catch_up(&moved, position, options_now, &mut LineSender { sender: &sender_now, room })
         });
         let Some((reached, is_all)) = step.await.map_err(std::io::Error::other)?? else { return Ok(()) };
         position = reached;
@@ -333,7 +338,7 @@ fn catch_up(
     path: &Path,
     mut position: Position,
     options: LogOptions,
-    lines: &mut Lines<'_>,
+    lines: &mut LineSender<'_>,
 ) -> std::io::Result<Option<(Position, bool)>> {
     if position.file.metadata()?.len() < position.file.stream_position()? {
         // The file was truncated, which is how a single-file log rotates.
@@ -352,7 +357,7 @@ fn catch_up(
 fn advance(
     position: Position,
     options: LogOptions,
-    lines: &mut Lines<'_>,
+    lines: &mut LineSender<'_>,
 ) -> std::io::Result<Option<(Position, bool)>> {
     let Position { file, mut rest } = position;
     let mut reader = BufReader::new(file);
@@ -361,7 +366,7 @@ fn advance(
     let at = reader.stream_position()?;
     let mut file = reader.into_inner();
     file.seek(SeekFrom::Start(at))?;
-    Ok((sent != Sent::Enough).then_some((Position { file, rest }, sent == Sent::All)))
+    Ok((sent != SendOutcome::Enough).then_some((Position { file, rest }, sent == SendOutcome::All)))
 }
 
 #[cfg(test)]
@@ -385,7 +390,7 @@ mod tests {
     async fn read(path: &Path, options: LogOptions) -> String {
         let (sender, mut receiver) = mpsc::channel(LINES_MAX);
         let path = path.to_owned();
-        tokio::spawn(async move { read_present(&path, options, &sender).await.unwrap() });
+        tokio::spawn(async move { read_existing(&path, options, &sender).await.unwrap() });
         let mut out = Vec::new();
         while let Some(line) = receiver.recv().await {
             out.extend_from_slice(&line.data);
@@ -442,7 +447,7 @@ mod tests {
         // More lines than the channel holds, so the reader is not done when the first line arrives.
         write_log(&path, 0..1000);
         let (sender, mut receiver) = mpsc::channel(LINES_MAX);
-        let reading = tokio::spawn(async move { read_present(&path, BOTH, &sender).await.unwrap().is_some() });
+        let reading = tokio::spawn(async move { read_existing(&path, BOTH, &sender).await.unwrap().is_some() });
         assert!(receiver.recv().await.is_some());
         let mut log = File::options().append(true).open(dir.path().join("x.log")).unwrap();
         log.write_all(&std::fs::read(dir.path().join("x.log")).unwrap()).unwrap();

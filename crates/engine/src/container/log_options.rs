@@ -13,14 +13,14 @@ const FACILITIES: [&str; 24] = [
 ];
 const FACILITY_DEFAULT: u8 = 3;
 /// Length of a short container or image ID.
-const SHORT_ID_LETTERS: usize = 12;
+const SHORT_ID_LENGTH: usize = 12;
 
 pub(super) fn option<'c>(config: &'c LogConfig, key: &str) -> &'c str {
     config.options.get(key).map(String::as_str).unwrap_or_default()
 }
 
 /// Returns the labels and environment variables that the log options select by name or regex.
-pub(super) fn chosen(info: &ContainerInfo) -> BTreeMap<String, String> {
+pub(super) fn selected_attributes(info: &ContainerInfo) -> BTreeMap<String, String> {
     let options = &info.host.log_config;
     let wanted = |list: &str, regex: &str| {
         let names: Vec<String> = option(options, list).split(',').map(|name| name.trim().to_owned()).collect();
@@ -29,7 +29,8 @@ pub(super) fn chosen(info: &ContainerInfo) -> BTreeMap<String, String> {
             names.iter().any(|known| known == name) || pattern.as_ref().is_some_and(|pattern| pattern.is_match(name))
         }
     };
-    let (label, variable) = (wanted("labels", "labels-regex"), wanted("env", "env-regex"));
+    let label = wanted("labels", "labels-regex");
+    let variable = wanted("env", "env-regex");
     let labels = info.config.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let variables = info.config.env.iter().filter_map(|line| line.split_once('='));
     let all = labels.filter(|(name, _)| label(name)).chain(variables.filter(|(name, _)| variable(name)));
@@ -55,7 +56,7 @@ pub(super) fn tag(template: &str, info: &ContainerInfo) -> Result<String> {
         ("ID", short_id(info)),
         ("FullID", info.id.0.clone()),
         ("Name", info.name.trim_start_matches('/').to_owned()),
-        ("ImageID", image_id.chars().take(SHORT_ID_LETTERS).collect()),
+        ("ImageID", image_id.chars().take(SHORT_ID_LENGTH).collect()),
         ("ImageFullID", image_id.to_owned()),
         ("ImageName", info.config.image.clone()),
         ("DaemonName", "skep".to_owned()),
@@ -71,7 +72,7 @@ pub(super) fn tag(template: &str, info: &ContainerInfo) -> Result<String> {
 }
 
 pub(super) fn short_id(info: &ContainerInfo) -> String {
-    info.id.0.chars().take(SHORT_ID_LETTERS).collect()
+    info.id.0.chars().take(SHORT_ID_LENGTH).collect()
 }
 
 pub(super) fn facility(name: &str) -> Result<u8> {

@@ -1,6 +1,6 @@
 //! `logs`: streams a container's log to a client.
 
-use crate::container::log_file::{LINES_MAX, follow, read_present};
+use crate::container::log_file::{LINES_MAX, follow, read_existing};
 use crate::container::registry::Snapshot;
 use crate::container::{LogLine, LogOptions, Registry};
 use crate::paths::Paths;
@@ -35,7 +35,7 @@ impl Logs {
         let (sender, receiver) = mpsc::channel(LINES_MAX);
         let mut snapshots = container.subscribe();
         self.tasks.watch(async move {
-            let position = match read_present(&path, options, &sender).await {
+            let position = match read_existing(&path, options, &sender).await {
                 Ok(Some(position)) if options.follow => position,
                 Ok(_) => return,
                 Err(error) => {

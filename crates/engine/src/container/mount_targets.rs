@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Files in `/proc` that may be mounted over. Tools such as lxcfs replace them to show the container's resources
 /// instead of the host's.
-const REPLACED: [&str; 11] = [
+const OVERRIDABLE_PROC_FILES: [&str; 11] = [
     "/proc/cpuinfo",
     "/proc/diskstats",
     "/proc/loadavg",
@@ -19,7 +19,7 @@ const REPLACED: [&str; 11] = [
     "/proc/sys/crypto/fips_enabled",
     "/proc/sys/kernel/ns_last_pid",
 ];
-const GROUPS: &str = "/sys/fs/cgroup";
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// Checks a container's mount targets in `/proc` and `/sys`.
 ///
@@ -53,11 +53,11 @@ fn reason(source: &str, place: &Path) -> Option<String> {
         return (!is_proc()).then(|| "it cannot be mounted because it is not of type proc".to_owned());
     }
     if place.starts_with("/proc") {
-        let may_be = REPLACED.iter().any(|known| place == Path::new(known));
+        let may_be = OVERRIDABLE_PROC_FILES.iter().any(|known| place == Path::new(known));
         return (!may_be).then(|| "it cannot be mounted because it is inside /proc".to_owned());
     }
     // Directories cannot be created in sysfs. `/sys/fs/cgroup` is a separate mount of ours.
-    let is_missing = place.starts_with("/sys") && !place.starts_with(GROUPS) && !place.exists();
+    let is_missing = place.starts_with("/sys") && !place.starts_with(CGROUP_ROOT) && !place.exists();
     is_missing.then(|| format!("mkdir {}: operation not permitted", place.display()))
 }
 

@@ -2,13 +2,13 @@
 
 use crate::paths::clean;
 use crate::volume::driver::check_volume_name;
-use skep_model::container::{BindReach, ContainerConfig, HostConfig, Mount, MountKind};
+use skep_model::container::{BindRecursion, ContainerConfig, HostConfig, Mount, MountKind};
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A validated mount request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Wish {
+pub(crate) struct MountRequest {
     pub(crate) kind: MountKind,
     /// Host path, image or volume name; empty for an anonymous volume.
     pub(crate) source: String,
@@ -24,23 +24,23 @@ pub(crate) struct Wish {
     pub(crate) driver: String,
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) subpath: String,
-    pub(crate) reach: BindReach,
+    pub(crate) reach: BindRecursion,
 }
 
 /// Returns all mounts requested for a container: `-v` and `--mount` first, then the image's volumes.
 ///
 /// # Errors
 /// A mount is malformed, incomplete or duplicated. The messages match Docker's.
-pub(crate) fn wishes(config: &ContainerConfig, host: &HostConfig) -> Result<Vec<Wish>> {
+pub(crate) fn mount_requests(config: &ContainerConfig, host: &HostConfig) -> Result<Vec<MountRequest>> {
     let mut out = Vec::new();
     for bind in &host.binds {
-        let wish = parse_bind(bind)?;
-        let driver = if wish.kind == MountKind::Volume { host.volume_driver.clone() } else { String::new() };
-        out.push(Wish { driver, ..wish });
+        let request = parse_bind(bind)?;
+        let driver = if request.kind == MountKind::Volume { host.volume_driver.clone() } else { String::new() };
+        out.push(MountRequest { driver, ..request });
     }
     for mount in &host.mounts {
-        if let Some(wish) = check_mount(mount)? {
-            out.push(wish);
+        if let Some(request) = check_mount(mount)? {
+            out.push(request);
         }
     }
     for target in host.tmpfs.keys() {
@@ -48,7 +48,7 @@ pub(crate) fn wishes(config: &ContainerConfig, host: &HostConfig) -> Result<Vec<
     }
     let mut seen = BTreeSet::new();
     let tmpfs_mounts = host.mounts.iter().filter(|m| m.kind == MountKind::Tmpfs).map(|m| &m.target);
-    for target in out.iter().map(|wish| &wish.target).chain(tmpfs_mounts).chain(host.tmpfs.keys()) {
+    for target in out.iter().map(|request| &request.target).chain(tmpfs_mounts).chain(host.tmpfs.keys()) {
         if !seen.insert(clean(target)) {
             return Err(Error::invalid(format!("Duplicate mount point: {target}")));
         }
@@ -57,14 +57,20 @@ pub(crate) fn wishes(config: &ContainerConfig, host: &HostConfig) -> Result<Vec<
         check_target("volume", target)?;
         if seen.insert(clean(target)) {
             let driver = host.volume_driver.clone();
-            out.push(Wish { kind: MountKind::Volume, target: clean(target), rw: true, driver, ..Wish::default() });
+            out.push(MountRequest {
+                kind: MountKind::Volume,
+                target: clean(target),
+                rw: true,
+                driver,
+                ..MountRequest::default()
+            });
         }
     }
     Ok(out)
 }
 
 /// Parses `source:target[:options]`, or just `target` for an anonymous volume.
-fn parse_bind(text: &str) -> Result<Wish> {
+fn parse_bind(text: &str) -> Result<MountRequest> {
     let bad = || Error::invalid(format!("invalid volume specification: '{text}'"));
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, mode) = match parts[..] {
@@ -88,29 +94,29 @@ fn parse_bind(text: &str) -> Result<Wish> {
     if !is_path && !source.is_empty() {
         check_volume_name(source)?;
     }
-    let mut wish = Wish {
+    let mut request = MountRequest {
         kind,
         source: if is_path { clean(source) } else { source.to_owned() },
         target: clean(target),
         rw: true,
         mode: mode.to_owned(),
         create_source: true,
-        ..Wish::default()
+        ..MountRequest::default()
     };
     for option in mode.split(',').filter(|option| !option.is_empty()) {
         match option {
             "rw" => {}
-            "ro" | "readonly" => wish.rw = false,
-            "nocopy" if !is_path => wish.no_copy = true,
+            "ro" | "readonly" => request.rw = false,
+            "nocopy" if !is_path => request.no_copy = true,
             "z" | "Z" | "delegated" | "cached" | "consistent" => {}
-            option if is_path && is_propagation(option) => wish.propagation = option.to_owned(),
+            option if is_path && is_propagation(option) => request.propagation = option.to_owned(),
             _ => return Err(Error::invalid(format!("invalid mode: {mode}"))),
         }
     }
-    Ok(wish)
+    Ok(request)
 }
 
-fn check_mount(mount: &Mount) -> Result<Option<Wish>> {
+fn check_mount(mount: &Mount) -> Result<Option<MountRequest>> {
     let kind = kind_name(mount.kind);
     check_target(kind, &mount.target)?;
     let invalid = |why: &str| Error::invalid(format!("invalid mount config for type \"{kind}\": {why}"));
@@ -132,7 +138,7 @@ fn check_mount(mount: &Mount) -> Result<Option<Wish>> {
         MountKind::Volume if !mount.source.is_empty() => check_volume_name(&mount.source)?,
         MountKind::Volume => {}
     }
-    Ok(Some(Wish {
+    Ok(Some(MountRequest {
         kind: mount.kind,
         source: mount.source.clone(),
         target: clean(&mount.target),
@@ -205,11 +211,11 @@ mod tests {
     #[test]
     fn a_target_is_used_once_and_an_image_volume_yields() {
         let host = HostConfig { binds: vec!["aa:/x".into(), "bb:/x/".into()], ..Default::default() };
-        let error = wishes(&ContainerConfig::default(), &host).unwrap_err();
+        let error = mount_requests(&ContainerConfig::default(), &host).unwrap_err();
         assert_eq!(error.message, "Duplicate mount point: /x");
         let host = HostConfig { binds: vec!["data:/x".into()], ..Default::default() };
         let config = ContainerConfig { volumes: ["/x".to_owned(), "/y".to_owned()].into(), ..Default::default() };
-        let found = wishes(&config, &host).unwrap();
+        let found = mount_requests(&config, &host).unwrap();
         assert_eq!(found.len(), 2);
         assert_eq!(found[1].source, "");
     }

@@ -1,11 +1,11 @@
 //! Generates default container names from an adjective and an animal.
 
-const LEFT: [&str; 32] = [
+const ADJECTIVES: [&str; 32] = [
     "amber", "brave", "bright", "busy", "calm", "clever", "cosmic", "crisp", "dapper", "eager", "fuzzy", "gentle",
     "golden", "happy", "humble", "jolly", "keen", "kind", "lively", "lucid", "mellow", "merry", "nimble", "patient",
     "quiet", "rapid", "serene", "silent", "sunny", "swift", "vivid", "wise",
 ];
-const RIGHT: [&str; 32] = [
+const NOUNS: [&str; 32] = [
     "ant", "badger", "bee", "beetle", "bison", "carder", "cicada", "cricket", "drone", "falcon", "finch", "firefly",
     "gecko", "heron", "hornet", "ibis", "jay", "keeper", "lark", "lynx", "mason", "mantis", "marten", "moth", "osprey",
     "otter", "queen", "robin", "sparrow", "swallow", "wasp", "worker",
@@ -14,7 +14,7 @@ const RIGHT: [&str; 32] = [
 /// Generates a name from a random number. Attempts after the first append digits.
 pub(crate) fn generate(random: u32, attempt: u32) -> String {
     let pick = |list: &[&'static str; 32], number: u32| list[(number % 32) as usize];
-    let name = format!("{}_{}", pick(&LEFT, random), pick(&RIGHT, random >> 8));
+    let name = format!("{}_{}", pick(&ADJECTIVES, random), pick(&NOUNS, random >> 8));
     if attempt == 0 { name } else { format!("{name}{}", (random >> 16) % 100) }
 }
 

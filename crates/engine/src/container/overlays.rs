@@ -52,7 +52,7 @@ impl Overlays {
     }
 
     /// Returns the owner for `cp --archive`: the container's user, if it has one.
-    pub(super) fn user_of_copies(&self, info: &ContainerInfo) -> Result<Option<(u32, u32)>> {
+    pub(super) fn copy_owner(&self, info: &ContainerInfo) -> Result<Option<(u32, u32)>> {
         if info.config.user.is_empty() {
             return Ok(None);
         }
@@ -94,7 +94,8 @@ impl Overlays {
 /// programs expect in a container.
 fn base_layer(data_root: &Path) -> Result<PathBuf> {
     let layer = data_root.join("base-layer");
-    let (mark, mounts) = (layer.join(".dockerenv"), layer.join("etc/mtab"));
+    let mark = layer.join(".dockerenv");
+    let mounts = layer.join("etc/mtab");
     if mark.exists() && mounts.is_symlink() {
         return Ok(layer);
     }

@@ -66,8 +66,8 @@ mod tests {
         info.name = "started".into();
         save(dir, &info, false).unwrap();
         assert_eq!(load(dir).unwrap().unwrap().name, "started");
-        for lost in [&b""[..], &[0; 4096]] {
-            fs::write(dir.join(RECORD), lost).unwrap();
+        for lost_exit_record in [&b""[..], &[0; 4096]] {
+            fs::write(dir.join(RECORD), lost_exit_record).unwrap();
             let found = load(dir).unwrap().unwrap();
             assert_eq!((found.name.as_str(), found.state.status), ("made", ContainerStatus::Running));
         }

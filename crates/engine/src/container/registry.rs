@@ -28,21 +28,21 @@ pub(crate) struct Snapshot {
 #[derive(Debug)]
 pub(crate) struct Container {
     snapshot: watch::Sender<Snapshot>,
-    verbs: Arc<tokio::sync::Mutex<Owned>>,
+    operations: Arc<tokio::sync::Mutex<LockedState>>,
     /// Clients that attached before the process started.
     pub(crate) pending: Mutex<Vec<PendingAttach>>,
-    files: Mutex<GivenFiles>,
+    files: Mutex<InjectedFiles>,
     /// Cancelled and replaced to abort a pending automatic restart.
     restart: Mutex<CancellationToken>,
     /// Whether an `oom` event was emitted for the current run.
-    out_of_memory: AtomicBool,
+    oom_reported: AtomicBool,
     /// Held by the task that ships this container's log to a log service.
     pub(crate) shipping: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Injected files such as secrets. They are never written to disk, so they are lost when the engine exits.
 #[derive(Debug)]
-enum GivenFiles {
+enum InjectedFiles {
     Here(Vec<InjectedFile>),
     /// The files were dropped, because secrets must not outlive the run they were provided for.
     Forgotten,
@@ -50,7 +50,7 @@ enum GivenFiles {
 
 /// State guarded by the container's lock.
 #[derive(Debug, Default)]
-pub(crate) struct Owned {
+pub(crate) struct LockedState {
     /// The running process and its shim, if any.
     pub(crate) running: Option<Started>,
     /// Cancelled when the current run ends, which stops its health probes.
@@ -65,11 +65,11 @@ impl Container {
         let snapshot = Snapshot { info: Arc::new(info), exits: 0, removed: false };
         Arc::new(Self {
             snapshot: watch::Sender::new(snapshot),
-            verbs: Arc::default(),
+            operations: Arc::default(),
             pending: Mutex::default(),
-            files: Mutex::new(GivenFiles::Here(files)),
+            files: Mutex::new(InjectedFiles::Here(files)),
             restart: Mutex::default(),
-            out_of_memory: AtomicBool::default(),
+            oom_reported: AtomicBool::default(),
             shipping: Arc::default(),
         })
     }
@@ -80,8 +80,8 @@ impl Container {
     /// They were dropped after the run they were provided for.
     pub(crate) fn files(&self) -> Result<Vec<InjectedFile>> {
         match &*lock(&self.files) {
-            GivenFiles::Here(files) => Ok(files.clone()),
-            GivenFiles::Forgotten => Err(Error::conflict(
+            InjectedFiles::Here(files) => Ok(files.clone()),
+            InjectedFiles::Forgotten => Err(Error::conflict(
                 "the secrets and configs that this container was given for its one run are gone with it",
             )),
         }
@@ -90,8 +90,8 @@ impl Container {
     /// Drops the injected files, which may be secrets, after the container's last run.
     pub(crate) fn forget_files(&self) {
         let mut files = lock(&self.files);
-        if matches!(&*files, GivenFiles::Here(files) if !files.is_empty()) {
-            *files = GivenFiles::Forgotten;
+        if matches!(&*files, InjectedFiles::Here(files) if !files.is_empty()) {
+            *files = InjectedFiles::Forgotten;
         }
     }
 
@@ -105,8 +105,8 @@ impl Container {
     }
 
     /// Acquires the lock that serializes operations on this container.
-    pub(crate) async fn lock(&self) -> OwnedMutexGuard<Owned> {
-        self.verbs.clone().lock_owned().await
+    pub(crate) async fn lock(&self) -> OwnedMutexGuard<LockedState> {
+        self.operations.clone().lock_owned().await
     }
 
     /// Modifies the container's in-memory state, notifies subscribers and returns the new state.
@@ -133,13 +133,13 @@ impl Container {
     }
 
     /// Lets the next run emit its own `oom` event.
-    pub(crate) fn forget_out_of_memory(&self) {
-        self.out_of_memory.store(false, Ordering::Relaxed);
+    pub(crate) fn reset_oom_reported(&self) {
+        self.oom_reported.store(false, Ordering::Relaxed);
     }
 
     /// Marks this run's `oom` event as emitted. Returns whether it already was.
-    pub(crate) fn tell_out_of_memory(&self) -> bool {
-        self.out_of_memory.swap(true, Ordering::Relaxed)
+    pub(crate) fn mark_oom_reported(&self) -> bool {
+        self.oom_reported.swap(true, Ordering::Relaxed)
     }
 
     pub(crate) fn is_removed(&self) -> bool {
@@ -202,8 +202,8 @@ impl Registry {
     /// The container does not exist, or its record cannot be read.
     pub(crate) fn find(&self, name: &str) -> Result<Arc<Container>> {
         let container = self.find_any(name)?;
-        match refusal(&container.info()) {
-            Some(refusal) => Err(refusal),
+        match unreadable_record_error(&container.info()) {
+            Some(unreadable_record_error) => Err(unreadable_record_error),
             None => Ok(container),
         }
     }
@@ -311,7 +311,7 @@ impl VolumeUsers for Registry {
 }
 
 /// Returns the error for operations on a container whose record cannot be read.
-pub(crate) fn refusal(info: &ContainerInfo) -> Option<Error> {
+pub(crate) fn unreadable_record_error(info: &ContainerInfo) -> Option<Error> {
     let unreadable = info.unreadable.as_ref()?;
     Some(Error::conflict(format!(
         "container {}: {}. It is kept as it is, with its data. Put a whole record in that place and start the daemon again, or remove the container with `rm --force`",

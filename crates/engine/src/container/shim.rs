@@ -17,7 +17,7 @@ use tokio::process::Command;
 const SHIM_SOCKET: &str = "shim.sock";
 const EXIT_RECORD: &str = "exit.json";
 const STARTED_RECORD: &str = "started.json";
-const COMPLAINTS: &str = "shim.err";
+const STDERR_FILE: &str = "shim.err";
 /// Maximum length of one message from a shim.
 const LINE_LENGTH_MAX: u64 = 256 * 1024;
 /// The exit code (SIGKILL) reported when a shim dies without an exit record, since its container is then killed.
@@ -37,7 +37,7 @@ pub(crate) enum Outcome {
 
 /// Warms up the kernel's cgroup migration lock for a shim that is about to start a container.
 pub(crate) fn expect_start() {
-    drop(tokio::task::spawn_blocking(skep_cgroup::prepare_moves));
+    drop(tokio::task::spawn_blocking(skep_cgroup::warm_up_migration_lock));
 }
 
 /// Writes the configuration and spawns a shim in `run_dir`; returns when it is ready.
@@ -45,11 +45,11 @@ pub(crate) async fn spawn(program: &Program, run_dir: &Path, config: &ShimConfig
     write_json(&run_dir.join("shim.json"), config)?;
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
-    let complaints = std::fs::File::create(run_dir.join(COMPLAINTS))?;
+    let stderr_file = std::fs::File::create(run_dir.join(STDERR_FILE))?;
     let mut command = std::process::Command::new(program.executable());
     // Without a `pre_exec` hook, the child is spawned without copying our page tables.
     command.arg0("skep").arg("shim").arg(run_dir).stdin(Stdio::from(std::os::fd::OwnedFd::from(theirs)));
-    command.stdout(program.monitor()?).stderr(complaints);
+    command.stdout(program.monitor()?).stderr(stderr_file);
     let mut child = Command::from(command).spawn().map_err(|e| Error::internal(format!("start shim: {e}")))?;
     // The shim is our child until the engine exits, so it must be reaped.
     tokio::spawn(async move {
@@ -58,7 +58,7 @@ pub(crate) async fn spawn(program: &Program, run_dir: &Path, config: &ShimConfig
     let mut channel = BufReader::new(UnixStream::from_std(ours)?);
     match read_report(&mut channel).await? {
         Some(StartReport::Ready { pid }) => Ok(Starting { pid, channel }),
-        _ => Err(Error::internal(format!("failed to create shim task: {}", complaint(run_dir)))),
+        _ => Err(Error::internal(format!("failed to create shim task: {}", read_shim_stderr(run_dir)))),
     }
 }
 
@@ -72,7 +72,7 @@ impl Starting {
             Some(StartReport::Started(started)) => Ok(Outcome::Started(started)),
             Some(StartReport::Failed(record)) => Ok(Outcome::Failed(record)),
             Some(StartReport::Ready { .. }) | None => {
-                Err(Error::internal(format!("failed to create shim task: {}", complaint(run_dir))))
+                Err(Error::internal(format!("failed to create shim task: {}", read_shim_stderr(run_dir))))
             }
         }
     }
@@ -87,8 +87,8 @@ async fn read_report(channel: &mut BufReader<UnixStream>) -> Result<Option<Start
     serde_json::from_slice(&line).map(Some).map_err(|e| Error::internal(format!("shim report: {e}")))
 }
 
-fn complaint(run_dir: &Path) -> String {
-    let text = std::fs::read_to_string(run_dir.join(COMPLAINTS)).unwrap_or_default();
+fn read_shim_stderr(run_dir: &Path) -> String {
+    let text = std::fs::read_to_string(run_dir.join(STDERR_FILE)).unwrap_or_default();
     let text = text.trim();
     if text.is_empty() { "the shim ended without a reason".to_owned() } else { text.to_owned() }
 }
@@ -149,7 +149,7 @@ pub(crate) async fn wait_exit(run_dir: &Path, started: &Started) -> Option<ExitR
         return Some(record);
     }
     // The shim was killed, or is about to exit without a record.
-    wait_gone(started.shim_pid, started.shim_start_ticks).await;
+    wait_for_pid_exit(started.shim_pid, started.shim_start_ticks).await;
     let record = read_exit(run_dir);
     if record.is_none() {
         process::kill(started.pid, started.pid_start_ticks);
@@ -158,7 +158,7 @@ pub(crate) async fn wait_exit(run_dir: &Path, started: &Started) -> Option<ExitR
 }
 
 /// Returns the exit record for a container whose shim died without writing one.
-pub(crate) fn lost() -> ExitRecord {
+pub(crate) fn lost_exit_record() -> ExitRecord {
     ExitRecord {
         exit_code: EXIT_CODE_LOST,
         at: now(),
@@ -169,7 +169,7 @@ pub(crate) fn lost() -> ExitRecord {
 }
 
 /// Waits until the process with this PID and start time has exited.
-pub(crate) async fn wait_gone(pid: u32, ticks: u64) {
+pub(crate) async fn wait_for_pid_exit(pid: u32, ticks: u64) {
     let Ok(fd) = process::open_pid(pid) else { return };
     // Check after opening, so that the pidfd cannot refer to a process that reused the PID.
     if !process::is_alive(pid, ticks) {

@@ -5,7 +5,7 @@ use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
 /// The sysctls of an IPC namespace, besides `fs.mqueue.`.
-const OF_IPC: [&str; 8] = [
+const IPC_SYSCTLS: [&str; 8] = [
     "kernel.msgmax",
     "kernel.msgmnb",
     "kernel.msgmni",
@@ -22,7 +22,7 @@ const OF_IPC: [&str; 8] = [
 /// A sysctl belongs to a namespace that is shared with the host.
 pub(super) fn check(host: &HostConfig) -> Result<()> {
     for name in host.sysctls.keys() {
-        let is_of_ipc = OF_IPC.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
+        let is_of_ipc = IPC_SYSCTLS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
         let (kind, mode) = match name.as_str() {
             name if name.starts_with("net.") => ("network", &host.network_mode),
             _ if is_of_ipc => ("IPC", &host.ipc_mode),
@@ -36,7 +36,7 @@ pub(super) fn check(host: &HostConfig) -> Result<()> {
 }
 
 /// Returns the sysctls that the shim sets in the network namespace it creates.
-pub(super) fn of_new_network(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
+pub(super) fn for_new_network_namespace(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     let mut out = defaults(info, is_new);
     let own = info.host.sysctls.iter().filter(|(name, _)| is_new && name.starts_with("net."));
     out.extend(own.map(|(name, value)| (name.clone(), value.clone())));
@@ -50,8 +50,8 @@ fn defaults(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     let wanted = match info.host.network_mode.as_str() {
         _ if !is_new => Vec::new(),
         // On a host that is itself a container, unmapped GIDs cannot be used in `ping_group_range`.
-        "none" if !has_all_groups() => Vec::new(),
-        _ if !has_all_groups() => vec![ports],
+        "none" if !is_initial_user_namespace() => Vec::new(),
+        _ if !is_initial_user_namespace() => vec![ports],
         "none" => vec![ping],
         _ => vec![ports, ping],
     };
@@ -59,7 +59,7 @@ fn defaults(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
 }
 
 /// Whether this process is in the initial user namespace, where all GIDs are mapped.
-fn has_all_groups() -> bool {
+fn is_initial_user_namespace() -> bool {
     let map = std::fs::read_to_string("/proc/self/gid_map").unwrap_or_default();
     map.split_whitespace().eq(["0", "0", "4294967295"])
 }
@@ -91,7 +91,7 @@ mod tests {
             ..HostConfig::default()
         };
         let info = ContainerInfo { host, ..ContainerInfo::default() };
-        assert_eq!(of_new_network(&info, true)["net.core.somaxconn"], "1");
-        assert!(of_new_network(&info, false).is_empty());
+        assert_eq!(for_new_network_namespace(&info, true)["net.core.somaxconn"], "1");
+        assert!(for_new_network_namespace(&info, false).is_empty());
     }
 }

@@ -114,8 +114,8 @@ fn cell(row: &Row, column: &str, users: &BTreeMap<u32, String>) -> String {
         "%mem" | "pmem" => "0.0".into(),
         "stime" | "start" => start_text(row.start_s),
         "tty" => row.terminal.clone(),
-        "time" => clock(row.cpu_s),
-        "etime" => clock(u64::try_from(row.run_s).unwrap_or(0)),
+        "time" => format_hms(row.cpu_s),
+        "etime" => format_hms(u64::try_from(row.run_s).unwrap_or(0)),
         "cmd" | "args" | "command" => row.command.clone(),
         "comm" => row.name.clone(),
         "rss" => row.resident_kb.to_string(),
@@ -130,7 +130,7 @@ fn percent(row: &Row) -> u64 {
     row.cpu_s * 100 / run
 }
 
-fn clock(seconds: u64) -> String {
+fn format_hms(seconds: u64) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
@@ -173,7 +173,8 @@ fn read_row(pid: u32, boot_s: i64) -> Option<Row> {
 }
 
 fn terminal_name(device: u64) -> String {
-    let (major, minor) = ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xfff00));
+    let major = (device >> 8) & 0xfff;
+    let minor = (device & 0xff) | ((device >> 12) & 0xfff00);
     match major {
         136..=143 => format!("pts/{}", minor + (major - 136) * 256),
         4 if minor < 64 => format!("tty{minor}"),
@@ -214,6 +215,6 @@ mod tests {
     fn our_own_process_can_be_read() {
         let row = read_row(std::process::id(), boot_time_s()).unwrap();
         assert_eq!(row.pid, std::process::id());
-        assert_eq!(clock(3725), "01:02:05");
+        assert_eq!(format_hms(3725), "01:02:05");
     }
 }

@@ -71,7 +71,8 @@ pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group
 /// owned by root.
 pub(crate) fn check_ids(ids: impl IntoIterator<Item = u32>) -> Result<()> {
     if ids.into_iter().any(|id| id == u32::MAX) {
-        let (reserved, highest) = (u32::MAX, u32::MAX - 1);
+        let reserved = u32::MAX;
+        let highest = u32::MAX - 1;
         return Err(Error::invalid(format!(
             "uids and gids must be in range 0-{highest}: the kernel reserves {reserved}, so choose another id"
         )));

@@ -47,7 +47,8 @@ impl Engine {
     /// Sends a signal to a container. `signal` is a number, or a name with or without `SIG`.
     pub async fn kill(&self, name: &str, signal: &str) -> Result<()> {
         let containers = self.containers.clone();
-        let (name, signal) = (name.to_owned(), signal.to_owned());
+        let name = name.to_owned();
+        let signal = signal.to_owned();
         self.shared.tasks.run(async move { containers.kill(&name, &signal).await }).await
     }
 
@@ -71,7 +72,8 @@ impl Engine {
 
     pub async fn rename(&self, name: &str, new_name: &str) -> Result<()> {
         let containers = self.containers.clone();
-        let (name, new_name) = (name.to_owned(), new_name.to_owned());
+        let name = name.to_owned();
+        let new_name = new_name.to_owned();
         self.shared.tasks.run(async move { containers.rename(&name, &new_name).await }).await
     }
 
@@ -81,7 +83,8 @@ impl Engine {
     /// The container or the link does not exist.
     pub async fn unlink(&self, name: &str, alias: &str) -> Result<()> {
         let containers = self.containers.clone();
-        let (name, alias) = (name.to_owned(), alias.to_owned());
+        let name = name.to_owned();
+        let alias = alias.to_owned();
         self.shared.tasks.run(async move { containers.unlink(&name, &alias).await }).await
     }
 

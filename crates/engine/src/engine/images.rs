@@ -3,7 +3,7 @@
 use super::Engine;
 use crate::build::{self, PruneOptions, Pruned};
 use crate::image::{ImageStore, InUse, NewImage, Removed};
-use crate::image_usage::sparing;
+use crate::image_usage::protecting;
 use crate::mutex::lock;
 use crate::own_thread;
 use async_trait::async_trait;
@@ -29,16 +29,16 @@ impl Engine {
     }
 
     /// Removes an image like [`Engine::image_remove`], but keeps its untagged parents.
-    pub async fn image_remove_alone(&self, name: &str, force: bool) -> Result<Vec<Removed>> {
+    pub async fn image_remove_keep_parents(&self, name: &str, force: bool) -> Result<Vec<Removed>> {
         let name = name.to_owned();
-        self.image_change(move |images, in_use| images.remove_alone(&name, force, in_use)).await
+        self.image_change(move |images, in_use| images.remove_keep_parents(&name, force, in_use)).await
     }
 
     /// Removes many images in one transaction, skipping those that are in use or needed.
     pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<Removed>> {
         let needed = self.images_needed(&self.with_untagged_parents(&names)).await;
         names.retain(|name| !self.images().resolve(name).is_ok_and(|image| needed.contains(&image.id)));
-        self.image_change(move |images, in_use| images.prune(&names, &sparing(&needed, in_use))).await
+        self.image_change(move |images, in_use| images.prune(&names, &protecting(&needed, in_use))).await
     }
 
     /// Removes the build caches that are not in use.

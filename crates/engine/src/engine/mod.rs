@@ -20,7 +20,7 @@ use crate::image::ImageStore;
 use crate::image_usage::Images;
 use crate::netd::Netd;
 use crate::network::Networks;
-use crate::plugin::Installed;
+use crate::plugin::InstalledPlugins;
 use crate::plugin_manager::PluginManager;
 use crate::shared::Shared;
 use crate::sys::kernel::Kernel;
@@ -40,7 +40,7 @@ pub struct Engine {
     registry: Arc<Registry>,
     images: Arc<Images>,
     networks: Arc<Networks>,
-    installed: Arc<Installed>,
+    installed: Arc<InstalledPlugins>,
     volumes: Arc<Volumes>,
     containers: Arc<Containers>,
     execs: Arc<Execs>,

@@ -30,13 +30,15 @@ impl Engine {
 
     pub async fn network_connect(&self, network: &str, container: &str, config: EndpointConfig) -> Result<()> {
         let containers = self.containers.clone();
-        let (network, container) = (network.to_owned(), container.to_owned());
+        let network = network.to_owned();
+        let container = container.to_owned();
         self.shared.tasks.run(async move { containers.network_connect(&network, &container, config).await }).await
     }
 
     pub async fn network_disconnect(&self, network: &str, container: &str, force: bool) -> Result<()> {
         let containers = self.containers.clone();
-        let (network, container) = (network.to_owned(), container.to_owned());
+        let network = network.to_owned();
+        let container = container.to_owned();
         self.shared.tasks.run(async move { containers.network_disconnect(&network, &container, force).await }).await
     }
 

@@ -8,7 +8,7 @@ use crate::image::ImageStore;
 use crate::image_usage::Images;
 use crate::netd::Netd;
 use crate::network::{self, Networks};
-use crate::plugin::Installed;
+use crate::plugin::InstalledPlugins;
 use crate::plugin_manager::PluginManager;
 use crate::roots;
 use crate::shared::Shared;
@@ -21,11 +21,11 @@ impl Engine {
     /// Creates the components bottom-up. Each holds only earlier ones, so there are no reference cycles.
     pub(super) async fn assemble(config: EngineConfig, netd: Arc<dyn Netd>) -> Result<Self> {
         roots::prepare(&config.data_root, &config.exec_root)?;
-        network::mend(&config.data_root)?;
+        network::repair(&config.data_root)?;
         let store = ImageStore::open(&config).await?;
         let shared = Arc::new(Shared::new(config));
         let networks = Arc::new(Networks::open(&shared, netd)?);
-        let installed = Arc::new(Installed::open(&shared)?);
+        let installed = Arc::new(InstalledPlugins::open(&shared)?);
         let volumes = Arc::new(Volumes::open(&shared, installed.clone())?);
 
         let registry = Arc::new(Registry::default());
@@ -91,12 +91,12 @@ impl Engine {
                 tracing::error!(%error, "not all containers can be listed: nothing that seems unused is removed");
             }
         }
-        self.end_copies().await;
-        self.shipper.ship_remains();
+        self.clean_up_interrupted_copies().await;
+        self.shipper.ship_stopped_containers();
         self.networks.sync(&self.registry.infos()).await?;
-        let plugins_answer = CancellationToken::new();
-        self.plugins.start_enabled(plugins_answer.clone());
-        self.containers.apply_policies(plugins_answer).await;
+        let plugins_ready = CancellationToken::new();
+        self.plugins.start_enabled(plugins_ready.clone());
+        self.containers.apply_policies(plugins_ready).await;
         build::remove_leftovers(&self.builds).await;
         Ok(())
     }

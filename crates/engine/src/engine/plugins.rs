@@ -32,7 +32,8 @@ impl Engine {
         progress: ProgressSender,
     ) -> Result<String> {
         let plugins = self.plugins.clone();
-        let (remote, alias) = (remote.to_owned(), alias.to_owned());
+        let remote = remote.to_owned();
+        let alias = alias.to_owned();
         self.shared.tasks.run(async move { plugins.install(&remote, &alias, &granted, auth, progress).await }).await
     }
 
@@ -46,7 +47,8 @@ impl Engine {
         progress: ProgressSender,
     ) -> Result<()> {
         let plugins = self.plugins.clone();
-        let (name, remote) = (name.to_owned(), remote.to_owned());
+        let name = name.to_owned();
+        let remote = remote.to_owned();
         self.shared.tasks.run(async move { plugins.upgrade(&name, &remote, &granted, auth, progress).await }).await
     }
 

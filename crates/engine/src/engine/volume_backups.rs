@@ -5,11 +5,11 @@ use crate::container::BackupPause;
 use crate::image::archive_stream::{self, ArchiveStream};
 use crate::image::{ImageError, ImageResult};
 use crate::own_thread;
-use crate::patient::SILENCE_MAX;
 use crate::sys::disk_space::{DiskSpace, ReserveGuard};
+use crate::timeout_stream::IDLE_TIMEOUT;
 use crate::volume::archive;
 use crate::volume::backup_frames::FrameWriter;
-use crate::volume::locks::{Purpose, VolumeLock};
+use crate::volume::locks::{LockPurpose, VolumeLock};
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, Result};
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The timeout for a backup command. Dumping a large database is slow, but a hung command must not block all later
 /// backups.
-const COMMAND_MAX: Duration = Duration::from_secs(6 * 3600);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const COMMAND_OUTPUT_MAX: usize = 1024;
 /// A backup is spooled to the local disk if the free space is this many times the size of its volumes.
 const SPOOL_ROOM_FACTOR: u64 = 2;
@@ -114,7 +114,7 @@ impl Engine {
         let names: BTreeSet<String> = request.volumes.iter().cloned().collect();
         let (lock, is_dumped) = match self.dump(request, &names).await? {
             Some(lock) => (lock, true),
-            None => (self.volumes.locks.acquire(Purpose::Snapshot, names.clone()).await, false),
+            None => (self.volumes.locks.acquire(LockPurpose::Snapshot, names.clone()).await, false),
         };
         let stalled = CancellationToken::new();
         let hazards = vec![(stalled.clone(), "the backup was not read for a minute".to_owned())];
@@ -131,7 +131,7 @@ impl Engine {
         if request.command.is_empty() {
             return Ok(None);
         }
-        let lock = self.volumes.locks.acquire(Purpose::Dump, names.clone()).await;
+        let lock = self.volumes.locks.acquire(LockPurpose::Dump, names.clone()).await;
         for user in self.running_users(names) {
             if !user.name.trim_start_matches('/').starts_with(&request.container_prefix) {
                 continue;
@@ -156,7 +156,7 @@ impl Engine {
             }
             drop(owned);
             // The status does not change when the user takes the pause over.
-            if let Ok(Err(_closed)) = tokio::time::timeout(SILENCE_MAX, changes.changed()).await {
+            if let Ok(Err(_closed)) = tokio::time::timeout(IDLE_TIMEOUT, changes.changed()).await {
                 return false;
             }
         }
@@ -169,7 +169,7 @@ impl Engine {
         let words = ["sh", "-c", command].map(str::to_owned).into();
         let run = self.execs.exec_probe(&container, words, &output, COMMAND_OUTPUT_MAX);
         let what = format!("the backup command in container {name}");
-        match tokio::time::timeout(COMMAND_MAX, run).await {
+        match tokio::time::timeout(COMMAND_TIMEOUT, run).await {
             Err(_) => Err(Error::internal(format!("{what} did not end within 6 hours"))),
             Ok(Err(error)) => Err(error.context(what)),
             Ok(Ok(0)) => Ok(()),
@@ -221,7 +221,7 @@ impl Engine {
         stalled: CancellationToken,
     ) {
         loop {
-            match tokio::time::timeout(SILENCE_MAX, written.changed()).await {
+            match tokio::time::timeout(IDLE_TIMEOUT, written.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_dropped)) => break,
                 Err(_) if pauses.is_empty() && !lock.is_awaited() => {}
@@ -257,7 +257,7 @@ impl Engine {
 
 impl Backup {
     fn write<W: Write>(&self, source: &Source, out: W) -> ImageResult<W> {
-        let mut watched = Watched { out, backup: self, source, failure: None };
+        let mut watched = ConsistencyWriter { out, backup: self, source, failure: None };
         let written = archive::write(&source.directory, archive::Options::default(), &mut watched).map(|_| ());
         // Prefer the writer's failure; the packer's error would blame the file being written.
         let error = match (watched.failure, written) {
@@ -307,14 +307,14 @@ impl Backup {
 
 /// A writer that reports progress and fails once the volume may have changed. An archive's last write follows its last
 /// read, so a complete archive is consistent.
-struct Watched<'a, W> {
+struct ConsistencyWriter<'a, W> {
     out: W,
     backup: &'a Backup,
     source: &'a Source,
     failure: Option<String>,
 }
 
-impl<W> Watched<'_, W> {
+impl<W> ConsistencyWriter<'_, W> {
     fn check(&self) -> io::Result<()> {
         if let Some((_, description)) = self.backup.hazards.iter().find(|(event, _)| event.is_cancelled()) {
             return Err(io::Error::other(format!("{description}: run the backup again")));
@@ -327,7 +327,7 @@ impl<W> Watched<'_, W> {
     }
 }
 
-impl<W: Write> Write for Watched<'_, W> {
+impl<W: Write> Write for ConsistencyWriter<'_, W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.backup.progress.send_replace(());
         let written = self.check().and_then(|()| self.out.write_all(data));

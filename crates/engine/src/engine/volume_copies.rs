@@ -3,11 +3,11 @@
 use super::Engine;
 use crate::image::archive_stream::{self, ArchiveStream};
 use crate::own_thread;
-use crate::patient::Patient;
 use crate::sys::disk_space::DiskSpace;
+use crate::timeout_stream::TimeoutStream;
 use crate::volume::archive::{Pass, Preamble};
 use crate::volume::driver::check_volume_name;
-use crate::volume::locks::Purpose;
+use crate::volume::locks::LockPurpose;
 use crate::volume::space::size_on_disk;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, ErrorKind, Result};
@@ -24,7 +24,7 @@ const REPLACED_LABEL: &str = "skep.replaced";
 
 /// The kind of existing volume that new content may replace.
 #[derive(Clone, Copy)]
-enum Replaces<'a> {
+enum ReplacePolicy<'a> {
     EmptyVolume,
     Anything,
     /// Only the result of an earlier attempt of the move with this ID.
@@ -33,7 +33,7 @@ enum Replaces<'a> {
 
 impl Engine {
     /// Cleans up after backups, restores and moves that the previous daemon left unfinished.
-    pub(super) async fn end_copies(&self) {
+    pub(super) async fn clean_up_interrupted_copies(&self) {
         self.containers.end_abandoned_backup_pauses().await;
         self.volumes.copies.discard("");
     }
@@ -49,19 +49,21 @@ impl Engine {
         check_volume_name(name)?;
         let engine = self.clone();
         let name = name.to_owned();
-        let tar = Patient::new(tar);
-        let replaces = if force { Replaces::Anything } else { Replaces::EmptyVolume };
-        own_thread::run("volume", move || engine.volumes.copies.alone(&name, || engine.restore(&name, replaces, tar)))
-            .await
+        let tar = TimeoutStream::new(tar);
+        let replaces = if force { ReplacePolicy::Anything } else { ReplacePolicy::EmptyVolume };
+        own_thread::run("volume", move || {
+            engine.volumes.copies.exclusively(&name, || engine.restore(&name, replaces, tar))
+        })
+        .await
     }
 
-    fn restore(&self, name: &str, replaces: Replaces<'_>, tar: impl Read) -> Result<Option<String>> {
+    fn restore(&self, name: &str, replaces: ReplacePolicy<'_>, tar: impl Read) -> Result<Option<String>> {
         let copies = &self.volumes.copies;
         self.check_replaceable(name, replaces)?;
         let unpacked = copies.unpack(name, &BTreeSet::new(), tar);
         let unpacked =
             unpacked.map_err(|error| Error::from(error).context(format!("volume {name} was not restored")))?;
-        let _lock = block_on(self.volumes.locks.acquire(Purpose::Replace, [name.to_owned()].into()));
+        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [name.to_owned()].into()));
         let restored = self.destination(name, replaces, BTreeMap::new()).and_then(|data| {
             if !unpacked.has_root {
                 copies.adopt_root(name, &data)?;
@@ -85,7 +87,7 @@ impl Engine {
             return Ok(None);
         }
         let kept = self.name_for_replaced(name);
-        let _lock = block_on(self.volumes.locks.acquire(Purpose::Replace, [kept.clone()].into()));
+        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [kept.clone()].into()));
         let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
         let replaced = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
             .map_err(|error| error.context(format!("cannot keep the present content of volume {name}")))?;
@@ -126,7 +128,7 @@ impl Engine {
     pub async fn volume_send(&self, name: &str, pass: Pass) -> Result<ArchiveStream> {
         let VolumeInfo { name, mountpoint, labels, .. } = self.volume_on_disk(name).await?;
         if pass.is_last {
-            self.check_at_rest(&name)?;
+            self.check_not_in_use(&name)?;
         }
         let volumes = self.volumes.clone();
         archive_stream::stream(move |out| {
@@ -144,32 +146,34 @@ impl Engine {
         check_volume_name(name)?;
         let engine = self.clone();
         let name = name.to_owned();
-        let stream = Patient::new(stream);
-        own_thread::run("volume", move || engine.volumes.copies.alone(&name, || engine.receive(&name, &pass, stream)))
-            .await
+        let stream = TimeoutStream::new(stream);
+        own_thread::run("volume", move || {
+            engine.volumes.copies.exclusively(&name, || engine.receive(&name, &pass, stream))
+        })
+        .await
     }
 
     fn receive(&self, name: &str, pass: &Pass, stream: impl Read) -> Result<()> {
         let copies = &self.volumes.copies;
-        let replaces = Replaces::SameMove(&pass.move_id);
+        let replaces = ReplacePolicy::SameMove(&pass.move_id);
         self.check_replaceable(name, replaces)?;
         let mut labels = copies.receive(name, stream)?.labels;
         if !pass.is_last {
             return Ok(());
         }
         labels.insert(MOVE_LABEL.to_owned(), pass.move_id.clone());
-        let _lock = block_on(self.volumes.locks.acquire(Purpose::Replace, [name.to_owned()].into()));
+        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [name.to_owned()].into()));
         let received = self.destination(name, replaces, labels).and_then(|data| Ok(copies.swap_in(name, &data)?));
         received.inspect_err(|_| copies.discard(name))
     }
 
     /// Removes everything that the failed move `id` transferred for this volume.
-    pub async fn volume_give_up(&self, name: &str, id: &str) -> Result<()> {
+    pub async fn volume_abort_move(&self, name: &str, id: &str) -> Result<()> {
         check_volume_name(name)?;
         let volumes = self.volumes.clone();
         let own = name.to_owned();
         let discard = move || {
-            volumes.copies.alone(&own, || {
+            volumes.copies.exclusively(&own, || {
                 volumes.copies.discard(&own);
                 Ok(())
             })
@@ -185,29 +189,34 @@ impl Engine {
 
     /// Returns the data directory of the destination volume. An existing volume keeps its record and creation time;
     /// otherwise one is created with `labels`.
-    fn destination(&self, name: &str, replaces: Replaces<'_>, labels: BTreeMap<String, String>) -> Result<PathBuf> {
+    fn destination(
+        &self,
+        name: &str,
+        replaces: ReplacePolicy<'_>,
+        labels: BTreeMap<String, String>,
+    ) -> Result<PathBuf> {
         // The volume may have been created or filled while the content was unpacked.
         self.check_replaceable(name, replaces)?;
         Ok(block_on(self.volume_create(name, "local", BTreeMap::new(), labels))?.mountpoint.into())
     }
 
-    fn check_replaceable(&self, name: &str, replaces: Replaces<'_>) -> Result<()> {
+    fn check_replaceable(&self, name: &str, replaces: ReplacePolicy<'_>) -> Result<()> {
         let volume = match block_on(self.volume_on_disk(name)) {
             Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
             other => other?,
         };
         match replaces {
-            Replaces::EmptyVolume if !is_empty(Path::new(&volume.mountpoint)) => {
+            ReplacePolicy::EmptyVolume if !is_empty(Path::new(&volume.mountpoint)) => {
                 Err(Error::conflict(format!("volume {name} is not empty: give --force to replace its content")))
             }
-            Replaces::SameMove(id) if volume.labels.get(MOVE_LABEL).is_none_or(|by| by != id) => {
+            ReplacePolicy::SameMove(id) if volume.labels.get(MOVE_LABEL).is_none_or(|by| by != id) => {
                 Err(Error::conflict(format!("volume {name} is on this node already: remove it first")))
             }
-            _ => self.check_at_rest(name),
+            _ => self.check_not_in_use(name),
         }
     }
 
-    fn check_at_rest(&self, volume: &str) -> Result<()> {
+    fn check_not_in_use(&self, volume: &str) -> Result<()> {
         match self.running_users(&[volume.to_owned()].into()).first() {
             None => Ok(()),
             Some(user) => {

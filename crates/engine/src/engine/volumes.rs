@@ -36,7 +36,8 @@ impl Engine {
         labels: BTreeMap<String, String>,
     ) -> Result<VolumeInfo> {
         let volumes = self.volumes.clone();
-        let (name, driver) = (name.to_owned(), driver.to_owned());
+        let name = name.to_owned();
+        let driver = driver.to_owned();
         let created =
             self.shared.tasks.run(async move { volumes.create(&name, &driver, options, labels).await }).await?;
         self.announce_volume(&created).await;
@@ -88,7 +89,7 @@ impl Engine {
     }
 
     /// Sets [`VolumeInfo::used_by`] on a volume in the data root. Other volumes are left unchanged.
-    pub fn volume_note_user(&self, name: &str, slot: &str) -> Result<()> {
+    pub fn volume_set_used_by(&self, name: &str, slot: &str) -> Result<()> {
         if let Some(volume) = self.volume_find(name).filter(VolumeInfo::is_on_this_disk) {
             self.volumes.edit(name, volume.created, |volume| slot.clone_into(&mut volume.used_by))?;
         }

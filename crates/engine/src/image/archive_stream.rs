@@ -17,7 +17,7 @@ pub type ArchiveStream = Box<dyn AsyncRead + Send + Unpin>;
 /// The archive's writer. It buffers a full pipe's worth of data, so that the reader wakes rarely.
 type ArchiveWriter = BufWriter<File>;
 
-const PIECE_BYTES: usize = 64 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Runs `produce` on a dedicated thread and returns a stream of the bytes it writes.
 pub(crate) fn stream(
@@ -30,7 +30,7 @@ pub(crate) fn stream(
     let failure = Arc::new(OnceLock::new());
     let told = Arc::clone(&failure);
     own_thread::start("archive", move || {
-        let produced = produce(BufWriter::with_capacity(PIECE_BYTES, writer));
+        let produced = produce(BufWriter::with_capacity(CHUNK_BYTES, writer));
         let written = produced.and_then(|mut writer| writer.flush().map_err(ImageError::io("writing an archive")));
         if let Err(error) = written {
             // If the reader has gone away, this error is never reported.

@@ -8,7 +8,7 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStringExt;
 
-pub(super) const DEFAULT_ACCESS_XATTR: &str = "system.posix_acl_default";
+pub(super) const DEFAULT_ACL_XATTR: &str = "system.posix_acl_default";
 const PAX_XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 
 /// Validated metadata from an entry's header and extensions.
@@ -19,7 +19,7 @@ pub(crate) struct Attributes {
     pub(crate) modified: Timespec,
     pub(crate) xattrs: Vec<(OsString, Vec<u8>)>,
     /// A directory's default ACL.
-    pub(crate) default_access: Option<Vec<u8>>,
+    pub(crate) default_acl: Option<Vec<u8>>,
 }
 
 pub(crate) fn attributes(header: &tar::Header, extended: &[(Vec<u8>, Vec<u8>)]) -> io::Result<Attributes> {
@@ -34,13 +34,14 @@ pub(crate) fn attributes(header: &tar::Header, extended: &[(Vec<u8>, Vec<u8>)]) 
     let seconds = number(&fields.mtime, || header.mtime())?;
     // GNU tar writes times before 1970 as negative numbers, which are read as huge ones.
     let mut modified = Timespec { tv_sec: i64::try_from(seconds).unwrap_or(0), tv_nsec: 0 };
-    let (mut xattrs, mut default_access) = (Vec::new(), None);
+    let mut xattrs = Vec::new();
+    let mut default_acl = None;
     for (key, value) in extended {
         if key == b"mtime" {
             modified = parse_time(value).ok_or_else(|| io::Error::other("illegal mtime"))?;
         } else if let Some(name) = key.strip_prefix(PAX_XATTR_PREFIX) {
-            if name == DEFAULT_ACCESS_XATTR.as_bytes() {
-                default_access = Some(value.clone());
+            if name == DEFAULT_ACL_XATTR.as_bytes() {
+                default_acl = Some(value.clone());
             } else if whiteout::is_portable_xattr(name) {
                 xattrs.push((OsString::from_vec(name.to_vec()), value.clone()));
             } else {
@@ -48,7 +49,7 @@ pub(crate) fn attributes(header: &tar::Header, extended: &[(Vec<u8>, Vec<u8>)]) 
             }
         }
     }
-    Ok(Attributes { mode, uid, gid, modified, xattrs, default_access })
+    Ok(Attributes { mode, uid, gid, modified, xattrs, default_acl })
 }
 
 /// Reads a numeric header field. An empty field counts as zero, as in other tar readers.

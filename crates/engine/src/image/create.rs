@@ -27,7 +27,7 @@ pub(crate) fn tag_name(text: &str) -> Result<Reference, Error> {
     if DIGEST_ALGORITHMS.contains(&reference.familiar_name().as_str()) {
         return Err(Error::invalid("refusing to create an ambiguous tag using digest algorithm as name"));
     }
-    Ok(index::stored_form(reference))
+    Ok(index::normalize_reference(reference))
 }
 
 /// Creates a single-layer image from a tar stream and returns its ID.
@@ -65,7 +65,8 @@ pub(crate) fn commit(store: &Arc<Store>, change: &NewImage) -> ImageResult<Strin
     let parent = change.parent.as_deref().map(|id| index.find(id)).transpose()?;
     let mut image = start(parent, &change.platform)?;
     apply(&mut image, change);
-    let held = change.layer.as_ref().map(|layer| held_layer(&mut image, parent.and_then(|p| p.chain.last()), layer));
+    let held =
+        change.layer.as_ref().map(|layer| add_pinned_layer(&mut image, parent.and_then(|p| p.chain.last()), layer));
     let held = held.transpose()?;
     let parent_id = parent.map(|parent| parent.id.clone());
     let id = store.add_image(&image.to_blob()?, parent_id, Vec::new(), change.created)?;
@@ -144,7 +145,7 @@ fn apply(image: &mut ImageConfig, change: &NewImage) {
 }
 
 /// Adds a previously created, still pinned layer to the config and returns its chain ID.
-fn held_layer(image: &mut ImageConfig, below: Option<&Digest>, layer: &NewLayer) -> ImageResult<Digest> {
+fn add_pinned_layer(image: &mut ImageConfig, below: Option<&Digest>, layer: &NewLayer) -> ImageResult<Digest> {
     let diff_id = Digest::parse(&layer.diff_id)?;
     let chain_id = Digest::chain(below, &diff_id);
     image.rootfs.diff_ids.push(diff_id);

@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn the_lowest_chain_id_is_the_diff_id() {
-        let (a, b) = (Digest::of(b"a"), Digest::of(b"b"));
+        let a = Digest::of(b"a");
+        let b = Digest::of(b"b");
         let chain = chain_ids(&[a.clone(), b.clone()]);
         assert_eq!(chain[0], a);
         assert_eq!(chain[1], Digest::of(format!("{a} {b}").as_bytes()));

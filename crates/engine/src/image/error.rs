@@ -18,7 +18,7 @@ pub(crate) enum ImageError {
     #[error("invalid tar: entry \"{name}\": {source}")]
     Entry { name: String, source: std::io::Error },
     #[error("invalid tar: \"{0}\" is outside of the archive's root")]
-    Climbs(String),
+    EscapesRoot(String),
     #[error("invalid tar: \"{name}\": {why}")]
     BadEntry { name: String, why: &'static str },
     #[error("the content does not match its digest: expected {expected}, got {actual}")]
@@ -58,7 +58,7 @@ impl From<ImageError> for Error {
             ImageError::File { .. } | ImageError::Io { .. } | ImageError::Cancelled => ErrorKind::Internal,
             ImageError::Tar(_)
             | ImageError::Entry { .. }
-            | ImageError::Climbs(_)
+            | ImageError::EscapesRoot(_)
             | ImageError::BadEntry { .. }
             | ImageError::DigestMismatch { .. }
             | ImageError::BadDigest(_)

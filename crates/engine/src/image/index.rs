@@ -99,7 +99,7 @@ impl IndexFile {
             let pair = format!("{{{}}}", text.trim().trim_end_matches(','));
             for (name, id) in serde_json::from_str::<BTreeMap<String, Digest>>(&pair).unwrap_or_default() {
                 if images.contains_key(&id)
-                    && Reference::of_canonical(&name).is_some_and(|full| canonical(&full) == name)
+                    && Reference::from_canonical(&name).is_some_and(|full| canonical(&full) == name)
                 {
                     references.insert(name, id);
                 }
@@ -122,7 +122,7 @@ impl Index {
     /// Adds the references from an index file. References to images that are not in the index are dropped.
     pub(crate) fn add_references(&mut self, file: &IndexFile) {
         for (name, id) in &file.references {
-            match Reference::of_canonical(name) {
+            match Reference::from_canonical(name) {
                 Some(reference) if self.images.contains_key(id) => {
                     self.references.insert(reference, id.clone());
                 }
@@ -184,7 +184,7 @@ impl Index {
     }
 
     /// Returns the image if its config is readable and all its layers are present.
-    pub(crate) fn whole_image(&self, id: &Digest) -> Option<&Arc<Image>> {
+    pub(crate) fn complete_image(&self, id: &Digest) -> Option<&Arc<Image>> {
         self.images.get(id).filter(|image| self.is_whole(image))
     }
 
@@ -197,14 +197,14 @@ impl Index {
     }
 
     /// Logs an error for each image that is missing a layer.
-    pub(crate) fn tell_incomplete(&self) {
+    pub(crate) fn log_incomplete_images(&self) {
         for image in self.images.values().filter(|image| !image.is_unreadable && !self.is_whole(image)) {
             tracing::error!(image = %image.id, names = ?image.names, "an image lacks a layer: pull or load it again");
         }
     }
 
     /// Returns a layer's diff id, according to an image that uses it.
-    pub(crate) fn content_of(&self, chain_id: &Digest) -> Option<Digest> {
+    pub(crate) fn diff_id_of(&self, chain_id: &Digest) -> Option<Digest> {
         self.images.values().find_map(|image| {
             let at = image.chain.iter().position(|layer| layer == chain_id)?;
             image.config.rootfs.diff_ids.get(at).cloned()
@@ -230,7 +230,9 @@ impl Index {
         if let Some(known) = self.images.get_mut(id) {
             let known = Arc::make_mut(known);
             known.record.parent = known.record.parent.take().or(record.parent);
-            (known.config, known.chain, known.is_unreadable) = (config, chain, false);
+            known.config = config;
+            known.chain = chain;
+            known.is_unreadable = false;
             return;
         }
         let image = Image { id: id.clone(), record, config, chain, names: Vec::new(), is_unreadable: false };
@@ -238,7 +240,7 @@ impl Index {
     }
 
     /// Records that an image was pulled, loaded, imported or committed.
-    pub(crate) fn note_added(&mut self, id: &Digest, now: Timestamp) {
+    pub(crate) fn record_added(&mut self, id: &Digest, now: Timestamp) {
         if let Some(image) = self.images.get_mut(id) {
             let record = &mut Arc::make_mut(image).record;
             record.added_at = record.added_at.max(now);
@@ -293,7 +295,7 @@ impl Index {
     }
 
     pub(super) fn find_reference(&self, name: &str) -> Option<&Arc<Image>> {
-        let reference = stored_form(Reference::parse(name).ok()?);
+        let reference = normalize_reference(Reference::parse(name).ok()?);
         self.images.get(self.references.get(&reference)?)
     }
 
@@ -376,7 +378,7 @@ impl Index {
 }
 
 /// Normalizes a reference for storage: a digest drops the tag, and a bare name gets `latest`.
-pub(crate) fn stored_form(reference: Reference) -> Reference {
+pub(crate) fn normalize_reference(reference: Reference) -> Reference {
     let mut reference = reference.with_default_tag();
     if reference.digest.is_some() {
         reference.tag = None;

@@ -18,7 +18,7 @@ use std::thread::ScopedJoinHandle;
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 
 /// How a layer's original tar is preserved alongside its unpacked content.
-pub(crate) enum Keep {
+pub(crate) enum TarRetention {
     /// Store nothing extra: repacking the directory gives the same tar.
     Directory,
     /// The compressed tar is already in the blob store.
@@ -35,11 +35,11 @@ pub(crate) struct Unpacked {
     pub(crate) diff_id: Digest,
     pub(crate) tar_size: u64,
     size: u64,
-    kept: Kept,
+    kept: RetainedTar,
 }
 
 /// The data from which an unpacked layer's tar is rebuilt.
-enum Kept {
+enum RetainedTar {
     Directory,
     Split,
     /// A blob in the store.
@@ -56,31 +56,31 @@ impl Store {
         tar: impl Read,
         parent: Option<&Digest>,
         expected: Option<&Digest>,
-        keep: Keep,
+        keep: TarRetention,
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
         self.place(self.unpack_tar(tar, keep)?, parent, expected)
     }
 
     /// Unpacks an uncompressed tar for [`Store::place`]. Blocking.
-    pub(crate) fn unpack_tar(&self, tar: impl Read, keep: Keep) -> ImageResult<Unpacked> {
+    pub(crate) fn unpack_tar(&self, tar: impl Read, keep: TarRetention) -> ImageResult<Unpacked> {
         let directory = self.temporary();
         let diff = directory.path().join("diff");
         std::fs::create_dir_all(&diff).map_err(ImageError::file("making", &diff))?;
-        store::open_to_all(&diff)?;
+        store::make_world_readable(&diff)?;
         let recorder = match keep {
-            Keep::Directory | Keep::Blob(_) => None,
-            Keep::Compress => Some(Recorder::whole(directory.path())?),
-            Keep::Split => Some(Recorder::split(directory.path())?),
+            TarRetention::Directory | TarRetention::Blob(_) => None,
+            TarRetention::Compress => Some(Recorder::whole(directory.path())?),
+            TarRetention::Split => Some(Recorder::split(directory.path())?),
         };
         let mut reader = Hashing::new(tar);
         let unpacked = unpack::unpack_recorded(&mut reader, &diff, recorder.as_ref())?;
         let (_, diff_id, tar_size) = reader.finish();
         let kept = match (keep, recorder) {
-            (Keep::Blob(blob), _) => Kept::Blob(blob),
-            (_, None) => Kept::Directory,
+            (TarRetention::Blob(blob), _) => RetainedTar::Blob(blob),
+            (_, None) => RetainedTar::Directory,
             (_, Some(recorder)) => match recorder.finish().map_err(ImageError::io("keeping the tar"))? {
-                None => Kept::Split,
-                Some(whole) => Kept::Whole(end_blob(whole, &directory.path().join(WHOLE_FILE_NAME))?),
+                None => RetainedTar::Split,
+                Some(whole) => RetainedTar::Whole(finish_blob(whole, &directory.path().join(WHOLE_FILE_NAME))?),
             },
         };
         Ok(Unpacked { directory, diff_id, tar_size, size: unpacked.size, kept })
@@ -100,10 +100,10 @@ impl Store {
         let chain_id = Digest::chain(parent, &diff_id);
         let mut blob_pin = None;
         let (blob, tar_split) = match kept {
-            Kept::Directory => (None, false),
-            Kept::Split => (None, true),
-            Kept::Blob(blob) => (Some(blob), false),
-            Kept::Whole(blob) => {
+            RetainedTar::Directory => (None, false),
+            RetainedTar::Split => (None, true),
+            RetainedTar::Blob(blob) => (Some(blob), false),
+            RetainedTar::Whole(blob) => {
                 blob_pin = Some(self.pin(&blob.digest));
                 self.keep_blob(&directory.path().join(WHOLE_FILE_NAME), &blob.digest)?;
                 (Some(blob), false)
@@ -125,7 +125,7 @@ impl Store {
         expected: Option<&Digest>,
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
         let (compression, stream) = compress::detect(stream)?;
-        self.add_tar(compress::decoder(compression, stream)?, parent, expected, Keep::Compress)
+        self.add_tar(compress::decoder(compression, stream)?, parent, expected, TarRetention::Compress)
     }
 
     /// Unpacks a compressed layer from the blob store. `content` reads the blob. Blocking.
@@ -139,9 +139,9 @@ impl Store {
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
         let (compression, stream) = compress::detect(content)?;
         let keep = match compression {
-            Compression::Plain | Compression::Xz | Compression::Bzip2 => Keep::Compress,
-            Compression::Gzip => Keep::Blob(BlobRecord { digest: blob.clone(), size, zstd: false }),
-            Compression::Zstd => Keep::Blob(BlobRecord { digest: blob.clone(), size, zstd: true }),
+            Compression::Plain | Compression::Xz | Compression::Bzip2 => TarRetention::Compress,
+            Compression::Gzip => TarRetention::Blob(BlobRecord { digest: blob.clone(), size, zstd: false }),
+            Compression::Zstd => TarRetention::Blob(BlobRecord { digest: blob.clone(), size, zstd: true }),
         };
         self.add_tar(compress::decoder(compression, stream)?, parent, Some(expected), keep)
     }
@@ -155,12 +155,12 @@ impl Store {
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
         piped(
             |out| pack::pack_without(upper, without, out).map(drop),
-            |tar| self.add_tar(tar, parent, None, Keep::Directory),
+            |tar| self.add_tar(tar, parent, None, TarRetention::Directory),
         )
     }
 
     /// Finds a layer with this diff ID on any parent, and pins it and its blob.
-    pub(crate) fn find_content(self: &Arc<Self>, diff_id: &Digest) -> Option<(Arc<LayerRecord>, Vec<Pin>)> {
+    pub(crate) fn find_by_diff_id(self: &Arc<Self>, diff_id: &Digest) -> Option<(Arc<LayerRecord>, Vec<Pin>)> {
         self.index().layers_of(diff_id).find_map(|layer| {
             let mut pins = vec![self.pin(&layer.chain_id)];
             // The layer may have been removed before it was pinned.
@@ -177,9 +177,9 @@ impl Store {
         parent: Option<&Digest>,
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
         let keep = match &layer.blob {
-            _ if layer.tar_split => Keep::Split,
-            Some(blob) => Keep::Blob(blob.clone()),
-            None => Keep::Directory,
+            _ if layer.tar_split => TarRetention::Split,
+            Some(blob) => TarRetention::Blob(blob.clone()),
+            None => TarRetention::Directory,
         };
         piped(|out| self.write_tar(layer, out), |tar| self.add_tar(tar, parent, Some(&layer.diff_id), keep))
     }
@@ -192,7 +192,7 @@ impl Store {
         let temporary = self.temporary();
         let mut encoder = encoder(temporary.path())?;
         self.write_tar(layer, &mut encoder)?;
-        let blob = end_blob(encoder, temporary.path())?;
+        let blob = finish_blob(encoder, temporary.path())?;
         let pin = self.pin(&blob.digest);
         self.keep_blob(temporary.path(), &blob.digest)?;
         self.update_layer(LayerRecord { blob: Some(blob.clone()), ..layer.clone() })?;
@@ -210,7 +210,7 @@ impl Store {
         match &layer.blob {
             _ if layer.tar_split => {
                 let path = self.layer_path(&layer.chain_id);
-                tar_split::write_again(&path, &mut out).map_err(ImageError::file("reading", &path))?;
+                tar_split::reassemble(&path, &mut out).map_err(ImageError::file("reading", &path))?;
             }
             None => out = pack::pack(&self.diff_path(&layer.chain_id), out)?,
             Some(blob) => {
@@ -226,7 +226,7 @@ impl Store {
 }
 
 /// Finishes a gzip file and returns its blob record.
-fn end_blob(encoder: Gzip, path: &Path) -> ImageResult<BlobRecord> {
+fn finish_blob(encoder: Gzip, path: &Path) -> ImageResult<BlobRecord> {
     let (mut file, digest, size) = encoder.finish().map_err(ImageError::file("compressing", path))?.finish();
     file.flush().map_err(ImageError::file("compressing", path))?;
     Ok(BlobRecord { digest, size, zstd: false })
@@ -251,7 +251,7 @@ fn piped<T>(
             write(&mut out)?;
             out.flush().map_err(ImageError::io("writing the layer"))
         });
-        let tar = Packed { pipe: reader, packer: Some(packer), failure: None };
+        let tar = PackerPipe { pipe: reader, packer: Some(packer), failure: None };
         let mut tar = io::BufReader::with_capacity(PIPE_BUFFER_BYTES, tar);
         let outcome = read(&mut tar);
         // Prefer the packer's error, which is the cause of the reader's.
@@ -260,13 +260,13 @@ fn piped<T>(
 }
 
 /// Reads a tar that another thread is packing. Reports EOF only if the packer succeeded.
-struct Packed<'scope> {
+struct PackerPipe<'scope> {
     pipe: io::PipeReader,
     packer: Option<ScopedJoinHandle<'scope, ImageResult<()>>>,
     failure: Option<ImageError>,
 }
 
-impl Read for Packed<'_> {
+impl Read for PackerPipe<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.pipe.read(buffer)?;
         if count > 0 || buffer.is_empty() {

@@ -9,7 +9,7 @@ use super::config::ImageConfig;
 use super::digest::{Digest, Hashing};
 use super::error::{ImageError, ImageResult};
 use super::index::{self, LayerRecord};
-use super::layer::{Keep, Unpacked};
+use super::layer::{TarRetention, Unpacked};
 use super::manifest::{
     self, ArchiveImage, Descriptor, Document, ImageList, Manifest, NAME_ANNOTATION, Platform, REF_NAME_ANNOTATION,
 };
@@ -40,7 +40,7 @@ const TAR_MAGIC: &[u8] = b"ustar";
 const TAR_MAGIC_AT: usize = 257;
 
 /// A stored layer and the pin that protects it from garbage collection.
-type Added = (Arc<LayerRecord>, Pin);
+type PinnedLayer = (Arc<LayerRecord>, Pin);
 
 /// Loads all images of an archive. Returns their names, or the IDs of unnamed ones. Blocking.
 pub(crate) fn load(
@@ -49,8 +49,8 @@ pub(crate) fn load(
     progress: &ProgressSender,
     now: Timestamp,
 ) -> ImageResult<Vec<String>> {
-    let archive = Archive::spread(store, stream)?;
-    let mut work = Work { store, archive: &archive, progress, now, pins: Vec::new() };
+    let archive = Archive::extract(store, stream)?;
+    let mut work = Loader { store, archive: &archive, progress, now, pins: Vec::new() };
     let mut loaded = Vec::new();
     let outcome = archive.images().and_then(|images| {
         images.iter().try_for_each(|image| {
@@ -69,11 +69,11 @@ pub(crate) fn load(
 /// An image archive extracted to temporary files.
 struct Archive {
     /// Entries by normalized name.
-    files: HashMap<PathBuf, Stored>,
+    files: HashMap<PathBuf, ArchiveEntry>,
     _directory: Temporary,
 }
 
-enum Stored {
+enum ArchiveEntry {
     Content(Content),
     Link(PathBuf),
 }
@@ -96,7 +96,7 @@ enum Content {
 }
 
 /// One image of an archive, independent of the archive's format.
-struct Wanted {
+struct ImageEntry {
     config: PathBuf,
     layers: Vec<PathBuf>,
     names: Vec<String>,
@@ -104,7 +104,7 @@ struct Wanted {
 }
 
 impl Archive {
-    fn spread(store: &Arc<Store>, stream: impl Read) -> ImageResult<Self> {
+    fn extract(store: &Arc<Store>, stream: impl Read) -> ImageResult<Self> {
         let directory = store.temporary();
         std::fs::create_dir(directory.path()).map_err(ImageError::file("making", directory.path()))?;
         let (compression, stream) = compress::detect(stream)?;
@@ -122,17 +122,17 @@ impl Archive {
             let stored = match entry.header().entry_type() {
                 tar::EntryType::Regular | tar::EntryType::Continuous => {
                     let path = directory.path().join(files.len().to_string());
-                    let content = match known(store, &name) {
-                        Some(known) => known,
+                    let content = match stored_layer(store, &name) {
+                        Some(stored_layer) => stored_layer,
                         None => store_entry(store, &mut entry, path)?,
                     };
-                    Some(Stored::Content(content))
+                    Some(ArchiveEntry::Content(content))
                 }
                 kind @ (tar::EntryType::Symlink | tar::EntryType::Link) => {
                     let target = entry.link_name().map_err(ImageError::Tar)?.unwrap_or_default();
                     let base = name.parent().filter(|_| kind == tar::EntryType::Symlink);
                     let target = base.map_or_else(|| target.to_path_buf(), |base| base.join(&target));
-                    Some(Stored::Link(key(&target)?))
+                    Some(ArchiveEntry::Link(key(&target)?))
                 }
                 _ => None,
             };
@@ -149,8 +149,8 @@ impl Archive {
         let mut at = name;
         for _ in 0..LINKS_MAX {
             match self.files.get(at) {
-                Some(Stored::Content(content)) => return Ok(content),
-                Some(Stored::Link(target)) => at = target,
+                Some(ArchiveEntry::Content(content)) => return Ok(content),
+                Some(ArchiveEntry::Link(target)) => at = target,
                 None => return Err(ImageError::Archive(format!("\"{}\" is missing", name.display()))),
             }
         }
@@ -166,8 +166,9 @@ impl Archive {
             .map_err(|e| ImageError::Archive(format!("\"{}\": {e}", name.display())))
     }
 
-    fn images(&self) -> ImageResult<Vec<Wanted>> {
-        let (docker, oci) = (Path::new("manifest.json"), Path::new("index.json"));
+    fn images(&self) -> ImageResult<Vec<ImageEntry>> {
+        let docker = Path::new("manifest.json");
+        let oci = Path::new("index.json");
         if self.files.contains_key(docker) {
             let bad = |e: serde_json::Error| ImageError::Archive(format!("manifest.json: {e}"));
             let images: Vec<ArchiveImage> = serde_json::from_slice(&self.json(docker)?).map_err(bad)?;
@@ -186,11 +187,11 @@ impl Archive {
         Ok(wanted)
     }
 
-    fn oci_image(&self, descriptor: &Descriptor) -> ImageResult<Option<Wanted>> {
+    fn oci_image(&self, descriptor: &Descriptor) -> ImageResult<Option<ImageEntry>> {
         let Some(manifest) = self.oci_manifest(descriptor)? else { return Ok(None) };
         let annotation = |key: &str| descriptor.annotations.get(key);
         let whole = annotation(REF_NAME_ANNOTATION).filter(|name| name.contains([':', '/']));
-        Ok(Some(Wanted {
+        Ok(Some(ImageEntry {
             config: blob_name(&manifest.config.digest),
             layers: manifest.layers.iter().map(|layer| blob_name(&layer.digest)).collect(),
             names: annotation(NAME_ANNOTATION).or(whole).cloned().into_iter().collect(),
@@ -227,8 +228,8 @@ fn is_image(manifest: &Manifest) -> bool {
     matches!(manifest.config.media_type.as_str(), "" | manifest::OCI_CONFIG | manifest::DOCKER_CONFIG)
 }
 
-fn docker_image(image: ArchiveImage) -> ImageResult<Wanted> {
-    Ok(Wanted {
+fn docker_image(image: ArchiveImage) -> ImageResult<ImageEntry> {
+    Ok(ImageEntry {
         config: key(Path::new(&image.config))?,
         layers: image.layers.iter().map(|layer| key(Path::new(layer))).collect::<ImageResult<_>>()?,
         names: image.repo_tags,
@@ -246,7 +247,7 @@ fn key(name: &Path) -> ImageResult<PathBuf> {
     for component in name.components() {
         match component {
             Component::Normal(part) => clean.push(part),
-            Component::ParentDir if !clean.pop() => return Err(ImageError::Climbs(name.display().to_string())),
+            Component::ParentDir if !clean.pop() => return Err(ImageError::EscapesRoot(name.display().to_string())),
             Component::ParentDir | Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
         }
     }
@@ -256,10 +257,10 @@ fn key(name: &Path) -> ImageResult<PathBuf> {
 /// Finds a stored layer whose diff ID is the entry's name, so that the entry need not be unpacked.
 ///
 /// The entry's content is ignored: an archive with a wrong name gets the layer that it names.
-fn known(store: &Arc<Store>, name: &Path) -> Option<Content> {
+fn stored_layer(store: &Arc<Store>, name: &Path) -> Option<Content> {
     let hex = name.strip_prefix(BLOBS).ok()?.to_str()?;
     let diff_id = Digest::parse(&format!("sha256:{hex}")).ok()?;
-    let (_, pins) = store.find_content(&diff_id)?;
+    let (_, pins) = store.find_by_diff_id(&diff_id)?;
     Some(Content::Known { diff_id, _pins: pins })
 }
 
@@ -270,8 +271,9 @@ fn store_entry(store: &Arc<Store>, entry: &mut tar::Entry<'_, impl Read>, path: 
     let is_tar = start.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(TAR_MAGIC));
     let stream = Cursor::new(start).chain(entry);
     let (content, count) = if is_tar {
-        let unpacked = store.unpack_tar(stream, Keep::Split)?;
-        let (diff_id, count) = (unpacked.diff_id.clone(), unpacked.tar_size);
+        let unpacked = store.unpack_tar(stream, TarRetention::Split)?;
+        let diff_id = unpacked.diff_id.clone();
+        let count = unpacked.tar_size;
         (Content::Layer { diff_id, unpacked: Cell::new(Some(unpacked)) }, count)
     } else {
         store_file(stream, path)?
@@ -292,7 +294,7 @@ fn store_file(mut stream: impl Read, path: PathBuf) -> ImageResult<(Content, u64
 }
 
 /// Loads the images of one archive into the store.
-struct Work<'a> {
+struct Loader<'a> {
     store: &'a Arc<Store>,
     archive: &'a Archive,
     progress: &'a ProgressSender,
@@ -300,18 +302,19 @@ struct Work<'a> {
     pins: Vec<Pin>,
 }
 
-impl Work<'_> {
+impl Loader<'_> {
     /// Loads one image and returns its names, or its ID if it has none.
-    fn image(&mut self, wanted: &Wanted) -> ImageResult<Vec<String>> {
+    fn image(&mut self, wanted: &ImageEntry) -> ImageResult<Vec<String>> {
         let blob = self.archive.json(&wanted.config)?;
         let config = ImageConfig::parse(&blob)?;
-        let (expected, got) = (config.rootfs.diff_ids.len(), wanted.layers.len());
+        let expected = config.rootfs.diff_ids.len();
+        let got = wanted.layers.len();
         if expected != got {
             return Err(ImageError::Archive(format!(
                 "invalid manifest, layers length mismatch: expected {expected}, got {got}"
             )));
         }
-        let names = wanted.names.iter().map(|name| Reference::parse(name).map(index::stored_form));
+        let names = wanted.names.iter().map(|name| Reference::parse(name).map(index::normalize_reference));
         let names: Vec<Reference> = names.collect::<Result<_, _>>()?;
         let mut chain: Option<Digest> = None;
         for (layer, diff_id) in wanted.layers.iter().zip(&config.rootfs.diff_ids) {
@@ -320,23 +323,23 @@ impl Work<'_> {
         }
         let parent = wanted.parent.clone().filter(|parent| self.store.index().image(parent).is_some());
         let id = Digest::of(&blob);
-        self.tell_renamed(&names, &id)?;
+        self.report_renamed(&names, &id)?;
         self.store.add_image(&blob, parent, names.clone(), self.now)?;
         if names.is_empty() {
-            self.tell(Progress::Stream(format!("Loaded image ID: {id}\n")))?;
+            self.report(Progress::Stream(format!("Loaded image ID: {id}\n")))?;
             return Ok(vec![id.to_string()]);
         }
         let names: Vec<String> = names.iter().map(Reference::familiar).collect();
         for name in &names {
-            self.tell(Progress::Stream(format!("Loaded image: {name}\n")))?;
+            self.report(Progress::Stream(format!("Loaded image: {name}\n")))?;
         }
         Ok(names)
     }
 
     fn layer(&mut self, name: &Path, diff_id: &Digest, parent: Option<&Digest>) -> ImageResult<()> {
         let chain_id = Digest::chain(parent, diff_id);
-        let busy = self.store.busy(&chain_id);
-        let _turn = busy.blocking_lock();
+        let work_lock = self.store.work_lock(&chain_id);
+        let _turn = work_lock.blocking_lock();
         self.pins.push(self.store.pin(&chain_id));
         if self.store.index().layer(&chain_id).is_some() {
             return Ok(());
@@ -350,18 +353,24 @@ impl Work<'_> {
             Content::Known { diff_id: actual, .. } => self.copy(actual, diff_id, parent)?,
         };
         self.pins.push(pin);
-        self.hint(diff_id, layer.tar_size, layer.tar_size)
+        self.try_report(diff_id, layer.tar_size, layer.tar_size)
     }
 
     /// Adds a layer from a temporary file: a compressed tar, or a tar format that was not recognised.
-    fn file(&mut self, path: &Path, digest: &Digest, diff_id: &Digest, parent: Option<&Digest>) -> ImageResult<Added> {
+    fn file(
+        &mut self,
+        path: &Path,
+        digest: &Digest,
+        diff_id: &Digest,
+        parent: Option<&Digest>,
+    ) -> ImageResult<PinnedLayer> {
         let open = || File::open(path).map_err(ImageError::file("opening", path));
         let file = open()?;
         let total = file.metadata().map_err(ImageError::file("reading", path))?.len();
-        self.hint(diff_id, 0, total)?;
+        self.try_report(diff_id, 0, total)?;
         let (compression, stream) = compress::detect(file)?;
         if compression == Compression::Plain {
-            return self.store.add_tar(stream, parent, Some(diff_id), Keep::Split);
+            return self.store.add_tar(stream, parent, Some(diff_id), TarRetention::Split);
         }
         self.pins.push(self.store.pin(digest));
         self.keep_compressed(path, digest)?;
@@ -369,11 +378,11 @@ impl Work<'_> {
     }
 
     /// Copies a layer that the store already has on a different parent.
-    fn copy(&self, actual: &Digest, expected: &Digest, parent: Option<&Digest>) -> ImageResult<Added> {
+    fn copy(&self, actual: &Digest, expected: &Digest, parent: Option<&Digest>) -> ImageResult<PinnedLayer> {
         if actual != expected {
             return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: actual.to_string() });
         }
-        let found = self.store.find_content(actual);
+        let found = self.store.find_by_diff_id(actual);
         let (layer, _pins) = found.ok_or_else(|| ImageError::Archive(format!("the layer {actual} disappeared")))?;
         self.store.copy_layer(&layer, parent)
     }
@@ -388,11 +397,11 @@ impl Work<'_> {
         self.store.keep_blob(link.path(), digest)
     }
 
-    fn tell_renamed(&self, names: &[Reference], id: &Digest) -> ImageResult<()> {
+    fn report_renamed(&self, names: &[Reference], id: &Digest) -> ImageResult<()> {
         let index = self.store.index();
         for name in names {
             if let Some(old) = index.reference(name).filter(|old| *old != id) {
-                self.tell(Progress::Stream(format!(
+                self.report(Progress::Stream(format!(
                     "The image {} already exists, renaming the old one with ID {old} to empty string\n",
                     name.familiar()
                 )))?;
@@ -402,7 +411,7 @@ impl Work<'_> {
     }
 
     /// Reports progress without blocking, so that a slow client does not delay others waiting for this layer.
-    fn hint(&self, diff_id: &Digest, current: u64, total: u64) -> ImageResult<()> {
+    fn try_report(&self, diff_id: &Digest, current: u64, total: u64) -> ImageResult<()> {
         let id = Some(diff_id.short().to_owned());
         let status = Progress::Status { id, status: "Loading layer".into(), current, total };
         match self.progress.try_send(status) {
@@ -411,7 +420,7 @@ impl Work<'_> {
         }
     }
 
-    fn tell(&self, progress: Progress) -> ImageResult<()> {
+    fn report(&self, progress: Progress) -> ImageResult<()> {
         self.progress.blocking_send(progress).map_err(|_| ImageError::Cancelled)
     }
 }

@@ -59,8 +59,10 @@ const DOCKER: &[u8] = br#"[{"Config":"c.json","RepoTags":["a:1"],"Layers":["1/la
 
 #[test]
 fn a_docker_archive_in_any_order_with_plain_and_gzip_layers() {
-    let (one, two) = (tar_of(&[("one", "1")]), tar_of(&[("two", "2")]));
-    let (config, zipped) = (config_of(&[&one, &two]), gzip(&two));
+    let one = tar_of(&[("one", "1")]);
+    let two = tar_of(&[("two", "2")]);
+    let config = config_of(&[&one, &two]);
+    let zipped = gzip(&two);
     let files: [(&str, &[u8]); 4] =
         [("2/layer.tar", &zipped), ("manifest.json", DOCKER), ("./1/layer.tar", &one), ("c.json", &config)];
     let scratch = Scratch::new();
@@ -77,7 +79,8 @@ fn a_docker_archive_in_any_order_with_plain_and_gzip_layers() {
 #[test]
 fn an_oci_layout_with_an_index_inside_the_index() {
     let layer = tar_of(&[("one", "1")]);
-    let (config, zipped) = (config_of(&[&layer]), gzip(&layer));
+    let config = config_of(&[&layer]);
+    let zipped = gzip(&layer);
     let blob = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
     let describe =
         |bytes: &[u8], more: &str| format!(r#"{{"digest":"{}","size":{}{more}}}"#, Digest::of(bytes), bytes.len());
@@ -119,7 +122,8 @@ fn saved(images: &[(&str, &[&[u8]])], content: impl Fn(&Digest, &[u8]) -> Vec<u8
 
 #[test]
 fn a_layer_stands_on_top_of_different_others() {
-    let (one, two) = (tar_of(&[("one", "1")]), tar_of(&[("two", "2")]));
+    let one = tar_of(&[("one", "1")]);
+    let two = tar_of(&[("two", "2")]);
     let images: [(&str, &[&[u8]]); 3] = [("a:1", &[&one, &two]), ("b:1", &[&two, &one]), ("c:1", &[&one, &one])];
     let scratch = Scratch::new();
     assert_eq!(scratch.load_bytes(&saved(&images, |_, layer| layer.to_vec())).unwrap(), ["a:1", "b:1", "c:1"]);
@@ -136,7 +140,8 @@ fn a_layer_stands_on_top_of_different_others() {
 
 #[test]
 fn a_layer_that_is_there_is_taken_from_the_store_whatever_the_archive_has() {
-    let (one, two) = (tar_of(&[("one", "1")]), tar_of(&[("two", "2")]));
+    let one = tar_of(&[("one", "1")]);
+    let two = tar_of(&[("two", "2")]);
     let scratch = Scratch::new();
     scratch.load_bytes(&saved(&[("a:1", &[&one])], |_, layer| layer.to_vec())).unwrap();
     let lie = tar_of(&[("one", "other")]);
@@ -161,7 +166,8 @@ fn check_refused(files: &[(&str, &[u8])], text: &str) {
 
 #[test]
 fn bad_archives_are_refused_and_leave_nothing() {
-    let (one, two) = (tar_of(&[("one", "1")]), tar_of(&[("two", "2")]));
+    let one = tar_of(&[("one", "1")]);
+    let two = tar_of(&[("two", "2")]);
     let config = config_of(&[&one, &two]);
     check_refused(&[("x", b"")], "neither a manifest.json nor an index.json");
     check_refused(&[("manifest.json", b"{")], "manifest.json");

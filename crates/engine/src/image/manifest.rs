@@ -43,7 +43,8 @@ pub(crate) struct Descriptor {
 
 /// Creates a descriptor without a platform or annotations.
 pub(crate) fn descriptor(media_type: &str, digest: &Digest, size: u64) -> Descriptor {
-    let (platform, annotations) = (None, BTreeMap::new());
+    let platform = None;
+    let annotations = BTreeMap::new();
     Descriptor { media_type: media_type.to_owned(), digest: digest.clone(), size, platform, annotations }
 }
 
@@ -113,9 +114,9 @@ pub(crate) fn parse(body: &[u8]) -> ImageResult<Document> {
 impl ImageList {
     /// Returns the manifest that best matches a platform: the highest variant that runs on it.
     pub(crate) fn choose(&self, wanted: &Platform) -> Option<&Descriptor> {
-        let runs = wanted.variants_that_run();
+        let runs = wanted.compatible_variants();
         let rank = |descriptor: &Descriptor| {
-            let offered = descriptor.platform.clone()?.normal();
+            let offered = descriptor.platform.clone()?.normalize();
             let is_same = offered.os == wanted.os && offered.architecture == wanted.architecture;
             runs.iter().position(|variant| *variant == offered.variant).filter(|_| is_same)
         };
@@ -141,12 +142,13 @@ const ARCHITECTURES: [&str; 9] = ["amd64", "arm64", "arm", "386", "ppc64le", "s3
 impl Platform {
     /// Returns the platform that an image declares.
     pub(crate) fn of(config: &ImageConfig) -> Self {
-        let (architecture, os) = (config.architecture.clone(), config.os.clone());
+        let architecture = config.architecture.clone();
+        let os = config.os.clone();
         Self { architecture, os, variant: config.variant.clone() }
     }
 
     /// Normalizes the platform for comparison: the baseline 64-bit variant is omitted, and plain `arm` means v7.
-    fn normal(mut self) -> Self {
+    fn normalize(mut self) -> Self {
         self.architecture.make_ascii_lowercase();
         self.variant.make_ascii_lowercase();
         if let Some((_, architecture, variant)) = ALIASES.iter().find(|(alias, ..)| *alias == self.architecture) {
@@ -167,7 +169,7 @@ impl Platform {
     }
 
     /// Returns the variants whose binaries run on this platform, best first.
-    fn variants_that_run(&self) -> Vec<String> {
+    fn compatible_variants(&self) -> Vec<String> {
         let Some(highest) = self.variant.strip_prefix('v').and_then(|number| number.parse::<u32>().ok()) else {
             return vec![self.variant.clone()];
         };
@@ -178,7 +180,7 @@ impl Platform {
             _ => highest,
         };
         let named = (lowest..=highest).rev();
-        named.map(|number| Self { variant: format!("v{number}"), ..self.clone() }.normal().variant).collect()
+        named.map(|number| Self { variant: format!("v{number}"), ..self.clone() }.normalize().variant).collect()
     }
 
     /// Parses `os[/architecture[/variant]]` or `architecture[/variant]`. Empty text means the host's platform.
@@ -200,7 +202,7 @@ impl Platform {
                 "\"{text}\": unknown operating system or architecture: invalid argument"
             )));
         }
-        Ok(Self { os, architecture: architecture.to_owned(), variant: variant.to_owned() }.normal())
+        Ok(Self { os, architecture: architecture.to_owned(), variant: variant.to_owned() }.normalize())
     }
 }
 
@@ -213,17 +215,20 @@ impl fmt::Display for Platform {
 
 /// Normalizes a platform string. Returns an empty string for the host's platform.
 pub(crate) fn foreign_platform(text: &str) -> Result<String, skep_model::Error> {
-    let (wanted, here) = (Platform::parse(text)?, Platform::parse("")?);
+    let wanted = Platform::parse(text)?;
+    let here = Platform::parse("")?;
     Ok(if wanted == here { String::new() } else { wanted.to_string() })
 }
 
 /// Whether the image matches the platform `os/architecture`.
 #[must_use]
 pub fn is_for(image: &ImageInfo, platform: &str) -> bool {
-    let (architecture, os, variant) = (image.architecture.clone(), image.os.clone(), image.variant.clone());
-    let own = Platform { architecture, os, variant }.normal();
+    let architecture = image.architecture.clone();
+    let os = image.os.clone();
+    let variant = image.variant.clone();
+    let own = Platform { architecture, os, variant }.normalize();
     Platform::parse(platform).is_ok_and(|wanted| {
-        let runs = wanted.variants_that_run();
+        let runs = wanted.compatible_variants();
         own.architecture.is_empty()
             || own.architecture == wanted.architecture && (own.variant.is_empty() || runs.contains(&own.variant))
     })

@@ -50,7 +50,7 @@ pub use files::ImageFiles;
 pub use manifest::is_for;
 pub(crate) use manifest::{Platform, foreign_platform};
 pub(crate) use pack::is_opaque;
-pub use peer::{Described, Duplex, Granted, LayerSource, Offered};
+pub use peer::{Duplex, ImageDescription, ImageGrant, LayerSource, OfferedImage};
 use registry::Registries;
 pub(crate) use registry::plugin::PulledPlugin;
 pub use remove::InUse;
@@ -143,7 +143,8 @@ impl ImageStore {
     /// transfers keep the previous settings.
     pub fn set_registries(&self, insecure: &[String], mirrors: &[String]) {
         let mut present = self.registries.lock().unwrap_or_else(PoisonError::into_inner);
-        let (insecure, mirrors) = (insecure.to_vec(), mirrors.to_vec());
+        let insecure = insecure.to_vec();
+        let mirrors = mirrors.to_vec();
         *present = Arc::new(Registries { insecure, mirrors, ..Registries::clone(&present) });
     }
 
@@ -177,7 +178,7 @@ impl ImageStore {
     }
 
     /// Returns the IDs of the images that plugins run from.
-    pub(crate) fn of_plugins(&self) -> Vec<String> {
+    pub(crate) fn plugin_image_ids(&self) -> Vec<String> {
         let index = self.store.index();
         let images = index.images().filter(|image| image.config.comment == PLUGIN_COMMENT);
         images.map(|image| image.id.to_string()).collect()
@@ -333,7 +334,8 @@ impl ImageStore {
         let store = Arc::clone(&self.store);
         let reader = SyncIoBridge::new(tar);
         let message = message.to_owned();
-        for_client(move || create::import(&store, reader, name, message, (&config, &platform), created, now())).await
+        on_client_thread(move || create::import(&store, reader, name, message, (&config, &platform), created, now()))
+            .await
     }
 
     /// Loads a Docker archive or an OCI layout (`docker load`) and reports `Loaded image: x` lines. Returns the names,
@@ -345,7 +347,7 @@ impl ImageStore {
     ) -> Result<Vec<String>> {
         let store = Arc::clone(&self.store);
         let reader = SyncIoBridge::new(tar);
-        for_client(move || load::load(&store, reader, &progress, now())).await
+        on_client_thread(move || load::load(&store, reader, &progress, now())).await
     }
 
     /// Streams an archive that is both a Docker archive and an OCI layout (`docker save`). Later failures surface as
@@ -360,7 +362,7 @@ impl ImageStore {
     pub async fn save_as(&self, images: &[String], names: &[String]) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
         let names = names.iter().map(|name| create::tag_name(name)).collect::<Result<_>>()?;
         let plan = save::plan(&self.store, images)?;
-        let plan = if images.len() > 1 { plan.listed(names)? } else { plan.named(names) };
+        let plan = if images.len() > 1 { plan.into_manifest_list(names)? } else { plan.named(names) };
         Ok(save::stream(Arc::clone(&self.store), plan))
     }
 
@@ -386,8 +388,8 @@ impl ImageStore {
     }
 
     /// Removes an image like [`ImageStore::remove`], but keeps its untagged parents.
-    pub(crate) fn remove_alone(&self, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
-        remove::remove_alone(&self.store, name, force, in_use)
+    pub(crate) fn remove_keep_parents(&self, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
+        remove::remove_keep_parents(&self.store, name, force, in_use)
     }
 
     /// Removes the named images, skipping those that cannot be removed.
@@ -443,7 +445,7 @@ impl ImageStore {
 }
 
 /// Runs store work that reads from a client on a dedicated thread.
-async fn for_client<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
+async fn on_client_thread<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
     match own_thread::start("image", work)?.await {
         Ok(outcome) => outcome.map_err(Error::from),
         Err(_) => Err(Error::internal("the image store's work was stopped")),

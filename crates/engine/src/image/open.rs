@@ -8,7 +8,7 @@ use super::config::ImageConfig;
 use super::digest::{self, Digest, Hashing};
 use super::error::{ImageError, ImageResult};
 use super::index::{BlobRecord, ImageRecord, Index, IndexFile, LayerRecord};
-use super::store::{JSON_BYTES_MAX, LAYER_FILE, Store, open_to_all, write_layer_file};
+use super::store::{JSON_BYTES_MAX, LAYER_FILE, Store, make_world_readable, write_layer_file};
 use super::{create, partial, tar_split, tree};
 use crate::state_file::{self, Unreadable, take};
 use serde_json::{Map, Value};
@@ -28,18 +28,18 @@ impl Store {
             std::fs::create_dir_all(&path).map_err(ImageError::file("making", &path))?;
         }
         // Containers of an image without layers see this directory.
-        open_to_all(&root.join("empty"))?;
+        make_world_readable(&root.join("empty"))?;
         let store = Self::new(root);
         let mut index = Index::default();
         let (unreadable, all_layers) = store.load_layers(&mut index);
         let all_images = store.load_images(&mut index)?;
         let is_certain = all_layers && all_images && !index.has_unreadable();
-        store.mend_layers(&mut index, unreadable, is_certain);
-        index.tell_incomplete();
+        store.repair_layers(&mut index, unreadable, is_certain);
+        index.log_incomplete_images();
         if is_certain {
             store.drop_unused(&mut index);
         } else {
-            store.hold_unused(&index);
+            store.pin_unused(&index);
         }
         store.swap(index);
         Ok(store)
@@ -75,11 +75,11 @@ impl Store {
             Ok(None) if children(&self.root().join("layers")).0.is_empty() => return Ok(true),
             Ok(None) => {
                 let bytes = aside.and_then(|aside| std::fs::read(aside).ok()).unwrap_or_default();
-                self.find_again(index, &Unreadable::new(&path, "it is missing", bytes))?;
+                self.rebuild_index(index, &Unreadable::new(&path, "it is missing", bytes))?;
                 return Ok(false);
             }
             Err(error) => {
-                self.find_again(index, &error)?;
+                self.rebuild_index(index, &error)?;
                 return Ok(false);
             }
         };
@@ -107,14 +107,15 @@ impl Store {
     }
 
     /// Rebuilds a damaged image index from the stored configs and renames the damaged file aside.
-    fn find_again(&self, index: &mut Index, error: &Unreadable) -> ImageResult<()> {
+    fn rebuild_index(&self, index: &mut Index, error: &Unreadable) -> ImageResult<()> {
         let file = IndexFile::found(self.find_configs(index, &error.bytes), &error.bytes);
         self.add_listed(index, &file);
         let aside = match state_file::put_aside(&error.path) {
             Err(failed) if failed.kind() == std::io::ErrorKind::NotFound => None,
             other => Some(other.map_err(ImageError::file("renaming", &error.path))?),
         };
-        let (images, names) = (file.images().len(), index.images().map(|image| image.names.len()).sum::<usize>());
+        let images = file.images().len();
+        let names = index.images().map(|image| image.names.len()).sum::<usize>();
         tracing::error!(
             file = %error.path.display(), reason = error.why, put_aside = ?aside, images, names,
             "the list of images is damaged: the images were found again, perhaps without names; \
@@ -148,12 +149,12 @@ impl Store {
     }
 
     /// Rebuilds the damaged records of layers that images use. Unused ones were never finished and are removed.
-    fn mend_layers(&self, index: &mut Index, folders: Vec<PathBuf>, is_certain: bool) {
+    fn repair_layers(&self, index: &mut Index, folders: Vec<PathBuf>, is_certain: bool) {
         for path in folders {
-            let used = digest_of(&path).and_then(|chain_id| Some((index.content_of(&chain_id)?, chain_id)));
+            let used = digest_of(&path).and_then(|chain_id| Some((index.diff_id_of(&chain_id)?, chain_id)));
             let outcome = match used {
                 Some((diff_id, chain_id)) => {
-                    let mended = self.mend_layer(index, &path, chain_id, diff_id);
+                    let mended = self.repair_layer(index, &path, chain_id, diff_id);
                     mended.map(|layer| index.set_layer(layer))
                 }
                 None if is_certain => {
@@ -168,7 +169,7 @@ impl Store {
         }
     }
 
-    fn mend_layer(&self, index: &Index, path: &Path, chain_id: Digest, diff_id: Digest) -> ImageResult<LayerRecord> {
+    fn repair_layer(&self, index: &Index, path: &Path, chain_id: Digest, diff_id: Digest) -> ImageResult<LayerRecord> {
         tracing::warn!(path = %path.display(), "the record of a layer is damaged, and is made anew");
         let size = tree::size(&self.diff_path(&chain_id))?;
         let tar_split = tar_split::is_in(path);
@@ -224,7 +225,7 @@ impl Store {
     }
 
     /// Pins apparently unused content, so that the next image removal does not garbage-collect it.
-    fn hold_unused(&self, index: &Index) {
+    fn pin_unused(&self, index: &Index) {
         index.clone().take_unused_layers(|_| false).iter().for_each(|layer| self.hold(&layer.chain_id));
         let used = index.used_blobs();
         let blobs = children(&self.root().join("blobs/sha256")).0;

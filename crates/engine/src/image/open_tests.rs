@@ -94,7 +94,7 @@ fn an_image_with_a_damaged_config_keeps_its_name_and_layers_until_it_comes_again
     crate::image::remove::remove(&store, "good", false, &none).unwrap();
     assert_eq!(names_in(&dir, "layers").len(), 2, "it may need any of them");
     let store = open(&dir);
-    assert!(store.index().whole_image(&id).is_none());
+    assert!(store.index().complete_image(&id).is_none());
     store.add_image(&config, None, Vec::new(), skep_model::Timestamp(3)).unwrap();
     assert_eq!(store.index().find("bad").unwrap().id, id);
     crate::image::remove::remove(&store, "bad", false, &none).unwrap();

@@ -8,8 +8,8 @@
 //! growing files are cut at the size in their header.
 
 use super::error::{ImageError, ImageResult};
-use super::pack_header::{described, fill, header, time_of};
-use super::pack_io::{Breakable, Exactly};
+use super::pack_header::{fill, fill_header, header, pre_epoch_mtime_record};
+use super::pack_io::{AbortableWriter, ExactSizeReader};
 use super::pack_sparse::{self, SparseContent};
 use super::tree::{self, Node};
 use super::whiteout;
@@ -47,19 +47,19 @@ const KERNEL_FILESYSTEMS: [u32; 10] = [
     0xcafe_4a11,
 ];
 
-type LeavesOut = Box<dyn FnMut(&Path, &Stat) -> bool>;
+type SkipFilter = Box<dyn FnMut(&Path, &Stat) -> bool>;
 
 /// How a volume is packed.
 pub(crate) struct VolumeOptions {
     /// Called for each regular file with a single link before it is read. Returning `true` skips the file.
-    pub(crate) leaves_out: LeavesOut,
+    pub(crate) skip: SkipFilter,
     /// Total size of the files that may be written as sparse entries. The holes of further ones are written as zeros.
     pub(crate) sparse_bytes_max: u64,
 }
 
 impl Default for VolumeOptions {
     fn default() -> Self {
-        Self { leaves_out: Box::new(|_, _| false), sparse_bytes_max: u64::MAX }
+        Self { skip: Box::new(|_, _| false), sparse_bytes_max: u64::MAX }
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn pack<W: Write>(directory: &Path, out: W) -> ImageResult<W> {
 pub(crate) fn pack_without<W: Write>(directory: &Path, without: BTreeSet<PathBuf>, out: W) -> ImageResult<W> {
     let root = tree::open_root(directory)?;
     let mut packer = Packer::new(Content::Layer { without }, out);
-    packer.all_below(root.as_fd())?;
+    packer.pack_contents(root.as_fd())?;
     packer.finish()
 }
 
@@ -115,9 +115,9 @@ pub(crate) fn pack_trees<'a, W: Write>(trees: impl Iterator<Item = (&'a OwnedFd,
         if !name.is_empty() {
             name.push(if name == "/" { "" } else { "/" });
             let header = header(&stat, EntryType::Directory);
-            packer.entry(Path::new(&name), header, None, &time_of(&stat), std::io::empty())?;
+            packer.entry(Path::new(&name), header, None, &pre_epoch_mtime_record(&stat), std::io::empty())?;
         }
-        packer.all_below(directory.as_fd())?;
+        packer.pack_contents(directory.as_fd())?;
     }
     packer.finish()
 }
@@ -125,11 +125,12 @@ pub(crate) fn pack_trees<'a, W: Write>(trees: impl Iterator<Item = (&'a OwnedFd,
 /// Packs a volume: its root directory as `./`, then its content.
 pub(crate) fn pack_volume<W: Write>(directory: &Path, options: VolumeOptions, out: W) -> ImageResult<W> {
     let root = tree::open_root(directory)?;
-    let (name, parent) = (OsStr::new("."), root.as_fd());
+    let name = OsStr::new(".");
+    let parent = root.as_fd();
     let stat = rustix::fs::fstat(&root).map_err(|e| ImageError::file("reading", directory)(e.into()))?;
     let mut packer = Packer::new(Content::Volume(options), out);
     packer.directory(&Node { path: Path::new(name), parent, name, stat })?;
-    packer.all_below(parent)?;
+    packer.pack_contents(parent)?;
     packer.finish()
 }
 
@@ -143,7 +144,7 @@ pub(crate) fn pack_file<W: Write>(parent: &OwnedFd, base: &OsStr, files: Files, 
 }
 
 struct Packer<W: Write> {
-    builder: tar::Builder<Breakable<W>>,
+    builder: tar::Builder<AbortableWriter<W>>,
     content: Content,
     /// The first archive name of each hard-linked file, by device and inode.
     seen: HashMap<(u64, u64), PathBuf>,
@@ -151,7 +152,7 @@ struct Packer<W: Write> {
 
 impl<W: Write> Packer<W> {
     fn new(content: Content, out: W) -> Self {
-        let builder = tar::Builder::new(Breakable { inner: out, is_broken: false });
+        let builder = tar::Builder::new(AbortableWriter { inner: out, is_broken: false });
         Self { builder, content, seen: HashMap::new() }
     }
 
@@ -160,10 +161,10 @@ impl<W: Write> Packer<W> {
         Ok(out.inner)
     }
 
-    fn all_below(&mut self, root: BorrowedFd<'_>) -> ImageResult<()> {
+    fn pack_contents(&mut self, root: BorrowedFd<'_>) -> ImageResult<()> {
         let reasons = if self.is_container() { &tree::UNREACHABLE[..] } else { &[] };
         let packer = std::cell::RefCell::new(&mut *self);
-        let walked = tree::walk_past(
+        let walked = tree::walk_skipping(
             root,
             reasons,
             |path, fd| packer.borrow_mut().enter(path, fd),
@@ -184,7 +185,7 @@ impl<W: Write> Packer<W> {
             Content::Container(_) if path.as_os_str().is_empty() => Ok(!is_kernel_filesystem(directory)),
             Content::Container(files) => {
                 let is_covered = files.without_mounts && is_mount(directory, Path::new("")).unwrap_or(false);
-                Ok(!is_covered && !is_kernels(&files.place.join(path), directory))
+                Ok(!is_covered && !is_kernel_directory(&files.place.join(path), directory))
             }
         }
     }
@@ -233,7 +234,7 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    /// Returns the pax `mtime` record for a node, if any (see [`time_of`]). Layers get none, because their bytes must
+    /// Returns the pax `mtime` record for a node, if any (see [`pre_epoch_mtime_record`]). Layers get none, because their bytes must
     /// stay the same across versions.
     fn time(&self, node: &Node<'_>) -> Vec<(String, Vec<u8>)> {
         match (&self.content, node.stat.st_mtime, node.stat.st_mtime_nsec) {
@@ -241,7 +242,7 @@ impl<W: Write> Packer<W> {
             (Content::Volume(_), seconds @ 0.., nanos) => {
                 vec![("mtime".into(), format!("{seconds}.{nanos:09}").into())]
             }
-            _ => time_of(&node.stat),
+            _ => pre_epoch_mtime_record(&node.stat),
         }
     }
 
@@ -276,9 +277,9 @@ impl<W: Write> Packer<W> {
 
     fn file(&mut self, node: &Node<'_>) -> ImageResult<()> {
         let name = self.name_of(node);
-        if let Content::Volume(VolumeOptions { leaves_out, .. }) = &mut self.content
+        if let Content::Volume(VolumeOptions { skip, .. }) = &mut self.content
             && node.stat.st_nlink == 1
-            && leaves_out(node.path, &node.stat)
+            && skip(node.path, &node.stat)
         {
             return Ok(());
         }
@@ -306,13 +307,13 @@ impl<W: Write> Packer<W> {
             let content = SparseContent::new(file, size, pieces);
             xattrs.extend(content.records(&name));
             // GNU tar looks for these records only before a POSIX header.
-            let mut header = described(Header::new_ustar(), &stat, EntryType::Regular);
+            let mut header = fill_header(Header::new_ustar(), &stat, EntryType::Regular);
             header.set_size(content.stored_bytes());
             return self.entry(Path::new(pack_sparse::PLACEHOLDER_NAME), header, None, &xattrs, content);
         }
         let mut header = header(&stat, EntryType::Regular);
         header.set_size(size);
-        let mut content = Exactly { file, left: size, may_shrink: self.is_live() };
+        let mut content = ExactSizeReader { file, left: size, may_shrink: self.is_live() };
         self.entry(&name, header, None, &xattrs, &mut content)
     }
 
@@ -379,7 +380,7 @@ impl<W: Write> Packer<W> {
         names.sort_unstable();
         let mut xattrs = self.time(node);
         for name in names {
-            if !self.is_live() && is_partial(&name) {
+            if !self.is_live() && is_redirect_or_metacopy(&name) {
                 return Err(failed(
                     node,
                     "overlayfs keeps a part of it in the layers below (redirect_dir or metacopy)",
@@ -460,7 +461,7 @@ fn failed(node: &Node<'_>, why: impl ToString) -> ImageError {
 
 /// Whether a directory belongs to the kernel or the runtime rather than to the container's files. `/dev` is still
 /// packed when requested directly.
-fn is_kernels(place: &Path, directory: BorrowedFd<'_>) -> bool {
+fn is_kernel_directory(place: &Path, directory: BorrowedFd<'_>) -> bool {
     if place == Path::new("/dev") {
         return is_mount(directory, Path::new("")).unwrap_or(false);
     }
@@ -479,7 +480,7 @@ pub(crate) fn is_opaque(directory: BorrowedFd<'_>) -> bool {
 }
 
 /// Whether an overlayfs xattr (`redirect` or `metacopy`) says that the content is in a lower layer.
-fn is_partial(name: &[u8]) -> bool {
+fn is_redirect_or_metacopy(name: &[u8]) -> bool {
     let rest = name.strip_prefix(whiteout::OVERLAY_XATTR_PREFIX);
     rest.is_some_and(|rest| matches!(rest, b"redirect" | b"metacopy"))
 }

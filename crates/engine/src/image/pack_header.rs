@@ -4,10 +4,10 @@ use rustix::fs::Stat;
 use tar::{EntryType, Header};
 
 pub(super) fn header(stat: &Stat, kind: EntryType) -> Header {
-    described(Header::new_gnu(), stat, kind)
+    fill_header(Header::new_gnu(), stat, kind)
 }
 
-pub(super) fn described(mut header: Header, stat: &Stat, kind: EntryType) -> Header {
+pub(super) fn fill_header(mut header: Header, stat: &Stat, kind: EntryType) -> Header {
     header.set_entry_type(kind);
     header.set_mode(stat.st_mode & 0o7777);
     header.set_uid(u64::from(stat.st_uid));
@@ -24,6 +24,6 @@ pub(super) fn fill(field: &mut [u8], bytes: &[u8]) {
 }
 
 /// Returns a pax `mtime` record for a time before 1970, which a tar header cannot represent.
-pub(super) fn time_of(stat: &Stat) -> Vec<(String, Vec<u8>)> {
+pub(super) fn pre_epoch_mtime_record(stat: &Stat) -> Vec<(String, Vec<u8>)> {
     if stat.st_mtime >= 0 { Vec::new() } else { vec![("mtime".to_owned(), stat.st_mtime.to_string().into_bytes())] }
 }

@@ -4,14 +4,14 @@ use std::fs::File;
 use std::io::{Read, Write};
 
 /// Reads exactly as many bytes from a file as its tar header announced.
-pub(super) struct Exactly {
+pub(super) struct ExactSizeReader {
     pub(super) file: File,
     pub(super) left: u64,
     /// Whether to pad a file that has shrunk with zeros instead of failing.
     pub(super) may_shrink: bool,
 }
 
-impl Read for Exactly {
+impl Read for ExactSizeReader {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let mut count = (&mut self.file).take(self.left).read(buffer)?;
         if count == 0 && self.left > 0 && !buffer.is_empty() {
@@ -26,12 +26,12 @@ impl Read for Exactly {
 }
 
 /// A writer that rejects all writes once it is marked as broken.
-pub(super) struct Breakable<W> {
+pub(super) struct AbortableWriter<W> {
     pub(super) inner: W,
     pub(super) is_broken: bool,
 }
 
-impl<W: Write> Write for Breakable<W> {
+impl<W: Write> Write for AbortableWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         if self.is_broken { Err(std::io::ErrorKind::BrokenPipe.into()) } else { self.inner.write(bytes) }
     }

@@ -15,7 +15,7 @@ pub(super) const PLACEHOLDER_NAME: &str = "GNUSparseFile.0/sparse";
 /// Minimum total size of holes for a sparse entry. Other files are written with zeros, which every tar can read.
 const HOLE_BYTES_MIN: u64 = 1 << 20;
 /// Maximum number of data ranges in one file's sparse map. The last range covers the rest of the file, including holes.
-const PIECES_MAX: usize = 1 << 20;
+const RANGES_MAX: usize = 1 << 20;
 const BLOCK_BYTES: usize = 512;
 
 /// The content of a sparse entry: the map, then the data.
@@ -50,7 +50,7 @@ fn find_data(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
             Err(errno) => return Err(errno.into()),
         };
         let end = match rustix::fs::seek(file, SeekFrom::Hole(start)) {
-            Ok(end) if end > start && pieces.len() + 1 < PIECES_MAX => end,
+            Ok(end) if end > start && pieces.len() + 1 < RANGES_MAX => end,
             Ok(_) | Err(Errno::NXIO) => size,
             Err(errno) => return Err(errno.into()),
         };

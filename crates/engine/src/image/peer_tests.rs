@@ -42,7 +42,8 @@ fn import(store: &Arc<Store>, text: &[u8]) -> Digest {
     header.set_size(text.len() as u64);
     header.set_mode(0o644);
     tar.append_data(&mut header, "file", text).unwrap();
-    let (tar, name) = (tar.into_inner().unwrap(), create::tag_name("web").ok());
+    let tar = tar.into_inner().unwrap();
+    let name = create::tag_name("web").ok();
     let settings = (&Default::default(), &Platform::parse("").unwrap());
     Digest::parse(&create::import(store, &tar[..], name, String::new(), settings, Timestamp(1), Timestamp(1)).unwrap())
         .unwrap()
@@ -62,24 +63,26 @@ fn sent() -> (Digest, Digest, Vec<u8>) {
     (id, Digest::of(&manifest), stream.said)
 }
 
-fn offered(id: &Digest, name: &str) -> Offered {
-    Offered { id: id.to_string(), name: name.into(), is_trusted: false }
+fn offered(id: &Digest, name: &str) -> OfferedImage {
+    OfferedImage { id: id.to_string(), name: name.into(), is_trusted: false }
 }
 
 #[test]
 fn a_digest_is_believed_with_its_manifest_or_from_a_manager() {
-    let ((id, digest, said), (store, _folder)) = (sent(), store());
+    let (id, digest, said) = sent();
+    let (store, _folder) = store();
     let other = format!("web@{}", Digest::of(b"another manifest"));
     let refusal = receive(&store, &offered(&id, &other), hearing(&said)).unwrap_err();
     assert!(refusal.to_string().contains("no manifest that leads") && store.index().images().count() == 0);
     receive(&store, &offered(&id, &format!("web@{digest}")), hearing(&said)).unwrap();
-    receive(&store, &Offered { is_trusted: true, ..offered(&id, &other) }, hearing(&said)).unwrap();
+    receive(&store, &OfferedImage { is_trusted: true, ..offered(&id, &other) }, hearing(&said)).unwrap();
     assert_eq!(store.index().find(&other).unwrap().record.manifests, [digest].into());
 }
 
 #[test]
 fn a_copy_leaves_the_tag_with_a_build_and_asks_only_for_what_it_lacks() {
-    let ((id, _, said), (store, _folder)) = (sent(), store());
+    let (id, _, said) = sent();
+    let (store, _folder) = store();
     let own = import(&store, b"built here");
     for asked in [4, 0] {
         let mut stream = hearing(&said);
@@ -113,15 +116,18 @@ fn changed_or_missing_bytes_never_become_another_image() {
 
 #[test]
 fn layers_go_only_to_a_node_that_proves_them_to_be_of_its_image() {
-    let ((holder, _holders), (puller, _pullers)) = (store(), store());
+    let (holder, _holders) = store();
+    let (puller, _pullers) = store();
     let id = import(&holder, b"content");
     let config = holder.read_json_blob(&id).unwrap();
-    let (media_type, layers) = (OCI_MANIFEST.into(), Vec::new());
+    let media_type = OCI_MANIFEST.into();
+    let layers = Vec::new();
     let manifest = Manifest { schema_version: 2, media_type, config: descriptor(OCI_CONFIG, &id, 1), layers };
-    let (manifest, diff_ids) =
-        (serde_json::to_vec(&manifest).unwrap(), ImageConfig::parse(&config).unwrap().rootfs.diff_ids);
-    let (digest, top) = (Digest::of(&manifest), key(&diff_ids[0]));
-    let image = Described { config, manifests: vec![manifest], diff_ids };
+    let manifest = serde_json::to_vec(&manifest).unwrap();
+    let diff_ids = ImageConfig::parse(&config).unwrap().rootfs.diff_ids;
+    let digest = Digest::of(&manifest);
+    let top = key(&diff_ids[0]);
+    let image = ImageDescription { config, manifests: vec![manifest], diff_ids };
     let mut asking = hearing(&[]);
     assert!(receive_layers(&puller, &image, top, &mut asking).is_err());
 

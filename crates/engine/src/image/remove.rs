@@ -5,7 +5,7 @@
 use super::Removed;
 use super::digest::Digest;
 use super::error::ImageResult;
-use super::index::{Image, Index, stored_form};
+use super::index::{Image, Index, normalize_reference};
 use super::store::Store;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
@@ -46,7 +46,7 @@ pub(crate) fn remove(store: &Store, name: &str, force: bool, in_use: InUse<'_>) 
 }
 
 /// Removes a name or an image like [`remove`], but keeps untagged parents. Blocking.
-pub(crate) fn remove_alone(store: &Store, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
+pub(crate) fn remove_keep_parents(store: &Store, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
     run(store, false, in_use, |removal| removal.run(name, force))
 }
 
@@ -109,11 +109,11 @@ impl Removal<'_> {
             return Err(Error::conflict(format!(
                 "conflict: unable to remove repository reference \"{name}\" (must force) - \
                  container {} is using its referenced image {}",
-                truncated(container),
+                short_id(container),
                 image.id.short()
             )));
         }
-        let reference = stored_form(Reference::parse(name)?);
+        let reference = normalize_reference(Reference::parse(name)?);
         self.untag(&reference);
         let same_repository =
             |other: &&Reference| (&other.registry, &other.repository) == (&reference.registry, &reference.repository);
@@ -175,7 +175,7 @@ impl Removal<'_> {
         }
         let containers = (self.in_use)(&image.id.to_string());
         if let Some((id, _)) = containers.iter().find(|(_, running)| *running) {
-            let why = format!("image is being used by running container {}", truncated(id));
+            let why = format!("image is being used by running container {}", short_id(id));
             return conflict("cannot be forced", &why, true);
         }
         if checks.names && !image.names.is_empty() {
@@ -183,7 +183,7 @@ impl Removal<'_> {
         }
         match containers.first() {
             Some((id, _)) if checks.stopped => {
-                let why = format!("image is being used by stopped container {}", truncated(id));
+                let why = format!("image is being used by stopped container {}", short_id(id));
                 conflict("must be forced", &why, true)
             }
             _ => Ok(()),
@@ -205,7 +205,7 @@ fn is_one_repository(names: &[Reference]) -> bool {
 }
 
 /// Returns the first twelve characters of a container ID.
-fn truncated(id: &str) -> &str {
+fn short_id(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
 }
 

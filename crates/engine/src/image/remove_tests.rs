@@ -33,7 +33,7 @@ impl Scratch {
         let id = Digest::parse(&self.one).unwrap();
         self.store
             .change(|index| {
-                index.set_reference(stored_form(Reference::parse(name)?), &id, Timestamp(2));
+                index.set_reference(normalize_reference(Reference::parse(name)?), &id, Timestamp(2));
                 Ok::<_, Error>(())
             })
             .unwrap();

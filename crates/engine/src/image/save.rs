@@ -76,7 +76,7 @@ impl Plan {
 
     /// Combines the images into one multi-platform image. The host's image goes first, for `docker load`, which does
     /// not read lists.
-    pub(crate) fn listed(mut self, names: BTreeSet<Reference>) -> Result<Self> {
+    pub(crate) fn into_manifest_list(mut self, names: BTreeSet<Reference>) -> Result<Self> {
         let here = Platform::parse("")?;
         if let Some(number) = self.images.iter().position(|(image, _)| Platform::of(&image.config) == here) {
             self.images.swap(0, number);
@@ -102,7 +102,7 @@ fn find(index: &Index, name: &str) -> Result<Vec<(Arc<Image>, Option<Reference>)
     }
     let image = index.find(name)?;
     let by_name = reference.filter(|_| !Index::is_id_prefix(image, name)).filter(|r| r.tag.is_some());
-    Ok(vec![(Arc::clone(image), by_name.map(super::index::stored_form))])
+    Ok(vec![(Arc::clone(image), by_name.map(super::index::normalize_reference))])
 }
 
 /// Starts writing the archive and returns its reader. A failure surfaces as a read error.
@@ -110,7 +110,7 @@ pub(crate) fn stream(store: Arc<Store>, plan: Plan) -> Box<dyn AsyncRead + Send 
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let failed = sender.clone();
     let started = own_thread::start("image", move || {
-        let out = BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender.clone()));
+        let out = BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(sender.clone()));
         if let Err(error) = write(&store, &plan, out) {
             // Sending fails only if the reader is gone, which is then the error itself.
             let _ = sender.blocking_send(Err(io::Error::other(error.to_string())));
@@ -123,9 +123,9 @@ pub(crate) fn stream(store: Arc<Store>, plan: Plan) -> Box<dyn AsyncRead + Send 
 }
 
 /// A writer that sends its data to a channel.
-struct Chunks(mpsc::Sender<io::Result<Bytes>>);
+struct ChannelWriter(mpsc::Sender<io::Result<Bytes>>);
 
-impl Write for Chunks {
+impl Write for ChannelWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let chunk = Bytes::copy_from_slice(data);
         self.0.blocking_send(Ok(chunk)).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;

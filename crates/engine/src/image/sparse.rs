@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 const PREFIX: &[u8] = b"GNU.sparse.";
 /// Maximum number of data ranges in one file's map, which is held in memory.
-const PIECES_MAX: u64 = 4 << 20;
+const RANGES_MAX: u64 = 4 << 20;
 const BLOCK_BYTES: u64 = 512;
 /// Maximum length of a map line: the digits of the largest number plus a newline.
 const LINE_BYTES_MAX: usize = 21;
@@ -24,7 +24,10 @@ pub(crate) struct Sparse {
 impl Sparse {
     /// Parses the sparse records of a pax header. Returns `None` if the entry is not sparse.
     pub(crate) fn of(extended: &[(Vec<u8>, Vec<u8>)]) -> io::Result<Option<Self>> {
-        let (mut sparse, mut size, mut offsets, mut is_first) = (Self::default(), None, Vec::new(), false);
+        let mut sparse = Self::default();
+        let mut size = None;
+        let mut offsets = Vec::new();
+        let mut is_first = false;
         for (key, value) in extended {
             let Some(key) = key.strip_prefix(PREFIX) else { continue };
             match key {
@@ -78,8 +81,8 @@ fn read_map(content: &mut impl Read) -> io::Result<Vec<(u64, u64)>> {
         }
     };
     let count = line()?;
-    if count > PIECES_MAX {
-        return Err(io::Error::other(format!("a sparse file has more than {PIECES_MAX} pieces")));
+    if count > RANGES_MAX {
+        return Err(io::Error::other(format!("a sparse file has more than {RANGES_MAX} pieces")));
     }
     let mut numbers = Vec::new();
     for _ in 0..count * 2 {

@@ -36,7 +36,7 @@ pub(crate) struct Store {
     /// Pin counts of the layers (by chain ID) and blobs that must not be garbage-collected.
     pins: Mutex<HashMap<Digest, usize>>,
     /// Per-digest locks that prevent duplicate concurrent work.
-    busy: Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
+    work_lock: Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     temporary: AtomicU64,
     /// Number of layers and large blobs written so far. `synced` is how many of them the last sync covered.
     written: AtomicU64,
@@ -83,7 +83,7 @@ impl Store {
             index: RwLock::default(),
             changing: Mutex::default(),
             pins: Mutex::default(),
-            busy: Mutex::default(),
+            work_lock: Mutex::default(),
             temporary: AtomicU64::new(0),
             written: AtomicU64::new(0),
             synced: Mutex::default(),
@@ -177,7 +177,7 @@ impl Store {
         self.change(|index| {
             check_layers(index, Some(&*config))?;
             index.add_image(&id, config, ImageRecord { parent, ..ImageRecord::default() });
-            index.note_added(&id, now);
+            index.record_added(&id, now);
             for name in names {
                 index.set_reference(name, &id, now);
             }
@@ -196,7 +196,7 @@ impl Store {
         let ids: Vec<Digest> = blobs.iter().map(|blob| Digest::of(blob)).collect();
         let _pins: Vec<Pin> = ids.iter().map(|id| self.pin(id)).collect();
         for (blob, id) in blobs.iter().zip(&ids) {
-            self.put_blob_unlinked(blob, id)?;
+            self.put_blob_without_dir_sync(blob, id)?;
         }
         let directory = self.root.join("blobs/sha256");
         let synced = File::open(&directory).and_then(|directory| directory.sync_all());
@@ -224,9 +224,9 @@ impl Store {
         let digests: Vec<Digest> = manifests.iter().map(|body| Digest::of(body)).collect();
         let _pins: Vec<Pin> = digests.iter().map(|digest| self.pin(digest)).collect();
         // Their directory entries need not be durable: losing them only makes the image harder to share.
-        manifests.iter().zip(&digests).try_for_each(|(body, digest)| self.put_blob_unlinked(body, digest))?;
+        manifests.iter().zip(&digests).try_for_each(|(body, digest)| self.put_blob_without_dir_sync(body, digest))?;
         self.change(|index| {
-            if index.whole_image(id).is_none() {
+            if index.complete_image(id).is_none() {
                 return Err(ImageError::Archive("the image was removed while it was pulled".into()));
             }
             index.add_manifests(id, digests);
@@ -236,7 +236,7 @@ impl Store {
     }
 
     /// Writes a blob and syncs its content, but not its directory entry.
-    fn put_blob_unlinked(&self, bytes: &[u8], digest: &Digest) -> ImageResult<()> {
+    fn put_blob_without_dir_sync(&self, bytes: &[u8], digest: &Digest) -> ImageResult<()> {
         let path = self.blob_path(digest);
         // Stage under a unique name, because two pulls may store the same blob at once.
         let staged = self.temporary();
@@ -255,7 +255,7 @@ impl Store {
     pub(crate) fn put_blob(&self, bytes: &[u8]) -> ImageResult<Digest> {
         let digest = Digest::of(bytes);
         let path = self.blob_path(&digest);
-        self.put_blob_unlinked(bytes, &digest)?;
+        self.put_blob_without_dir_sync(bytes, &digest)?;
         let synced = std::fs::File::open(path.with_file_name(".")).and_then(|folder| folder.sync_all());
         synced.map_err(ImageError::file("storing", &path))?;
         Ok(digest)
@@ -329,14 +329,14 @@ impl Store {
     }
 
     /// Returns the lock for work on one digest, which prevents duplicate concurrent work.
-    pub(crate) fn busy(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
-        let mut busy = lock(&self.busy);
-        busy.retain(|_, held| held.strong_count() > 0);
-        if let Some(held) = busy.get(digest).and_then(Weak::upgrade) {
+    pub(crate) fn work_lock(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
+        let mut work_lock = lock(&self.work_lock);
+        work_lock.retain(|_, held| held.strong_count() > 0);
+        if let Some(held) = work_lock.get(digest).and_then(Weak::upgrade) {
             return held;
         }
         let fresh = Arc::default();
-        busy.insert(digest.clone(), Arc::downgrade(&fresh));
+        work_lock.insert(digest.clone(), Arc::downgrade(&fresh));
         fresh
     }
 
@@ -350,14 +350,14 @@ impl Store {
             let pins = lock(&self.pins);
             let mut next = (*self.index()).clone();
             for layer in next.take_unused_layers(|chain_id| pins.contains_key(chain_id)) {
-                waste.push(self.move_away(&self.layer_path(&layer.chain_id))?);
+                waste.push(self.move_to_temporary(&self.layer_path(&layer.chain_id))?);
                 removed.push(layer.chain_id.clone());
             }
             let kept: BTreeSet<PathBuf> =
                 next.used_blobs().iter().chain(pins.keys()).map(|digest| self.blob_path(digest)).collect();
             for path in children(&self.root.join("blobs/sha256"))? {
                 if !kept.contains(&path) {
-                    waste.push(self.move_away(&path)?);
+                    waste.push(self.move_to_temporary(&path)?);
                 }
             }
             self.swap(next);
@@ -367,7 +367,7 @@ impl Store {
         Ok(removed)
     }
 
-    fn move_away(&self, path: &Path) -> ImageResult<Temporary> {
+    fn move_to_temporary(&self, path: &Path) -> ImageResult<Temporary> {
         let temporary = self.temporary();
         std::fs::rename(path, temporary.path()).map_err(ImageError::file("removing", path))?;
         Ok(temporary)
@@ -406,7 +406,7 @@ pub(super) fn write_layer_file(directory: &Path, layer: &LayerRecord) -> ImageRe
 }
 
 /// Sets a directory's mode to 0755, so that containers can read it regardless of our umask.
-pub(crate) fn open_to_all(path: &Path) -> ImageResult<()> {
+pub(crate) fn make_world_readable(path: &Path) -> ImageResult<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))
         .map_err(ImageError::file("setting the mode of", path))
 }

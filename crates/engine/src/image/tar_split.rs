@@ -80,7 +80,7 @@ impl Recorder {
         let Some(split) = self.split.take() else { return Ok(()) };
         split.finish()?;
         let mut whole = gzip::encoder(&self.directory.join(WHOLE_FILE_NAME)).map_err(io::Error::other)?;
-        write_again(&self.directory, &mut whole)?;
+        reassemble(&self.directory, &mut whole)?;
         std::fs::remove_file(self.directory.join(FILE_NAME))?;
         self.whole.replace(Some(whole));
         Ok(())
@@ -137,7 +137,7 @@ pub(crate) fn is_in(directory: &Path) -> bool {
 }
 
 /// Reassembles a layer's tar from its tar-split data and files. The caller verifies the digest.
-pub(crate) fn write_again(directory: &Path, out: &mut impl Write) -> io::Result<()> {
+pub(crate) fn reassemble(directory: &Path, out: &mut impl Write) -> io::Result<()> {
     let mut records = BufReader::new(zstd::stream::read::Decoder::new(File::open(directory.join(FILE_NAME))?)?);
     let diff = super::tree::open_root(&directory.join("diff")).map_err(io::Error::other)?;
     let mut name_length = [0; 4];
@@ -145,7 +145,8 @@ pub(crate) fn write_again(directory: &Path, out: &mut impl Write) -> io::Result<
         let mut length = [0; 8];
         records.read_exact(&mut name_length)?;
         records.read_exact(&mut length)?;
-        let (name_length, length) = (u32::from_le_bytes(name_length), u64::from_le_bytes(length));
+        let name_length = u32::from_le_bytes(name_length);
+        let length = u64::from_le_bytes(length);
         if name_length == 0 {
             copy_exactly(&mut records, length, out)?;
             continue;

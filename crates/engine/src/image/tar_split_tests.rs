@@ -1,5 +1,5 @@
 use super::super::digest::Digest;
-use super::super::layer::Keep;
+use super::super::layer::TarRetention;
 use super::super::store::Store;
 use std::io::Read;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ fn entry(tar: &mut Builder<Vec<u8>>, kind: EntryType, name: &str, link: &str, da
 fn check(tar: &[u8], split: bool) {
     let dir = tempfile::tempdir().unwrap();
     let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
-    let (layer, _pin) = store.add_tar(tar, None, None, Keep::Split).unwrap();
+    let (layer, _pin) = store.add_tar(tar, None, None, TarRetention::Split).unwrap();
     assert_eq!((layer.tar_split, layer.blob.is_none()), (split, split));
     let mut again = Vec::new();
     store.write_tar(&layer, &mut again).unwrap();
@@ -86,7 +86,7 @@ fn a_changed_file_is_noticed() {
     let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
     let mut tar = Builder::new(Vec::new());
     entry(&mut tar, EntryType::Regular, "file", "", b"content");
-    let (layer, _pin) = store.add_tar(&tar.into_inner().unwrap()[..], None, None, Keep::Split).unwrap();
+    let (layer, _pin) = store.add_tar(&tar.into_inner().unwrap()[..], None, None, TarRetention::Split).unwrap();
     for content in ["changed", "short", "much longer"] {
         std::fs::write(store.diff_path(&layer.chain_id).join("file"), content).unwrap();
         assert!(store.write_tar(&layer, std::io::sink()).is_err(), "{content}");
@@ -110,7 +110,8 @@ mod random {
         ) {
             let mut tar = Builder::new(Vec::new());
             for (number, (kind, name, target, size)) in entries.into_iter().enumerate() {
-                let (kind, content) = (KINDS[kind], vec![number as u8; size]);
+                let kind = KINDS[kind];
+                let content = vec![number as u8; size];
                 let is_file = kind == EntryType::Regular;
                 let (link, content) = if is_file { ("", &content[..]) } else { (NAMES[target], &[][..]) };
                 entry(&mut tar, kind, NAMES[name], link, content);
@@ -118,7 +119,7 @@ mod random {
             let tar = tar.into_inner().unwrap();
             let dir = tempfile::tempdir().unwrap();
             let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
-            if let Ok((layer, _pin)) = store.add_tar(&tar[..], None, None, Keep::Split) {
+            if let Ok((layer, _pin)) = store.add_tar(&tar[..], None, None, TarRetention::Split) {
                 let mut again = Vec::new();
                 store.write_tar(&layer, &mut again).unwrap();
                 prop_assert!(again == tar);

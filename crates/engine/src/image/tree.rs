@@ -57,11 +57,11 @@ pub(crate) fn walk<E: From<ImageError>>(
     enter: impl FnMut(&Path, BorrowedFd<'_>) -> Result<bool, E>,
     visit: impl FnMut(&Node<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    walk_past(root, &[], enter, visit)
+    walk_skipping(root, &[], enter, visit)
 }
 
 /// Walks a tree like [`walk`], skipping entries that fail with one of the errors in `reasons`.
-pub(crate) fn walk_past<E: From<ImageError>>(
+pub(crate) fn walk_skipping<E: From<ImageError>>(
     root: BorrowedFd<'_>,
     reasons: &[Errno],
     mut enter: impl FnMut(&Path, BorrowedFd<'_>) -> Result<bool, E>,

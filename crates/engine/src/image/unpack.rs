@@ -4,7 +4,7 @@
 //! so a symlink planted by an earlier entry resolves inside the root, as it would in the container. The last component
 //! of a name is never followed.
 
-use super::attributes::{Attributes, DEFAULT_ACCESS_XATTR, apply, attributes, set_times, set_xattr, times};
+use super::attributes::{Attributes, DEFAULT_ACL_XATTR, apply, attributes, set_times, set_xattr, times};
 use super::error::{ImageError, ImageResult};
 use super::meter::Metered;
 use super::sparse::Sparse;
@@ -167,7 +167,7 @@ impl<'a> Unpacker<'a> {
         let fd = rustix::io::dup(&self.root)?;
         apply(fd.as_fd(), attributes)?;
         self.done.has_root = true;
-        self.directories.push((PathBuf::new(), attributes.modified, attributes.default_access.clone()));
+        self.directories.push((PathBuf::new(), attributes.modified, attributes.default_acl.clone()));
         Ok(())
     }
 
@@ -234,7 +234,7 @@ impl<'a> Unpacker<'a> {
             let from = open_in_root(&self.root, target.parent().unwrap_or_else(|| Path::new("")))?;
             // Check the target first, so that a bad link does not destroy the file it would replace.
             rustix::fs::statat(&from, target_base, AtFlags::SYMLINK_NOFOLLOW)?;
-            self.make_room(base, false)?;
+            self.remove_existing(base, false)?;
             Ok(rustix::fs::linkat(&from, target_base, self.parent()?, base, AtFlags::empty())?)
         };
         link()
@@ -249,7 +249,7 @@ impl<'a> Unpacker<'a> {
         base: &OsStr,
         attributes: &Attributes,
     ) -> io::Result<()> {
-        let room = self.make_room(base, kind.is_dir())?;
+        let room = self.remove_existing(base, kind.is_dir())?;
         match kind {
             EntryType::Directory => return self.directory(path, base, attributes, room),
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
@@ -269,30 +269,30 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Removes any existing entry at `base`, except a directory if `keep_directory` is set.
-    fn make_room(&self, base: &OsStr, keep_directory: bool) -> io::Result<Room> {
+    fn remove_existing(&self, base: &OsStr, keep_directory: bool) -> io::Result<PreviousEntry> {
         let parent = self.parent()?;
-        let Some(stat) = existing(parent, base)? else { return Ok(Room::Free) };
+        let Some(stat) = existing(parent, base)? else { return Ok(PreviousEntry::Free) };
         let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         if is_directory && keep_directory {
-            return Ok(Room::Directory);
+            return Ok(PreviousEntry::Directory);
         }
         self.recorder.map_or(Ok(()), Recorder::expect_removal)?;
         tree::remove_tree(parent, base)?;
         let hidden = FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0;
-        Ok(if hidden { Room::Whiteout } else { Room::Free })
+        Ok(if hidden { PreviousEntry::Whiteout } else { PreviousEntry::Free })
     }
 
-    fn directory(&mut self, path: &Path, base: &OsStr, attributes: &Attributes, room: Room) -> io::Result<()> {
+    fn directory(&mut self, path: &Path, base: &OsStr, attributes: &Attributes, room: PreviousEntry) -> io::Result<()> {
         let parent = self.parent()?;
-        if room != Room::Directory {
+        if room != PreviousEntry::Directory {
             rustix::fs::mkdirat(parent, base, IMPLIED_DIRECTORY_MODE)?;
         }
         let fd = open_nofollow(parent, base)?;
         apply(fd.as_fd(), attributes)?;
-        if room == Room::Whiteout && !self.is_volume {
+        if room == PreviousEntry::Whiteout && !self.is_volume {
             set_opaque(fd.as_fd())?;
         }
-        self.directories.push((path.to_owned(), attributes.modified, attributes.default_access.clone()));
+        self.directories.push((path.to_owned(), attributes.modified, attributes.default_acl.clone()));
         Ok(())
     }
 
@@ -368,11 +368,11 @@ impl<'a> Unpacker<'a> {
     }
 
     fn finish(self) -> ImageResult<Unpacked> {
-        for (path, modified, default_access) in self.directories.iter().rev() {
+        for (path, modified, default_acl) in self.directories.iter().rev() {
             // A later entry may have replaced the directory.
             if let Ok(fd) = open_in_root(&self.root, path) {
-                if let Some(list) = default_access {
-                    set_xattr(fd.as_fd(), OsStr::new(DEFAULT_ACCESS_XATTR), list)
+                if let Some(list) = default_acl {
+                    set_xattr(fd.as_fd(), OsStr::new(DEFAULT_ACL_XATTR), list)
                         .map_err(|e| ImageError::file("setting the default access of", path)(e))?;
                 }
                 set_times(&fd, *modified).map_err(|e| ImageError::file("setting the time of", path)(e))?;
@@ -384,7 +384,7 @@ impl<'a> Unpacker<'a> {
 
 /// The state of a path before an entry is written to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Room {
+enum PreviousEntry {
     Free,
     Directory,
     Whiteout,
@@ -392,7 +392,7 @@ enum Room {
 
 /// Resolves `.` and `..` in a name and drops a leading `/`. Fails if the name escapes the root.
 fn clean_name(name: &[u8]) -> ImageResult<PathBuf> {
-    let climbs = || ImageError::Climbs(String::from_utf8_lossy(name).into_owned());
+    let climbs = || ImageError::EscapesRoot(String::from_utf8_lossy(name).into_owned());
     if name.contains(&0) {
         return Err(climbs());
     }

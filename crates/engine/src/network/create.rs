@@ -21,9 +21,10 @@ const BRIDGE_ID_LENGTH: usize = 12;
 
 impl Networks {
     pub(crate) async fn create(&self, spec: NetworkSpec) -> Result<NetworkId> {
-        let spec = if spec.config_from.is_empty() { spec } else { self.configured(spec)? };
+        let spec = if spec.config_from.is_empty() { spec } else { self.apply_config_from(spec)? };
         let spec = check(with_defaults(spec, &self.config.defaults))?;
-        let (routes, pools) = (host_routes(), &self.config.defaults.address_pools);
+        let routes = host_routes();
+        let pools = &self.config.defaults.address_pools;
         let id = NetworkId(new_id());
         let info = {
             let mut state = self.lock();
@@ -46,7 +47,7 @@ impl Networks {
     }
 
     /// Completes a specification from the network that `--config-from` names.
-    fn configured(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
+    fn apply_config_from(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
         let from = self.find(&spec.config_from)?.spec;
         if !from.config_only {
             return Err(Error::invalid(format!("{} is no configuration for other networks", from.name)));
@@ -105,7 +106,7 @@ impl Networks {
 
     pub(crate) fn adopt(&self, info: NetworkInfo) {
         self.lock().adopt(info);
-        self.note_adopted();
+        self.notify_adopted();
     }
 
     pub(crate) async fn gateway(&self) -> Result<NetworkInfo> {
@@ -160,7 +161,7 @@ fn check(mut spec: NetworkSpec) -> Result<NetworkSpec> {
         "host" | "null" => {
             return Err(Error::forbidden(format!("only one instance of \"{}\" network is allowed", spec.driver)));
         }
-        "macvlan" | "ipvlan" => check_direct(&spec)?,
+        "macvlan" | "ipvlan" => check_macvlan_options(&spec)?,
         other => return Err(Error::not_found(format!("plugin \"{other}\" not found"))),
     }
     if !matches!(spec.ipam_driver.as_str(), "" | "default") {
@@ -185,7 +186,8 @@ fn check(mut spec: NetworkSpec) -> Result<NetworkSpec> {
     if !spec.internal && [OPTION_GATEWAY_MODE, OPTION_GATEWAY_MODE_IPV6].iter().any(|key| is_isolated(&spec, key)) {
         return Err(Error::invalid("gateway mode 'isolated' can only be used for an internal network"));
     }
-    let (low, high) = (if spec.enable_ipv6 { MTU_MIN_IPV6 } else { *MTU_RANGE.start() }, *MTU_RANGE.end());
+    let low = if spec.enable_ipv6 { MTU_MIN_IPV6 } else { *MTU_RANGE.start() };
+    let high = *MTU_RANGE.end();
     let is_mtu = |text: &String| text.parse::<u32>().is_ok_and(|mtu| mtu == 0 || (low..=high).contains(&mtu));
     if let Some(text) = spec.options.get(OPTION_MTU).filter(|text| !is_mtu(text)) {
         return Err(Error::invalid(format!("invalid MTU \"{text}\": it must be between {low} and {high}")));
@@ -200,7 +202,7 @@ fn is_isolated(spec: &NetworkSpec, option: &str) -> bool {
 }
 
 /// Validates the options of macvlan and ipvlan networks.
-fn check_direct(spec: &NetworkSpec) -> Result<()> {
+fn check_macvlan_options(spec: &NetworkSpec) -> Result<()> {
     let driver = &spec.driver;
     if spec.options.get(OPTION_PARENT).is_none_or(String::is_empty) {
         return Err(Error::invalid(format!("{driver} networks need the link of the host they are on: -o parent=eth0")));
@@ -271,10 +273,11 @@ fn complete(
         let subnet = ipam::choose_subnet(pools, &avoid).ok_or_else(|| {
             Error::internal("could not find an available, non-overlapping IPv4 address pool among the defaults to assign to the network")
         })?;
-        spec.ipam.insert(0, open_config(subnet));
+        spec.ipam.insert(0, ipam_config_for(subnet));
     }
     if spec.enable_ipv6 && !spec.ipam.iter().any(|config| matches!(config.subnet, Some(IpNet::V6(_)))) {
-        spec.ipam.push(open_config(ipam::choose_subnet_ipv6(pools, &taken).unwrap_or_else(|| local_ipv6(&id))));
+        spec.ipam
+            .push(ipam_config_for(ipam::choose_subnet_ipv6(pools, &taken).unwrap_or_else(|| unique_local_subnet(&id))));
     }
     let without_gateway = [is_isolated(&spec, OPTION_GATEWAY_MODE), is_isolated(&spec, OPTION_GATEWAY_MODE_IPV6)];
     for config in &mut spec.ipam {
@@ -305,13 +308,13 @@ fn complete(
     })
 }
 
-pub(super) fn open_config(subnet: IpNet) -> IpamConfig {
+pub(super) fn ipam_config_for(subnet: IpNet) -> IpamConfig {
     let gateway = Some(ipam::default_gateway(subnet));
     IpamConfig { subnet: Some(subnet), ip_range: None, gateway, aux_addresses: BTreeMap::new(), unknown: Unknown::NONE }
 }
 
 /// Derives a unique local IPv6 /64 from the network's random ID.
-pub(super) fn local_ipv6(id: &NetworkId) -> IpNet {
+pub(super) fn unique_local_subnet(id: &NetworkId) -> IpNet {
     let digits = u64::from_str_radix(&id.0[..14], 16).unwrap_or_default();
     let address = std::net::Ipv6Addr::from((0xfd00_0000_0000_0000_u128 | u128::from(digits)) << 64);
     IpNet::from(ipnet::Ipv6Net::new_assert(address, 64))

@@ -2,7 +2,7 @@
 
 use crate::config::{DefaultBridge, EngineConfig};
 use crate::id::new_id;
-use crate::network::create::{host_routes, local_ipv6, open_config};
+use crate::network::create::{host_routes, ipam_config_for, unique_local_subnet};
 use crate::network::{
     OPTION_BRIDGE_NAME, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PUBLISH_ADDRESS, State, ipam,
 };
@@ -15,14 +15,14 @@ use std::path::Path;
 
 pub(super) const NAME: &str = "bridge";
 const LINK: &str = "docker0";
-const USUAL_ADDRESS: &str = "172.17.0.1/16";
+const DEFAULT_ADDRESS: &str = "172.17.0.1/16";
 
 /// Creates, updates or removes the default bridge to match the configuration. Its ID never changes, because containers
 /// refer to it.
 ///
 /// # Errors
 /// Only internal ones; no configuration causes an error.
-pub(super) fn settle(state: &mut State, config: &EngineConfig) -> Result<()> {
+pub(super) fn reconcile(state: &mut State, config: &EngineConfig) -> Result<()> {
     let known = state.records.values().find(|record| record.spec.name == NAME).cloned();
     if let Some(known) = &known {
         state.remove(&known.id);
@@ -33,7 +33,7 @@ pub(super) fn settle(state: &mut State, config: &EngineConfig) -> Result<()> {
     }
     let addresses = known.as_ref().and_then(|known| known.spec.ipam.first().cloned());
     let addresses = match addresses {
-        Some(present) if fits(&present, config) => present,
+        Some(present) if matches_config(&present, config) => present,
         Some(present) if has_processes(&config.exec_root) => {
             tracing::warn!(
                 "the default bridge keeps its addresses while containers run: stop them and start the daemon again \
@@ -77,7 +77,7 @@ fn is_ipv6(config: &IpamConfig) -> bool {
 }
 
 /// Whether the network's current addresses still match the configuration.
-fn fits(present: &IpamConfig, config: &EngineConfig) -> bool {
+fn matches_config(present: &IpamConfig, config: &EngineConfig) -> bool {
     let Some(subnet) = present.subnet else { return false };
     if present.ip_range != config.defaults.bridge.range {
         return false;
@@ -96,7 +96,7 @@ fn choose(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
     match range {
         // A range outside the default subnet also becomes the subnet.
         Some(range) if !is_inside(&range) && config.bridge_address.is_none() => {
-            Ok(IpamConfig { ip_range: Some(range), ..open_config(range) })
+            Ok(IpamConfig { ip_range: Some(range), ..ipam_config_for(range) })
         }
         range => Ok(IpamConfig { ip_range: range, ..chosen }),
     }
@@ -111,30 +111,30 @@ fn choose_ipv6(
     id: &NetworkId,
 ) -> IpamConfig {
     if let Some(address) = bridge.ipv6_address {
-        let wanted = open_config(address.trunc());
+        let wanted = ipam_config_for(address.trunc());
         let names_host = address.addr() != address.network();
         return IpamConfig { gateway: if names_host { Some(address.addr()) } else { wanted.gateway }, ..wanted };
     }
     present.unwrap_or_else(|| {
         let free = ipam::choose_subnet_ipv6(&config.defaults.address_pools, &state.subnets());
-        open_config(free.unwrap_or_else(|| local_ipv6(id)))
+        ipam_config_for(free.unwrap_or_else(|| unique_local_subnet(id)))
     })
 }
 
 fn choose_subnet(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
     if let Some(address) = config.bridge_address {
-        return Ok(IpamConfig { gateway: Some(address.addr()), ..open_config(address.trunc()) });
+        return Ok(IpamConfig { gateway: Some(address.addr()), ..ipam_config_for(address.trunc()) });
     }
-    let usual: IpNet = USUAL_ADDRESS.parse().map_err(|_| Error::internal("default bridge address"))?;
+    let usual: IpNet = DEFAULT_ADDRESS.parse().map_err(|_| Error::internal("default bridge address"))?;
     if !config.defaults.address_pools.iter().any(|pool| pool.base.addr().is_ipv4()) {
-        return Ok(open_config(usual.trunc()));
+        return Ok(ipam_config_for(usual.trunc()));
     }
     let taken = [state.subnets(), host_routes()].concat();
     let chosen = ipam::choose_subnet(&config.defaults.address_pools, &taken).unwrap_or_else(|| {
-        tracing::warn!("default-address-pools has no free subnet for the default bridge: it gets {USUAL_ADDRESS}");
+        tracing::warn!("default-address-pools has no free subnet for the default bridge: it gets {DEFAULT_ADDRESS}");
         usual.trunc()
     });
-    Ok(open_config(chosen))
+    Ok(ipam_config_for(chosen))
 }
 
 /// Whether any container may have kept running while the daemon was down.
@@ -168,14 +168,15 @@ mod tests {
     }
 
     fn settled(state: &mut State, config: &EngineConfig) -> Option<NetworkInfo> {
-        settle(state, config).unwrap();
+        reconcile(state, config).unwrap();
         state.find(NAME).ok()
     }
 
     #[test]
     fn each_start_brings_it_to_the_configuration() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut state, mut config) = (State::default(), config(directory.path()));
+        let mut state = State::default();
+        let mut config = config(directory.path());
         let subnet = |info: &NetworkInfo| info.spec.ipam[0].subnet.unwrap().to_string();
         let first = settled(&mut state, &config).unwrap();
         assert_eq!(
@@ -197,7 +198,8 @@ mod tests {
     #[test]
     fn it_has_ipv6_and_a_range_of_its_subnet_where_that_is_asked_for() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut state, mut config) = (State::default(), config(directory.path()));
+        let mut state = State::default();
+        let mut config = config(directory.path());
         let mut ipam = |config: &EngineConfig| settled(&mut state, config).unwrap().spec.ipam;
         config.defaults.bridge.ipv6 = true;
         let chosen = ipam(&config);
@@ -220,7 +222,8 @@ mod tests {
     #[test]
     fn containers_that_run_keep_their_addresses() {
         let directory = tempfile::tempdir().unwrap();
-        let (mut state, mut config) = (State::default(), config(directory.path()));
+        let mut state = State::default();
+        let mut config = config(directory.path());
         let before = settled(&mut state, &config).unwrap();
         let run = directory.path().join("c/0123456789abcdef");
         std::fs::create_dir_all(&run).unwrap();

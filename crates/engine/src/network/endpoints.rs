@@ -1,10 +1,10 @@
 //! A container's network endpoints: planned before its shim starts, connected before its process runs, and released
 //! when it exits.
 
-use crate::network::legs::{has_legs, interface_of};
-use crate::network::main_leg::{leg_order, main_leg, publishes};
-use crate::network::ports::Bound;
-use crate::network::text::{self, Standpoint, Wishes};
+use crate::network::endpoint_config::{has_endpoints, interface_of};
+use crate::network::ports::PortBindings;
+use crate::network::primary_endpoint::{interface_order, primary_endpoint, publishes};
+use crate::network::text::{self, DnsSettings, QueryOrigin};
 use crate::network::{FindContainer, Networks, OPTION_PUBLISH_ADDRESS, State, host_resolv_conf, links};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -35,17 +35,17 @@ impl Networks {
     pub(crate) fn plan(&self, info: &ContainerInfo, find: FindContainer<'_>) -> Result<Plan> {
         let mode = info.host.network_mode.as_str();
         let mut plan = Plan { new_namespace: mode != "host" && !mode.starts_with("container:"), ..Plan::default() };
-        if has_legs(mode) && !info.config.network_disabled {
+        if has_endpoints(mode) && !info.config.network_disabled {
             self.reserve(info, &mut plan)?;
         }
         let with_dns = plan.endpoints.values().any(|leg| !leg.dns_names.is_empty());
-        let wishes = self.resolver_wishes(info);
+        let settings = self.resolver_settings(info);
         let host_file = host_resolv_conf();
         plan.resolv_conf = if with_dns {
-            text::resolv_conf_embedded(&host_file, &wishes)
+            text::resolv_conf_embedded(&host_file, &settings)
         } else {
-            let from = standpoint(mode, &plan.endpoints);
-            if !plan.endpoints.is_empty() && text::asks_public_servers(&host_file, &wishes, from) {
+            let from = query_origin(mode, &plan.endpoints);
+            if !plan.endpoints.is_empty() && text::uses_public_dns(&host_file, &settings, from) {
                 static TOLD: Once = Once::new();
                 TOLD.call_once(|| {
                     tracing::warn!(
@@ -54,7 +54,7 @@ impl Networks {
                     );
                 });
             }
-            text::resolv_conf_of_host(&host_file, &wishes, from)
+            text::resolv_conf_of_host(&host_file, &settings, from)
         };
         plan.hosts = self.hosts_of(info, &plan, find);
         if let Some(other) = mode.strip_prefix("container:") {
@@ -77,7 +77,7 @@ impl Networks {
         let mut state = self.lock();
         let mut reserve_all = || -> Result<()> {
             for (name, wish) in &info.endpoints {
-                let leg = state.reserve_leg(info, name, wish)?;
+                let leg = state.reserve_endpoint(info, name, wish)?;
                 plan.endpoints.insert(name.clone(), leg);
             }
             if publishes(&state, info, &plan.endpoints) {
@@ -88,16 +88,16 @@ impl Networks {
         let result = reserve_all();
         if result.is_err() {
             for leg in plan.endpoints.values() {
-                state.release_leg(info, leg);
+                state.release_endpoint(info, leg);
             }
             plan.endpoints.clear();
         }
         result
     }
 
-    fn resolver_wishes(&self, info: &ContainerInfo) -> Wishes {
+    fn resolver_settings(&self, info: &ContainerInfo) -> DnsSettings {
         let or = |own: &Vec<String>, default: &Vec<String>| if own.is_empty() { default.clone() } else { own.clone() };
-        Wishes {
+        DnsSettings {
             servers: if info.host.dns.is_empty() { self.config.dns.clone() } else { info.host.dns.clone() },
             search: or(&info.host.dns_search, &self.config.dns_search),
             options: or(&info.host.dns_options, &self.config.dns_options),
@@ -106,9 +106,10 @@ impl Networks {
 
     /// Returns a container's `resolv.conf` in two variants: with the host's DNS servers and with the embedded resolver.
     pub(crate) fn resolver_texts(&self, info: &ContainerInfo) -> (String, String) {
-        let (wishes, host_file) = (self.resolver_wishes(info), host_resolv_conf());
-        let from = standpoint(&info.host.network_mode, &info.endpoints);
-        (text::resolv_conf_of_host(&host_file, &wishes, from), text::resolv_conf_embedded(&host_file, &wishes))
+        let settings = self.resolver_settings(info);
+        let host_file = host_resolv_conf();
+        let from = query_origin(&info.host.network_mode, &info.endpoints);
+        (text::resolv_conf_of_host(&host_file, &settings, from), text::resolv_conf_embedded(&host_file, &settings))
     }
 
     /// Returns the addresses of `host-gateway`.
@@ -169,8 +170,8 @@ impl Networks {
 
     /// Builds the netd request for a container's endpoints, in interface order.
     pub(crate) fn connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectRequest {
-        let order = leg_order(info, &info.endpoints);
-        let main = main_leg(&self.lock(), info, &info.endpoints).map(|(name, _)| name.to_owned());
+        let order = interface_order(info, &info.endpoints);
+        let main = primary_endpoint(&self.lock(), info, &info.endpoints).map(|(name, _)| name.to_owned());
         let endpoints: Vec<DesiredEndpoint> = order
             .iter()
             // The "none" network appears as an endpoint only in `inspect`.
@@ -186,7 +187,7 @@ impl Networks {
             })
             .collect();
         let resolver = endpoints.iter().any(|leg| !leg.dns_names.is_empty()).then(|| ResolverConfig {
-            upstream: self.resolver_wishes(info).servers,
+            upstream: self.resolver_settings(info).servers,
             is_foreign: self.config.defaults.user_range(&info.host).is_some(),
             links: info
                 .endpoints
@@ -226,16 +227,16 @@ impl Networks {
     fn release_reservations(&self, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) {
         let mut state = self.lock();
         for leg in endpoints.values() {
-            state.release_leg(info, leg);
+            state.release_endpoint(info, leg);
         }
         state.ports.release(&info.id);
     }
 
     /// Reserves the addresses and ports of a container that was found running.
-    pub(crate) fn adopt_legs(&self, info: &ContainerInfo) {
+    pub(crate) fn adopt_endpoints(&self, info: &ContainerInfo) {
         let mut state = self.lock();
         for leg in info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()) {
-            state.adopt_leg(info, leg);
+            state.adopt_endpoint(info, leg);
         }
         state.ports.adopt(&info.id, &info.ports);
     }
@@ -246,13 +247,13 @@ pub(super) fn reserve_ports(
     state: &mut State,
     info: &ContainerInfo,
     legs: &BTreeMap<String, EndpointInfo>,
-) -> Result<Bound> {
+) -> Result<PortBindings> {
     let usual = publish_address(state, info, legs);
     state.ports.reserve(info, usual, &is_free).map_err(|taken| cannot_publish(state, info, legs, &taken.0))
 }
 
 fn cannot_publish(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>, reason: &str) -> Error {
-    let endpoint = main_leg(state, info, legs).map(|(_, leg)| leg.endpoint_id.as_str()).unwrap_or_default();
+    let endpoint = primary_endpoint(state, info, legs).map(|(_, leg)| leg.endpoint_id.as_str()).unwrap_or_default();
     let name = &info.name;
     Error::internal(format!(
         "driver failed programming external connectivity on endpoint {name} ({endpoint}): {reason}"
@@ -261,15 +262,15 @@ fn cannot_publish(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, E
 
 /// Returns the primary network's default host address for published ports; `None` means all addresses.
 fn publish_address(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>) -> Option<IpAddr> {
-    let network = main_leg(state, info, legs).and_then(|(_, leg)| state.find(&leg.network_id.0).ok())?;
+    let network = primary_endpoint(state, info, legs).and_then(|(_, leg)| state.find(&leg.network_id.0).ok())?;
     let address: IpAddr = network.spec.options.get(OPTION_PUBLISH_ADDRESS)?.parse().ok()?;
     (!address.is_unspecified()).then_some(address)
 }
 
-fn standpoint(mode: &str, legs: &BTreeMap<String, EndpointInfo>) -> Standpoint {
+fn query_origin(mode: &str, legs: &BTreeMap<String, EndpointInfo>) -> QueryOrigin {
     match mode {
-        "host" => Standpoint::Host,
-        _ => Standpoint::Own { ipv6: legs.values().any(|leg| leg.ipv6_address.is_some()) },
+        "host" => QueryOrigin::Host,
+        _ => QueryOrigin::Own { ipv6: legs.values().any(|leg| leg.ipv6_address.is_some()) },
     }
 }
 

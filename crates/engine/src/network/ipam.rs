@@ -79,7 +79,7 @@ fn address(number: u128, like: IpNet) -> IpAddr {
 }
 
 /// Returns Docker's default pools: 172.18.0.0/16 to 172.31.0.0/16, then 192.168.0.0/16 split into /20s.
-fn usual_pools() -> Vec<AddressPool> {
+fn default_pools() -> Vec<AddressPool> {
     let large = (18..=31).map(|second| (Ipv4Addr::new(172, second, 0, 0), 16, 16));
     let small = (Ipv4Addr::new(192, 168, 0, 0), 16, 20);
     let pool = |(base, prefix, size)| Some(AddressPool { base: Ipv4Net::new(base, prefix).ok()?.into(), size });
@@ -95,7 +95,7 @@ pub(crate) fn choose_subnet(pools: &[AddressPool], taken: &[IpNet]) -> Option<Ip
     if pools.iter().any(|pool| is_ipv4(&pool)) {
         return choose(pools.iter().filter(is_ipv4), taken);
     }
-    choose(usual_pools().iter(), taken)
+    choose(default_pools().iter(), taken)
 }
 
 /// Returns the first IPv6 subnet of the pools that overlaps nothing in `taken`. IPv6 has no default pools.
@@ -123,7 +123,8 @@ pub(crate) fn parse_routes(text: &str) -> Vec<IpNet> {
     let parse = |line: &str| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let part = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok().map(u32::swap_bytes);
-        let (destination, mask) = (part(1)?, part(7)?);
+        let destination = part(1)?;
+        let mask = part(7)?;
         let net = Ipv4Net::with_netmask(Ipv4Addr::from(destination), Ipv4Addr::from(mask)).ok()?;
         (net.prefix_len() > 0).then_some(IpNet::V4(net))
     };

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 /// The only network on which a link sets environment variables.
 const DEFAULT_BRIDGE: &str = "bridge";
 /// Variables that every container has, which a link does not copy.
-const OF_EVERYBODY: [&str; 3] = ["PATH", "HOME", "HOSTNAME"];
+const STANDARD_VARIABLES: [&str; 3] = ["PATH", "HOME", "HOSTNAME"];
 
 /// Splits a link of the form `name:alias` or `name` into name and alias.
 pub fn parts(link: &str) -> (&str, &str) {
@@ -62,7 +62,7 @@ fn variables(name: &str, alias: &str, other: &ContainerInfo, address: IpAddr) ->
         ]);
     }
     let own = other.config.env.iter().filter_map(|entry| entry.split_once('='));
-    let own = own.filter(|(key, _)| !OF_EVERYBODY.contains(key));
+    let own = own.filter(|(key, _)| !STANDARD_VARIABLES.contains(key));
     out.extend(own.map(|(key, value)| format!("{prefix}_ENV_{key}={value}")));
     out
 }

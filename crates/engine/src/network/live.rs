@@ -1,10 +1,10 @@
 //! Changes the endpoints of running containers.
 
 use crate::network::Networks;
+use crate::network::endpoint_config::interface_of;
 use crate::network::endpoints::reserve_ports;
-use crate::network::legs::interface_of;
-use crate::network::main_leg::{has_way_out, publishes};
-use crate::network::ports::Bound;
+use crate::network::ports::PortBindings;
+use crate::network::primary_endpoint::{has_external_connectivity, publishes};
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, EndpointInfo};
 use skep_model::netstate::EndpointNames;
@@ -18,8 +18,8 @@ impl Networks {
         info: &ContainerInfo,
         name: &str,
         wish: &EndpointInfo,
-    ) -> Result<(EndpointInfo, Bound)> {
-        let leg = self.lock().reserve_leg(info, name, wish)?;
+    ) -> Result<(EndpointInfo, PortBindings)> {
+        let leg = self.lock().reserve_endpoint(info, name, wish)?;
         let mut with_leg = info.clone();
         with_leg.endpoints.insert(name.to_owned(), leg.clone());
         let mut request = self.connect_request(&with_leg, Path::new(&info.sandbox_key));
@@ -35,15 +35,16 @@ impl Networks {
         }
         let takes_default_route = request.endpoints.iter().any(|endpoint| endpoint.default_route);
         if let Err(error) = self.netd.connect(request).await {
-            self.lock().release_leg(info, &leg);
+            self.lock().release_endpoint(info, &leg);
             return Err(error);
         }
         let gains_way_out = {
             let state = self.lock();
-            !has_way_out(&state, &info.endpoints) && has_way_out(&state, &with_leg.endpoints)
+            !has_external_connectivity(&state, &info.endpoints)
+                && has_external_connectivity(&state, &with_leg.endpoints)
         };
         let ports = if gains_way_out || takes_default_route {
-            self.settle_main_leg(&with_leg).await
+            self.update_primary_endpoint(&with_leg).await
         } else {
             Ok(info.ports.clone())
         };
@@ -55,14 +56,14 @@ impl Networks {
         let ports = ports?;
         self.emit("connect", info, &leg);
         if !leg.dns_names.is_empty() {
-            self.resolve_through_us(info)?;
+            self.switch_to_embedded_dns(info)?;
         }
         Ok((leg, ports))
     }
 
     /// Moves a running container's default route and published ports to its primary endpoint after its endpoints
     /// changed. Returns the ports, which are empty without external connectivity.
-    pub(crate) async fn settle_main_leg(&self, info: &ContainerInfo) -> Result<Bound> {
+    pub(crate) async fn update_primary_endpoint(&self, info: &ContainerInfo) -> Result<PortBindings> {
         let mut settled = info.clone();
         {
             let mut state = self.lock();
@@ -83,11 +84,11 @@ impl Networks {
     }
 
     /// Updates the DNS names of a renamed container's endpoints, dropping the old name.
-    pub(crate) async fn rename_legs(&self, info: &ContainerInfo) {
+    pub(crate) async fn rename_endpoints(&self, info: &ContainerInfo) {
         let connected: Vec<&EndpointInfo> = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).collect();
         {
             let mut state = self.lock();
-            connected.iter().for_each(|leg| state.note_leg(info, leg));
+            connected.iter().for_each(|leg| state.record_endpoint(info, leg));
         }
         let named = connected.iter().filter(|leg| !leg.dns_names.is_empty());
         let names: EndpointNames = named.map(|leg| (leg.endpoint_id.clone(), leg.dns_names.clone())).collect();
@@ -101,13 +102,13 @@ impl Networks {
     /// Removes an endpoint from a running container and releases its addresses.
     pub(crate) async fn disconnect_running(&self, info: &ContainerInfo, leg: &EndpointInfo) -> Result<()> {
         self.netd.disconnect_endpoint(&leg.endpoint_id).await?;
-        self.lock().release_leg(info, leg);
+        self.lock().release_endpoint(info, leg);
         Ok(())
     }
 
     /// Switches a container's `resolv.conf` from the host's servers to the embedded resolver when it joins its first
     /// network with DNS.
-    fn resolve_through_us(&self, info: &ContainerInfo) -> Result<()> {
+    fn switch_to_embedded_dns(&self, info: &ContainerInfo) -> Result<()> {
         let (before, after) = self.resolver_texts(info);
         // Keep the file if the user has modified it.
         if std::fs::read_to_string(&info.resolv_conf_path).is_ok_and(|present| present == before) {

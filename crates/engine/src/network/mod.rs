@@ -3,21 +3,21 @@
 
 mod create;
 mod default_bridge;
+pub(crate) mod endpoint_config;
 pub(crate) mod endpoints;
 mod ipam;
-pub(crate) mod legs;
 mod links;
 mod live;
-mod main_leg;
-mod mend;
 mod ports;
+mod primary_endpoint;
+mod repair;
 mod text;
 
 pub use create::host_has_ipv6;
-pub use legs::dns_names;
+pub use endpoint_config::dns_names;
 pub use links::parts as link_parts;
 pub(crate) use links::{check_links, link_variables};
-pub(crate) use mend::mend;
+pub(crate) use repair::repair;
 pub use skep_model::netstate::GATEWAY_NETWORK;
 
 use crate::config::EngineConfig;
@@ -115,7 +115,7 @@ impl Networks {
             for record in records {
                 state.insert(record);
             }
-            default_bridge::settle(&mut state, config)?;
+            default_bridge::reconcile(&mut state, config)?;
             for name in PREDEFINED.into_iter().filter(|name| *name != default_bridge::NAME) {
                 if !state.records.values().any(|record| record.spec.name == name) {
                     state.insert(predefined(name));
@@ -142,7 +142,7 @@ impl Networks {
 
     /// Waits until the swarm networks that a container is attached to are known. After startup, they arrive from the
     /// managers.
-    pub(crate) async fn have_come(&self, info: &ContainerInfo) {
+    pub(crate) async fn wait_for_swarm_networks(&self, info: &ContainerInfo) {
         let legs = || info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty());
         let mut adopted = self.adopted.subscribe();
         // This cannot fail, because `self` owns the sender.
@@ -172,7 +172,7 @@ impl Networks {
         self.netd.sync(state).await
     }
 
-    fn note_adopted(&self) {
+    fn notify_adopted(&self) {
         self.adopted.send_replace(());
     }
 

@@ -11,10 +11,10 @@ use std::net::IpAddr;
 const EPHEMERAL: std::ops::RangeInclusive<u16> = 32768..=60999;
 
 /// The allocated host bindings, by container port.
-pub(crate) type Bound = BTreeMap<PortKey, Vec<PortBinding>>;
+pub(crate) type PortBindings = BTreeMap<PortKey, Vec<PortBinding>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Holding {
+struct PortReservation {
     port: u16,
     protocol: Protocol,
     /// The host address; `None` means all addresses.
@@ -25,7 +25,7 @@ struct Holding {
 /// Tracks which container holds each host port.
 #[derive(Debug, Default)]
 pub(crate) struct PortTable {
-    held: BTreeSet<Holding>,
+    held: BTreeSet<PortReservation>,
     last_ephemeral: u16,
 }
 
@@ -41,8 +41,8 @@ impl PortTable {
         info: &ContainerInfo,
         usual: Option<IpAddr>,
         is_free: &dyn Fn(u16, Protocol) -> bool,
-    ) -> Result<Bound, PortTaken> {
-        let mut bound = Bound::new();
+    ) -> Result<PortBindings, PortTaken> {
+        let mut bound = PortBindings::new();
         for (key, bindings) in wanted(info) {
             for mut binding in bindings {
                 binding.host_ip = binding.host_ip.or(usual);
@@ -64,7 +64,7 @@ impl PortTable {
     }
 
     /// Reserves the ports of a container that was found running.
-    pub(crate) fn adopt(&mut self, container: &ContainerId, bound: &Bound) {
+    pub(crate) fn adopt(&mut self, container: &ContainerId, bound: &PortBindings) {
         for (key, bindings) in bound {
             for binding in bindings {
                 self.hold(container, binding.host_port, key.protocol, binding.host_ip);
@@ -112,12 +112,12 @@ impl PortTable {
     }
 
     fn hold(&mut self, container: &ContainerId, port: u16, protocol: Protocol, address: Option<IpAddr>) {
-        self.held.insert(Holding { port, protocol, address, container: container.clone() });
+        self.held.insert(PortReservation { port, protocol, address, container: container.clone() });
     }
 }
 
 /// Returns the requested bindings by container port. `-P` adds one for each exposed port that has none.
-fn wanted(info: &ContainerInfo) -> Bound {
+fn wanted(info: &ContainerInfo) -> PortBindings {
     let mut wanted = info.host.port_bindings.clone();
     for bindings in wanted.values_mut() {
         if bindings.is_empty() {
@@ -151,7 +151,7 @@ mod tests {
         ContainerInfo { id: id.into(), host, ..Default::default() }
     }
 
-    fn ports(bound: &Bound) -> Vec<u16> {
+    fn ports(bound: &PortBindings) -> Vec<u16> {
         bound.values().flatten().map(|binding| binding.host_port).collect()
     }
 

@@ -43,7 +43,7 @@ pub(crate) fn extra_hosts(host: &HostConfig, gateways: &[IpAddr]) -> Vec<(String
 
 /// DNS settings from the user or the daemon's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct DnsSettings {
     pub(crate) servers: Vec<IpAddr>,
     pub(crate) search: Vec<String>,
     pub(crate) options: Vec<String>,
@@ -51,7 +51,7 @@ pub(crate) struct Wishes {
 
 /// The network namespace from which a container queries the host's DNS servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standpoint {
+pub(crate) enum QueryOrigin {
     /// The host's network namespace.
     Host,
     /// The container's own network namespace, with or without IPv6.
@@ -59,46 +59,47 @@ pub(crate) enum Standpoint {
 }
 
 /// Generates `resolv.conf` for a container that uses the embedded resolver.
-pub(crate) fn resolv_conf_embedded(host_file: &ResolvConf, wishes: &Wishes) -> String {
-    let mut options = wishes.options.clone();
+pub(crate) fn resolv_conf_embedded(host_file: &ResolvConf, settings: &DnsSettings) -> String {
+    let mut options = settings.options.clone();
     if !options.iter().any(|option| option.starts_with("ndots:")) {
         options.push("ndots:0".into());
     }
-    render(&[EMBEDDED_RESOLVER.to_owned()], &search_of(host_file, wishes), &options)
+    render(&[EMBEDDED_RESOLVER.to_owned()], &search_of(host_file, settings), &options)
 }
 
 /// Generates `resolv.conf` for a container that queries the host's DNS servers directly.
-pub(crate) fn resolv_conf_of_host(host_file: &ResolvConf, wishes: &Wishes, from: Standpoint) -> String {
-    let mut servers: Vec<String> = wishes.servers.iter().map(IpAddr::to_string).collect();
-    if asks_public_servers(host_file, wishes, from) {
+pub(crate) fn resolv_conf_of_host(host_file: &ResolvConf, settings: &DnsSettings, from: QueryOrigin) -> String {
+    let mut servers: Vec<String> = settings.servers.iter().map(IpAddr::to_string).collect();
+    if uses_public_dns(host_file, settings, from) {
         servers = PUBLIC_RESOLVERS.iter().map(|&server| server.to_owned()).collect();
     } else if servers.is_empty() {
-        servers = host_file.servers.iter().filter(|server| is_reached(server, from)).map(ToString::to_string).collect();
+        servers =
+            host_file.servers.iter().filter(|server| is_reachable(server, from)).map(ToString::to_string).collect();
     }
-    let options = if wishes.options.is_empty() { &host_file.options } else { &wishes.options };
-    render(&servers, &search_of(host_file, wishes), options)
+    let options = if settings.options.is_empty() { &host_file.options } else { &settings.options };
+    render(&servers, &search_of(host_file, settings), options)
 }
 
 /// Whether all queries, including those for internal names, go to public DNS servers because the container can reach
 /// none of the host's.
-pub(crate) fn asks_public_servers(host_file: &ResolvConf, wishes: &Wishes, from: Standpoint) -> bool {
+pub(crate) fn uses_public_dns(host_file: &ResolvConf, settings: &DnsSettings, from: QueryOrigin) -> bool {
     // On the host's network, a file without servers works the same as it does for the host.
-    from != Standpoint::Host
-        && wishes.servers.is_empty()
-        && !host_file.servers.iter().any(|server| is_reached(server, from))
+    from != QueryOrigin::Host
+        && settings.servers.is_empty()
+        && !host_file.servers.iter().any(|server| is_reachable(server, from))
 }
 
-fn is_reached(server: &NameServer, from: Standpoint) -> bool {
+fn is_reachable(server: &NameServer, from: QueryOrigin) -> bool {
     match from {
-        Standpoint::Host => true,
-        Standpoint::Own { ipv6 } => {
+        QueryOrigin::Host => true,
+        QueryOrigin::Own { ipv6 } => {
             !server.address.is_loopback() && !server.is_link_local() && (ipv6 || server.address.is_ipv4())
         }
     }
 }
 
-fn search_of(host_file: &ResolvConf, wishes: &Wishes) -> Vec<String> {
-    match wishes.search.as_slice() {
+fn search_of(host_file: &ResolvConf, settings: &DnsSettings) -> Vec<String> {
+    match settings.search.as_slice() {
         [] => host_file.search.clone(),
         // A lone dot stands for "no search list".
         [only] if only == "." => Vec::new(),
@@ -124,38 +125,39 @@ mod tests {
     use super::*;
 
     const HOST: &str = "# x\nnameserver 127.0.0.53\nnameserver 10.0.0.2\nsearch corp.example\noptions edns0\n";
-    const OWN: Standpoint = Standpoint::Own { ipv6: false };
+    const OWN: QueryOrigin = QueryOrigin::Own { ipv6: false };
 
-    fn of_host(file: &str, wishes: &Wishes, from: Standpoint) -> String {
-        resolv_conf_of_host(&ResolvConf::parse(file.as_bytes()), wishes, from)
+    fn of_host(file: &str, settings: &DnsSettings, from: QueryOrigin) -> String {
+        resolv_conf_of_host(&ResolvConf::parse(file.as_bytes()), settings, from)
     }
 
     #[test]
     fn user_networks_ask_us() {
-        let text = resolv_conf_embedded(&ResolvConf::parse(HOST.as_bytes()), &Wishes::default());
+        let text = resolv_conf_embedded(&ResolvConf::parse(HOST.as_bytes()), &DnsSettings::default());
         assert_eq!(text, "nameserver 127.0.0.11\nsearch corp.example\noptions ndots:0\n");
     }
 
     #[test]
     fn the_default_bridge_asks_the_hosts_servers_it_can_reach() {
-        let nothing = Wishes::default();
+        let nothing = DnsSettings::default();
         assert_eq!(of_host(HOST, &nothing, OWN), "nameserver 10.0.0.2\nsearch corp.example\noptions edns0\n");
         let public = "nameserver 8.8.8.8\nnameserver 8.8.4.4\n";
         for out_of_reach in ["127.0.0.1", "::1", "fe80::1%eth0", "2001:db8::53"] {
             assert_eq!(of_host(&format!("nameserver {out_of_reach}\n"), &nothing, OWN), public, "{out_of_reach}");
         }
-        let dual = Standpoint::Own { ipv6: true };
+        let dual = QueryOrigin::Own { ipv6: true };
         assert_eq!(of_host("nameserver 2001:db8::53\n", &nothing, dual), "nameserver 2001:db8::53\n");
-        let wishes = Wishes { servers: vec!["1.1.1.1".parse().unwrap()], search: vec![".".into()], options: vec![] };
-        assert_eq!(of_host(HOST, &wishes, OWN), "nameserver 1.1.1.1\noptions edns0\n");
+        let settings =
+            DnsSettings { servers: vec!["1.1.1.1".parse().unwrap()], search: vec![".".into()], options: vec![] };
+        assert_eq!(of_host(HOST, &settings, OWN), "nameserver 1.1.1.1\noptions edns0\n");
     }
 
     #[test]
     fn the_hosts_network_has_the_hosts_servers() {
-        let nothing = Wishes::default();
-        assert!(of_host(HOST, &nothing, Standpoint::Host).starts_with("nameserver 127.0.0.53\n"));
-        assert_eq!(of_host("nameserver fe80::1%eth0\n", &nothing, Standpoint::Host), "nameserver fe80::1%eth0\n");
-        assert_eq!(of_host("", &nothing, Standpoint::Host), "");
+        let nothing = DnsSettings::default();
+        assert!(of_host(HOST, &nothing, QueryOrigin::Host).starts_with("nameserver 127.0.0.53\n"));
+        assert_eq!(of_host("nameserver fe80::1%eth0\n", &nothing, QueryOrigin::Host), "nameserver fe80::1%eth0\n");
+        assert_eq!(of_host("", &nothing, QueryOrigin::Host), "");
     }
 
     #[test]

@@ -201,7 +201,7 @@ impl PluginConfig {
     }
 
     /// Returns the default settings, plus those variables of another version's settings that are settable in this one.
-    pub(crate) fn settings_like(&self, other: &Settings) -> Settings {
+    pub(crate) fn settings_migrated_from(&self, other: &Settings) -> Settings {
         let known =
             |settings: Settings, line: &String| self.set(&settings, std::slice::from_ref(line)).unwrap_or(settings);
         other.env.iter().fold(self.settings(), known)

@@ -73,16 +73,16 @@ impl SearchPath {
         let find = |name: &String| {
             self.find(name).inspect_err(|error| tracing::warn!(%name, %error, "a plugin cannot be used")).ok().flatten()
         };
-        self.traces().iter().filter_map(find).collect()
+        self.candidate_names().iter().filter_map(find).collect()
     }
 
     /// Returns the names of all plugins, unreadable ones too.
     pub(crate) fn names(&self) -> Vec<String> {
-        self.traces().into_iter().filter(|name| !matches!(self.find(name), Ok(None))).collect()
+        self.candidate_names().into_iter().filter(|name| !matches!(self.find(name), Ok(None))).collect()
     }
 
     /// Returns candidate plugin names from the entries of the search directories.
-    fn traces(&self) -> BTreeSet<String> {
+    fn candidate_names(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for folder in self.sockets.iter().chain(&self.specifications) {
             for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn sockets_come_before_specifications() {
         let root = tempfile::tempdir().unwrap();
-        let (sockets, specifications) = (root.path().join("run"), root.path().join("etc"));
+        let sockets = root.path().join("run");
+        let specifications = root.path().join("etc");
         std::fs::create_dir_all(sockets.join("deep")).unwrap();
         std::fs::create_dir(&specifications).unwrap();
         let places = SearchPath { sockets: vec![sockets.clone()], specifications: vec![specifications.clone()] };

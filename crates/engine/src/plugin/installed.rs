@@ -4,7 +4,7 @@
 
 use super::call::{Address, Plugin};
 use super::config::{self, PluginConfig, Settings};
-use crate::folders::{delete_tree, is_dying, subdirectories};
+use crate::directories::{delete_tree, is_being_removed, subdirectories};
 use crate::mutex::lock;
 use crate::paths::Paths;
 use crate::shared::Shared;
@@ -38,7 +38,7 @@ pub struct PluginInfo {
 
 /// The installed managed plugins, by ID.
 #[derive(Debug)]
-pub(crate) struct Installed {
+pub(crate) struct InstalledPlugins {
     root: PathBuf,
     table: Mutex<BTreeMap<String, PluginInfo>>,
     /// IDs of plugins with an unreadable record, whose data is preserved.
@@ -46,11 +46,13 @@ pub(crate) struct Installed {
     paths: Arc<Paths>,
 }
 
-impl Installed {
+impl InstalledPlugins {
     pub(crate) fn open(shared: &Shared) -> Result<Self> {
-        let (root, paths) = (shared.config.data_root.join("plugins"), shared.paths.clone());
+        let root = shared.config.data_root.join("plugins");
+        let paths = shared.paths.clone();
         crate::roots::make(&root)?;
-        let (mut table, mut unreadable) = (BTreeMap::new(), BTreeSet::new());
+        let mut table = BTreeMap::new();
+        let mut unreadable = BTreeSet::new();
         let (names, complete) = subdirectories(&root);
         if let Err(error) = complete {
             tracing::error!(folder = %root.display(), %error, "plugins may be missing until the daemon starts again");
@@ -60,7 +62,7 @@ impl Installed {
             let folder = root.join(&name);
             match load(&folder.join(RECORD)) {
                 Ok(Some(plugin)) if plugin.id == name => drop(table.insert(name, plugin)),
-                _ if is_dying(&name) => {
+                _ if is_being_removed(&name) => {
                     if let Err(error) = delete_tree(&folder) {
                         tracing::warn!(%error, "what is left of a removed plugin stays");
                     }
@@ -68,7 +70,7 @@ impl Installed {
                 Ok(None) => drop(unreadable.insert(name)),
                 other => {
                     let reason = other.err().map_or_else(|| "it is another plugin's".to_owned(), |error| error.why);
-                    tell_unreadable(&folder, &reason);
+                    log_unreadable_record(&folder, &reason);
                     unreadable.insert(name);
                 }
             }
@@ -148,7 +150,7 @@ impl Installed {
     }
 }
 
-pub(crate) fn tell_unreadable(folder: &Path, reason: &str) {
+pub(crate) fn log_unreadable_record(folder: &Path, reason: &str) {
     tracing::error!(
         file = %folder.join(RECORD).display(), reason,
         "the record of a plugin cannot be read: the plugin is left as it is and cannot be used. \

@@ -13,4 +13,4 @@ pub(crate) use config::fuzz;
 pub use config::{PluginConfig, Privilege, Settings};
 pub(crate) use find::SearchPath;
 pub use installed::PluginInfo;
-pub(crate) use installed::{Installed, tell_unreadable};
+pub(crate) use installed::{InstalledPlugins, log_unreadable_record};

@@ -12,12 +12,12 @@ pub(crate) const SUBSYSTEM: &str = "VolumeDriver";
 /// The timeout for creating, removing or mounting a volume, which may involve other hosts.
 const WORK_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for read-only queries to a volume plugin.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A volume as reported by its plugin.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct Known {
+pub(crate) struct PluginVolume {
     pub(crate) name: String,
     #[serde(deserialize_with = "null_is_empty")]
     pub(crate) mountpoint: String,
@@ -25,7 +25,7 @@ pub(crate) struct Known {
     created_at: String,
 }
 
-impl Known {
+impl PluginVolume {
     pub(crate) fn created(&self) -> Timestamp {
         Timestamp::parse_rfc3339(&self.created_at).unwrap_or(Timestamp::NEVER)
     }
@@ -33,14 +33,14 @@ impl Known {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct One {
-    volume: Option<Known>,
+struct GetResponse {
+    volume: Option<PluginVolume>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Many {
-    volumes: Option<Vec<Known>>,
+struct ListResponse {
+    volumes: Option<Vec<PluginVolume>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -87,23 +87,23 @@ pub(crate) async fn unmount(plugin: &Plugin, name: &str, id: &str) -> Result<()>
 }
 
 /// Looks up a volume. Returns `None` if the plugin does not have it, which plugins report as an error.
-pub(crate) async fn get(plugin: &Plugin, name: &str) -> Result<Option<Known>> {
-    match ask::<One>(plugin, "Get", &json!({"Name": name}), LOOK_TIMEOUT).await {
+pub(crate) async fn get(plugin: &Plugin, name: &str) -> Result<Option<PluginVolume>> {
+    match ask::<GetResponse>(plugin, "Get", &json!({"Name": name}), QUERY_TIMEOUT).await {
         Ok(told) => Ok(told.volume.filter(|volume| volume.name == name)),
         Err(error) if error.kind == skep_model::ErrorKind::Unavailable => Err(error),
         Err(_) => Ok(None),
     }
 }
 
-pub(crate) async fn list(plugin: &Plugin) -> Result<Vec<Known>> {
-    let told: Many = ask(plugin, "List", &json!({}), LOOK_TIMEOUT).await?;
+pub(crate) async fn list(plugin: &Plugin) -> Result<Vec<PluginVolume>> {
+    let told: ListResponse = ask(plugin, "List", &json!({}), QUERY_TIMEOUT).await?;
     Ok(told.volumes.unwrap_or_default())
 }
 
 /// Whether the plugin's volumes have global scope, meaning the same on every host. Old plugins lack this call and count
 /// as local.
 pub(crate) async fn is_global(plugin: &Plugin) -> bool {
-    let told = ask::<Capabilities>(plugin, "Capabilities", &json!({}), LOOK_TIMEOUT).await;
+    let told = ask::<Capabilities>(plugin, "Capabilities", &json!({}), QUERY_TIMEOUT).await;
     told.is_ok_and(|told| told.capabilities.scope == "global")
 }
 

@@ -11,7 +11,7 @@ use crate::id::new_id;
 use crate::image::{NewImage, PLUGIN_COMMENT, RegistryAuth, compress, unpack};
 use crate::image_usage::Images;
 use crate::paths::Paths;
-use crate::plugin::{Installed, PluginConfig, PluginInfo, Privilege, config, run_dir};
+use crate::plugin::{InstalledPlugins, PluginConfig, PluginInfo, Privilege, config, run_dir};
 use crate::progress::ProgressSender;
 use crate::shared::Shared;
 use crate::tasks::Tasks;
@@ -35,7 +35,7 @@ const CONFIG_BYTES_MAX: u64 = 1 << 20;
 const CONTENT_BYTES_MAX: u64 = 8 << 30;
 
 /// A plugin's image ID and its raw `config.json`.
-struct Material {
+struct PluginContent {
     image: String,
     config: Vec<u8>,
 }
@@ -44,7 +44,7 @@ struct Material {
 pub(crate) struct PluginManager {
     /// Serializes the operations that change a plugin.
     turn: tokio::sync::Mutex<()>,
-    installed: Arc<Installed>,
+    installed: Arc<InstalledPlugins>,
     registry: Arc<Registry>,
     containers: Arc<Containers>,
     logs: Arc<Logs>,
@@ -58,7 +58,7 @@ pub(crate) struct PluginManager {
 impl PluginManager {
     pub(crate) fn new(
         shared: &Shared,
-        installed: Arc<Installed>,
+        installed: Arc<InstalledPlugins>,
         registry: Arc<Registry>,
         containers: Arc<Containers>,
         logs: Arc<Logs>,
@@ -113,13 +113,13 @@ impl PluginManager {
         granted: &[Privilege],
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
-    ) -> Result<(String, Material)> {
+    ) -> Result<(String, PluginContent)> {
         let reference = Reference::parse(remote)?.with_default_tag();
         let wanted: PluginConfig = config::read(&self.images.store().plugin_config(&reference, auth.as_ref()).await?)?;
         wanted.check()?;
         wanted.check_granted(granted)?;
         let pulled = self.images.store().pull_plugin(&reference, auth.as_ref(), &progress).await?;
-        let material = Material { image: pulled.image.to_string(), config: pulled.config };
+        let material = PluginContent { image: pulled.image.to_string(), config: pulled.config };
         // Check again: the tag may have moved to another plugin in between.
         config::read::<PluginConfig>(&material.config)?.check_granted(granted)?;
         let full = format!("{}/{}", reference.registry, reference.repository);
@@ -141,7 +141,7 @@ impl PluginManager {
         let _turn = self.turn.lock().await;
         let before = self.disabled_plugin(name)?;
         let config: PluginConfig = config::read(&material.config)?;
-        let settings = config.settings_like(&before.settings);
+        let settings = config.settings_migrated_from(&before.settings);
         let mut plugin = PluginInfo { reference, config, settings, ..before.clone() };
         let old_image = self.registry.info(before.container.as_str())?.image_id.clone();
         plugin.container = self.containers.create(self.plugin_container(&plugin, &material.image)?).await?.0;
@@ -169,7 +169,8 @@ impl PluginManager {
     ) -> Result<String> {
         let full_name = self.free_plugin_name(name)?;
         let folder = self.images.store().temporary();
-        let (path, bridge) = (folder.path().to_owned(), SyncIoBridge::new(archive));
+        let path = folder.path().to_owned();
+        let bridge = SyncIoBridge::new(archive);
         let read = own_thread::start("plugin", move || unpack_plugin(bridge, &path))?;
         let config = read.await.map_err(|error| Error::internal(error.to_string()))??;
         config::read::<PluginConfig>(&config)?.check()?;
@@ -189,7 +190,7 @@ impl PluginManager {
         let reference = Reference::parse(&full_name)?;
         let full = format!("{}/{}:{}", reference.registry, reference.repository, reference.tag.unwrap_or_default());
         let _turn = self.turn.lock().await;
-        let plugin = self.add_plugin(name, full, Material { image, config }).await?;
+        let plugin = self.add_plugin(name, full, PluginContent { image, config }).await?;
         self.events.emit_object("plugin", "create", &plugin.name, &[("name", &plugin.name)]);
         Ok(plugin.name)
     }
@@ -206,7 +207,12 @@ impl PluginManager {
         }
     }
 
-    async fn add_plugin(self: &Arc<Self>, name: &str, reference: String, material: Material) -> Result<PluginInfo> {
+    async fn add_plugin(
+        self: &Arc<Self>,
+        name: &str,
+        reference: String,
+        material: PluginContent,
+    ) -> Result<PluginInfo> {
         // The name may have been taken while the plugin was fetched.
         let name = self.free_plugin_name(name).inspect_err(|_| drop(self.images.remove(&material.image, false)))?;
         let config: PluginConfig = config::read(&material.config)?;

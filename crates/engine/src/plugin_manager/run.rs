@@ -3,7 +3,7 @@
 
 use crate::container::{LogOptions, mounts};
 use crate::id::new_id;
-use crate::plugin::{PluginInfo, config, run_dir, tell_unreadable};
+use crate::plugin::{PluginInfo, config, log_unreadable_record, run_dir};
 use crate::plugin_manager::PluginManager;
 use futures_util::future::join_all;
 use skep_model::container::{
@@ -22,7 +22,7 @@ const SOCKETS: &str = "/run/docker/plugins";
 /// The default time for a plugin to respond after it starts.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to poll a starting plugin's socket.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many restarts of a starting plugin are tolerated before giving up.
 const RESTARTS_MAX: u32 = 2;
 /// Number of a plugin's output lines included in the error of a failed start.
@@ -33,7 +33,8 @@ const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "1m"), ("max-file", "2")];
 impl PluginManager {
     /// Builds a plugin's container spec from its config and settings.
     pub(super) fn plugin_container(&self, plugin: &PluginInfo, image: &str) -> Result<ContainerSpec> {
-        let (config, settings) = (&plugin.config, &plugin.settings);
+        let config = &plugin.config;
+        let settings = &plugin.settings;
         let place = self.paths.plugin_run_dir(&plugin.id);
         let bind = |source: PathBuf, target: &str, propagation: &str| Mount {
             source: source.to_string_lossy().into_owned(),
@@ -105,11 +106,11 @@ impl PluginManager {
         }
         let limit = if timeout_s == 0 { START_TIMEOUT } else { Duration::from_secs(timeout_s) };
         let started = match self.containers.start(plugin.container.as_str()).await {
-            Ok(()) => self.plugin_answers(&plugin, limit).await,
+            Ok(()) => self.wait_until_ready(&plugin, limit).await,
             Err(error) => Err(error),
         };
         if let Err(error) = started {
-            let said = self.last_words(&plugin).await;
+            let said = self.log_tail(&plugin).await;
             let _ = self.containers.stop(plugin.container.as_str(), Some(0), None).await;
             return Err(Error { message: format!("{}{said}", error.message), ..error });
         }
@@ -119,7 +120,7 @@ impl PluginManager {
         Ok(())
     }
 
-    async fn plugin_answers(&self, plugin: &PluginInfo, limit: Duration) -> Result<()> {
+    async fn wait_until_ready(&self, plugin: &PluginInfo, limit: Duration) -> Result<()> {
         let callable = self.installed.callable(plugin);
         let container = self.registry.find(plugin.container.as_str())?;
         let restarts = container.info().restart_count;
@@ -132,7 +133,7 @@ impl PluginManager {
                     Ok(true) => return Ok(()),
                     Ok(false) => return Err(Error::invalid(format!("plugin {} is no volume driver", plugin.name))),
                     Err(error) if ends => return Err(error),
-                    Err(_) => tokio::time::sleep(POLL).await,
+                    Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };
@@ -142,7 +143,7 @@ impl PluginManager {
     }
 
     /// Returns the last lines of a plugin's output, to explain a failed start.
-    async fn last_words(self: &Arc<Self>, plugin: &PluginInfo) -> String {
+    async fn log_tail(self: &Arc<Self>, plugin: &PluginInfo) -> String {
         let options = LogOptions { stdout: true, stderr: true, tail: Some(LINES_SHOWN), ..LogOptions::default() };
         let Ok(mut lines) = self.logs.read(plugin.container.as_str(), options).await else { return String::new() };
         let mut text = String::new();
@@ -182,7 +183,7 @@ impl PluginManager {
             let mut own = containers.iter().map(|container| container.info()).filter(|info| info.plugin == id);
             // An interrupted install never started its container, so a started one means a lost record.
             if own.any(|info| info.state.started_at.is_set()) {
-                tell_unreadable(&self.installed.folder(&id), "it is missing");
+                log_unreadable_record(&self.installed.folder(&id), "it is missing");
             } else if let Err(error) = self.installed.forget(&id) {
                 tracing::warn!(plugin = id, %error, "what an install left that was cut off stays");
             }
@@ -203,7 +204,7 @@ impl PluginManager {
         let used: BTreeSet<String> = self.registry.all().iter().map(|one| one.info().image_id.clone()).collect();
         // A container whose record is lost may be using any image.
         let spared = |image: &String| used.contains(image) || used.contains("");
-        for image in self.images.store().of_plugins().iter().filter(|image| !spared(image)) {
+        for image in self.images.store().plugin_image_ids().iter().filter(|image| !spared(image)) {
             let _ = self.images.remove(image, true);
         }
         for plugin in plugins.iter().filter(|plugin| !plugin.enabled) {
@@ -222,7 +223,7 @@ impl PluginManager {
         self.tasks.finish(async move {
             // Start concurrently, since each may be slow to respond.
             let starts = enabled.iter().map(async |plugin| {
-                if let Err(error) = this.start_plugin_again(plugin).await {
+                if let Err(error) = this.restart_at_startup(plugin).await {
                     tracing::error!(plugin = plugin.name, %error, "a plugin does not run; its volumes cannot be mounted");
                 }
             });
@@ -231,7 +232,7 @@ impl PluginManager {
         });
     }
 
-    async fn start_plugin_again(self: &Arc<Self>, plugin: &PluginInfo) -> Result<()> {
+    async fn restart_at_startup(self: &Arc<Self>, plugin: &PluginInfo) -> Result<()> {
         let info = self.registry.info(plugin.container.as_str())?;
         let place = self.paths.plugin_run_dir(&plugin.id).join("m");
         let cut_off = !crate::sys::propagation::is_shared_mount(&place).unwrap_or(false);
@@ -243,7 +244,7 @@ impl PluginManager {
             Err(error) if error.kind != skep_model::ErrorKind::NotModified => return Err(error),
             _ => {}
         }
-        self.plugin_answers(plugin, START_TIMEOUT).await
+        self.wait_until_ready(plugin, START_TIMEOUT).await
     }
 }
 

@@ -73,7 +73,7 @@ struct Lower {
 
 /// The result of looking up a path in one layer.
 #[derive(Debug, PartialEq, Eq)]
-enum Found {
+enum LayerLookup {
     /// The layer has the path. `merges` means that it is a directory merged with lower layers.
     Here { merges: bool },
     /// The layer does not have the path, so check the next one.
@@ -89,10 +89,10 @@ impl Lower {
 
     fn contains(&self, path: &Path) -> ImageResult<bool> {
         for root in &self.roots {
-            match look(root, path)? {
-                Found::Here { .. } => return Ok(true),
-                Found::Hidden => return Ok(false),
-                Found::No => {}
+            match lookup_in_layer(root, path)? {
+                LayerLookup::Here { .. } => return Ok(true),
+                LayerLookup::Hidden => return Ok(false),
+                LayerLookup::No => {}
             }
         }
         Ok(false)
@@ -103,14 +103,14 @@ impl Lower {
         let mut seen = BTreeSet::new();
         let mut hidden = BTreeSet::new();
         for root in &self.roots {
-            match look(root, path)? {
-                Found::No => continue,
-                Found::Hidden => break,
-                Found::Here { merges } => {
+            match lookup_in_layer(root, path)? {
+                LayerLookup::No => continue,
+                LayerLookup::Hidden => break,
+                LayerLookup::Here { merges } => {
                     if let Ok(directory) = tree::open_dir(root.as_fd(), path) {
                         for name in names(Ok(directory), path)? {
                             let is_new = !hidden.contains(&name);
-                            if is_new && matches!(look(root, &path.join(&name))?, Found::Here { .. }) {
+                            if is_new && matches!(lookup_in_layer(root, &path.join(&name))?, LayerLookup::Here { .. }) {
                                 seen.insert(name);
                             } else {
                                 hidden.insert(name);
@@ -128,7 +128,7 @@ impl Lower {
 }
 
 /// Looks up `path` in one layer, honouring whiteouts and opaque directories along the way.
-fn look(root: &OwnedFd, path: &Path) -> ImageResult<Found> {
+fn lookup_in_layer(root: &OwnedFd, path: &Path) -> ImageResult<LayerLookup> {
     let failed = |e: Errno| ImageError::file("looking at", path)(e.into());
     let mut directory = tree::open_dir(root.as_fd(), Path::new("")).map_err(failed)?;
     let mut hides = false;
@@ -137,20 +137,20 @@ fn look(root: &OwnedFd, path: &Path) -> ImageResult<Found> {
         let name = component.as_os_str();
         let stat = match rustix::fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => stat,
-            Err(Errno::NOENT) => return Ok(if hides { Found::Hidden } else { Found::No }),
+            Err(Errno::NOENT) => return Ok(if hides { LayerLookup::Hidden } else { LayerLookup::No }),
             Err(e) => return Err(failed(e)),
         };
         let kind = FileType::from_raw_mode(stat.st_mode);
         if kind == FileType::CharacterDevice && stat.st_rdev == 0 {
-            return Ok(Found::Hidden);
+            return Ok(LayerLookup::Hidden);
         }
         let is_last = components.peek().is_none();
         if kind != FileType::Directory {
             // A file in place of a parent directory hides that directory in lower layers.
-            return Ok(if is_last { Found::Here { merges: false } } else { Found::Hidden });
+            return Ok(if is_last { LayerLookup::Here { merges: false } } else { LayerLookup::Hidden });
         }
         directory = tree::open_dir(directory.as_fd(), Path::new(name)).map_err(failed)?;
         hides |= is_opaque(directory.as_fd());
     }
-    Ok(Found::Here { merges: !hides })
+    Ok(LayerLookup::Here { merges: !hides })
 }

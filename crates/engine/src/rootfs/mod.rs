@@ -8,7 +8,7 @@ mod mount;
 pub(crate) mod mount_points;
 
 pub use changes::{Change, ChangeKind};
-pub(crate) use mount::Stack;
+pub(crate) use mount::OverlayOptions;
 pub use mount::{Mounted, mount_layers};
 
 use crate::image::tree;

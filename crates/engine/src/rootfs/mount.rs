@@ -48,13 +48,13 @@ pub(super) fn mount_overlay(overlay: &OverlayMount, at: &Path) -> Result<Mounted
 }
 
 /// The options of an overlay mount.
-pub(crate) struct Stack {
+pub(crate) struct OverlayOptions {
     pub(crate) options: CString,
     /// Descriptors that the options refer to, which must stay open until the mount is made.
     _layers: Vec<OwnedFd>,
 }
 
-impl Stack {
+impl OverlayOptions {
     /// Builds the options for layers (topmost first), with an optional upper directory and its work directory.
     pub(crate) fn new(lower: &[PathBuf], upper: Option<(&Path, &Path)>) -> Result<Self> {
         let mut more = String::new();
@@ -78,7 +78,7 @@ impl Stack {
 
 /// Mounts an overlay on `at` and detaches it immediately. The returned descriptor keeps it alive.
 fn mount(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<Mounted> {
-    let stack = Stack::new(lower, upper)?;
+    let stack = OverlayOptions::new(lower, upper)?;
     let refused = |e: Errno| failed("mounting overlayfs on", at, &e.into());
     rustix::mount::mount("overlay", at, "overlay", MountFlags::empty(), stack.options.as_c_str()).map_err(refused)?;
     let mounted = open_mounted(at);

@@ -8,13 +8,13 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// Mount points that every container has, children before their parents.
-const ALWAYS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf", "etc"];
+const STANDARD_MOUNT_POINTS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf", "etc"];
 
 /// Returns the empty mount points that were created in `upper`, relative to it. `layers` are the image's, topmost
 /// first; `mounts` are additional absolute mount points.
 pub(crate) fn made(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
     let mut made = BTreeSet::new();
-    for path in with_parents(mounts).iter().map(String::as_str).chain(ALWAYS) {
+    for path in with_parents(mounts).iter().map(String::as_str).chain(STANDARD_MOUNT_POINTS) {
         let Ok(found) = upper.join(path).symlink_metadata() else { continue };
         let is_empty = match found.is_dir() {
             true => holds_only(&upper.join(path), |name| made.contains(&Path::new(path).join(name))),
@@ -69,7 +69,8 @@ mod tests {
     #[test]
     fn only_what_was_made_for_a_mount_counts() {
         let dir = tempfile::tempdir().unwrap();
-        let (upper, layer) = (dir.path().join("upper"), dir.path().join("layer"));
+        let upper = dir.path().join("upper");
+        let layer = dir.path().join("layer");
         for path in ["proc", "dev", "etc", "data/deep/er", "keep"] {
             fs::create_dir_all(upper.join(path)).unwrap();
         }

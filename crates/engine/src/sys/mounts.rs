@@ -7,7 +7,7 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
     fsmount, fsopen, mount_remount, open_tree,
 };
-use skep_model::shim::takes_layers_one_by_one;
+use skep_model::shim::supports_lowerdir_append;
 use std::io::Read;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -81,8 +81,8 @@ impl Tree {
 
     /// Returns a handle to a subdirectory of `tree`. Symlinks still resolve from the tree's root, as they do inside the
     /// container.
-    pub(crate) fn below(tree: &Self, directory: &OwnedFd) -> std::io::Result<Below> {
-        Ok(Below { root: tree.root.try_clone()?, directory: directory.try_clone()? })
+    pub(crate) fn below(tree: &Self, directory: &OwnedFd) -> std::io::Result<Subtree> {
+        Ok(Subtree { root: tree.root.try_clone()?, directory: directory.try_clone()? })
     }
 }
 
@@ -121,12 +121,12 @@ pub(crate) fn is_mount(parent: BorrowedFd<'_>, name: &Path) -> std::io::Result<b
 }
 
 /// An open subdirectory of a [`Tree`].
-pub(crate) struct Below {
+pub(crate) struct Subtree {
     root: OwnedFd,
     directory: OwnedFd,
 }
 
-impl Below {
+impl Subtree {
     /// Opens the directory `path` below this one, creating missing components.
     pub(crate) fn make_directories(&self, path: &Path) -> std::io::Result<OwnedFd> {
         let mut current = self.directory.try_clone()?;
@@ -165,7 +165,7 @@ impl Below {
 /// Makes a mount read-only, including its submounts if `recursive`. Before Linux 5.12 the mount must be attached in the
 /// calling thread's namespace.
 pub(super) fn set_readonly(mount: &OwnedFd, recursive: bool) -> std::io::Result<()> {
-    if !recursive && !makes_trees_readonly() {
+    if !recursive && !has_mount_setattr() {
         return Ok(mount_remount(fd_path(mount), MountFlags::BIND | MountFlags::RDONLY, c"")?);
     }
     let attributes = libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
@@ -186,7 +186,7 @@ pub(super) fn set_readonly(mount: &OwnedFd, recursive: bool) -> std::io::Result<
 }
 
 /// Whether the kernel has mount_setattr(2), added in Linux 5.12, which recursive read-only mounts need.
-pub(crate) fn makes_trees_readonly() -> bool {
+pub(crate) fn has_mount_setattr() -> bool {
     static IS_THERE: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
         // SAFETY: the kernel refuses attributes without a size before it looks at them.
         let result = unsafe { libc::syscall(libc::SYS_mount_setattr, -1, c"".as_ptr(), 0, std::ptr::null::<u8>(), 0) };
@@ -202,7 +202,7 @@ pub(crate) fn fd_path(fd: &impl AsFd) -> PathBuf {
 
 fn overlay(lower: &[PathBuf], writable: Option<(&Path, &Path)>) -> std::io::Result<Tree> {
     let release = rustix::system::uname();
-    if takes_layers_one_by_one(&release.release().to_string_lossy()) {
+    if supports_lowerdir_append(&release.release().to_string_lossy()) {
         overlay_by_layer(lower, writable)
     } else {
         super::old_overlay::mount(lower, writable).map(|root| Tree { root })
@@ -258,7 +258,8 @@ mod tests {
     fn a_device_is_refused_without_being_opened() {
         let dir = tempfile::tempdir().unwrap();
         // No driver has this number, so opening it would fail with ENXIO.
-        let (kind, number) = (FileType::CharacterDevice, rustix::fs::makedev(4000, 0));
+        let kind = FileType::CharacterDevice;
+        let number = rustix::fs::makedev(4000, 0);
         rustix::fs::mknodat(rustix::fs::CWD, dir.path().join("passwd"), kind, Mode::RUSR, number).unwrap();
         let error = Tree::of_directory(dir.path()).unwrap().read_text("passwd").unwrap_err();
         assert_eq!(error.to_string(), "not a regular file");

@@ -50,7 +50,7 @@ impl Program {
 }
 
 fn detach_readonly(path: &Path) -> std::io::Result<OwnedFd> {
-    if !mounts::makes_trees_readonly() {
+    if !mounts::has_mount_setattr() {
         return detach_readonly_by_thread(path);
     }
     let mount = copy_of_mount(path)?;
@@ -108,7 +108,7 @@ pub(crate) fn open_pid(pid: u32) -> std::io::Result<OwnedFd> {
 
 /// Makes the kernel kill the child when this process dies (`PR_SET_PDEATHSIG`). This stops applying once the child
 /// daemonizes.
-pub(crate) fn end_with_us(command: &mut tokio::process::Command) {
+pub(crate) fn kill_on_parent_death(command: &mut tokio::process::Command) {
     let end = || Ok(nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?);
     // SAFETY: one system call, which is allowed between fork and exec.
     unsafe { command.pre_exec(end) };

@@ -5,7 +5,7 @@ use skep_model::{Error, Result};
 use std::path::{Path, PathBuf};
 
 /// Whether this propagation mode makes a container's mounts propagate to the host.
-pub(crate) fn goes_out(propagation: &str) -> bool {
+pub(crate) fn propagates_to_host(propagation: &str) -> bool {
     matches!(propagation, "shared" | "rshared")
 }
 
@@ -14,8 +14,11 @@ pub(crate) fn goes_out(propagation: &str) -> bool {
 /// # Errors
 /// A source is not on a shared mount of the host.
 pub(crate) fn shared_sources(points: &[MountPoint]) -> Result<Vec<PathBuf>> {
-    let sources: Vec<PathBuf> =
-        points.iter().filter(|point| goes_out(&point.propagation)).map(|point| (&point.source).into()).collect();
+    let sources: Vec<PathBuf> = points
+        .iter()
+        .filter(|point| propagates_to_host(&point.propagation))
+        .map(|point| (&point.source).into())
+        .collect();
     if !sources.is_empty() {
         let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
         sources.iter().try_for_each(|source| check_shared(&mounts, &source.canonicalize()?))?;

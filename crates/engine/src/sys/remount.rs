@@ -1,6 +1,6 @@
 //! Replaces the mount of a socket inside a running container.
 
-use super::mounts::{Tree, is_mount, makes_trees_readonly, set_readonly};
+use super::mounts::{Tree, has_mount_setattr, is_mount, set_readonly};
 use super::stopped::attach;
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::mount::{OpenTreeFlags, UnmountFlags, open_tree, unmount};
@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::Path;
 
 /// A running container's mount namespace and root directory.
-pub(crate) struct Inside<'a> {
+pub(crate) struct ContainerMounts<'a> {
     pub(crate) mount_namespace: BorrowedFd<'a>,
     pub(crate) root: &'a Tree,
 }
@@ -20,20 +20,26 @@ pub(crate) struct Inside<'a> {
 ///
 /// # Errors
 /// A system call fails, or the container has removed the mount point.
-pub(crate) fn replace_socket(inside: &Inside<'_>, socket: &Path, target: &str, readonly: bool) -> io::Result<bool> {
+pub(crate) fn replace_socket(
+    inside: &ContainerMounts<'_>,
+    socket: &Path,
+    target: &str,
+    readonly: bool,
+) -> io::Result<bool> {
     // Use a dedicated thread, because it never leaves the container's mount namespace.
     let joined = std::thread::scope(|scope| scope.spawn(|| replace(inside, socket, target, readonly)).join());
     joined.unwrap_or_else(|_| Err(io::Error::other("a mounting thread panicked")))
 }
 
-fn replace(inside: &Inside<'_>, socket: &Path, target: &str, readonly: bool) -> io::Result<bool> {
+fn replace(inside: &ContainerMounts<'_>, socket: &Path, target: &str, readonly: bool) -> io::Result<bool> {
     let new = open_tree(CWD, socket, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?;
     let old = inside.root.open(target, OFlags::PATH)?;
-    let (new_stat, old_stat) = (rustix::fs::fstat(&new)?, rustix::fs::fstat(&old)?);
+    let new_stat = rustix::fs::fstat(&new)?;
+    let old_stat = rustix::fs::fstat(&old)?;
     if (new_stat.st_dev, new_stat.st_ino) == (old_stat.st_dev, old_stat.st_ino) {
         return Ok(false);
     }
-    if readonly && makes_trees_readonly() {
+    if readonly && has_mount_setattr() {
         set_readonly(&new, false)?;
     }
     let descriptors = rustix::fs::open("/proc/self/fd", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;

@@ -21,7 +21,8 @@ pub(crate) fn openat2(
     flags: OFlags,
     resolve: ResolveFlags,
 ) -> Result<OwnedFd, Errno> {
-    let (root, path) = (root.as_fd(), path.as_ref());
+    let root = root.as_fd();
+    let path = path.as_ref();
     for _ in 1..ATTEMPTS_MAX {
         match rustix::fs::openat2(root, path, flags, Mode::empty(), resolve) {
             Err(Errno::AGAIN) => std::thread::yield_now(),

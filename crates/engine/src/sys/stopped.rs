@@ -5,8 +5,8 @@ use super::mounts::{Tree, overlay_by_layer, set_readonly};
 use super::old_overlay;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree};
-use skep_model::container::BindReach;
-use skep_model::shim::{OverlayMount, takes_layers_one_by_one};
+use skep_model::container::BindRecursion;
+use skep_model::shim::{OverlayMount, supports_lowerdir_append};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub(crate) struct Bind {
     pub(crate) target: String,
     pub(crate) readonly: bool,
     /// How submounts of the source are treated.
-    pub(crate) reach: BindReach,
+    pub(crate) reach: BindRecursion,
 }
 
 impl Bind {
@@ -58,7 +58,7 @@ fn assemble(overlay: &OverlayMount, readonly_root: bool, mut binds: Vec<Bind>) -
     let at = overlay.upper.as_path();
     let writable = Some((overlay.upper.as_path(), overlay.work.as_path()));
     let release = rustix::system::uname();
-    if takes_layers_one_by_one(&release.release().to_string_lossy()) {
+    if supports_lowerdir_append(&release.release().to_string_lossy()) {
         attach(overlay_by_layer(&overlay.lower, writable)?.root(), &open(at)?)?;
     } else {
         old_overlay::mount_here(at, &overlay.lower, writable)?;
@@ -80,13 +80,13 @@ fn assemble(overlay: &OverlayMount, readonly_root: bool, mut binds: Vec<Bind>) -
 
 fn mount_bind(root: &Tree, bind: &Bind) -> io::Result<()> {
     let source = std::fs::File::from(bind.open()?);
-    let target = place(root, &bind.target, source.metadata()?.is_dir())?;
+    let target = open_mount_point(root, &bind.target, source.metadata()?.is_dir())?;
     let mut flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
-    flags.set(OpenTreeFlags::AT_RECURSIVE, bind.reach != BindReach::Alone);
+    flags.set(OpenTreeFlags::AT_RECURSIVE, bind.reach != BindRecursion::Alone);
     let source = open_tree(&source, "", flags)?;
     attach(&source, &target)?;
     if bind.readonly {
-        set_readonly(&source, bind.reach == BindReach::Whole)?;
+        set_readonly(&source, bind.reach == BindRecursion::Whole)?;
     }
     Ok(())
 }
@@ -98,7 +98,7 @@ pub(super) fn attach(mount: &OwnedFd, at: &OwnedFd) -> io::Result<()> {
 }
 
 /// Opens a mount point, creating it if needed. Symlinks resolve as they do inside the container.
-fn place(root: &Tree, path: &str, is_directory: bool) -> io::Result<OwnedFd> {
+fn open_mount_point(root: &Tree, path: &str, is_directory: bool) -> io::Result<OwnedFd> {
     match root.open(path, OFlags::PATH) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && path.len() > 1 => {}
         other => return other,
@@ -107,7 +107,7 @@ fn place(root: &Tree, path: &str, is_directory: bool) -> io::Result<OwnedFd> {
     let (Some(parent), Some(name)) = (path.parent().and_then(Path::to_str), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let parent = place(root, parent, true)?;
+    let parent = open_mount_point(root, parent, true)?;
     if is_directory {
         rustix::fs::mkdirat(&parent, name, Mode::from_raw_mode(0o755))?;
     } else {
@@ -127,7 +127,7 @@ mod tests {
     use std::fs;
 
     fn bind(source: PathBuf, target: &str, readonly: bool) -> Bind {
-        Bind { source, subpath: PathBuf::new(), target: target.into(), readonly, reach: BindReach::Whole }
+        Bind { source, subpath: PathBuf::new(), target: target.into(), readonly, reach: BindRecursion::Whole }
     }
 
     #[test]

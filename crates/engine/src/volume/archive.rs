@@ -112,8 +112,8 @@ impl Copies {
         let paths = kept.iter().map(|path| path.as_os_str().as_bytes()).chain([&[][..]]);
         paths.into_iter().try_for_each(|path| frames::write(&mut out, path)).map_err(failed)?;
         if is_last {
-            let leaves_out = Box::new(move |path: &Path, _: &Stat| kept.contains(path));
-            return write(data, Options { leaves_out, sparse_bytes_max }, out);
+            let skip = Box::new(move |path: &Path, _: &Stat| kept.contains(path));
+            return write(data, Options { skip, sparse_bytes_max }, out);
         }
         // A write through `mmap` updates ctime only if the page was clean, so sync to make all pages clean.
         let settled_s = skep_os::now().as_secs() - CLOCK_TICK_S;
@@ -124,7 +124,7 @@ impl Copies {
             lock(&noted).extend((stat.st_ctime < settled_s).then(|| (path.to_owned(), stamp(stat))));
             false
         };
-        let out = write(data, Options { leaves_out: Box::new(note), sparse_bytes_max }, out)?;
+        let out = write(data, Options { skip: Box::new(note), sparse_bytes_max }, out)?;
         lock(&self.sent).insert(volume.to_owned(), (id.to_owned(), std::mem::take(&mut *lock(&stamps))));
         Ok(out)
     }
@@ -206,7 +206,11 @@ impl Copies {
     }
 
     /// Runs `work` exclusively for this volume. Fails if it is already being restored or moved here.
-    pub(crate) fn alone<T>(&self, volume: &str, work: impl FnOnce() -> skep_model::Result<T>) -> skep_model::Result<T> {
+    pub(crate) fn exclusively<T>(
+        &self,
+        volume: &str,
+        work: impl FnOnce() -> skep_model::Result<T>,
+    ) -> skep_model::Result<T> {
         if !lock(&self.receiving).insert(volume.to_owned()) {
             return Err(skep_model::Error::unavailable(format!(
                 "volume {volume} is being restored or moved here already"
@@ -238,7 +242,8 @@ fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
 fn keep_only(place: &Path, kept: &BTreeSet<PathBuf>) -> ImageResult<()> {
     let root = tree::open_root(place)?;
     let is_needed = |path: &Path| kept.range(path.to_owned()..).next().is_some_and(|file| file.starts_with(path));
-    let (mut found, mut others) = (0, Vec::new());
+    let mut found = 0;
+    let mut others = Vec::new();
     tree::walk(
         root.as_fd(),
         |path, _| Ok::<_, ImageError>(is_needed(path)),

@@ -76,7 +76,8 @@ fn create(from: &Path, parent: &OwnedFd, name: &OsStr, metadata: &Metadata) -> i
 }
 
 fn copy_metadata(from: &Path, to: &OwnedFd, metadata: &Metadata) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(metadata.uid()), Gid::from_raw(metadata.gid()));
+    let uid = Uid::from_raw(metadata.uid());
+    let gid = Gid::from_raw(metadata.gid());
     rustix::fs::chownat(to, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
     if metadata.is_symlink() {
         return Ok(());
@@ -127,7 +128,8 @@ mod tests {
     #[test]
     fn modes_links_and_contents_are_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("a"), dir.path().join("b"));
+        let from = dir.path().join("a");
+        let to = dir.path().join("b");
         fs::create_dir_all(from.join("sub")).unwrap();
         fs::create_dir(&to).unwrap();
         fs::write(from.join("sub/f"), "x").unwrap();

@@ -1,6 +1,6 @@
 //! Volume drivers: a local directory, sshfs, or a plugin.
 
-use super::records::{Records, Use};
+use super::records::{Ownership, Records};
 use super::{VolumeUsers, Volumes, filesystem, sshfs};
 use crate::id::new_id;
 use crate::plugin::{Plugin, volume_driver};
@@ -21,7 +21,7 @@ pub(crate) enum Driver {
 
 /// A request to find or create a volume.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct VolumeRequest {
     /// The volume's name; empty to generate one.
     pub(crate) name: String,
     /// The driver; empty for the existing volume's driver, or else `local`.
@@ -80,11 +80,15 @@ impl Volumes {
     ///
     /// # Errors
     /// The name belongs to another driver's volume, or the driver rejects the options.
-    pub(crate) async fn ensure(&self, wanted: Wanted, owner: Option<&ContainerId>) -> Result<(VolumeInfo, bool)> {
+    pub(crate) async fn ensure(
+        &self,
+        wanted: VolumeRequest,
+        owner: Option<&ContainerId>,
+    ) -> Result<(VolumeInfo, bool)> {
         let use_for = match owner {
-            _ if !wanted.name.is_empty() => Use::Named,
-            Some(id) => Use::Container(id),
-            None => Use::Anonymous,
+            _ if !wanted.name.is_empty() => Ownership::Named,
+            Some(id) => Ownership::Container(id),
+            None => Ownership::Anonymous,
         };
         let name = if wanted.name.is_empty() { new_id() } else { wanted.name };
         check_volume_name(&name)?;
@@ -93,7 +97,7 @@ impl Volumes {
         }
         let driver = match wanted.driver.as_str() {
             // A plugin may already have a volume of this name.
-            "" if use_for == Use::Named => {
+            "" if use_for == Ownership::Named => {
                 self.find_anywhere(&name).await.map_or_else(|_| "local".into(), |v| v.driver)
             }
             driver => full_name(driver),
@@ -136,7 +140,7 @@ impl Volumes {
         let Err(missing) = known else { return known };
         for plugin in self.volume_plugins().await {
             if let Ok(Some(found)) = volume_driver::get(&plugin, name).await {
-                return Ok(foreign(&plugin, &found));
+                return Ok(plugin_volume_info(&plugin, &found));
             }
         }
         Err(missing)
@@ -144,12 +148,13 @@ impl Volumes {
 
     /// Lists all volumes, including those known only to plugins. Also returns a warning for each unresponsive plugin.
     pub(crate) async fn list_everywhere(&self) -> (Vec<VolumeInfo>, Vec<String>) {
-        let (mut volumes, mut warnings) = (self.records.list(), Vec::new());
+        let mut volumes = self.records.list();
+        let mut warnings = Vec::new();
         for plugin in self.volume_plugins().await {
             match volume_driver::list(&plugin).await {
                 Ok(found) => {
                     let news = found.iter().filter(|found| self.records.find(&found.name).is_none());
-                    volumes.extend(news.map(|found| foreign(&plugin, found)));
+                    volumes.extend(news.map(|found| plugin_volume_info(&plugin, found)));
                 }
                 Err(error) => warnings.push(error.message),
             }
@@ -241,7 +246,7 @@ async fn create_with(plugin: &Plugin, name: &str, options: &BTreeMap<String, Str
     Ok(volume_driver::get(plugin, name).await?.map(|found| found.mountpoint).unwrap_or_default())
 }
 
-fn foreign(plugin: &Plugin, found: &volume_driver::Known) -> VolumeInfo {
+fn plugin_volume_info(plugin: &Plugin, found: &volume_driver::PluginVolume) -> VolumeInfo {
     let created = if found.created().is_set() { found.created() } else { Timestamp::NEVER };
     VolumeInfo {
         name: found.name.clone(),

@@ -42,7 +42,7 @@ const FLAGS: [(&str, MsFlags, bool); 22] = [
     ("nostrictatime", MsFlags::MS_STRICTATIME, false),
 ];
 /// Network file system types, whose `addr` option must be an IP address.
-const OF_ANOTHER_MACHINE: [&str; 4] = ["nfs", "nfs4", "cifs", "smb3"];
+const NETWORK_FILESYSTEMS: [&str; 4] = ["nfs", "nfs4", "cifs", "smb3"];
 
 /// Whether the options describe a bind of a host directory, which needs no mount of its own.
 pub(crate) fn is_directory(options: &Options) -> bool {
@@ -88,7 +88,7 @@ impl FileSystem {
     /// # Errors
     /// The name does not resolve.
     pub(crate) async fn resolve(mut self) -> Result<Self> {
-        if !OF_ANOTHER_MACHINE.contains(&self.kind.as_str()) {
+        if !NETWORK_FILESYSTEMS.contains(&self.kind.as_str()) {
             return Ok(self);
         }
         let given = self.data.iter().position(|word| word.starts_with("addr="));

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 /// The purpose of a lock on volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum LockPurpose {
     /// A container that mounts the volumes is starting.
     Start,
     /// The volumes are read while nothing writes to them.
@@ -21,13 +21,13 @@ pub(crate) enum Purpose {
 
 #[derive(Debug)]
 struct Request {
-    purpose: Purpose,
+    purpose: LockPurpose,
     volumes: BTreeSet<String>,
 }
 
 impl Request {
     fn conflicts_with(&self, other: &Self) -> bool {
-        use Purpose::{Dump, Snapshot, Start};
+        use LockPurpose::{Dump, Snapshot, Start};
         let can_share =
             matches!((self.purpose, other.purpose), (Start, Start | Dump) | (Dump, Start) | (Snapshot, Snapshot));
         !can_share && !self.volumes.is_disjoint(&other.volumes)
@@ -51,7 +51,7 @@ pub(crate) struct VolumeLock {
 
 impl Locks {
     /// Locks the volumes, waiting until all earlier conflicting requests are released.
-    pub(crate) async fn acquire(&self, purpose: Purpose, volumes: BTreeSet<String>) -> VolumeLock {
+    pub(crate) async fn acquire(&self, purpose: LockPurpose, volumes: BTreeSet<String>) -> VolumeLock {
         let lock = VolumeLock { queue: self.queue.clone(), request: Arc::new(Request { purpose, volumes }) };
         self.queue.send_modify(|queue| queue.push(Arc::clone(&lock.request)));
         let mut changes = self.queue.subscribe();
@@ -81,11 +81,11 @@ impl Drop for VolumeLock {
 
 #[cfg(test)]
 mod tests {
-    use super::Purpose::{Dump, Replace, Snapshot, Start};
+    use super::LockPurpose::{Dump, Replace, Snapshot, Start};
     use super::*;
     use futures_util::FutureExt;
 
-    fn try_acquire(locks: &Locks, purpose: Purpose, volumes: &[&str]) -> Option<VolumeLock> {
+    fn try_acquire(locks: &Locks, purpose: LockPurpose, volumes: &[&str]) -> Option<VolumeLock> {
         locks.acquire(purpose, volumes.iter().map(|name| (*name).to_owned()).collect()).now_or_never()
     }
 

@@ -15,11 +15,11 @@ pub(crate) mod space;
 mod sshfs;
 
 use crate::events::Events;
-use crate::plugin::{Installed, SearchPath};
+use crate::plugin::{InstalledPlugins, SearchPath};
 use crate::shared::Shared;
 use crate::tasks::Tasks;
 pub use archive::Pass;
-use driver::Wanted;
+use driver::VolumeRequest;
 use records::Records;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Result, Timestamp};
@@ -39,7 +39,7 @@ pub(crate) trait VolumeUsers {
 /// All volumes of this host, with their drivers.
 pub(crate) struct Volumes {
     records: Records,
-    installed: Arc<Installed>,
+    installed: Arc<InstalledPlugins>,
     search_path: SearchPath,
     events: Arc<Events>,
     tasks: Arc<Tasks>,
@@ -48,7 +48,7 @@ pub(crate) struct Volumes {
 }
 
 impl Volumes {
-    pub(crate) fn open(shared: &Shared, installed: Arc<Installed>) -> Result<Self> {
+    pub(crate) fn open(shared: &Shared, installed: Arc<InstalledPlugins>) -> Result<Self> {
         let config = &shared.config;
         Ok(Self {
             records: Records::open(&config.data_root.join(DIRECTORY), config.exec_root.join("volumes"))?,
@@ -68,7 +68,7 @@ impl Volumes {
         options: BTreeMap<String, String>,
         labels: BTreeMap<String, String>,
     ) -> Result<VolumeInfo> {
-        let wanted = Wanted { name: name.to_owned(), driver: driver.to_owned(), options, labels };
+        let wanted = VolumeRequest { name: name.to_owned(), driver: driver.to_owned(), options, labels };
         Ok(self.ensure(wanted, None).await?.0)
     }
 

@@ -77,7 +77,7 @@ impl MountDirs {
     }
 
     /// Removes a user of a volume. Returns `true` if it was the last one.
-    pub(super) fn take_off(&self, name: &str, user: &str) -> bool {
+    pub(super) fn remove_user(&self, name: &str, user: &str) -> bool {
         let was_one = std::fs::remove_file(self.root.join(name).join("users").join(user)).is_ok();
         was_one && self.is_unused(name)
     }

@@ -80,7 +80,7 @@ impl Volumes {
             return;
         }
         let turn = self.records.mount_dirs.turn(name).await;
-        if self.records.mount_dirs.take_off(name, user) {
+        if self.records.mount_dirs.remove_user(name, user) {
             self.unmount_volume(name, turn).await;
         }
     }
@@ -90,7 +90,7 @@ impl Volumes {
         for name in self.records.mount_dirs.names() {
             let turn = self.records.mount_dirs.turn(&name).await;
             for user in self.records.mount_dirs.users(&name).iter().flatten().filter(|user| !running.contains(*user)) {
-                self.records.mount_dirs.take_off(&name, user);
+                self.records.mount_dirs.remove_user(&name, user);
             }
             if self.records.mount_dirs.is_unused(&name) {
                 self.unmount_volume(&name, turn).await;
@@ -120,7 +120,7 @@ impl Volumes {
 
     async fn mount_volume(&self, volume: &VolumeInfo) -> Result<()> {
         let at = self.records.mount_dirs.of(&volume.name);
-        match look(&at).await? {
+        match mount_state(&at).await? {
             MountState::Mounted => return Ok(()),
             MountState::Dead => clear(&at).await?,
             MountState::Free => {}
@@ -163,7 +163,7 @@ fn names_of(info: &ContainerInfo) -> BTreeSet<&str> {
     info.mounts.iter().map(|point| point.name.as_str()).filter(|name| !name.is_empty()).collect()
 }
 
-async fn look(at: &Path) -> Result<MountState> {
+async fn mount_state(at: &Path) -> Result<MountState> {
     let path = at.to_owned();
     let looked = own_thread::within(UNMOUNT_TIMEOUT, "mount", move || {
         rustix::fs::statx(rustix::fs::CWD, &path, AtFlags::empty(), StatxFlags::TYPE)

@@ -2,7 +2,7 @@
 //! `vieux/sshfs` plugin and requires the `sshfs` binary. The password is passed on stdin, never on the command line.
 
 use super::secrets::Options;
-use crate::sys::process::end_with_us;
+use crate::sys::process::kill_on_parent_death;
 use skep_model::{Error, Result};
 use std::path::Path;
 use std::process::Stdio;
@@ -15,7 +15,7 @@ pub(crate) const NAMES: [&str; 3] = ["sshfs", "vieux/sshfs", "vieux/sshfs:latest
 const PROGRAM: &str = "sshfs";
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The limit on sshfs's error output.
-const COMPLAINT_BYTES_MAX: usize = 2000;
+const STDERR_BYTES_MAX: usize = 2000;
 /// Default options, as (name, value), that the user can override. They reconnect after a lost connection and trust a
 /// host key on first use.
 const DEFAULTS: [(&str, &str); 5] = [
@@ -91,7 +91,7 @@ pub(crate) async fn mount(options: &Options, at: &Path, folder: &Path) -> Result
         .process_group(0)
         .kill_on_drop(true);
     // Otherwise it could complete an untracked mount after the daemon has died.
-    end_with_us(&mut command);
+    kill_on_parent_death(&mut command);
     let mut child = command.spawn().map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => Error::unavailable(
             "volumes of the driver sshfs need the program sshfs, which this machine lacks: install the package sshfs",
@@ -113,13 +113,13 @@ pub(crate) async fn mount(options: &Options, at: &Path, folder: &Path) -> Result
     if status.success() {
         return Ok(());
     }
-    Err(Error::internal(format!("sshfs command execute failed: {status} ({})", complaint(complaints))))
+    Err(Error::internal(format!("sshfs command execute failed: {status} ({})", read_stderr(complaints))))
 }
 
-fn complaint(mut file: std::fs::File) -> String {
+fn read_stderr(mut file: std::fs::File) -> String {
     use std::io::{Read, Seek};
     let mut text = Vec::new();
-    let read = file.rewind().and_then(|()| file.take(COMPLAINT_BYTES_MAX as u64).read_to_end(&mut text));
+    let read = file.rewind().and_then(|()| file.take(STDERR_BYTES_MAX as u64).read_to_end(&mut text));
     if read.is_err() {
         return String::new();
     }

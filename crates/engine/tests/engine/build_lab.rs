@@ -1,6 +1,6 @@
 //! Fixtures of the build tests: an engine on a data root of its own, and contexts as tars.
 
-use skep_engine::build::{BuildInput, BuildOptions, Given, build};
+use skep_engine::build::{BuildInput, BuildOptions, StaticClient, build};
 use skep_engine::netd::NoNetwork;
 use skep_engine::progress::Progress;
 use skep_engine::{Engine, EngineConfig};
@@ -33,7 +33,7 @@ pub(crate) fn normal(output: &str) -> String {
 }
 
 /// Wraps a tar as the input of `build`.
-pub(crate) fn input(tar: Vec<u8>, given: Given) -> BuildInput {
+pub(crate) fn input(tar: Vec<u8>, given: StaticClient) -> BuildInput {
     BuildInput::of_tar(Box::new(std::io::Cursor::new(tar)), Arc::new(given))
 }
 
@@ -123,11 +123,11 @@ impl Lab {
     }
 
     pub(crate) async fn build_tar(&self, tar: Vec<u8>, options: BuildOptions) -> Built {
-        self.build_given(tar, options, Given::default()).await
+        self.build_given(tar, options, StaticClient::default()).await
     }
 
     /// Runs a build with secrets and SSH agents.
-    pub(crate) async fn build_given(&self, tar: Vec<u8>, options: BuildOptions, given: Given) -> Built {
+    pub(crate) async fn build_given(&self, tar: Vec<u8>, options: BuildOptions, given: StaticClient) -> Built {
         let (progress, mut seen) = mpsc::channel(16);
         let collect = async {
             let mut output = String::new();

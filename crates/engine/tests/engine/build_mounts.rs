@@ -1,7 +1,7 @@
 //! Tests of `RUN --mount`, concurrent stages, cache sources and pruning, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, options};
-use skep_engine::build::{BuildEvent, BuildOptions, Given, PruneOptions, Style, build};
+use skep_engine::build::{BuildEvent, BuildOptions, PruneOptions, StaticClient, Style, build};
 use skep_engine::progress::Progress;
 use std::process::{Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,8 +32,10 @@ async fn a_cache_mount_is_kept_between_builds_and_daemons_and_is_in_no_image() {
 async fn a_secret_is_seen_by_its_step_and_is_in_no_layer_history_or_key() {
     let lab = Lab::with_shell().await;
     let dockerfile = "FROM shell\nRUN --mount=type=secret,id=token,uid=12,mode=0440 read t < /run/secrets/token; echo \"length ${#t}\"\nRUN --mount=type=secret,id=none test ! -e /run/secrets/none\n";
-    let given =
-        |text: &str| Given { secrets: [("token".to_owned(), text.as_bytes().to_vec())].into(), ..Given::default() };
+    let given = |text: &str| StaticClient {
+        secrets: [("token".to_owned(), text.as_bytes().to_vec())].into(),
+        ..StaticClient::default()
+    };
     let tar = context(&[("Dockerfile", dockerfile.as_bytes().to_vec())]);
     let (id, output) = lab.build_given(tar.clone(), options("a"), given("s3cr3t-one\n")).await.unwrap();
     assert!(output.contains("length 10\n"), "{output}");
@@ -92,7 +94,7 @@ async fn an_agent_is_reached_through_its_socket() {
     let agent = tokio::net::UnixListener::bind(&path).unwrap();
     let dockerfile = "FROM shell\nRUN --mount=type=ssh test -S \"$SSH_AUTH_SOCK\" && echo \"at $SSH_AUTH_SOCK\"\n";
     let tar = context(&[("Dockerfile", dockerfile.as_bytes().to_vec())]);
-    let given = Given { agents: [("default".to_owned(), path)].into(), ..Given::default() };
+    let given = StaticClient { agents: [("default".to_owned(), path)].into(), ..StaticClient::default() };
     let (id, output) = lab.build_given(tar.clone(), options("a"), given).await.unwrap();
     assert!(output.contains("at /run/buildkit/ssh_agent.0\n"), "{output}");
     assert!(!lab.exists(&id, "run"));
@@ -163,7 +165,7 @@ async fn events_name_the_steps_and_say_how_they_ended() {
         }
         told
     };
-    let (built, told) = tokio::join!(build(&lab.engine, input(tar, Given::default()), options, progress), told);
+    let (built, told) = tokio::join!(build(&lab.engine, input(tar, StaticClient::default()), options, progress), told);
     assert!(built.is_err());
     for expect in [
         "1 [base 1/2] FROM shell",

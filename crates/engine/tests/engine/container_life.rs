@@ -1,6 +1,6 @@
 //! Tests of signals, execs, restarts, pauses, health checks and volumes, including engine crashes.
 
-use crate::machine::{Machine, PATIENCE, processes_with, shell, spec, until};
+use crate::machine::{Machine, TIMEOUT, processes_with, shell, spec, until};
 use skep_engine::container::{AttachOptions, LogOptions, RemoveOptions, WaitCondition};
 use skep_model::container::{
     ContainerStatus, ExecConfig, HealthConfig, HealthStatus, InjectedFile, Resources, RestartMode, RestartPolicy,
@@ -157,7 +157,7 @@ async fn logs_are_followed_to_the_end() {
     let options = LogOptions { stdout: true, stderr: true, follow: true, ..Default::default() };
     let mut lines = machine.engine.logs(&id.0, options).await.unwrap();
     let mut text = String::new();
-    while let Some(line) = tokio::time::timeout(PATIENCE, lines.recv()).await.unwrap() {
+    while let Some(line) = tokio::time::timeout(TIMEOUT, lines.recv()).await.unwrap() {
         text.push_str(&String::from_utf8_lossy(&line.data));
     }
     assert_eq!(text, "1\n2\n3\n4\n5\nend");
@@ -202,7 +202,8 @@ async fn a_container_that_is_just_being_started_is_removed_by_force() {
     let machine = Machine::new().await;
     for _ in 0..10 {
         let (id, _) = machine.engine.create(spec(&["sleep", "1000"])).await.unwrap();
-        let (engine, name) = (machine.engine.clone(), id.0.clone());
+        let engine = machine.engine.clone();
+        let name = id.0.clone();
         let starting = tokio::spawn(async move { engine.start(&name).await });
         until(|| machine.run_dir(&id).exists()).await;
         machine.engine.remove(&id.0, RemoveOptions { force: true, volumes: true }).await.unwrap();
@@ -456,6 +457,6 @@ async fn names_and_limits_change_live() {
     }
     let wait = machine.engine.wait("other", WaitCondition::NextExit).unwrap();
     machine.engine.kill("other", "KILL").await.unwrap();
-    assert_eq!(tokio::time::timeout(PATIENCE, wait).await.unwrap().exit_code, 137);
+    assert_eq!(tokio::time::timeout(TIMEOUT, wait).await.unwrap().exit_code, 137);
     machine.close().await;
 }

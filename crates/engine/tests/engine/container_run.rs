@@ -1,6 +1,6 @@
 //! Tests of a container from create to exit: output, exit codes, users, limits and rejected requests.
 
-use crate::machine::{Machine, PATIENCE, shell, spec};
+use crate::machine::{Machine, TIMEOUT, shell, spec};
 use skep_engine::container::{AttachOptions, WaitCondition};
 use skep_model::ErrorKind;
 use skep_model::container::{ContainerStatus, Resources};
@@ -251,7 +251,7 @@ async fn a_container_removes_itself() {
     assert_eq!(machine.engine.volume_list().len(), 1);
     let wait = machine.engine.wait(&id.0, WaitCondition::Removed).unwrap();
     machine.engine.start(&id.0).await.unwrap();
-    let result = tokio::time::timeout(PATIENCE, wait).await.unwrap();
+    let result = tokio::time::timeout(TIMEOUT, wait).await.unwrap();
     assert_eq!(result.exit_code, 0);
     assert!(machine.engine.list().is_empty() && machine.engine.volume_list().is_empty());
     machine.nothing_remains(&id).await;

@@ -35,10 +35,12 @@ impl Fake {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let asked = Arc::new(Mutex::new(Vec::new()));
-        let (log, handle) = (Arc::clone(&asked), Arc::new(handle));
+        let log = Arc::clone(&asked);
+        let handle = Arc::new(handle);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (log, handle) = (Arc::clone(&log), Arc::clone(&handle));
+                let log = Arc::clone(&log);
+                let handle = Arc::clone(&handle);
                 tokio::spawn(async move { serve(stream, &log, &*handle).await });
             }
         });

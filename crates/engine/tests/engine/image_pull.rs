@@ -30,7 +30,8 @@ fn remote(content: &str, architecture: &str) -> Remote {
     let describe = |bytes: &[u8]| format!(r#"{{"digest":"{}","size":{}}}"#, sha256(bytes), bytes.len());
     let manifest =
         format!(r#"{{"schemaVersion":2,"config":{},"layers":[{}]}}"#, describe(&config), describe(&layer)).into_bytes();
-    let (layer_digest, manifest_digest) = (sha256(&layer), sha256(&manifest));
+    let layer_digest = sha256(&layer);
+    let manifest_digest = sha256(&manifest);
     let parts = [
         (format!("/v2/a/blobs/{}", sha256(&config)), config),
         (format!("/v2/a/blobs/{layer_digest}"), layer),
@@ -51,7 +52,9 @@ impl Remote {
 async fn a_broken_download_is_resumed_where_it_stopped() {
     let remote = remote(&"content ".repeat(100_000), "amd64");
     let layer_line = format!("GET /v2/a/blobs/{}", remote.layer);
-    let (source, line, ranges) = (remote.clone(), layer_line.clone(), Arc::new(Mutex::new(Vec::new())));
+    let source = remote.clone();
+    let line = layer_line.clone();
+    let ranges = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&ranges);
     let fake = Fake::start(move |request| {
         let mut found = source.find(request);
@@ -135,7 +138,8 @@ async fn forged_layers_and_manifests_are_refused_and_leave_nothing() {
 
 #[tokio::test]
 async fn the_platform_is_chosen_from_a_list() {
-    let (amd, arm) = (remote("amd", "amd64"), remote("arm", "arm64"));
+    let amd = remote("amd", "amd64");
+    let arm = remote("arm", "arm64");
     let entry = |remote: &Remote, architecture: &str| {
         format!(
             r#"{{"digest":"{}","size":1,"platform":{{"os":"linux","architecture":"{architecture}"}}}}"#,
@@ -221,7 +225,8 @@ async fn pulls_at_the_same_time_fetch_a_layer_once() {
     let store = open(dir.path()).await;
     let name = format!("{}/a:1", fake.address);
     let pulls = (0..4).map(|_| {
-        let (store, name) = (store.clone(), name.clone());
+        let store = store.clone();
+        let name = name.clone();
         tokio::spawn(async move {
             let (progress, _lines) = listen();
             store.pull(&name, None, None, progress).await.unwrap().id
@@ -246,7 +251,7 @@ async fn nobody_at_the_address_is_said_with_the_address() {
 }
 
 /// Pulls from a registry whose responses are altered by `change`, and returns the error.
-async fn lied(change: impl Fn(&Request, Answer) -> Answer + Send + Sync + 'static) -> String {
+async fn pull_tampered(change: impl Fn(&Request, Answer) -> Answer + Send + Sync + 'static) -> String {
     let good = remote("content", "amd64");
     let fake = Fake::start(move |request| change(request, good.find(request))).await;
     let dir = tempfile::tempdir().unwrap();
@@ -268,18 +273,22 @@ async fn a_registry_that_lies_is_told_what_is_wrong_and_nothing_is_stored() {
         answer.headers.push((name.to_owned(), value.to_owned()));
         answer
     };
-    let said =
-        lied(move |_, _| with(answer(200, "<html>sign in</html>"), "Content-Type", "text/html; charset=utf-8")).await;
+    let said = pull_tampered(move |_, _| {
+        with(answer(200, "<html>sign in</html>"), "Content-Type", "text/html; charset=utf-8")
+    })
+    .await;
     assert!(said.contains("answers with a web page"), "{said}");
-    let said = lied(|request, found| if is_blob(request) { answer(200, "<html>sign in</html>") } else { found }).await;
+    let said =
+        pull_tampered(|request, found| if is_blob(request) { answer(200, "<html>sign in</html>") } else { found })
+            .await;
     assert!(said.contains("does not match its digest"), "{said}");
-    let said = lied(move |request, _| {
+    let said = pull_tampered(move |request, _| {
         let to = format!("http://{}{}", request.headers["host"], request.line.split(' ').nth(1).unwrap());
         with(answer(302, ""), "Location", &to)
     })
     .await;
     assert!(said.contains("redirects for ever"), "{said}");
-    let said = lied(move |request, found| {
+    let said = pull_tampered(move |request, found| {
         let to = format!("http://{}{}", request.headers["host"], request.line.split(' ').nth(1).unwrap());
         if is_blob(request) { with(answer(307, ""), "Location", &to) } else { found }
     })
@@ -287,9 +296,9 @@ async fn a_registry_that_lies_is_told_what_is_wrong_and_nothing_is_stored() {
     assert!(said.contains("redirects for ever"), "{said}");
     let list = "application/vnd.oci.image.index.v1+json";
     let typed = r#"{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json"}"#;
-    let said = lied(move |_, _| with(answer(200, typed), "Content-Type", list)).await;
+    let said = pull_tampered(move |_, _| with(answer(200, typed), "Content-Type", list)).await;
     assert!(said.contains("it calls itself application/vnd.oci.image.manifest.v1+json"), "{said}");
-    let said = lied(|_, _| answer(200, "{\"schemaVersion\":2,")).await;
+    let said = pull_tampered(|_, _| answer(200, "{\"schemaVersion\":2,")).await;
     assert!(!said.is_empty());
 }
 
@@ -297,7 +306,7 @@ async fn a_registry_that_lies_is_told_what_is_wrong_and_nothing_is_stored() {
 async fn a_layer_shorter_than_the_manifest_says_is_no_broken_connection() {
     let good = remote("content", "amd64");
     let size = good.parts[&format!("/v2/a/blobs/{}", good.layer)].len();
-    let said = lied(move |request, mut found| {
+    let said = pull_tampered(move |request, mut found| {
         if request.line.contains("/manifests/") {
             let text = String::from_utf8(found.body).unwrap();
             found.body = text.replace(&format!("\"size\":{size}"), &format!("\"size\":{}", size + 10)).into_bytes();
@@ -314,7 +323,9 @@ async fn a_pull_that_was_broken_off_goes_on_where_it_ended_with_a_new_daemon() {
     let line = format!("GET /v2/a/blobs/{}", remote.layer);
     let is_broken = Arc::new(std::sync::atomic::AtomicBool::new(true));
     let starts = Arc::new(Mutex::new(Vec::new()));
-    let (source, broken, seen) = (remote.clone(), Arc::clone(&is_broken), Arc::clone(&starts));
+    let source = remote.clone();
+    let broken = Arc::clone(&is_broken);
+    let seen = Arc::clone(&starts);
     let fake = Fake::start(move |request| {
         let mut found = source.find(request);
         if request.line == line {
@@ -336,7 +347,8 @@ async fn a_pull_that_was_broken_off_goes_on_where_it_ended_with_a_new_daemon() {
     {
         let store = open(dir.path()).await;
         let (progress, lines) = listen();
-        let (store, name) = (store.clone(), name.clone());
+        let store = store.clone();
+        let name = name.clone();
         let pull = tokio::spawn(async move { store.pull(&name, None, None, progress).await });
         // The first part has arrived once the second is requested.
         while starts.lock().unwrap().len() < 2 {

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 
 /// A mock registry that accepts every push.
 #[derive(Default)]
-struct Taken {
+struct AcceptingRegistry {
     /// The pushed blobs, as `REPOSITORY@DIGEST`.
     blobs: BTreeSet<String>,
 }
 
-impl Taken {
+impl AcceptingRegistry {
     fn answer(&mut self, request: &Request) -> Answer {
         let (method, path) = request.line.split_once(' ').unwrap();
         let with = |status, name: &str, value: String| {
@@ -41,7 +41,8 @@ impl Taken {
 
 #[tokio::test]
 async fn what_failed_once_is_sent_again() {
-    let (taken, failed) = (Mutex::new(Taken::default()), Mutex::new(BTreeSet::new()));
+    let taken = Mutex::new(AcceptingRegistry::default());
+    let failed = Mutex::new(BTreeSet::new());
     let fake = Fake::start(move |request| {
         // Fail the first upload of each blob: the layer and the config.
         let is_upload = request.line.starts_with("PUT /v2/a/blobs/uploads/");
@@ -64,7 +65,7 @@ async fn what_failed_once_is_sent_again() {
 
 #[tokio::test]
 async fn a_layer_that_another_repository_has_is_not_sent_again() {
-    let taken = Arc::new(Mutex::new(Taken::default()));
+    let taken = Arc::new(Mutex::new(AcceptingRegistry::default()));
     let fake = Fake::start(move |request| {
         let may_mount = !request.line.contains("/v2/closed/");
         let mount = request.line.split_once("?mount=").filter(|_| may_mount);
@@ -97,7 +98,8 @@ async fn a_layer_that_another_repository_has_is_not_sent_again() {
 
 #[tokio::test]
 async fn a_token_allows_all_that_a_push_does() {
-    let (taken, address) = (Mutex::new(Taken::default()), Arc::new(Mutex::new(String::new())));
+    let taken = Mutex::new(AcceptingRegistry::default());
+    let address = Arc::new(Mutex::new(String::new()));
     let own = Arc::clone(&address);
     let fake = Fake::start(move |request| {
         if let Some((_, query)) = request.line.split_once("/token?") {

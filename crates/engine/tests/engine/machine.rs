@@ -13,11 +13,11 @@ use std::time::Duration;
 
 pub(crate) const BUSYBOX: &str = "/bin/busybox";
 /// The timeout for any wait in these tests, so that a hang fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A mock netd that records the engine's calls.
 #[derive(Debug, Default)]
-pub(crate) struct Notebook {
+pub(crate) struct RecordingNetd {
     pub(crate) calls: Mutex<Vec<String>>,
     pub(crate) last_sync: Mutex<Option<LocalNetState>>,
     pub(crate) last_connect: Mutex<Option<ConnectRequest>>,
@@ -25,14 +25,14 @@ pub(crate) struct Notebook {
     pub(crate) refuse: Mutex<Option<skep_model::Error>>,
 }
 
-impl Notebook {
+impl RecordingNetd {
     fn note(&self, text: String) {
         self.calls.lock().unwrap().push(text);
     }
 }
 
 #[async_trait]
-impl Netd for Notebook {
+impl Netd for RecordingNetd {
     async fn sync(&self, state: LocalNetState) -> Result<()> {
         self.note(format!("sync {} networks {} endpoints", state.networks.len(), state.endpoints.len()));
         *self.last_sync.lock().unwrap() = Some(state);
@@ -79,7 +79,7 @@ impl Netd for Notebook {
 
 pub(crate) struct Machine {
     pub(crate) engine: Engine,
-    pub(crate) network: Arc<Notebook>,
+    pub(crate) network: Arc<RecordingNetd>,
     pub(crate) config: EngineConfig,
     disk: Option<Disk>,
     root: Option<tempfile::TempDir>,
@@ -114,7 +114,7 @@ impl Machine {
         let root = tempfile::Builder::new().prefix("skep").tempdir().unwrap();
         let config = config(root.path());
         let disk = size.map(|size| Disk::mount(&config.data_root, size));
-        let network = Arc::new(Notebook::default());
+        let network = Arc::new(RecordingNetd::default());
         let engine = Engine::open(config.clone(), network.clone()).await.unwrap();
         import_busybox(&engine).await;
         Self { engine, network, config, disk, root: Some(root) }
@@ -122,7 +122,7 @@ impl Machine {
 
     /// Reopens the engine as if it had been killed and restarted.
     pub(crate) async fn reopen(&mut self) {
-        self.network = Arc::new(Notebook::default());
+        self.network = Arc::new(RecordingNetd::default());
         self.engine = Engine::open(self.config.clone(), self.network.clone()).await.unwrap();
     }
 
@@ -143,7 +143,7 @@ impl Machine {
         let (stdout, stderr) = self.output_of(&id).await;
         let wait = self.engine.wait(&id.0, WaitCondition::NextExit).unwrap();
         self.engine.start(&id.0).await.unwrap();
-        let result = tokio::time::timeout(PATIENCE, wait).await.expect("the container does not end");
+        let result = tokio::time::timeout(TIMEOUT, wait).await.expect("the container does not end");
         (result.exit_code, stdout.await.unwrap(), stderr.await.unwrap())
     }
 
@@ -170,7 +170,7 @@ impl Machine {
 
     pub(crate) async fn exit_of(&self, id: &ContainerId) -> i32 {
         let wait = self.engine.wait(&id.0, WaitCondition::NotRunning).unwrap();
-        tokio::time::timeout(PATIENCE, wait).await.expect("the container does not end").exit_code
+        tokio::time::timeout(TIMEOUT, wait).await.expect("the container does not end").exit_code
     }
 
     pub(crate) async fn log_of(&self, id: &ContainerId) -> String {
@@ -344,7 +344,7 @@ pub(crate) fn shell(line: &str) -> ContainerSpec {
 
 /// Polls until a condition is true.
 pub(crate) async fn until(fact: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !fact() {
         assert!(tokio::time::Instant::now() < deadline, "it did not become true in time");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -38,7 +38,8 @@ async fn a_client_keeps_its_streams_whether_or_not_the_monitor_can_be_executed()
         machine.config.monitor = monitor;
         machine.reopen().await;
         let mut spec = shell("cat; exit 7");
-        (spec.config.open_stdin, spec.config.stdin_once) = (true, true);
+        spec.config.open_stdin = true;
+        spec.config.stdin_once = true;
         let (id, _) = machine.engine.create(spec).await.unwrap();
         let options = AttachOptions { stdin: true, stdout: true, stream: true, ..Default::default() };
         let mut attached = machine.engine.attach(&id.0, options).await.unwrap();

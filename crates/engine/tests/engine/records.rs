@@ -164,7 +164,8 @@ async fn control_groups_of_other_daemons_stay() {
     let groups = |id: &str| -> Vec<PathBuf> {
         machine.engine.kernel().cgroup_roots().iter().map(|root| root.join(&parent).join(id)).collect()
     };
-    let (own, foreign) = (groups(&id.0), groups(&"ab".repeat(32)));
+    let own = groups(&id.0);
+    let foreign = groups(&"ab".repeat(32));
     for group in own.iter().chain(&foreign) {
         // Some of these directories are not cgroup hierarchies.
         let _ = fs::create_dir_all(group);

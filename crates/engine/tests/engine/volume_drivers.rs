@@ -80,13 +80,13 @@ async fn a_volume_that_cannot_be_mounted_says_why_and_leaves_nothing() {
 
 /// A mock volume plugin that records its calls.
 #[derive(Default)]
-struct Shelf {
+struct MockPlugin {
     volumes: Mutex<BTreeMap<String, Value>>,
     calls: Mutex<Vec<String>>,
     folder: PathBuf,
 }
 
-impl Shelf {
+impl MockPlugin {
     fn start(socket: &Path, folder: PathBuf) -> Arc<Self> {
         std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
         let listener = UnixListener::bind(socket).unwrap();
@@ -102,7 +102,8 @@ impl Shelf {
 
     async fn serve(self: Arc<Self>, stream: UnixStream) {
         let mut stream = BufReader::new(stream);
-        let (mut first, mut length) = (String::new(), 0);
+        let mut first = String::new();
+        let mut length = 0;
         stream.read_line(&mut first).await.unwrap();
         loop {
             let mut line = String::new();
@@ -158,7 +159,7 @@ impl Shelf {
 async fn a_plugin_is_asked_once_for_all_users_and_told_when_the_last_is_gone() {
     let mut machine = Machine::new().await;
     let folder = machine.config.data_root.join("shelf");
-    let shelf = Shelf::start(&machine.config.exec_root.join("plugins/shelf.sock"), folder.clone());
+    let shelf = MockPlugin::start(&machine.config.exec_root.join("plugins/shelf.sock"), folder.clone());
     let create = |name: &'static str, colour| {
         machine.engine.volume_create(name, "shelf", options(&[("colour", colour)]), BTreeMap::new())
     };
@@ -202,7 +203,8 @@ async fn a_plugin_is_asked_once_for_all_users_and_told_when_the_last_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_volume_that_its_plugin_removed_for_a_killed_engine_can_be_removed() {
     let machine = Machine::new().await;
-    let shelf = Shelf::start(&machine.config.exec_root.join("plugins/shelf.sock"), machine.config.data_root.join("s"));
+    let shelf =
+        MockPlugin::start(&machine.config.exec_root.join("plugins/shelf.sock"), machine.config.data_root.join("s"));
     machine.engine.volume_create("books", "shelf", BTreeMap::new(), BTreeMap::new()).await.unwrap();
     shelf.answer("/VolumeDriver.Remove", &json!({"Name": "books"}));
     machine.engine.volume_remove("books", false).await.unwrap();

@@ -15,9 +15,9 @@ mod volume_records;
 
 use crate::dispatch::Inventories;
 use crate::external_ca::ExternalSigner;
-use crate::lock::Settled;
+use crate::lock::LockStatus;
 use crate::raft::{Member, Replicator, edit};
-use names::{known, resolve};
+use names::{resolve, resolve_exact};
 use skep_cluster::command::Write;
 use skep_cluster::edit as decide;
 use skep_cluster::ids::IdSource;
@@ -48,7 +48,7 @@ pub struct Control {
     node_id: NodeId,
     /// This manager's node id and address.
     own: Member,
-    locks: watch::Receiver<Settled>,
+    locks: watch::Receiver<LockStatus>,
     inventories: Inventories,
     external: ExternalSigner,
 }
@@ -57,7 +57,7 @@ impl Control {
     pub(crate) fn new(
         replicator: Replicator,
         own: Member,
-        locks: watch::Receiver<Settled>,
+        locks: watch::Receiver<LockStatus>,
         inventories: Inventories,
         external: ExternalSigner,
     ) -> Self {
@@ -105,7 +105,7 @@ impl Control {
 
     /// Finds a task. A slot (`web.1`) means its running task, else the newest that is meant to run.
     pub fn task(&self, name: &str) -> Result<Arc<Task>> {
-        reach::find_task(&self.store(), name, reach::now_there).cloned()
+        reach::find_task(&self.store(), name, reach::rank_current).cloned()
     }
 
     /// Like [`Control::task`], but for a slot prefers a task that has been started over one that has not.
@@ -120,14 +120,14 @@ impl Control {
     }
 
     pub fn nodes(&self) -> Vec<Arc<Node>> {
-        let seen = self.seen_managers();
+        let seen = self.raft_view();
         self.store().nodes().map(|node| seen.correct(node)).collect()
     }
 
     /// Finds a node. The name `self` means this node.
     pub fn node(&self, name: &str) -> Result<Arc<Node>> {
         let store = self.store();
-        self.find_node(&store, name).map(|node| self.seen_managers().correct(node))
+        self.find_node(&store, name).map(|node| self.raft_view().correct(node))
     }
 
     pub async fn update_node(&self, name: &str, version: u64, spec: NodeSpec) -> Result<()> {
@@ -261,8 +261,8 @@ impl Control {
 
 fn find_service<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Service>> {
     let by_id = store.service(name).filter(|service| !service.pending_delete);
-    if let Some(known) = known("service", name, by_id.or_else(|| store.service_by_name(name))) {
-        return known;
+    if let Some(resolve_exact) = resolve_exact("service", name, by_id.or_else(|| store.service_by_name(name))) {
+        return resolve_exact;
     }
     let named = |service: &Arc<Service>, name: &str| service.spec.name == name;
     let services = store.services().filter(|service| !service.pending_delete);
@@ -271,8 +271,8 @@ fn find_service<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Service>> {
 
 fn find_network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<ClusterNetwork>> {
     let by_id = store.network(name).filter(|network| !network.pending_delete);
-    if let Some(known) = known("network", name, by_id.or_else(|| store.network_by_name(name))) {
-        return known;
+    if let Some(resolve_exact) = resolve_exact("network", name, by_id.or_else(|| store.network_by_name(name))) {
+        return resolve_exact;
     }
     let named = |network: &Arc<ClusterNetwork>, name: &str| network.spec.name == name;
     resolve("network", name, present_networks(store), |network| network.id.as_str(), named)
@@ -294,8 +294,8 @@ fn present_configs(store: &Store) -> impl Iterator<Item = &Arc<Config>> {
 
 fn find_secret<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Secret>> {
     let found = store.secret(name).or_else(|| store.secret_by_name(name));
-    if let Some(known) = known("secret", name, found.filter(|secret| secret.former_of.is_none())) {
-        return known;
+    if let Some(resolve_exact) = resolve_exact("secret", name, found.filter(|secret| secret.former_of.is_none())) {
+        return resolve_exact;
     }
     let named = |secret: &Arc<Secret>, name: &str| secret.spec.name == name;
     resolve("secret", name, present_secrets(store), |secret| secret.id.as_str(), named)
@@ -303,8 +303,8 @@ fn find_secret<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Secret>> {
 
 fn find_config<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Config>> {
     let found = store.config(name).or_else(|| store.config_by_name(name));
-    if let Some(known) = known("config", name, found.filter(|config| config.former_of.is_none())) {
-        return known;
+    if let Some(resolve_exact) = resolve_exact("config", name, found.filter(|config| config.former_of.is_none())) {
+        return resolve_exact;
     }
     let named = |config: &Arc<Config>, name: &str| config.spec.name == name;
     resolve("config", name, present_configs(store), |config| config.id.as_str(), named)

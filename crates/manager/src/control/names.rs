@@ -5,7 +5,7 @@ use skep_model::{Error, Result};
 
 /// Resolves `text` from the result of an index lookup, which avoids a full scan for complete ids and names. Returns
 /// `None` if `text` may be an id prefix.
-pub(crate) fn known<'a, T>(what: &str, text: &str, found: Option<&'a T>) -> Option<Result<&'a T>> {
+pub(crate) fn resolve_exact<'a, T>(what: &str, text: &str, found: Option<&'a T>) -> Option<Result<&'a T>> {
     match found {
         Some(object) => Some(Ok(object)),
         None => (text.len() >= SWARM_ID_LENGTH).then(|| Err(not_found(what, text))),

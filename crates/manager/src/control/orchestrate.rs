@@ -41,7 +41,7 @@ impl Control {
     /// Like [`Control::why`] for a task's service, but lists only that task's reason.
     pub fn why_task(&self, name: &str) -> Result<Why> {
         let store = self.store();
-        let task = reach::find_task(&store, name, reach::now_there)?;
+        let task = reach::find_task(&store, name, reach::rank_current)?;
         let owner: Option<&Arc<Service>> = store.service(task.service_id.as_str());
         let Some(service) = owner else {
             return Err(Error::not_found(format!("service {} not found", task.service_id)));

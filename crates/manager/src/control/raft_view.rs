@@ -72,7 +72,7 @@ impl Control {
         (store.index(), hex::encode(Sha256::digest(store.to_bytes())))
     }
 
-    pub(super) fn seen_managers(&self) -> RaftView {
+    pub(super) fn raft_view(&self) -> RaftView {
         let leader = self.replicator.leader().map(|leader| leader.node_id);
         RaftView { leader, reachable: self.replicator.reachable_here() }
     }

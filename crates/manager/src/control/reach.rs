@@ -76,7 +76,7 @@ fn is_named(store: &Store, task: &Task, name: &str) -> bool {
 pub(super) type Rank = (bool, bool, u64);
 
 /// Ranks running tasks first, then those meant to run, then the newest.
-pub(super) fn now_there(task: &Task) -> Rank {
+pub(super) fn rank_current(task: &Task) -> Rank {
     (task.status.state == TaskState::Running, task.is_wanted(), task.created_index)
 }
 
@@ -158,10 +158,10 @@ mod tests {
             store.apply(index, &Command { id: index.to_string(), writes, ..Command::default() }).unwrap();
         }
         let found = |name, rank| find_task(&store, name, rank).map(|task| task.id.as_str());
-        assert_eq!((found("web.1", now_there), found("web.1", started)), (Ok("next"), Ok("second")));
+        assert_eq!((found("web.1", rank_current), found("web.1", started)), (Ok("next"), Ok("second")));
         assert_eq!(find(&store, "web.1").map(|task| task.id.0.clone()), Ok("second".into()));
-        assert_eq!((found("web.2", now_there), found("nex", now_there)), (Ok("over"), Ok("next")));
-        assert_eq!(found("web.3", now_there).map_err(|error| error.message), Err("task web.3 not found".into()));
+        assert_eq!((found("web.2", rank_current), found("nex", rank_current)), (Ok("over"), Ok("next")));
+        assert_eq!(found("web.3", rank_current).map_err(|error| error.message), Err("task web.3 not found".into()));
     }
 
     #[test]

@@ -84,7 +84,7 @@ impl Control {
         let signing_key = Zeroizing::new(String::from_utf8(signing_key.0).map_err(|_| IdentityError::Key)?);
         let present = self.full_cluster()?;
         self.external.check_update(&present, &spec, !signing_key.is_empty()).await?;
-        let vouched = self.external.vouch(&present, &spec, &signing_key, now()).await?;
+        let vouched = self.external.cross_sign_next_root(&present, &spec, &signing_key, now()).await?;
         let lock_version = self
             .edit(|store, _, _| {
                 let mut writes = decide::update_cluster(store, version, spec.clone())?;
@@ -93,7 +93,7 @@ impl Control {
                     if let Write::Put { object: Object::Cluster(cluster), .. } = write {
                         let cluster = std::sync::Arc::make_mut(cluster);
                         rotate_tokens(&mut cluster.root_ca, rotate)?;
-                        lock::settle_key(cluster, rotate.unlock_key)?;
+                        lock::update_unlock_key(cluster, rotate.unlock_key)?;
                         rotation::begin(cluster, &signing_key, vouched.as_ref(), now())?;
                         lock_version = cluster.unlock_key_version;
                     }
@@ -101,7 +101,7 @@ impl Control {
                 Ok((lock_version, writes))
             })
             .await?;
-        lock::wait_settled(&self.locks, lock_version).await
+        lock::wait_for_lock_version(&self.locks, lock_version).await
     }
 
     fn full_cluster(&self) -> Result<Arc<Cluster>> {

@@ -3,7 +3,7 @@
 use super::{Control, find_service};
 use skep_cluster::{edit as decide, labels, plan};
 use skep_model::id::{NodeId, ServiceId};
-use skep_model::inventory::{Holdings, ImagePin};
+use skep_model::inventory::{ImagePin, ImagesByNode};
 use skep_model::secret::{Secret, SecretSpec};
 use skep_model::service::{Placement, PullAuth, Service, ServiceSpec};
 use skep_model::task::Task;
@@ -18,7 +18,7 @@ impl Control {
 
     /// Returns the image inventories of all nodes that are up, filtered by the name `image` unless it is empty. A
     /// filtered result also includes the last reports of managers that are down.
-    pub async fn holdings(&self, image: &str) -> Result<Holdings> {
+    pub async fn holdings(&self, image: &str) -> Result<ImagesByNode> {
         self.inventories.holdings(image).await
     }
 
@@ -82,7 +82,8 @@ impl Control {
     pub async fn follow_tag(&self, seen: &Service, (image, pin): (&str, Option<&ImagePin>), tried: &str) -> Result<()> {
         self.edit(|store, now, _| {
             let mut spec = seen.spec.clone();
-            (spec.task.container.image, spec.task.container.image_pin) = (image.to_owned(), pin.cloned());
+            spec.task.container.image = image.to_owned();
+            spec.task.container.image_pin = pin.cloned();
             let mut writes = decide::update_service(store, &seen.id, seen.meta.version, spec, false, now)?;
             if let Some(skep_cluster::Write::Put { object: skep_cluster::Object::Service(service), .. }) =
                 writes.first_mut()

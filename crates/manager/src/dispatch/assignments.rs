@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 /// Maximum size of a secret or config that is sent inline with its assignment.
-const WHOLE_BYTES_MAX: usize = 16 * 1024;
+const INLINE_BYTES_MAX: usize = 16 * 1024;
 /// Maximum total size of inline secrets and configs per message. Otherwise an agent on a slow connection would wait for
 /// its tasks, and no message could hold all that a node may use.
 const MESSAGE_CONTENT_BYTES_MAX: usize = 128 * 1024;
@@ -48,7 +48,7 @@ async fn feed(
 ) {
     // Register before the first snapshot, so that no later change is missed.
     inner.routes.open(node, session);
-    let mut sent = Sent { names, ..Sent::default() };
+    let mut sent = SentAssignments { names, ..SentAssignments::default() };
     let mut complete = true;
     loop {
         // Reserve queue space first, so that the message is computed as late as possible.
@@ -84,7 +84,7 @@ async fn feed(
 
 /// The assignments last sent to the agent.
 #[derive(Default)]
-struct Sent {
+struct SentAssignments {
     set: Assignments,
     generation: u64,
     /// Generation of the network state last sent.
@@ -94,15 +94,15 @@ struct Sent {
 }
 
 /// The remaining budget for secrets and configs sent inline in one message.
-struct Room {
+struct InlineBudget {
     left: usize,
     whole_max: usize,
 }
 
-impl Room {
+impl InlineBudget {
     fn of(names: bool) -> Self {
         let (left, whole_max) =
-            if names { (MESSAGE_CONTENT_BYTES_MAX, WHOLE_BYTES_MAX) } else { (usize::MAX, usize::MAX) };
+            if names { (MESSAGE_CONTENT_BYTES_MAX, INLINE_BYTES_MAX) } else { (usize::MAX, usize::MAX) };
         Self { left, whole_max }
     }
 
@@ -115,7 +115,7 @@ impl Room {
     }
 }
 
-impl Sent {
+impl SentAssignments {
     /// Builds the message that updates the agent to `wanted`, or `None` if it is up to date.
     fn message(&mut self, wanted: Assignments, index: u64, complete: bool) -> Option<AssignmentsMessage> {
         let is_network_told = complete || wanted.network != self.set.network;
@@ -127,7 +127,8 @@ impl Sent {
             }
         });
         let nothing = Assignments::default();
-        let changes = difference(if complete { &nothing } else { &self.set }, &wanted, network, Room::of(self.names));
+        let changes =
+            difference(if complete { &nothing } else { &self.set }, &wanted, network, InlineBudget::of(self.names));
         if is_network_told {
             self.network = index;
         }
@@ -152,7 +153,7 @@ fn difference(
     before: &Assignments,
     after: &Assignments,
     network: Option<Item>,
-    mut room: Room,
+    mut room: InlineBudget,
 ) -> Vec<AssignmentChange> {
     let mut changes = Vec::new();
     let secret_item = |secret: &Secret| match room.takes(secret.spec.data.len()) {
@@ -262,7 +263,7 @@ mod tests {
 
     #[test]
     fn the_first_message_is_complete_and_the_next_ones_join_up() {
-        let mut sent = Sent::default();
+        let mut sent = SentAssignments::default();
         let first = sent.message(set(&[task("a", TaskState::Running)], &["s"]), 5, true).unwrap();
         assert_eq!(words(&first), ["+secret s", "+network", "+task a"]);
         assert_eq!((first.kind, first.applies_to, first.results_in), (MessageKind::Complete.into(), 0, 5));
@@ -288,7 +289,7 @@ mod tests {
         let large = (0..140).map(|number| config(format!("large{number}"), 1_000_000));
         let small = (0..1000).map(|number| config(format!("small{number}"), 2000));
         let wanted = Assignments { configs: large.chain(small).collect(), ..set(&[], &["s"]) };
-        let sent = Sent { names: true, ..Sent::default() }.message(wanted, 1, true).unwrap();
+        let sent = SentAssignments { names: true, ..SentAssignments::default() }.message(wanted, 1, true).unwrap();
         let bytes = |message: &AssignmentsMessage| prost::Message::encoded_len(message);
         assert!(bytes(&sent) < 512 * 1024);
         let words = words(&sent);
@@ -297,14 +298,14 @@ mod tests {
         assert_eq!(words.len(), 1142);
         let one = Assignments { configs: [config("large".into(), 1_000_000)].into(), ..set(&[], &[]) };
         assert!(
-            bytes(&Sent::default().message(one, 1, true).unwrap()) > 1_000_000,
+            bytes(&SentAssignments::default().message(one, 1, true).unwrap()) > 1_000_000,
             "an agent of an older version cannot ask"
         );
     }
 
     #[test]
     fn an_empty_complete_set_is_told_too() {
-        let message = Sent::default().message(Assignments::default(), 3, true).unwrap();
+        let message = SentAssignments::default().message(Assignments::default(), 3, true).unwrap();
         assert_eq!(words(&message), ["+network"]);
     }
 
@@ -318,7 +319,7 @@ mod tests {
             let remotes = [("net".into(), lasts.map(remote).collect())].into();
             Assignments { network: ClusterNetState { remotes, ..Default::default() }, ..Default::default() }
         };
-        let mut sent = Sent::default();
+        let mut sent = SentAssignments::default();
         sent.message(with(1..200), 7, true);
         let mut known = ClusterNetState { generation: 7, ..with(1..200).network };
         // A message that says nothing of the network is between them.
@@ -338,7 +339,7 @@ mod tests {
         let mut reported = Task::clone(&known);
         reported.status.state = TaskState::Running;
         reported.meta.version = 77;
-        let mut sent = Sent::default();
+        let mut sent = SentAssignments::default();
         sent.message(set(&[(id.clone(), known)], &[]), 1, true);
         assert!(sent.message(set(&[(id.clone(), Arc::new(reported.clone()))], &[]), 2, false).is_none());
         reported.status.draining = true;

@@ -2,7 +2,7 @@
 
 use super::{Inner, Status, caller_of};
 use crate::caller::Caller;
-use crate::part_size::PartSize;
+use crate::chunk_size::ChunkSize;
 use futures_util::Stream;
 use skep_cluster::assign::assignments;
 use skep_model::id::NodeId;
@@ -17,20 +17,21 @@ use tonic::{Request, Streaming};
 pub(crate) type Pieces = Pin<Box<dyn Stream<Item = Result<ContentPiece, Status>> + Send>>;
 
 /// The state of one agent's content stream.
-struct Sending {
+struct ContentStream {
     inner: Arc<Inner>,
     node: NodeId,
     caller: Caller,
     requests: Streaming<ContentRequest>,
-    size: PartSize,
+    size: ChunkSize,
     whole: Vec<u8>,
     sent_at: Instant,
 }
 
 pub(super) fn pieces(inner: Arc<Inner>, request: Request<Streaming<ContentRequest>>) -> Result<Pieces, Status> {
     let (node, caller) = caller_of(&request)?;
-    let (requests, size) = (request.into_inner(), PartSize::default());
-    let sending = Sending { inner, node, caller, requests, size, whole: Vec::new(), sent_at: Instant::now() };
+    let requests = request.into_inner();
+    let size = ChunkSize::default();
+    let sending = ContentStream { inner, node, caller, requests, size, whole: Vec::new(), sent_at: Instant::now() };
     Ok(Box::pin(futures_util::stream::try_unfold(sending, |mut sending| async move {
         let request = tokio::select! {
             request = sending.requests.message() => request?,
@@ -42,7 +43,7 @@ pub(super) fn pieces(inner: Arc<Inner>, request: Request<Streaming<ContentReques
     })))
 }
 
-impl Sending {
+impl ContentStream {
     fn answer(&mut self, request: &ContentRequest) -> Result<ContentPiece, Status> {
         self.inner.check_leader()?;
         let session = self.inner.session_of(&self.node, &self.caller, &request.session_id)?;

@@ -75,12 +75,12 @@ pub(super) async fn record(
     message: &str,
 ) {
     write_states(replicator, sessions, nodes, state, message, |node, _| !sessions.is_open(node)).await;
-    put_right(replicator, sessions, nodes).await;
+    mark_connected_ready(replicator, sessions, nodes).await;
 }
 
 /// Marks nodes that have a session as READY. Repeated at every heartbeat, because a write of an absence may be applied
 /// after the node is back, even if that write returned an error.
-pub(super) async fn put_right(replicator: &Replicator, sessions: &Sessions, nodes: &[NodeId]) {
+pub(super) async fn mark_connected_ready(replicator: &Replicator, sessions: &Sessions, nodes: &[NodeId]) {
     let is_wrong = |node: &NodeId, present| present != NodeState::Ready && sessions.is_open(node);
     write_states(replicator, sessions, nodes, NodeState::Ready, "", is_wrong).await;
 }

@@ -1,7 +1,7 @@
 //! Serves nodes' inventory reports and image requests. Only the leader does this.
 
 use super::caller_of;
-use super::holdings::{Known, Turn, authorise};
+use super::image_inventory::{FetchDecision, ImageInventory, authorise};
 use super::tunnels::Tunnels;
 use crate::grpc_status::status_of;
 use crate::raft::{Replicator, edit};
@@ -10,7 +10,7 @@ use skep_cluster::levels;
 use skep_identity::Identity;
 use skep_model::id::NodeId;
 use skep_model::image::Reference;
-use skep_model::inventory::{Holdings, ImageSource, ImageWish, Inventory, held_name};
+use skep_model::inventory::{ImageRequest, ImageSource, ImagesByNode, Inventory, inventory_name};
 use skep_model::level::Level;
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::{Error, Result};
@@ -29,11 +29,11 @@ use tonic::{Request, Response, Status, Streaming};
 /// How long to wait for the first report of a node that has just become ready.
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(3);
 /// Timeout for receiving an image request, and for fetching the leader's inventory list.
-const CALL_MAX: Duration = Duration::from_secs(6);
+const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a node waits for other nodes' pulls before pulling itself, in case they are slow.
 const PULL_WAIT_MAX: Duration = Duration::from_secs(300);
 /// Interval at which a waiting request rechecks the store, since its task may be gone or a sender down.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LIST_BYTES_MAX: usize = 256 << 20;
 
 type Pieces = mpsc::Sender<Result<TunnelPiece, Status>>;
@@ -44,15 +44,15 @@ pub(crate) struct Inventories {
     replicator: Replicator,
     identity: Identity,
     tunnels: Tunnels,
-    known: Arc<watch::Sender<Known>>,
+    known: Arc<watch::Sender<ImageInventory>>,
     stop: CancellationToken,
 }
 
 /// A guard that counts a transfer or pull as in progress until dropped.
 struct Lease<'a> {
-    known: &'a watch::Sender<Known>,
+    known: &'a watch::Sender<ImageInventory>,
     node: &'a NodeId,
-    wish: &'a ImageWish,
+    wish: &'a ImageRequest,
     source: ImageSource,
 }
 
@@ -74,9 +74,9 @@ impl Inventories {
     /// Returns the leader's image inventories of the nodes that are up, filtered by the name `image` unless it is
     /// empty. A filtered result includes managers that are down, so that a worker's build cannot take the place of
     /// theirs.
-    pub(crate) async fn holdings(&self, image: &str) -> Result<Holdings> {
+    pub(crate) async fn holdings(&self, image: &str) -> Result<ImagesByNode> {
         if self.replicator.is_leader() {
-            return Ok(self.own_holdings(image).await);
+            return Ok(self.local_inventory(image).await);
         }
         let mut leadership = self.replicator.leadership();
         leadership.mark_unchanged();
@@ -98,7 +98,7 @@ impl Inventories {
             decode(&answer.into_inner().value).map_err(|error| Error::internal(error.to_string()))
         };
         let answer = tokio::select! {
-            answer = timeout(CALL_MAX, Box::pin(asked)) => answer.ok(),
+            answer = timeout(CALL_TIMEOUT, Box::pin(asked)) => answer.ok(),
             // A leader that lost power never responds.
             _ = leadership.changed() => None,
         };
@@ -106,9 +106,10 @@ impl Inventories {
         answer.inspect_err(|_| network.drop_leader_channel())
     }
 
-    async fn own_holdings(&self, image: &str) -> Holdings {
+    async fn local_inventory(&self, image: &str) -> ImagesByNode {
         self.await_first_reports().await;
-        let (store, name) = (self.replicator.store().snapshot(), held_name(image));
+        let store = self.replicator.store().snapshot();
+        let name = inventory_name(image);
         let counts =
             |node: &Arc<Node>| node.status.state != NodeState::Down || (name.is_some() && node.role == Role::Manager);
         let is_listed = |node: &NodeId| store.node(node.as_str()).is_some_and(counts);
@@ -122,7 +123,8 @@ impl Inventories {
 
     /// Briefly waits for the first reports of newly connected nodes, which after a leader change is all of them.
     async fn await_first_reports(&self) {
-        let (store, now) = (self.replicator.store().snapshot(), skep_os::now());
+        let store = self.replicator.store().snapshot();
+        let now = skep_os::now();
         let may_report = store
             .nodes()
             .filter(|node| node.status.state != NodeState::Down && node.level() >= Some(Level::INVENTORIES));
@@ -140,12 +142,14 @@ impl Inventories {
     }
 
     /// Waits until a source for the node's image request is available.
-    async fn await_turn<'a>(&'a self, node: &'a NodeId, wish: &'a ImageWish) -> Result<Lease<'a>, Status> {
+    async fn await_turn<'a>(&'a self, node: &'a NodeId, wish: &'a ImageRequest) -> Result<Lease<'a>, Status> {
         self.await_first_reports().await;
-        let (mut changes, patient_until) = (self.known.subscribe(), Instant::now() + PULL_WAIT_MAX);
+        let mut changes = self.known.subscribe();
+        let patient_until = Instant::now() + PULL_WAIT_MAX;
         loop {
             self.check_leader()?;
-            let (store, mut turn) = (self.replicator.store().snapshot(), Turn::Nowhere);
+            let store = self.replicator.store().snapshot();
+            let mut turn = FetchDecision::Nowhere;
             let pin = authorise(&store, node, wish).map_err(status_of)?;
             self.known.send_if_modified(|known| {
                 turn = known.begin(&store, node, (wish, pin.as_ref()), Instant::now() < patient_until);
@@ -153,21 +157,24 @@ impl Inventories {
             });
             drop(store);
             match turn {
-                Turn::Take(source) => return Ok(Lease { known: &self.known, node, wish, source }),
-                Turn::Nowhere => return Err(Status::not_found("no node that is up has it")),
-                Turn::Undefined => {
+                FetchDecision::Take(source) => return Ok(Lease { known: &self.known, node, wish, source }),
+                FetchDecision::Nowhere => return Err(Status::not_found("no node that is up has it")),
+                FetchDecision::Undefined => {
                     return Err(Status::permission_denied("no manager has that tag: build it on one, or push it"));
                 }
-                Turn::AwaitSender | Turn::AwaitPull => drop(timeout(LOOK_AGAIN, changes.changed()).await),
+                FetchDecision::AwaitSender | FetchDecision::AwaitPull => {
+                    drop(timeout(RECHECK_INTERVAL, changes.changed()).await)
+                }
             }
         }
     }
 
     /// Serves one call of `Fetch` to its end.
     async fn serve(&self, node: NodeId, mut incoming: Streaming<TunnelPiece>, outgoing: Pieces) -> Result<(), Status> {
-        let first =
-            timeout(CALL_MAX, incoming.message()).await.map_err(|_| Status::deadline_exceeded("no wish came"))??;
-        let wish: ImageWish = decode(&first.unwrap_or_default().data)?;
+        let first = timeout(CALL_TIMEOUT, incoming.message())
+            .await
+            .map_err(|_| Status::deadline_exceeded("no wish came"))??;
+        let wish: ImageRequest = decode(&first.unwrap_or_default().data)?;
         let lease = tokio::select! {
             lease = self.await_turn(&node, &wish) => lease?,
             () = outgoing.closed() => return Ok(()),
@@ -180,8 +187,8 @@ impl Inventories {
             return incoming.message().await.map(drop);
         }
         let digest = Reference::parse(&wish.image).ok().and_then(|image| image.digest);
-        let (image_id, layers_of) =
-            (source.image_id.clone(), digest.filter(|_| !wish.layers.is_empty()).unwrap_or_default());
+        let image_id = source.image_id.clone();
+        let layers_of = digest.filter(|_| !wish.layers.is_empty()).unwrap_or_default();
         let purpose = TunnelRequest { image_id, layers_of, receiver: node.to_string(), ..TunnelRequest::default() };
         let tunnel = self.tunnels.ask(&source.node, purpose).await.map_err(status_of)?;
         carry(tunnel, incoming, outgoing, Ok).await.map_err(|error| Status::aborted(error.to_string()))
@@ -235,7 +242,8 @@ impl inventories_server::Inventories for Inventories {
     async fn fetch(&self, request: Request<Streaming<TunnelPiece>>) -> Result<Response<Self::FetchStream>, Status> {
         self.check_leader()?;
         let (node, _) = caller_of(&request)?;
-        let ((outgoing, pieces), this) = (mpsc::channel(PIECES_QUEUED_MAX), self.clone());
+        let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
+        let this = self.clone();
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(async move {
             let failures = outgoing.clone();
             if let Err(status) = Box::pin(this.serve(node, request.into_inner(), outgoing)).await {
@@ -249,6 +257,6 @@ impl inventories_server::Inventories for Inventories {
     async fn list(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
         self.check_leader()?;
         let image: String = decode(&request.into_inner().value)?;
-        Ok(Response::new(Encoded { value: encode(&self.own_holdings(&image).await) }))
+        Ok(Response::new(Encoded { value: encode(&self.local_inventory(&image).await) }))
     }
 }

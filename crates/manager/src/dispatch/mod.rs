@@ -4,7 +4,7 @@
 mod assignments;
 mod contents;
 mod heartbeat;
-mod holdings;
+mod image_inventory;
 mod inventories;
 mod routes;
 mod session;
@@ -12,9 +12,9 @@ mod sessions;
 mod status;
 mod tunnels;
 
+use crate::admission::Refusals;
 use crate::caller::Caller;
 use crate::config::host_of;
-use crate::door::Refusals;
 use crate::grpc_status::status_of;
 use crate::raft::{Replicator, edit};
 use routes::Routes;
@@ -163,7 +163,7 @@ impl Inner {
 
     /// Waits a limited time until every node that is not down has applied the network state as of `index`. Returns
     /// false on timeout.
-    async fn everybody_has(&self, index: u64) -> bool {
+    async fn wait_for_network_applied(&self, index: u64) -> bool {
         let mut reports = self.routes.reports();
         let until = Instant::now() + NETWORK_WAIT_MAX;
         loop {
@@ -253,7 +253,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let period = heartbeat::period(&inner.replicator);
         let session = inner.session_of(&node, &caller, &request.into_inner().session_id)?;
         inner.sessions.beat(&node, &session.id, period, Instant::now())?;
-        heartbeat::put_right(&inner.replicator, &inner.sessions, std::slice::from_ref(&node)).await;
+        heartbeat::mark_connected_ready(&inner.replicator, &inner.sessions, std::slice::from_ref(&node)).await;
         Ok(Response::new(HeartbeatResponse { period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX) }))
     }
 
@@ -287,7 +287,8 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let request = request.into_inner();
         let session = self.inner.session_of(&node, &caller, &request.session_id)?;
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
-        let (inner, names) = (self.inner.clone(), request.asks_for_contents);
+        let inner = self.inner.clone();
+        let names = request.asks_for_contents;
         self.inner.streams.spawn(async move { assignments::stream(&inner, &node, &session, names, sender).await });
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
@@ -357,7 +358,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let request = request.into_inner();
         let session = self.inner.session_of(&node, &caller, &request.session_id)?;
         let reached = tokio::select! {
-            reached = self.inner.everybody_has(request.generation) => reached,
+            reached = self.inner.wait_for_network_applied(request.generation) => reached,
             () = session::ended(&self.inner, &session) => return Err(Status::unavailable("the session has ended")),
         };
         Ok(Response::new(AwaitNetworkResponse { reached }))
@@ -414,7 +415,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let manager = Manager::bootstrap(config(dir.path()), SwarmInit::default()).await.unwrap();
         let identity = admitted(&manager, "hasty").await;
-        let (replicator, stop) = (manager.replicator().clone(), CancellationToken::new());
+        let replicator = manager.replicator().clone();
+        let stop = CancellationToken::new();
         let tunnels = Tunnels::new(replicator.clone(), identity, stop.clone());
         let (dispatcher, _loop) = new(replicator.clone(), tunnels, String::new(), Arc::default(), stop);
         let description = skep_proto::codec::encode(&NodeDescription::default());

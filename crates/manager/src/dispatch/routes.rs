@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_node_has_what_it_was_sent_and_acknowledged() {
-        let (routes, node) = (Routes::default(), NodeId::from("n"));
+        let routes = Routes::default();
+        let node = NodeId::from("n");
         assert!(!has(&routes, &node, 0), "nothing is known of it");
         routes.sent(&node, &session(1), 5);
         routes.looked_at(&node, &session(1), 5);
@@ -237,7 +238,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_streams_that_a_change_concerns_are_woken() {
-        let (routes, nodes) = (Routes::default(), ["a", "b", "c"].map(NodeId::from));
+        let routes = Routes::default();
+        let nodes = ["a", "b", "c"].map(NodeId::from);
         let sessions = nodes.clone().map(|node| {
             let session = session(1);
             routes.open(&node, &session);
@@ -269,7 +271,8 @@ mod tests {
 
     #[test]
     fn who_learns_of_a_network_late_looks_again() {
-        let (routes, node) = (Routes::default(), NodeId::from("n"));
+        let routes = Routes::default();
+        let node = NodeId::from("n");
         routes.route(7, &Audience::default());
         let interests: BTreeSet<NetworkId> = [NetworkId::from("net")].into();
         assert!(routes.interested(&node, &session(1), interests.clone(), 6));

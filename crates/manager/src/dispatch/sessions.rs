@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 /// Number of heartbeat periods after which a silent session expires.
-const PERIODS_FORGIVEN: u32 = 3;
+const MISSED_HEARTBEATS_MAX: u32 = 3;
 /// Number of heartbeat periods that nodes get to reconnect after a leader change.
 const PERIODS_OF_GRACE: u32 = 6;
 
@@ -67,7 +67,7 @@ impl Sessions {
     /// Opens a session, or resumes the one with `resume_id`. Ends the node's previous streams.
     pub(crate) fn open(&self, node: &NodeId, resume_id: &str, period: Duration, now: Instant) -> Session {
         let mut table = self.table();
-        let deadline = now + period * PERIODS_FORGIVEN;
+        let deadline = now + period * MISSED_HEARTBEATS_MAX;
         let before = table.nodes.remove(node).and_then(|entry| entry.session);
         if let Some(before) = &before {
             before.ended.cancel();
@@ -93,7 +93,7 @@ impl Sessions {
         let mut table = self.table();
         let entry = table.nodes.get_mut(node).filter(|entry| entry.is(session_id)).ok_or_else(unknown)?;
         entry.last_heard = now;
-        entry.deadline = now + period * PERIODS_FORGIVEN;
+        entry.deadline = now + period * MISSED_HEARTBEATS_MAX;
         Ok(())
     }
 
@@ -143,7 +143,7 @@ impl Sessions {
         // A longer period applies at once, because an operator sets it just before an outage. A shorter one applies
         // only after the next heartbeat, which is when the agent learns of it.
         for entry in table.nodes.values_mut() {
-            let periods = if entry.session.is_some() { PERIODS_FORGIVEN } else { PERIODS_OF_GRACE };
+            let periods = if entry.session.is_some() { MISSED_HEARTBEATS_MAX } else { PERIODS_OF_GRACE };
             entry.deadline = entry.deadline.max(entry.last_heard + period * periods);
         }
         let expired: Vec<NodeId> =
@@ -229,7 +229,8 @@ mod tests {
 
     #[test]
     fn silence_for_three_periods_ends_a_session() {
-        let (sessions, start) = (Sessions::default(), Instant::now());
+        let sessions = Sessions::default();
+        let start = Instant::now();
         let session = sessions.open(&node("a"), "", PERIOD, start);
         sessions.beat(&node("a"), &session.id, PERIOD, after(start, 14)).unwrap();
         assert!(sessions.expire(PERIOD, after(start, 28)).is_empty());
@@ -240,7 +241,8 @@ mod tests {
 
     #[test]
     fn a_longer_period_applies_at_once_and_a_shorter_one_after_the_next_heartbeat() {
-        let (sessions, start) = (Sessions::default(), Instant::now());
+        let sessions = Sessions::default();
+        let start = Instant::now();
         sessions.open(&node("a"), "", PERIOD, start);
         sessions.expect(vec![node("b")], PERIOD, start);
         assert!(sessions.expire(PERIOD / 5, after(start, 14)).is_empty());
@@ -251,7 +253,8 @@ mod tests {
 
     #[test]
     fn a_second_session_ends_the_first_and_a_resumed_one_keeps_its_id() {
-        let (sessions, start) = (Sessions::default(), Instant::now());
+        let sessions = Sessions::default();
+        let start = Instant::now();
         let first = sessions.open(&node("a"), "", PERIOD, start);
         let resumed = sessions.open(&node("a"), &first.id, PERIOD, start);
         assert_eq!(resumed.id, first.id);
@@ -266,7 +269,8 @@ mod tests {
 
     #[test]
     fn a_closed_session_is_not_there_until_it_goes_on() {
-        let (sessions, start) = (Sessions::default(), Instant::now());
+        let sessions = Sessions::default();
+        let start = Instant::now();
         let first = sessions.open(&node("a"), "", PERIOD, start);
         assert!(sessions.close(&node("a"), &first) && !sessions.is_open(&node("a")));
         let resumed = sessions.open(&node("a"), &first.id, PERIOD, start);
@@ -278,7 +282,8 @@ mod tests {
 
     #[test]
     fn expected_nodes_get_six_periods() {
-        let (sessions, start) = (Sessions::default(), Instant::now());
+        let sessions = Sessions::default();
+        let start = Instant::now();
         sessions.open(&node("here"), "", PERIOD, start);
         let missing = sessions.expect(vec![node("here"), node("away")], PERIOD, start);
         assert_eq!(missing, [node("away")]);

@@ -1,7 +1,7 @@
 //! Batches task statuses from all agents into few commands. Reports that arrive while one command is being committed
 //! form the next.
 
-use crate::news::Failures;
+use crate::event_log::Failures;
 use crate::raft::Replicator;
 use skep_cluster::Store;
 use skep_cluster::command::{Key, Kind, Object, WRITES_PER_COMMAND_MAX, Write};
@@ -58,7 +58,7 @@ async fn record(replicator: &Replicator, round: Vec<Report>, failures: &mut Fail
     for _ in 0..TRIES_MAX {
         let store = replicator.store().snapshot();
         let writes = decide(&store, &updates, &mut failed);
-        let ended = ended_badly(&writes);
+        let ended = failed_tasks(&writes);
         let dropped = match propose(replicator, writes).await {
             Ok(dropped) => dropped,
             Err(error) => {
@@ -116,7 +116,7 @@ fn decide(store: &Store, updates: &Updates, failed: &mut BTreeMap<NodeId, Error>
 
 /// Returns the tasks that these writes mark as failed or rejected. Each appears only once, since a terminated task gets
 /// no further status.
-fn ended_badly(writes: &[Write]) -> Vec<Arc<Task>> {
+fn failed_tasks(writes: &[Write]) -> Vec<Arc<Task>> {
     let tasks = writes.iter().filter_map(|write| match write {
         Write::Put { object: Object::Task(task), .. } => Some(task),
         Write::Put { .. } | Write::Remove { .. } => None,

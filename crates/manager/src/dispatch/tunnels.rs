@@ -26,13 +26,13 @@ pub(crate) const TUNNELS_PER_NODE_MAX: usize = 128;
 /// Maximum number of tunnel requests queued for an agent.
 pub(crate) const REQUESTS_QUEUED_MAX: usize = 16;
 /// Timeout for a node to open a requested tunnel, and for a caller to send the tunnel's target.
-const OPEN_MAX: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a follower's call to the leader, which includes the leader's request to the node.
 const FORWARD_MAX: Duration = Duration::from_secs(8);
 /// How long to wait for a leader, and for a READY node to connect. Longer than an election takes on busy hosts.
-const REACH_PATIENCE: Duration = Duration::from_secs(5);
+const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry interval when the presumed leader responds that it is not the leader.
-const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 type Pieces = mpsc::Sender<Result<TunnelPiece, Status>>;
 type Requests = mpsc::Sender<Result<TunnelRequest, Status>>;
@@ -58,23 +58,25 @@ struct State {
     /// Per-node limit on open tunnels. Kept across sessions, since tunnels outlive them.
     slots: BTreeMap<NodeId, Arc<Semaphore>>,
     /// Tunnels that were requested but not opened yet, by tunnel id.
-    awaited: BTreeMap<String, Awaited>,
+    awaited: BTreeMap<String, PendingTunnel>,
 }
 
-struct Awaited {
+struct PendingTunnel {
     node: NodeId,
-    opened: oneshot::Sender<Opened>,
+    opened: oneshot::Sender<OpenedTunnel>,
 }
 
 /// A tunnel that the node has opened.
-struct Opened {
+struct OpenedTunnel {
     incoming: Streaming<TunnelPiece>,
     outgoing: Pieces,
 }
 
 impl Tunnels {
     pub(crate) fn new(replicator: Replicator, identity: Identity, stop: CancellationToken) -> Self {
-        let (listening, state, carriers) = (watch::Sender::default(), Mutex::default(), TaskTracker::new());
+        let listening = watch::Sender::default();
+        let state = Mutex::default();
+        let carriers = TaskTracker::new();
         let shared = Shared { replicator, identity, listening, state, carriers, stop };
         Self { shared: Arc::new(shared) }
     }
@@ -85,7 +87,7 @@ impl Tunnels {
     /// # Errors
     /// `Unavailable` if there is no leader, or the node is not connected or has too many open tunnels.
     pub(crate) async fn reach(&self, node: &NodeId) -> Result<DuplexStream> {
-        let give_up = Instant::now() + REACH_PATIENCE;
+        let give_up = Instant::now() + REACH_TIMEOUT;
         let mut leadership = self.shared.replicator.leadership();
         loop {
             let leader = leadership.borrow_and_update().clone();
@@ -99,7 +101,7 @@ impl Tunnels {
             }
             // The manager that was asked may not know yet that it lost leadership, or may regain it without a visible
             // change here, so retry.
-            let until = give_up.min(Instant::now() + ASK_AGAIN_INTERVAL);
+            let until = give_up.min(Instant::now() + RETRY_INTERVAL);
             if matches!(tokio::time::timeout_at(until, leadership.changed()).await, Ok(Err(_))) {
                 return reached;
             }
@@ -112,15 +114,15 @@ impl Tunnels {
         let tunnel_id = hex::encode(rand::random::<[u8; 16]>());
         let (opened, answer) = oneshot::channel();
         let requests = self.listener(node).await?;
-        self.shared.state().awaited.insert(tunnel_id.clone(), Awaited { node: node.clone(), opened });
+        self.shared.state().awaited.insert(tunnel_id.clone(), PendingTunnel { node: node.clone(), opened });
         // Also cleans up if the caller is cancelled.
-        let _forget = Forget { shared: &self.shared, tunnel_id: &tunnel_id };
+        let _forget = PendingTunnelGuard { shared: &self.shared, tunnel_id: &tunnel_id };
         let request = TunnelRequest { tunnel_id: tunnel_id.clone(), ..purpose };
-        requests.try_send(Ok(request)).map_err(|_| away())?;
-        match tokio::time::timeout(OPEN_MAX, answer).await {
-            Ok(Ok(tunnel)) => Ok(self.carried(tunnel.incoming, tunnel.outgoing, Ok, Some(slot))),
-            Ok(Err(_)) => Err(away()),
-            Err(_) => Err(Error::unavailable(format!("it did not open a stream within {OPEN_MAX:?}"))),
+        requests.try_send(Ok(request)).map_err(|_| not_connected())?;
+        match tokio::time::timeout(OPEN_TIMEOUT, answer).await {
+            Ok(Ok(tunnel)) => Ok(self.relayed_stream(tunnel.incoming, tunnel.outgoing, Ok, Some(slot))),
+            Ok(Err(_)) => Err(not_connected()),
+            Err(_) => Err(Error::unavailable(format!("it did not open a stream within {OPEN_TIMEOUT:?}"))),
         }
     }
 
@@ -137,7 +139,7 @@ impl Tunnels {
                 }
             }
         };
-        tokio::time::timeout(REACH_PATIENCE, found).await.ok().flatten().ok_or_else(away)
+        tokio::time::timeout(REACH_TIMEOUT, found).await.ok().flatten().ok_or_else(not_connected)
     }
 
     fn is_ready(&self, node: &NodeId) -> bool {
@@ -170,7 +172,7 @@ impl Tunnels {
         };
         let answer = tokio::time::timeout(FORWARD_MAX, reached).await;
         let answer = answer.map_err(|_| Error::unavailable("the leader does not answer"))??;
-        Ok(self.carried(answer.into_inner(), outgoing, |piece| piece, None))
+        Ok(self.relayed_stream(answer.into_inner(), outgoing, |piece| piece, None))
     }
 
     /// Relays a tunnel between a follower's call and the target node. Runs on the leader.
@@ -199,7 +201,7 @@ impl Tunnels {
         };
         let awaited = awaited.ok_or_else(|| Status::not_found("nobody asked this node for that tunnel"))?;
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
-        let opened = awaited.opened.send(Opened { incoming, outgoing });
+        let opened = awaited.opened.send(OpenedTunnel { incoming, outgoing });
         opened.map_err(|_| Status::cancelled("the tunnel is not wanted any more"))?;
         Ok(ReceiverStream::new(pieces))
     }
@@ -217,7 +219,7 @@ impl Tunnels {
         });
     }
 
-    fn carried<O: Send + 'static>(
+    fn relayed_stream<O: Send + 'static>(
         &self,
         incoming: impl Stream<Item = Result<TunnelPiece, Status>> + Send + 'static,
         outgoing: mpsc::Sender<O>,
@@ -242,8 +244,8 @@ impl Tunnels {
             let _slot = slot;
             tokio::select! {
                 () = stop.cancelled() => {}
-                carried = carry(io, incoming, outgoing, wrap) => {
-                    if let Err(error) = carried {
+                relayed_stream = carry(io, incoming, outgoing, wrap) => {
+                    if let Err(error) = relayed_stream {
                         tracing::debug!(%error, "a tunnel broke off");
                     }
                 }
@@ -259,25 +261,25 @@ impl Shared {
 }
 
 /// A guard that removes a pending tunnel request from the table when dropped.
-struct Forget<'a> {
+struct PendingTunnelGuard<'a> {
     shared: &'a Shared,
     tunnel_id: &'a str,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for PendingTunnelGuard<'_> {
     fn drop(&mut self) {
         self.shared.state().awaited.remove(self.tunnel_id);
     }
 }
 
 async fn first_target(incoming: &mut Streaming<TunnelPiece>) -> Result<String, Status> {
-    let first = tokio::time::timeout(OPEN_MAX, incoming.message()).await;
+    let first = tokio::time::timeout(OPEN_TIMEOUT, incoming.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("the tunnel was not named in time"))??;
     first.map(|piece| piece.target).ok_or_else(|| Status::invalid_argument("an empty tunnel"))
 }
 
 /// Returns the error for a disconnected node. The caller adds the node's name.
-fn away() -> Error {
+fn not_connected() -> Error {
     Error::unavailable("it is not connected to the leader")
 }
 

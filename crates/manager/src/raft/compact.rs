@@ -27,7 +27,7 @@ struct Policy {
 
 impl Replicator {
     /// Takes snapshots and purges the log until `stop` is cancelled or Raft fails.
-    pub(crate) async fn tend_log(&self, stop: &CancellationToken) -> Result<(), Error> {
+    pub(crate) async fn run_log_compaction(&self, stop: &CancellationToken) -> Result<(), Error> {
         let mut version = self.store.version();
         let mut changes = self.store.changes();
         loop {

@@ -4,7 +4,7 @@
 
 use super::members::CHANGE_TIMEOUT;
 use super::network::Digests;
-use super::{Member, NotAdmitted, Replicator, former};
+use super::{Member, NotAdmitted, Replicator, retired};
 use crate::blocking::blocking;
 use crate::node_name::name_of;
 use openraft::async_runtime::WatchReceiver;
@@ -26,7 +26,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 2 } else 
 /// Computing digests may use at most 1/N of one CPU core, since it is slow for a large store.
 const COST_SHARE: u32 = 100;
 /// How often the leader's digest is checked.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The outcome of asking to be removed from Raft.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,8 +42,9 @@ impl Replicator {
     ///
     /// # Errors
     /// This manager's store differs from the leader's, and it must rejoin as a new member.
-    pub(crate) async fn tend_comparison(&self, own: Member, stop: &CancellationToken) -> Result<()> {
-        let (mut members, mut build) = (self.raft.server_metrics(), None);
+    pub(crate) async fn run_store_comparison(&self, own: Member, stop: &CancellationToken) -> Result<()> {
+        let mut members = self.raft.server_metrics();
+        let mut build = None;
         let mut checkpoints = self.store.checkpoints();
         let mut due = Instant::now() + COMPARE_INTERVAL;
         let troubles = Recurring::default();
@@ -59,7 +60,7 @@ impl Replicator {
                     if let Some(store) = self.store.take_checkpoint().filter(|_| several) {
                         let build = match build {
                             Some(known) => known,
-                            None => *build.insert(build_of_this_program().await?),
+                            None => *build.insert(binary_build_id().await?),
                         };
                         // Start timing here, since hashing the binary happens only once.
                         let begin = Instant::now();
@@ -68,15 +69,15 @@ impl Replicator {
                         due = Instant::now() + COMPARE_INTERVAL.max(begin.elapsed() * COST_SHARE);
                     }
                 }
-                () = tokio::time::sleep(LOOK_INTERVAL), if several => {
+                () = tokio::time::sleep(POLL_INTERVAL), if several => {
                     if self.is_leader() && Instant::now() >= due {
                         due = Instant::now() + COMPARE_INTERVAL;
                         self.begin_comparison().await;
                     }
                     // An unanswered request may have succeeded, leaving this manager without a leader, so keep asking.
-                    let differs = self.differs_from_leader(&troubles) && !former::began_anew_lately(&self.dir);
+                    let differs = self.differs_from_leader(&troubles) && !retired::rejoined_recently(&self.dir);
                     if differs || release == Release::Unknown {
-                        release = self.ask_to_begin_anew(&own).await?;
+                        release = self.request_rejoin(&own).await?;
                     }
                     if release == Release::Done {
                         return Err(Error::internal("its store was not the leader's: it begins anew with that one"));
@@ -102,11 +103,14 @@ impl Replicator {
     fn differs_from_leader(&self, troubles: &Recurring) -> bool {
         let Some(leader) = self.leader().filter(|_| !self.is_leader()) else { return false };
         let digests = self.network.digests();
-        let (ours, theirs) = (digests.get(&self.raft_id()), digests.get(&self.raft_id_of(&leader)));
+        let ours = digests.get(&self.raft_id());
+        let theirs = digests.get(&self.raft_id_of(&leader));
         let Some((ours, theirs)) = ours.zip(theirs).filter(|(ours, theirs)| differ(ours, theirs)) else { return false };
         if troubles.failed("", std::time::Instant::now()).is_some() {
             let name = name_of(&self.store.snapshot(), &leader.node_id);
-            let (index, digest, expected) = (ours.index, ours.digest, theirs.digest);
+            let index = ours.index;
+            let digest = ours.digest;
+            let expected = theirs.digest;
             tracing::error!(leader = name, index, digest, expected, "this manager has not stored what the leader has");
         }
         true
@@ -114,19 +118,19 @@ impl Replicator {
 
     /// Asks the current leader to remove this member. The member is marked as retired first, so that it never restarts
     /// with its diverged store.
-    async fn ask_to_begin_anew(&self, own: &Member) -> Result<Release> {
+    async fn request_rejoin(&self, own: &Member) -> Result<Release> {
         let failed = |e: io::Error| Error::internal(format!("cannot write in {}: {e}", self.dir.display()));
-        former::give_up(&self.dir).map_err(failed)?;
+        retired::give_up(&self.dir).map_err(failed)?;
         for (id, other) in self.members().voters.into_iter().filter(|(id, _)| *id != self.raft_id()) {
             let Ok(mut client) = self.network.client(&other.address) else { continue };
             let message = self.network.message(id, &self.own_change(own.clone()));
             match tokio::time::timeout(CHANGE_TIMEOUT, client.begin_anew(message)).await {
                 Ok(Ok(_)) => {
-                    former::note_beginning(&self.dir).map_err(failed)?;
+                    retired::record_rejoin(&self.dir).map_err(failed)?;
                     return Ok(Release::Done);
                 }
                 Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
-                    former::take_back(&self.dir).map_err(failed)?;
+                    retired::cancel_retirement(&self.dir).map_err(failed)?;
                     tracing::info!(reason = status.message(), "this manager does not begin anew yet");
                     return Ok(Release::Refused);
                 }
@@ -140,7 +144,8 @@ impl Replicator {
     /// Removes a member whose store differs from the leader's, so that it can rejoin as a new one. If it is the
     /// leader's store that differs from the majority, transfers leadership instead.
     pub(crate) async fn release(&self, member: u64) -> std::result::Result<(), NotAdmitted> {
-        let (members, digests) = (self.members(), self.network.digests());
+        let members = self.members();
+        let digests = self.network.digests();
         if !self.is_leader() {
             return Err(NotAdmitted::NotLeader(None));
         }
@@ -151,13 +156,14 @@ impl Replicator {
         match judge(self.raft_id(), member, &voters, &self.reachable(), &digests) {
             Verdict::Same => Err(refused("the stores are the same by now")),
             Verdict::NotKnown => Err(refused("not all managers have compared their stores yet")),
-            Verdict::LeaderDiffers(heir) => {
+            Verdict::LeaderDiffers(transfer_target) => {
                 tracing::error!("what this manager has stored is not what most managers have: another one is to lead");
-                self.hand_over(heir).await.map_err(|error| refused(&error.message))?;
+                self.transfer_leadership(transfer_target).await.map_err(|error| refused(&error.message))?;
                 Err(refused("it was the leader's store that differed"))
             }
             Verdict::MemberDiffers => {
-                let (others, reachable) = (voters.iter().filter(|id| **id != member), self.reachable());
+                let others = voters.iter().filter(|id| **id != member);
+                let reachable = self.reachable();
                 let answering = others.clone().filter(|id| reachable.contains(id)).count();
                 if !has_quorum(others.count(), answering) {
                     return Err(refused("the other managers that can be reached are no majority"));
@@ -216,13 +222,13 @@ fn digest_of(store: &Store, build: u64) -> StoreDigest {
     StoreDigest { index: store.index(), build, digest: first_bytes(&store.hash()) }
 }
 
-async fn build_of_this_program() -> Result<u64> {
-    let read = blocking(hash_of_this_program).await.map_err(|e| Error::internal(e.to_string()))?;
+async fn binary_build_id() -> Result<u64> {
+    let read = blocking(hash_own_binary).await.map_err(|e| Error::internal(e.to_string()))?;
     read.map_err(|e| Error::internal(format!("cannot read this program: {e}")))
 }
 
 /// Hashes the running executable, which identifies its behaviour better than a version number.
-fn hash_of_this_program() -> io::Result<u64> {
+fn hash_own_binary() -> io::Result<u64> {
     let mut hasher = Sha256::new();
     let mut program = std::fs::File::open("/proc/self/exe")?;
     let mut buffer = vec![0; 64 * 1024];

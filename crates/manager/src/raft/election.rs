@@ -1,8 +1,8 @@
 //! Election timing and voting rules. openraft has fixed timeouts, so its lease is configured for the most distant
-//! managers, and these rules end it earlier according to the latency measured by [`Pace`].
+//! managers, and these rules end it earlier according to the latency measured by [`AdaptiveTimeouts`].
 
 use super::network::Network;
-use super::pace::Pace;
+use super::pace::AdaptiveTimeouts;
 use super::types::{Member, TypeConfig, Vote};
 use super::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, Replicator};
 use futures_util::future::BoxFuture;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 /// The inputs of the election timeout.
 #[derive(Debug, Clone, Copy)]
-struct Silence {
+struct ElectionTimer {
     /// When the leader was last heard.
     heard: Option<Instant>,
     /// When this manager last voted, stood for election or started.
@@ -27,14 +27,14 @@ struct Silence {
     dice: f64,
 }
 
-impl Silence {
+impl ElectionTimer {
     fn begin() -> Self {
         Self { heard: None, voted: Instant::now(), dice: rand::random() }
     }
 
     /// Returns when the election timeout expires: not before the leader's lease has ended, nor while votes may be in
     /// flight.
-    fn ends(&self, pace: &Pace) -> Instant {
+    fn ends(&self, pace: &AdaptiveTimeouts) -> Instant {
         let span = ELECTION_TIMEOUT_MAX.saturating_sub(ELECTION_TIMEOUT_MIN);
         let timeout = pace.stretch(ELECTION_TIMEOUT_MIN + span.mul_f64(self.dice));
         let after_vote = self.voted + 2 * pace.round_trip() + timeout;
@@ -43,13 +43,13 @@ impl Silence {
 }
 
 /// Returns the leader's lease: how long after hearing from it no other candidate gets a vote.
-fn lease(pace: &Pace) -> Duration {
+fn lease(pace: &AdaptiveTimeouts) -> Duration {
     pace.stretch(ELECTION_TIMEOUT_MAX)
 }
 
 /// A round of Raft pre-votes. They are not binding, so a candidate that cannot win does not disrupt the leader.
 #[derive(Default)]
-struct Canvass {
+struct PreVoteRound {
     /// The local vote, and with `heard` the last leader contact, for which this round is valid.
     vote: Option<Vote>,
     heard: Option<Instant>,
@@ -60,7 +60,7 @@ struct Canvass {
     granted: BTreeSet<u64>,
 }
 
-impl Canvass {
+impl PreVoteRound {
     /// Sends a pre-vote request to each voter that has none pending. Late responses still count, since on a busy host
     /// all are late.
     fn ask<'a>(
@@ -71,7 +71,9 @@ impl Canvass {
     ) {
         for (id, member) in others {
             if self.pending.insert(*id) {
-                let (id, mut client, request) = (*id, network.member(*id, member), request.clone());
+                let id = *id;
+                let mut client = network.member(id, member);
+                let request = request.clone();
                 self.asked.push(Box::pin(async move {
                     let answer = client.pre_vote(request, RPCOption::new(ELECTION_TIMEOUT_MIN)).await;
                     (id, answer.ok())
@@ -122,9 +124,10 @@ impl Replicator {
     }
 
     /// Starts an election whenever the leader has been silent for too long. Returns only if Raft fails.
-    pub(super) async fn stand_in_silence(&self) -> Result<(), Error> {
+    pub(super) async fn run_elections(&self) -> Result<(), Error> {
         let mut metrics = self.raft.server_metrics();
-        let (mut silence, mut canvass) = (Silence::begin(), Canvass::default());
+        let mut silence = ElectionTimer::begin();
+        let mut canvass = PreVoteRound::default();
         loop {
             let (vote, state, members) = {
                 let metrics = metrics.borrow_and_update();
@@ -135,7 +138,7 @@ impl Replicator {
                 state != ServerState::Leader && voters.iter().any(|voters| voters.contains(&self.raft_id()));
             let heard = self.contact.last();
             if canvass.vote.replace(vote) != Some(vote) {
-                silence = Silence::begin();
+                silence = ElectionTimer::begin();
                 canvass.granted.clear();
             }
             if std::mem::replace(&mut canvass.heard, heard) != heard {
@@ -150,7 +153,7 @@ impl Replicator {
                 let is_other_voter =
                     |id: &u64| *id != self.raft_id() && voters.iter().any(|voters| voters.contains(id));
                 canvass.ask(&self.network, members.nodes().filter(|(id, _)| is_other_voter(id)), &request);
-                silence = Silence { heard, ..Silence::begin() };
+                silence = ElectionTimer { heard, ..ElectionTimer::begin() };
                 ends = silence.ends(self.network.pace());
                 if canvass.is_won(self.raft_id(), voters) {
                     canvass.granted.clear();
@@ -183,17 +186,17 @@ mod tests {
     #[test]
     fn who_hears_a_leader_or_has_voted_waits() {
         let begin = Instant::now();
-        let after = |heard: Option<u64>, voted: u64, dice: f64, pace: &Pace| {
+        let after = |heard: Option<u64>, voted: u64, dice: f64, pace: &AdaptiveTimeouts| {
             let at = |ms| begin + Duration::from_millis(ms);
-            (Silence { heard: heard.map(at), voted: at(voted), dice }.ends(pace) - begin).as_millis()
+            (ElectionTimer { heard: heard.map(at), voted: at(voted), dice }.ends(pace) - begin).as_millis()
         };
-        let near = Pace::default();
+        let near = AdaptiveTimeouts::default();
         assert_eq!(after(None, 0, 0.0, &near), 100);
         assert_eq!(after(Some(1000), 0, 0.0, &near), 1450);
         assert_eq!(after(Some(1000), 0, 1.0, &near), 1700, "a new leader within a second");
         assert_eq!(after(Some(1000), 1500, 0.0, &near), 1600);
 
-        let far = Pace::default();
+        let far = AdaptiveTimeouts::default();
         far.answer(2, Duration::from_millis(260));
         assert_eq!(after(Some(1000), 0, 0.0, &far), 1900);
         assert_eq!(after(None, 0, 0.0, &far), 720, "two questions take twice the way");
@@ -201,7 +204,7 @@ mod tests {
 
     #[test]
     fn each_set_of_voters_must_agree() {
-        let canvass = Canvass { granted: [2, 3].into(), ..Canvass::default() };
+        let canvass = PreVoteRound { granted: [2, 3].into(), ..PreVoteRound::default() };
         assert!(canvass.is_won(1, &[[1, 2, 3, 4, 5].into()]));
         assert!(canvass.is_won(1, &[[1].into()]));
         assert!(!canvass.is_won(1, &[[1, 2, 3].into(), [1, 4, 5].into()]), "the members are being changed");

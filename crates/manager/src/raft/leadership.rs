@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 /// election timeouts, to tolerate pauses; scaled up for distant managers.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often the leader's silence is checked.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a new leader to apply all earlier committed entries, after which the check is retried.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -35,9 +35,9 @@ pub(crate) enum Leadership {
 
 /// When the leader was last heard from.
 #[derive(Clone, Default)]
-pub(crate) struct Contact(Arc<Mutex<Option<Instant>>>);
+pub(crate) struct LeaderContact(Arc<Mutex<Option<Instant>>>);
 
-impl Contact {
+impl LeaderContact {
     pub(crate) fn note(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
@@ -49,9 +49,9 @@ impl Contact {
 
 /// When Raft first reported this manager as the leader.
 #[derive(Clone, Default)]
-pub(crate) struct Won(Arc<Mutex<Option<Instant>>>);
+pub(crate) struct ElectedAt(Arc<Mutex<Option<Instant>>>);
 
-impl Won {
+impl ElectedAt {
     /// Returns the time of the election, recording the current time if none is set.
     fn since(&self) -> Instant {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now)
@@ -102,9 +102,10 @@ impl Replicator {
     ///
     /// Pauses Raft's ticks while this manager is the only member and the leader: it needs no heartbeats or elections,
     /// and an idle node should sleep.
-    pub(crate) async fn tend_leadership(&self, stop: &CancellationToken) -> Result<(), Error> {
+    pub(crate) async fn run_leadership_tracking(&self, stop: &CancellationToken) -> Result<(), Error> {
         // Boxed, because the future that creates a swarm contains these too.
-        let (follow, stand) = (Box::pin(self.follow_leadership(stop)), Box::pin(self.stand_in_silence()));
+        let follow = Box::pin(self.follow_leadership(stop));
+        let stand = Box::pin(self.run_elections());
         tokio::select! {
             followed = follow => followed,
             failed = stand => failed,
@@ -142,7 +143,7 @@ impl Replicator {
             };
             tokio::select! {
                 changed = metrics.changed() => changed.map_err(|_| Error::internal("Raft has stopped"))?,
-                () = tokio::time::sleep(LOOK_INTERVAL), if !settled => {}
+                () = tokio::time::sleep(POLL_INTERVAL), if !settled => {}
                 () = stop.cancelled() => return Ok(()),
             }
         }
@@ -157,7 +158,7 @@ impl Replicator {
             let leader = metrics.current_leader.filter(|leader| *leader != self.raft_id());
             let leader = leader.and_then(|leader| membership.get_node(&leader));
             return match leader {
-                Some(leader) if self.was_heard_lately() => Claim::Other(leader.clone()),
+                Some(leader) if self.heard_leader_recently() => Claim::Other(leader.clone()),
                 Some(_) | None => Claim::Nobody { since: Instant::now() },
             };
         }
@@ -180,7 +181,7 @@ impl Replicator {
     }
 
     /// Whether a leader was heard from recently enough to be presumed alive.
-    pub(super) fn was_heard_lately(&self) -> bool {
+    pub(super) fn heard_leader_recently(&self) -> bool {
         self.contact.last().is_some_and(|at| at.elapsed() < self.network.pace().stretch(SILENCE_MAX))
     }
 
@@ -215,7 +216,7 @@ impl Replicator {
         match leadership {
             Leadership::Us => Some(self.reachable()),
             Leadership::Nobody { .. } => {
-                let mut answered = self.network.answered_lately();
+                let mut answered = self.network.responded_recently();
                 answered.insert(self.raft_id());
                 Some(answered)
             }

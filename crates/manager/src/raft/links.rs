@@ -1,7 +1,7 @@
 //! Persistent connections to the other members. An election that first had to connect and handshake would time out
 //! before its votes arrived.
 
-use super::pace::Pace;
+use super::pace::AdaptiveTimeouts;
 use super::types::Member;
 use skep_identity::IdentityError;
 use skep_proto::raft::raft_client::RaftClient;
@@ -21,7 +21,7 @@ const FIRST_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The kind of traffic on a connection: heartbeats and votes do not wait behind a large batch of entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
-    Signs,
+    Control,
     Data,
 }
 
@@ -34,7 +34,7 @@ struct Link {
 }
 
 impl Link {
-    fn is_silent(&self, pace: &Pace, member: u64) -> bool {
+    fn is_silent(&self, pace: &AdaptiveTimeouts, member: u64) -> bool {
         let limit = if self.has_answered { SILENCE_MAX } else { FIRST_SILENCE_MAX };
         self.waits_since.is_some_and(|since| since.elapsed() > pace.stretch_to(member, limit))
     }
@@ -43,16 +43,16 @@ impl Link {
 #[derive(Clone, Default)]
 pub(super) struct Links {
     links: Arc<Mutex<BTreeMap<(u64, Lane), Link>>>,
-    pace: Pace,
+    pace: AdaptiveTimeouts,
 }
 
 impl Links {
-    pub(super) fn new(pace: Pace) -> Self {
+    pub(super) fn new(pace: AdaptiveTimeouts) -> Self {
         Self { links: Arc::default(), pace }
     }
 
     /// Returns a client for a call to `member` at `address`, and the extra time to allow for connecting. The connection
-    /// counts as waiting until `note_answer`.
+    /// counts as waiting until `record_response`.
     pub(super) fn call(
         &self,
         (member, lane): (u64, Lane),
@@ -79,12 +79,12 @@ impl Links {
     }
 
     /// Records a response that arrived after `took`.
-    pub(super) fn note_answer(&self, member: u64, lane: Lane, took: Duration) {
+    pub(super) fn record_response(&self, member: u64, lane: Lane, took: Duration) {
         let mut links = self.lock();
         let Some(link) = links.get_mut(&(member, lane)) else { return };
         link.waits_since = None;
         // Measure latency only on established control connections; connecting and bulk data would distort it.
-        if std::mem::replace(&mut link.has_answered, true) && lane == Lane::Signs {
+        if std::mem::replace(&mut link.has_answered, true) && lane == Lane::Control {
             self.pace.answer(member, took);
         }
     }

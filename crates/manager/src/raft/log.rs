@@ -75,13 +75,13 @@ impl LogStore {
             tables: &["entries", "meta"],
             cache_bytes: SLED_CACHE_BYTES,
             segment_bytes: SEGMENT_BYTES,
-            changes_a_flush: CHANGES_A_FLUSH,
-            goes_on_after_errors: false,
+            changes_per_flush: CHANGES_A_FLUSH,
+            reopens_after_errors: false,
             #[cfg(skep_simulated)]
-            answers_early: || crate::Sabotage::AnswerEarly.is_planted(),
+            acknowledges_early: || crate::Sabotage::AnswerEarly.is_planted(),
         };
         let records = Records::open(path, settings)?;
-        records.begin_with(cut_entries);
+        records.begin_with(remove_torn_entries);
         Ok(Self { inner: Arc::new(Inner { records, seal, recent: Mutex::default() }) })
     }
 
@@ -133,7 +133,7 @@ impl LogStore {
     }
 
     /// Whether everything that was acknowledged is still there: the vote, and every entry up to the last.
-    pub(crate) async fn is_whole(&self) -> io::Result<bool> {
+    pub(crate) async fn is_intact(&self) -> io::Result<bool> {
         let purged = self.inner.get_meta::<LogId>(PURGED).await?;
         let first = self.inner.records.read(move |view| first_index(view, purged)).await?;
         let mut newest = purged;
@@ -345,7 +345,7 @@ fn last_index(view: &View<'_>) -> io::Result<Option<u64>> {
 }
 
 /// Removes the chunks of torn entries at the end of the log, which lack their first chunk.
-fn cut_entries(view: &View<'_>) -> io::Result<Vec<Change>> {
+fn remove_torn_entries(view: &View<'_>) -> io::Result<Vec<Change>> {
     let mut end = chunk_key(u64::MAX, 0);
     let mut changes = Vec::new();
     while let Some((key, _)) = view.range(ENTRIES, &[], &end)?.next_back().transpose()? {

@@ -87,7 +87,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         #[cfg(skep_simulated)]
         let store =
             if crate::Sabotage::IgnoreSnapshot.is_planted() { Store::clone(&self.store.snapshot()) } else { store };
-        let (file, kept) = (self.file.clone(), meta.clone());
+        let file = self.file.clone();
+        let kept = meta.clone();
         off_thread(move || file.write(&kept, &snapshot)).await?;
         self.store.replace(store, meta.last_log_id.map_or(0, |id| id.index));
         self.last_applied = meta.last_log_id;
@@ -121,7 +122,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (meta, store, file) = (self.meta.clone(), self.store.clone(), self.file.clone());
+        let meta = self.meta.clone();
+        let store = self.store.clone();
+        let file = self.file.clone();
         off_thread(move || {
             let snapshot = store.to_bytes();
             file.write(&meta, &snapshot)?;

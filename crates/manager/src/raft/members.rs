@@ -1,7 +1,7 @@
 //! Raft membership: joining, leaving, and the members' reachability.
 
-use super::carry::while_it_moves;
-use super::network::{ANYBODY, answer_of};
+use super::chunked::with_progress_timeout;
+use super::network::{ANY_MEMBER, response_from};
 use super::types::{Member, Members, TypeConfig};
 use super::{Error, Leadership, Replicator, edit};
 use crate::grpc_status::status_of;
@@ -22,11 +22,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A member that has not responded for this long is shown as unreachable.
 const REACHABLE_WITHIN: Duration = Duration::from_secs(2);
 /// Leadership is only transferred to a member that responded within this time.
-const HEIR_ANSWERED_WITHIN: Duration = Duration::from_millis(300);
+const TRANSFER_TARGET_SEEN_WITHIN: Duration = Duration::from_millis(300);
 /// Timeout for committing a membership change.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for another manager to become leader.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a join request, measured from the last contact with the leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -70,7 +70,7 @@ impl Replicator {
     pub(crate) fn raft_id_of(&self, member: &Member) -> u64 {
         let members = self.members();
         let known = members.all().find(|(_, other)| other.node_id == member.node_id);
-        known.map_or(ANYBODY, |(id, _)| *id)
+        known.map_or(ANY_MEMBER, |(id, _)| *id)
     }
 
     /// Updates the addresses used for calls to the members.
@@ -117,15 +117,15 @@ impl Replicator {
         lately.map(|(id, _)| *id).chain([self.raft_id()]).collect()
     }
 
-    /// Asks the manager `target` at `address` (any manager if `ANYBODY`) to add this one to Raft as `own`, replacing
+    /// Asks the manager `target` at `address` (any manager if `ANY_MEMBER`) to add this one to Raft as `own`, replacing
     /// the retired member `former`.
     pub(crate) async fn join(&self, target: u64, address: &str, own: Member, former: Option<u64>) -> Result<(), Error> {
         let mut client = self.network.client(address)?;
         let join = Join { replaces: former, ..self.own_change(own) };
         let message = self.network.message(target, &join);
-        let answer = while_it_moves(JOIN_TIMEOUT, || self.contact.last(), client.join(message)).await;
+        let answer = with_progress_timeout(JOIN_TIMEOUT, || self.contact.last(), client.join(message)).await;
         let answer = answer.unwrap_or_else(|| Err(Status::deadline_exceeded("no answer in time")));
-        let answer = answer.and_then(|answer| answer_of(target, answer));
+        let answer = answer.and_then(|answer| response_from(target, answer));
         let failed =
             |status: Status| Error::unavailable(format!("cannot join through {address}: {}", status.message()));
         answer.map(drop).map_err(failed)
@@ -138,8 +138,9 @@ impl Replicator {
     pub(crate) async fn leave(&self, own: Member) -> Result<(), Error> {
         let refused = |status: Status| Error::unavailable(status.message());
         if self.is_leader() {
-            let heir = self.heir().ok_or_else(|| Error::unavailable("no other manager can lead"))?;
-            self.hand_over(heir).await?;
+            let transfer_target =
+                self.transfer_target().ok_or_else(|| Error::unavailable("no other manager can lead"))?;
+            self.transfer_leadership(transfer_target).await?;
         }
         let leader = self.other_leader().await.ok_or_else(|| Error::unavailable(super::NO_LEADER))?;
         let mut client = self.network.client(&leader.address)?;
@@ -147,7 +148,7 @@ impl Replicator {
         let message = self.network.message(target, &self.own_change(own));
         let answer = tokio::time::timeout(CHANGE_TIMEOUT, client.leave(message)).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-        answer.and_then(|answer| answer_of(target, answer)).map(drop).map_err(refused)
+        answer.and_then(|answer| response_from(target, answer)).map(drop).map_err(refused)
     }
 
     pub(super) fn own_change(&self, own: Member) -> Join {
@@ -164,9 +165,9 @@ impl Replicator {
     }
 
     /// Picks the target of a leadership transfer: the reachable voter with the longest log that is not being demoted.
-    pub(crate) fn heir(&self) -> Option<u64> {
-        let (reachable, store) =
-            (self.answered_within(self.network.pace().stretch(HEIR_ANSWERED_WITHIN)), self.store.snapshot());
+    pub(crate) fn transfer_target(&self) -> Option<u64> {
+        let reachable = self.answered_within(self.network.pace().stretch(TRANSFER_TARGET_SEEN_WITHIN));
+        let store = self.store.snapshot();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
@@ -180,12 +181,12 @@ impl Replicator {
     }
 
     /// Transfers leadership to the voter `heir`, and waits until another manager is the leader.
-    pub(crate) async fn hand_over(&self, heir: u64) -> Result<(), Error> {
-        if let Some((_, member)) = self.members().all().find(|(id, _)| **id == heir) {
-            let heir = name_of(&self.store.snapshot(), &member.node_id);
-            tracing::info!(heir, address = member.address, "handing leadership over");
+    pub(crate) async fn transfer_leadership(&self, transfer_target: u64) -> Result<(), Error> {
+        if let Some((_, member)) = self.members().all().find(|(id, _)| **id == transfer_target) {
+            let transfer_target = name_of(&self.store.snapshot(), &member.node_id);
+            tracing::info!(transfer_target, address = member.address, "handing leadership over");
         }
-        let triggered = self.raft.trigger().transfer_leader(heir).await;
+        let triggered = self.raft.trigger().transfer_leader(transfer_target).await;
         triggered.map_err(|e| Error::internal(format!("Raft has stopped: {e}")))?;
         let taken = self.other_leader().await;
         taken.map(drop).ok_or_else(|| Error::unavailable("nobody took leadership over"))
@@ -201,7 +202,7 @@ impl Replicator {
                 Ok(_) | Err(_) => None,
             }
         };
-        tokio::time::timeout(self.network.pace().stretch(HAND_OVER_TIMEOUT), other).await.ok().flatten()
+        tokio::time::timeout(self.network.pace().stretch(LEADER_TRANSFER_TIMEOUT), other).await.ok().flatten()
     }
 
     /// Adds a node as a voter once it has caught up, or records its new address. Rejects nodes whose desired role in
@@ -250,7 +251,7 @@ impl Replicator {
     async fn add_learner(&self, join: &Join) -> Result<(), NotAdmitted> {
         let _changing = self.changing.lock().await;
         let added = self.while_leading(|| self.raft.add_learner(join.raft_id, join.member.clone(), false));
-        changed(tokio::time::timeout(CHANGE_TIMEOUT, added).await.map_err(|_| late())?)
+        changed(tokio::time::timeout(CHANGE_TIMEOUT, added).await.map_err(|_| change_timed_out())?)
     }
 
     /// Waits until a learner has all entries that are currently in the log.
@@ -263,7 +264,7 @@ impl Replicator {
         };
         let waiting = self.raft.wait(None);
         let caught_up = waiting.metrics(|m| progress(m) != Some(false), "the learner has caught up");
-        let seen = while_it_moves(CATCH_UP_TIMEOUT, || self.network.moved(learner), caught_up).await;
+        let seen = with_progress_timeout(CATCH_UP_TIMEOUT, || self.network.moved(learner), caught_up).await;
         let seen = seen.and_then(Result::ok).ok_or_else(|| refused("the new manager did not catch up in time"))?;
         progress(&seen).map(drop).ok_or(NotAdmitted::NotLeader(None))
     }
@@ -282,7 +283,7 @@ impl Replicator {
         // The membership loop sees the demotion and removes the member.
         let waiting = self.raft.wait(Some(CHANGE_TIMEOUT));
         let is_gone = |m: &RaftMetrics<TypeConfig>| m.membership_config.membership().get_node(&leave.raft_id).is_none();
-        waiting.metrics(is_gone, "the manager is out").await.map(drop).map_err(|_| late())
+        waiting.metrics(is_gone, "the manager is out").await.map(drop).map_err(|_| change_timed_out())
     }
 
     /// Removes a voter or learner from Raft. Runs on the leader.
@@ -313,7 +314,7 @@ impl Replicator {
     async fn check_leads(&self) -> Result<(), NotAdmitted> {
         let mut leadership = self.leadership();
         let somebody = leadership.wait_for(|now| !matches!(now, Leadership::Nobody { .. }));
-        let timeout = self.network.pace().stretch(HAND_OVER_TIMEOUT);
+        let timeout = self.network.pace().stretch(LEADER_TRANSFER_TIMEOUT);
         let _ = tokio::time::timeout(timeout, async { somebody.await.is_ok() }).await;
         match &*self.leadership.borrow() {
             Leadership::Us => Ok(()),
@@ -325,7 +326,7 @@ impl Replicator {
     async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), NotAdmitted> {
         let _changing = self.changing.lock().await;
         let made = self.while_leading(|| self.raft.change_membership(change.clone(), retain));
-        changed(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| late())?)
+        changed(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| change_timed_out())?)
     }
 
     /// Retries `change` while Raft reports no leader although this manager leads. That happens when its lease expires
@@ -344,7 +345,7 @@ impl Replicator {
     }
 }
 
-fn late() -> NotAdmitted {
+fn change_timed_out() -> NotAdmitted {
     refused("the change of the managers was not committed in time")
 }
 

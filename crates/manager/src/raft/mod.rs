@@ -1,15 +1,14 @@
 //! Replication: opens the log, runs openraft, and is the only place that proposes.
 
 mod addresses;
-mod anew;
-mod carry;
+mod chunked;
 mod compact;
 mod compare;
 mod dump;
 mod edit;
 mod election;
 mod epoch;
-pub(crate) mod former;
+mod force_new_cluster;
 mod leadership;
 mod links;
 mod log;
@@ -19,6 +18,7 @@ pub(crate) mod member_id;
 mod members;
 mod network;
 mod pace;
+pub(crate) mod retired;
 mod runtime;
 mod seal;
 mod seed;
@@ -33,9 +33,9 @@ use crate::ids::RandomIds;
 use crate::store_handle::StoreHandle;
 use epoch::Epoch;
 use futures_util::future::BoxFuture;
-use leadership::{Contact, Won, nobody};
+use leadership::{ElectedAt, LeaderContact, nobody};
 use machine::{Machine, RaftHandle};
-use network::{Network, answer_of, raft_client};
+use network::{Network, raft_client, response_from};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::storage::RaftStateMachine;
@@ -64,7 +64,7 @@ pub(crate) use dump::dump;
 pub(crate) use edit::edit;
 pub(crate) use leadership::Leadership;
 pub(crate) use members::NotAdmitted;
-pub(crate) use network::{ANYBODY, RAFT_MESSAGE_BYTES_MAX};
+pub(crate) use network::{ANY_MEMBER, RAFT_MESSAGE_BYTES_MAX};
 pub(crate) use service::RaftService;
 pub use state::RaftState;
 pub(crate) use types::{Member, Members};
@@ -87,7 +87,7 @@ const API_QUEUE_MAX: u64 = 1024;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long after losing the leader writes wait for a new one. Later writes fail immediately. An election takes under a
 /// second, or slightly more on a busy host.
-const NO_LEADER_PATIENCE: Duration = Duration::from_secs(2);
+const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay before retrying a write that the leader did not accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a stopped Raft's tasks to close the log.
@@ -131,8 +131,8 @@ pub(crate) struct Replicator {
     dir: PathBuf,
     store: StoreHandle,
     network: Network,
-    contact: Contact,
-    won: Won,
+    contact: LeaderContact,
+    won: ElectedAt,
     leadership: watch::Sender<Leadership>,
     /// Held during a membership change, since Raft allows only one at a time.
     changing: Arc<Mutex<()>>,
@@ -146,30 +146,32 @@ impl Replicator {
         let failed = |e: std::io::Error| Error::internal(format!("cannot open the Raft log in {}: {e}", dir.display()));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         let seal = Seal::of(vault)?;
-        let mut log = former::open_log(dir, seal.clone()).map_err(failed)?;
+        let mut log = retired::open_log(dir, seal.clone()).map_err(failed)?;
         // Fail early on a wrong data key, which would otherwise look like corruption.
         log.read_vote().await.map_err(failed)?;
         let log_closed = log.closed();
         let raft_id = member_id::own_raft_id(dir, new_raft_id).map_err(failed)?;
         let snapshot_file = SnapshotFile::new(dir, seal);
         let machine = Machine::open(snapshot_file.clone());
-        let (mut machine, store) = machine.map_err(|error| former::without_snapshot(dir, &error))?;
+        let (mut machine, store) = machine.map_err(|error| retired::without_snapshot(dir, &error))?;
         let (_, membership) = machine.applied_state().await.map_err(failed)?;
-        former::check_memory(dir, &log, raft_id, &membership).await?;
+        retired::check_log_intact(dir, &log, raft_id, &membership).await?;
         let network = Network::new(identity, Epoch::open(dir).map_err(failed)?, raft_id);
         let config = Arc::new(config().validate().map_err(|e| Error::internal(e.to_string()))?);
         let raft = RaftHandle::new(raft_id, config, network.clone(), log, machine).await;
         let raft = raft.map_err(|e| Error::internal(format!("cannot start Raft: {e}")))?;
-        let (leadership, changing) = (watch::Sender::new(nobody()), Arc::new(Mutex::new(())));
-        let (contact, won) = (Contact::default(), Won::default());
+        let leadership = watch::Sender::new(nobody());
+        let changing = Arc::new(Mutex::new(()));
+        let contact = LeaderContact::default();
+        let won = ElectedAt::default();
         let dir = dir.to_owned();
         Ok(Self { raft, dir, store, network, contact, won, leadership, changing, snapshot_file, log_closed })
     }
 
     /// Makes the stopped manager in `dir` the only member of its swarm.
-    pub(crate) async fn make_anew(dir: &Path, vault: &Vault, own: Member) -> Result<(), Error> {
+    pub(crate) async fn reset_to_single_member(dir: &Path, vault: &Vault, own: Member) -> Result<(), Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot make the swarm anew: {e}"));
-        anew::make_anew(dir, Seal::of(vault)?, own).await.map_err(failed)
+        force_new_cluster::reset_to_single_member(dir, Seal::of(vault)?, own).await.map_err(failed)
     }
 
     /// Initialises Raft with this manager as the only member.
@@ -205,8 +207,8 @@ impl Replicator {
     }
 
     /// Whether a member is unreachable because its certificate or this manager's is not valid.
-    pub(crate) fn is_refused_by_time(&self) -> bool {
-        self.network.is_refused_by_time()
+    pub(crate) fn has_certificate_failure(&self) -> bool {
+        self.network.has_certificate_failure()
     }
 
     /// Returns the error of the last failed call to a member.
@@ -252,8 +254,8 @@ impl Replicator {
                 return Err(ProposeError::TooLarge(bytes));
             }
             let command = Arc::new(command);
-            let timeout = PROPOSE_TIMEOUT + carry::time_for(bytes);
-            let proposed = tokio::time::timeout(timeout, self.propose_until_answered(&command)).await;
+            let timeout = PROPOSE_TIMEOUT + chunked::time_for(bytes);
+            let proposed = tokio::time::timeout(timeout, self.propose_with_retry(&command)).await;
             match proposed.unwrap_or(Err(ProposeError::NoLeader))? {
                 Outcome::Applied(applied) => Ok(applied),
                 Outcome::Rejected(rejection) => Err(rejection.into()),
@@ -263,7 +265,7 @@ impl Replicator {
     }
 
     /// Proposes a command to successive leaders until one responds. The command's id makes retries safe.
-    async fn propose_until_answered(&self, command: &Arc<Command>) -> Result<Outcome, ProposeError> {
+    async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<Outcome, ProposeError> {
         let mut leadership = self.leadership();
         let stopped = || ProposeError::Stopped("has stopped".into());
         loop {
@@ -273,7 +275,7 @@ impl Replicator {
                     Leadership::Us => self.propose_here(command).await,
                     Leadership::Other(leader) => Ok(self.forward(leader, command).await),
                     Leadership::Nobody { since } => {
-                        tokio::time::sleep_until(*since + self.network.pace().stretch(NO_LEADER_PATIENCE)).await;
+                        tokio::time::sleep_until(*since + self.network.pace().stretch(NO_LEADER_TIMEOUT)).await;
                         Err(ProposeError::NoLeader)
                     }
                 }
@@ -314,8 +316,8 @@ impl Replicator {
         let command = &crate::Sabotage::rename(command);
         let target = self.raft_id_of(leader);
         let message = self.network.message(target, command.as_ref());
-        let answer = carry::propose(client, message).await;
-        let answer = answer.and_then(|answer| answer_of(target, answer));
+        let answer = chunked::propose(client, message).await;
+        let answer = answer.and_then(|answer| response_from(target, answer));
         let answer =
             answer.inspect_err(|status| tracing::debug!(leader = %leader.node_id, %status, "forwarding failed"));
         if answer.is_err() {

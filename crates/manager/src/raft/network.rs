@@ -1,11 +1,11 @@
 //! The client side of the Raft RPCs to other managers.
 
 use super::addresses::Addresses;
-use super::carry;
+use super::chunked;
 use super::epoch::Epoch;
 use super::links::{self, Lane, Links};
 use super::log::weight_of;
-use super::pace::Pace;
+use super::pace::AdaptiveTimeouts;
 use super::types::{Member, Members, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::blocking::blocking;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -17,7 +17,7 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use skep_identity::{Identity, innermost_text};
+use skep_identity::{Identity, root_cause_message};
 use skep_model::id::NodeId;
 use skep_proto::raft::raft_client::RaftClient;
 use skep_proto::raft::{RaftMessage, StoreDigest};
@@ -35,14 +35,14 @@ pub(crate) const RAFT_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Timeout for any response except to a snapshot. Entries must be synced to disk first, and openraft's own timeouts
 /// (one heartbeat, the shortest election) are too short for distant managers, slow disks and busy hosts.
-const ANSWER_TIMEOUT: Duration = links::SILENCE_MAX;
+const RPC_TIMEOUT: Duration = links::SILENCE_MAX;
 /// Overall timeout of a chunked transfer. Each chunk has its own, shorter timeout.
-const CARRY_MAX: Duration = Duration::from_secs(24 * 3600);
+const CHUNKED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A member that responded within this time counts as reachable.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Wildcard member id: as a target, any manager may respond; as a sender, none is specified.
-pub(crate) const ANYBODY: u64 = 0;
+pub(crate) const ANY_MEMBER: u64 = 0;
 
 /// The header in the first chunk of a snapshot stream.
 #[derive(Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub(crate) struct SnapshotHeader {
 pub(super) type Digests = BTreeMap<u64, StoreDigest>;
 
 /// A cached channel and its address.
-type Kept = (String, Channel);
+type CachedChannel = (String, Channel);
 
 /// The Raft network layer, which holds the connections to other members and tracks their responses.
 #[derive(Clone)]
@@ -68,12 +68,12 @@ pub(crate) struct Network {
     /// This manager's Raft id.
     own: u64,
     /// Cached connection for requests forwarded to the leader.
-    to_leader: Arc<Mutex<Option<Kept>>>,
+    to_leader: Arc<Mutex<Option<CachedChannel>>>,
     addresses: Arc<Mutex<Addresses>>,
     links: Links,
-    pace: Pace,
+    pace: AdaptiveTimeouts,
     /// Each member's last response.
-    answers: Arc<Mutex<BTreeMap<u64, Answer>>>,
+    answers: Arc<Mutex<BTreeMap<u64, LastResponse>>>,
     /// When each member last acknowledged a chunk of a large transfer.
     moved: Arc<Mutex<BTreeMap<u64, Instant>>>,
     /// The error of the last failed call to each member.
@@ -92,14 +92,14 @@ pub(crate) struct Network {
 }
 
 /// When a member last responded, and the peers it hears that do not hear the leader.
-struct Answer {
+struct LastResponse {
     at: Instant,
     cut_off: Vec<u64>,
 }
 
 impl Network {
     pub(crate) fn new(identity: Identity, epoch: Epoch, own: u64) -> Self {
-        let pace = Pace::default();
+        let pace = AdaptiveTimeouts::default();
         Self {
             identity,
             own,
@@ -158,7 +158,7 @@ impl Network {
         self.identity.node_id()
     }
 
-    pub(crate) fn pace(&self) -> &Pace {
+    pub(crate) fn pace(&self) -> &AdaptiveTimeouts {
         &self.pace
     }
 
@@ -166,7 +166,7 @@ impl Network {
         &self.epoch
     }
 
-    /// Builds a request for the member `target`, or a response if `target` is `ANYBODY`.
+    /// Builds a request for the member `target`, or a response if `target` is `ANY_MEMBER`.
     pub(crate) fn message<T: Serialize>(&self, target: u64, value: &T) -> RaftMessage {
         self.message_of(target, skep_proto::codec::encode(value))
     }
@@ -195,7 +195,7 @@ impl Network {
 
     /// Records the store digest from a member's message.
     pub(crate) fn note_digest(&self, sender: u64, digest: Option<StoreDigest>) {
-        if let Some(digest) = digest.filter(|_| sender != ANYBODY) {
+        if let Some(digest) = digest.filter(|_| sender != ANY_MEMBER) {
             self.digests.lock().unwrap_or_else(PoisonError::into_inner).insert(sender, digest);
         }
     }
@@ -203,7 +203,7 @@ impl Network {
     /// Whether a message for the member `target` is meant for this manager. A manager that has taken over another's
     /// address must not vote or respond in its place.
     pub(crate) fn is_for_us(&self, target: u64) -> bool {
-        target == ANYBODY || target == self.own
+        target == ANY_MEMBER || target == self.own
     }
 
     /// Returns a client that calls a member at its current address, falling back to the one in the membership.
@@ -243,7 +243,7 @@ impl Network {
     }
 
     /// Returns the members that responded to this manager recently.
-    pub(crate) fn answered_lately(&self) -> BTreeSet<u64> {
+    pub(crate) fn responded_recently(&self) -> BTreeSet<u64> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         let within = self.pace.stretch(ANSWERED_WITHIN);
         answers.iter().filter(|(_, answer)| answer.at.elapsed() < within).map(|(id, _)| *id).collect()
@@ -260,8 +260,8 @@ impl Network {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).get(&member).cloned()
     }
 
-    pub(crate) fn is_refused_by_time(&self) -> bool {
-        let answered = self.answered_lately();
+    pub(crate) fn has_certificate_failure(&self) -> bool {
+        let answered = self.responded_recently();
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         // One side reports the certificate problem and the other the TLS alert; both mention "certificate".
         let mut present = failures.iter().filter(|(id, _)| !answered.contains(id));
@@ -281,8 +281,8 @@ impl Network {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).insert(member, reason.to_owned());
     }
 
-    fn note_answer(&self, member: u64, cut_off: Vec<u64>) {
-        let answer = Answer { at: Instant::now(), cut_off };
+    fn record_response(&self, member: u64, cut_off: Vec<u64>) {
+        let answer = LastResponse { at: Instant::now(), cut_off };
         self.answers.lock().unwrap_or_else(PoisonError::into_inner).insert(member, answer);
     }
 
@@ -358,15 +358,15 @@ impl MemberClient {
         });
         let answer = answer.await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
-        let answer = answer.and_then(|answer| answer_of(self.target, answer)).map_err(|status| {
+        let answer = answer.and_then(|answer| response_from(self.target, answer)).map_err(|status| {
             let reason = innermost(&status);
             self.network.note_failure(self.target, &reason);
             self.network.addresses().fail(self.target, address);
             unreachable(reason)
         })?;
-        self.network.links.note_answer(self.target, lane, asked_at.elapsed());
+        self.network.links.record_response(self.target, lane, asked_at.elapsed());
         self.network.note_digest(answer.sender, answer.store);
-        self.network.note_answer(self.target, answer.cut_off);
+        self.network.record_response(self.target, answer.cut_off);
         skep_proto::codec::decode(&answer.body).map_err(|e| unreachable(e).into())
     }
 }
@@ -379,19 +379,21 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let lane = if rpc.entries.is_empty() { Lane::Signs } else { Lane::Data };
+        let lane = if rpc.entries.is_empty() { Lane::Control } else { Lane::Data };
         // Encode large entries on a blocking thread, so that heartbeats are not delayed.
-        let request = if weight_of(&rpc.entries) > carry::WHOLE_BYTES_MAX {
+        let request = if weight_of(&rpc.entries) > chunked::UNCHUNKED_BYTES_MAX {
             let body = blocking(move || skep_proto::codec::encode(&rpc)).await.map_err(unreachable)?;
             self.network.message_of(self.target, body)
         } else {
             self.network.message(self.target, &rpc)
         };
-        if request.body.len() > carry::WHOLE_BYTES_MAX {
+        if request.body.len() > chunked::UNCHUNKED_BYTES_MAX {
             let moved = || self.network.note_moved(self.target);
-            return self.call(lane, CARRY_MAX, |client| carry::append_entries(client, request, moved)).await;
+            return self
+                .call(lane, CHUNKED_TRANSFER_TIMEOUT, |client| chunked::append_entries(client, request, moved))
+                .await;
         }
-        self.call(lane, ANSWER_TIMEOUT, |mut client| async move { client.append_entries(request).await }).await
+        self.call(lane, RPC_TIMEOUT, |mut client| async move { client.append_entries(request).await }).await
     }
 
     async fn vote(
@@ -400,7 +402,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = self.network.message(self.target, &rpc);
-        self.call(Lane::Signs, ANSWER_TIMEOUT, |mut client| async move { client.vote(request).await }).await
+        self.call(Lane::Control, RPC_TIMEOUT, |mut client| async move { client.vote(request).await }).await
     }
 
     async fn pre_vote(
@@ -409,7 +411,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = self.network.message(self.target, &rpc);
-        self.call(Lane::Signs, ANSWER_TIMEOUT, |mut client| async move { client.pre_vote(request).await }).await
+        self.call(Lane::Control, RPC_TIMEOUT, |mut client| async move { client.pre_vote(request).await }).await
     }
 
     async fn transfer_leader(
@@ -418,7 +420,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = self.network.message(self.target, &rpc);
-        self.call(Lane::Signs, ANSWER_TIMEOUT, |mut client| async move { client.transfer_leader(request).await }).await
+        self.call(Lane::Control, RPC_TIMEOUT, |mut client| async move { client.transfer_leader(request).await }).await
     }
 
     async fn full_snapshot(
@@ -431,8 +433,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         let header = SnapshotHeader { vote, meta: snapshot.meta, epoch: self.network.epoch.get(), target: self.target };
         let message = self.network.message(self.target, &header);
         let moved = || self.network.note_moved(self.target);
-        let sending = self
-            .call(Lane::Data, CARRY_MAX, |client| carry::install_snapshot(client, message, snapshot.snapshot, moved));
+        let sending = self.call(Lane::Data, CHUNKED_TRANSFER_TIMEOUT, |client| {
+            chunked::install_snapshot(client, message, snapshot.snapshot, moved)
+        });
         tokio::select! {
             closed = cancel => Err(closed.into()),
             answer = sending => answer.map_err(|e: Unreachable<TypeConfig>| e.into()),
@@ -444,9 +447,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
 ///
 /// # Errors
 /// A different member responded, whose response must not count for `target`.
-pub(crate) fn answer_of(target: u64, answer: Response<RaftMessage>) -> Result<RaftMessage, Status> {
+pub(crate) fn response_from(target: u64, answer: Response<RaftMessage>) -> Result<RaftMessage, Status> {
     let answer = answer.into_inner();
-    if [answer.sender, target].contains(&ANYBODY) || answer.sender == target {
+    if [answer.sender, target].contains(&ANY_MEMBER) || answer.sender == target {
         return Ok(answer);
     }
     Err(Status::failed_precondition("another manager answers at its address"))
@@ -454,7 +457,7 @@ pub(crate) fn answer_of(target: u64, answer: Response<RaftMessage>) -> Result<Ra
 
 /// Returns the innermost cause of a status, which says why a connection broke, such as an expired certificate.
 fn innermost(status: &Status) -> String {
-    std::error::Error::source(status).map_or_else(|| status.message().to_owned(), innermost_text)
+    std::error::Error::source(status).map_or_else(|| status.message().to_owned(), root_cause_message)
 }
 
 fn unreachable(reason: impl Display) -> Unreachable<TypeConfig> {

@@ -18,10 +18,10 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Handle to the latency measurements that scale the timeouts. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Pace(Arc<Mutex<Measured>>);
+pub(crate) struct AdaptiveTimeouts(Arc<Mutex<Latencies>>);
 
 #[derive(Default)]
-struct Measured {
+struct Latencies {
     /// The leader's term, its last heartbeat, and the smoothed gap between heartbeats. The gap includes the latency,
     /// since a leader sends the next heartbeat only after the response to the last.
     heartbeats: Option<(u64, Instant, Option<Smoothed>)>,
@@ -56,7 +56,7 @@ impl Smoothed {
     }
 }
 
-impl Pace {
+impl AdaptiveTimeouts {
     /// Records a heartbeat from the leader of `term`.
     pub(super) fn heartbeat(&self, term: u64) {
         self.lock().heartbeat(term, Instant::now());
@@ -90,12 +90,12 @@ impl Pace {
         self.lock().round_trip(Instant::now())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Measured> {
+    fn lock(&self) -> MutexGuard<'_, Latencies> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Measured {
+impl Latencies {
     fn heartbeat(&mut self, term: u64, now: Instant) {
         let gaps = match self.heartbeats {
             Some((known, last, gaps)) if known == term => {
@@ -138,7 +138,8 @@ mod tests {
 
     /// The limit after heartbeats with these gaps in milliseconds.
     fn limit_after(gaps: &[u64]) -> Duration {
-        let (mut measured, mut now) = (Measured::default(), Instant::now());
+        let mut measured = Latencies::default();
+        let mut now = Instant::now();
         measured.heartbeat(1, now);
         for gap in gaps {
             now += Duration::from_millis(*gap);
@@ -166,7 +167,7 @@ mod tests {
             let now = Instant::now();
             let round_trips = (1..).zip(answers);
             let round_trips = round_trips.map(|(id, ms)| (id, Smoothed::with(None, Duration::from_millis(*ms), now)));
-            let measured = Measured { round_trips: round_trips.collect(), heartbeats: None };
+            let measured = Latencies { round_trips: round_trips.collect(), heartbeats: None };
             assert_eq!(measured.round_trip(now), Duration::from_millis(expect), "{answers:?}");
             assert_eq!(measured.round_trip(now + AGE_MAX), Duration::ZERO);
         };
@@ -179,7 +180,8 @@ mod tests {
 
     #[test]
     fn the_time_without_a_leader_is_no_distance() {
-        let (mut measured, now) = (Measured::default(), Instant::now());
+        let mut measured = Latencies::default();
+        let now = Instant::now();
         for (term, at) in [(1, 0), (1, 60), (2, 3000), (2, 3060)] {
             measured.heartbeat(term, now + Duration::from_millis(at));
         }

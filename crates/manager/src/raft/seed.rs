@@ -23,7 +23,7 @@ impl Replicator {
         // A new epoch, so that the managers of the store's original swarm are ignored.
         Epoch::open(dir).and_then(|epoch| epoch.set(rand::random::<u64>().max(FIRST + 1))).map_err(failed)?;
         let seal = Seal::of(vault)?;
-        store.skip_to(index_of_new_life(store.index(), now()));
+        store.skip_to(first_index_of_new_epoch(store.index(), now()));
         let log_id = LogId::new(LeaderId { term: 0, node_id: 0 }, store.index());
         let voters = openraft::Membership::new(vec![BTreeSet::from([raft_id])], BTreeMap::from([(raft_id, own)]))
             .map_err(|e| Error::internal(e.to_string()))?;
@@ -36,7 +36,7 @@ impl Replicator {
 /// Returns the log index at which a recovered swarm continues after `last`. Nodes reject generations older than they
 /// have seen, so it must exceed every index of any earlier epoch. The Unix time in milliseconds does, since no log
 /// sustains a thousand entries per second.
-pub(super) fn index_of_new_life(last: u64, now: Timestamp) -> u64 {
+pub(super) fn first_index_of_new_epoch(last: u64, now: Timestamp) -> u64 {
     let millis = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
     millis.max(last.saturating_add(1))
 }
@@ -49,11 +49,11 @@ mod tests {
     fn each_life_begins_beyond_all_lives_before() {
         let at = |secs: i64| Timestamp((1_800_000_000 + secs) * 1_000_000_000);
         let backup = 500;
-        let first = index_of_new_life(backup, at(0));
+        let first = first_index_of_new_epoch(backup, at(0));
         assert!(first > 1_000_000_000);
         // The same backup again, after a minute in which much was written.
-        assert!(index_of_new_life(backup, at(60)) > first + 50_000);
+        assert!(first_index_of_new_epoch(backup, at(60)) > first + 50_000);
         // Even with a wrong clock, the index never decreases.
-        assert_eq!(index_of_new_life(first, Timestamp(0)), first + 1);
+        assert_eq!(first_index_of_new_epoch(first, Timestamp(0)), first + 1);
     }
 }

@@ -2,15 +2,15 @@
 
 use crate::caller::Caller;
 use crate::node_name::name_of;
-mod carried;
+mod chunk_receiver;
 
-use super::carry::{Purpose, WHOLE_BYTES_MAX};
+use super::chunked::{Purpose, UNCHUNKED_BYTES_MAX};
 use super::members::{Join, NotAdmitted};
-use super::network::{ANYBODY, SnapshotHeader, answer_of};
+use super::network::{ANY_MEMBER, SnapshotHeader, response_from};
 use super::types::{Member, Outcome, Proposal, Snapshot, TypeConfig};
 use super::{HEARTBEAT_INTERVAL, Replicator};
 use crate::blocking::blocking;
-use carried::Carried;
+use chunk_receiver::ChunkResponses;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
@@ -56,7 +56,7 @@ impl RaftService {
         T: DeserializeOwned + Send + 'static,
     {
         let body = self.body_of(request, adopt)?;
-        if body.len() <= WHOLE_BYTES_MAX {
+        if body.len() <= UNCHUNKED_BYTES_MAX {
             return Ok(decode(&body)?);
         }
         Ok(blocking(move || decode(&body)).await.map_err(stopped)??)
@@ -82,7 +82,7 @@ impl RaftService {
     }
 
     fn answer<T: Serialize>(&self, answer: Result<T, impl Display>) -> Result<Response<RaftMessage>, Status> {
-        Ok(Response::new(self.replicator.network.message(ANYBODY, &answer.map_err(stopped)?)))
+        Ok(Response::new(self.replicator.network.message(ANY_MEMBER, &answer.map_err(stopped)?)))
     }
 
     /// Handles a join or leave request. A follower forwards it to the leader, at most once.
@@ -106,7 +106,7 @@ impl RaftService {
         let target = self.replicator.raft_id_of(&leader);
         let message = self.replicator.network.message(target, &Join { forwarded: true, ..join });
         let answer = if leaves { client.leave(message).await } else { client.join(message).await };
-        answer.and_then(|answer| answer_of(target, answer)).map(drop)
+        answer.and_then(|answer| response_from(target, answer)).map(drop)
     }
 }
 
@@ -114,7 +114,8 @@ impl RaftService {
 impl Raft for RaftService {
     async fn append_entries(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let entries: AppendEntriesRequest<TypeConfig> = self.open_large(request, true).await?;
-        let (vote, is_heartbeat) = (entries.vote, entries.entries.is_empty());
+        let vote = entries.vote;
+        let is_heartbeat = entries.entries.is_empty();
         let raft = &self.replicator.raft;
         let follows = raft.metrics().borrow_watched().vote == vote;
         if follows {
@@ -142,7 +143,7 @@ impl Raft for RaftService {
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let candidate: VoteRequest<TypeConfig> = self.open(request, false)?;
-        if self.replicator.was_heard_lately() {
+        if self.replicator.heard_leader_recently() {
             self.replicator.network.note_cut_off(candidate.vote.leader_id.node_id);
         }
         let answer = self.replicator.pre_vote(candidate).await;
@@ -171,17 +172,17 @@ impl Raft for RaftService {
         self.install(header, snapshot).await
     }
 
-    type CarryStream = Carried;
+    type CarryStream = ChunkResponses;
 
-    async fn carry(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<Carried>, Status> {
+    async fn carry(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<ChunkResponses>, Status> {
         let purposes = &[Purpose::AppendEntries, Purpose::InstallSnapshot];
-        Ok(Response::new(carried::answers(self.clone(), request.into_inner(), purposes)))
+        Ok(Response::new(chunk_receiver::answers(self.clone(), request.into_inner(), purposes)))
     }
 
-    type CarryWriteStream = Carried;
+    type CarryWriteStream = ChunkResponses;
 
-    async fn carry_write(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<Carried>, Status> {
-        Ok(Response::new(carried::answers(self.clone(), request.into_inner(), &[Purpose::Propose])))
+    async fn carry_write(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<ChunkResponses>, Status> {
+        Ok(Response::new(chunk_receiver::answers(self.clone(), request.into_inner(), &[Purpose::Propose])))
     }
 
     async fn join(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -244,7 +245,7 @@ impl RaftService {
 
     /// Records that a chunk arrived from `sender`, which counts as contact if it is the leader.
     fn note_bytes(&self, sender: u64) {
-        if sender != ANYBODY && self.replicator.raft.metrics().borrow_watched().current_leader == Some(sender) {
+        if sender != ANY_MEMBER && self.replicator.raft.metrics().borrow_watched().current_leader == Some(sender) {
             self.replicator.contact.note();
         }
     }

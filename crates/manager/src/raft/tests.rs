@@ -92,17 +92,17 @@ async fn a_log_that_has_lost_something_knows_it() {
             log.truncate_after(Some(log_id(150, 150))).await.unwrap();
             log.purge(log_id(50, 50)).await.unwrap();
             log.blocking_append([entry(200, 151, 10)]).await.unwrap();
-            assert!(log.is_whole().await.unwrap());
+            assert!(log.is_intact().await.unwrap());
             log.closed()
         };
         let _ = closed.changed().await;
         let file = std::fs::OpenOptions::new().write(true).open(dir.path().join("log/db")).unwrap();
         file.set_len(file.metadata().unwrap().len() * tenths / 10).unwrap();
-        let log = super::former::open_log(dir.path(), seal(dir.path())).unwrap();
+        let log = super::retired::open_log(dir.path(), seal(dir.path())).unwrap();
         let mut entries = Vec::new();
         log.each_from(51, |entry| entries.push(entry.log_id)).await.unwrap();
         let is_there = entries.len() == 101 && entries.last() == Some(&log_id(200, 151));
-        assert!(is_there || !log.is_whole().await.unwrap(), "{tenths} tenths: {} entries", entries.len());
+        assert!(is_there || !log.is_intact().await.unwrap(), "{tenths} tenths: {} entries", entries.len());
         assert!(is_there || tenths < 10, "nothing was lost");
     }
 }

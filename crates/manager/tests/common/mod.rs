@@ -27,7 +27,7 @@ use tonic::{Status, Streaming};
 /// Timeout for any step of these tests, generous enough for a loaded host.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub fn config(dir: &Path) -> ManagerConfig {
     ManagerConfig {
@@ -76,7 +76,7 @@ pub async fn wait_for(control: &Control, what: &str, check: impl Fn(&Control) ->
                 return;
             }
             // Leadership may change without a store change.
-            if let Ok(changed) = tokio::time::timeout(LOOK_INTERVAL, version.changed()).await {
+            if let Ok(changed) = tokio::time::timeout(POLL_INTERVAL, version.changed()).await {
                 changed.unwrap();
             }
         }

@@ -176,12 +176,15 @@ async fn a_swarm_moves_to_the_root_of_an_external_ca() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
     let token = manager.control().tokens().unwrap().worker;
-    let (cfssl, away) = (Cfssl::start().await, Cfssl::start().await);
+    let cfssl = Cfssl::start().await;
+    let away = Cfssl::start().await;
     let wants = |cfssl: &Cfssl| {
-        let (cert, external) = (cfssl.root_pem.clone(), cfssl.as_external());
+        let cert = cfssl.root_pem.clone();
+        let external = cfssl.as_external();
         move |spec: &mut ClusterSpec| (spec.signing_ca_cert, spec.external_cas) = (cert, vec![external])
     };
-    let (alone, unreachable) = (cfssl.root_pem.clone(), wants(&away));
+    let alone = cfssl.root_pem.clone();
+    let unreachable = wants(&away);
     let refused = update(&manager, |spec| spec.signing_ca_cert = alone).await.unwrap_err();
     assert!(refused.contains("external CA"), "{refused}");
     away.serving.abort();
@@ -202,12 +205,14 @@ async fn a_swarm_moves_to_the_root_of_an_external_ca() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_swarm_leaves_its_external_ca_with_that_cas_word() {
     let dir = tempfile::tempdir().unwrap();
-    let (cfssl, other) = (Cfssl::start().await, Cfssl::start().await);
+    let cfssl = Cfssl::start().await;
+    let other = Cfssl::start().await;
     let mut init = SwarmInit::default();
     init.spec.external_cas = vec![cfssl.as_external()];
     let manager = Manager::bootstrap(config(dir.path()), init).await.unwrap();
     // Neither key is here.
-    let (cert, external) = (other.root_pem.clone(), other.as_external());
+    let cert = other.root_pem.clone();
+    let external = other.as_external();
     let to_other = |spec: &mut ClusterSpec| (spec.signing_ca_cert, spec.external_cas) = (cert, vec![external]);
     let refused = update(&manager, to_other).await.unwrap_err();
     assert!(refused.contains("move to a root of the swarm's own first"), "{refused}");

@@ -181,7 +181,8 @@ async fn a_dump_shows_everything_but_secrets() {
     let manager = Manager::bootstrap(config(dir.path()), init).await.unwrap();
     fill(&manager).await;
     let key = key_of(&manager);
-    let (tokens, node) = (manager.control().tokens().unwrap(), manager.control().node_id().clone());
+    let tokens = manager.control().tokens().unwrap();
+    let node = manager.control().node_id().clone();
     manager.shutdown().await;
 
     let locked = Manager::dump(&config(dir.path()), &mut Vec::new()).await;

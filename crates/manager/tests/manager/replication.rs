@@ -161,7 +161,8 @@ async fn managers_join_at_the_same_time() {
 async fn a_worker_is_promoted_and_a_leader_demoted() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
-    let (control, address) = (second.control(), second.advertise_addr().to_owned());
+    let control = second.control();
+    let address = second.advertise_addr().to_owned();
     let worker = join(&address, &control.tokens().unwrap().worker).await.unwrap();
     set_role(&control, &worker.node_id(), Role::Manager).await.unwrap();
     let worker = renewed(&worker, &address, Role::Manager).await;
@@ -260,7 +261,8 @@ async fn without_a_majority_reads_are_answered_and_writes_refused_at_once() {
     let [first, second, third] = three(&dirs).await;
     let control = first.control();
     control.create_service(service("web", 1)).await.unwrap();
-    let (identity, second_config) = (second.identity().clone(), again(dirs[1].path(), &second));
+    let identity = second.identity().clone();
+    let second_config = again(dirs[1].path(), &second);
     second.shutdown().await;
     third.shutdown().await;
     eventually("nobody leads", || control.check_leader().is_err()).await;

@@ -73,7 +73,8 @@ async fn everything_is_there_after_a_restart() {
     agent.until(|tasks| tasks.len() == 2).await;
     agent.obey().await;
     wait_for(&control, "2 run", |control| running(control) == 2).await;
-    let (cluster, tasks) = (control.cluster().unwrap(), control.tasks());
+    let cluster = control.cluster().unwrap();
+    let tasks = control.tasks();
     assert!(cluster.root_ca.key_pem.is_empty());
     drop(agent);
     let tokens = control.tokens().unwrap();
@@ -114,7 +115,8 @@ async fn silent_nodes_go_down_and_closed_ones_are_disconnected() {
     let mut init = skep_manager::SwarmInit::default();
     init.spec.heartbeat_period = Duration::from_secs(1);
     let manager = skep_manager::Manager::bootstrap(config(dir.path()), init).await.unwrap();
-    let (control, address) = (manager.control(), manager.advertise_addr().to_owned());
+    let control = manager.control();
+    let address = manager.advertise_addr().to_owned();
     let token = control.tokens().unwrap().worker;
     let silent = join(&address, &token).await.unwrap();
     let mut silent_agent = Agent::start(&silent, &address, "silent").await;
@@ -140,7 +142,8 @@ async fn silent_nodes_go_down_and_closed_ones_are_disconnected() {
 async fn nodes_join_by_token_and_renew_by_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let (control, address) = (manager.control(), manager.advertise_addr().to_owned());
+    let control = manager.control();
+    let address = manager.advertise_addr().to_owned();
     let tokens = control.tokens().unwrap();
     let worker = join(&address, &tokens.worker).await.unwrap();
     assert_eq!((worker.role(), worker.cluster_id()), (Role::Worker, control.cluster().unwrap().id.clone()));
@@ -175,7 +178,8 @@ async fn calls_are_refused_to_those_whom_they_do_not_concern() {
     use skep_proto::raft::{RaftMessage, raft_client::RaftClient};
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let (control, address) = (manager.control(), manager.advertise_addr().to_owned());
+    let control = manager.control();
+    let address = manager.advertise_addr().to_owned();
     let token = control.tokens().unwrap().worker;
     let nobody = skep_identity::connect_for_join(&address, &token.parse().unwrap()).await.unwrap();
     let beat = DispatcherClient::new(nobody).heartbeat(HeartbeatRequest::default()).await;
@@ -207,7 +211,8 @@ async fn calls_are_refused_to_those_whom_they_do_not_concern() {
 async fn who_stops_a_task_hears_when_no_node_balances_to_it_any_more() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let (control, address) = (manager.control(), manager.advertise_addr().to_owned());
+    let control = manager.control();
+    let address = manager.advertise_addr().to_owned();
     let mut own = Agent::start(manager.identity(), &address, "own").await;
     let identity = join(&address, &control.tokens().unwrap().worker).await.unwrap();
     let mut other = Agent::start(&identity, &address, "other").await;

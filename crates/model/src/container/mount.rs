@@ -48,14 +48,14 @@ pub struct Mount {
     #[stored(sparse)]
     pub tmpfs_options: Vec<String>,
     #[stored(sparse)]
-    pub reach: BindReach,
+    pub reach: BindRecursion,
     pub unknown: Unknown,
 }
 
 /// How a bind mount treats submounts of its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "snake_case")]
-pub enum BindReach {
+pub enum BindRecursion {
     /// Submounts are included, and are read-only if the bind mount is.
     #[default]
     Whole,
@@ -68,7 +68,7 @@ pub enum BindReach {
 /// An overlayfs mount, used by build steps. Requires a kernel that accepts lower layers one at a time, and paths of at
 /// most 255 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct OverlayPoint {
+pub struct OverlayMountPoint {
     /// Absolute path inside the container.
     pub target: String,
     /// Lower directories, topmost first. A read-only overlay needs at least two.
@@ -92,7 +92,7 @@ pub struct MountPoint {
     pub rw: bool,
     pub propagation: String,
     #[stored(sparse)]
-    pub reach: BindReach,
+    pub reach: BindRecursion,
     /// The image that `source` named when the container was created.
     #[stored(sparse)]
     pub image: Option<ImagePart>,

@@ -279,7 +279,8 @@ impl ClusterNetState {
     /// The delta is for another generation. The state is left unchanged.
     pub fn change(&mut self, change: &ClusterNetChange) -> Result<()> {
         if change.applies_to != self.generation || change.results_in < self.generation {
-            let (present, meant) = (self.generation, change.applies_to);
+            let present = self.generation;
+            let meant = change.applies_to;
             return Err(Error::conflict(format!(
                 "a change of network state {meant} does not fit the present {present}"
             )));
@@ -405,7 +406,8 @@ mod tests {
         ];
         for before in states {
             for after in states {
-                let (before, after) = (state(1, before), state(2, after));
+                let before = state(1, before);
+                let after = state(2, after);
                 let change = ClusterNetChange::between(&before, &after);
                 let mut changed = before.clone();
                 changed.change(&change).unwrap();
@@ -430,7 +432,9 @@ mod tests {
 
     #[test]
     fn a_difference_for_another_state_changes_nothing() {
-        let (one, two, three) = (state(1, &[]), state(2, &[("a", &[1])]), state(3, &[("a", &[2])]));
+        let one = state(1, &[]);
+        let two = state(2, &[("a", &[1])]);
+        let three = state(3, &[("a", &[2])]);
         let mut changed = one.clone();
         assert!(changed.change(&ClusterNetChange::between(&two, &three)).is_err());
         assert_eq!(changed, one);

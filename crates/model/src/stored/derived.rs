@@ -29,7 +29,7 @@ impl<'a, M: SerializeMap> Writer<'a, M> {
         name: &str,
         value: &T,
     ) -> Result<(), M::Error> {
-        match self.unknown.behind(name, value) {
+        match self.unknown.hidden_variant(name, value) {
             Some(variant) => self.map.serialize_entry(name, variant),
             None => self.map.serialize_entry(name, value),
         }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 /// Fields and variants that this version does not know. Takes one machine word while empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Unknown(Option<Box<Kept>>);
+pub struct Unknown(Option<Box<UnknownData>>);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-struct Kept {
+struct UnknownData {
     fields: BTreeMap<String, Raw>,
     /// Unknown variants found in known fields, by field name.
     variants: BTreeMap<&'static str, Raw>,
@@ -25,11 +25,11 @@ impl Unknown {
 
     /// Decides whether a sparse field is written.
     pub fn is_worth_writing<T: Stored + Default + PartialEq>(&self, name: &str, value: &T) -> bool {
-        *value != T::default() || self.behind(name, value).is_some()
+        *value != T::default() || self.hidden_variant(name, value).is_some()
     }
 
     /// Returns the unknown variant that the default `value` is a placeholder for, unless the field has been set since.
-    pub(super) fn behind<T: Stored + Default + PartialEq>(&self, name: &str, value: &T) -> Option<&Raw> {
+    pub(super) fn hidden_variant<T: Stored + Default + PartialEq>(&self, name: &str, value: &T) -> Option<&Raw> {
         if T::HAS_VARIANTS { self.0.as_ref()?.variants.get(name).filter(|_| *value == T::default()) } else { None }
     }
 

@@ -18,7 +18,7 @@ const LENGTH_BYTES: usize = 4;
 /// Sections whose files could not be decoded and that have not been resent since. Such a file is left untouched, so
 /// that a restarted netd does not treat the section as empty either.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lost {
+pub struct LostSections {
     pub local: bool,
     pub cluster: bool,
 }
@@ -31,7 +31,7 @@ pub struct Files {
     changes: PathBuf,
     cluster_bytes: u64,
     changes_bytes: u64,
-    lost: Lost,
+    lost: LostSections,
 }
 
 impl Files {
@@ -40,11 +40,12 @@ impl Files {
     /// # Errors
     /// An I/O error. A file that is corrupt or from a newer version is not an error; see [`Files::lost`].
     pub fn open(path: &Path) -> io::Result<(Self, Desired)> {
-        let (cluster, changes) = (path.with_extension("cluster"), path.with_extension("changes"));
+        let cluster = path.with_extension("cluster");
+        let changes = path.with_extension("changes");
         let local = read::<Desired>(path)?;
         let state = read::<ClusterNetState>(&cluster)?;
         let noted = changes_in(&read_bytes(&changes)?.unwrap_or_default());
-        let lost = Lost {
+        let lost = LostSections {
             local: matches!(local, Stored::Malformed),
             cluster: matches!(state, Stored::Malformed) || noted.is_none(),
         };
@@ -65,7 +66,7 @@ impl Files {
         Ok((files, desired))
     }
 
-    pub fn lost(&self) -> Lost {
+    pub fn lost(&self) -> LostSections {
         self.lost
     }
 
@@ -93,7 +94,8 @@ impl Files {
         let bytes = codec::encode(&desired.cluster);
         replace(&self.cluster, &bytes)?;
         self.lost.cluster = false;
-        (self.cluster_bytes, self.changes_bytes) = (bytes.len() as u64, 0);
+        self.cluster_bytes = bytes.len() as u64;
+        self.changes_bytes = 0;
         match fs::remove_file(&self.changes) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),

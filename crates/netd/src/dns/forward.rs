@@ -1,8 +1,8 @@
 //! Forwards DNS queries to upstream servers, with limits on the response time, the number of servers and the queries in
 //! flight on this host.
 
+use super::dedup::InFlightQueries;
 use super::message::{REPLY_CODE_MASK, Transport, server_failure};
-use super::repeated::Questions;
 use crate::kernel::netns::Namespace;
 use crate::sockets;
 use skep_model::network::Protocol;
@@ -20,9 +20,9 @@ use tokio::time::{Instant, interval, timeout_at};
 
 /// Time without a response after which a query is resent and the next server is also tried. Some servers take several
 /// seconds for an uncached name.
-const SILENCE: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Overall timeout of a forwarded query. Most clients have given up twice by then.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 const SERVERS_MAX: usize = 3;
 const PORT: u16 = 53;
 const HOST_CONFIGURATION: &str = "/etc/resolv.conf";
@@ -36,7 +36,7 @@ static TO_HOST_SERVERS: Semaphore = Semaphore::const_new(1024);
 static TO_OTHERS: Semaphore = Semaphore::const_new(1024);
 
 /// Queries in flight, keyed by upstream, transport and the query without its id.
-static QUESTIONS: Questions<(Upstream, Transport, Vec<u8>)> = Questions::new();
+static IN_FLIGHT: InFlightQueries<(Upstream, Transport, Vec<u8>)> = InFlightQueries::new();
 
 /// The upstream name servers for external names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ pub enum Upstream {
 pub async fn forward(query: &[u8], upstream: &Upstream, transport: Transport) -> Vec<u8> {
     let Some((number, question)) = query.split_first_chunk::<2>() else { return server_failure(query) };
     let key = (upstream.clone(), transport, question.to_vec());
-    match QUESTIONS.ask(key, ask(query, upstream, transport)).await {
+    match IN_FLIGHT.ask(key, ask(query, upstream, transport)).await {
         Some(reply) => [number, reply.get(2..).unwrap_or_default()].concat(),
         None => server_failure(query),
     }
@@ -69,13 +69,14 @@ async fn ask(query: &[u8], upstream: &Upstream, transport: Transport) -> Option<
     };
     let query: Arc<[u8]> = query.into();
     let mut servers = servers.into_iter().take(SERVERS_MAX).peekable();
-    let (mut asked, mut refusal) = (JoinSet::new(), None);
-    let end = Instant::now() + ANSWER_TIMEOUT;
+    let mut asked = JoinSet::new();
+    let mut refusal = None;
+    let end = Instant::now() + QUERY_TIMEOUT;
     while Instant::now() < end {
         if let Some(server) = servers.next() {
             asked.spawn(ask_one(query.clone(), server, namespace.clone(), transport));
         }
-        let until = if servers.peek().is_some() { end.min(Instant::now() + SILENCE) } else { end };
+        let until = if servers.peek().is_some() { end.min(Instant::now() + RETRY_INTERVAL) } else { end };
         match timeout_at(until, asked.join_next()).await {
             // Another server may have the answer.
             Ok(Some(Ok(Some(reply)))) if is_refusal(&reply) => refusal = Some(reply),
@@ -146,7 +147,7 @@ async fn ask_udp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> 
     let socket = socket_in(namespace, || sockets::bound(Protocol::Udp, SocketAddr::new(any, 0), None))?;
     let socket = UdpSocket::from_std(socket.into())?;
     socket.connect(server).await?;
-    let mut repeat = interval(SILENCE);
+    let mut repeat = interval(RETRY_INTERVAL);
     loop {
         tokio::select! {
             ready = socket.readable() => ready?,

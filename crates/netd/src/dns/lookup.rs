@@ -9,7 +9,7 @@ const TASKS_PREFIX: &str = "tasks.";
 
 /// The result of looking up a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Known {
+pub enum LookupResult {
     /// A known name, with its addresses of all families.
     Addresses(Vec<IpAddr>),
     /// The name found by a reverse lookup.
@@ -25,7 +25,7 @@ pub enum Known {
 }
 
 /// Looks up a name, which must be in lower case and without the trailing dot.
-pub fn lookup(desired: &Desired, namespace: &Path, name: &str) -> Known {
+pub fn lookup(desired: &Desired, namespace: &Path, name: &str) -> LookupResult {
     let networks = networks_of(desired, namespace);
     let linked = desired.local.resolvers.get(namespace).and_then(|resolver| resolver.links.get(name));
     let name = linked.map_or(name, String::as_str);
@@ -34,18 +34,18 @@ pub fn lookup(desired: &Desired, namespace: &Path, name: &str) -> Known {
     }
     let exact = networks.iter().find_map(|network| on_network(desired, network, name));
     let found = exact.or_else(|| qualified(desired, &networks, name));
-    found.map_or_else(|| unknown(desired, namespace, &networks, name), Known::Addresses)
+    found.map_or_else(|| unknown(desired, namespace, &networks, name), LookupResult::Addresses)
 }
 
-fn unknown(desired: &Desired, namespace: &Path, networks: &[&DesiredNetwork], name: &str) -> Known {
+fn unknown(desired: &Desired, namespace: &Path, networks: &[&DesiredNetwork], name: &str) -> LookupResult {
     // A container's own name server may be on one of its internal networks.
     let has_servers = desired.local.resolvers.get(namespace).is_some_and(|resolver| !resolver.upstream.is_empty());
     if !has_servers && !networks.is_empty() && networks.iter().all(|network| network.internal) {
-        Known::Unreachable
+        LookupResult::Unreachable
     } else if desired.managers_are_silent && may_be_of_swarm(networks, name) {
-        Known::Unsure
+        LookupResult::Unsure
     } else {
-        Known::Foreign
+        LookupResult::Foreign
     }
 }
 
@@ -68,7 +68,8 @@ fn networks_of<'a>(desired: &'a Desired, namespace: &Path) -> Vec<&'a DesiredNet
 /// Looks up a name of the form `NAME.NETWORK`, where both parts may contain dots.
 fn qualified(desired: &Desired, networks: &[&DesiredNetwork], name: &str) -> Option<Vec<IpAddr>> {
     name.match_indices('.').find_map(|(dot, _)| {
-        let (host, network_name) = (&name[..dot], &name[dot + 1..]);
+        let host = &name[..dot];
+        let network_name = &name[dot + 1..];
         networks
             .iter()
             .filter(|network| network.name.eq_ignore_ascii_case(network_name))
@@ -134,7 +135,7 @@ fn endpoint_addresses(desired: &Desired, network: &DesiredNetwork, name: &str) -
     Some(found.flat_map(|endpoint| &endpoint.addresses).map(ipnet::IpNet::addr).collect())
 }
 
-fn reverse(desired: &Desired, networks: &[&DesiredNetwork], address: IpAddr) -> Option<Known> {
+fn reverse(desired: &Desired, networks: &[&DesiredNetwork], address: IpAddr) -> Option<LookupResult> {
     let name_on = |network: &&DesiredNetwork| {
         let endpoint = desired.local.endpoints.iter().find(|endpoint| {
             endpoint.network == network.id && endpoint.addresses.iter().any(|other| other.addr() == address)
@@ -151,13 +152,13 @@ fn reverse(desired: &Desired, networks: &[&DesiredNetwork], address: IpAddr) -> 
             Some(backend.name.clone())
         };
         let name = of_service().or_else(of_backend).or_else(of_endpoint)?;
-        Some(Known::Name(format!("{name}.{}", network.name)))
+        Some(LookupResult::Name(format!("{name}.{}", network.name)))
     };
     if let Some(known) = networks.iter().find_map(name_on) {
         return Some(known);
     }
     let is_inside = |network: &&DesiredNetwork| network.subnets.iter().any(|subnet| subnet.net.contains(&address));
-    networks.iter().any(is_inside).then_some(Known::NoSuchName)
+    networks.iter().any(is_inside).then_some(LookupResult::NoSuchName)
 }
 
 /// Parses the address in a reverse name, such as `4.3.2.1.in-addr.arpa` or the `ip6.arpa` form.
@@ -190,8 +191,8 @@ mod tests {
 
     fn check_in(world: &Desired, namespace: &str, name: &str, expect: &str) {
         let text = match lookup(world, Path::new(namespace), name) {
-            Known::Addresses(list) => list.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
-            Known::Name(name) => name,
+            LookupResult::Addresses(list) => list.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
+            LookupResult::Name(name) => name,
             other => format!("{other:?}"),
         };
         assert_eq!(text, expect, "{namespace} {name}");

@@ -1,6 +1,6 @@
 //! DNS message handling: turns a query's bytes into a response, or a decision to forward it. Handles arbitrary input.
 
-use super::lookup::{Known, lookup};
+use super::lookup::{LookupResult, lookup};
 use crate::desired::Desired;
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{A, AAAA, OPT, PTR, RData};
@@ -48,7 +48,7 @@ pub fn answer(desired: &Desired, namespace: &Path, query: &[u8], transport: Tran
         return Outcome::Ignore;
     }
     let Ok(packet) = Packet::parse(query) else {
-        return unparsed(query);
+        return handle_unparsed(query);
     };
     let [question] = packet.questions.as_slice() else {
         return reply(&packet, RCODE::FormatError, Vec::new(), transport);
@@ -61,33 +61,34 @@ pub fn answer(desired: &Desired, namespace: &Path, query: &[u8], transport: Tran
     }
     let name = question.qname.to_string().to_ascii_lowercase();
     match lookup(desired, namespace, name.trim_end_matches('.')) {
-        Known::Addresses(mut addresses) => {
+        LookupResult::Addresses(mut addresses) => {
             addresses.shuffle(&mut rand::rng());
             let records = addresses.into_iter().filter_map(|address| address_record(question, address));
             reply(&packet, RCODE::NoError, records.collect(), transport)
         }
-        Known::Name(name) => {
+        LookupResult::Name(name) => {
             let records = if asks_for(question, TYPE::PTR) { name_record(question, &name) } else { None };
             reply(&packet, RCODE::NoError, records.into_iter().collect(), transport)
         }
-        Known::NoSuchName => reply(&packet, RCODE::NameError, Vec::new(), transport),
-        Known::Unreachable => reply(&packet, RCODE::ServerFailure, Vec::new(), transport),
-        Known::Foreign => Outcome::Forward { may_be_ours: false },
-        Known::Unsure => Outcome::Forward { may_be_ours: true },
+        LookupResult::NoSuchName => reply(&packet, RCODE::NameError, Vec::new(), transport),
+        LookupResult::Unreachable => reply(&packet, RCODE::ServerFailure, Vec::new(), transport),
+        LookupResult::Foreign => Outcome::Forward { may_be_ours: false },
+        LookupResult::Unsure => Outcome::Forward { may_be_ours: true },
     }
 }
 
 /// Handles a query that cannot be parsed. It is forwarded if it starts like a question, since upstream may know its
 /// type; otherwise it is ignored.
-fn unparsed(query: &[u8]) -> Outcome {
-    let (operation, questions) = (query[2] & 0x78, &query[4..6]);
+fn handle_unparsed(query: &[u8]) -> Outcome {
+    let operation = query[2] & 0x78;
+    let questions = &query[4..6];
     let begins_with_name = query.get(HEADER_LENGTH).is_some_and(|length| *length <= LABEL_LENGTH_MAX);
     let is_question = operation == 0 && questions == [0, 1] && begins_with_name;
     if is_question { Outcome::Forward { may_be_ours: false } } else { Outcome::Ignore }
 }
 
 /// Whether a response is NXDOMAIN.
-pub fn is_denial(reply: &[u8]) -> bool {
+pub fn is_nxdomain(reply: &[u8]) -> bool {
     reply.get(3).is_some_and(|flags| flags & REPLY_CODE_MASK == NO_SUCH_NAME)
 }
 
@@ -252,7 +253,7 @@ mod tests {
         let query = Packet::parse(&query).unwrap();
         for (code, expect) in [(RCODE::NameError, true), (RCODE::NoError, false), (RCODE::ServerFailure, false)] {
             let Outcome::Reply(bytes) = reply(&query, code, Vec::new(), Transport::Udp) else { panic!("no reply") };
-            assert_eq!(is_denial(&bytes), expect);
+            assert_eq!(is_nxdomain(&bytes), expect);
         }
     }
 

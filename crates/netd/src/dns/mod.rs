@@ -1,10 +1,10 @@
 //! The embedded resolver: one for each container namespace, on sockets that live in
 //! that namespace.
 
+mod dedup;
 pub mod forward;
 pub mod lookup;
 pub mod message;
-mod repeated;
 mod serve;
 #[cfg(test)]
 mod testing;
@@ -33,7 +33,7 @@ const PORT_ATTEMPTS_MAX: usize = 16;
 pub struct Resolvers {
     runtime: Handle,
     desired: Arc<RwLock<Desired>>,
-    open: BTreeMap<PathBuf, Listening>,
+    open: BTreeMap<PathBuf, ResolverTask>,
     counters: Arc<Counters>,
 }
 
@@ -46,9 +46,9 @@ struct Counters {
 }
 
 /// A resolver's task, which is aborted on drop.
-struct Listening(JoinHandle<()>);
+struct ResolverTask(JoinHandle<()>);
 
-impl Drop for Listening {
+impl Drop for ResolverTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -87,7 +87,7 @@ impl Resolvers {
         let port = udp.local_addr()?.port();
         let view = serve::View::new(self.desired.clone(), path.to_owned(), self.counters.clone());
         let task = self.runtime.spawn(serve::serve(view, udp, tcp));
-        self.open.insert(path.to_owned(), Listening(task));
+        self.open.insert(path.to_owned(), ResolverTask(task));
         Ok(port)
     }
 

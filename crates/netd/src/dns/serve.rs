@@ -2,7 +2,7 @@
 
 use super::Counters;
 use super::forward::{Upstream, forward};
-use super::message::{Outcome, Transport, answer, is_denial, server_failure};
+use super::message::{Outcome, Transport, answer, is_nxdomain, server_failure};
 use crate::desired::Desired;
 use crate::rules::resolver::ADDRESS;
 use std::future::pending;
@@ -22,7 +22,7 @@ const TASKS_MAX: usize = 256;
 /// Rate limit per container, so that a flood does not starve the others. Excess queries wait in the socket.
 const QUERIES_PER_SECOND_MAX: u32 = 5000;
 /// How long to wait when a container has used up its rate limit.
-const SHARE_PAUSE: Duration = Duration::from_millis(1);
+const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(1);
 const DATAGRAM_LENGTH_MAX: usize = 4096;
 /// Idle timeout of a TCP client, longer than upstream servers may take.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -35,24 +35,24 @@ pub(super) struct View {
     desired: Arc<RwLock<Desired>>,
     namespace: PathBuf,
     counters: Arc<Counters>,
-    share: Arc<Mutex<Share>>,
+    share: Arc<Mutex<TokenBucket>>,
     is_slowed: Arc<AtomicBool>,
 }
 
 impl View {
     pub(super) fn new(desired: Arc<RwLock<Desired>>, namespace: PathBuf, counters: Arc<Counters>) -> Self {
-        let share = Arc::new(Mutex::new(Share::full(Instant::now())));
+        let share = Arc::new(Mutex::new(TokenBucket::full(Instant::now())));
         Self { desired, namespace, counters, share, is_slowed: Arc::default() }
     }
 
     /// Waits until the container's rate limit allows another query.
-    async fn take_share(&self) {
+    async fn wait_for_token(&self) {
         while !self.share.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
             if !self.is_slowed.swap(true, Ordering::Relaxed) {
                 let namespace = self.namespace.display();
                 tracing::info!(%namespace, "a container asks for more than {QUERIES_PER_SECOND_MAX} names a second: it is slowed down");
             }
-            tokio::time::sleep(SHARE_PAUSE).await;
+            tokio::time::sleep(RATE_LIMIT_PAUSE).await;
         }
     }
 
@@ -84,7 +84,7 @@ impl View {
     async fn ask_upstream(&self, query: &[u8], may_be_ours: bool, transport: Transport) -> Vec<u8> {
         let reply = forward(query, &self.upstream(), transport).await;
         // Turn NXDOMAIN into SERVFAIL: clients retry after a failure but trust a denial.
-        if may_be_ours && is_denial(&reply) { server_failure(query) } else { reply }
+        if may_be_ours && is_nxdomain(&reply) { server_failure(query) } else { reply }
     }
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn serve(view: View, udp: std::net::UdpSocket, tcp: std::net::T
             accepted = tcp.accept() => match accepted {
                 Ok((stream, _)) if tasks.len() < TASKS_MAX => {
                     // Connections count against the rate limit even without a query.
-                    view.take_share().await;
+                    view.wait_for_token().await;
                     tasks.spawn(serve_stream(view.clone(), stream));
                 }
                 Ok(_) => view.note_dropped(),
@@ -121,12 +121,12 @@ pub(super) async fn serve(view: View, udp: std::net::UdpSocket, tcp: std::net::T
 
 /// A token bucket that limits one container's query rate.
 #[derive(Debug)]
-struct Share {
+struct TokenBucket {
     left: u32,
     filled_up: Instant,
 }
 
-impl Share {
+impl TokenBucket {
     fn full(now: Instant) -> Self {
         Self { left: QUERIES_PER_SECOND_MAX, filled_up: now }
     }
@@ -161,7 +161,7 @@ async fn pause_after(error: &io::Error) {
 async fn receive(udp: &UdpSocket, view: &View) -> io::Result<(Vec<u8>, SocketAddr)> {
     loop {
         udp.readable().await?;
-        view.take_share().await;
+        view.wait_for_token().await;
         let mut buffer = [0; DATAGRAM_LENGTH_MAX];
         match udp.try_recv_from(&mut buffer) {
             Ok((length, client)) => return Ok((buffer[..length].to_vec(), client)),
@@ -176,7 +176,8 @@ fn answer_datagram(view: &View, query: Vec<u8>, client: SocketAddr, udp: &Arc<Ud
         // If the send buffer is full, the response is dropped like any lost packet.
         Outcome::Reply(reply) => drop(udp.try_send_to(&reply, client)),
         Outcome::Forward { may_be_ours } if tasks.len() < TASKS_MAX => {
-            let (udp, view) = (udp.clone(), view.clone());
+            let udp = udp.clone();
+            let view = view.clone();
             tasks.spawn(async move {
                 let reply = view.ask_upstream(&query, may_be_ours, Transport::Udp).await;
                 drop(udp.send_to(&reply, client).await);
@@ -199,7 +200,7 @@ async fn serve_stream(view: View, mut stream: TcpStream) {
 async fn serve_one(view: &View, stream: &mut TcpStream) -> io::Result<bool> {
     let mut query = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut query).await?;
-    view.take_share().await;
+    view.wait_for_token().await;
     let reply = match view.answer(&query, Transport::Tcp) {
         Outcome::Reply(reply) => reply,
         Outcome::Forward { may_be_ours } => view.ask_upstream(&query, may_be_ours, Transport::Tcp).await,
@@ -217,8 +218,8 @@ mod tests {
     #[test]
     fn a_share_is_used_up_and_comes_back() {
         let start = Instant::now();
-        let mut share = Share::full(start);
-        let taken = |share: &mut Share, now: Instant| (0..20_000).filter(|_| share.take(now)).count();
+        let mut share = TokenBucket::full(start);
+        let taken = |share: &mut TokenBucket, now: Instant| (0..20_000).filter(|_| share.take(now)).count();
         assert_eq!(taken(&mut share, start), 5000);
         assert_eq!(taken(&mut share, start + Duration::from_millis(100)), 500);
         assert_eq!(taken(&mut share, start + Duration::from_secs(60)), 5000);
@@ -229,7 +230,7 @@ mod tests {
     async fn who_asks_too_much_waits_and_is_answered() {
         let view = View::new(Arc::default(), "/one".into(), Arc::default());
         for _ in 0..QUERIES_PER_SECOND_MAX + 500 {
-            view.take_share().await;
+            view.wait_for_token().await;
         }
         assert!(view.is_slowed.load(Ordering::Relaxed));
         assert_eq!(view.counters.dropped.load(Ordering::Relaxed), 0);
@@ -239,7 +240,7 @@ mod tests {
     async fn a_connection_without_a_question_takes_a_share() {
         let view = View::new(Arc::default(), "/one".into(), Arc::default());
         // The bucket does not refill for an hour.
-        *view.share.lock().unwrap() = Share { left: 3, filled_up: Instant::now() + Duration::from_secs(3600) };
+        *view.share.lock().unwrap() = TokenBucket { left: 3, filled_up: Instant::now() + Duration::from_secs(3600) };
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         udp.set_nonblocking(true).unwrap();

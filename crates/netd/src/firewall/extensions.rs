@@ -55,7 +55,9 @@ fn conntrack(info: &[u8], packet: &Packet<'_>) -> Option<bool> {
     const STATE_ALIAS: u16 = 1 << 13;
     const STATE_DNAT: u32 = 1 << 7;
     const STATE_UNTRACKED: u32 = 1 << 8;
-    let (flags, inverted, states) = (u16_at(info, 146)?, u16_at(info, 148)?, u16_at(info, 150)?);
+    let flags = u16_at(info, 146)?;
+    let inverted = u16_at(info, 148)?;
+    let states = u16_at(info, 150)?;
     let state = if packet.state == CT_UNTRACKED { STATE_UNTRACKED } else { packet.state };
     let state = if packet.is_translated { state | STATE_DNAT } else { state };
     (flags & !STATE_ALIAS == BY_STATE).then_some((u32::from(states) & state != 0) != (inverted & BY_STATE != 0))

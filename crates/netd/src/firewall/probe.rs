@@ -4,8 +4,8 @@
 //! packet.
 
 use super::packet::Packet;
-use super::reading::{self, Act};
-use super::{JUMPS_MAX, SeenTable, TableId, extensions};
+use super::reading::{self, FilterVerdict};
+use super::{JUMPS_MAX, ObservedTable, TableId, extensions};
 use crate::nft::expression::{CT_UNTRACKED, EXPRESSION_DATA, EXPRESSION_NAME, Rule};
 use crate::nft::routing::META_MARK;
 use crate::nlattr::{attribute_list, attributes, be32, text};
@@ -22,7 +22,7 @@ pub type Ruleset = BTreeMap<TableId, HostTable>;
 
 #[derive(Debug, Clone, Default)]
 pub struct HostTable {
-    pub chains: SeenTable,
+    pub chains: ObservedTable,
     pub sets: BTreeMap<String, HostSet>,
 }
 
@@ -34,7 +34,7 @@ pub struct HostSet {
     /// Whether the set has a catch-all element or concatenated ranges, which are not evaluated.
     is_opaque: bool,
     /// Each key with its verdict; `None` is the end of an interval.
-    elements: BTreeMap<Vec<u8>, Option<Act>>,
+    elements: BTreeMap<Vec<u8>, Option<FilterVerdict>>,
 }
 
 /// The rule or chain policy that drops a packet.
@@ -90,7 +90,7 @@ impl HostSet {
         }
     }
 
-    fn find(&self, key: &[u8]) -> Option<&Act> {
+    fn find(&self, key: &[u8]) -> Option<&FilterVerdict> {
         if self.has_intervals {
             return self.elements.range(..=key.to_vec()).next_back()?.1.as_ref();
         }
@@ -125,14 +125,16 @@ impl Walk<'_> {
             self.rules_left -= 1;
             let Some((act, is_certain)) = self.rule(rule) else { continue };
             match &act {
-                Act::Refuse if is_certain => return Outcome::Refused(name.to_owned(), *handle),
-                Act::Return if is_certain => return Outcome::Undecided,
-                Act::Refuse | Act::Nothing => {}
-                Act::Accept | Act::Return | Act::Other => return Outcome::MayPass,
-                Act::Jump(target) | Act::Goto(target) => match self.chain(target, depth + 1) {
+                FilterVerdict::Refuse if is_certain => return Outcome::Refused(name.to_owned(), *handle),
+                FilterVerdict::Return if is_certain => return Outcome::Undecided,
+                FilterVerdict::Refuse | FilterVerdict::Nothing => {}
+                FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other => return Outcome::MayPass,
+                FilterVerdict::Jump(target) | FilterVerdict::Goto(target) => match self.chain(target, depth + 1) {
                     Outcome::MayPass => return Outcome::MayPass,
                     refused @ Outcome::Refused(..) if is_certain => return refused,
-                    Outcome::Undecided if is_certain && matches!(act, Act::Goto(_)) => return Outcome::Undecided,
+                    Outcome::Undecided if is_certain && matches!(act, FilterVerdict::Goto(_)) => {
+                        return Outcome::Undecided;
+                    }
                     Outcome::Refused(..) | Outcome::Undecided => {}
                 },
             }
@@ -141,9 +143,10 @@ impl Walk<'_> {
     }
 
     /// Returns a rule's action and whether it certainly matches, or `None` if it does not match.
-    fn rule(&mut self, rule: &Rule) -> Option<(Act, bool)> {
+    fn rule(&mut self, rule: &Rule) -> Option<(FilterVerdict, bool)> {
         let mut registers = Registers([None; REGISTER_BYTES]);
-        let (mut act, mut is_certain) = (Act::Nothing, true);
+        let mut act = FilterVerdict::Nothing;
+        let mut is_certain = true;
         for (_, expression) in attribute_list(&rule.0) {
             let expression = Fields(attributes(expression, 0));
             let fields = Fields(attributes(expression.0.get(&EXPRESSION_DATA).copied().unwrap_or_default(), 0));
@@ -162,7 +165,7 @@ impl Walk<'_> {
         name: &str,
         fields: &Fields<'_>,
         registers: &mut Registers,
-        act: &mut Act,
+        act: &mut FilterVerdict,
     ) -> Option<bool> {
         let needs_tracking = self.packet.state != CT_UNTRACKED;
         match name {
@@ -181,13 +184,13 @@ impl Walk<'_> {
                 // Without a register to load into, the expression writes.
                 None => self.is_mark_known &= name != "meta",
             },
-            "reject" => *act = Act::Refuse,
-            "notrack" if needs_tracking => *act = Act::Refuse,
-            "queue" | "synproxy" | "tproxy" => *act = Act::Other,
+            "reject" => *act = FilterVerdict::Refuse,
+            "notrack" if needs_tracking => *act = FilterVerdict::Refuse,
+            "queue" | "synproxy" | "tproxy" => *act = FilterVerdict::Other,
             "target" => match fields.text(1).as_str() {
-                "REJECT" | "DROP" => *act = Act::Refuse,
-                "NOTRACK" if needs_tracking => *act = Act::Refuse,
-                "NFQUEUE" | "SYNPROXY" | "TPROXY" => *act = Act::Other,
+                "REJECT" | "DROP" => *act = FilterVerdict::Refuse,
+                "NOTRACK" if needs_tracking => *act = FilterVerdict::Refuse,
+                "NFQUEUE" | "SYNPROXY" | "TPROXY" => *act = FilterVerdict::Other,
                 target => self.is_mark_known &= !target.ends_with("MARK"),
             },
             _ => {
@@ -209,14 +212,14 @@ impl Walk<'_> {
         }
     }
 
-    fn lookup(&self, fields: &Fields<'_>, registers: &mut Registers, act: &mut Act) -> Option<bool> {
+    fn lookup(&self, fields: &Fields<'_>, registers: &mut Registers, act: &mut FilterVerdict) -> Option<bool> {
         let set = self.table.sets.get(&fields.text(1)).filter(|set| !set.is_opaque);
         let found = set.and_then(|set| match registers.read(fields.number(2)?, set.key_length) {
             Some(key) => Some(set.find(&key)),
             None => set.elements.is_empty().then_some(None),
         });
         match fields.number(3) {
-            Some(0) => *act = found.flatten().cloned().unwrap_or(Act::Other),
+            Some(0) => *act = found.flatten().cloned().unwrap_or(FilterVerdict::Other),
             Some(register) => registers.store(register, None),
             None => {}
         }
@@ -277,14 +280,16 @@ impl Registers {
     }
 
     fn is_in_range(&self, fields: &Fields<'_>) -> Option<bool> {
-        let (first, last) = (fields.data(3)?, fields.data(4)?);
+        let first = fields.data(3)?;
+        let last = fields.data(4)?;
         let value = self.read(fields.number(1)?, first.len())?;
         Some((first..=last).contains(&value.as_slice()) == (fields.number(2)? == 0))
     }
 
     /// Evaluates `value & mask ^ flip`; shifts are unknown.
     fn bitwise(&self, fields: &Fields<'_>) -> Option<Vec<u8>> {
-        let (mask, flip) = (fields.data(4)?, fields.data(5)?);
+        let mask = fields.data(4)?;
+        let flip = fields.data(5)?;
         let value = self.read(fields.number(1)?, mask.len())?;
         Some(value.iter().zip(mask).zip(flip).map(|((byte, mask), flip)| (byte & mask) ^ flip).collect())
     }

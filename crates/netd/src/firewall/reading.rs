@@ -24,7 +24,7 @@ pub(super) enum Scope {
 
 /// A rule's effect on the packets that it matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum FilterVerdict {
     /// No verdict: the rule only counts, logs or marks.
     Nothing,
     Accept,
@@ -38,8 +38,9 @@ pub(super) enum Act {
 }
 
 /// Classifies an nftables rule, including one written by iptables.
-pub(super) fn read(rule: &Rule) -> (Scope, Act) {
-    let (mut scope, mut act) = (Scope::All, Act::Nothing);
+pub(super) fn read(rule: &Rule) -> (Scope, FilterVerdict) {
+    let mut scope = Scope::All;
+    let mut act = FilterVerdict::Nothing;
     for (_, expression) in attribute_list(&rule.0) {
         let expression = attributes(expression, 0);
         let name = expression.get(&EXPRESSION_NAME).map(|name| text(name)).unwrap_or_default();
@@ -51,13 +52,13 @@ pub(super) fn read(rule: &Rule) -> (Scope, Act) {
             "counter" | "log" | "cmp" | "bitwise" | "byteorder" | "range" => {}
             "immediate" if number(1) == Some(REGISTER_VERDICT) => act = verdict(data.get(&2).copied()),
             "immediate" => {}
-            "reject" => act = Act::Refuse,
+            "reject" => act = FilterVerdict::Refuse,
             // The iptables targets that drop a packet.
-            "target" if ["REJECT", "DROP"].contains(&word().as_str()) => act = Act::Refuse,
+            "target" if ["REJECT", "DROP"].contains(&word().as_str()) => act = FilterVerdict::Refuse,
             "target" => {}
             "match" if word() == "comment" => {}
-            "lookup" if number(3) == Some(REGISTER_VERDICT) => act = Act::Other,
-            "queue" | "synproxy" | "tproxy" => act = Act::Other,
+            "lookup" if number(3) == Some(REGISTER_VERDICT) => act = FilterVerdict::Other,
+            "queue" | "synproxy" | "tproxy" => act = FilterVerdict::Other,
             "meta" if number(1).is_some() => {
                 let is_protocol = matches!(number(2), Some(META_PROTOCOL | META_NFPROTO | META_L4PROTO));
                 scope = scope.max(if is_protocol { Scope::Protocol } else { Scope::Some });
@@ -70,17 +71,17 @@ pub(super) fn read(rule: &Rule) -> (Scope, Act) {
     (scope, act)
 }
 
-pub(super) fn verdict(data: Option<&[u8]>) -> Act {
+pub(super) fn verdict(data: Option<&[u8]>) -> FilterVerdict {
     let data = attributes(data.unwrap_or_default(), 0);
     let verdict = attributes(data.get(&2).copied().unwrap_or_default(), 0);
     let chain = || verdict.get(&2).map(|chain| text(chain)).unwrap_or_default();
     match verdict.get(&1).and_then(|code| be32(code)) {
-        Some(VERDICT_DROP) => Act::Refuse,
-        Some(VERDICT_ACCEPT) => Act::Accept,
-        Some(VERDICT_RETURN) => Act::Return,
-        Some(VERDICT_JUMP) => Act::Jump(chain()),
-        Some(VERDICT_GOTO) => Act::Goto(chain()),
-        _ => Act::Other,
+        Some(VERDICT_DROP) => FilterVerdict::Refuse,
+        Some(VERDICT_ACCEPT) => FilterVerdict::Accept,
+        Some(VERDICT_RETURN) => FilterVerdict::Return,
+        Some(VERDICT_JUMP) => FilterVerdict::Jump(chain()),
+        Some(VERDICT_GOTO) => FilterVerdict::Goto(chain()),
+        _ => FilterVerdict::Other,
     }
 }
 
@@ -104,17 +105,17 @@ mod tests {
     fn rules_say_whom_they_concern_and_what_they_do() {
         let jump = Verdict::Jump("x".into());
         for (rule, expect) in [
-            (Rule::new().counter().verdict(&Verdict::Drop), (Scope::All, Act::Refuse)),
-            (Rule::new().protocol_is(PROTOCOL_TCP).reject_tcp_reset(), (Scope::Protocol, Act::Refuse)),
-            (Rule::new().iif_is("eth0").verdict(&jump), (Scope::Some, Act::Jump("x".into()))),
-            (Rule::new().ct_state_any(CT_NEW).verdict(&Verdict::Accept), (Scope::Some, Act::Accept)),
-            (Rule::new().immediate(0, &[1; 4]).set_mark(), (Scope::All, Act::Nothing)),
-            (Rule::new().load_oif_name(0).map_verdict("m"), (Scope::Some, Act::Other)),
-            (extension("target", "REJECT"), (Scope::All, Act::Refuse)),
-            (extension("target", "LOG"), (Scope::All, Act::Nothing)),
-            (extension("match", "comment"), (Scope::All, Act::Nothing)),
-            (extension("match", "addrtype"), (Scope::Some, Act::Nothing)),
-            (Rule(vec![9; 7]), (Scope::All, Act::Nothing)),
+            (Rule::new().counter().verdict(&Verdict::Drop), (Scope::All, FilterVerdict::Refuse)),
+            (Rule::new().protocol_is(PROTOCOL_TCP).reject_tcp_reset(), (Scope::Protocol, FilterVerdict::Refuse)),
+            (Rule::new().iif_is("eth0").verdict(&jump), (Scope::Some, FilterVerdict::Jump("x".into()))),
+            (Rule::new().ct_state_any(CT_NEW).verdict(&Verdict::Accept), (Scope::Some, FilterVerdict::Accept)),
+            (Rule::new().immediate(0, &[1; 4]).set_mark(), (Scope::All, FilterVerdict::Nothing)),
+            (Rule::new().load_oif_name(0).map_verdict("m"), (Scope::Some, FilterVerdict::Other)),
+            (extension("target", "REJECT"), (Scope::All, FilterVerdict::Refuse)),
+            (extension("target", "LOG"), (Scope::All, FilterVerdict::Nothing)),
+            (extension("match", "comment"), (Scope::All, FilterVerdict::Nothing)),
+            (extension("match", "addrtype"), (Scope::Some, FilterVerdict::Nothing)),
+            (Rule(vec![9; 7]), (Scope::All, FilterVerdict::Nothing)),
         ] {
             assert_eq!(read(&rule), expect);
         }

@@ -40,9 +40,9 @@ const DESTINATION_FAMILY: u16 = 11;
 /// IPVS forwarding by NAT, as opposed to tunnelling or direct routing.
 const FORWARD_MASQUERADE: u32 = 0;
 /// The weighted round robin scheduler. Plain round robin ignores the weights.
-const IN_TURNS: &str = "wrr";
+const SCHEDULER_ROUND_ROBIN: &str = "wrr";
 /// The Maglev hashing scheduler, by client address. Few clients move when a destination is added or removed.
-const BY_SOURCE: &str = "mh";
+const SCHEDULER_SOURCE_HASH: &str = "mh";
 const ADDRESS_LENGTH: usize = 16;
 /// A service flag that the kernel sets for its own bookkeeping.
 const FLAG_HASHED: u32 = 2;
@@ -92,7 +92,7 @@ fn scheduled_payload(command: u8, service: Service, by_source: bool) -> Vec<u8> 
     let mut attrs = Attrs::new();
     attrs.nest(ATTR_SERVICE, |a| {
         write_service(a, service);
-        a.text(SERVICE_SCHEDULER, if by_source { BY_SOURCE } else { IN_TURNS });
+        a.text(SERVICE_SCHEDULER, if by_source { SCHEDULER_SOURCE_HASH } else { SCHEDULER_ROUND_ROBIN });
         // No flags set, with a mask that covers all of them.
         a.bytes(SERVICE_FLAGS, &[0, 0, 0, 0, 255, 255, 255, 255]).u32(SERVICE_TIMEOUT, 0);
         let netmask = if service.family == Family::V4 { u32::MAX } else { 128 };
@@ -134,8 +134,8 @@ pub fn decode_service(payload: &[u8]) -> Option<(Service, Option<bool>)> {
     let scheduler = found.get(&SERVICE_SCHEDULER).map(|value| text(value));
     let flags = found.get(&SERVICE_FLAGS).and_then(|value| ne32(value)).unwrap_or_default();
     let by_source = match scheduler.as_deref() {
-        Some(IN_TURNS) => Some(false),
-        Some(BY_SOURCE) => Some(true),
+        Some(SCHEDULER_ROUND_ROBIN) => Some(false),
+        Some(SCHEDULER_SOURCE_HASH) => Some(true),
         _ => None,
     };
     Some((service, by_source.filter(|_| flags & !FLAG_HASHED == 0)))

@@ -57,7 +57,7 @@ impl Timeouts {
 
 /// The observed IPVS state of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeenBalancing {
+pub struct ObservedIpvs {
     pub services: Services,
     /// Services whose scheduler or flags were changed externally.
     pub altered: BTreeSet<Service>,
@@ -67,9 +67,10 @@ pub struct SeenBalancing {
     pub conntrack: Timeouts,
 }
 
-impl Default for SeenBalancing {
+impl Default for ObservedIpvs {
     fn default() -> Self {
-        let (services, altered) = (Services::new(), BTreeSet::new());
+        let services = Services::new();
+        let altered = BTreeSet::new();
         Self { services, altered, timeouts: Timeouts::IPVS, conntrack: Timeouts::CONNTRACK }
     }
 }
@@ -105,7 +106,7 @@ impl fmt::Display for Change {
 
 /// Returns the changes that turn the kernel's table into the desired one. Only services for which `is_ours` holds are
 /// removed, since other software on the host may use IPVS too.
-pub fn difference(want: Option<&Services>, have: &SeenBalancing, is_ours: impl Fn(&Service) -> bool) -> Vec<Change> {
+pub fn difference(want: Option<&Services>, have: &ObservedIpvs, is_ours: impl Fn(&Service) -> bool) -> Vec<Change> {
     let mut changes = Vec::new();
     let nothing = Balanced::default();
     if want.is_some_and(|want| !want.is_empty()) {
@@ -119,7 +120,8 @@ pub fn difference(want: Option<&Services>, have: &SeenBalancing, is_ours: impl F
         } else if have.altered.contains(service) || present.is_some_and(|have| have.by_source != wanted.by_source) {
             changes.push(Change::SetService(*service, wanted.by_source));
         }
-        let (wanted, present) = (&wanted.destinations, &present.unwrap_or(&nothing).destinations);
+        let wanted = &wanted.destinations;
+        let present = &present.unwrap_or(&nothing).destinations;
         for (destination, weight) in wanted {
             match present.get(destination) {
                 None => changes.push(Change::NewDestination(*service, *destination, *weight)),
@@ -151,11 +153,11 @@ mod tests {
         BTreeMap::from([(SERVICE, Balanced { by_source: false, destinations })])
     }
 
-    fn seen(services: &Services) -> SeenBalancing {
-        SeenBalancing { services: services.clone(), timeouts: Timeouts::CONNTRACK, ..SeenBalancing::default() }
+    fn seen(services: &Services) -> ObservedIpvs {
+        ObservedIpvs { services: services.clone(), timeouts: Timeouts::CONNTRACK, ..ObservedIpvs::default() }
     }
 
-    fn check(want: Option<&Services>, have: &SeenBalancing, expect: &[Change]) {
+    fn check(want: Option<&Services>, have: &ObservedIpvs, expect: &[Change]) {
         assert_eq!(difference(want, have, |service| service.mark == SERVICE.mark), expect);
     }
 
@@ -190,11 +192,11 @@ mod tests {
     #[test]
     fn timeouts_are_raised_to_those_of_connection_tracking_and_never_lowered() {
         let base = services(&[]);
-        let mut have = SeenBalancing { services: base.clone(), ..SeenBalancing::default() };
+        let mut have = ObservedIpvs { services: base.clone(), ..ObservedIpvs::default() };
         let expect = Timeouts { tcp_s: 432_000, tcp_end_s: 120, udp_s: 300 };
         check(Some(&base), &have, &[Change::SetTimeouts(expect)]);
         have.timeouts = Timeouts { tcp_s: 1_000_000, ..expect };
         check(Some(&base), &have, &[]);
-        check(None, &SeenBalancing::default(), &[]);
+        check(None, &ObservedIpvs::default(), &[]);
     }
 }

@@ -1,17 +1,19 @@
 //! Applies operations to the kernel. A failed operation is reported, and the remaining ones still run.
 
-use super::netlink::absent_is_fine;
+use super::netlink::ignore_not_found;
 use crate::diff::Op;
-use crate::encryption::Wish;
-use crate::ipvs::table::SeenBalancing;
-use crate::kernel::conntrack::{self, Stale};
-use crate::kernel::later::Later;
+use crate::encryption::DesiredEncryption;
+use crate::ipvs::table::ObservedIpvs;
+use crate::kernel::conntrack::{self, StaleFlows};
+use crate::kernel::later::BackgroundJobs;
 use crate::kernel::netlink::Request;
 use crate::kernel::netns::Namespace;
-use crate::kernel::place::Place;
+use crate::kernel::place::NamespaceHandle;
 use crate::kernel::{ipvs, neighbour, nft, observe, policy, route, sysctl, xfrm};
 use crate::nft::table::TableFamily;
-use crate::plan::{FORWARDING_IPV6, Link, LinkKind, OVERLAY_TUNNEL, PlaceId, Seen, Wanted, WantedPlace};
+use crate::plan::{
+    FORWARDING_IPV6, Link, LinkKind, NamespaceId, OVERLAY_TUNNEL, ObservedState, WantedNamespace, WantedState,
+};
 use skep_model::id::NetworkId;
 use skep_model::net_trace::LinkCounters;
 use skep_model::netstate::DirectMode;
@@ -21,7 +23,7 @@ use std::path::PathBuf;
 
 /// netd's access to the kernel's network namespaces.
 pub struct Kernel {
-    pub(super) host: Place,
+    pub(super) host: NamespaceHandle,
     /// Where the namespaces of overlays are mounted.
     overlay_directory: PathBuf,
     /// Whether an encrypted overlay has been requested since startup. IPsec is not queried before that, since doing so
@@ -29,8 +31,8 @@ pub struct Kernel {
     encrypted: bool,
     /// Open namespaces other than the host's. Container namespaces are kept only during one call, so that a dead
     /// container's namespace is freed.
-    others: BTreeMap<PlaceId, Place>,
-    later: Later,
+    others: BTreeMap<NamespaceId, NamespaceHandle>,
+    later: BackgroundJobs,
 }
 
 /// The conntrack flows and link counters of a network namespace.
@@ -46,7 +48,8 @@ impl Kernel {
     /// # Errors
     /// The sockets cannot be opened.
     pub fn open(overlay_directory: PathBuf) -> io::Result<Self> {
-        let (host, later) = (Place::host()?, Later::start()?);
+        let host = NamespaceHandle::host()?;
+        let later = BackgroundJobs::start()?;
         Ok(Self { host, overlay_directory, encrypted: false, others: BTreeMap::new(), later })
     }
 
@@ -54,8 +57,8 @@ impl Kernel {
     ///
     /// # Errors
     /// A namespace can be opened but not read.
-    pub fn observe(&mut self, wanted: &Wanted) -> io::Result<Seen> {
-        let seen = self.observe_places(wanted, wanted.places.keys().cloned());
+    pub fn observe(&mut self, wanted: &WantedState) -> io::Result<ObservedState> {
+        let seen = self.observe_namespaces(wanted, wanted.places.keys().cloned());
         self.leave();
         seen
     }
@@ -64,33 +67,37 @@ impl Kernel {
     ///
     /// # Errors
     /// A namespace can be opened but not read.
-    pub fn observe_all(&mut self, wanted: &Wanted) -> io::Result<Seen> {
-        let mut ids: BTreeSet<PlaceId> = wanted.places.keys().cloned().collect();
-        ids.insert(PlaceId::Host);
+    pub fn observe_all(&mut self, wanted: &WantedState) -> io::Result<ObservedState> {
+        let mut ids: BTreeSet<NamespaceId> = wanted.places.keys().cloned().collect();
+        ids.insert(NamespaceId::Host);
         ids.extend(self.existing_overlays()?);
         // A namespace may have been removed externally.
         self.others.retain(|id, _| ids.contains(id));
-        let seen = self.observe_places(wanted, ids.into_iter());
+        let seen = self.observe_namespaces(wanted, ids.into_iter());
         self.leave();
         seen
     }
 
-    fn observe_places(&mut self, wanted: &Wanted, ids: impl Iterator<Item = PlaceId>) -> io::Result<Seen> {
-        let nothing = WantedPlace::default();
-        let mut seen = Seen::default();
+    fn observe_namespaces(
+        &mut self,
+        wanted: &WantedState,
+        ids: impl Iterator<Item = NamespaceId>,
+    ) -> io::Result<ObservedState> {
+        let nothing = WantedNamespace::default();
+        let mut seen = ObservedState::default();
         for id in ids {
             let want = wanted.places.get(&id).unwrap_or(&nothing);
-            self.encrypted |= want.encryption != Wish::Nothing;
-            let reads_encryption = self.encrypted && id == PlaceId::Host;
+            self.encrypted |= want.encryption != DesiredEncryption::Nothing;
+            let reads_encryption = self.encrypted && id == NamespaceId::Host;
             let observed = match self.place(&id) {
                 Ok(Some(place)) => observe::place(place, want).and_then(|mut seen| {
-                    if !matches!(id, PlaceId::Container(_)) {
+                    if !matches!(id, NamespaceId::Container(_)) {
                         seen.guard = nft::read_table(&mut place.netfilter, TableFamily::Bridge)?;
                     }
                     if reads_encryption {
                         seen.encryption = xfrm::read()?;
                     }
-                    if !matches!(id, PlaceId::Container(_)) {
+                    if !matches!(id, NamespaceId::Container(_)) {
                         seen.balanced = ipvs::read(place, want.balanced.is_some())?;
                     }
                     Ok(Some(seen))
@@ -98,14 +105,14 @@ impl Kernel {
                 Ok(None) => Ok(None),
                 Err(error) => Err(error),
             };
-            if matches!(id, PlaceId::Container(_)) {
+            if matches!(id, NamespaceId::Container(_)) {
                 // Keep one container open at a time: a thousand would need three thousand descriptors.
                 self.others.remove(&id);
             }
             match observed {
                 Ok(observed) => seen.places.extend(observed.map(|place| (id, place))),
                 // One unreadable container must not block the others.
-                Err(error) if matches!(id, PlaceId::Container(_)) => seen.unreadable.push(format!("{id}: {error}")),
+                Err(error) if matches!(id, NamespaceId::Container(_)) => seen.unreadable.push(format!("{id}: {error}")),
                 Err(error) => return Err(error),
             }
         }
@@ -115,7 +122,7 @@ impl Kernel {
     /// Applies all operations in order and returns those that failed.
     pub fn apply(&mut self, ops: &[Op]) -> Vec<(Op, io::Error)> {
         let mut failed: Vec<(Op, io::Error)> = Vec::new();
-        for alike in ops.chunk_by(neighbour::are_of_one_link) {
+        for alike in ops.chunk_by(neighbour::have_same_link) {
             let outcomes = match alike {
                 // The tunnel's packets would leave unencrypted.
                 [op] if is_encrypted_tunnel(op) && failed.iter().any(|(op, _)| is_needed_to_encrypt(op)) => {
@@ -133,7 +140,7 @@ impl Kernel {
     /// Applies a batch of static forwarding entry changes on one link.
     fn forward(&mut self, ops: &[Op]) -> Vec<io::Result<()>> {
         let Some(place) = ops.first().and_then(Op::place) else { return Vec::new() };
-        let outcomes = self.required_place(place).and_then(|place| neighbour::apply(place, ops));
+        let outcomes = self.required_namespace(place).and_then(|place| neighbour::apply(place, ops));
         outcomes.unwrap_or_else(|error| {
             let again = |_| Err(io::Error::new(error.kind(), error.to_string()));
             ops.iter().map(again).collect()
@@ -144,7 +151,7 @@ impl Kernel {
     ///
     /// # Errors
     /// The namespace cannot be opened.
-    pub fn forget_flows(&mut self, id: &PlaceId, stale: BTreeSet<Stale>) -> io::Result<()> {
+    pub fn delete_flows(&mut self, id: &NamespaceId, stale: BTreeSet<StaleFlows>) -> io::Result<()> {
         if let Some(place) = self.place(id)? {
             let flows = place.flows()?;
             self.later.forget(flows, stale);
@@ -156,7 +163,7 @@ impl Kernel {
     ///
     /// # Errors
     /// A system call failed.
-    pub fn traffic(&mut self, id: &PlaceId) -> io::Result<Traffic> {
+    pub fn traffic(&mut self, id: &NamespaceId) -> io::Result<Traffic> {
         let traffic = match self.place(id)? {
             Some(place) => Traffic {
                 flows: conntrack::flows(&mut place.netfilter)?,
@@ -191,7 +198,7 @@ impl Kernel {
     ///
     /// # Errors
     /// A system call failed.
-    pub fn balanced(&mut self, id: &PlaceId) -> io::Result<Option<SeenBalancing>> {
+    pub fn balanced(&mut self, id: &NamespaceId) -> io::Result<Option<ObservedIpvs>> {
         let balanced = match self.place(id)? {
             Some(place) => ipvs::read(place, true),
             None => Ok(None),
@@ -200,34 +207,34 @@ impl Kernel {
         balanced
     }
 
-    fn path(&self, id: &PlaceId) -> PathBuf {
+    fn path(&self, id: &NamespaceId) -> PathBuf {
         match id {
-            PlaceId::Host => PathBuf::from("/proc/self/ns/net"),
-            PlaceId::Overlay(network) => self.overlay_directory.join(network.as_str()),
-            PlaceId::Container(path) => path.clone(),
+            NamespaceId::Host => PathBuf::from("/proc/self/ns/net"),
+            NamespaceId::Overlay(network) => self.overlay_directory.join(network.as_str()),
+            NamespaceId::Container(path) => path.clone(),
         }
     }
 
-    fn existing_overlays(&self) -> io::Result<Vec<PlaceId>> {
+    fn existing_overlays(&self) -> io::Result<Vec<NamespaceId>> {
         let entries = match std::fs::read_dir(&self.overlay_directory) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error),
         };
         let name = |entry: io::Result<std::fs::DirEntry>| Some(entry.ok()?.file_name().to_string_lossy().into_owned());
-        Ok(entries.filter_map(name).map(|name| PlaceId::Overlay(NetworkId(name))).collect())
+        Ok(entries.filter_map(name).map(|name| NamespaceId::Overlay(NetworkId(name))).collect())
     }
 
-    fn place(&mut self, id: &PlaceId) -> io::Result<Option<&mut Place>> {
-        if *id == PlaceId::Host {
+    fn place(&mut self, id: &NamespaceId) -> io::Result<Option<&mut NamespaceHandle>> {
+        if *id == NamespaceId::Host {
             return Ok(Some(&mut self.host));
         }
         let path = self.path(id);
-        if matches!(id, PlaceId::Overlay(_)) && self.others.get(id).is_some_and(|place| !place.is_at(&path)) {
+        if matches!(id, NamespaceId::Overlay(_)) && self.others.get(id).is_some_and(|place| !place.is_at(&path)) {
             self.close(id);
         }
         if !self.others.contains_key(id) {
-            let Some(place) = Place::open(&path)? else { return Ok(None) };
+            let Some(place) = NamespaceHandle::open(&path)? else { return Ok(None) };
             self.others.insert(id.clone(), place);
         }
         Ok(self.others.get_mut(id))
@@ -238,20 +245,20 @@ impl Kernel {
     fn leave(&mut self) {
         self.host.forget();
         let (overlays, containers) =
-            std::mem::take(&mut self.others).into_iter().partition(|(id, _)| matches!(id, PlaceId::Overlay(_)));
+            std::mem::take(&mut self.others).into_iter().partition(|(id, _)| matches!(id, NamespaceId::Overlay(_)));
         self.others = overlays;
-        self.others.values_mut().for_each(Place::forget);
-        let containers: BTreeMap<PlaceId, Place> = containers;
+        self.others.values_mut().for_each(NamespaceHandle::forget);
+        let containers: BTreeMap<NamespaceId, NamespaceHandle> = containers;
         containers.into_values().for_each(|place| self.later.close(place));
     }
 
-    fn close(&mut self, id: &PlaceId) {
+    fn close(&mut self, id: &NamespaceId) {
         if let Some(place) = self.others.remove(id) {
             self.later.close(place);
         }
     }
 
-    fn required_place(&mut self, id: &PlaceId) -> io::Result<&mut Place> {
+    fn required_namespace(&mut self, id: &NamespaceId) -> io::Result<&mut NamespaceHandle> {
         self.place(id)?.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{id} is gone")))
     }
 
@@ -260,72 +267,72 @@ impl Kernel {
             Op::CreateNamespace(network) => {
                 let namespace = Namespace::create(&self.overlay_directory.join(network.as_str()))?;
                 // The kernel reports changes only for namespaces that have an id (nsid).
-                present_is_fine(self.host.route.send_one(&route::number_namespace(namespace.raw_fd())))
+                ignore_already_exists(self.host.route.send_one(&route::assign_namespace_id(namespace.raw_fd())))
             }
             Op::RemoveNamespace(network) => self.remove_overlay(network),
             Op::DeleteLink { place, name } => {
                 // If the namespace is gone, so are its links.
                 let Some(place) = self.place(place)? else { return Ok(()) };
                 place.forget();
-                absent_is_fine(place.route.send_one(&route::delete_link(name)))
+                ignore_not_found(place.route.send_one(&route::delete_link(name)))
             }
             Op::CreateLink { place, name, link } => self.create_link(place, name, link),
             Op::UpdateLink { place, name, link } => {
-                let place = self.required_place(place)?;
+                let place = self.required_namespace(place)?;
                 let requests = update_requests(place, name, link)?;
                 all_ok(place.route.send_all(&requests)?)
             }
             Op::AddAddress { place, link, address } => {
-                let place = self.required_place(place)?;
+                let place = self.required_namespace(place)?;
                 let index = place.index(link)?;
                 place.route.send_one(&route::add_address(index, *address))
             }
             Op::RemoveAddress { place, link, address } => {
-                let place = self.required_place(place)?;
+                let place = self.required_namespace(place)?;
                 let index = place.index(link)?;
-                absent_is_fine(place.route.send_one(&route::delete_address(index, *address)))
+                ignore_not_found(place.route.send_one(&route::delete_address(index, *address)))
             }
             Op::SetSysctl { place, key, value, optional } => {
                 let write = || {
                     if key == FORWARDING_IPV6 {
-                        sysctl::keep_learning_routers()?;
+                        sysctl::keep_accepting_ra()?;
                     }
                     sysctl::write(key, value)
                 };
-                match self.required_place(place)?.run(write) {
+                match self.required_namespace(place)?.run(write) {
                     Err(error) if *optional && error.kind() == io::ErrorKind::NotFound => Ok(()),
                     other => other,
                 }
             }
             Op::SetDefaultRoute { place, route } => {
-                let place = self.required_place(place)?;
+                let place = self.required_namespace(place)?;
                 let index = place.index(&route.interface)?;
                 place.route.send_one(&route::set_default_route(index, route.gateway))
             }
             Op::AddForwarding { .. } | Op::RemoveForwarding { .. } => all_ok(self.forward(std::slice::from_ref(op))),
             Op::AddPolicyRule { place, rule } => {
-                present_is_fine(self.required_place(place)?.route.send_one(&policy::add_rule(rule)))
+                ignore_already_exists(self.required_namespace(place)?.route.send_one(&policy::add_rule(rule)))
             }
             Op::RemovePolicyRule { place, rule } => {
-                absent_is_fine(self.required_place(place)?.route.send_one(&policy::delete_rule(rule)))
+                ignore_not_found(self.required_namespace(place)?.route.send_one(&policy::delete_rule(rule)))
             }
             Op::SetTableRoute { place, route } => {
-                let place = self.required_place(place)?;
+                let place = self.required_namespace(place)?;
                 let index = place.index(&route.interface)?;
                 place.route.send_one(&policy::set_route(route, index))
             }
             Op::RemoveTableRoute { place, route } => {
-                absent_is_fine(self.required_place(place)?.route.send_one(&policy::delete_route(route)))
+                ignore_not_found(self.required_namespace(place)?.route.send_one(&policy::delete_route(route)))
             }
             Op::SetLoopbackRoute { place, link } => {
-                let place = self.required_place(place)?;
+                let place = self.required_namespace(place)?;
                 let index = place.index(link)?;
-                present_is_fine(place.route.send_one(&policy::set_loopback_route(index)))
+                ignore_already_exists(place.route.send_one(&policy::set_loopback_route(index)))
             }
             Op::Rules { place, family, changes } => {
-                nft::apply(&mut self.required_place(place)?.netfilter, *family, changes)
+                nft::apply(&mut self.required_namespace(place)?.netfilter, *family, changes)
             }
-            Op::Balance { place, changes } => ipvs::apply(self.required_place(place)?, changes),
+            Op::Balance { place, changes } => ipvs::apply(self.required_namespace(place)?, changes),
             Op::Encrypt(changes) => xfrm::apply(changes),
         }
     }
@@ -333,20 +340,20 @@ impl Kernel {
     /// Removes an overlay's namespace. Its tunnel is deleted first, because the kernel destroys namespaces lazily and
     /// the VNI would stay in use until then.
     fn remove_overlay(&mut self, network: &NetworkId) -> io::Result<()> {
-        let id = PlaceId::Overlay(network.clone());
+        let id = NamespaceId::Overlay(network.clone());
         if let Some(place) = self.place(&id)? {
-            absent_is_fine(place.route.send_one(&route::delete_link(OVERLAY_TUNNEL)))?;
+            ignore_not_found(place.route.send_one(&route::delete_link(OVERLAY_TUNNEL)))?;
         }
         self.close(&id);
         Namespace::remove(&self.overlay_directory.join(network.as_str()))
     }
 
-    fn create_link(&mut self, id: &PlaceId, name: &str, link: &Link) -> io::Result<()> {
+    fn create_link(&mut self, id: &NamespaceId, name: &str, link: &Link) -> io::Result<()> {
         match &link.kind {
             LinkKind::Vxlan(_) => return self.create_tunnel(id, name, link),
             LinkKind::Direct { parent, mode, .. } => return self.create_direct_link(id, name, link, parent, *mode),
             LinkKind::Vlan { parent, id: tag } => {
-                let place = self.required_place(id)?;
+                let place = self.required_namespace(id)?;
                 place.forget();
                 let index = place.index(parent)?;
                 let made = place.route.send_one(&route::create_vlan(name, index, *tag));
@@ -362,7 +369,7 @@ impl Kernel {
             ),
             _ => None,
         };
-        let place = self.required_place(id)?;
+        let place = self.required_namespace(id)?;
         place.forget();
         let bridge = bridge_index(place, link)?;
         let mut requests = vec![route::create_link(name, link, bridge, target.as_ref().map(Namespace::raw_fd))];
@@ -388,7 +395,7 @@ impl Kernel {
     /// Creates a container's macvlan or ipvlan link on a link of the host.
     fn create_direct_link(
         &mut self,
-        id: &PlaceId,
+        id: &NamespaceId,
         name: &str,
         link: &Link,
         parent: &str,
@@ -406,7 +413,7 @@ impl Kernel {
             )),
             _ => unsupported(error, "this kernel has no links of the network's driver"),
         })?;
-        let place = self.required_place(id)?;
+        let place = self.required_namespace(id)?;
         place.forget();
         place.route.send_one(&route::update_link(name, link, None))
     }
@@ -422,10 +429,10 @@ impl Kernel {
     }
 
     /// Creates a VXLAN link in the host's namespace, where its outer packets travel, and moves it to its own namespace.
-    fn create_tunnel(&mut self, id: &PlaceId, name: &str, link: &Link) -> io::Result<()> {
+    fn create_tunnel(&mut self, id: &NamespaceId, name: &str, link: &Link) -> io::Result<()> {
         let target = match id {
-            PlaceId::Host => None,
-            PlaceId::Overlay(_) | PlaceId::Container(_) => Some(
+            NamespaceId::Host => None,
+            NamespaceId::Overlay(_) | NamespaceId::Container(_) => Some(
                 Namespace::open(&self.path(id))?
                     .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the overlay's namespace is gone"))?,
             ),
@@ -433,7 +440,7 @@ impl Kernel {
         let request = route::create_link(name, link, None, target.as_ref().map(Namespace::raw_fd));
         self.host.forget();
         self.host.route.send_one(&request)?;
-        let place = self.required_place(id)?;
+        let place = self.required_namespace(id)?;
         let requests = update_requests(place, name, link)?;
         all_ok(place.route.send_all(&requests)?)
     }
@@ -444,14 +451,14 @@ fn is_encrypted_tunnel(op: &Op) -> bool {
 }
 
 fn is_needed_to_encrypt(op: &Op) -> bool {
-    matches!(op, Op::Encrypt(_) | Op::Rules { place: PlaceId::Host, .. })
+    matches!(op, Op::Encrypt(_) | Op::Rules { place: NamespaceId::Host, .. })
 }
 
-fn bridge_index(place: &mut Place, link: &Link) -> io::Result<Option<u32>> {
+fn bridge_index(place: &mut NamespaceHandle, link: &Link) -> io::Result<Option<u32>> {
     link.port.as_ref().map(|port| place.index(&port.bridge)).transpose()
 }
 
-fn update_requests(place: &mut Place, name: &str, link: &Link) -> io::Result<Vec<Request>> {
+fn update_requests(place: &mut NamespaceHandle, name: &str, link: &Link) -> io::Result<Vec<Request>> {
     let bridge = bridge_index(place, link)?;
     let mut requests = vec![route::update_link(name, link, bridge)];
     requests.extend(link.port.as_ref().map(|port| route::update_port(name, port)));
@@ -467,7 +474,7 @@ fn all_ok(outcomes: Vec<io::Result<()>>) -> io::Result<()> {
     outcomes.into_iter().collect()
 }
 
-fn present_is_fine(outcome: io::Result<()>) -> io::Result<()> {
+fn ignore_already_exists(outcome: io::Result<()>) -> io::Result<()> {
     if is_existing(&outcome) { Ok(()) } else { outcome }
 }
 

@@ -1,7 +1,7 @@
 //! Reads conntrack flows and deletes stale UDP ones. Otherwise the kernel would keep sending a client's datagrams to
 //! the old destination for as long as they arrive.
 
-use crate::kernel::netlink::{Answer, Request, Socket};
+use crate::kernel::netlink::{Request, Response, Socket};
 use crate::kernel::route::ip;
 use crate::mesh::is_hop;
 use crate::nft::expression::{Family, PROTOCOL_UDP};
@@ -29,18 +29,18 @@ const DELETIONS_PER_SEND: usize = 64;
 
 /// Selects flows by an address and optionally a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stale {
+pub enum StaleFlows {
     /// Flows that were translated to this destination.
-    LedTo(IpAddr, Option<u16>),
+    TranslatedTo(IpAddr, Option<u16>),
     /// Untranslated flows to this destination. The unspecified address stands for all.
-    AskingFor(IpAddr, Option<u16>),
+    UntranslatedTo(IpAddr, Option<u16>),
 }
 
 /// Deletes these UDP flows and returns how many there were.
 ///
 /// # Errors
 /// A netlink request failed; a flow that ended by itself meanwhile is no error.
-pub fn flush_udp(socket: &mut Socket, stale: &BTreeSet<Stale>) -> io::Result<usize> {
+pub fn flush_udp(socket: &mut Socket, stale: &BTreeSet<StaleFlows>) -> io::Result<usize> {
     let flows = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
     let deletions: Vec<_> = flows.iter().filter_map(|flow| deletion(flow, stale)).collect();
     let mut deleted = 0;
@@ -87,10 +87,11 @@ pub fn to_published_ports() -> io::Result<Vec<Flow>> {
     Ok(flows)
 }
 
-fn flow_of(answer: &Answer) -> Option<Flow> {
+fn flow_of(answer: &Response) -> Option<Flow> {
     let found = attributes(&answer.body, HEADER);
     let status = be32(found.get(&STATUS)?)?;
-    let (original, reply) = (attributes(found.get(&TUPLE_ORIGINAL)?, 0), attributes(found.get(&TUPLE_REPLY)?, 0));
+    let original = attributes(found.get(&TUPLE_ORIGINAL)?, 0);
+    let reply = attributes(found.get(&TUPLE_REPLY)?, 0);
     let protocol = *attributes(original.get(&2)?, 0).get(&1)?.first()?;
     let socket = |tuple: &std::collections::BTreeMap<u16, &[u8]>, v4: u16, v6: u16, port: u16| {
         let addresses = attributes(tuple.get(&1)?, 0);
@@ -107,20 +108,23 @@ impl Flow {
         self.status & STATUS_SEEN_REPLY != 0
     }
 
-    fn is_one_of(&self, stale: &BTreeSet<Stale>) -> bool {
-        let (asked, answers) = (self.asked, self.answers);
+    fn is_one_of(&self, stale: &BTreeSet<StaleFlows>) -> bool {
+        let asked = self.asked;
+        let answers = self.answers;
         if self.status & STATUS_DNAT != 0 {
-            return [None, Some(answers.port())].iter().any(|port| stale.contains(&Stale::LedTo(answers.ip(), *port)));
+            return [None, Some(answers.port())]
+                .iter()
+                .any(|port| stale.contains(&StaleFlows::TranslatedTo(answers.ip(), *port)));
         }
         // Flows balanced by IPVS also have a different reply source.
         let is_led = self.status & STATUS_SNAT != 0 || asked != answers;
         let names =
             [(asked.ip(), None), (asked.ip(), Some(asked.port())), (any(Family::of(asked.ip())), Some(asked.port()))];
-        !is_led && names.iter().any(|(address, port)| stale.contains(&Stale::AskingFor(*address, *port)))
+        !is_led && names.iter().any(|(address, port)| stale.contains(&StaleFlows::UntranslatedTo(*address, *port)))
     }
 }
 
-fn deletion(answer: &Answer, stale: &BTreeSet<Stale>) -> Option<Request> {
+fn deletion(answer: &Response, stale: &BTreeSet<StaleFlows>) -> Option<Request> {
     flow_of(answer).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.is_one_of(stale))?;
     let family = *answer.body.first()?;
     let found = attributes(&answer.body, HEADER);
@@ -136,7 +140,7 @@ fn deletion(answer: &Answer, stale: &BTreeSet<Stale>) -> Option<Request> {
 mod tests {
     use super::*;
 
-    fn check(status: u32, answers: &str, stale: Stale, expect: bool) {
+    fn check(status: u32, answers: &str, stale: StaleFlows, expect: bool) {
         let asked = "10.0.1.100:53".parse().unwrap();
         let flow = Flow { protocol: PROTOCOL_UDP, status, asked, answers: answers.parse().unwrap() };
         assert_eq!(flow.is_one_of(&[stale].into()), expect, "{flow:?} {stale:?}");
@@ -147,13 +151,13 @@ mod tests {
         let (vip, backend, all): (IpAddr, IpAddr, IpAddr) =
             ("10.0.1.100".parse().unwrap(), "10.0.1.7".parse().unwrap(), "0.0.0.0".parse().unwrap());
         for (port, expect) in [(None, true), (Some(53), true), (Some(54), false)] {
-            check(STATUS_DNAT, "10.0.1.7:53", Stale::LedTo(backend, port), expect);
-            check(0, "10.0.1.100:53", Stale::AskingFor(vip, port), expect);
+            check(STATUS_DNAT, "10.0.1.7:53", StaleFlows::TranslatedTo(backend, port), expect);
+            check(0, "10.0.1.100:53", StaleFlows::UntranslatedTo(vip, port), expect);
         }
-        check(0, "10.0.1.100:53", Stale::AskingFor(all, Some(53)), true);
+        check(0, "10.0.1.100:53", StaleFlows::UntranslatedTo(all, Some(53)), true);
         // A flow that was already translated is kept.
-        check(STATUS_DNAT, "10.0.1.7:53", Stale::AskingFor(vip, None), false);
-        check(0, "10.0.1.7:53", Stale::AskingFor(vip, None), false);
-        check(STATUS_SNAT, "10.0.1.100:53", Stale::AskingFor(all, Some(53)), false);
+        check(STATUS_DNAT, "10.0.1.7:53", StaleFlows::UntranslatedTo(vip, None), false);
+        check(0, "10.0.1.7:53", StaleFlows::UntranslatedTo(vip, None), false);
+        check(STATUS_SNAT, "10.0.1.100:53", StaleFlows::UntranslatedTo(all, Some(53)), false);
     }
 }

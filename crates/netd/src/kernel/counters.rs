@@ -1,6 +1,6 @@
 //! Traffic counters of links.
 
-use crate::kernel::netlink::Answer;
+use crate::kernel::netlink::Response;
 use crate::nlattr::{attributes, text};
 use skep_model::net_trace::LinkCounters;
 use std::collections::BTreeMap;
@@ -10,11 +10,11 @@ const LINK_NAME: u16 = 3;
 const LINK_STATISTICS: u16 = 23;
 
 /// Extracts each link's counters, by link name, from a link dump.
-pub fn read(answers: &[Answer]) -> BTreeMap<String, LinkCounters> {
+pub fn read(answers: &[Response]) -> BTreeMap<String, LinkCounters> {
     answers.iter().filter_map(read_one).collect()
 }
 
-fn read_one(answer: &Answer) -> Option<(String, LinkCounters)> {
+fn read_one(answer: &Response) -> Option<(String, LinkCounters)> {
     let found = attributes(&answer.body, HEADER);
     let statistics = found.get(&LINK_STATISTICS)?;
     let number = |at: usize| {
@@ -50,7 +50,7 @@ mod tests {
             sent_bytes: 4,
             dropped_packets: 5 + 6 + 7 + 8,
         };
-        assert_eq!(read(&[Answer { message_type: 16, body }]), BTreeMap::from([("vxlan0".to_owned(), counters)]));
-        assert!(read(&[Answer { message_type: 16, body: vec![0; 5] }]).is_empty());
+        assert_eq!(read(&[Response { message_type: 16, body }]), BTreeMap::from([("vxlan0".to_owned(), counters)]));
+        assert!(read(&[Response { message_type: 16, body: vec![0; 5] }]).is_empty());
     }
 }

@@ -2,9 +2,9 @@
 //! them.
 
 use crate::firewall::probe::{HostSet, HostTable, Ruleset};
-use crate::firewall::{Change, SeenChain, SeenTable, TableId, is_of_interest};
+use crate::firewall::{Change, ObservedChain, ObservedTable, TableId, is_of_interest};
 use crate::kernel::apply::Kernel;
-use crate::kernel::netlink::{APPEND, Answer, CREATE, Request, Socket};
+use crate::kernel::netlink::{APPEND, CREATE, Request, Response, Socket};
 use crate::kernel::nft::{
     BATCH_BEGIN, BATCH_END, DELETE_CHAIN, DELETE_RULE, FAMILY_INET, GET_CHAIN, GET_ELEMENT, GET_RULE, GET_SET, HEADER,
     NEW_CHAIN, NEW_RULE, SUBSYSTEM, TABLE, VERDICT_DROP, batch_mark, hook_of,
@@ -21,8 +21,9 @@ impl Kernel {
     ///
     /// # Errors
     /// A system call failed.
-    pub fn filters(&mut self) -> io::Result<BTreeMap<TableId, SeenTable>> {
-        let matters = |chains: &SeenTable| chains.iter().any(|(name, chain)| is_of_interest(name, chain.hook.as_ref()));
+    pub fn filters(&mut self) -> io::Result<BTreeMap<TableId, ObservedTable>> {
+        let matters =
+            |chains: &ObservedTable| chains.iter().any(|(name, chain)| is_of_interest(name, chain.hook.as_ref()));
         read(&mut self.host.netfilter, matters)
     }
 
@@ -49,8 +50,8 @@ impl Kernel {
     }
 }
 
-fn read(socket: &mut Socket, matters: fn(&SeenTable) -> bool) -> io::Result<BTreeMap<TableId, SeenTable>> {
-    let mut tables: BTreeMap<TableId, SeenTable> = BTreeMap::new();
+fn read(socket: &mut Socket, matters: fn(&ObservedTable) -> bool) -> io::Result<BTreeMap<TableId, ObservedTable>> {
+    let mut tables: BTreeMap<TableId, ObservedTable> = BTreeMap::new();
     for answer in socket.dump(&request(FAMILY_ANY, GET_CHAIN, 0, &Attrs::new()))? {
         if let Some((table, name, chain)) = chain_of(&answer) {
             tables.entry(table).or_default().insert(name, chain);
@@ -64,9 +65,9 @@ fn read(socket: &mut Socket, matters: fn(&SeenTable) -> bool) -> io::Result<BTre
             let found = attributes(&answer.body, HEADER);
             let chain = found.get(&2).and_then(|name| chains.get_mut(&text(name)));
             // Older kernels also return rules of other tables.
-            let is_meant = found.get(&1).is_some_and(|name| text(name) == table.name);
+            let matches_task_image = found.get(&1).is_some_and(|name| text(name) == table.name);
             let handle = found.get(&3).and_then(|handle| Some(u64::from_be_bytes(handle.get(..8)?.try_into().ok()?)));
-            if let (Some(chain), Some(handle), true) = (chain, handle, is_meant) {
+            if let (Some(chain), Some(handle), true) = (chain, handle, matches_task_image) {
                 chain.rules.push((handle, Rule(found.get(&4).map(|rule| rule.to_vec()).unwrap_or_default())));
             }
         }
@@ -102,7 +103,7 @@ fn read_sets(socket: &mut Socket, table: &TableId) -> io::Result<BTreeMap<String
     Ok(sets)
 }
 
-fn chain_of(answer: &Answer) -> Option<(TableId, String, SeenChain)> {
+fn chain_of(answer: &Response) -> Option<(TableId, String, ObservedChain)> {
     let found = attributes(&answer.body, HEADER);
     let table = TableId { family: *answer.body.first()?, name: text(found.get(&1)?) };
     let is_known = [FAMILY_INET, Family::V4.number(), Family::V6.number()].contains(&table.family);
@@ -110,7 +111,7 @@ fn chain_of(answer: &Answer) -> Option<(TableId, String, SeenChain)> {
         return None;
     }
     let drops = found.get(&5).and_then(|policy| be32(policy)) == Some(VERDICT_DROP);
-    Some((table, text(found.get(&3)?), SeenChain { hook: hook_of(&found), drops, rules: Vec::new() }))
+    Some((table, text(found.get(&3)?), ObservedChain { hook: hook_of(&found), drops, rules: Vec::new() }))
 }
 
 fn apply(socket: &mut Socket, table: &TableId, changes: &[Change]) -> io::Result<()> {

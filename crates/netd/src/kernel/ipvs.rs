@@ -1,9 +1,9 @@
 //! IPVS of one namespace over generic netlink: reads its table and applies changes.
 
 use crate::ipvs::message;
-use crate::ipvs::table::{Balanced, Change, Destination, SeenBalancing, Service, Timeouts};
+use crate::ipvs::table::{Balanced, Change, Destination, ObservedIpvs, Service, Timeouts};
 use crate::kernel::netlink::{Request, Socket};
-use crate::kernel::place::Place;
+use crate::kernel::place::NamespaceHandle;
 use crate::kernel::sysctl;
 use crate::nlattr::{Attrs, attributes};
 use netlink_sys::protocols::NETLINK_GENERIC;
@@ -34,7 +34,7 @@ pub fn is_usable() -> io::Result<bool> {
 ///
 /// # Errors
 /// A system call failed.
-pub fn read(place: &Place, is_wanted: bool) -> io::Result<Option<SeenBalancing>> {
+pub fn read(place: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<ObservedIpvs>> {
     place.run(|| {
         if !is_wanted && !Path::new(LOADED).exists() {
             return Ok(None);
@@ -49,7 +49,7 @@ pub fn read(place: &Place, is_wanted: bool) -> io::Result<Option<SeenBalancing>>
 ///
 /// # Errors
 /// The first change that the kernel rejected. The others were still tried.
-pub fn apply(place: &Place, changes: &[Change]) -> io::Result<()> {
+pub fn apply(place: &NamespaceHandle, changes: &[Change]) -> io::Result<()> {
     place.run(|| {
         let mut socket = Socket::open(NETLINK_GENERIC)?;
         let family = family(&mut socket)?.ok_or_else(|| io::Error::other("the kernel has no IPVS"))?;
@@ -84,8 +84,8 @@ fn request(family: u16, body: Vec<u8>) -> Request {
     Request { message_type: family, flags: 0, body }
 }
 
-fn read_table(socket: &mut Socket, family: u16) -> io::Result<SeenBalancing> {
-    let mut seen = SeenBalancing { conntrack: conntrack_timeouts(), ..SeenBalancing::default() };
+fn read_table(socket: &mut Socket, family: u16) -> io::Result<ObservedIpvs> {
+    let mut seen = ObservedIpvs { conntrack: conntrack_timeouts(), ..ObservedIpvs::default() };
     for answer in socket.dump(&request(family, message::ask_services()))? {
         let Some((service, by_source)) = message::decode_service(&answer.body) else { continue };
         if by_source.is_none() {

@@ -1,8 +1,8 @@
 //! A background thread for kernel operations that take milliseconds and whose result no caller waits for.
 
-use super::place::Flows;
-use crate::kernel::conntrack::{Stale, flush_udp};
-use crate::kernel::place::Place;
+use super::place::ConntrackSocket;
+use crate::kernel::conntrack::{StaleFlows, flush_udp};
+use crate::kernel::place::NamespaceHandle;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -13,22 +13,22 @@ use std::time::Instant;
 const JOBS_MAX: usize = 64;
 /// After deleting conntrack entries, the thread pauses for this multiple of the time the deletion took. The kernel
 /// scans its whole table for each deletion, which keeps a CPU busy for milliseconds.
-const REST: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 
 enum Job {
     /// Closes a namespace's sockets. After a ruleset change, closing blocks until no CPU uses the old rules, and blocks
     /// other ruleset changes meanwhile.
-    Close(Place),
+    Close(NamespaceHandle),
     /// Deletes conntrack entries. To find the entries of one namespace, the kernel scans the table of all namespaces.
-    Forget { flows: Flows, stale: BTreeSet<Stale> },
+    Forget { flows: ConntrackSocket, stale: BTreeSet<StaleFlows> },
 }
 
 /// Handle to the background thread, which runs jobs soon after they are queued and batches similar ones.
-pub struct Later {
+pub struct BackgroundJobs {
     jobs: SyncSender<Job>,
 }
 
-impl Later {
+impl BackgroundJobs {
     /// Starts the background thread.
     ///
     /// # Errors
@@ -39,12 +39,12 @@ impl Later {
         Ok(Self { jobs })
     }
 
-    pub fn close(&self, place: Place) {
+    pub fn close(&self, place: NamespaceHandle) {
         self.add(Job::Close(place));
     }
 
     /// Queues the deletion of these UDP conntrack entries.
-    pub fn forget(&self, flows: Flows, stale: BTreeSet<Stale>) {
+    pub fn forget(&self, flows: ConntrackSocket, stale: BTreeSet<StaleFlows>) {
         self.add(Job::Forget { flows, stale });
     }
 
@@ -56,10 +56,10 @@ impl Later {
 
 /// Conntrack entries waiting to be deleted, grouped by network namespace.
 #[derive(Default)]
-struct Forgotten(Vec<(Flows, BTreeSet<Stale>)>);
+struct PendingFlowDeletions(Vec<(ConntrackSocket, BTreeSet<StaleFlows>)>);
 
-impl Forgotten {
-    fn add(&mut self, flows: Flows, stale: BTreeSet<Stale>) {
+impl PendingFlowDeletions {
+    fn add(&mut self, flows: ConntrackSocket, stale: BTreeSet<StaleFlows>) {
         match self.0.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &flows)) {
             Some((_, known)) => known.extend(stale),
             None => self.0.push((flows, stale)),
@@ -77,7 +77,7 @@ impl Forgotten {
 }
 
 fn run(queue: &Receiver<Job>) {
-    let mut forgotten = Forgotten::default();
+    let mut forgotten = PendingFlowDeletions::default();
     let mut rested_at = Instant::now();
     loop {
         let rest = rested_at.saturating_duration_since(Instant::now());
@@ -95,7 +95,7 @@ fn run(queue: &Receiver<Job>) {
                 if reason == RecvTimeoutError::Disconnected {
                     return;
                 }
-                rested_at = Instant::now() + begin.elapsed() * REST;
+                rested_at = Instant::now() + begin.elapsed() * PAUSE_FACTOR;
             }
         }
     }

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn only_a_listener_of_that_family_and_namespace_counts() {
-        let (own, listener) = (std::process::id(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let own = std::process::id();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         assert!(listens(own, Family::V4, port).unwrap());
@@ -82,7 +83,8 @@ mod tests {
         other.args(["--net", "sh", "-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut other = other.spawn().unwrap();
         BufReader::new(other.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
-        let (namespace, seen) = (format!("/proc/{}/ns/net", other.id()), listens(other.id(), Family::V4, port));
+        let namespace = format!("/proc/{}/ns/net", other.id());
+        let seen = listens(other.id(), Family::V4, port);
         let inside = Namespace::open(Path::new(&namespace)).unwrap().unwrap();
         let _inner = inside.run(|| TcpListener::bind(("0.0.0.0", port))).unwrap();
         assert_eq!((seen.unwrap(), listens(other.id(), Family::V4, port).unwrap()), (false, true));

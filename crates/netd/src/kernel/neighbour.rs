@@ -1,14 +1,14 @@
 //! Static FDB and neighbour entries, which map remote MAC addresses to tunnel endpoints and remote IP addresses to MAC
 //! addresses.
 
-use super::netlink::absent_is_fine;
+use super::netlink::ignore_not_found;
 use crate::diff::Op;
-use crate::kernel::netlink::{Answer, CREATE, REPLACE, Request};
-use crate::kernel::place::Place;
+use crate::kernel::netlink::{CREATE, REPLACE, Request, Response};
+use crate::kernel::place::NamespaceHandle;
 use crate::kernel::route::{family_number, ip};
 use crate::nft::expression::octets;
 use crate::nlattr::{Attrs, attributes, ne32};
-use crate::plan::{Forwarding, PlaceId};
+use crate::plan::{Forwarding, NamespaceId};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -33,11 +33,11 @@ const LINK_ADDRESS: u16 = 2;
 const ENTRIES_PER_SEND: usize = 64;
 
 /// Whether both operations change entries of the same link.
-pub fn are_of_one_link(one: &Op, other: &Op) -> bool {
+pub fn have_same_link(one: &Op, other: &Op) -> bool {
     link_of(one).is_some_and(|link| link_of(other) == Some(link))
 }
 
-fn link_of(op: &Op) -> Option<(&PlaceId, &str)> {
+fn link_of(op: &Op) -> Option<(&NamespaceId, &str)> {
     match op {
         Op::AddForwarding { place, entry } | Op::RemoveForwarding { place, entry } => Some((place, entry.link())),
         _ => None,
@@ -48,7 +48,7 @@ fn link_of(op: &Op) -> Option<(&PlaceId, &str)> {
 ///
 /// # Errors
 /// The link is gone or the socket fails.
-pub fn apply(place: &mut Place, ops: &[Op]) -> io::Result<Vec<io::Result<()>>> {
+pub fn apply(place: &mut NamespaceHandle, ops: &[Op]) -> io::Result<Vec<io::Result<()>>> {
     let mut outcomes = Vec::with_capacity(ops.len());
     for batch in ops.chunks(ENTRIES_PER_SEND) {
         let Some((_, link)) = batch.first().and_then(link_of) else { break };
@@ -56,7 +56,7 @@ pub fn apply(place: &mut Place, ops: &[Op]) -> io::Result<Vec<io::Result<()>>> {
         let requests: Vec<Request> = batch.iter().filter_map(|op| request_of(op, index)).collect();
         let of_batch = batch.iter().zip(place.route.send_all(&requests)?);
         outcomes.extend(of_batch.map(|(op, outcome)| match op {
-            Op::RemoveForwarding { .. } => absent_is_fine(outcome),
+            Op::RemoveForwarding { .. } => ignore_not_found(outcome),
             _ => outcome,
         }));
     }
@@ -111,11 +111,11 @@ pub fn dump_neighbours() -> Request {
 }
 
 /// Parses the static entries of the given links from a dump. `links` maps interface indices to names.
-pub fn read(answers: &[Answer], links: &BTreeMap<u32, &String>) -> Vec<Forwarding> {
+pub fn read(answers: &[Response], links: &BTreeMap<u32, &String>) -> Vec<Forwarding> {
     answers.iter().filter_map(|answer| read_one(answer, links)).collect()
 }
 
-fn read_one(answer: &Answer, links: &BTreeMap<u32, &String>) -> Option<Forwarding> {
+fn read_one(answer: &Response, links: &BTreeMap<u32, &String>) -> Option<Forwarding> {
     let family = *answer.body.first()?;
     let link = (*links.get(&ne32(answer.body.get(4..8)?)?)?).clone();
     let state = u16::from_ne_bytes(answer.body.get(8..10)?.try_into().ok()?);
@@ -162,7 +162,7 @@ mod tests {
         ];
         for entry in entries {
             let request = request(NEW_NEIGHBOUR, CREATE | REPLACE, &entry, 7);
-            let answer = Answer { message_type: NEW_NEIGHBOUR, body: request.body.clone() };
+            let answer = Response { message_type: NEW_NEIGHBOUR, body: request.body.clone() };
             let answers = [answer];
             assert_eq!(read(&answers, &BTreeMap::new()), []);
             assert_eq!(read(&answers, &links), [entry]);

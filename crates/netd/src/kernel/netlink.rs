@@ -24,10 +24,10 @@ const DUMP_ATTEMPTS_MAX: usize = 8;
 /// The largest datagram that the kernel sends.
 const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
 /// Assumed initial size of the send buffer; below the kernel's usual limit.
-const ROOM: usize = 128 * 1024;
+const SEND_BUFFER_BYTES: usize = 128 * 1024;
 const DUMP_INTERRUPTED: u16 = 0x10;
 /// The kernel responds while it handles the request, so a response that takes longer than this was lost.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One netlink request: type, flags, and the family's own header with attributes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Request {
 
 /// One message of a netlink response, without the netlink header.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct Response {
     pub message_type: u16,
     pub body: Vec<u8>,
 }
@@ -82,8 +82,8 @@ impl Socket {
         inner.bind_auto()?;
         inner.connect(&SocketAddr::new(0, 0))?;
         inner.set_cap_ack(true)?;
-        set_receive_timeout(&inner, ANSWER_TIMEOUT)?;
-        Ok(Self { inner, sequence: 0, buffer: Vec::new(), room: ROOM })
+        set_receive_timeout(&inner, RESPONSE_TIMEOUT)?;
+        Ok(Self { inner, sequence: 0, buffer: Vec::new(), room: SEND_BUFFER_BYTES })
     }
 
     /// Sends all requests with one system call and returns the result of each. The kernel continues after a failed
@@ -145,7 +145,7 @@ impl Socket {
         last.write(last_sequence, ACK, &mut buffer);
         self.sequence = last_sequence.wrapping_add(1);
         end.write(self.sequence, 0, &mut buffer);
-        self.make_room(buffer.len())?;
+        self.grow_send_buffer(buffer.len())?;
         self.inner.send(&buffer, 0)?;
         let mut outcome = Ok(());
         loop {
@@ -165,7 +165,7 @@ impl Socket {
     }
 
     /// Grows the send buffer to `length` if needed, because a message must fit into it whole.
-    fn make_room(&mut self, length: usize) -> io::Result<()> {
+    fn grow_send_buffer(&mut self, length: usize) -> io::Result<()> {
         if length > self.room {
             nix::sys::socket::setsockopt(&self.inner.as_fd(), nix::sys::socket::sockopt::SndBufForce, &length)?;
             self.room = length;
@@ -177,7 +177,7 @@ impl Socket {
     ///
     /// # Errors
     /// The kernel rejects the request, or `Interrupted` if every attempt was interrupted.
-    pub fn dump(&mut self, request: &Request) -> io::Result<Vec<Answer>> {
+    pub fn dump(&mut self, request: &Request) -> io::Result<Vec<Response>> {
         for _ in 0..DUMP_ATTEMPTS_MAX {
             match self.dump_once(request) {
                 Ok(Some(answers)) => return Ok(answers),
@@ -193,7 +193,7 @@ impl Socket {
     ///
     /// # Errors
     /// The kernel rejects the request.
-    pub fn ask(&mut self, request: &Request) -> io::Result<Option<Answer>> {
+    pub fn ask(&mut self, request: &Request) -> io::Result<Option<Response>> {
         self.sequence = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
         request.write(self.sequence, ACK, &mut buffer);
@@ -205,12 +205,12 @@ impl Socket {
                 if message.message_type == NLMSG_ERROR {
                     return error_of(message.body).map(|()| answer);
                 }
-                answer = Some(Answer { message_type: message.message_type, body: message.body.to_vec() });
+                answer = Some(Response { message_type: message.message_type, body: message.body.to_vec() });
             }
         }
     }
 
-    fn dump_once(&mut self, request: &Request) -> io::Result<Option<Vec<Answer>>> {
+    fn dump_once(&mut self, request: &Request) -> io::Result<Option<Vec<Response>>> {
         self.sequence = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
         request.write(self.sequence, DUMP, &mut buffer);
@@ -229,7 +229,7 @@ impl Socket {
                         };
                     }
                     NLMSG_ERROR => return error_of(message.body).map(|()| Some(answers)),
-                    message_type => answers.push(Answer { message_type, body: message.body.to_vec() }),
+                    message_type => answers.push(Response { message_type, body: message.body.to_vec() }),
                 }
             }
         }
@@ -293,7 +293,7 @@ impl<'a> Iterator for Messages<'a> {
     }
 }
 
-pub(super) fn absent_is_fine(outcome: io::Result<()>) -> io::Result<()> {
+pub(super) fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
     match outcome {
         // The kernel reports a missing route as `ESRCH`.
         Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(()),

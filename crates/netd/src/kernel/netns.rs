@@ -89,7 +89,7 @@ impl Namespace {
     /// # Errors
     /// The namespace cannot be entered, or `work` fails.
     pub fn run<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _home = Home(File::open(OWN)?);
+        let _home = NamespaceGuard(File::open(OWN)?);
         setns(&self.file, CloneFlags::CLONE_NEWNET)?;
         work()
     }
@@ -116,9 +116,9 @@ pub fn bind(namespace: &Path, path: &Path) -> io::Result<()> {
 }
 
 /// Guard that returns the thread to its original network namespace on drop, including after a panic.
-struct Home(File);
+struct NamespaceGuard(File);
 
-impl Drop for Home {
+impl Drop for NamespaceGuard {
     fn drop(&mut self) {
         if setns(&self.0, CloneFlags::CLONE_NEWNET).is_err() {
             // Continuing inside a container's namespace would damage it. The restarted netd begins in the right one.

@@ -1,7 +1,7 @@
 //! nftables over netlink: applies a list of changes as one transaction and reads a
 //! table back.
 
-use crate::kernel::netlink::{APPEND, Answer, CREATE, Request, Socket};
+use crate::kernel::netlink::{APPEND, CREATE, Request, Response, Socket};
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::listing;
 use crate::nft::table::{Chain, Change, DataType, Hook, RECENT_MINUTES, Set, SetKind, Table, TableFamily, Value};
@@ -201,7 +201,7 @@ fn encode_elements(
     elements.chunks(ELEMENTS_PER_MESSAGE).map(encode_chunk).collect()
 }
 
-fn chain_of(answer: &Answer) -> Option<(String, Chain)> {
+fn chain_of(answer: &Response) -> Option<(String, Chain)> {
     let found = attributes(&answer.body, HEADER);
     if text(found.get(&1)?) != TABLE {
         return None;
@@ -216,7 +216,7 @@ pub(super) fn hook_of(chain: &BTreeMap<u16, &[u8]>) -> Option<Hook> {
     Some(Hook { chain_type: text(chain.get(&7)?), hook: be32(hook.get(&1)?)?, priority })
 }
 
-fn set_of(answer: &Answer) -> Option<(String, Set)> {
+fn set_of(answer: &Response) -> Option<(String, Set)> {
     let found = attributes(&answer.body, HEADER);
     let flags = found.get(&3).and_then(|flags| be32(flags)).unwrap_or_default();
     // An anonymous set belongs to a rule added with `nft`. It cannot be changed and is deleted with that rule.
@@ -233,7 +233,7 @@ fn set_of(answer: &Answer) -> Option<(String, Set)> {
     Some((text(found.get(&2)?), Set::new(key, kind)))
 }
 
-fn read_elements(answer: &Answer, set: &mut Set) {
+fn read_elements(answer: &Response, set: &mut Set) {
     let found = attributes(&answer.body, HEADER);
     for (_, element) in attribute_list(found.get(&3).copied().unwrap_or_default()) {
         let element = attributes(element, 0);

@@ -1,10 +1,10 @@
 //! Reads the kernel's current network state through netlink dumps.
 
-use crate::encryption::SeenEncryption;
-use crate::kernel::place::Place;
+use crate::encryption::ObservedEncryption;
+use crate::kernel::place::NamespaceHandle;
 use crate::kernel::{neighbour, nft, policy, route, sysctl};
 use crate::nft::table::TableFamily;
-use crate::plan::{DefaultRoute, Forwarding, LinkKind, SeenPlace, WantedPlace};
+use crate::plan::{DefaultRoute, Forwarding, LinkKind, ObservedNamespace, WantedNamespace};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -12,7 +12,7 @@ use std::io;
 ///
 /// # Errors
 /// A system call failed.
-pub fn place(place: &mut Place, want: &WantedPlace) -> io::Result<SeenPlace> {
+pub fn place(place: &mut NamespaceHandle, want: &WantedNamespace) -> io::Result<ObservedNamespace> {
     let links = route::read_links(&place.route.dump(&route::dump_links())?);
     let names: BTreeMap<u32, &String> = links.iter().map(|(name, link)| (link.index, name)).collect();
     let addresses = route::read_addresses(&place.route.dump(&route::dump_addresses())?)
@@ -34,7 +34,7 @@ pub fn place(place: &mut Place, want: &WantedPlace) -> io::Result<SeenPlace> {
     let keys: Vec<&String> = want.sysctls.keys().chain(want.optional_sysctls.keys()).collect();
     let sysctls = if keys.is_empty() { BTreeMap::new() } else { place.run(|| Ok(read_sysctls(&keys)))? };
     let table = nft::read_table(&mut place.netfilter, TableFamily::Inet)?;
-    Ok(SeenPlace {
+    Ok(ObservedNamespace {
         links,
         addresses,
         routes,
@@ -46,11 +46,11 @@ pub fn place(place: &mut Place, want: &WantedPlace) -> io::Result<SeenPlace> {
         table,
         guard: None,
         balanced: None,
-        encryption: SeenEncryption::default(),
+        encryption: ObservedEncryption::default(),
     })
 }
 
-fn read_forwarding(place: &mut Place, tunnels: &BTreeMap<u32, &String>) -> io::Result<BTreeSet<Forwarding>> {
+fn read_forwarding(place: &mut NamespaceHandle, tunnels: &BTreeMap<u32, &String>) -> io::Result<BTreeSet<Forwarding>> {
     let mut found = BTreeSet::new();
     if !tunnels.is_empty() {
         for request in [neighbour::dump_bridges(), neighbour::dump_neighbours()] {

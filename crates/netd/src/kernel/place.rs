@@ -12,17 +12,17 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 /// Netlink sockets opened in one network namespace. The handle keeps the namespace alive.
-pub struct Place {
+pub struct NamespaceHandle {
     /// `None` for the namespace that netd runs in.
     namespace: Option<Namespace>,
     pub route: Socket,
     pub netfilter: Socket,
     /// The conntrack socket, opened on first use.
-    flows: Option<Flows>,
+    flows: Option<ConntrackSocket>,
     indices: BTreeMap<String, u32>,
 }
 
-impl Place {
+impl NamespaceHandle {
     /// Opens a handle to the calling thread's namespace.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl Place {
     ///
     /// # Errors
     /// The socket cannot be opened.
-    pub fn flows(&mut self) -> io::Result<Flows> {
+    pub fn flows(&mut self) -> io::Result<ConntrackSocket> {
         if let Some(flows) = &self.flows {
             return Ok(flows.clone());
         }
@@ -106,4 +106,4 @@ pub fn loopback_up() -> io::Result<()> {
 }
 
 /// A shared conntrack socket for one network namespace.
-pub type Flows = Arc<Mutex<Socket>>;
+pub type ConntrackSocket = Arc<Mutex<Socket>>;

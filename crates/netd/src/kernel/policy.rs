@@ -1,6 +1,6 @@
 //! Policy routing by packet mark: routing rules, and routing tables with one route each.
 
-use crate::kernel::netlink::{Answer, CREATE, EXCLUSIVE, REPLACE, Request};
+use crate::kernel::netlink::{CREATE, EXCLUSIVE, REPLACE, Request, Response};
 use crate::kernel::route::{family_number, ip};
 use crate::nft::expression::{Family, octets};
 use crate::nlattr::{Attrs, attributes, ne32};
@@ -76,11 +76,11 @@ pub fn dump_rules() -> Request {
 }
 
 /// Parses skep's policy routing rules from a dump.
-pub fn read_rules(answers: &[Answer]) -> Vec<PolicyRule> {
+pub fn read_rules(answers: &[Response]) -> Vec<PolicyRule> {
     answers.iter().filter_map(read_rule).collect()
 }
 
-fn read_rule(answer: &Answer) -> Option<PolicyRule> {
+fn read_rule(answer: &Response) -> Option<PolicyRule> {
     let found = attributes(&answer.body, HEADER);
     if found.get(&RULE_PROTOCOL)?.first() != Some(&PROTOCOL) {
         return None;
@@ -125,11 +125,11 @@ fn route_request(kind: u16, flags: u16, route: &TableRoute, index: Option<u32>) 
 }
 
 /// Parses the routes of skep's routing tables from a dump of all routes.
-pub fn read_routes(answers: &[Answer], links: &BTreeMap<u32, &String>) -> Vec<TableRoute> {
+pub fn read_routes(answers: &[Response], links: &BTreeMap<u32, &String>) -> Vec<TableRoute> {
     answers.iter().filter_map(|answer| read_route(answer, links)).collect()
 }
 
-fn read_route(answer: &Answer, links: &BTreeMap<u32, &String>) -> Option<TableRoute> {
+fn read_route(answer: &Response, links: &BTreeMap<u32, &String>) -> Option<TableRoute> {
     if *answer.body.get(1)? != 0 || *answer.body.get(5)? != PROTOCOL {
         return None;
     }
@@ -152,8 +152,8 @@ pub fn set_loopback_route(index: u32) -> Request {
 }
 
 /// Returns the links that have skep's route to `::1`, from a dump of all routes.
-pub fn read_loopback_routes(answers: &[Answer], links: &BTreeMap<u32, &String>) -> Vec<String> {
-    let read = |answer: &Answer| {
+pub fn read_loopback_routes(answers: &[Response], links: &BTreeMap<u32, &String>) -> Vec<String> {
+    let read = |answer: &Response| {
         let is_ours = *answer.body.get(4)? == TABLE_LOCAL && *answer.body.get(5)? == PROTOCOL;
         let found = attributes(&answer.body, HEADER);
         let is_it = is_ours && *found.get(&ROUTE_DESTINATION)? == Ipv6Addr::LOCALHOST.octets();
@@ -173,17 +173,17 @@ mod tests {
         for action in actions {
             let (mark, mask) = if action == RuleAction::Nothing { (0, 0) } else { (0x7946_0001, 0xffff_ffff) };
             let rule = PolicyRule { family: Family::V6, priority: 981, mark, mask, action };
-            let answer = Answer { message_type: NEW_RULE, body: add_rule(&rule).body };
+            let answer = Response { message_type: NEW_RULE, body: add_rule(&rule).body };
             assert_eq!(read_rules(&[answer]), [rule]);
         }
-        let foreign = Answer { message_type: NEW_RULE, body: vec![2, 0, 0, 0, 254, 0, 0, 1, 0, 0, 0, 0] };
+        let foreign = Response { message_type: NEW_RULE, body: vec![2, 0, 0, 0, 254, 0, 0, 1, 0, 0, 0, 0] };
         assert_eq!(read_rules(&[foreign]), []);
         let name = "mesh".to_owned();
         let route = TableRoute { table: 79_460_002, interface: name.clone(), gateway: "198.18.0.2".parse().unwrap() };
-        let answer = Answer { message_type: NEW_ROUTE, body: set_route(&route, 5).body };
+        let answer = Response { message_type: NEW_ROUTE, body: set_route(&route, 5).body };
         let links = BTreeMap::from([(5, &name)]);
         assert_eq!(read_routes(&[answer], &links), [route]);
-        let answer = Answer { message_type: NEW_ROUTE, body: set_loopback_route(5).body };
+        let answer = Response { message_type: NEW_ROUTE, body: set_loopback_route(5).body };
         assert_eq!(read_loopback_routes(&[answer], &links), std::slice::from_ref(&name));
     }
 }

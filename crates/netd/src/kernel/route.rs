@@ -1,8 +1,8 @@
 //! rtnetlink: builds requests for links, addresses and routes, and parses their dumps.
 
-use crate::kernel::netlink::{Answer, CREATE, EXCLUSIVE, REPLACE, Request};
+use crate::kernel::netlink::{CREATE, EXCLUSIVE, REPLACE, Request, Response};
 use crate::nlattr::{Attrs, attributes, ne32, text};
-use crate::plan::{BridgePort, Link, LinkKind, SeenLink, Tunnel};
+use crate::plan::{BridgePort, Link, LinkKind, ObservedLink, Tunnel};
 use ipnet::IpNet;
 use skep_model::netstate::DirectMode;
 use std::collections::BTreeMap;
@@ -121,7 +121,7 @@ pub fn create_link(name: &str, link: &Link, bridge: Option<u32>, target_namespac
             write_tunnel(&mut a, tunnel, target_namespace);
         }
         // These are created by separate requests, which need the parent's interface index.
-        LinkKind::Direct { .. } | LinkKind::Vlan { .. } | LinkKind::Leg { .. } | LinkKind::Existing => {}
+        LinkKind::Direct { .. } | LinkKind::Vlan { .. } | LinkKind::VethPeer { .. } | LinkKind::Existing => {}
     }
     Request::new(NEW_LINK, CREATE | EXCLUSIVE, &link_header(0, flags, flags), &a)
 }
@@ -200,7 +200,7 @@ pub fn update_link(name: &str, link: &Link, bridge: Option<u32>) -> Request {
         a.u32(IFLA_MASTER, bridge);
     }
     match link.kind {
-        LinkKind::Leg { mac } | LinkKind::Bridge { mac } => drop(a.bytes(IFLA_ADDRESS, &mac)),
+        LinkKind::VethPeer { mac } | LinkKind::Bridge { mac } => drop(a.bytes(IFLA_ADDRESS, &mac)),
         LinkKind::Direct { mode, mac, .. } if mode.has_own_mac() => drop(a.bytes(IFLA_ADDRESS, &mac)),
         _ => {}
     }
@@ -232,7 +232,7 @@ pub fn get_link(name: &str) -> Request {
 }
 
 /// Builds the request that has the kernel assign a netns ID to `namespace` within the current namespace.
-pub fn number_namespace(namespace: RawFd) -> Request {
+pub fn assign_namespace_id(namespace: RawFd) -> Request {
     const NUMBER: u16 = 1;
     const DESCRIPTOR: u16 = 3;
     const ANY: i32 = -1;
@@ -293,12 +293,12 @@ pub(super) fn family_number(address: IpAddr) -> u8 {
 }
 
 /// Returns the interface index in a link message.
-pub fn link_index(answer: &Answer) -> Option<u32> {
+pub fn link_index(answer: &Response) -> Option<u32> {
     ne32(answer.body.get(4..8)?)
 }
 
 /// Parses a link dump into a map by link name. Bridges are referred to by name instead of index.
-pub fn read_links(answers: &[Answer]) -> BTreeMap<String, SeenLink> {
+pub fn read_links(answers: &[Response]) -> BTreeMap<String, ObservedLink> {
     let names: BTreeMap<u32, String> = answers
         .iter()
         .filter_map(|answer| {
@@ -309,7 +309,7 @@ pub fn read_links(answers: &[Answer]) -> BTreeMap<String, SeenLink> {
     answers.iter().filter_map(|answer| read_link(answer, &names)).collect()
 }
 
-fn read_link(answer: &Answer, names: &BTreeMap<u32, String>) -> Option<(String, SeenLink)> {
+fn read_link(answer: &Response, names: &BTreeMap<u32, String>) -> Option<(String, ObservedLink)> {
     let index = link_index(answer)?;
     let flags = ne32(answer.body.get(8..12)?)?;
     let found = attributes(&answer.body, LINK_HEADER);
@@ -318,7 +318,7 @@ fn read_link(answer: &Answer, names: &BTreeMap<u32, String>) -> Option<(String, 
     let port_flag = |kind: u16| port.get(&kind).is_some_and(|value| value.first() == Some(&1));
     let bridge = found.get(&IFLA_MASTER).and_then(|index| names.get(&ne32(index)?).cloned());
     let kind = info.get(&INFO_KIND).map(|kind| text(kind)).unwrap_or_default();
-    let link = SeenLink {
+    let link = ObservedLink {
         index,
         kind: kind.clone(),
         up: flags & IFF_UP != 0,
@@ -348,8 +348,8 @@ fn read_tunnel(data: &[u8]) -> Option<Tunnel> {
 }
 
 /// Parses an address dump into (link index, address) pairs. Skips IPv6 link-local addresses, which the kernel manages.
-pub fn read_addresses(answers: &[Answer]) -> Vec<(u32, IpNet)> {
-    let read = |answer: &Answer| {
+pub fn read_addresses(answers: &[Response]) -> Vec<(u32, IpNet)> {
+    let read = |answer: &Response| {
         let prefix = *answer.body.get(1)?;
         if *answer.body.get(3)? == SCOPE_LINK && *answer.body.first()? != family_number(Ipv4Addr::UNSPECIFIED.into()) {
             return None;
@@ -363,8 +363,8 @@ pub fn read_addresses(answers: &[Answer]) -> Vec<(u32, IpNet)> {
 }
 
 /// Default routes of the main table that have a gateway, as (link index, gateway).
-pub fn read_default_routes(answers: &[Answer]) -> Vec<(u32, IpAddr)> {
-    let read = |answer: &Answer| {
+pub fn read_default_routes(answers: &[Response]) -> Vec<(u32, IpAddr)> {
+    let read = |answer: &Response| {
         let found = attributes(&answer.body, ROUTE_HEADER);
         let is_default = *answer.body.get(1)? == 0 && !found.contains_key(&RTA_DST);
         if !is_default || *answer.body.get(4)? != TABLE_MAIN {

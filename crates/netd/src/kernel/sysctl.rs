@@ -41,8 +41,8 @@ pub fn changes_by(key: &str, value: &str) -> Option<Changes> {
         let links = std::fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten().flatten();
         for link in links.map(|link| link.file_name().to_string_lossy().into_owned()) {
             let of_link = |key: &str| format!("net/{family}/conf/{link}/{key}");
-            if key == FORWARDING_IPV6 && learns_routers(&link) {
-                note(of_link("accept_ra"), LEARN_ALWAYS);
+            if key == FORWARDING_IPV6 && accepts_ra(&link) {
+                note(of_link("accept_ra"), ACCEPT_RA_ALWAYS);
             }
             note(of_link("forwarding"), value);
         }
@@ -73,13 +73,13 @@ pub fn undo(key: &str, changes: &Changes) -> io::Result<()> {
     Ok(())
 }
 
-const LEARN: &str = "1";
-const LEARN_ALWAYS: &str = "2";
+const ACCEPT_RA: &str = "1";
+const ACCEPT_RA_ALWAYS: &str = "2";
 
 /// Returns whether a link accepts router advertisements now but would stop once forwarding is enabled.
-fn learns_routers(link: &str) -> bool {
+fn accepts_ra(link: &str) -> bool {
     let is = |key: &str, value| read(&format!("net/ipv6/conf/{link}/{key}")).as_deref() == Some(value);
-    !is("forwarding", "1") && is("accept_ra", LEARN)
+    !is("forwarding", "1") && is("accept_ra", ACCEPT_RA)
 }
 
 /// Sets `accept_ra=2` on links that accept router advertisements, so that they keep doing so once forwarding is
@@ -87,7 +87,7 @@ fn learns_routers(link: &str) -> bool {
 ///
 /// # Errors
 /// The setting of a link cannot be changed.
-pub fn keep_learning_routers() -> std::io::Result<()> {
+pub fn keep_accepting_ra() -> std::io::Result<()> {
     let links = match std::fs::read_dir("/proc/sys/net/ipv6/conf") {
         Ok(links) => links,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -95,8 +95,8 @@ pub fn keep_learning_routers() -> std::io::Result<()> {
     };
     for link in links {
         let link = link?.file_name().to_string_lossy().into_owned();
-        if learns_routers(&link) {
-            write(&format!("net/ipv6/conf/{link}/accept_ra"), LEARN_ALWAYS)?;
+        if accepts_ra(&link) {
+            write(&format!("net/ipv6/conf/{link}/accept_ra"), ACCEPT_RA_ALWAYS)?;
         }
     }
     Ok(())

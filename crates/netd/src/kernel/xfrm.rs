@@ -1,8 +1,8 @@
 //! IPsec configuration through XFRM netlink. skep's security associations and policies are recognised by a fixed
 //! request ID and mark.
 
-use crate::encryption::{Association, Change, MARK, Policy, SeenEncryption};
-use crate::kernel::netlink::{Answer, REPLACE, Request, Socket};
+use crate::encryption::{Association, Change, MARK, ObservedEncryption, Policy};
+use crate::kernel::netlink::{REPLACE, Request, Response, Socket};
 use crate::nlattr::{Attrs, attributes};
 use netlink_packet_core::Emitable;
 use netlink_packet_xfrm::constants::{
@@ -29,11 +29,11 @@ const CHECK_VALUE_BITS: u32 = 128;
 const PRIORITY_ENCRYPT: u32 = 100;
 const PRIORITY_DROP: u32 = 200;
 /// Addresses for the IPsec probe, from a documentation range (RFC 5737) that no host uses.
-const NOBODY: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2))];
+const PROBE_ADDRESSES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2))];
 
 /// Returns whether the kernel supports the IPsec encryption that skep needs. The probe loads the kernel modules.
 pub fn is_usable() -> bool {
-    let probe = Association { source: NOBODY[0], destination: NOBODY[1], spi: REQUEST_ID };
+    let probe = Association { source: PROBE_ADDRESSES[0], destination: PROBE_ADDRESSES[1], spi: REQUEST_ID };
     let key = SecretBytes(vec![0; 20]);
     // An interrupted probe may have left its association behind.
     let remove = || Change::RemoveAssociation(probe);
@@ -49,12 +49,12 @@ pub fn is_usable() -> bool {
 ///
 /// # Errors
 /// A system call failed.
-pub fn read() -> io::Result<SeenEncryption> {
-    let Ok(mut socket) = Socket::open(NETLINK_XFRM) else { return Ok(SeenEncryption::default()) };
+pub fn read() -> io::Result<ObservedEncryption> {
+    let Ok(mut socket) = Socket::open(NETLINK_XFRM) else { return Ok(ObservedEncryption::default()) };
     let dump = |kind| Request::new(kind, 0, &[], &Attrs::new());
     let associations = socket.dump(&dump(XFRM_MSG_GETSA))?.iter().filter_map(association_of).collect();
     let policies = socket.dump(&dump(XFRM_MSG_GETPOLICY))?.iter().filter_map(policy_of).collect();
-    Ok(SeenEncryption { associations, policies })
+    Ok(ObservedEncryption { associations, policies })
 }
 
 /// Applies all changes in order.
@@ -83,22 +83,22 @@ pub fn apply(changes: &[Change]) -> io::Result<()> {
 
 fn request(change: &Change) -> Request {
     match change {
-        Change::AddAssociation(one, key) => emitted(XFRM_MSG_NEWSA, 0, &new_association(one, key)),
+        Change::AddAssociation(one, key) => encode_request(XFRM_MSG_NEWSA, 0, &new_association(one, key)),
         Change::RemoveAssociation(one) => {
             let family = family_of(one.destination);
             let id = UserSaId { daddr: Address::from_ip(&one.destination), spi: one.spi, family, proto: ESP };
             let nlas = vec![XfrmAttrs::SrcAddr(Address::from_ip(&one.source))];
-            emitted(XFRM_MSG_DELSA, 0, &state::DelGetMessage { user_sa_id: id, nlas })
+            encode_request(XFRM_MSG_DELSA, 0, &state::DelGetMessage { user_sa_id: id, nlas })
         }
-        Change::SetPolicy(policy) => emitted(XFRM_MSG_UPDPOLICY, REPLACE, &new_policy(policy)),
+        Change::SetPolicy(policy) => encode_request(XFRM_MSG_UPDPOLICY, REPLACE, &new_policy(policy)),
         Change::RemovePolicy(policy) => {
             let id = UserPolicyId { selector: selector(policy), index: 0, direction: XFRM_POLICY_OUT };
-            emitted(XFRM_MSG_DELPOLICY, 0, &policy::DelGetMessage { user_policy_id: id, nlas: vec![mark()] })
+            encode_request(XFRM_MSG_DELPOLICY, 0, &policy::DelGetMessage { user_policy_id: id, nlas: vec![mark()] })
         }
     }
 }
 
-fn emitted(kind: u16, flags: u16, message: &impl Emitable) -> Request {
+fn encode_request(kind: u16, flags: u16, message: &impl Emitable) -> Request {
     let mut body = vec![0; message.buffer_len()];
     message.emit(&mut body);
     Request { message_type: kind, flags, body }
@@ -118,7 +118,9 @@ fn new_association(one: &Association, key: &SecretBytes) -> state::ModifyMessage
     let mut info = UserSaInfo { reqid: REQUEST_ID, mode: XFRM_MODE_TRANSPORT, ..UserSaInfo::default() };
     info.source(&one.source);
     info.destination(&one.destination);
-    (info.id.spi, info.id.proto, info.selector.family) = (one.spi, ESP, info.family);
+    info.id.spi = one.spi;
+    info.id.proto = ESP;
+    info.selector.family = info.family;
     let mut alg_name = [0; XFRM_ALG_AEAD_NAME_LEN];
     alg_name[..ALGORITHM.len()].copy_from_slice(ALGORITHM.as_bytes());
     let algorithm = AlgAead {
@@ -137,7 +139,9 @@ fn selector(policy: &Policy) -> Selector {
             let length = if by.source.is_ipv4() { 32 } else { 128 };
             selector.source_prefix(&by.source, length);
             selector.destination_prefix(&by.destination, length);
-            (selector.proto, selector.dport, selector.dport_mask) = (UDP, *port, u16::MAX);
+            selector.proto = UDP;
+            selector.dport = *port;
+            selector.dport_mask = u16::MAX;
         }
         Policy::Drop { ipv6 } => selector.family = if *ipv6 { INET6 } else { INET },
     }
@@ -173,14 +177,14 @@ fn address(address: &Address, family: u16) -> IpAddr {
 }
 
 /// Parses a security association from a dump message, or returns `None` if it is not skep's.
-pub fn association_of(answer: &Answer) -> Option<Association> {
+pub fn association_of(answer: &Response) -> Option<Association> {
     let info = UserSaInfo::parse(&answer.body).ok().filter(|info| info.reqid == REQUEST_ID)?;
     let of = |one| address(one, info.family);
     Some(Association { source: of(&info.saddr), destination: of(&info.id.daddr), spi: info.id.spi })
 }
 
 /// Parses an IPsec policy from a dump message, or returns `None` if it is not skep's.
-pub fn policy_of(answer: &Answer) -> Option<Policy> {
+pub fn policy_of(answer: &Response) -> Option<Policy> {
     let info = UserPolicyInfo::parse(&answer.body).ok()?;
     let found = attributes(&answer.body, XFRM_USER_POLICY_INFO_LEN);
     let marked = Mark::parse(found.get(&XFRMA_MARK)?).ok()?;
@@ -192,7 +196,8 @@ pub fn policy_of(answer: &Answer) -> Option<Policy> {
     }
     let template = UserTemplate::parse(found.get(&XFRMA_TMPL)?).ok()?;
     let of = |one| address(one, info.selector.family);
-    let (source, destination) = (of(&info.selector.saddr), of(&info.selector.daddr));
+    let source = of(&info.selector.saddr);
+    let destination = of(&info.selector.daddr);
     Some(Policy::Encrypt { by: Association { source, destination, spi: template.id.spi }, port: info.selector.dport })
 }
 
@@ -203,15 +208,15 @@ mod tests {
 
     fn check(policy: Policy) {
         let Request { body, .. } = request(&Change::SetPolicy(policy));
-        assert_eq!(policy_of(&Answer { message_type: 0, body }), Some(policy));
+        assert_eq!(policy_of(&Response { message_type: 0, body }), Some(policy));
     }
 
     #[test]
     fn what_is_written_is_read_back() {
-        for [source, destination] in [NOBODY, [Ipv6Addr::LOCALHOST.into(), "fd00::1".parse().unwrap()]] {
+        for [source, destination] in [PROBE_ADDRESSES, [Ipv6Addr::LOCALHOST.into(), "fd00::1".parse().unwrap()]] {
             let one = Association { source, destination, spi: 0x1234_5678 };
             let Request { body, .. } = request(&Change::AddAssociation(one, SecretBytes(vec![7; 20])));
-            assert_eq!(association_of(&Answer { message_type: 0, body }), Some(one));
+            assert_eq!(association_of(&Response { message_type: 0, body }), Some(one));
             check(Policy::Encrypt { by: one, port: 4789 });
         }
         check(Policy::Drop { ipv6: false });
@@ -221,7 +226,7 @@ mod tests {
     #[test]
     fn foreign_answers_are_no_ones_of_ours() {
         for length in [0, 7, 168, 224, 400] {
-            let answer = Answer { message_type: 0, body: vec![0xff; length] };
+            let answer = Response { message_type: 0, body: vec![0xff; length] };
             assert_eq!((association_of(&answer), policy_of(&answer)), (None, None));
         }
     }

@@ -21,7 +21,7 @@ const SIZE_MAX: usize = 64 << 20;
 
 /// An interface and a traffic direction: inbound (`-i docker0`) or outbound (`-o docker0`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Way<'a> {
+pub struct InterfaceDirection<'a> {
     pub is_input: bool,
     pub link: &'a str,
 }
@@ -31,7 +31,11 @@ pub struct Way<'a> {
 ///
 /// # Errors
 /// A system call failed.
-pub fn closed<'a>(family: Family, hook: u32, ways: Vec<Way<'a>>) -> io::Result<Option<Vec<Way<'a>>>> {
+pub fn closed<'a>(
+    family: Family,
+    hook: u32,
+    ways: Vec<InterfaceDirection<'a>>,
+) -> io::Result<Option<Vec<InterfaceDirection<'a>>>> {
     let list = if family == Family::V4 { "ip_tables_names" } else { "ip6_tables_names" };
     // Querying a table would create it, so check that it exists first.
     let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{list}")).unwrap_or_default();
@@ -48,7 +52,12 @@ pub fn closed<'a>(family: Family, hook: u32, ways: Vec<Way<'a>>) -> io::Result<O
 }
 
 /// Evaluates a chain from its first rule at offset `start`. The last rule is the chain's policy.
-fn closed_in<'a>(entries: &[u8], start: usize, family: Family, mut ways: Vec<Way<'a>>) -> Option<Vec<Way<'a>>> {
+fn closed_in<'a>(
+    entries: &[u8],
+    start: usize,
+    family: Family,
+    mut ways: Vec<InterfaceDirection<'a>>,
+) -> Option<Vec<InterfaceDirection<'a>>> {
     let layout = if family == Family::V4 { &LAYOUT_IPV4 } else { &LAYOUT_IPV6 };
     let mut position = start;
     loop {
@@ -63,7 +72,7 @@ fn closed_in<'a>(entries: &[u8], start: usize, family: Family, mut ways: Vec<Way
             let is_for_all = matches.iter().all(|byte| *byte == 0);
             match verdict {
                 Some(VERDICT_ACCEPT) if is_for_all => return None,
-                Some(VERDICT_ACCEPT) => ways.retain(|way| !layout.is_for_way(matches, way)),
+                Some(VERDICT_ACCEPT) => ways.retain(|way| !layout.matches_interface(matches, way)),
                 Some(VERDICT_DROP) if is_for_all => return Some(ways),
                 _ if is_for_all && name == b"REJECT" => return Some(ways),
                 _ => {}
@@ -88,7 +97,7 @@ const LAYOUT_IPV6: Layout = Layout { matches: 136, header: 168, links: 64 };
 
 impl Layout {
     /// Returns whether a rule matches all packets of the given interface and direction.
-    fn is_for_way(&self, matches: &[u8], way: &Way<'_>) -> bool {
+    fn matches_interface(&self, matches: &[u8], way: &InterfaceDirection<'_>) -> bool {
         let name = self.links + if way.is_input { 0 } else { INTERFACE_NAME_LENGTH };
         let mask = name + 2 * INTERFACE_NAME_LENGTH;
         let is_name = |offset: &usize| {
@@ -143,7 +152,7 @@ mod tests {
             }
             [Family::V4, Family::V6].map(|family| {
                 assert_eq!(closed(family, HOOK_INPUT, Vec::new()).unwrap(), None);
-                let ways = [true, false].map(|is_input| Way { is_input, link: "docker0" }).to_vec();
+                let ways = [true, false].map(|is_input| InterfaceDirection { is_input, link: "docker0" }).to_vec();
                 let closed = closed(family, HOOK_FORWARD, ways).unwrap();
                 closed.map(|ways| ways.iter().map(|way| if way.is_input { "-i" } else { "-o" }).collect::<Vec<_>>())
             })

@@ -10,10 +10,12 @@ pub fn covers(sent: &[u8], dumped: &[u8]) -> bool {
     if sent == dumped {
         return true;
     }
-    let (sent, dumped) = (attribute_list(sent), attribute_list(dumped));
+    let sent = attribute_list(sent);
+    let dumped = attribute_list(dumped);
     sent.len() == dumped.len()
         && sent.iter().zip(&dumped).all(|((_, ours), (_, theirs))| {
-            let (ours, theirs) = (attribute_list(ours), attribute_list(theirs));
+            let ours = attribute_list(ours);
+            let theirs = attribute_list(theirs);
             value_of(&ours, EXPRESSION_NAME) == value_of(&theirs, EXPRESSION_NAME)
                 && data_covers(value_of(&ours, EXPRESSION_DATA), value_of(&theirs, EXPRESSION_DATA))
         })
@@ -32,7 +34,8 @@ fn data_covers(ours: &[u8], theirs: &[u8]) -> bool {
 
 /// Compares nested attributes by content, because the kernel may return them with or without the nesting flag.
 fn nested_equal(ours: &[u8], theirs: &[u8]) -> bool {
-    let (ours, theirs) = (attribute_list(ours), attribute_list(theirs));
+    let ours = attribute_list(ours);
+    let theirs = attribute_list(theirs);
     !ours.is_empty()
         && ours.len() == theirs.len()
         && ours.iter().zip(&theirs).all(|(a, b)| a.0 == b.0 && (a.1 == b.1 || nested_equal(a.1, b.1)))

@@ -229,13 +229,13 @@ impl Rule {
     }
 
     /// Matches VXLAN packets with this VNI. The rule must already match UDP and the VXLAN port.
-    pub fn tunnel_identifier_is(self, vni: u32) -> Self {
+    pub fn vni_is(self, vni: u32) -> Self {
         let [_, identifier @ ..] = vni.to_be_bytes();
         self.load_vni().compare(true, &identifier)
     }
 
     /// Matches packets that were not decrypted by IPsec.
-    pub fn came_in_clear(self) -> Self {
+    pub fn is_unencrypted(self) -> Self {
         self.meta(META_DECRYPTED, 0).compare(true, &[0])
     }
 
@@ -311,9 +311,10 @@ impl Rule {
 
     /// Loads a hash of the source address modulo `modulus` into register word 0 (`jhash`). The rule must already match
     /// the address family.
-    pub fn number_of_source(self, family: Family, modulus: u32) -> Self {
+    pub fn source_hash(self, family: Family, modulus: u32) -> Self {
         const JENKINS: u32 = 0;
-        let (length, seed) = (family.words() * 4, 0);
+        let length = family.words() * 4;
+        let seed = 0;
         self.load_source_address(family).push("hash", |a| {
             a.be32(1, register(0)).be32(2, register(0)).be32(3, length);
             a.be32(4, modulus).be32(5, seed).be32(7, JENKINS);
@@ -331,7 +332,7 @@ impl Rule {
     }
 
     /// Clamps the TCP MSS of SYN packets to what the route's MTU allows.
-    pub fn clamp_segment_size(self) -> Self {
+    pub fn clamp_mss(self) -> Self {
         const FLAGS_OFFSET: u32 = 13;
         const SYN: u8 = 2;
         const RST: u8 = 4;

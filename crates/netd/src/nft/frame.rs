@@ -17,7 +17,7 @@ const COUNTER: &[u8] = b"counter\0";
 
 /// The values of a rule's counter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counted {
+pub struct CounterValues {
     pub packets: u64,
     pub bytes: u64,
 }
@@ -28,7 +28,7 @@ impl Rule {
     }
 
     /// Loads the frame's source MAC address into the register at `word`.
-    pub fn load_station(self, word: u32) -> Self {
+    pub fn load_source_mac(self, word: u32) -> Self {
         self.payload(BASE_LINK, 6, 6, word)
     }
 
@@ -49,21 +49,21 @@ impl Rule {
     }
 
     /// Loads the target address of a neighbour advertisement into the register at `word`.
-    pub fn load_advertised(self, word: u32) -> Self {
+    pub fn load_advertised_address(self, word: u32) -> Self {
         self.payload(BASE_TRANSPORT, 8, 16, word)
     }
 
     /// Matches neighbour advertisements whose target address is in `net`.
     pub fn advertises_in(self, net: IpNet) -> Self {
-        let (address, mask) =
-            (crate::nft::expression::octets(net.network()), crate::nft::expression::octets(net.netmask()));
-        self.load_advertised(0).mask(&mask).compare(true, &address)
+        let address = crate::nft::expression::octets(net.network());
+        let mask = crate::nft::expression::octets(net.netmask());
+        self.load_advertised_address(0).mask(&mask).compare(true, &address)
     }
 
     /// Matches frames whose IPv6 source address is in `net`.
     pub fn frame_source_in(self, net: IpNet) -> Self {
-        let (address, mask) =
-            (crate::nft::expression::octets(net.network()), crate::nft::expression::octets(net.netmask()));
+        let address = crate::nft::expression::octets(net.network());
+        let mask = crate::nft::expression::octets(net.netmask());
         self.load_source(Family::of(net.addr()), 0).mask(&mask).compare(true, &address)
     }
 
@@ -88,12 +88,12 @@ impl Rule {
     }
 
     /// Returns the values of the first counter in a rule dumped by the kernel.
-    pub fn counted(&self) -> Option<Counted> {
+    pub fn counted(&self) -> Option<CounterValues> {
         let be64 = |bytes: &[u8]| Some(u64::from_be_bytes(bytes.get(..8)?.try_into().ok()?));
         attribute_list(&self.0).into_iter().find_map(|(_, expression)| {
             let expression = attributes(expression, 0);
             let data = attributes(expression.get(&2).filter(|_| expression.get(&1) == Some(&COUNTER))?, 0);
-            Some(Counted { bytes: be64(data.get(&1)?)?, packets: be64(data.get(&2)?)? })
+            Some(CounterValues { bytes: be64(data.get(&1)?)?, packets: be64(data.get(&2)?)? })
         })
     }
 }
@@ -111,7 +111,7 @@ mod tests {
                 data.bytes(1, &840_u64.to_be_bytes()).bytes(2, &10_u64.to_be_bytes());
             });
         });
-        assert_eq!(Rule(counted.0).counted(), Some(Counted { packets: 10, bytes: 840 }));
+        assert_eq!(Rule(counted.0).counted(), Some(CounterValues { packets: 10, bytes: 840 }));
         assert_eq!(Rule::new().counter().counted(), None);
         assert_eq!(Rule(vec![7; 9]).counted(), None);
     }

@@ -77,7 +77,7 @@ fn type_of(data: DataType, port: [u32; 2]) -> Option<Vec<u8>> {
         }
     }
     match data {
-        DataType::STATION => Some(payload(&ETHER_SADDR)),
+        DataType::MAC => Some(payload(&ETHER_SADDR)),
         DataType::VNI => Some(payload(&RAW_VNI)),
         DataType::ZONE => Some(expression(EXPRESSION_CT, &numbers(&CT_ZONE))),
         DataType::INDEX => Some(expression(EXPRESSION_NUMGEN, &numbers(&NUMGEN))),

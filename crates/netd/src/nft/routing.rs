@@ -54,7 +54,7 @@ impl Rule {
     }
 
     /// Loads the frame's source MAC address into register word 0.
-    pub fn load_source_station(self) -> Self {
+    pub fn load_ethernet_source(self) -> Self {
         self.iif_is_ethernet().payload(BASE_LINK, 6, 6, 0)
     }
 
@@ -143,7 +143,7 @@ impl Rule {
     }
 
     /// Adds the key in register word 0 to a dynamic set of recent keys. The rule stops if the set is full.
-    pub fn remember_in(self, set: &str) -> Self {
+    pub fn add_to_dynamic_set(self, set: &str) -> Self {
         self.push("dynset", |a| {
             a.text(1, set).be32(3, DYNSET_UPDATE).be32(4, register(0));
         })

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub const TYPE_INTEGER: u32 = 4;
 pub const TYPE_IPV4: u32 = 7;
 pub const TYPE_IPV6: u32 = 8;
-pub const TYPE_STATION: u32 = 9;
+pub const TYPE_MAC: u32 = 9;
 pub const TYPE_PROTOCOL: u32 = 12;
 pub const TYPE_PORT: u32 = 13;
 pub const TYPE_MARK: u32 = 19;
@@ -36,9 +36,9 @@ impl DataType {
     pub const PORT: Self = Self::single(TYPE_PORT, 4);
     pub const INTERFACE: Self = Self::single(TYPE_INTERFACE, INTERFACE_NAME_LENGTH as u32);
     /// A MAC address.
-    pub const STATION: Self = Self::single(TYPE_STATION, 6);
+    pub const MAC: Self = Self::single(TYPE_MAC, 6);
     /// A MAC address padded to 8 bytes, for use in a concatenated key.
-    pub const PADDED_STATION: Self = Self::single(TYPE_STATION, 8);
+    pub const PADDED_MAC: Self = Self::single(TYPE_MAC, 8);
     pub const MARK: Self = Self::single(TYPE_MARK, 4);
     /// A conntrack zone, which separates otherwise identical connections.
     pub const ZONE: Self = Self::single(TYPE_INTEGER, 2);

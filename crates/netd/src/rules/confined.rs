@@ -15,7 +15,7 @@ use std::net::Ipv6Addr;
 const CONFINED: &str = "confined";
 const REPLIES_ONLY: &str = "replies_only";
 const PORTS: &str = "ports";
-const STATIONS: &str = "stations";
+const MACS: &str = "stations";
 const ADDRESSES: [(Family, &str); 2] = [(Family::V4, "addresses4"), (Family::V6, "addresses6")];
 /// ICMPv6 types of neighbour solicitation and advertisement (RFC 4861).
 const NEIGHBOUR_DISCOVERY: [u8; 2] = [135, 136];
@@ -25,7 +25,7 @@ pub(super) fn add(confined: &[Confined<'_>], table: &mut Table) -> Option<Rule> 
     if confined.is_empty() {
         return None;
     }
-    table.sets.insert(CONFINED.into(), stations(confined.iter().map(|one| (one.bridge.to_owned(), one.endpoint.mac))));
+    table.sets.insert(CONFINED.into(), macs(confined.iter().map(|one| (one.bridge.to_owned(), one.endpoint.mac))));
     let mut rules = vec![Rule::new().is_reply().verdict(&Verdict::Accept)];
     // Neighbour discovery belongs to no connection. It may reach the host, but is not forwarded.
     rules.extend(NEIGHBOUR_DISCOVERY.map(|kind| {
@@ -34,7 +34,7 @@ pub(super) fn add(confined: &[Confined<'_>], table: &mut Table) -> Option<Rule> 
     }));
     rules.push(Rule::new().verdict(&Verdict::Drop));
     table.chains.insert(REPLIES_ONLY.into(), Chain::plain(rules));
-    let from_confined = Rule::new().iif_is_ethernet().load_iif_name(0).load_station(4).in_set(CONFINED);
+    let from_confined = Rule::new().iif_is_ethernet().load_iif_name(0).load_source_mac(4).in_set(CONFINED);
     Some(from_confined.verdict(&Verdict::Goto(REPLIES_ONLY.into())))
 }
 
@@ -48,7 +48,7 @@ pub fn guard(confined: &[Confined<'_>]) -> Option<Table> {
     let mut ports = Set::new(DataType::INTERFACE, SetKind::Set);
     ports.elements.extend(endpoints().map(|(port, _)| (interface_name(&port).to_vec(), Value::None)));
     table.sets.insert(PORTS.into(), ports);
-    table.sets.insert(STATIONS.into(), stations(endpoints().map(|(port, endpoint)| (port, endpoint.mac))));
+    table.sets.insert(MACS.into(), macs(endpoints().map(|(port, endpoint)| (port, endpoint.mac))));
     for (family, name) in ADDRESSES {
         let mut set = Set::new(DataType::INTERFACE.and(DataType::address(family)), SetKind::Set);
         for (port, endpoint) in endpoints() {
@@ -70,7 +70,7 @@ fn guard_rules() -> Vec<Rule> {
     let link_local = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
     vec![
         accept(Rule::new().load_iif_name(0).not_in_set(PORTS)),
-        Rule::new().load_iif_name(0).load_station(4).not_in_set(STATIONS).verdict(&Verdict::Drop),
+        Rule::new().load_iif_name(0).load_source_mac(4).not_in_set(MACS).verdict(&Verdict::Drop),
         accept(of(PROTOCOL_IPV4).load_iif_name(0).load_source(Family::V4, 4).in_set(v4)),
         accept(of(PROTOCOL_ARP).load_iif_name(0).load_arp_sender(4).in_set(v4)),
         accept(of(PROTOCOL_IPV6).load_iif_name(0).load_source(Family::V6, 4).in_set(v6)),
@@ -80,8 +80,8 @@ fn guard_rules() -> Vec<Rule> {
 }
 
 /// Returns a set of (interface name, MAC address) pairs.
-fn stations(pairs: impl Iterator<Item = (String, [u8; 6])>) -> Set {
-    let mut set = Set::new(DataType::INTERFACE.and(DataType::PADDED_STATION), SetKind::Set);
+fn macs(pairs: impl Iterator<Item = (String, [u8; 6])>) -> Set {
+    let mut set = Set::new(DataType::INTERFACE.and(DataType::PADDED_MAC), SetKind::Set);
     let keys = pairs.map(|(link, mac)| [interface_name(&link).as_slice(), &mac, &[0, 0]].concat());
     set.elements.extend(keys.map(|key| (key, Value::None)));
     set

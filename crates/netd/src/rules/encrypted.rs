@@ -18,12 +18,12 @@ pub(super) fn add(tunnels: &[TunnelId], table: &mut Table) {
     if tunnels.is_empty() {
         return;
     }
-    let of = |tunnel: &TunnelId| {
-        Rule::new().protocol_is(PROTOCOL_UDP).destination_port_is(tunnel.port).tunnel_identifier_is(tunnel.vni)
-    };
+    let of =
+        |tunnel: &TunnelId| Rule::new().protocol_is(PROTOCOL_UDP).destination_port_is(tunnel.port).vni_is(tunnel.vni);
     let mark = |tunnel| of(tunnel).immediate(0, &MARK.to_ne_bytes()).set_mark();
-    let refuse = |tunnel| of(tunnel).came_in_clear().verdict(&Verdict::Drop);
-    let (out, back) = (tunnels.iter().map(mark).collect(), tunnels.iter().map(refuse).collect());
+    let refuse = |tunnel| of(tunnel).is_unencrypted().verdict(&Verdict::Drop);
+    let out = tunnels.iter().map(mark).collect();
+    let back = tunnels.iter().map(refuse).collect();
     // Changing the mark makes the kernel repeat the route lookup, including the IPsec policy lookup. The chain runs
     // last, because a host rule that changed the mark afterwards would send the packet unencrypted.
     table.chains.insert("encrypted_out".into(), Chain::at("route", HOOK_OUTPUT, PRIORITY_LAST, out));

@@ -17,16 +17,16 @@ const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const REDIRECT: u8 = 137;
 
 const CHAIN: &str = "from_tasks";
-const STATIONS: &str = "stations";
+const MACS: &str = "stations";
 
 /// Builds the anti-spoofing bridge table of one overlay for its local endpoints.
 pub fn table<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Table {
-    let mut stations = Set::new(DataType::INTERFACE.and(DataType::PADDED_STATION), SetKind::Set);
+    let mut macs = Set::new(DataType::INTERFACE.and(DataType::PADDED_MAC), SetKind::Set);
     let mut addresses = [Family::V4, Family::V6]
         .map(|family| Set::new(DataType::INTERFACE.and(DataType::address(family)), SetKind::Set));
     for endpoint in endpoints {
         let port = interface_name(&port_name(endpoint));
-        stations.elements.insert([port.as_slice(), &endpoint.mac, &[0, 0]].concat(), Value::None);
+        macs.elements.insert([port.as_slice(), &endpoint.mac, &[0, 0]].concat(), Value::None);
         for address in endpoint.addresses.iter().map(IpNet::addr) {
             let [v4, v6] = &mut addresses;
             let set = if address.is_ipv4() { v4 } else { v6 };
@@ -34,7 +34,7 @@ pub fn table<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Table 
         }
     }
     let mut table = Table::default();
-    table.sets.insert(STATIONS.into(), stations);
+    table.sets.insert(MACS.into(), macs);
     for (family, set) in [Family::V4, Family::V6].into_iter().zip(addresses) {
         table.sets.insert(addresses_set(family).into(), set);
     }
@@ -58,7 +58,7 @@ fn rules() -> Vec<Rule> {
     vec![
         // Other nodes have already checked their own tasks' frames.
         Rule::new().iif_is(OVERLAY_TUNNEL).verdict(&Verdict::Accept),
-        drop(Rule::new().load_iif_name(0).load_station(4).not_in_set(STATIONS)),
+        drop(Rule::new().load_iif_name(0).load_source_mac(4).not_in_set(MACS)),
         drop(of(PROTOCOL_IPV4).load_iif_name(0).load_source(Family::V4, 4).not_in_set(addresses_set(Family::V4))),
         // Accept IPv4 early: it is most of the traffic and need not pass the remaining rules.
         of(PROTOCOL_IPV4).verdict(&Verdict::Accept),
@@ -70,7 +70,7 @@ fn rules() -> Vec<Rule> {
         drop(
             discovery(NEIGHBOUR_ADVERTISEMENT)
                 .load_iif_name(0)
-                .load_advertised(4)
+                .load_advertised_address(4)
                 .not_in_set(addresses_set(Family::V6)),
         ),
         // The kernel uses these source addresses on every link.

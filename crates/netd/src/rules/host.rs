@@ -3,8 +3,8 @@
 //! The few per-network rules change only when networks do. Per-container state is held in map elements, so the cost of
 //! connecting a container does not depend on the number of containers.
 
-use super::answers::{self, Astray};
 use super::loopback::{loopback, loopbacks};
+use super::reply_path::{self, AsymmetricRoutes};
 use super::routed::{self, Routed};
 use super::tunnel::Tunnels;
 use super::{
@@ -30,7 +30,7 @@ const INTERNAL: &str = "internal";
 const PUBLISH: &str = "publish";
 
 /// The inputs for building the host's table, other than networks and endpoints.
-pub struct Facts<'a> {
+pub struct HostTableInputs<'a> {
     pub ingress: &'a [IngressPort],
     /// This node's view of the routing mesh; `None` if the node is not part of it.
     pub mesh: Option<&'a Mesh<'a>>,
@@ -45,7 +45,7 @@ pub struct Facts<'a> {
     /// Whether a downgrade to a version before 0.4 is being prepared.
     pub prepares_downgrade: bool,
     /// Client subnets whose replies would be routed through the wrong container interface.
-    pub astray: Astray,
+    pub asymmetric_routes: AsymmetricRoutes,
     /// Whether connections to `::1` go through the user-space proxy instead of DNAT. With `br_netfilter`, replies from
     /// containers are un-NATed while still on the bridge, and the kernel then looks for `::1` on the wire, so they
     /// never arrive.
@@ -56,7 +56,7 @@ pub struct Facts<'a> {
 pub fn table<'a>(
     networks: impl Iterator<Item = &'a DesiredNetwork>,
     published: impl Iterator<Item = &'a DesiredEndpoint>,
-    facts: &Facts<'_>,
+    facts: &HostTableInputs<'_>,
 ) -> Option<Table> {
     let bridges: Vec<Bridge<'_>> = networks.filter_map(Bridge::of).collect();
     let is_on_swarm = facts.mesh.is_some() || facts.tunnels.is_some() || !facts.encrypted.is_empty();
@@ -182,8 +182,9 @@ fn published_element(
     }
 }
 
-fn add_base_chains(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table) {
-    let (mesh, marked) = (facts.mesh.is_some(), facts.marked);
+fn add_base_chains(bridges: &[Bridge<'_>], facts: &HostTableInputs<'_>, table: &mut Table) {
+    let mesh = facts.mesh.is_some();
+    let marked = facts.marked;
     let jump = || Rule::new().destination_is_local().verdict(&Verdict::Jump(PUBLISH.into()));
     let mut prerouting = if mesh { ingress::prerouting_rules() } else { Vec::new() };
     prerouting.push(jump());
@@ -200,7 +201,7 @@ fn add_base_chains(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table)
     let forward = confined.into_iter().chain(forward_rules(bridges, facts, table)).collect();
     let raw = loopback_guards().into_iter().chain(tunnels.clone().flat_map(Tunnels::raw_rules)).collect();
     let raw_output = tunnels.flat_map(Tunnels::out_rules).collect();
-    let mut postrouting = answers::add(&facts.astray, BRIDGES, marked, table);
+    let mut postrouting = reply_path::add(&facts.asymmetric_routes, BRIDGES, marked, table);
     postrouting.extend(postrouting_rules(bridges, mesh, marked));
     let chains: BTreeMap<&str, Chain> = [
         (PUBLISH, Chain::plain(publish)),
@@ -245,7 +246,7 @@ fn publish_rules() -> Vec<Rule> {
     [Family::V4, Family::V6].into_iter().flat_map(translate).collect()
 }
 
-fn forward_rules(bridges: &[Bridge<'_>], facts: &Facts<'_>, table: &mut Table) -> Vec<Rule> {
+fn forward_rules(bridges: &[Bridge<'_>], facts: &HostTableInputs<'_>, table: &mut Table) -> Vec<Rule> {
     let mut rules = vec![
         Rule::new().ct_state_any(CT_ESTABLISHED | CT_RELATED).verdict(&Verdict::Accept),
         Rule::new().load_iif_name(0).load_oif_name(4).in_set(OPEN_BRIDGES).verdict(&Verdict::Accept),

@@ -1,7 +1,7 @@
 //! The routing mesh's part of the host's table: load-balances published ports across local and remote tasks, and routes
 //! replies back through the tunnel.
 
-use super::spread::Spread;
+use super::spread::BackendSlots;
 use super::{PRIORITY_LAST, PRIORITY_RAW, address_port, protocol_number, protocol_port_key};
 use crate::ingress_port::{IngressPort, Target};
 use crate::mesh::{MARK_MASK, Mesh};
@@ -48,7 +48,7 @@ fn add_balancer(chain: &str, port: &IngressPort, targets: &[Target], table: &mut
     let mut rules = Vec::new();
     for (family, ending) in [(Family::V4, ""), (Family::V6, "_ipv6")] {
         let own = targets.iter().filter(|target| Family::of(target.address) == family).copied().collect();
-        let Some(spread) = Spread::over(own, port.by_source) else { continue };
+        let Some(spread) = BackendSlots::over(own, port.by_source) else { continue };
         let map = format!("{chain}_backends{ending}");
         let mut backends = Set::new(DataType::INDEX, SetKind::Map(DataType::address(family).and(DataType::PORT)));
         backends.elements = spread.elements(|target| address_port(target.address, target.port));
@@ -103,7 +103,7 @@ pub(super) fn forward_guard() -> Rule {
 /// Adds the chains that handle traffic through the mesh tunnel and its replies. A connection's conntrack zone records
 /// the node it came through, which leaves the connection mark free for the host.
 pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
-    let mut zones = Set::new(DataType::STATION, SetKind::Map(DataType::ZONE));
+    let mut zones = Set::new(DataType::MAC, SetKind::Map(DataType::ZONE));
     let mut replies = Set::new(DataType::ZONE, SetKind::VerdictMap);
     let mut nodes = [Family::V4, Family::V6].map(|family| Set::new(DataType::address(family), SetKind::Set));
     for peer in &mesh.peers {
@@ -126,7 +126,7 @@ pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
     }
     let mark_reply = |rule: Rule| vec![rule.is_reply().load_original_zone().map_verdict(REPLIES)];
     // A client may use the same source port for connections through several nodes, so each node gets its own zone.
-    let apart = Rule::new().iif_is(MESH_TUNNEL).load_source_station().map_value(ZONES).set_original_zone();
+    let apart = Rule::new().iif_is(MESH_TUNNEL).load_ethernet_source().map_value(ZONES).set_original_zone();
     let chains = [
         ("mesh_zone", Chain::at("filter", HOOK_PREROUTING, PRIORITY_RAW, vec![apart])),
         (
@@ -142,15 +142,15 @@ pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
 
 /// Marks connections from the tunnel as versions before 0.4 expect, so that they survive a downgrade.
 pub(super) fn add_old_connection_marks(mesh: &Mesh<'_>, table: &mut Table) {
-    const STATIONS: &str = "mesh_stations";
-    let mut stations = Set::new(DataType::STATION, SetKind::Map(DataType::MARK));
+    const MACS: &str = "mesh_stations";
+    let mut macs = Set::new(DataType::MAC, SetKind::Map(DataType::MARK));
     for peer in &mesh.peers {
         let mark = CONNECTION_MARK_BEFORE_0_4 | u32::from(peer.number);
-        stations.elements.insert(peer.mac.to_vec(), Value::Data(mark.to_ne_bytes().to_vec()));
+        macs.elements.insert(peer.mac.to_vec(), Value::Data(mark.to_ne_bytes().to_vec()));
     }
-    table.sets.insert(STATIONS.into(), stations);
+    table.sets.insert(MACS.into(), macs);
     let from_client = Rule::new().iif_is(MESH_TUNNEL).is_original();
-    let rule = from_client.load_source_station().map_value(STATIONS).set_connection_mark();
+    let rule = from_client.load_ethernet_source().map_value(MACS).set_connection_mark();
     table.chains.insert("mesh_downgrade".into(), Chain::at("filter", HOOK_PREROUTING, PRIORITY_LAST, vec![rule]));
 }
 
@@ -158,7 +158,7 @@ pub(super) fn add_old_connection_marks(mesh: &Mesh<'_>, table: &mut Table) {
 /// packet would inherit the mark and be routed into the tunnel again.
 fn last_rules() -> Vec<Rule> {
     let into_tunnel = || Rule::new().oif_is(MESH_TUNNEL);
-    vec![into_tunnel().clamp_segment_size(), into_tunnel().immediate(0, &[0; 4]).set_mark()]
+    vec![into_tunnel().clamp_mss(), into_tunnel().immediate(0, &[0; 4]).set_mark()]
 }
 
 /// Returns the masquerade rules for traffic entering the tunnel. A connection from another node may be balanced back to

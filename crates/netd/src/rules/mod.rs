@@ -1,6 +1,5 @@
 //! Pure functions that build nftables tables from the desired state, one for each kind of namespace.
 
-pub mod answers;
 pub mod confined;
 pub mod encrypted;
 pub mod guard;
@@ -9,6 +8,7 @@ pub mod ingress;
 mod loopback;
 mod marked;
 pub mod overlay;
+pub mod reply_path;
 pub mod resolver;
 pub mod routed;
 mod spread;

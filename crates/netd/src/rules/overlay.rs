@@ -3,7 +3,7 @@
 //! This namespace responds to a task's ARP request for a virtual IP and DNATs the traffic to a backend. It also SNATs
 //! to the load balancer's own address, so that replies return through it wherever the backend runs.
 
-use super::spread::Spread;
+use super::spread::BackendSlots;
 use super::{PRIORITY_DESTINATION_NAT, PRIORITY_SOURCE_NAT};
 use crate::nft::expression::{CT_STATUS_DNAT, Family, PROTOCOL_ICMP, PROTOCOL_ICMPV6, Rule, Verdict, octets};
 use crate::nft::table::{Chain, DataType, HOOK_POSTROUTING, HOOK_PREROUTING, Set, SetKind, Table, Value};
@@ -53,7 +53,7 @@ fn vip_map(family: Family) -> &'static str {
 
 fn add_service(service: &DesiredService, vip: IpAddr, table: &mut Table) {
     let family = Family::of(vip);
-    let Some(spread) = Spread::over(slots(&service.backends, family), service.by_source) else {
+    let Some(spread) = BackendSlots::over(slots(&service.backends, family), service.by_source) else {
         // Without backends, the namespace's own network stack refuses the connection.
         return;
     };

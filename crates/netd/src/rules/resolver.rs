@@ -16,7 +16,7 @@ const PORT: u16 = 53;
 const DESTINATION_UNREACHABLE: u8 = 3;
 
 /// Builds a variant of the resolver table that uses DNAT, and therefore turns on connection tracking in the container.
-pub fn table_by_translation(port: u16) -> Table {
+pub fn table_with_dnat(port: u16) -> Table {
     let net: IpNet = Ipv4Net::new_assert(ADDRESS, 32).into();
     let question = |protocol: u8| {
         let asks = Rule::new().destination_in(net).protocol_is(protocol).destination_port_is(PORT);

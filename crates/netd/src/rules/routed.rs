@@ -39,10 +39,10 @@ fn not_routed_rules() -> Vec<Rule> {
         // With br_netfilter, a bridged frame comes here with its bridge as both input and output link. nftables
         // cannot compare two registers, so the first rule stores the pair that the second one looks up. That works
         // from a new bridge's first frame, and while netd is not running.
-        Rule::new().iif_is_bridge().load_iif_name(0).load_iif_name(4).remember_in(FOREIGN_BRIDGES),
+        Rule::new().iif_is_bridge().load_iif_name(0).load_iif_name(4).add_to_dynamic_set(FOREIGN_BRIDGES),
         both_links().in_set(FOREIGN_BRIDGES).verdict(&Verdict::Accept),
         // A separate rule, so that a full set does not prevent the drop.
-        both_links().remember_in(BLOCKED),
+        both_links().add_to_dynamic_set(BLOCKED),
         Rule::new().verdict(&Verdict::Drop),
     ]
 }

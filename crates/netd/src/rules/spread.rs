@@ -8,20 +8,20 @@ use std::hash::{BuildHasher, BuildHasherDefault, Hash};
 
 /// Number of buckets that client addresses are hashed into. More buckets would spread load more evenly over few
 /// backends.
-const SOURCES: u32 = 512;
+const SOURCE_BUCKETS: u32 = 512;
 
 /// The backend for each slot number, and whether slots are chosen by source hash or round robin.
-pub(super) struct Spread<T> {
+pub(super) struct BackendSlots<T> {
     places: Vec<T>,
     by_source: bool,
 }
 
-impl<T: Copy + Hash> Spread<T> {
+impl<T: Copy + Hash> BackendSlots<T> {
     /// Distributes slots over `backends`, weighting each by how often it is listed. Returns `None` if the list is
     /// empty.
     pub(super) fn over(backends: Vec<T>, by_source: bool) -> Option<Self> {
         let places = match by_source {
-            true => (0..SOURCES).filter_map(|number| favourite(number, &backends)).collect(),
+            true => (0..SOURCE_BUCKETS).filter_map(|number| rendezvous_hash(number, &backends)).collect(),
             false => backends,
         };
         (!places.is_empty()).then_some(Self { places, by_source })
@@ -36,13 +36,13 @@ impl<T: Copy + Hash> Spread<T> {
     /// Extends `rule` to load the slot number for the current connection.
     pub(super) fn pick(&self, rule: Rule, family: Family) -> Rule {
         let count = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
-        if self.by_source { rule.number_of_source(family, count) } else { rule.round_robin(count) }
+        if self.by_source { rule.source_hash(family, count) } else { rule.round_robin(count) }
     }
 }
 
 /// Picks the backend for a bucket by rendezvous hashing. Removing a backend moves only its own clients, and adding one
 /// moves only the clients it takes over.
-fn favourite<T: Copy + Hash>(number: u32, backends: &[T]) -> Option<T> {
+fn rendezvous_hash<T: Copy + Hash>(number: u32, backends: &[T]) -> Option<T> {
     // All nodes must agree, whichever compiler built them, so the algorithm is named.
     let hasher = BuildHasherDefault::<SipHasher13>::new();
     let mut named = BTreeMap::new();
@@ -60,20 +60,22 @@ mod tests {
     use super::*;
 
     fn places(backends: &[u8]) -> Vec<u8> {
-        Spread::over(backends.to_vec(), true).unwrap().places
+        BackendSlots::over(backends.to_vec(), true).unwrap().places
     }
 
     #[test]
     fn clients_get_the_same_backends_as_in_released_versions() {
         let backends: Vec<std::net::IpAddr> =
             ["10.0.0.1", "10.0.0.2", "fd00::3"].map(|text| text.parse().unwrap()).into();
-        let position = |number| backends.iter().position(|backend| Some(*backend) == favourite(number, &backends));
+        let position =
+            |number| backends.iter().position(|backend| Some(*backend) == rendezvous_hash(number, &backends));
         assert_eq!((0..12).filter_map(position).collect::<Vec<_>>(), [2, 2, 0, 0, 0, 0, 2, 2, 1, 1, 2, 0]);
     }
 
     #[test]
     fn only_clients_of_a_backend_that_goes_are_led_elsewhere() {
-        let (all, less) = (places(&[1, 2, 3, 4]), places(&[1, 2, 4]));
+        let all = places(&[1, 2, 3, 4]);
+        let less = places(&[1, 2, 4]);
         for (before, after) in all.iter().zip(&less) {
             assert!(before == after || *before == 3);
         }
@@ -91,7 +93,7 @@ mod tests {
 
     #[test]
     fn without_affinity_backends_take_turns() {
-        assert_eq!(Spread::over(vec![7, 8, 8], false).unwrap().places, [7, 8, 8]);
-        assert!([false, true].iter().all(|by_source| Spread::<u8>::over(Vec::new(), *by_source).is_none()));
+        assert_eq!(BackendSlots::over(vec![7, 8, 8], false).unwrap().places, [7, 8, 8]);
+        assert!([false, true].iter().all(|by_source| BackendSlots::<u8>::over(Vec::new(), *by_source).is_none()));
     }
 }

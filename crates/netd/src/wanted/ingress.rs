@@ -49,7 +49,9 @@ fn port_of<'a>(
     tasks: impl Iterator<Item = &'a ContainerId>,
     impossible: &mut Vec<String>,
 ) -> IngressPort {
-    let (mut local, mut draining, mut remote) = (Vec::new(), Vec::new(), Vec::new());
+    let mut local = Vec::new();
+    let mut draining = Vec::new();
+    let mut remote = Vec::new();
     let published_port = port.published_port;
     for backend in &port.backends {
         match backend {

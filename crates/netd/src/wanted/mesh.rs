@@ -7,12 +7,12 @@
 //! Hop addresses exist only on the tunnel and lie outside every range that networks use, because the ingress network's
 //! subnet often overlaps the hosts' own.
 
-use super::{Circumstances, alias, mtu};
+use super::{HostProperties, alias, mtu};
 use crate::mesh::{MARK, MARK_MASK, MARK_PREFIX_MASK, Mesh, Peer, hop, own_hops};
 use crate::nft::expression::Family;
 use crate::plan::{
-    FORWARDING_IPV4, FORWARDING_IPV6, Forwarding, Link, LinkKind, MESH_TUNNEL, PlaceId, PolicyRule, RuleAction,
-    TableRoute, Tunnel, Wanted, WantedPlace,
+    FORWARDING_IPV4, FORWARDING_IPV6, Forwarding, Link, LinkKind, MESH_TUNNEL, NamespaceId, PolicyRule, RuleAction,
+    TableRoute, Tunnel, WantedNamespace, WantedState,
 };
 use skep_model::network::mac_of;
 
@@ -21,9 +21,9 @@ const PRIORITY_SKIP: u32 = 980;
 const PRIORITY_NODES: u32 = 981;
 const PRIORITY_END: u32 = 982;
 
-pub(super) fn add(mesh: &Mesh<'_>, circumstances: &Circumstances<'_>, wanted: &mut Wanted) {
+pub(super) fn add(mesh: &Mesh<'_>, circumstances: &HostProperties<'_>, wanted: &mut WantedState) {
     let local = circumstances.underlay.map(|underlay| underlay.address);
-    let host = wanted.places.entry(PlaceId::Host).or_default();
+    let host = wanted.places.entry(NamespaceId::Host).or_default();
     let tunnel = Tunnel { vni: mesh.vni, port: mesh.port, local, mac: Some(mac_of(mesh.own)), encrypted: false };
     let link = Link {
         kind: LinkKind::Vxlan(tunnel),
@@ -64,13 +64,13 @@ pub(super) fn add(mesh: &Mesh<'_>, circumstances: &Circumstances<'_>, wanted: &m
 }
 
 /// Adds rules that let packets without a mesh mark skip the per-node routing rules.
-fn add_skip(host: &mut WantedPlace, family: Family) {
+fn add_skip(host: &mut WantedNamespace, family: Family) {
     let rule = |priority, mark, mask, action| PolicyRule { family, priority, mark, mask, action };
     host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, RuleAction::OthersGoto(PRIORITY_END)));
     host.policy_rules.insert(rule(PRIORITY_END, 0, 0, RuleAction::Nothing));
 }
 
-fn add_peer(host: &mut WantedPlace, peer: &Peer, family: Family) {
+fn add_peer(host: &mut WantedNamespace, peer: &Peer, family: Family) {
     let link = || MESH_TUNNEL.to_owned();
     let gateway = hop(family, peer.number);
     host.forwarding.insert(Forwarding::Neighbour { link: link(), address: gateway, mac: peer.mac });

@@ -1,12 +1,12 @@
 //! The target state of an overlay's namespace: bridge, tunnel, load balancer, and forwarding entries for remote
 //! endpoints.
 
-use super::{Circumstances, LOOPBACK, OVERLAY_BRIDGE, alias, existing_link, gateway_addresses, mtu};
+use super::{HostProperties, LOOPBACK, OVERLAY_BRIDGE, alias, existing_link, gateway_addresses, mtu};
 use crate::desired::Desired;
 use crate::nft::expression::Family;
 use crate::plan::{
-    BridgePort, FORWARDING_IPV4, FORWARDING_IPV6, Forwarding, Link, LinkKind, OVERLAY_TUNNEL, PlaceId, Tunnel, Wanted,
-    WantedPlace,
+    BridgePort, FORWARDING_IPV4, FORWARDING_IPV6, Forwarding, Link, LinkKind, NamespaceId, OVERLAY_TUNNEL, Tunnel,
+    WantedNamespace, WantedState,
 };
 use crate::rules;
 use ipnet::IpNet;
@@ -15,24 +15,24 @@ use skep_model::network::mac_of;
 use std::net::IpAddr;
 
 /// Fallback MAC address for a bridge that has no IP address to derive one from.
-const NAMELESS_MAC: [u8; 6] = [0x02, 0x42, 0, 0, 0, 1];
+const FALLBACK_MAC: [u8; 6] = [0x02, 0x42, 0, 0, 0, 1];
 
 pub(super) fn add(
     desired: &Desired,
     network: &DesiredNetwork,
     (vni, port): (u32, u16),
-    circumstances: &Circumstances<'_>,
-    wanted: &mut Wanted,
+    circumstances: &HostProperties<'_>,
+    wanted: &mut WantedState,
 ) {
     if network.encrypted && !circumstances.encrypts {
         wanted.impossible.push(format!("network {} is encrypted, and the kernel has no IPsec (ESP)", network.name));
         return;
     }
-    let id = PlaceId::Overlay(network.id.clone());
+    let id = NamespaceId::Overlay(network.id.clone());
     let services: Vec<&DesiredService> =
         desired.cluster.services.iter().filter(|service| service.network == network.id).collect();
     let own = desired.cluster.load_balancer_addresses.get(&network.id).copied();
-    let mut place = WantedPlace::default();
+    let mut place = WantedNamespace::default();
     place.links.insert(LOOPBACK.into(), existing_link());
     place.links.insert(OVERLAY_BRIDGE.into(), bridge_link(network, own, circumstances));
     let local = circumstances.underlay.map(|underlay| underlay.address);
@@ -72,7 +72,7 @@ pub(super) fn add(
         let live: Vec<IpAddr> =
             service.backends.iter().filter(|backend| backend.weight > 0).map(|backend| backend.address).collect();
         let is_served = |vip: &IpAddr| live.iter().any(|address| address.is_ipv4() == vip.is_ipv4());
-        wanted.entrances.extend(service.vips().filter(is_served).map(|vip| (id.clone(), vip, None)));
+        wanted.udp_destinations.extend(service.vips().filter(is_served).map(|vip| (id.clone(), vip, None)));
         wanted.backends.extend(live.into_iter().map(|address| (id.clone(), address, None)));
     }
     wanted.places.insert(id, place);
@@ -80,9 +80,9 @@ pub(super) fn add(
 
 /// Returns the overlay's bridge. Its MAC address derives from this node's load balancer address, because the gateway
 /// address is the same on every node.
-fn bridge_link(network: &DesiredNetwork, own: Option<IpNet>, circumstances: &Circumstances<'_>) -> Link {
+fn bridge_link(network: &DesiredNetwork, own: Option<IpNet>, circumstances: &HostProperties<'_>) -> Link {
     let gateway = || network.subnets.iter().find_map(|subnet| subnet.gateway);
-    let mac = own.map(|own| own.addr()).or_else(gateway).map_or(NAMELESS_MAC, mac_of);
+    let mac = own.map(|own| own.addr()).or_else(gateway).map_or(FALLBACK_MAC, mac_of);
     Link {
         kind: LinkKind::Bridge { mac },
         mtu: mtu(network, circumstances),
@@ -91,8 +91,14 @@ fn bridge_link(network: &DesiredNetwork, own: Option<IpNet>, circumstances: &Cir
     }
 }
 
-fn add_remote(remote: &RemoteEndpoint, local: Option<IpAddr>, place: &mut WantedPlace, impossible: &mut Vec<String>) {
-    let (mac, node) = (remote.mac, remote.tunnel);
+fn add_remote(
+    remote: &RemoteEndpoint,
+    local: Option<IpAddr>,
+    place: &mut WantedNamespace,
+    impossible: &mut Vec<String>,
+) {
+    let mac = remote.mac;
+    let node = remote.tunnel;
     if local.is_some_and(|local| local.is_ipv4() != node.is_ipv4()) {
         impossible.push(format!("node {node} is not reached from this one: their addresses are of different families"));
         return;
@@ -105,8 +111,8 @@ fn add_remote(remote: &RemoteEndpoint, local: Option<IpAddr>, place: &mut Wanted
     }
 }
 
-fn add_settings(network: &DesiredNetwork, place: &mut WantedPlace) {
-    super::trust_nobody(OVERLAY_BRIDGE, place);
+fn add_settings(network: &DesiredNetwork, place: &mut WantedNamespace) {
+    super::harden_link(OVERLAY_BRIDGE, place);
     if network.subnets.iter().any(|subnet| subnet.net.addr().is_ipv6()) {
         place.sysctls.insert(FORWARDING_IPV6.into(), "1".into());
         for link in [OVERLAY_BRIDGE, OVERLAY_TUNNEL] {

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 
 /// Returns whether the change can be applied incrementally. Changes to networks or the node's own addresses affect
 /// everything, and adding or removing a port needs a socket.
-pub fn is_apart(desired: &Desired, change: &ClusterNetChange, balancer: &dyn Balancer) -> bool {
+pub fn is_incremental(desired: &Desired, change: &ClusterNetChange, balancer: &dyn Balancer) -> bool {
     let ingress = &desired.cluster.ingress;
     let keeps_ports = change.ingress.gone.is_empty()
         && change
@@ -53,8 +53,9 @@ pub fn of(desired: &Desired, change: &ClusterNetChange) -> Desired {
     let behind_ports: Vec<&IngressBackend> = ingress.iter().flat_map(|port| &port.backends).chain(listed).collect();
     if let Some(mesh) = all.networks.iter().find(|network| is_mesh(network)) {
         let nodes: BTreeSet<IpAddr> = behind_ports.iter().copied().filter_map(node_of).collect();
-        let is_meant = |address: Option<&IpAddr>| address.is_some_and(|address| nodes.contains(address));
-        let known = all.remotes_on(&mesh.id).iter().filter(|remote| is_meant(remote.addresses.first())).cloned();
+        let matches_task_image = |address: Option<&IpAddr>| address.is_some_and(|address| nodes.contains(address));
+        let known =
+            all.remotes_on(&mesh.id).iter().filter(|remote| matches_task_image(remote.addresses.first())).cloned();
         let on_mesh = remotes.entry(mesh.id.clone()).or_default();
         on_mesh.extend(known);
         on_mesh.sort_unstable();
@@ -131,8 +132,8 @@ mod tests {
     use crate::balance::ipvs::Ipvs;
     use crate::balance::nftables::Nftables;
     use crate::diff;
-    use crate::plan::{PlaceId, Wanted};
-    use crate::wanted::{Circumstances, wanted};
+    use crate::plan::{NamespaceId, WantedState};
+    use crate::wanted::{HostProperties, wanted};
     use skep_model::id::{EndpointId, TaskId};
     use skep_model::netstate::{Backend, DesiredIngress, DesiredService, RemoteEndpoint, Subnet};
     use skep_model::network::{Protocol, mac_of};
@@ -251,10 +252,10 @@ mod tests {
         LocalNetState { networks: vec![bridge.clone()], endpoints, ..LocalNetState::default() }
     }
 
-    fn ops(before: &Wanted, after: &Wanted) -> Vec<String> {
-        let networks = |wanted: &Wanted| {
+    fn ops(before: &WantedState, after: &WantedState) -> Vec<String> {
+        let networks = |wanted: &WantedState| {
             let mut wanted = wanted.clone();
-            wanted.places.retain(|place, _| !matches!(place, PlaceId::Container(_)));
+            wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
             wanted
         };
         let mut ops: Vec<String> =
@@ -267,7 +268,7 @@ mod tests {
     #[test]
     fn the_difference_of_a_part_is_that_of_the_whole() {
         for balancer in [&Nftables as &dyn Balancer, &Ipvs] {
-            let circumstances = Circumstances {
+            let circumstances = HostProperties {
                 balancer,
                 bridges_are_filtered: false,
                 underlay: None,
@@ -278,7 +279,8 @@ mod tests {
                 foreign_tunnels: &BTreeMap::new(),
                 prepares_downgrade: false,
             };
-            let (mut tasks, mut apart) = (0x0421_u16, 0);
+            let mut tasks = 0x0421_u16;
+            let mut apart = 0;
             for round in 0..60_u64 {
                 // Walks through neighbouring states; each step adds or removes up to three tasks.
                 let next = tasks ^ (1 << (round * 5 % 12)) ^ (1 << (round * 7 % 12)) ^ (1 << (round / 12 % 12));
@@ -288,15 +290,18 @@ mod tests {
                 let change = ClusterNetChange::between(&desired.cluster, &state(round + 1, next));
                 let whole = wanted(&desired, &circumstances);
                 let part = wanted(&of(&desired, &change), &circumstances);
-                let is_apart = is_apart(&desired, &change, balancer);
+                let is_incremental = is_incremental(&desired, &change, balancer);
                 desired.change_cluster(&change).unwrap();
-                if is_apart {
-                    let (whole_after, part_after) =
-                        (wanted(&desired, &circumstances), wanted(&of(&desired, &change), &circumstances));
+                if is_incremental {
+                    let whole_after = wanted(&desired, &circumstances);
+                    let part_after = wanted(&of(&desired, &change), &circumstances);
                     assert!(part_after.impossible.is_empty(), "{:?}", part_after.impossible);
                     assert_eq!(ops(&part, &part_after), ops(&whole, &whole_after), "{tasks:#b} to {next:#b}");
                     assert_eq!(&part.backends - &part_after.backends, &whole.backends - &whole_after.backends);
-                    assert_eq!(&part_after.entrances - &part.entrances, &whole_after.entrances - &whole.entrances);
+                    assert_eq!(
+                        &part_after.udp_destinations - &part.udp_destinations,
+                        &whole_after.udp_destinations - &whole.udp_destinations
+                    );
                     apart += 1;
                 }
                 tasks = next;

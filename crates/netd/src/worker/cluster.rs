@@ -4,9 +4,9 @@
 use super::{Cause, Scope, Worker, cannot_save};
 use crate::desired::Desired;
 use crate::diff::{self, Op};
-use crate::kernel::conntrack::Stale;
+use crate::kernel::conntrack::StaleFlows;
 use crate::nft::table::TableFamily;
-use crate::plan::{Flow, Flows, PlaceId, Wanted};
+use crate::plan::{Flow, Flows, NamespaceId, WantedState};
 use crate::wanted::{part, wanted};
 use skep_model::error::{Error, Result};
 use skep_model::netstate::ClusterNetState;
@@ -19,7 +19,7 @@ impl Worker {
         let before = self.wanted_now().backends;
         self.edit(|desired| desired.set_cluster(state))?;
         self.save_cluster()?;
-        self.follow_cluster(&before)
+        self.reconcile_cluster(&before)
     }
 
     pub(super) fn clear_cluster(&mut self) -> Result<()> {
@@ -39,20 +39,20 @@ impl Worker {
         // Encryption keys are never written to disk.
         let keys = change.frame.as_mut().map(|frame| std::mem::take(&mut frame.keys));
         let change = &change;
-        let is_apart = self.read(|desired| part::is_apart(desired, change, self.balancer.as_ref()));
-        if !is_apart || !self.failing.is_empty() {
+        let is_incremental = self.read(|desired| part::is_incremental(desired, change, self.balancer.as_ref()));
+        if !is_incremental || !self.failing.is_empty() {
             let before = self.wanted_now().backends;
             self.edit(|desired| desired.change_cluster(change))?;
             if let Some(keys) = keys {
                 self.write(|desired| desired.keys = Some(keys));
             }
             self.note_change(change)?;
-            return self.follow_cluster(&before);
+            return self.reconcile_cluster(&before);
         }
         let of_part = |worker: &Self| {
             let part = worker.read(|desired| part::of(desired, change));
             let mut wanted = wanted(&part, &worker.circumstances());
-            wanted.places.retain(|place, _| !matches!(place, PlaceId::Container(_)));
+            wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
             wanted
         };
         let before = of_part(self);
@@ -60,12 +60,12 @@ impl Worker {
         self.note_change(change)?;
         let after = of_part(self);
         if !before.impossible.is_empty() || !after.impossible.is_empty() {
-            return self.follow_cluster(&before.backends);
+            return self.reconcile_cluster(&before.backends);
         }
-        self.act_on_part(&before, &after)
+        self.apply_incremental(&before, &after)
     }
 
-    fn act_on_part(&mut self, before: &Wanted, after: &Wanted) -> Result<()> {
+    fn apply_incremental(&mut self, before: &WantedState, after: &WantedState) -> Result<()> {
         let ops = diff::change(before, after);
         let failed = self.kernel.apply(&ops);
         for (op, reason) in &failed {
@@ -74,28 +74,28 @@ impl Worker {
         if !failed.is_empty() {
             // The kernel state was changed externally, so reconcile everything.
             let failures = self.converge(Scope::Networks, Cause::Drift);
-            self.flush_vanished(&before.backends, &after.backends);
+            self.flush_removed_backends(&before.backends, &after.backends);
             return first(failures);
         }
         for op in &ops {
-            if let Op::Rules { place: PlaceId::Host, family: TableFamily::Inet, changes } = op {
-                let table = self.tables.entry((PlaceId::Host, TableFamily::Inet)).or_default();
+            if let Op::Rules { place: NamespaceId::Host, family: TableFamily::Inet, changes } = op {
+                let table = self.tables.entry((NamespaceId::Host, TableFamily::Inet)).or_default();
                 table.change(changes);
             }
         }
-        self.replace_entrances(&before.entrances, after.entrances.clone());
-        self.flush_vanished(&before.backends, &after.backends);
+        self.replace_udp_destinations(&before.udp_destinations, after.udp_destinations.clone());
+        self.flush_removed_backends(&before.backends, &after.backends);
         Ok(())
     }
 
-    fn follow_cluster(&mut self, before: &Flows) -> Result<()> {
+    fn reconcile_cluster(&mut self, before: &Flows) -> Result<()> {
         let failures = self.converge(Scope::Networks, Cause::Edit);
         let after = self.wanted_now().backends;
-        self.flush_vanished(before, &after);
+        self.flush_removed_backends(before, &after);
         first(failures)
     }
 
-    pub(super) fn wanted_now(&self) -> Wanted {
+    pub(super) fn wanted_now(&self) -> WantedState {
         self.read(|desired| wanted(desired, &self.circumstances()))
     }
 
@@ -111,32 +111,32 @@ impl Worker {
         self.files.note(change, &desired).map_err(|error| cannot_save(&error))
     }
 
-    fn flush_vanished(&mut self, before: &Flows, after: &Flows) {
-        self.forget(before.difference(after), Stale::LedTo);
+    fn flush_removed_backends(&mut self, before: &Flows, after: &Flows) {
+        self.forget(before.difference(after), StaleFlows::TranslatedTo);
     }
 
     /// Records the UDP destinations that now have DNAT rules and flushes the conntrack entries of new ones. Otherwise a
     /// client that kept sending before the rule existed would never be translated.
-    pub(super) fn replace_entrances(&mut self, before: &Flows, now: Flows) {
-        let new = &now - &self.entrances;
+    pub(super) fn replace_udp_destinations(&mut self, before: &Flows, now: Flows) {
+        let new = &now - &self.udp_destinations;
         for entrance in before {
-            self.entrances.remove(entrance);
+            self.udp_destinations.remove(entrance);
         }
-        self.entrances.extend(now);
-        self.forget(new.iter(), Stale::AskingFor);
+        self.udp_destinations.extend(now);
+        self.forget(new.iter(), StaleFlows::UntranslatedTo);
     }
 
     pub(super) fn forget<'a>(
         &mut self,
         flows: impl Iterator<Item = &'a Flow>,
-        which: fn(IpAddr, Option<u16>) -> Stale,
+        which: fn(IpAddr, Option<u16>) -> StaleFlows,
     ) {
-        let mut stale: BTreeMap<&PlaceId, BTreeSet<Stale>> = BTreeMap::new();
+        let mut stale: BTreeMap<&NamespaceId, BTreeSet<StaleFlows>> = BTreeMap::new();
         for (place, address, port) in flows {
             stale.entry(place).or_default().insert(which(*address, *port));
         }
         for (place, stale) in stale {
-            if let Err(error) = self.kernel.forget_flows(place, stale) {
+            if let Err(error) = self.kernel.delete_flows(place, stale) {
                 tracing::warn!(%place, %error, "cannot forget flows that lead the old way");
             }
         }

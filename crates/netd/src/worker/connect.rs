@@ -4,9 +4,9 @@ use super::{Cause, Scope, Worker};
 use crate::desired::Desired;
 use crate::diff::{self, Op};
 use crate::ipvs::table::Services;
-use crate::kernel::conntrack::Stale;
+use crate::kernel::conntrack::StaleFlows;
 use crate::nft::table::{self, TableFamily};
-use crate::plan::{self, Flows, PlaceId, SeenPlace, WantedPlace};
+use crate::plan::{self, Flows, NamespaceId, ObservedNamespace, WantedNamespace};
 use crate::wanted::{self, HostRules};
 use crate::{confinement, ports, rules};
 use skep_model::error::{Error, Result};
@@ -67,7 +67,7 @@ impl Worker {
             self.write(|desired| desired.local.endpoints = before);
             self.converge(Scope::Everything, Cause::Edit);
         }
-        self.forget_flows(&siblings);
+        self.delete_flows(&siblings);
         outcome
     }
 
@@ -119,7 +119,7 @@ impl Worker {
         }
         let wanted = self.read(|desired| wanted::containers(desired, &self.circumstances(), &namespaces));
         let mut containers = wanted.clone();
-        containers.places.retain(|place, _| matches!(place, PlaceId::Container(_)));
+        containers.places.retain(|place, _| matches!(place, NamespaceId::Container(_)));
         let seen = self.kernel.observe(&containers)?;
         if let Some(reason) = seen.unreadable.first() {
             return Err(Error::internal(format!("cannot attach: {reason}")));
@@ -141,7 +141,7 @@ impl Worker {
 
     /// Whether the host's rules may depend on an endpoint that publishes no port.
     fn host_rules_follow_endpoints(&self) -> bool {
-        self.tables.contains_key(&(PlaceId::Host, TableFamily::Bridge))
+        self.tables.contains_key(&(NamespaceId::Host, TableFamily::Bridge))
             || self.read(|desired| !desired.cluster.ingress.is_empty() || !confinement::confined(desired).is_empty())
     }
 
@@ -163,7 +163,7 @@ impl Worker {
             self.update_host_rules()?;
         }
         self.update_guards(removed.iter())?;
-        self.forget_flows(&removed);
+        self.delete_flows(&removed);
         self.ports.release(|holder| holder.endpoint().is_some_and(|id| removed_ids.contains(id)));
         // The DNS redirect inside the container is left in place: it is harmless, disappears with the namespace, and
         // removing it costs a kernel grace period.
@@ -185,29 +185,30 @@ impl Worker {
 
     /// Deletes the UDP conntrack entries of removed endpoints. UDP has no connection teardown, so clients would keep
     /// being sent to the old address.
-    fn forget_flows(&mut self, removed: &[DesiredEndpoint]) {
+    fn delete_flows(&mut self, removed: &[DesiredEndpoint]) {
         let publishes_udp = |endpoint: &&DesiredEndpoint| {
             endpoint.ports.iter().any(|port| port.protocol == Protocol::Udp)
                 || self.read(|desired| desired.cluster.ingress.iter().any(|port| port.protocol == Protocol::Udp))
         };
         let addresses = removed.iter().filter(publishes_udp).flat_map(|endpoint| &endpoint.addresses);
-        let gone: Flows = addresses.map(|net| (PlaceId::Host, net.addr(), None)).collect();
-        self.forget(gone.iter(), Stale::LedTo);
+        let gone: Flows = addresses.map(|net| (NamespaceId::Host, net.addr(), None)).collect();
+        self.forget(gone.iter(), StaleFlows::TranslatedTo);
     }
 
     /// Updates the host's tables by diffing against the cached version, or against the kernel if they were changed
     /// externally.
     fn update_host_rules(&mut self) -> Result<()> {
-        let HostRules { table, guard, balanced, entrances } =
+        let HostRules { table, guard, balanced, udp_destinations } =
             self.read(|desired| wanted::host_rules(desired, &self.circumstances()));
-        self.update_balanced(balanced)?;
+        self.update_ipvs(balanced)?;
         if self.update_host_table(TableFamily::Bridge, guard) && self.update_host_table(TableFamily::Inet, table) {
-            let of_host = self.entrances.iter().filter(|(place, ..)| *place == PlaceId::Host).cloned().collect();
-            self.replace_entrances(&of_host, entrances);
+            let of_host =
+                self.udp_destinations.iter().filter(|(place, ..)| *place == NamespaceId::Host).cloned().collect();
+            self.replace_udp_destinations(&of_host, udp_destinations);
             return Ok(());
         }
         let failures = self.converge(Scope::Networks, Cause::Drift);
-        match failures.into_iter().find(|(op, _)| matches!(op, Op::Rules { place: PlaceId::Host, .. })) {
+        match failures.into_iter().find(|(op, _)| matches!(op, Op::Rules { place: NamespaceId::Host, .. })) {
             Some((op, reason)) => Err(Error::internal(format!("{op}: {reason}"))),
             None => Ok(()),
         }
@@ -215,12 +216,12 @@ impl Worker {
 
     /// Applies the difference from the cached table and returns whether the kernel accepted it.
     fn update_host_table(&mut self, family: TableFamily, want: Option<table::Table>) -> bool {
-        let key = (PlaceId::Host, family);
+        let key = (NamespaceId::Host, family);
         let changes = table::difference(want.as_ref(), self.tables.get(&key));
         if changes.is_empty() {
             return true;
         }
-        if !self.kernel.apply(&[Op::Rules { place: PlaceId::Host, family, changes }]).is_empty() {
+        if !self.kernel.apply(&[Op::Rules { place: NamespaceId::Host, family, changes }]).is_empty() {
             return false;
         }
         match want {
@@ -237,7 +238,7 @@ impl Worker {
     fn update_guards<'a>(&mut self, endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Result<()> {
         let networks: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network.clone()).collect();
         for network in networks {
-            let key = (PlaceId::Overlay(network.clone()), TableFamily::Bridge);
+            let key = (NamespaceId::Overlay(network.clone()), TableFamily::Bridge);
             // A network without such a table is not an overlay, or does not currently exist.
             let Some(have) = self.tables.get(&key) else { continue };
             let on_network = |endpoint: &&DesiredEndpoint| endpoint.network == network;
@@ -262,13 +263,14 @@ impl Worker {
     }
 
     /// Updates the host's IPVS services. They are read from the kernel each time, since there are only a few.
-    fn update_balanced(&mut self, balanced: Option<Services>) -> Result<()> {
+    fn update_ipvs(&mut self, balanced: Option<Services>) -> Result<()> {
         if balanced.is_none() {
             return Ok(());
         }
-        let have = SeenPlace { balanced: self.kernel.balanced(&PlaceId::Host)?, ..SeenPlace::default() };
-        let want = WantedPlace { balanced, ..WantedPlace::default() };
-        let ops = diff::balancing(&PlaceId::Host, &want, &have);
+        let have =
+            ObservedNamespace { balanced: self.kernel.balanced(&NamespaceId::Host)?, ..ObservedNamespace::default() };
+        let want = WantedNamespace { balanced, ..WantedNamespace::default() };
+        let ops = diff::balancing(&NamespaceId::Host, &want, &have);
         match self.kernel.apply(&ops).into_iter().next() {
             Some((op, error)) => Err(Error::internal(format!("{op}: {error}"))),
             None => Ok(()),
@@ -288,13 +290,13 @@ fn delete_port(endpoint: &DesiredEndpoint, network: &DesiredNetwork) -> Op {
     let place = match network.kind {
         NetworkKind::Direct { .. } => {
             return Op::DeleteLink {
-                place: PlaceId::Container(endpoint.netns.clone()),
+                place: NamespaceId::Container(endpoint.netns.clone()),
                 name: endpoint.interface.clone(),
             };
         }
-        NetworkKind::Bridge { .. } => PlaceId::Host,
-        NetworkKind::Overlay { .. } => PlaceId::Overlay(network.id.clone()),
-        NetworkKind::Mesh { .. } => PlaceId::Host,
+        NetworkKind::Bridge { .. } => NamespaceId::Host,
+        NetworkKind::Overlay { .. } => NamespaceId::Overlay(network.id.clone()),
+        NetworkKind::Mesh { .. } => NamespaceId::Host,
     };
     Op::DeleteLink { place, name: plan::port_name(endpoint) }
 }

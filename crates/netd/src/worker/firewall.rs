@@ -1,8 +1,8 @@
 //! Opens the host's own firewall for container traffic, and reports where that is not possible.
 
 use super::Worker;
-use crate::firewall::{Passage, TableId, difference};
-use crate::kernel::xtables::{self, Way};
+use crate::firewall::{RequiredTraffic, TableId, difference};
+use crate::kernel::xtables::{self, InterfaceDirection};
 use crate::nft::expression::Family;
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT};
 use std::io;
@@ -12,7 +12,7 @@ const FIREWALLD: &str = "firewalld";
 
 impl Worker {
     /// Reconciles skep's accept rules in the host's filter tables.
-    pub(super) fn pass_filters(&mut self) {
+    pub(super) fn reconcile_host_filters(&mut self) {
         let passage = self.passage();
         let tables = match self.kernel.filters() {
             Ok(tables) => tables,
@@ -32,7 +32,7 @@ impl Worker {
                 Err(error) => failing.push(refused(table, passage.as_ref(), &error)),
             }
         }
-        failing.extend(passage.iter().flat_map(old_filters));
+        failing.extend(passage.iter().flat_map(legacy_filter_problems));
         for line in failing.iter().filter(|line| !self.failing.filters.contains(line)) {
             tracing::warn!("{line}");
         }
@@ -40,7 +40,7 @@ impl Worker {
     }
 
     /// Returns one message for each of the host's filter tables that differs from its desired state.
-    pub(super) fn closed_filters(&mut self) -> io::Result<Vec<String>> {
+    pub(super) fn host_filter_differences(&mut self) -> io::Result<Vec<String>> {
         let passage = self.passage();
         let tables = self.kernel.filters()?;
         let counts = tables.iter().map(|(table, seen)| (table, difference(passage.as_ref(), seen).len()));
@@ -48,13 +48,13 @@ impl Worker {
         Ok(differing.map(|(table, points)| format!("host: table {table} differs in {points} points")).collect())
     }
 
-    fn passage(&self) -> Option<Passage> {
+    fn passage(&self) -> Option<RequiredTraffic> {
         let balances_mesh = self.balancer.mesh(&[], &[], &[]).is_some();
-        self.read(|desired| Passage::of(desired, balances_mesh))
+        self.read(|desired| RequiredTraffic::of(desired, balances_mesh))
     }
 }
 
-fn refused(table: &TableId, passage: Option<&Passage>, error: &io::Error) -> String {
+fn refused(table: &TableId, passage: Option<&RequiredTraffic>, error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::PermissionDenied {
         return format!("cannot change the rules for containers' packets in table {table}: {error}");
     }
@@ -68,18 +68,18 @@ fn refused(table: &TableId, passage: Option<&Passage>, error: &io::Error) -> Str
 }
 
 /// Lists the iptables-legacy chains that block container traffic, each with a suggested fix.
-fn old_filters(passage: &Passage) -> Vec<String> {
+fn legacy_filter_problems(passage: &RequiredTraffic) -> Vec<String> {
     let mut lines = Vec::new();
     for (family, program) in [(Family::V4, "iptables-legacy"), (Family::V6, "ip6tables-legacy")] {
-        let way = |link| [true, false].map(|is_input| Way { is_input, link });
+        let way = |link| [true, false].map(|is_input| InterfaceDirection { is_input, link });
         let ways = passage.links.iter().flat_map(|link| way(link)).collect();
-        if let Some(closed) = old_filter(family, HOOK_FORWARD, ways).filter(|closed| !closed.is_empty()) {
-            let option = |way: &Way<'_>| if way.is_input { "-i" } else { "-o" };
+        if let Some(closed) = read_legacy_filter(family, HOOK_FORWARD, ways).filter(|closed| !closed.is_empty()) {
+            let option = |way: &InterfaceDirection<'_>| if way.is_input { "-i" } else { "-o" };
             let open = |way| format!("{program} -I FORWARD {} {} -j ACCEPT", option(way), way.link);
             let remedy = closed.iter().map(open).collect::<Vec<_>>().join("; ");
             lines.push(format!("chain FORWARD of {program} refuses packets of containers: type {remedy}"));
         }
-        if passage.marked && old_filter(family, HOOK_INPUT, Vec::new()).is_some() {
+        if passage.marked && read_legacy_filter(family, HOOK_INPUT, Vec::new()).is_some() {
             lines.push(format!(
                 "chain INPUT of {program} refuses what comes for ports of the routing mesh: start the daemon with \
                  --balancer nftables"
@@ -89,7 +89,11 @@ fn old_filters(passage: &Passage) -> Vec<String> {
     lines
 }
 
-fn old_filter(family: Family, hook: u32, ways: Vec<Way<'_>>) -> Option<Vec<Way<'_>>> {
+fn read_legacy_filter(
+    family: Family,
+    hook: u32,
+    ways: Vec<InterfaceDirection<'_>>,
+) -> Option<Vec<InterfaceDirection<'_>>> {
     xtables::closed(family, hook, ways).unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot read the old packet filter");
         None

@@ -4,14 +4,15 @@
 use super::Worker;
 use crate::kernel::sysctl;
 use crate::plan::Changes;
-use crate::plan::{PlaceId, Wanted};
+use crate::plan::{NamespaceId, WantedState};
 use std::collections::BTreeMap;
 
 impl Worker {
     /// Saves to disk the original values of sysctls about to be changed, and restores those no longer needed. Returns
     /// whether there were any, because some rules depend on them.
-    pub(super) fn exchange_sysctls(&mut self, wanted: &Wanted) -> bool {
-        let needed = wanted.places.get(&PlaceId::Host).map(|host| host.sysctls.iter().chain(&host.optional_sysctls));
+    pub(super) fn save_and_restore_sysctls(&mut self, wanted: &WantedState) -> bool {
+        let needed =
+            wanted.places.get(&NamespaceId::Host).map(|host| host.sysctls.iter().chain(&host.optional_sysctls));
         let needed: BTreeMap<&String, &String> = needed.into_iter().flatten().collect();
         let known = self.read(|desired| desired.changed_sysctls.clone());
         let new = needed.iter().filter(|(key, _)| !known.contains_key(**key));

@@ -1,15 +1,15 @@
 //! Observes what the tunnels depend on: the link that carries them, and the host's own VXLAN links.
 
 use super::Worker;
-use crate::plan::{MESH_TUNNEL, PlaceId, Seen};
+use crate::plan::{MESH_TUNNEL, NamespaceId, ObservedState};
 use crate::rules::encrypted::TunnelId;
 use crate::sockets;
 use crate::wanted::Underlay;
 
 impl Worker {
     /// Records the host's VXLAN links that skep did not create, and returns whether they changed.
-    pub(super) fn note_foreign_tunnels(&mut self, seen: &Seen) -> bool {
-        let links = seen.places.get(&PlaceId::Host).into_iter().flat_map(|host| &host.links);
+    pub(super) fn note_foreign_tunnels(&mut self, seen: &ObservedState) -> bool {
+        let links = seen.places.get(&NamespaceId::Host).into_iter().flat_map(|host| &host.links);
         let foreign =
             links.filter(|(name, link)| !link.is_ours() && *name != MESH_TUNNEL).filter_map(|(name, link)| {
                 link.tunnel.as_ref().map(|tunnel| (name.clone(), TunnelId { vni: tunnel.vni, port: tunnel.port }))
@@ -19,9 +19,10 @@ impl Worker {
     }
 
     /// Finds the host link that has the node's data path address, and the source address for tunnel packets.
-    pub(super) fn look_for_underlay(&mut self) {
+    pub(super) fn detect_underlay(&mut self) {
         let Some(address) = self.read(|desired| desired.cluster.data_path_address) else {
-            (self.underlay, self.source) = (None, None);
+            self.underlay = None;
+            self.source = None;
             return;
         };
         match self.kernel.link_mtu_of(address) {

@@ -114,7 +114,8 @@ pub fn mesh_address(host: u8) -> IpAddr {
 pub fn ingress_backend(task: &Task, own: u8) -> Option<IngressBackend> {
     let id = TaskId(format!("task{}", task.last));
     if task.host == own {
-        let (container, draining) = (container(task.last), task.draining);
+        let container = container(task.last);
+        let draining = task.draining;
         return Some(IngressBackend::Local { task: id, container, draining, target_port: None });
     }
     (!task.draining).then(|| IngressBackend::Remote { task: id, node_address: mesh_address(task.host), ipv6: true })

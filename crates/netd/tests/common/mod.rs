@@ -199,7 +199,8 @@ pub struct SteadySender {
 impl SteadySender {
     pub fn start(from: &Namespace, address: &str, port: u16) -> Self {
         let in_vain = Arc::new(AtomicU32::new(0));
-        let (count, target) = (Arc::downgrade(&in_vain), SocketAddr::new(address.parse().unwrap(), port));
+        let count = Arc::downgrade(&in_vain);
+        let target = SocketAddr::new(address.parse().unwrap(), port);
         let socket = from.enter(|| UdpSocket::bind("0.0.0.0:0").unwrap());
         socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         std::thread::spawn(move || {

@@ -1,7 +1,7 @@
 //! Runs the owner as a task in the simulation, so that the seed determines its timing. Syncs take simulated time, so
 //! that a power cut can hit writes that are not yet durable.
 
-use super::{Owner, WRITES_MAX, answer_all};
+use super::{Owner, WRITES_MAX, notify_waiters};
 use crate::{OpenError, Request};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -19,7 +19,7 @@ pub(crate) fn start(
         let mut requests = Vec::new();
         while receiver.recv_many(&mut requests, WRITES_MAX).await > 0 {
             let waits = requests.iter().any(|request| matches!(request, Request::Write { done: Some(_), .. }));
-            if waits && (owner.settings.answers_early)() {
+            if waits && (owner.settings.acknowledges_early)() {
                 for request in &mut requests {
                     if let Request::Write { done, .. } = request
                         && let Some(done) = done.take()
@@ -33,7 +33,7 @@ pub(crate) fn start(
                 tokio::time::sleep(Duration::from_millis(rand::random_range(0..=SYNC_MS_MAX) * stall)).await;
             }
             let (waiting, outcome) = owner.serve(&mut requests);
-            answer_all(waiting, &outcome);
+            notify_waiters(waiting, &outcome);
         }
         drop(owner);
         drop(open);

@@ -1,6 +1,6 @@
 //! Runs the owner on a dedicated thread, because it blocks on disk I/O.
 
-use super::{Owner, WRITES_MAX, answer_all};
+use super::{Owner, WRITES_MAX, notify_waiters};
 use crate::{OpenError, Request};
 use tokio::sync::{mpsc, watch};
 
@@ -14,7 +14,7 @@ pub(crate) fn start(
         let mut requests = Vec::new();
         while receiver.blocking_recv_many(&mut requests, WRITES_MAX) > 0 {
             let (waiting, outcome) = owner.serve(&mut requests);
-            answer_all(waiting, &outcome);
+            notify_waiters(waiting, &outcome);
         }
         drop(owner);
         drop(open);

@@ -2,7 +2,7 @@
 
 use super::run::open_bucket;
 use super::units::units;
-use crate::bucket::Patience;
+use crate::bucket::RetryBudget;
 use crate::context::{Context, path};
 use crate::nodes;
 use axum::body::Body;
@@ -16,14 +16,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Timeout for the check. It is short because a user's request waits for it.
-const CHECK_MAX: Duration = Duration::from_secs(4);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const NODES_MAX: usize = 32;
 const REASONS_MAX: usize = 3;
 
 pub(super) async fn destination(context: &Context, service: &Service, plan: &BackupPlan) -> Result<()> {
     if !plan.is_to_directory() {
-        let check = async { open_bucket(context, service, plan, Patience::Check).await?.check_writing().await };
-        return within_limit(&plan.to, Box::pin(check)).await;
+        let check = async { open_bucket(context, service, plan, RetryBudget::Check).await?.check_writing().await };
+        return with_check_timeout(&plan.to, Box::pin(check)).await;
     }
     let nodes = nodes_to_check(context, service, plan);
     let outcomes = join_all(nodes.iter().map(|node| directory(context, node, &plan.to))).await;
@@ -47,16 +47,16 @@ pub(super) fn nodes_to_check(context: &Context, service: &Service, plan: &Backup
 async fn directory(context: &Context, node: &NodeId, directory: &str) -> Result<()> {
     let path = path("/skep/backups/check", &[("directory", directory)]);
     let check = async {
-        match nodes::tell(&context.control, node, Method::POST, &path, Body::empty()).await {
+        match nodes::send(&context.control, node, Method::POST, &path, Body::empty()).await {
             Err(error) if error.kind != ErrorKind::Unavailable => Err(error),
             // An unreachable node does not mean that its directory is unusable.
             _ => Ok(()),
         }
     };
-    within_limit(&format!("{directory} on node {}", nodes::hostname(&context.control, node)), check).await
+    with_check_timeout(&format!("{directory} on node {}", nodes::hostname(&context.control, node)), check).await
 }
 
-async fn within_limit(place: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
-    let late = |_| Error::unavailable(format!("{place} did not respond within {} s", CHECK_MAX.as_secs()));
-    tokio::time::timeout(CHECK_MAX, check).await.map_err(late)?
+async fn with_check_timeout(place: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
+    let late = |_| Error::unavailable(format!("{place} did not respond within {} s", CHECK_TIMEOUT.as_secs()));
+    tokio::time::timeout(CHECK_TIMEOUT, check).await.map_err(late)?
 }

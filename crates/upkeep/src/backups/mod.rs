@@ -31,7 +31,7 @@ const RECHECK: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_sec
 
 /// The reason why a backup is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Occasion {
+enum BackupTrigger {
     Schedule,
     Request,
     Retry,
@@ -39,7 +39,7 @@ enum Occasion {
 
 /// The leader's in-memory state for one backup plan.
 #[derive(Default)]
-struct Memory {
+struct PlanState {
     /// Slots that are already backed up, which a retry skips. Otherwise one failing slot would rotate out the history
     /// of all others.
     backed_up: BTreeSet<String>,
@@ -51,17 +51,17 @@ struct Memory {
 
 /// Runs a service's backup plan. A run is recorded only when it finishes, so a new leader repeats an interrupted one.
 pub(crate) async fn keep(context: &Context, id: &ServiceId) {
-    let mut memory = Memory::default();
+    let mut memory = PlanState::default();
     let mut last_plan: Option<BackupPlan> = None;
     while let Ok(service) = context.control.service(id.as_str()) {
         let (Ok(Some(plan)), Some(status)) = (backup_plan(&service.spec.labels), &service.backup) else { return };
-        if last_plan.replace(plan.clone()).is_some_and(|last| !last.does_the_same_as(&plan)) {
-            memory = Memory::default();
+        if last_plan.replace(plan.clone()).is_some_and(|last| !last.is_equivalent_to(&plan)) {
+            memory = PlanState::default();
         }
         let at = now();
         match due(&plan, status, at) {
             Some(occasion) => {
-                if occasion != Occasion::Retry {
+                if occasion != BackupTrigger::Retry {
                     memory.backed_up.clear();
                 }
                 let outcome = Box::pin(back_up(context, &service, &plan, at, &mut memory.backed_up)).await;
@@ -74,19 +74,19 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
     }
 }
 
-fn due(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<Occasion> {
+fn due(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<BackupTrigger> {
     // Two runs within one second would write the same file names.
     if now.as_secs() == status.tried_at.as_secs() {
         return None;
     }
     if status.requested > status.served {
-        return Some(Occasion::Request);
+        return Some(BackupTrigger::Request);
     }
     if plan.timetable.after(status.tried_at).is_some_and(|time| time <= now) {
-        return Some(Occasion::Schedule);
+        return Some(BackupTrigger::Schedule);
     }
     let delay = RETRY.after(status.failures.checked_sub(1)?);
-    (status.tried_at.plus(delay) <= now).then_some(Occasion::Retry)
+    (status.tried_at.plus(delay) <= now).then_some(BackupTrigger::Retry)
 }
 
 /// Backs up each unit that is not yet in `backed_up`, continuing after failures. Returns warnings for the user.
@@ -145,7 +145,7 @@ async fn record(context: &Context, id: &ServiceId, requested: u64, at: Timestamp
 }
 
 /// Checks the destination whenever the plan or the volumes' nodes change, and rechecks it for as long as it fails.
-async fn watch_destination(context: &Context, service: &Service, plan: &BackupPlan, memory: &mut Memory) {
+async fn watch_destination(context: &Context, service: &Service, plan: &BackupPlan, memory: &mut PlanState) {
     let nodes = check::nodes_to_check(context, service, plan);
     if memory.checked_nodes.as_ref() == Some(&nodes) && memory.recheck_at.is_none_or(|at| at > Instant::now()) {
         return;
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     /// Returns which backup is due `seconds` after a run of a daily plan.
-    fn due_after(seconds: u64, status: BackupStatus) -> Option<Occasion> {
+    fn due_after(seconds: u64, status: BackupStatus) -> Option<BackupTrigger> {
         let labels = [("skep.backup", "0 3 * * *"), ("skep.backup-to", "/mnt")];
         let plan = backup_plan(&labels.map(|(key, value)| (key.into(), value.into())).into()).unwrap().unwrap();
         let tried_at = Timestamp::parse_rfc3339("2027-01-01T03:00:10Z").unwrap();
@@ -174,17 +174,17 @@ mod tests {
         let failed = |failures| BackupStatus { failures, ..BackupStatus::default() };
         for (failures, delay) in [(1, 5), (2, 10), (3, 20), (40, 3600)] {
             assert_eq!(due_after(delay - 1, failed(failures)), None);
-            assert_eq!(due_after(delay, failed(failures)), Some(Occasion::Retry));
+            assert_eq!(due_after(delay, failed(failures)), Some(BackupTrigger::Retry));
         }
         assert_eq!(due_after(80_000, failed(0)), None);
-        assert_eq!(due_after(86_400, failed(3)), Some(Occasion::Schedule));
+        assert_eq!(due_after(86_400, failed(3)), Some(BackupTrigger::Schedule));
     }
 
     #[test]
     fn a_request_is_served_once_and_in_a_second_of_its_own() {
         let requested = |served| BackupStatus { requested: 2, served, ..BackupStatus::default() };
         assert_eq!(due_after(0, requested(1)), None);
-        assert_eq!(due_after(1, requested(1)), Some(Occasion::Request));
+        assert_eq!(due_after(1, requested(1)), Some(BackupTrigger::Request));
         assert_eq!(due_after(1, requested(2)), None);
     }
 }

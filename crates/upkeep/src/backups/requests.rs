@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Time without a store change after which a waiting request confirms that there is still a leader.
-const QUIET_MAX: Duration = Duration::from_secs(30);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Implements the API's operations on the backup plans of a swarm's services.
 pub struct Backups(Context);
@@ -96,7 +96,7 @@ impl Backups {
                 return Err(Error::conflict("the backup plan was removed meanwhile: run the command again"));
             }
             self.check_can_run(&service)?;
-            let waited = match tokio::time::timeout(QUIET_MAX, changes.changed()).await {
+            let waited = match tokio::time::timeout(LEADER_CHECK_INTERVAL, changes.changed()).await {
                 Ok(changed) => changed.map_err(|_| Error::unavailable("the manager has stopped")),
                 Err(_) => control.confirm_leader().await,
             };

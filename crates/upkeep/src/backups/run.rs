@@ -1,7 +1,7 @@
 //! Backs up one unit, which is the set of volumes of one service slot.
 
 use super::units::Unit;
-use crate::bucket::{Bucket, Patience, Upload};
+use crate::bucket::{Bucket, RetryBudget, Upload};
 use crate::context::{Context, TICK, path};
 use crate::nodes::{self, read_json};
 use axum::body::Body;
@@ -20,7 +20,7 @@ use tokio::io::AsyncReadExt;
 use tokio_util::io::StreamReader;
 
 /// Time that a node gets to connect to a new leader.
-const CONNECT_MAX: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Backs up all volumes of a unit, then removes their oldest backups. Returns warnings for the user.
 pub(super) async fn back_up_unit(
@@ -33,7 +33,8 @@ pub(super) async fn back_up_unit(
     if let Some(problem) = &unit.problem {
         return Err(Error::unavailable(problem.clone()));
     }
-    let (control, node) = (&context.control, &unit.node);
+    let control = &context.control;
+    let node = &unit.node;
     wait_for_connection(control, node).await?;
     let backup = NodeBackup {
         series: unit.series(),
@@ -46,7 +47,7 @@ pub(super) async fn back_up_unit(
     let is_current = nodes::is_current(control, node);
     let rotation_error = if !plan.is_to_directory() {
         // The bucket credentials stay on the leader, so the data passes through it.
-        let bucket = open_bucket(context, service, plan, Patience::Backup).await?;
+        let bucket = open_bucket(context, service, plan, RetryBudget::Backup).await?;
         Box::pin(to_bucket(control, node, &bucket, &backup)).await?
     } else if is_current {
         let response = post(control, node, "/skep/backups/store", &backup).await?;
@@ -67,16 +68,16 @@ pub(super) async fn open_bucket(
     context: &Context,
     service: &Service,
     plan: &BackupPlan,
-    patience: Patience,
+    retry_budget: RetryBudget,
 ) -> Result<Bucket> {
     let secret = context.control.secret_for_upkeep(&plan.secret, Some(service));
     let secret = secret.ok_or_else(|| Error::not_found(format!("secret not found: {}", plan.secret)))?;
-    Bucket::open(plan, &secret.spec, &service.spec.name, patience).await
+    Bucket::open(plan, &secret.spec, &service.spec.name, retry_budget).await
 }
 
 /// Waits for a node that is up to connect to a newly elected leader.
 async fn wait_for_connection(control: &Control, node: &NodeId) -> Result<()> {
-    let deadline = Instant::now() + CONNECT_MAX;
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     while let Err(error) = control.reach(node).await {
         if Instant::now() >= deadline || control.node(node.as_str())?.status.state == NodeState::Down {
             return Err(error);
@@ -101,7 +102,7 @@ async fn to_directory_of_old_node(control: &Control, node: &NodeId, backup: &Nod
         let query =
             [("command", backup.command.as_str()), ("folder", &*directory), ("series", &series.name), ("keep", &keep)];
         let path = path(&format!("/skep/volumes/{}/store", series.volume), &query);
-        nodes::tell(control, node, Method::POST, &path, Body::empty()).await?;
+        nodes::send(control, node, Method::POST, &path, Body::empty()).await?;
     }
     let name = nodes::hostname(control, node);
     Ok(must_keep_all.then(|| format!("node {name} cannot tell them from those of an earlier volume: upgrade it")))

@@ -33,7 +33,7 @@ pub(super) struct Location {
 }
 
 /// Returns the possible interpretations of a bucket URL, most likely first.
-pub(super) fn readings(url: &Url, host_names_bucket: bool) -> Result<Vec<Location>> {
+pub(super) fn candidates(url: &Url, host_names_bucket: bool) -> Result<Vec<Location>> {
     let origin = url.origin().ascii_serialization();
     let path = url.path().trim_matches('/');
     let in_host = Location::new(origin.clone(), url.host_str().unwrap_or_default(), path);
@@ -89,12 +89,12 @@ mod tests {
     #[test]
     fn a_directory_is_decoded_and_its_old_name_remembered() {
         for url in ["https://host:9000/bucket/my dir/ü/", "https://host:9000/bucket/my%20dir/%C3%BC"] {
-            let [in_path, in_host] = readings(&url.parse().unwrap(), false).unwrap().try_into().unwrap();
+            let [in_path, in_host] = candidates(&url.parse().unwrap(), false).unwrap().try_into().unwrap();
             assert_eq!(in_path.bucket_url, "https://host:9000/bucket");
             assert_eq!(in_path.directories().collect::<Vec<_>>(), ["my dir/ü/", "my%20dir/%C3%BC/"]);
             assert_eq!((&*in_host.bucket_url, &*in_host.directory), ("https://host:9000", "bucket/my dir/ü/"));
         }
-        let plain = readings(&"https://b.s3.example/daily".parse().unwrap(), true).unwrap();
+        let plain = candidates(&"https://b.s3.example/daily".parse().unwrap(), true).unwrap();
         assert_eq!(plain[0].directories().collect::<Vec<_>>(), ["daily/"]);
     }
 

@@ -38,7 +38,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 
 /// The retry policy for a busy or unreachable store.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Patience {
+pub(crate) enum RetryBudget {
     /// Retries each request for about a second.
     Check,
     /// Retries each request for about half a minute.
@@ -48,7 +48,7 @@ pub(crate) enum Patience {
 #[derive(Clone)]
 pub(crate) struct Bucket {
     store: AmazonS3,
-    plain: PlainClient,
+    plain: RawClient,
     location: Location,
     /// The name of the secret that holds the credentials.
     secret: String,
@@ -62,11 +62,11 @@ impl Bucket {
         plan: &BackupPlan,
         secret: &SecretSpec,
         service: &str,
-        patience: Patience,
+        retry_budget: RetryBudget,
     ) -> Result<Self> {
         let url =
             Url::parse(&plan.to).map_err(|error| Error::invalid(format!("the bucket's URL is wrong: {error}")))?;
-        let readings = location::readings(&url, plan.host_names_bucket())?;
+        let candidates = location::candidates(&url, plan.host_names_bucket())?;
         let (credential, region) = keys::read(secret)?;
         let region = region.as_deref().or_else(|| location::region_of_host(url.host_str()?)).unwrap_or(DEFAULT_REGION);
         // With explicit credentials, the library never looks for others in the environment or in instance metadata.
@@ -74,14 +74,14 @@ impl Bucket {
             .with_access_key_id(&credential.key_id)
             .with_secret_access_key(&credential.secret_key);
         let transport = Transport::new(credential, region.to_owned())?;
-        let (plain_retries, max_retries) = match patience {
-            Patience::Check => (2, 2),
-            Patience::Backup => (7, 14),
+        let (plain_retries, max_retries) = match retry_budget {
+            RetryBudget::Check => (2, 2),
+            RetryBudget::Backup => (7, 14),
         };
-        let plain = PlainClient { transport: transport.clone(), retries: plain_retries };
+        let plain = RawClient { transport: transport.clone(), retries: plain_retries };
         let prefix = format!("{service}.");
-        let location = plain.locate(&readings, &prefix).await;
-        let location = location.map_err(|failure| explain(&readings[0], &secret.name, &failure))?;
+        let location = plain.locate(&candidates, &prefix).await;
+        let location = location.map_err(|failure| explain(&candidates[0], &secret.name, &failure))?;
         let backoff = BackoffConfig { init_backoff: RETRY_DELAY_MIN, max_backoff: RETRY_DELAY_MAX, base: 3.0 };
         let store = builder
             .with_bucket_name(&location.name)
@@ -112,7 +112,7 @@ impl Bucket {
         explain(&self.location, &self.secret, failure)
     }
 
-    fn library_failed(&self, error: &object_store::Error) -> Error {
+    fn library_error(&self, error: &object_store::Error) -> Error {
         self.failed(&Failure::of(error))
     }
 }
@@ -130,15 +130,15 @@ fn explain(location: &Location, secret: &str, failure: &Failure) -> Error {
 
 /// Sends the S3 requests that `object_store` has no call for.
 #[derive(Clone)]
-struct PlainClient {
+struct RawClient {
     transport: Transport,
     retries: u32,
 }
 
-impl PlainClient {
+impl RawClient {
     /// Finds the interpretation of the URL under which the store lists a bucket.
-    async fn locate(&self, readings: &[Location], prefix: &str) -> Result<Location, Failure> {
-        for location in readings {
+    async fn locate(&self, candidates: &[Location], prefix: &str) -> Result<Location, Failure> {
+        for location in candidates {
             let prefix = format!("{}{prefix}", location.directory);
             let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &prefix)];
             match self.request(Method::GET, location, "", &query).await {

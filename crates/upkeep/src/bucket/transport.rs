@@ -16,7 +16,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
 };
 use serde::Deserialize;
-use skep_identity::innermost_text;
+use skep_identity::root_cause_message;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,10 +25,10 @@ use url::Url;
 
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Base timeout of a request. The time that its body takes at the slowest allowed rate is added.
-const RESPONSE_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND_MIN: usize = 32 << 10;
 /// Timeout for completing a multipart upload. A store may take minutes to assemble the parts.
-const COMPLETION_MAX: Duration = Duration::from_secs(600);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(600);
 const MESSAGE_LENGTH_MAX: usize = 300;
 /// S3 error codes for throttling and timeouts, which stores send with various HTTP statuses.
 const TRANSIENT_CODES: [&str; 10] = [
@@ -65,7 +65,7 @@ impl Failure {
     pub(super) fn of(error: &object_store::Error) -> Self {
         let first: &(dyn std::error::Error + 'static) = error;
         let mut causes = std::iter::successors(Some(first), |cause| cause.source());
-        causes.find_map(|cause| cause.downcast_ref().cloned()).unwrap_or_else(|| Self::other(innermost_text(error)))
+        causes.find_map(|cause| cause.downcast_ref().cloned()).unwrap_or_else(|| Self::other(root_cause_message(error)))
     }
 
     pub(super) fn is_transient(&self) -> bool {
@@ -129,10 +129,10 @@ impl Transport {
 
     async fn send_once(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, Failure> {
         let sent = self.0.client.execute(self.signed(request)?).await;
-        let response = sent.map_err(|error| Failure::other(innermost_text(&error.without_url())))?;
+        let response = sent.map_err(|error| Failure::other(root_cause_message(&error.without_url())))?;
         let (head, body) = Response::<reqwest::Body>::from(response).into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| Failure::other(innermost_text(&*error)))?.to_bytes();
+        let body = body.map_err(|error| Failure::other(root_cause_message(&*error)))?.to_bytes();
         let response = Response::from_parts(head, body);
         if response.headers().get("x-amz-version-id").is_some_and(|version| version != "null") {
             self.0.has_seen_version.store(true, Ordering::Relaxed);
@@ -162,8 +162,8 @@ impl Transport {
         *outgoing.headers_mut() = signed.into_parts().0.headers;
         *outgoing.body_mut() = (!body.is_empty()).then(|| body.clone().into());
         *outgoing.timeout_mut() = Some(match *request.method() {
-            Method::POST if !body.is_empty() => COMPLETION_MAX,
-            _ => RESPONSE_MAX + Duration::from_secs((body.len() / BYTES_PER_SECOND_MIN) as u64),
+            Method::POST if !body.is_empty() => COMPLETION_TIMEOUT,
+            _ => RESPONSE_TIMEOUT + Duration::from_secs((body.len() / BYTES_PER_SECOND_MIN) as u64),
         });
         Ok(outgoing)
     }

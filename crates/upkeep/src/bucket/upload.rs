@@ -28,7 +28,7 @@ pub(crate) struct Upload {
 impl Bucket {
     pub(crate) async fn begin_upload(&self, name: &str) -> Result<Upload> {
         let path = self.path(name)?;
-        let id = self.store.create_multipart(&path).await.map_err(|error| self.library_failed(&error))?;
+        let id = self.store.create_multipart(&path).await.map_err(|error| self.library_error(&error))?;
         Ok(Upload {
             bucket: self.clone(),
             path,
@@ -47,8 +47,8 @@ impl Bucket {
         for mut upload in uploads {
             let parts = std::mem::take(&mut upload.parts);
             if let Err(error) = self.store.complete_multipart(&upload.path, &upload.id, parts).await {
-                self.withdraw(&published).await;
-                return Err(self.library_failed(&error));
+                self.delete_published(&published).await;
+                return Err(self.library_error(&error));
             }
             upload.is_open = false;
             published.push(upload.path.clone());
@@ -56,17 +56,17 @@ impl Bucket {
         Ok(())
     }
 
-    async fn withdraw(&self, paths: &[Path]) {
+    async fn delete_published(&self, paths: &[Path]) {
         for path in paths {
             if let Err(error) = self.store.delete(path).await {
-                tracing::warn!(key = %path, error = %self.library_failed(&error), "a part of a failed backup stays");
+                tracing::warn!(key = %path, error = %self.library_error(&error), "a part of a failed backup stays");
             }
         }
     }
 
     async fn abort(&self, path: &Path, id: &MultipartId) {
         if let Err(error) = self.store.abort_multipart(path, id).await {
-            tracing::warn!(key = %path, error = %self.library_failed(&error), "cannot abort an upload");
+            tracing::warn!(key = %path, error = %self.library_error(&error), "cannot abort an upload");
         }
     }
 }
@@ -102,7 +102,7 @@ impl Upload {
         }
         let content = std::mem::take(&mut self.buffer).into();
         let part = self.bucket.store.put_part(&self.path, &self.id, self.parts.len(), content).await;
-        self.parts.push(part.map_err(|error| self.bucket.library_failed(&error))?);
+        self.parts.push(part.map_err(|error| self.bucket.library_error(&error))?);
         Ok(())
     }
 

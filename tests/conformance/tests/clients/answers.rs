@@ -88,7 +88,8 @@ fn refusals_help_on(host: &mut Host) -> Result<()> {
 fn a_backup_goes_through_a_pipe(host: &mut Host) -> Result<()> {
     start(host)?;
     host.ok(&["service", "create", "--detach", "--name", "web", "busybox", "sleep", "1000"])?;
-    let (key, file) = (host.scratch().join("key"), host.scratch().join("backup"));
+    let key = host.scratch().join("key");
+    let file = host.scratch().join("backup");
     fs::write(&key, "correct horse\n")?;
     let key = key.to_string_lossy().into_owned();
     let backup = ["swarm", "backup", "--passphrase-file", &key, "-"];

@@ -3,7 +3,7 @@
 use crate::Scenario;
 use crate::builds::folder;
 use anyhow::{Result, ensure};
-use skep_conformance::{Ending, Host};
+use skep_conformance::{Host, KillOnDrop};
 use skep_lab::client::success;
 use std::fs;
 use std::io::Write;
@@ -65,7 +65,8 @@ fn copies_land_where_the_path_says(host: &mut Host) -> Result<()> {
         ensure!(Path::new(&at("root")).join(part).exists(), "{part} is missing");
     }
     ensure!(fs::read_dir(at("root/proc"))?.count() == 0 && fs::read_dir(at("root/sys"))?.count() == 0);
-    let (big, pipe) = (fs::metadata(at("root/h/big"))?, fs::metadata(at("root/h/pipe"))?);
+    let big = fs::metadata(at("root/h/big"))?;
+    let pipe = fs::metadata(at("root/h/pipe"))?;
     ensure!(big.nlink() == 2 && pipe.file_type().is_fifo(), "{big:?} {pipe:?}");
     for path in ["/d/one/", "/proc/1", "/proc/self/status", "/nope"] {
         ensure!(host.ok(&["cp", &format!("cc:{path}"), &at("refused")]).is_err(), "{path} was copied");
@@ -132,7 +133,8 @@ USER app
 WORKDIR /w/sub
 ";
     let context = folder(host, "owners", &[("Dockerfile", dockerfile)])?.to_string_lossy().into_owned();
-    let (classic, buildkit) = ("7:8\n0:0\nbefore", "7:8\n55:66\nafter\nbefore");
+    let classic = "7:8\n0:0\nbefore";
+    let buildkit = "7:8\n55:66\nafter\nbefore";
     let version = host.ok(&["version", "--format", "{{.Client.Version}}"])?;
     let builders = match version.split('.').next() {
         Some("0") => &[("", buildkit)][..],
@@ -162,7 +164,7 @@ fn skep_sends_whole_folders(host: &mut Host) -> Result<()> {
     let _socket = std::os::unix::net::UnixListener::bind(context.join("m.sock"))?;
     // A log that grows all the time.
     let writer = format!("while echo 0123456789012345678901234567890123456789; do :; done >'{path}/log'");
-    let _writer = Ending(Command::new("sh").args(["-c", &writer]).stdin(Stdio::null()).spawn()?);
+    let _writer = KillOnDrop(Command::new("sh").args(["-c", &writer]).stdin(Stdio::null()).spawn()?);
     let seen = |host: &Host| -> Result<Vec<String>> {
         let shown = host.ok(&["run", "--rm", "whole"])?;
         let mut names: Vec<String> = shown.lines().map(|name| name.trim_start_matches("/x/").to_owned()).collect();

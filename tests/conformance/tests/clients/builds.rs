@@ -135,7 +135,9 @@ CMD [\"cat\", \"/length\", \"/two\", \"/list\"]
     let aside = folder(host, "aside", &[("Other", dockerfile), ("token", "top-secret-token")])?;
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
     let secret = format!("id=token,src={}", text(aside.join("token")));
-    let (file, path, id_file) = (text(aside.join("Other")), text(context.clone()), text(aside.join("id")));
+    let file = text(aside.join("Other"));
+    let path = text(context.clone());
+    let id_file = text(aside.join("id"));
     let build = ["build", "-t", "kit:1", "-f", &file, "--secret", &secret, "--iidfile", &id_file, &path];
     let output = with_buildkit(host, &build, None)?;
     let shown = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -161,7 +163,8 @@ CMD [\"cat\", \"/length\", \"/two\", \"/list\"]
 
 /// Asserts that the secret appears in no file but `own`: not in a layer, cache record or log.
 fn is_only_in(host: &Host, secret: &str, own: &Path) -> Result<()> {
-    let (scratch, run) = (host.scratch().to_string_lossy(), host.exec_root().to_string_lossy());
+    let scratch = host.scratch().to_string_lossy();
+    let run = host.exec_root().to_string_lossy();
     let found = host.inside_ok(&["grep", "-rlF", "-D", "skip", "-e", secret, &scratch, &run])?;
     ensure!(Path::new(&found) == own, "the secret is in {found}");
     Ok(())

@@ -6,7 +6,7 @@ use crate::images::start_registry;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use skep_conformance::client::{failure, success};
-use skep_conformance::{Ending, Host, wait};
+use skep_conformance::{Host, KillOnDrop, wait};
 use std::fs;
 use std::process::{Command, Output, Stdio};
 
@@ -70,7 +70,9 @@ fn builds_and_pushes(host: &mut Host) -> Result<()> {
     ensure!(builder.contains("running") && builder.contains("linux/"), "{builder}");
     let context = folder(host, "kit", &[("Dockerfile", DOCKERFILE), ("token", "top-secret-token")])?;
     let at = |name: &str| context.join(name).to_string_lossy().into_owned();
-    let (path, told, secret) = (at(""), at("told"), format!("id=token,src={}", at("token")));
+    let path = at("");
+    let told = at("told");
+    let secret = format!("id=token,src={}", at("token"));
     let build = ["build", "-t", NAME, "--build-arg", "WORD=said", "--secret", &secret, "--metadata-file", &told];
     let output = buildx(host, &[build.as_slice(), &["--push", &path]].concat())?;
     success(&output)?;
@@ -120,7 +122,8 @@ fn contexts_and_outputs(host: &mut Host, command: fn(&Host, &[&str]) -> Result<C
     let context = folder(host, "context", &[("Dockerfile", dockerfile), ("own", "own")])?;
     let other = folder(host, "other", &[("sub/x", "x"), ("ignored", "no"), (".dockerignore", "ignored")])?;
     let at = |name: &str| host.scratch().join(name).to_string_lossy().into_owned();
-    let (path, other) = (context.to_string_lossy().into_owned(), format!("other={}", other.display()));
+    let path = context.to_string_lossy().into_owned();
+    let other = format!("other={}", other.display());
     let named = ["--build-context", "base=docker-image://busybox", "--build-context", other.as_str()];
     let build = |output: &str, more: &[&str]| {
         let build: &[&str] = &["build", "-o", output];
@@ -145,7 +148,7 @@ fn contexts_and_outputs(host: &mut Host, command: fn(&Host, &[&str]) -> Result<C
     host.inside_ok(&["tar", "-C", &path, "-czf", &at("context.tgz"), "."])?;
     host.inside_ok(&["tar", "-C", &at("other"), "-czf", &at("other.tgz"), "."])?;
     let server = ["python3", "-m", "http.server", "--bind", "127.0.0.1", "--directory", &at(""), "8099"];
-    let _server = Ending(host.inside(&server).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+    let _server = KillOnDrop(host.inside(&server).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
     let address = "http://127.0.0.1:8099/context.tgz";
     wait::until("the server", || host.inside_ok(&["curl", "--silent", "--fail", "-o", "/dev/null", address]))?;
     let fetched = "other=http://127.0.0.1:8099/other.tgz";

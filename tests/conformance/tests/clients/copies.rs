@@ -23,7 +23,9 @@ fn container(host: &Host) -> Result<PathBuf> {
     host.ok(&["run", "--name", "linked", "busybox", "ln", "-s", "/vol", "/l"])?;
     host.ok(&["commit", "linked", "linked"])?;
     let mount = |name: &str, target: &str| format!("{}:{target}", folder.join(name).display());
-    let (readonly, single, below) = (mount("h", "/hro:ro"), mount("s", "/etc/single"), mount("h", "/vol/below:ro"));
+    let readonly = mount("h", "/hro:ro");
+    let single = mount("s", "/etc/single");
+    let below = mount("h", "/vol/below:ro");
     let volumes = ["-v", "v1:/vol", "-v", &readonly, "-v", &single, "-v", &below];
     host.ok(&[&["create", "--name", "cc"], &volumes[..], &["linked", "sleep", "1000"]].concat())?;
     Ok(folder)

@@ -77,7 +77,9 @@ impl CurlLoop {
     /// Starts and waits for the first rounds.
     fn start(host: &Host, urls: &[String]) -> Result<Self> {
         let at = |name: &str| host.scratch().join(name);
-        let (stop, failures, rounds) = (at("stop"), at("failures"), at("rounds"));
+        let stop = at("stop");
+        let failures = at("failures");
+        let rounds = at("rounds");
         fs::write(&failures, "")?;
         fs::write(&rounds, "")?;
         let script = format!(
@@ -118,7 +120,8 @@ fn a_killed_daemon_stops_nothing(host: &mut Host) -> Result<()> {
     host.ok(&["swarm", "init", "--advertise-addr", HOST_ADDRESS])?;
     let mut urls = Vec::new();
     for n in 1..=3 {
-        let (name, port) = (format!("svc{n}"), format!("{}:80", 8080 + n));
+        let name = format!("svc{n}");
+        let port = format!("{}:80", 8080 + n);
         host.ok(&["service", "create", "--name", &name, "--replicas", "2", "-p", &port, "whoami"])?;
         urls.push(format!("http://127.0.0.1:{}/", 8080 + n));
     }

@@ -4,7 +4,7 @@ use crate::Scenario;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use skep_conformance::client::environment;
-use skep_conformance::{Ending, Host, wait};
+use skep_conformance::{Host, KillOnDrop, wait};
 use std::process::Stdio;
 
 /// Scenarios for a command that only the skep client has.
@@ -43,7 +43,7 @@ fn system_doctor(host: &mut Host) -> Result<()> {
 
     // Another program occupies a port that the swarm needs.
     let script = "import socket,time\ns=socket.socket()\ns.bind(('0.0.0.0',2377))\ns.listen()\ntime.sleep(1000)";
-    let listener = Ending(host.inside(&["/usr/bin/python3", "-c", script]).stdin(Stdio::null()).spawn()?);
+    let listener = KillOnDrop(host.inside(&["/usr/bin/python3", "-c", script]).stdin(Stdio::null()).spawn()?);
     wait::until("the finding", || {
         let (found, _) = findings(host)?;
         ensure!(one(&found, "port 2377/tcp")?["Level"] == "warning");

@@ -208,7 +208,9 @@ fn limits_reach_the_kernel(host: &mut Host) -> Result<()> {
     let read = |controller: &str, v1: &str, v2: &str| -> Result<String> {
         for line in membership.lines() {
             let mut parts = line.splitn(3, ':');
-            let (_, names, path) = (parts.next(), parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+            let _ = parts.next();
+            let names = parts.next().unwrap_or_default();
+            let path = parts.next().unwrap_or_default();
             if names.split(',').any(|name| name == controller) {
                 return Ok(std::fs::read_to_string(format!("/sys/fs/cgroup/{controller}{path}/{v1}"))?
                     .trim()

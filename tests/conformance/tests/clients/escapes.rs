@@ -25,7 +25,8 @@ const COPIES: usize = 30;
 
 /// Creates a host file that must not be read and a host directory that must stay empty.
 fn bait(host: &Host) -> Result<(PathBuf, PathBuf)> {
-    let (file, folder) = (host.scratch().join("bait/file"), host.scratch().join("bait/folder"));
+    let file = host.scratch().join("bait/file");
+    let folder = host.scratch().join("bait/folder");
     fs::create_dir_all(&folder)?;
     fs::write(&file, MARKER)?;
     Ok((file, folder))
@@ -101,7 +102,8 @@ fn links_of_images_stay_inside_in_builds(host: &mut Host) -> Result<()> {
     fs::create_dir_all(&context)?;
     fs::write(context.join("payload"), "sent")?;
     std::os::unix::fs::symlink(&file, context.join("leak"))?;
-    let (file, folder_path) = (file.display(), folder.display());
+    let file = file.display();
+    let folder_path = folder.display();
     let build = |dockerfile: String| -> Result<Output> {
         fs::write(context.join("Dockerfile"), dockerfile)?;
         let output = host.command(&["build", "-t", "links", &context.to_string_lossy()]).output()?;
@@ -166,7 +168,8 @@ fn a_volume_subpath_stays_inside_its_volume(host: &mut Host) -> Result<()> {
     }
     let payload = host.scratch().join("payload");
     fs::write(&payload, "sent")?;
-    let (absolute, up) = (outside.display().to_string(), "../".repeat(20));
+    let absolute = outside.display().to_string();
+    let up = "../".repeat(20);
     std::os::unix::fs::symlink(".", outside.join("sub"))?;
     for (replaced, target) in [("a/sub", &absolute), ("a/sub", &format!("{up}{absolute}")), ("a", &absolute)] {
         in_volume(&format!("mv /v/{replaced} /v/kept; ln -s {target} /v/{replaced}"))?;

@@ -69,7 +69,8 @@ fn format_1(host: &mut Host) -> Result<()> {
 
 fn later_format(host: &mut Host) -> Result<()> {
     ensure!(fs::read_to_string(host.scratch().join("lib/format"))? == "1\n");
-    let (data, run) = (host.scratch().join("later"), host.scratch().join("later-run"));
+    let data = host.scratch().join("later");
+    let run = host.scratch().join("later-run");
     fs::create_dir(&data)?;
     fs::write(data.join("format"), "2\nand more\n")?;
     let skep = skep_conformance::client::environment("SKEP_TEST_SKEP");

@@ -2,7 +2,7 @@
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
-use skep_conformance::{Ending, Host, wait};
+use skep_conformance::{Host, KillOnDrop, wait};
 use std::fs;
 use std::process::Stdio;
 
@@ -74,10 +74,11 @@ fn save_and_load(host: &mut Host) -> Result<()> {
 }
 
 /// Starts Debian's registry on the host's loopback and waits until it responds. `more` holds extra configuration lines.
-pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<Ending> {
+pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<KillOnDrop> {
     let folder = host.scratch().join(format!("registry-{port}"));
     fs::create_dir_all(&folder)?;
-    let (config, data) = (folder.join("config.yml"), folder.join("data"));
+    let config = folder.join("config.yml");
+    let data = folder.join("data");
     let text = format!(
         "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\n\
          http: {{addr: 127.0.0.1:{port}}}\n{more}",
@@ -91,7 +92,7 @@ pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<Endin
         .stderr(Stdio::null())
         .spawn()
         .context("docker-registry")?;
-    let registry = Ending(child);
+    let registry = KillOnDrop(child);
     // A registry that requires a password responds too.
     let url = format!("http://127.0.0.1:{port}/v2/");
     wait::until("the registry", || host.inside_ok(&["curl", "--silent", &url]))?;

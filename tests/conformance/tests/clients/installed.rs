@@ -18,7 +18,8 @@ impl Unit<'_> {
     /// Waits until the daemon runs as another process than before.
     fn new_daemon(&self, before: &str) -> Result<String> {
         wait::until("systemd to start the daemon again", || {
-            let (state, pid) = (self.property("ActiveState")?, self.property("MainPID")?);
+            let state = self.property("ActiveState")?;
+            let pid = self.property("MainPID")?;
             ensure!(state == "active" && pid != before && pid != "0", "{state}, {pid}");
             Ok(pid)
         })

@@ -27,9 +27,9 @@ const PULLED: &str = "127.0.0.1:5000/pulled:1";
 const KEPT: &str = "kept";
 
 /// A seeded pseudo-random number generator.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn below(&mut self, end: u64) -> u64 {
         // splitmix64, so that adjacent seeds give unrelated sequences.
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -42,7 +42,7 @@ impl Dice {
 
 /// What a client knows about a container: present, removed, or unknown because the request got no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Known {
+enum ExpectedState {
     Present,
     Gone,
     Unsure,
@@ -104,15 +104,17 @@ fn archive(context: &str) -> String {
 /// Runs clients, kills the daemon while they work, restarts it and checks all state.
 fn killed_once(host: &mut Host, seed: u64) -> Result<usize> {
     let stop = AtomicBool::new(false);
-    let mut dice = Dice(seed);
+    let mut dice = SeededRng(seed);
     let moment = Duration::from_millis(dice.below(MOMENT_MS_MAX));
     let cli: Cli = (**host).clone();
     let context = host.scratch().join("context").to_string_lossy().into_owned();
-    let known = std::thread::scope(|scope| -> Result<BTreeMap<String, Known>> {
+    let known = std::thread::scope(|scope| -> Result<BTreeMap<String, ExpectedState>> {
         let clients: Vec<_> = (0..CLIENTS)
             .map(|number| {
-                let (cli, context, stop) = (&cli, &context, &stop);
-                let dice = Dice(seed ^ (number << 32));
+                let cli = &cli;
+                let context = &context;
+                let stop = &stop;
+                let dice = SeededRng(seed ^ (number << 32));
                 scope.spawn(move || client(cli, context, &format!("s{seed}c{number}"), dice, stop))
             })
             .collect();
@@ -131,17 +133,23 @@ fn killed_once(host: &mut Host, seed: u64) -> Result<usize> {
     let exists = |name: &str| names.lines().any(|line| line == name);
     ensure!(exists(KEPT), "{KEPT} is gone");
     for (name, known) in &known {
-        ensure!(*known != Known::Present || exists(name), "{name} was acknowledged and is gone");
-        ensure!(*known != Known::Gone || !exists(name), "{name} was removed and is there");
+        ensure!(*known != ExpectedState::Present || exists(name), "{name} was acknowledged and is gone");
+        ensure!(*known != ExpectedState::Gone || !exists(name), "{name} was removed and is there");
     }
     audit::whole(host)?;
     ensure!(host.ok(&["start", "-a", KEPT])? == KEPT);
     ensure!(host.ok(&["run", "--rm", "busybox", "echo", "works"])? == "works");
-    Ok(known.values().filter(|known| **known != Known::Unsure).count())
+    Ok(known.values().filter(|known| **known != ExpectedState::Unsure).count())
 }
 
 /// Runs client commands one after another until the daemon is gone.
-fn client(cli: &Cli, context: &str, prefix: &str, mut dice: Dice, stop: &AtomicBool) -> BTreeMap<String, Known> {
+fn client(
+    cli: &Cli,
+    context: &str,
+    prefix: &str,
+    mut dice: SeededRng,
+    stop: &AtomicBool,
+) -> BTreeMap<String, ExpectedState> {
     let mut known = BTreeMap::new();
     let say = |args: &[&str]| cli.command(args).output().is_ok_and(|output| success(&output).is_ok());
     for number in 0.. {
@@ -151,7 +159,7 @@ fn client(cli: &Cli, context: &str, prefix: &str, mut dice: Dice, stop: &AtomicB
         let name = format!("{prefix}n{number}");
         let present: Vec<String> = known
             .iter()
-            .filter(|(_, known)| **known == Known::Present)
+            .filter(|(_, known)| **known == ExpectedState::Present)
             .map(|(name, _): (&String, _)| name.clone())
             .collect();
         let some = present.get(dice.below(present.len().max(1) as u64) as usize).cloned().unwrap_or_default();
@@ -165,26 +173,26 @@ fn client(cli: &Cli, context: &str, prefix: &str, mut dice: Dice, stop: &AtomicB
             }
             3 => drop(say(&["rmi", "-f", PULLED])),
             4 | 5 if !some.is_empty() => {
-                known.insert(some.clone(), Known::Unsure);
+                known.insert(some.clone(), ExpectedState::Unsure);
                 if say(&["rm", "-f", "-v", &some]) {
-                    known.insert(some, Known::Gone);
+                    known.insert(some, ExpectedState::Gone);
                 }
             }
             6 if !some.is_empty() => drop(say(&["exec", &some, "touch", "/touched"])),
             10 => drop(say(&["load", "-q", "-i", &archive(context)])),
             7 => drop(say(&["create", "--name", &name, "busybox", "true"])),
             8 => {
-                known.insert(name.clone(), Known::Unsure);
+                known.insert(name.clone(), ExpectedState::Unsure);
                 let create = ["create", "--name", &name, "--label", "keep", "-v", "/data", "busybox", "sleep", "1000"];
                 if say(&create) {
-                    known.insert(name, Known::Present);
+                    known.insert(name, ExpectedState::Present);
                 }
             }
             _ => {
-                known.insert(name.clone(), Known::Unsure);
+                known.insert(name.clone(), ExpectedState::Unsure);
                 let run = ["run", "-d", "--name", &name, "--label", "keep", "-v", "/data", "busybox", "sleep", "1000"];
                 if say(&run) {
-                    known.insert(name, Known::Present);
+                    known.insert(name, ExpectedState::Present);
                 }
             }
         }

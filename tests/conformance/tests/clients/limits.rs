@@ -56,7 +56,8 @@ fn a_disk_weight_never_prevents_a_start(host: &mut Host) -> Result<()> {
 }
 
 fn services_get_gpus_from_the_configured_cdi_directories(host: &mut Host) -> Result<()> {
-    let (directory, settings) = (host.scratch().join("cdi"), host.scratch().join("daemon.json"));
+    let directory = host.scratch().join("cdi");
+    let settings = host.scratch().join("daemon.json");
     fs::create_dir(&directory)?;
     fs::write(directory.join("acme.json"), GPU)?;
     fs::write(&settings, serde_json::json!({"cdi-spec-dirs": [directory], "allow-services": ["gpus"]}).to_string())?;

@@ -153,7 +153,8 @@ fn the_root_certificate_is_replaced(host: &mut Host) -> Result<()> {
 
     // A user-supplied root CA, and invalid ones.
     let file = |name: &str| host.scratch().join(name).to_string_lossy().into_owned();
-    let (cert, key) = (file("own.crt"), file("own.key"));
+    let cert = file("own.crt");
+    let key = file("own.key");
     let subject = ["-subj", "/O=Example/CN=Example Root", "-days", "3650"];
     let mut make = vec!["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
     make.extend(["-keyout", &key, "-out", &cert]);
@@ -184,7 +185,8 @@ fn backup_restore_and_dump(host: &mut Host) -> Result<()> {
     host.ok(&["swarm", "init", "--advertise-addr", HOST_ADDRESS])?;
     host.ok(&["service", "create", "--detach", "--name", "web", "busybox", "sleep", "10000"])?;
     let file = |name: &str| host.scratch().join(name).to_string_lossy().into_owned();
-    let (backup, passphrase) = (file("swarm.backup"), file("passphrase"));
+    let backup = file("swarm.backup");
+    let passphrase = file("passphrase");
     std::fs::write(&passphrase, "correct horse\n")?;
     let refusal = host.refused(&["swarm", "backup", &backup])?;
     ensure!(refusal.contains("nothing was given"), "{refusal}");

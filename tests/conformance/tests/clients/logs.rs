@@ -3,7 +3,7 @@
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::client::environment;
-use skep_conformance::{Ending, Host, wait};
+use skep_conformance::{Host, KillOnDrop, wait};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -20,11 +20,11 @@ const CERTIFICATES: &str = include_str!("remote/certificates.sh");
 const WORDS: &str = "echo one; echo two >&2; echo three";
 
 /// Starts a logging service with its output redirected to a file.
-fn start(host: &Host, words: &[&str], variables: &[(&str, &Path)], output: &Path) -> Result<Ending> {
+fn start(host: &Host, words: &[&str], variables: &[(&str, &Path)], output: &Path) -> Result<KillOnDrop> {
     let file = fs::File::create(output)?;
     let mut command = host.inside(words);
     command.envs(variables.iter().copied()).stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
-    Ok(Ending(command.spawn().with_context(|| words.join(" "))?))
+    Ok(KillOnDrop(command.spawn().with_context(|| words.join(" "))?))
 }
 
 /// Runs a container that is removed immediately. Its last lines must still be delivered.
@@ -60,7 +60,8 @@ fn syslog(host: &mut Host) -> Result<()> {
     host.inside_ok(&["sh", "-euc", CERTIFICATES, "sh", &keys, "127.0.0.1"])?;
     let configuration = folder.join("rsyslog.conf");
     fs::write(&configuration, include_str!("logs/rsyslog.conf").replace("FOLDER", &keys))?;
-    let (configuration, pid) = (configuration.display().to_string(), folder.join("pid").display().to_string());
+    let configuration = configuration.display().to_string();
+    let pid = folder.join("pid").display().to_string();
     // The server is not running yet, and the container does not wait for it.
     speak(host, "syslog", &["syslog-address=tcp://127.0.0.1:5140", "tag={{.Name}}", "syslog-facility=local3"])?;
     let words = ["rsyslogd", "-n", "-f", &configuration, "-i", &pid];
@@ -83,7 +84,8 @@ fn syslog(host: &mut Host) -> Result<()> {
 
 fn fluentd(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let (output, modules) = (folder(host)?.join("fluent.log"), environment("SKEP_TEST_PYTHON_MODULES"));
+    let output = folder(host)?.join("fluent.log");
+    let modules = environment("SKEP_TEST_PYTHON_MODULES");
     let words = ["/usr/bin/python3", "-c", include_str!("logs/fluent.py")];
     let _server = start(host, &words, &[("PYTHONPATH", &modules)], &output)?;
     speak(host, "fluentd", &["tag=docker.{{.Name}}"])?;
@@ -94,7 +96,8 @@ fn fluentd(host: &mut Host) -> Result<()> {
 
 fn gelf(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let (output, modules) = (folder(host)?.join("gelf.log"), environment("SKEP_TEST_NODE_MODULES"));
+    let output = folder(host)?.join("gelf.log");
+    let modules = environment("SKEP_TEST_NODE_MODULES");
     let _server = start(host, &["node", "-e", include_str!("logs/gelf.js")], &[("NODE_PATH", &modules)], &output)?;
     // Datagrams sent before the server listens are lost.
     wait::until("the server", || host.inside_ok(&["sh", "-c", "ss -lun | grep -q :12201"]))?;

@@ -53,7 +53,8 @@ fn several(host: &mut Host, command: Verb) -> Result<()> {
     success(&output)?;
     let shown = format!("{}{}", String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
     for platform in BOTH.split(',') {
-        let (step, line) = (format!("[{platform} made 2/2] RUN"), format!("Building for {platform}"));
+        let step = format!("[{platform} made 2/2] RUN");
+        let line = format!("Building for {platform}");
         ensure!(shown.contains(&step) || shown.contains(&line), "{shown}");
     }
     let architecture = |name: &str| host.ok(&["image", "inspect", "-f", "{{.Architecture}}", name]);

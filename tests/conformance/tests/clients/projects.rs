@@ -85,7 +85,8 @@ fn project(host: &Host, file: &Path) -> Result<()> {
         let (change, expected) = line.split_once(" :: ").with_context(|| format!("{name}: {line}"))?;
         let expected = expected.split(" # ").next().unwrap_or_default().trim();
         let (from, to) = change.split_once(" =>").with_context(|| format!("{name}: {line}"))?;
-        let (from, to) = (from.replace("\\n", "\n"), to.strip_prefix(' ').unwrap_or(to).replace("\\n", "\n"));
+        let from = from.replace("\\n", "\n");
+        let to = to.strip_prefix(' ').unwrap_or(to).replace("\\n", "\n");
         ensure!(text.contains(&from), "{name} has no {from}");
         text = text.replacen(&from, &to, 1);
         let after = up(&text).with_context(|| format!("after {change}"))?;

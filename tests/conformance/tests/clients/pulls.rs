@@ -24,7 +24,8 @@ fn a_killed_pull_goes_on(host: &mut Host) -> Result<()> {
     fs::File::open("/dev/urandom")?.take(CONTENT_BYTES).read_to_end(&mut random)?;
     fs::write(folder.join("content"), &random)?;
     drop(random);
-    let (path, archive) = (folder.to_string_lossy().into_owned(), format!("{}.tar", folder.display()));
+    let path = folder.to_string_lossy().into_owned();
+    let archive = format!("{}.tar", folder.display());
     host.inside_ok(&["tar", "-C", &path, "-cf", &archive, "content"])?;
     host.ok(&["import", &archive, NAME])?;
     host.ok(&["push", NAME])?;

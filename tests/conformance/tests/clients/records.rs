@@ -139,7 +139,8 @@ fn damaged_swarm_files(host: &mut Host) -> Result<()> {
     host.ok(&["config", "create", "kept", "/etc/hostname"])?;
     let (id, pid) = precious(host)?;
     host.stop_daemon()?;
-    let (swarm, whole) = (data_root(host).join("swarm"), host.scratch().join("whole"));
+    let swarm = data_root(host).join("swarm");
+    let whole = host.scratch().join("whole");
     let copy = |from: &Path, to: &Path| {
         let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status()?;
         ensure!(copied.success());
@@ -202,7 +203,8 @@ fn other_users_read_nothing(host: &mut Host) -> Result<()> {
     host.ok(&["service", "create", "--name", "web", "--secret", "pw", "busybox", "sleep", "100000"])?;
     // As older versions left it.
     host.stop_daemon()?;
-    let (data, exec) = (data_root(host), host.exec_root().to_owned());
+    let data = data_root(host);
+    let exec = host.exec_root().to_owned();
     for folder in [host.scratch(), &data, &exec] {
         fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
     }

@@ -132,7 +132,8 @@ fn sockets_of_systemd(host: &mut Host) -> Result<()> {
     let ask = || other.host.inside_ok(&["curl", "-sSf", "--max-time", "5", "--unix-socket", &path, "http://x/_ping"]);
     ensure!(wait::until("an answer", ask)? == "OK");
     other.stop()?;
-    let (program, folder) = (environment("SKEP_TEST_SKEP"), host.scratch().join("x"));
+    let program = environment("SKEP_TEST_SKEP");
+    let folder = host.scratch().join("x");
     let line = format!(
         "{} daemon --host fd:// --data-root {folder} --exec-root {folder} --pidfile {folder}/pid 2>&1; true",
         program.display(),

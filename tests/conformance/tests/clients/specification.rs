@@ -63,7 +63,8 @@ fn mounts(spec: &Value, mountinfo: &str) -> Result<()> {
         }
     };
     for mount in spec["mounts"].as_array().context("mounts")? {
-        let (place, options) = (mount["destination"].as_str().context("a destination")?, texts(&mount["options"]));
+        let place = mount["destination"].as_str().context("a destination")?;
+        let options = texts(&mount["options"]);
         check(place, &options);
         expected.insert(place);
         if place == CONTROL_GROUPS {

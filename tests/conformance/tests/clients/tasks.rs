@@ -5,7 +5,7 @@ use crate::images::start_registry;
 use anyhow::{Result, ensure};
 use skep_conformance::client::{failure, success};
 use skep_conformance::host::HOST_ADDRESS;
-use skep_conformance::{Ending, Host, wait};
+use skep_conformance::{Host, KillOnDrop, wait};
 use std::fs;
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
@@ -58,7 +58,7 @@ fn logs_of_a_service_follow_its_tasks(host: &mut Host) -> Result<()> {
     let mut follower = host.command(&["service", "logs", "-f", "--raw", "talk"]);
     let log = host.scratch().join("followed");
     let output = fs::File::create(&log)?;
-    let mut follower = Ending(follower.stdout(output.try_clone()?).stderr(output).spawn()?);
+    let mut follower = KillOnDrop(follower.stdout(output.try_clone()?).stderr(output).spawn()?);
     let heard = |text: &str| {
         wait::until(text, || {
             let all = fs::read_to_string(&log)?;
@@ -262,7 +262,7 @@ fn settings_of_a_service_reach_its_containers(host: &mut Host) -> Result<()> {
 const REGISTRY_USERS: &str = "ann:$2b$04$AcbVOOsfo4wgQD/Jv2e0k.EqxZWBcPvn.FALGWwkyoWqnIte51zlS\n";
 
 /// A registry that wants a password.
-fn start_private_registry(host: &Host) -> Result<Ending> {
+fn start_private_registry(host: &Host) -> Result<KillOnDrop> {
     let users = host.scratch().join("users");
     fs::write(&users, REGISTRY_USERS)?;
     let auth = format!("auth: {{htpasswd: {{realm: private, path: {}}}}}\n", users.display());

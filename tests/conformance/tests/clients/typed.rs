@@ -37,7 +37,8 @@ fn told(host: &Host, client: &Client, folder: &Path, args: &[&str]) -> Result<To
 /// Runs a command with both clients and checks that the results match. `before` runs ahead of each.
 fn same_after(host: &Host, folder: &Path, args: &[&str], before: impl Fn() -> Result<()>) -> Result<Told> {
     let run = |client: &Client| before().and_then(|()| told(host, client, folder, args));
-    let (own, stock) = (run(&Client::skep())?, run(&Client::newer_docker())?);
+    let own = run(&Client::skep())?;
+    let stock = run(&Client::newer_docker())?;
     ensure!(own == stock, "{args:?}\n  skep:   {own:?}\n  docker: {stock:?}");
     Ok(own)
 }
@@ -223,7 +224,8 @@ fn by_context(host: &Host, client: &Client, args: &[&str]) -> Result<String> {
 
 fn contexts(host: &mut Host) -> Result<()> {
     let address = format!("host=unix://{}", host.socket());
-    let (own, stock) = (Client::skep(), Client::newer_docker());
+    let own = Client::skep();
+    let stock = Client::newer_docker();
     for (makes, uses, name) in [(&own, &stock, "made-by-skep"), (&stock, &own, "made-by-docker")] {
         by_context(host, makes, &["context", "create", "--description", "here", "--docker", &address, name])?;
         for client in [makes, uses] {
@@ -238,7 +240,8 @@ fn contexts(host: &mut Host) -> Result<()> {
             &["version", "--format", "{{.Server.Version}}"],
             &["--context", name, "ps", "--quiet"],
         ] {
-            let (one, other) = (by_context(host, makes, args)?, by_context(host, uses, args)?);
+            let one = by_context(host, makes, args)?;
+            let other = by_context(host, uses, args)?;
             ensure!(one == other, "{args:?}\n  {one}\n  {other}");
         }
         let file = host.scratch().join(name);
@@ -268,12 +271,14 @@ fn manifests(host: &mut Host) -> Result<()> {
         let program = client.program.to_string_lossy();
         host.inside_ok(&[&["env", &config, &*program, "manifest"], args].concat())
     };
-    let (own, stock) = (Client::skep(), Client::newer_docker());
+    let own = Client::skep();
+    let stock = Client::newer_docker();
     manifest(&own, &["create", "--insecure", &list, &one, &two])?;
     manifest(&own, &["annotate", "--arch", "arm64", "--variant", "v8", &list, &two])?;
     manifest(&own, &["push", "--insecure", "--purge", &list])?;
     for args in [&["inspect", "--insecure", &list][..], &["inspect", "--insecure", &one]] {
-        let (shown, expected) = (manifest(&own, args)?, manifest(&stock, args)?);
+        let shown = manifest(&own, args)?;
+        let expected = manifest(&stock, args)?;
         ensure!(shown == expected, "{args:?}\n{shown}\n{expected}");
     }
     let shown = manifest(&stock, &["inspect", "--insecure", &list])?;

@@ -43,7 +43,8 @@ fn own_users(host: &mut Host) -> Result<()> {
     ensure!(skep.ok(&["run", "--rm", part, "busybox", "stat", "-c", "%u:%g", "/part/y"])? == "7:8");
     ensure!(inside("stat -c %u:%g /data/part/y")? == "7:8", "mounting a subpath changed its owners");
 
-    let (there, back) = (host.scratch().join("there"), host.scratch().join("back"));
+    let there = host.scratch().join("there");
+    let back = host.scratch().join("back");
     fs::write(&there, "copied")?;
     host.ok(&["cp", &there.display().to_string(), "web:/www/copy"])?;
     ensure!(inside("cat /www/copy; stat -c ' %u' /www/copy")? == "copied 0");

@@ -4,7 +4,7 @@ use crate::Scenario;
 use crate::images::start_registry;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::client::environment;
-use skep_conformance::{Ending, Host, wait};
+use skep_conformance::{Host, KillOnDrop, wait};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
@@ -28,7 +28,7 @@ const PASSWORD: &str = "hush-31415";
 
 /// Starts an SSH server on the host's loopback with a user that exists only for the test. `more` holds extra
 /// configuration lines.
-pub(crate) fn start_sshd(host: &Host, more: &str) -> Result<Ending> {
+pub(crate) fn start_sshd(host: &Host, more: &str) -> Result<KillOnDrop> {
     let folder = host.scratch().join("sshd");
     let home = folder.join("home");
     fs::create_dir_all(&home)?;
@@ -57,7 +57,7 @@ pub(crate) fn start_sshd(host: &Host, more: &str) -> Result<Ending> {
         .stderr(fs::File::create(at("log"))?)
         .spawn()
         .context("sshd")?;
-    let server = Ending(child);
+    let server = KillOnDrop(child);
     wait::until("the SSH server", || host.inside_ok(&["ssh-keyscan", "-p", "2222", "127.0.0.1"]))?;
     Ok(server)
 }
@@ -92,7 +92,8 @@ fn a_directory_over_ssh(host: &mut Host) -> Result<()> {
     let _server = start_sshd(host, "")?;
     let home = host.scratch().join("sshd/home");
     fs::write(home.join("there"), "already\n")?;
-    let (place, password) = (format!("sshcmd=vagrant@127.0.0.1:{}", home.display()), format!("password={PASSWORD}"));
+    let place = format!("sshcmd=vagrant@127.0.0.1:{}", home.display());
+    let password = format!("password={PASSWORD}");
     let create = ["volume", "create", "--driver", "vieux/sshfs", "-o", &place, "-o", &password, "-o", "port=2222"];
     ensure!(host.ok(&[&create[..], &["sshvolume"]].concat())? == "sshvolume");
     let listed = host.ok(&["volume", "ls", "--format", "{{.Driver}} {{.Name}}"])?;
@@ -135,7 +136,8 @@ fn a_managed_plugin(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let folder = environment("SKEP_TEST_VOLUME_PLUGIN").to_string_lossy().into_owned();
     let name = "127.0.0.1:5000/team/shelf:1";
-    let (images, layers) = (host.ok(&["images", "-aq"])?, host.files_in_data_root("image/layers")?);
+    let images = host.ok(&["images", "-aq"])?;
+    let layers = host.files_in_data_root("image/layers")?;
     host.ok(&["plugin", "create", name, &folder])?;
     ensure!(host.ok(&["plugin", "ls", "--format", "{{.Name}} {{.Enabled}}"])? == format!("{name} false"));
     ensure!(host.ok(&["images", "-aq"])? == images, "a plugin is no image");

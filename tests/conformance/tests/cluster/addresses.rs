@@ -111,7 +111,9 @@ fn nodes_move(lab: &mut Lab) -> Result<()> {
 
 /// The manager contacts h2 itself; h3 blocks incoming connections and is updated manually.
 fn the_only_manager_moves(lab: &Lab) -> Result<()> {
-    let (first, called, closed) = (lab.node(1), lab.node(2), lab.node(3));
+    let first = lab.node(1);
+    let called = lab.node(2);
+    let closed = lab.node(3);
     closed.inside_ok(&[
         "nft",
         "table inet own { chain in { type filter hook input priority 0; tcp dport 2377 drop; }; }",
@@ -139,7 +141,8 @@ fn the_only_manager_moves(lab: &Lab) -> Result<()> {
 /// Neither manager can find the other, so the test follows the manual's recovery procedure.
 fn all_managers_move(lab: &mut Lab) -> Result<()> {
     formed(lab, 2)?;
-    let (first, second) = (lab.node(1), lab.node(2));
+    let first = lab.node(1);
+    let second = lab.node(2);
     for (node, address) in [(first, "10.99.0.11"), (second, "10.99.0.22")] {
         node.stop_daemon()?;
         move_to(node, address)?;
@@ -173,7 +176,8 @@ fn one_of_two_managers_moves(lab: &mut Lab) -> Result<()> {
 
 /// A backup of the data root is tried on another machine of the same network.
 fn the_manager_is_copied(lab: &mut Lab) -> Result<()> {
-    let (original, copy) = (lab.node(1), lab.node(2));
+    let original = lab.node(1);
+    let copy = lab.node(2);
     original.ok(&["swarm", "init", "--advertise-addr", "eth0"])?;
     on_all(lab, Node::stop_daemon)?;
     let backup = original.scratch().join("backup.tar").to_string_lossy().into_owned();

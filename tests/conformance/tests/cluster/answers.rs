@@ -24,7 +24,8 @@ fn found(node: &Node, subject: &str) -> Result<(String, String)> {
 
 fn a_manager_says_what_its_swarm_lacks(lab: &mut Lab) -> Result<()> {
     formed(lab, 3)?;
-    let (first, skep) = (lab.node(1), lab.node(1).with(Client::skep()));
+    let first = lab.node(1);
+    let skep = lab.node(1).with(Client::skep());
     skep.ok(&["service", "create", "--detach", "--name", "web", "busybox", "sleep", "10000"])?;
     wait::until("a calm doctor", || {
         let (level, text) = found(first, "managers")?;

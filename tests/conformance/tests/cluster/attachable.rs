@@ -17,7 +17,9 @@ pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
 fn containers_join_a_network_of_the_swarm(lab: &mut Lab) -> Result<()> {
     formed(lab, 1)?;
     on_all(lab, |node| node.build_whoami().map(drop))?;
-    let (manager, second, third) = (lab.node(1), lab.node(2), lab.node(3));
+    let manager = lab.node(1);
+    let second = lab.node(2);
+    let third = lab.node(3);
     manager.ok(&["network", "create", "-d", "overlay", "--attachable", "--subnet", "10.60.0.0/24", "open"])?;
     // At once, and on machines that know nothing of the network yet.
     let options = ["--restart", "always", "--network", "open", "--network-alias", "deux", "--hostname", "zwei"];
@@ -115,7 +117,8 @@ fn refused(manager: &Node, worker: &Node) -> Result<()> {
 
 /// Checks that attachments survive a restart of the container, of all daemons, and of a machine.
 fn kept(lab: &Lab) -> Result<()> {
-    let (second, third) = (lab.node(2), lab.node(3));
+    let second = lab.node(2);
+    let third = lab.node(3);
     let two = address(second, "two")?;
     second.ok(&["restart", "-t", "0", "two"])?;
     ensure!(address(second, "two")? == two, "another address after a restart");
@@ -136,7 +139,9 @@ fn kept(lab: &Lab) -> Result<()> {
 /// Checks that the network is removed from nodes that no longer use it, and that a container survives its node leaving
 /// the swarm.
 fn gone(lab: &Lab) -> Result<()> {
-    let (manager, second, third) = (lab.node(1), lab.node(2), lab.node(3));
+    let manager = lab.node(1);
+    let second = lab.node(2);
+    let third = lab.node(3);
     second.ok(&["rm", "-f", "two", "plain"])?;
     wait::until("the worker to forget the network", || {
         let networks = second.ok(&["network", "ls", "--format", "{{.Name}}"])?;

@@ -97,7 +97,8 @@ fn sixty_replicas_come_and_go(lab: &mut Lab) -> Result<()> {
 
 fn hundreds_of_replicas(lab: &mut Lab, daemons_die: bool) -> Result<()> {
     formed(lab, 3)?;
-    let (asked, count) = (lab.node(1), rounds(REPLICAS));
+    let asked = lab.node(1);
+    let count = rounds(REPLICAS);
     let begin = Instant::now();
     let replicas = count.to_string();
     let work = || {

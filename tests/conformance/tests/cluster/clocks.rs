@@ -21,7 +21,8 @@ const FAKETIME: &str =
 fn wrong_year(lab: &mut Lab) -> Result<()> {
     formed(lab, 3)?;
     let node = lab.node(3);
-    let (clock, program) = (node.scratch().join("clock"), node.scratch().join("skep"));
+    let clock = node.scratch().join("clock");
+    let program = node.scratch().join("skep");
     let skep = environment("SKEP_TEST_SKEP");
     fs::write(&program, format!("#!/bin/sh\n{FAKETIME} FAKETIME_TIMESTAMP_FILE={clock:?} exec {skep:?} \"$@\"\n"))?;
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;

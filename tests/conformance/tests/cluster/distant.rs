@@ -55,8 +55,9 @@ fn write(node: &Node, name: &str, bytes: usize) -> Result<()> {
 }
 
 fn managers_keep_and_replace_their_leader(lab: &mut Lab, round_trip: Duration) -> Result<()> {
-    lab.move_apart(Distance { round_trip, lost_per_thousand: LOST })?;
-    let (from, to) = (lab.node(1), lab.node(2).address());
+    lab.add_latency(Distance { round_trip, lost_per_thousand: LOST })?;
+    let from = lab.node(1);
+    let to = lab.node(2).address();
     let pong = wait::until("a pong", || from.inside_ok(&["busybox", "ping", "-c", "1", "-W", "2", &to]))?;
     let took = pong.split("time=").nth(1).and_then(|rest| rest.split(' ').next()).context("no time")?;
     ensure!(took.parse::<f64>()? >= round_trip.as_secs_f64() * 1000.0, "they are not apart: {pong}");
@@ -107,7 +108,8 @@ const SNAPSHOT_SENT_WITHIN: Duration = Duration::from_secs(120);
 fn snapshot_alone(node: &Node) -> Result<()> {
     let swarm = node.get("/swarm")?;
     let mut spec = swarm["Spec"].clone();
-    (spec["Raft"]["SnapshotInterval"], spec["Raft"]["LogEntriesForSlowFollowers"]) = (10.into(), 1.into());
+    spec["Raft"]["SnapshotInterval"] = 10.into();
+    spec["Raft"]["LogEntriesForSlowFollowers"] = 1.into();
     let path = format!("/swarm/update?version={}", swarm["Version"]["Index"]);
     let (status, text) = node.request("POST", &path, Some(&spec), Duration::from_secs(20))?;
     ensure!(status == 200, "{status} {text}");
@@ -132,7 +134,8 @@ fn large_contents_do_not_cost_the_leader(lab: &mut Lab) -> Result<()> {
     }
     snapshot_alone(lab.node(1))?;
     // A new manager gets all of it as one snapshot.
-    let (manager, new) = (lab.node(1), lab.node(4));
+    let manager = lab.node(1);
+    let new = lab.node(4);
     let token = manager.ok(&["swarm", "join-token", "--quiet", "manager"])?;
     new.ok(&["swarm", "leave"])?;
     let begin = Instant::now();
@@ -165,7 +168,8 @@ const OTHERS_WITHIN: Duration = Duration::from_secs(15);
 
 fn a_worker_behind_a_slow_line_gets_what_it_needs(lab: &mut Lab) -> Result<()> {
     formed(lab, 1)?;
-    let (manager, worker) = (lab.node(1), lab.node(2));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
     let names: Vec<String> = (0..CONFIGS).map(|number| format!("large{number}")).collect();
     names.iter().try_for_each(|name| write(manager, name, LARGE))?;
     for node in [manager, worker] {

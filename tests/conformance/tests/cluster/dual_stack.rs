@@ -61,7 +61,8 @@ fn names_and_virtual_address(node: &Node, vip: &str) -> Result<()> {
         Ok::<_, anyhow::Error>(addresses.map(|line| line.trim().to_owned()).collect::<BTreeSet<_>>())
     };
     wait::until("the tasks' names", || {
-        let (service, tasks) = (ask("web")?, ask("tasks.web")?);
+        let service = ask("web")?;
+        let tasks = ask("tasks.web")?;
         ensure!(service == BTreeSet::from([vip.to_owned()]), "{service:?} instead of {vip}");
         ensure!(tasks.len() == 3 && tasks.iter().all(|task| task.starts_with("fd77::")), "{tasks:?}");
         Ok(())

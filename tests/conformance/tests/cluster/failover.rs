@@ -68,7 +68,8 @@ fn a_killed_leader_costs_no_write(lab: &mut Lab) -> Result<()> {
     same_state(lab, &[1, 2, 3])?;
     let in_order = gaps.clone();
     gaps.sort();
-    let (median, worst) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+    let median = gaps[gaps.len() / 2];
+    let worst = gaps[gaps.len() - 1];
     say(&format!(
         "{} leaders killed, {accepted} writes accepted; until the next one: median {median:?}, worst {worst:?}",
         gaps.len()

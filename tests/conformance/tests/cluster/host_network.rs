@@ -33,7 +33,8 @@ fn page(lab: &Lab, node: &Node, port: u16) -> Result<String> {
 fn an_internal_overlay_has_no_way_out(lab: &mut Lab) -> Result<()> {
     formed(lab, 1)?;
     on_all(lab, |node| node.build_whoami().map(drop))?;
-    let (manager, worker) = (lab.node(1), lab.node(2));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
     manager.ok(&["network", "create", "-d", "overlay", "--attachable", "--internal", "closed"])?;
     manager.ok(&["network", "create", "-d", "overlay", "--attachable", "open"])?;
     https::own_certificate(manager, "app.test")?;
@@ -75,7 +76,8 @@ fn finding(node: &Node, subject: &str) -> Result<Option<String>> {
 }
 
 fn the_hosts_own_rules_are_saved_and_diagnosed(lab: &mut Lab) -> Result<()> {
-    let (manager, worker) = (lab.node(1), lab.node(2));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
     formed(lab, 1)?;
     on_all(lab, |node| node.build_whoami().map(drop))?;
     create(manager, "web", &["-p", "8080:80", "--constraint", "node.hostname==h2", "whoami"])?;

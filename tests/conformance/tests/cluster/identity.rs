@@ -28,7 +28,8 @@ const ELECTED_WITHIN: Duration = Duration::from_secs(5);
 
 fn another_managers_address_is_no_second_vote(lab: &mut Lab) -> Result<()> {
     formed(lab, 3)?;
-    let (lone, gone) = (lab.node(2), lab.node(3));
+    let lone = lab.node(2);
+    let gone = lab.node(3);
     for number in [1, 3] {
         lab.node(number).stop_daemon()?;
     }

@@ -72,8 +72,10 @@ impl Load {
         };
         for _ in 0..threads {
             let mut request = requester();
-            let (stop, done) = (Arc::clone(&load.stop), Arc::clone(&load.done));
-            let (failures, failed) = (Arc::clone(&load.failures), Arc::clone(&load.failed));
+            let stop = Arc::clone(&load.stop);
+            let done = Arc::clone(&load.done);
+            let failures = Arc::clone(&load.failures);
+            let failed = Arc::clone(&load.failed);
             load.threads.push(lab.thread_outside(move || {
                 while !stop.load(Ordering::Relaxed) {
                     if let Err(error) = request(target) {
@@ -111,7 +113,8 @@ impl Load {
         for thread in self.threads {
             thread.join().unwrap()?;
         }
-        let (done, failed) = (self.done.load(Ordering::Relaxed), self.failed.load(Ordering::Relaxed));
+        let done = self.done.load(Ordering::Relaxed);
+        let failed = self.failed.load(Ordering::Relaxed);
         ensure!(failed == 0, "{failed} of {done} requests failed:\n{}", self.failures.lock().unwrap().join("\n"));
         Ok(done)
     }

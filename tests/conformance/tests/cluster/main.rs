@@ -101,7 +101,8 @@ pub(crate) struct Scenario {
 }
 
 fn main() {
-    let (mut trials, mut own_turn) = (Vec::new(), false);
+    let mut trials = Vec::new();
+    let mut own_turn = false;
     for scenario in [
         course::SCENARIOS,
         manual::SCENARIOS,

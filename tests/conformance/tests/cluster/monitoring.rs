@@ -31,7 +31,8 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 fn busy_swarm(lab: &Lab, managers: usize) -> Result<()> {
     on_all(lab, |node| configure(node, r#"{"metrics-addr": ":9323"}"#))?;
     form(lab, managers)?;
-    let (manager, skep) = (lab.node(1), own(lab.node(1)));
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
     build(manager, "web", "hello")?;
     own_certificate(manager, "app.test")?;
     let backup = "--mount src=data,dst=/data --backup-to /var/lib";
@@ -56,7 +57,8 @@ fn value(page: &str, series: &str) -> Result<f64> {
 
 fn metrics(lab: &Lab) -> Result<()> {
     busy_swarm(lab, 1)?;
-    let (manager, worker) = (lab.node(1), lab.node(2));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
     get(lab, manager, "app.test", "/missing[1-3]", &["-k"])?;
     let manual = fs::read_to_string(format!("{ROOT}/docs/metrics.md"))?;
     let promised: BTreeSet<&str> =

@@ -188,7 +188,8 @@ fn open_connections_outlive_updates_and_a_drain(lab: &mut Lab) -> Result<()> {
     let address = manager.address();
     let url = format!("http://{address}:8080/");
     wait::until("an answer", || lab.outside_ok(&["curl", "-sS", "--max-time", "5", &url]))?;
-    let (started, load) = (Instant::now(), Load::start_kept(lab, &address, 8080)?);
+    let started = Instant::now();
+    let load = Load::start_kept(lab, &address, 8080)?;
     update(manager, "stop-first", "second", 4)?;
     update(manager, "start-first", "third", 4)?;
     manager.ok(&["node", "update", "--availability", "drain", "h3"])?;

@@ -137,7 +137,8 @@ fn sends_garbage(node: &Node) -> Result<()> {
 
 /// Checks that a task promptly resolves names and reaches its service on every attempt.
 fn answers(node: &Node, service: &str) -> Result<()> {
-    let (requests, unnoticed) = (REQUESTS.div_ceil(wait::patience()), UNNOTICED * wait::patience());
+    let requests = REQUESTS.div_ceil(wait::patience());
+    let unnoticed = UNNOTICED * wait::patience();
     let line = format!(
         "for i in $(seq {requests}); do timeout {unnoticed} busybox nslookup -type=a web.back 127.0.0.11 > /dev/null \
          || echo no name; curl -sSf --max-time {unnoticed} -o /dev/null \
@@ -155,7 +156,8 @@ fn floods(lab: &Lab, store: &Store) -> Result<()> {
     let on_back = web.vips.iter().find(|(network, _)| store.networks.contains_key(*network));
     let vip = on_back.and_then(|(_, vips)| vips.first()).context("no address")?;
     let neighbour = address_on(store, "client", "h2")?;
-    let (begin, before) = (Instant::now(), counters(node)?);
+    let begin = Instant::now();
+    let before = counters(node)?;
     let path = format!("--net={}", task_path(node, "hostile")?);
     let limit = (FLOOD_MAX * wait::patience()).to_string();
     // Send in bursts on an emulated CPU, which a continuous flood would saturate.

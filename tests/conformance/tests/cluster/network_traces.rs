@@ -38,7 +38,8 @@ pub(crate) fn left_without_a_trace(lab: &Lab, before: &[Traces]) -> Result<()> {
     for (node, before) in lab.nodes().iter().zip(before) {
         wait::until("nothing of the swarm's networks to be left", || {
             let after = traces(node)?;
-            let (more, less) = (after.difference(before), before.difference(&after));
+            let more = after.difference(before);
+            let less = before.difference(&after);
             let changes: Vec<String> =
                 more.map(|line| format!("+ {line}")).chain(less.map(|line| format!("- {line}"))).collect();
             ensure!(changes.is_empty(), "{}:\n{}", node.name(), changes.join("\n"));

@@ -40,7 +40,8 @@ fn no_difference(lab: &Lab) -> Result<()> {
 /// each machine, attached to every network that is checked through it.
 pub(crate) fn agrees(lab: &Lab, client: &str) -> Result<Store> {
     let mut last = Store::default();
-    let (begin, mut shown) = (Instant::now(), String::new());
+    let begin = Instant::now();
+    let mut shown = String::new();
     wait::within(QUIET_TIMEOUT, "kernels, names and traffic as the store has them", || {
         let outcome = agrees_now(lab, client);
         let shows = std::env::var_os("SKEP_TEST_SHOW_COMMANDS").is_some();
@@ -200,7 +201,8 @@ fn tunnel_agrees(elsewhere: &[(&Addresses, String)], stations: &str, neighbours:
 
 /// Parses a `bridge fdb` line about a remote endpoint into `MAC at NODE`.
 fn station_and_node(line: &str) -> Option<String> {
-    let (mac, node) = (line.split_whitespace().next()?, line.split_once(" dst ")?.1);
+    let mac = line.split_whitespace().next()?;
+    let node = line.split_once(" dst ")?.1;
     Some(format!("{mac} at {}", node.split_whitespace().next()?))
 }
 
@@ -210,7 +212,8 @@ fn host_agrees(store: &Store, node: &Node) -> Result<()> {
     let balancers: BTreeSet<String> = names.lines().filter(|name| name.starts_with("lb_")).map(str::to_owned).collect();
     let expect = store.networks_of(node.name()).iter().map(|id| format!("lb_{}", &id[..9])).collect();
     same("named balancers", &balancers, &expect)?;
-    let (mut maps, mut services) = (BTreeMap::new(), BTreeMap::new());
+    let mut maps = BTreeMap::new();
+    let mut services = BTreeMap::new();
     for service in &store.services {
         let tasks: Vec<&Task> = store.tasks_of(service).collect();
         let here = tasks.iter().filter(|task| task.host == node.name()).count();
@@ -338,7 +341,8 @@ fn resolved(text: &str) -> Addresses {
 
 fn same<T: Ord + Display>(what: &str, seen: &BTreeSet<T>, expect: &BTreeSet<T>) -> Result<()> {
     let list = |items: &mut dyn Iterator<Item = &T>| items.map(T::to_string).collect::<Vec<_>>().join(", ");
-    let (extra, missing) = (list(&mut seen.difference(expect)), list(&mut expect.difference(seen)));
+    let extra = list(&mut seen.difference(expect));
+    let missing = list(&mut expect.difference(seen));
     ensure!(extra.is_empty() && missing.is_empty(), "{what}: too much: {extra}; missing: {missing}");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
 use skep_conformance::terminal::Terminal;
-use skep_conformance::{Ending, Lab, Node, Options, wait};
+use skep_conformance::{KillOnDrop, Lab, Node, Options, wait};
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Stdio;
@@ -73,7 +73,8 @@ fn tasks_are_reached(lab: &mut Lab) -> Result<()> {
         }
     }
     // A worker serves only its own tasks, and standalone containers are not reachable from other nodes.
-    let (own, other) = (slot_on(lab, "h3")?, slot_on(lab, "h1")?);
+    let own = slot_on(lab, "h3")?;
+    let other = slot_on(lab, "h1")?;
     lab.node(3).ok(&["exec", &own, "true"])?;
     ensure!(lab.node(3).refused(&["exec", &other, "true"])?.contains("No such container"));
     let private = lab.node(3).ok(&["run", "-d", "busybox", "sleep", "10000"])?;
@@ -103,7 +104,7 @@ fn logs_outlive(lab: &mut Lab) -> Result<()> {
     let followed = lab.node(2).scratch().join("followed");
     let output = fs::File::create(&followed)?;
     let mut follow = lab.node(2).command(&["service", "logs", "--follow", "web"]);
-    let _follower = Ending(follow.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?);
+    let _follower = KillOnDrop(follow.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?);
     let lines_of_far = || -> Result<Vec<String>> {
         let all = fs::read_to_string(&followed)?;
         Ok(all.lines().filter(|line| line.starts_with(&far)).map(str::to_owned).collect())
@@ -124,7 +125,8 @@ fn logs_outlive(lab: &mut Lab) -> Result<()> {
     let refusal = lab.node(1).refused(&["exec", &far, "true"])?;
     ensure!(refusal.contains("node h3 cannot be reached"), "{refusal}");
     let partial = lab.node(1).command(&["service", "logs", "--tail", "1", "web"]).output()?;
-    let (lines, warning) = (String::from_utf8_lossy(&partial.stdout), String::from_utf8_lossy(&partial.stderr));
+    let lines = String::from_utf8_lossy(&partial.stdout);
+    let warning = String::from_utf8_lossy(&partial.stderr);
     ensure!(lines.lines().count() == 2, "the others' lines are there: {lines}");
     ensure!(
         warning.contains("warning: incomplete log stream") && warning.contains(&format!("task {far}")),
@@ -151,7 +153,7 @@ fn slow_reader(lab: &mut Lab) -> Result<()> {
     for _ in 0..FOLLOWERS {
         // Nobody reads the other end of the pipe.
         let mut follow = lab.node(2).command(&["logs", "--follow", &far]);
-        followers.push(Ending(follow.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?));
+        followers.push(KillOnDrop(follow.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?));
     }
     // The agents' heartbeats and other tunnels are unaffected.
     for _ in 0..20 {

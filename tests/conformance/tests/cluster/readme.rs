@@ -3,7 +3,7 @@
 use crate::Scenario;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
-use skep_conformance::{Ending, Lab, Machine, Node, Options, wait};
+use skep_conformance::{KillOnDrop, Lab, Machine, Node, Options, wait};
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -31,7 +31,7 @@ pub(crate) fn on_servers(lab: &Lab, work: impl FnOnce(&[Machine]) -> Result<()>)
 }
 
 /// Stands in for the public registry, with the images that the README names.
-fn serve_images(node: &Node) -> Result<Ending> {
+fn serve_images(node: &Node) -> Result<KillOnDrop> {
     let config = node.scratch().join("registry.yml");
     let storage = json!({"filesystem": {"rootdirectory": "/var/lib/registry"}});
     let log = json!({"level": "error", "accesslog": {"disabled": true}});
@@ -39,7 +39,7 @@ fn serve_images(node: &Node) -> Result<Ending> {
         &config,
         json!({"version": "0.1", "log": log, "storage": storage, "http": {"addr": ":5000"}}).to_string(),
     )?;
-    let registry = Ending(node.spawn_inside(&["docker-registry", "serve", &config.to_string_lossy()])?);
+    let registry = KillOnDrop(node.spawn_inside(&["docker-registry", "serve", &config.to_string_lossy()])?);
     node.import_busybox()?;
     node.build_whoami()?;
     wait::until("the registry", || node.curl("http://localhost:5000/v2/"))?;
@@ -83,7 +83,8 @@ fn form_and_deploy(lab: &Lab, servers: &[Machine]) -> Result<()> {
     let said = first.shell(deploy)?;
     ensure!(said.contains("Hostname: "), "{said}");
     for node in &lab.nodes()[..3] {
-        let (url, mut seen) = (format!("http://{}/", node.address()), BTreeSet::new());
+        let url = format!("http://{}/", node.address());
+        let mut seen = BTreeSet::new();
         wait::until(&format!("each replica to answer at {url}"), || {
             let answer = lab.outside_ok(&["curl", "-sS", "--max-time", "5", &url])?;
             seen.extend(answer.lines().find(|line| line.starts_with("Hostname: ")).map(str::to_owned));

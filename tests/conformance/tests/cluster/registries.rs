@@ -2,7 +2,7 @@
 
 use crate::Scenario;
 use anyhow::{Context, Result, ensure};
-use skep_conformance::{Ending, Lab, Node, Options, wait};
+use skep_conformance::{KillOnDrop, Lab, Node, Options, wait};
 use std::fs;
 use std::path::Path;
 
@@ -17,7 +17,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
 const LOGIN: &str = "u:$2b$05$FgrQGzKAMbuBzZXr5Jj1q.1Ne/roQbFLSeB3R8g3HTQYEmozsVW/q";
 
 /// Debian's registry over TLS, behind a password. Gives the folder with its certificate.
-fn serve(node: &Node) -> Result<Ending> {
+fn serve(node: &Node) -> Result<KillOnDrop> {
     let folder = node.scratch().join("registry");
     fs::create_dir_all(&folder)?;
     let path = |name: &str| folder.join(name).to_string_lossy().into_owned();
@@ -52,14 +52,15 @@ fn serve(node: &Node) -> Result<Ending> {
         path("htpasswd")
     );
     fs::write(path("config.yml"), config)?;
-    let registry = Ending(node.spawn_inside(&["docker-registry", "serve", &path("config.yml")])?);
+    let registry = KillOnDrop(node.spawn_inside(&["docker-registry", "serve", &path("config.yml")])?);
     let url = format!("https://{}:5000/v2/", node.address());
     wait::until("the registry", || node.inside_ok(&["curl", "--silent", "--insecure", &url]))?;
     Ok(registry)
 }
 
 fn own_certificates(lab: &mut Lab) -> Result<()> {
-    let (node, other) = (lab.node(1), lab.node(2));
+    let node = lab.node(1);
+    let other = lab.node(2);
     let _registry = serve(other)?;
     let registry = format!("{}:5000", other.address());
     let name = format!("{registry}/team/busybox:1");

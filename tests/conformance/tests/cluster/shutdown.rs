@@ -35,7 +35,8 @@ fn write_script(path: &Path, body: &str) -> Result<()> {
 
 /// Restarts the node's daemon so that it asks the script for the system's state.
 fn mock_systemd(node: &Node) -> Result<()> {
-    let (directory, skep) = (node.scratch(), environment("SKEP_TEST_SKEP"));
+    let directory = node.scratch();
+    let skep = environment("SKEP_TEST_SKEP");
     write_script(&directory.join("systemctl"), &format!("cat {:?}", directory.join("state")))?;
     write_script(&directory.join("skep"), &format!("PATH={directory:?}:$PATH exec {skep:?} \"$@\""))?;
     node.set_program(&directory.join("skep"));
@@ -57,7 +58,8 @@ fn boot_again(node: &Node) -> Result<()> {
 }
 
 fn a_host_shutdown_fails_no_request(lab: &mut Lab) -> Result<()> {
-    let (manager, worker) = (lab.node(1), lab.node(2));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
     mock_systemd(worker)?;
     formed(lab, 1)?;
     on_all(lab, |node| node.build_whoami().map(drop))?;

@@ -30,7 +30,8 @@ fn watch_nodes(managers: &[Cli], stop: &AtomicBool) -> Result<()> {
             // Skip a manager that is restarting or has no leader.
             let Ok(list) = manager.get("/nodes") else { continue };
             for node in list.as_array().context("a list of nodes")? {
-                let (host, state) = (&node["Description"]["Hostname"], &node["Status"]["State"]);
+                let host = &node["Description"]["Hostname"];
+                let state = &node["Status"]["State"];
                 ensure!(state != "down", "{host} was declared down");
             }
         }

@@ -72,7 +72,8 @@ fn upgrade(lab: &Lab, release: &str, leader_first: bool) -> Result<()> {
         step(node, &new)?;
     }
 
-    let (requests, writes) = (load.finish(0)?, writers.finish(&managers)?);
+    let requests = load.finish(0)?;
+    let writes = writers.finish(&managers)?;
     say(&format!("0 of {requests} requests failed, 0 of {writes} writes were lost"));
     ensure!(processes(lab)? == before, "containers were restarted: {before:?}");
     same_state(lab, &[1, 2, 3])?;
@@ -161,7 +162,8 @@ fn adopted(node: &Node) -> Result<()> {
 
 /// Checks that the new feature now works, and that a downgraded worker is warned and gets no tasks that use it.
 fn uses_the_new_level(lab: &Lab, old: &Path) -> Result<()> {
-    let (manager, worker) = (lab.node(1), lab.node(5));
+    let manager = lab.node(1);
+    let worker = lab.node(5);
     let skep = manager.with(Client::skep());
     skep.ok(&MODERN.split_whitespace().collect::<Vec<_>>())?;
     restart(worker, old)?;

@@ -29,7 +29,7 @@ const KEPT: usize = 5;
 
 /// What a client knows about the state of one of its services.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Known {
+enum ExpectedState {
     /// The write of this number was acknowledged, and no later one is in doubt.
     Is(u64),
     /// A write got no response, so the service has one of these numbers. `None` means that it does not exist.
@@ -50,13 +50,15 @@ pub(crate) struct Writers {
     times: Arc<Mutex<Vec<Accepted>>>,
     /// The error of the first client that failed.
     failed: Arc<Mutex<Option<String>>>,
-    threads: Vec<std::thread::JoinHandle<Result<BTreeMap<String, Known>>>>,
+    threads: Vec<std::thread::JoinHandle<Result<BTreeMap<String, ExpectedState>>>>,
 }
 
 impl Writers {
     /// Starts `count` clients; each begins at another manager.
     pub(crate) fn start(managers: &[Cli], count: usize) -> Self {
-        let (stop, accepted, times) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default(), Arc::default());
+        let stop = Arc::<AtomicBool>::default();
+        let accepted = Arc::<AtomicU64>::default();
+        let times = Arc::default();
         let failed = Arc::<Mutex<Option<String>>>::default();
         let threads = (0..count)
             .map(|number| {
@@ -146,13 +148,13 @@ fn services(manager: &Cli) -> Result<BTreeMap<String, u64>> {
     Ok(found)
 }
 
-fn compare(expected: &BTreeMap<String, Known>, found: &BTreeMap<String, u64>) -> Result<()> {
+fn compare(expected: &BTreeMap<String, ExpectedState>, found: &BTreeMap<String, u64>) -> Result<()> {
     let mut wrong = Vec::new();
     for (name, known) in expected {
         let seen = found.get(name).copied();
         let fits = match known {
-            Known::Is(number) => seen == Some(*number),
-            Known::OneOf(choices) => choices.contains(&seen),
+            ExpectedState::Is(number) => seen == Some(*number),
+            ExpectedState::OneOf(choices) => choices.contains(&seen),
         };
         if !fits {
             wrong.push(format!("{name}: expected {known:?}, found {seen:?}"));
@@ -166,7 +168,7 @@ fn compare(expected: &BTreeMap<String, Known>, found: &BTreeMap<String, u64>) ->
 }
 
 /// The outcome of a write.
-enum Answer {
+enum WriteOutcome {
     Done,
     /// Definitely rejected; nothing was written.
     Refused(u16, String),
@@ -182,7 +184,7 @@ struct OneWriter {
     stop: Arc<AtomicBool>,
     accepted: Arc<AtomicU64>,
     times: Arc<Mutex<Vec<Accepted>>>,
-    services: BTreeMap<String, Known>,
+    services: BTreeMap<String, ExpectedState>,
     next: u64,
 }
 
@@ -193,8 +195,8 @@ impl OneWriter {
                 .services
                 .iter()
                 .filter_map(|(name, known)| match known {
-                    Known::Is(number) => Some((name.clone(), *number)),
-                    Known::OneOf(_) => None,
+                    ExpectedState::Is(number) => Some((name.clone(), *number)),
+                    ExpectedState::OneOf(_) => None,
                 })
                 .collect();
             self.next += 1;
@@ -211,9 +213,9 @@ impl OneWriter {
         let name = format!("{PREFIX}{}-{}", self.number, self.next);
         let spec = spec(&name, 0);
         match self.write("POST", "/services/create", Some(&spec))? {
-            Answer::Done => self.services.insert(name, Known::Is(0)),
-            Answer::Unknown => self.services.insert(name, Known::OneOf(vec![None, Some(0)])),
-            Answer::Refused(status, text) => bail!("create {name}, a fresh name: {status} {text}"),
+            WriteOutcome::Done => self.services.insert(name, ExpectedState::Is(0)),
+            WriteOutcome::Unknown => self.services.insert(name, ExpectedState::OneOf(vec![None, Some(0)])),
+            WriteOutcome::Refused(status, text) => bail!("create {name}, a fresh name: {status} {text}"),
         };
         Ok(())
     }
@@ -227,14 +229,14 @@ impl OneWriter {
             let asked = self.at;
             let path = format!("/services/{name}/update?version={version}");
             let known = match self.write("POST", &path, Some(&spec(name, after)))? {
-                Answer::Done => Known::Is(after),
-                Answer::Unknown => Known::OneOf(vec![Some(before), Some(after)]),
+                WriteOutcome::Done => ExpectedState::Is(after),
+                WriteOutcome::Unknown => ExpectedState::OneOf(vec![Some(before), Some(after)]),
                 // The manager that was read from lags behind; read again.
-                Answer::Refused(_, text) if text.contains(OUT_OF_SEQUENCE) => {
+                WriteOutcome::Refused(_, text) if text.contains(OUT_OF_SEQUENCE) => {
                     refusals.push(format!("{version} at manager {asked}, then {}", self.at));
                     continue;
                 }
-                Answer::Refused(status, text) => bail!("scale {name} at {version}: {status} {text}"),
+                WriteOutcome::Refused(status, text) => bail!("scale {name} at {version}: {status} {text}"),
             };
             self.services.insert(name.to_owned(), known);
             return Ok(());
@@ -243,16 +245,18 @@ impl OneWriter {
 
     fn remove(&mut self, name: &str) -> Result<()> {
         match self.write("DELETE", &format!("/services/{name}"), None)? {
-            Answer::Done => {
+            WriteOutcome::Done => {
                 self.services.remove(name);
             }
-            Answer::Unknown => {
-                let Some(Known::Is(before)) = self.services.get(name).cloned() else { bail!("{name} is certain") };
-                self.services.insert(name.to_owned(), Known::OneOf(vec![None, Some(before)]));
+            WriteOutcome::Unknown => {
+                let Some(ExpectedState::Is(before)) = self.services.get(name).cloned() else {
+                    bail!("{name} is certain")
+                };
+                self.services.insert(name.to_owned(), ExpectedState::OneOf(vec![None, Some(before)]));
             }
             // It answers from its own store, which may lag. The service stays expected.
-            Answer::Refused(404, _) if self.may_be_first_release() => self.another_manager(),
-            Answer::Refused(status, text) => bail!("remove {name}, acknowledged before: {status} {text}"),
+            WriteOutcome::Refused(404, _) if self.may_be_first_release() => self.another_manager(),
+            WriteOutcome::Refused(status, text) => bail!("remove {name}, acknowledged before: {status} {text}"),
         }
         Ok(())
     }
@@ -291,21 +295,21 @@ impl OneWriter {
     }
 
     /// Sends one write, retrying until it gets a definite response or its outcome is unknown.
-    fn write(&mut self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer> {
+    fn write(&mut self, method: &str, path: &str, body: Option<&Value>) -> Result<WriteOutcome> {
         loop {
             let begun = Instant::now();
             match self.managers[self.at].request(method, path, body, ANSWER_TIMEOUT) {
                 Ok((200..=299, _)) => {
                     self.accepted.fetch_add(1, Ordering::Relaxed);
                     self.times.lock().unwrap().push(Accepted { begun, ended: Instant::now() });
-                    return Ok(Answer::Done);
+                    return Ok(WriteOutcome::Done);
                 }
                 // No leader, or lost on the way: it may have been applied all the same.
                 Ok((500..=599, text)) if !text.contains(OUT_OF_SEQUENCE) => {
                     self.another_manager();
-                    return Ok(Answer::Unknown);
+                    return Ok(WriteOutcome::Unknown);
                 }
-                Ok((status, text)) => return Ok(Answer::Refused(status, text)),
+                Ok((status, text)) => return Ok(WriteOutcome::Refused(status, text)),
                 Err(error) => {
                     self.another_manager();
                     // The connection was never established, so the write was not applied.
@@ -313,7 +317,7 @@ impl OneWriter {
                         matches!(error.kind(), std::io::ErrorKind::ConnectionRefused | std::io::ErrorKind::NotFound)
                     });
                     if !unheard {
-                        return Ok(Answer::Unknown);
+                        return Ok(WriteOutcome::Unknown);
                     }
                 }
             }

@@ -75,7 +75,8 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
 }
 
 fn start_database(world: &World) -> Result<()> {
-    let (manager, guest) = (world.lab.node(1), &world.guest);
+    let manager = world.lab.node(1);
+    let guest = &world.guest;
     manager.ok(&["import", &environment("SKEP_TEST_POSTGRESQL_TAR").to_string_lossy(), "postgresql-base"])?;
     manager.ok_with_input(&["build", "-t", "database", "-"], DATABASE_IMAGE)?;
     let archive = manager.scratch().join("database.tar").to_string_lossy().into_owned();
@@ -122,7 +123,8 @@ fn start_containers(guest: &Guest) -> Result<()> {
 }
 
 fn database_is_intact(world: &World) -> Result<()> {
-    let (manager, guest) = (world.lab.node(1), &world.guest);
+    let manager = world.lab.node(1);
+    let guest = &world.guest;
     let acknowledged = docker(manager, "logs writer")?;
     let last: usize = acknowledged.lines().last().context("the writer printed nothing")?.parse()?;
     let sql = format!("select count(distinct number) from rows where number <= {last}");

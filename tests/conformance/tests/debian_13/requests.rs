@@ -30,7 +30,9 @@ impl Requests {
         let targets: Vec<SocketAddr> = targets.collect::<Result<_, _>>()?;
         let (running, stopped) = mpsc::channel();
         let thread = lab.thread_outside(move || {
-            let (begin, mut responses, mut failures) = (Instant::now(), Responses::new(), Vec::new());
+            let begin = Instant::now();
+            let mut responses = Responses::new();
+            let mut failures = Vec::new();
             for target in targets.iter().cycle() {
                 let sent = begin.elapsed();
                 match request(target) {

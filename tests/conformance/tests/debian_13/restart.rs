@@ -15,7 +15,8 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     };
     let daemon = || guest.run("systemctl show --property MainPID --value skep");
     ping()?;
-    let (containers, old_daemon) = (running()?, daemon()?);
+    let containers = running()?;
+    let old_daemon = daemon()?;
 
     guest.run("systemctl restart skep")?;
     ensure!(daemon()? != old_daemon, "the daemon was not replaced");

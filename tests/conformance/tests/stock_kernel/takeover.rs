@@ -51,7 +51,8 @@ pub(crate) fn run(host: &mut Host) -> Result<()> {
 
 /// Asks the published port until both replicas have answered with the right page; returns their names.
 fn replicas(address: &str, run: impl Fn(&[&str]) -> Result<String>) -> Result<BTreeSet<String>> {
-    let (url, mut names) = (format!("http://{address}:8080/"), BTreeSet::new());
+    let url = format!("http://{address}:8080/");
+    let mut names = BTreeSet::new();
     wait::until(&format!("both replicas at {url}"), || {
         let page = run(&["curl", "-sS", "--max-time", "5", &url])?;
         names.insert(page.strip_prefix("hello sesame ").with_context(|| page.clone())?.to_owned());

@@ -8,7 +8,7 @@ use crate::world::World;
 use skep_cluster::store::{Applied, Rejection, Store};
 use skep_cluster::{Command, Write, edit, plan};
 use skep_model::network::{IpamConfig, NetworkSpec, Protocol};
-use skep_model::node::{AttachmentWish, Availability, NodeSpec, NodeState};
+use skep_model::node::{AttachmentRequest, Availability, NodeSpec, NodeState};
 use skep_model::secret::SecretSpec;
 use skep_model::service::{
     FailureAction, FileTarget, NetworkAttachmentConfig, PortConfig, PublishMode, RestartCondition, SecretReference,
@@ -99,7 +99,10 @@ impl Load {
         let mut wish = |number: usize| {
             let network = dice.pick(&networks).map(|network| network.id.0.clone())?;
             let name = format!("{}-{number}", node.id);
-            Some((name.as_str().into(), AttachmentWish { network, names: vec![name], ..AttachmentWish::default() }))
+            Some((
+                name.as_str().into(),
+                AttachmentRequest { network, names: vec![name], ..AttachmentRequest::default() },
+            ))
         };
         let wishes = (0..count).filter_map(&mut wish).collect();
         let writes = edit::set_attachments(&store, &node.id, &wishes).map(|(_, writes)| writes);
@@ -267,7 +270,8 @@ impl Load {
 
     fn roll_back(&mut self, world: &mut World, leader: usize, store: &Store) {
         let Some(service) = self.any_of(store) else { return };
-        let (spec, now) = (service.spec.clone(), world.clock(leader));
+        let spec = service.spec.clone();
+        let now = world.clock(leader);
         let writes = edit::update_service(store, &service.id, service.meta.version, spec, true, now);
         self.submit(world, leader, &format!("rolls {} back", service.spec.name), writes);
     }
@@ -369,7 +373,8 @@ impl World {
         if result.as_ref().is_ok_and(|applied| !applied.duplicate) {
             request.applied += 1;
         }
-        let (id, applied) = (request.command.id.clone(), request.applied);
+        let id = request.command.id.clone();
+        let applied = request.applied;
         if heard {
             request.open = false;
             if result.is_ok() {
@@ -410,7 +415,8 @@ fn any_update(dice: &mut Dice) -> UpdateConfig {
 /// Makes half of all services jobs, and gives every job a schedule.
 fn add_schedule(dice: &mut Dice, spec: &mut ServiceSpec) {
     if dice.chance(500) {
-        (spec.mode, spec.update) = (ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions: 1 }, None);
+        spec.mode = ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions: 1 };
+        spec.update = None;
     }
     if spec.mode.is_job() {
         let values =

@@ -264,7 +264,8 @@ impl World {
             !self.managers[manager].sessions.contains_key(node) && state.is_some_and(|state| state != NodeState::Down)
         };
         for node in (0..self.nodes.len()).filter(away).collect::<Vec<_>>() {
-            let (store, id) = (&self.managers[manager].store, &self.nodes[node].id);
+            let store = &self.managers[manager].store;
+            let id = &self.nodes[node].id;
             if let Ok(writes) = edit::node_state(store, id, NodeState::Down, "heartbeat failure") {
                 self.propose(manager, writes, false, Origin::Fact);
             }

@@ -1,11 +1,11 @@
 //! Attached mode of `up`: shows the containers' output until they exit or are stopped.
 
 use super::logs::{self, Options, Prefixes, short};
-use super::seen::{self, Seen};
+use super::observed::{self, ProjectContainer};
 use super::{Context, labels, progress, requests, stopping};
 use crate::cell::text;
 use crate::client::query;
-use crate::cmd::system::point_in_time;
+use crate::cmd::system::parse_time_argument;
 use crate::{Client, Failure, Outcome, stream};
 use chrono::Utc;
 use futures_util::StreamExt;
@@ -21,13 +21,13 @@ const INTERRUPTED: i32 = 130;
 
 /// What to do when a container exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FirstEnd {
+pub(super) enum OnExit {
     IsSaid,
     StopsAll,
     StopsAllIfItFailed,
 }
 
-impl FirstEnd {
+impl OnExit {
     fn stops_all(self, code: i64) -> bool {
         match self {
             Self::IsSaid => false,
@@ -38,7 +38,7 @@ impl FirstEnd {
 }
 
 /// Options for following the output.
-pub(super) struct Follow {
+pub(super) struct FollowOptions {
     /// Show output from this time on, in seconds since the Unix epoch.
     pub(super) since: String,
     pub(super) timestamps: bool,
@@ -46,7 +46,7 @@ pub(super) struct Follow {
     pub(super) color: bool,
     /// Ids of the containers whose output is shown.
     pub(super) shown: Vec<String>,
-    pub(super) first_end: FirstEnd,
+    pub(super) first_end: OnExit,
     pub(super) exit_code_from: Option<String>,
     pub(super) timeout: Option<i64>,
 }
@@ -58,15 +58,16 @@ struct Attached<'a> {
     options: Options,
     /// Services whose output is shown.
     services: BTreeSet<String>,
-    ends: FuturesUnordered<BoxFuture<'static, (Seen, Outcome<i64>)>>,
+    ends: FuturesUnordered<BoxFuture<'static, (ProjectContainer, Outcome<i64>)>>,
     waited: BTreeSet<String>,
     /// IDs of all containers attached so far, including those that have exited.
     present: BTreeSet<String>,
 }
 
 impl Attached<'_> {
-    fn add(&mut self, one: Seen, is_shown: bool, since: &str) {
-        let (client, prefix) = (self.context.client.clone(), self.prefixes.of(&one));
+    fn add(&mut self, one: ProjectContainer, is_shown: bool, since: &str) {
+        let client = self.context.client.clone();
+        let prefix = self.prefixes.of(&one);
         let options = Options { since: since.to_owned(), ..self.options.clone() };
         self.waited.insert(one.id.clone());
         self.present.insert(one.id.clone());
@@ -92,7 +93,7 @@ impl Attached<'_> {
         Ok(())
     }
 
-    async fn next_end(&mut self) -> Outcome<Option<(Seen, i64)>> {
+    async fn next_exit(&mut self) -> Outcome<Option<(ProjectContainer, i64)>> {
         let Some((one, code)) = self.ends.next().await else { return Ok(None) };
         self.waited.remove(&one.id);
         Ok(Some((one, code?)))
@@ -103,8 +104,12 @@ impl Attached<'_> {
 ///
 /// # Errors
 /// Exit code 130 after Ctrl-C, or the non-zero exit code selected by the flags.
-pub(super) async fn follow_all(context: &Context<'_>, containers: &[Seen], follow: &Follow) -> Outcome {
-    let shown: Vec<&Seen> = containers.iter().filter(|one| follow.shown.contains(&one.id)).collect();
+pub(super) async fn follow_all(
+    context: &Context<'_>,
+    containers: &[ProjectContainer],
+    follow: &FollowOptions,
+) -> Outcome {
+    let shown: Vec<&ProjectContainer> = containers.iter().filter(|one| follow.shown.contains(&one.id)).collect();
     let names: Vec<String> = shown.iter().map(|one| short(context.name(), one)).collect();
     println!("Attaching to {}", names.join(", "));
     let has_colors = follow.color && progress::has_colors();
@@ -128,7 +133,7 @@ pub(super) async fn follow_all(context: &Context<'_>, containers: &[Seen], follo
     let mut exit_code = None;
     loop {
         let (one, code) = tokio::select! {
-            ended = attached.next_end() => match ended? {
+            ended = attached.next_exit() => match ended? {
                 Some(ended) => ended,
                 None => break,
             },
@@ -158,12 +163,12 @@ pub(super) async fn follow_all(context: &Context<'_>, containers: &[Seen], follo
 }
 
 /// Stops the remaining containers, then returns the exit code selected by the flags.
-async fn stop_all(context: &Context<'_>, follow: &Follow, first: i64, asked: Option<i64>) -> Outcome {
+async fn stop_all(context: &Context<'_>, follow: &FollowOptions, first: i64, asked: Option<i64>) -> Outcome {
     stopping::stop_all(context, &context.seen().await?, follow.timeout).await?;
     let code = match (follow.first_end, asked) {
-        (FirstEnd::StopsAllIfItFailed, _) => Some(first),
+        (OnExit::StopsAllIfItFailed, _) => Some(first),
         (_, Some(code)) => Some(code),
-        (_, None) => code_of(context, follow).await?,
+        (_, None) => selected_exit_code(context, follow).await?,
     };
     match code {
         Some(code) if code != 0 => Err(Failure::Code(i32::try_from(code).unwrap_or(1))),
@@ -173,7 +178,7 @@ async fn stop_all(context: &Context<'_>, follow: &Follow, first: i64, asked: Opt
 
 async fn started_at(client: &Client, id: &str) -> Outcome<String> {
     let seen = client.get(&format!("/containers/{id}/json")).await?;
-    Ok(point_in_time(&text(&seen["State"]["StartedAt"]), Utc::now())?)
+    Ok(parse_time_argument(&text(&seen["State"]["StartedAt"]), Utc::now())?)
 }
 
 /// Sends the id of each container of a project that starts from now on.
@@ -191,7 +196,7 @@ async fn started_containers(client: &Client, project: &str, sender: mpsc::Unboun
 }
 
 /// Returns the exit code of the `--exit-code-from` service after all containers have stopped.
-async fn code_of(context: &Context<'_>, follow: &Follow) -> Outcome<Option<i64>> {
+async fn selected_exit_code(context: &Context<'_>, follow: &FollowOptions) -> Outcome<Option<i64>> {
     let Some(key) = &follow.exit_code_from else { return Ok(None) };
     let Some(one) = context.seen().await?.into_iter().find(|one| one.service == *key && !one.one_off) else {
         return Ok(None);
@@ -202,13 +207,13 @@ async fn code_of(context: &Context<'_>, follow: &Follow) -> Outcome<Option<i64>>
 
 async fn stop_gracefully(
     context: &Context<'_>,
-    follow: &Follow,
+    follow: &FollowOptions,
     present: &BTreeSet<String>,
     interrupts: &mut Signal,
 ) -> Outcome {
     progress::note("Gracefully stopping... (press Ctrl+C again to force)");
-    let all = seen::containers(context.client, context.name()).await?;
-    let ours: Vec<Seen> = all.into_iter().filter(|one| present.contains(&one.id)).collect();
+    let all = observed::containers(context.client, context.name()).await?;
+    let ours: Vec<ProjectContainer> = all.into_iter().filter(|one| present.contains(&one.id)).collect();
     tokio::select! {
         stopped = stopping::stop_all(context, &ours, follow.timeout) => stopped?,
         _ = interrupts.recv() => {

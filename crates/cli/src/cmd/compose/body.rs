@@ -2,8 +2,8 @@
 //! inherits the anonymous volumes of the previous container. Does no I/O.
 
 use super::labels;
-use super::seen::Seen;
-use super::sharing::{SPACES, before_colon, normal, words};
+use super::observed::ProjectContainer;
+use super::sharing::{NAMESPACE_FIELDS, before_colon, normalize_path, words};
 use crate::cell::text;
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 /// Label values that all containers of a project share.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Origin {
+pub(super) struct ProjectLabels {
     pub(super) project: String,
     pub(super) folder: String,
     pub(super) files: String,
@@ -21,7 +21,7 @@ pub(super) struct Origin {
 
 /// The kind of container to create: a numbered replica or a one-off.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Purpose<'a> {
+pub(super) enum ContainerKind<'a> {
     Number(u64),
     /// A container of `compose run`, with its random slug.
     OneOff(&'a str),
@@ -33,27 +33,27 @@ pub(super) enum Purpose<'a> {
 /// A service whose namespaces or volumes are shared has no container.
 pub(super) fn build(
     service: &LocalService,
-    origin: &Origin,
-    purpose: Purpose<'_>,
+    origin: &ProjectLabels,
+    purpose: ContainerKind<'_>,
     image_id: &str,
-    seen: &[Seen],
+    seen: &[ProjectContainer],
 ) -> Result<Value> {
     let mut body = service.body.clone();
     let mut all = vec![
         (labels::PROJECT, origin.project.clone()),
         (labels::SERVICE, service.key.clone()),
         (labels::HASH, labels::hash(service)),
-        (labels::WORKING_FOLDER, origin.folder.clone()),
+        (labels::WORKING_DIR, origin.folder.clone()),
         (labels::CONFIG_FILES, origin.files.clone()),
         (labels::DEPENDS_ON, labels::depends_on(service)),
         (labels::IMAGE, image_id.to_owned()),
         (labels::VERSION, env!("CARGO_PKG_VERSION").to_owned()),
     ];
     match purpose {
-        Purpose::Number(number) => {
+        ContainerKind::Number(number) => {
             all.extend([(labels::NUMBER, number.to_string()), (labels::ONE_OFF, "False".into())]);
         }
-        Purpose::OneOff(slug) => all.extend([
+        ContainerKind::OneOff(slug) => all.extend([
             (labels::SLUG, slug.to_owned()),
             (labels::NUMBER, "1".into()),
             (labels::ONE_OFF, "True".into()),
@@ -63,14 +63,14 @@ pub(super) fn build(
         all.push((labels::VARIABLES, origin.variables.clone()));
     }
     labels::add(&mut body, &all);
-    share(&mut body, seen)?;
+    resolve_service_references(&mut body, seen)?;
     Ok(body)
 }
 
 /// Replaces references to services in namespaces, `VolumesFrom` and links with their containers' IDs or names.
-fn share(body: &mut Value, seen: &[Seen]) -> Result<()> {
+fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Result<()> {
     let containers = |key: &str| {
-        let all: Vec<&Seen> = seen.iter().filter(|one| one.service == key && !one.one_off).collect();
+        let all: Vec<&ProjectContainer> = seen.iter().filter(|one| one.service == key && !one.one_off).collect();
         if all.is_empty() {
             Err(anyhow!("service \"{key}\", whose containers are to be shared, has none"))
         } else {
@@ -78,7 +78,7 @@ fn share(body: &mut Value, seen: &[Seen]) -> Result<()> {
         }
     };
     let host = &mut body["HostConfig"];
-    for field in SPACES {
+    for field in NAMESPACE_FIELDS {
         let mode = text(&host[field]);
         if let Some(key) = mode.strip_prefix("service:") {
             host[field] = format!("container:{}", containers(key)?[0].id).into();
@@ -109,7 +109,8 @@ fn share(body: &mut Value, seen: &[Seen]) -> Result<()> {
 /// Keys of services whose namespaces or volumes a service uses.
 pub(super) fn shared_services(body: &Value) -> BTreeSet<String> {
     let host = &body["HostConfig"];
-    let spaces = SPACES.iter().filter_map(|field| text(&host[*field]).strip_prefix("service:").map(str::to_owned));
+    let spaces =
+        NAMESPACE_FIELDS.iter().filter_map(|field| text(&host[*field]).strip_prefix("service:").map(str::to_owned));
     let from = words(&host["VolumesFrom"]).into_iter().filter(|wish| !wish.starts_with("container:"));
     spaces.chain(from.map(|wish| before_colon(&wish))).collect()
 }
@@ -124,17 +125,17 @@ pub(super) fn named_volumes(body: &Value) -> Vec<(String, String)> {
     let host = &body["HostConfig"];
     let of_bind = |bind: String| {
         let (source, rest) = bind.split_once(':')?;
-        (!source.starts_with('/')).then(|| (source.to_owned(), normal(&before_colon(rest))))
+        (!source.starts_with('/')).then(|| (source.to_owned(), normalize_path(&before_colon(rest))))
     };
     let mounts = host["Mounts"].as_array().into_iter().flatten();
     let mounts = mounts.filter(|mount| mount["Type"] == "volume" && mount.get("Source").is_some());
     let binds = words(&host["Binds"]).into_iter().filter_map(of_bind);
-    binds.chain(mounts.map(|mount| (text(&mount["Source"]), normal(&text(&mount["Target"]))))).collect()
+    binds.chain(mounts.map(|mount| (text(&mount["Source"]), normalize_path(&text(&mount["Target"]))))).collect()
 }
 
 /// Makes a create request reuse the anonymous volumes of the `old` container that it replaces. Applies to mounts that
 /// have only a target path, and to the image's volumes (`of_image`, keyed by path).
-pub(super) fn inherit(body: &mut Value, old: &Value, of_image: &Value) {
+pub(super) fn inherit_anonymous_volumes(body: &mut Value, old: &Value, of_image: &Value) {
     let host = &body["HostConfig"];
     let of_bind = |bind: String| bind.split(':').nth(1).unwrap_or_default().to_owned();
     let mut taken: BTreeSet<String> = words(&host["Binds"]).into_iter().map(of_bind).collect();
@@ -144,13 +145,19 @@ pub(super) fn inherit(body: &mut Value, old: &Value, of_image: &Value) {
     taken.extend(mounts.iter().filter(named).map(|mount| text(&mount["Target"])));
     let mut kept: Vec<Value> = mounts;
     for mount in old["Mounts"].as_array().into_iter().flatten().filter(|mount| mount["Type"] == "volume") {
-        let (name, target) = (text(&mount["Name"]), text(&mount["Destination"]));
+        let name = text(&mount["Name"]);
+        let target = text(&mount["Destination"]);
         if taken.contains(&target) || !is_anonymous(&name) {
             continue;
         }
-        match kept.iter_mut().find(|wish| normal(&text(&wish["Target"])) == normal(&target)) {
+        match kept.iter_mut().find(|wish| normalize_path(&text(&wish["Target"])) == normalize_path(&target)) {
             Some(wish) => wish["Source"] = name.into(),
-            None if of_image.as_object().into_iter().flatten().any(|(place, _)| normal(place) == normal(&target)) => {
+            None if of_image
+                .as_object()
+                .into_iter()
+                .flatten()
+                .any(|(place, _)| normalize_path(place) == normalize_path(&target)) =>
+            {
                 kept.push(json!({"Type": "volume", "Source": name, "Target": target, "ReadOnly": mount["RW"] == false}))
             }
             // Neither the service nor the image uses this volume any more.
@@ -174,15 +181,20 @@ mod tests {
     fn shared_spaces_name_containers() {
         let mut body = json!({"HostConfig": {"NetworkMode": "service:db", "PidMode": "host",
             "VolumesFrom": ["db:ro", "container:x:rw"], "Links": ["db:store", "db"]}});
-        let db = Seen { id: "77".into(), name: "shop-db-1".into(), service: "db".into(), ..Seen::default() };
-        share(&mut body, std::slice::from_ref(&db)).unwrap();
+        let db = ProjectContainer {
+            id: "77".into(),
+            name: "shop-db-1".into(),
+            service: "db".into(),
+            ..ProjectContainer::default()
+        };
+        resolve_service_references(&mut body, std::slice::from_ref(&db)).unwrap();
         assert_eq!(
             body["HostConfig"],
             json!({"NetworkMode": "container:77", "PidMode": "host", "VolumesFrom": ["77:ro", "x:rw"],
                 "Links": ["shop-db-1:store", "shop-db-1:db"]})
         );
         let mut body = json!({"HostConfig": {"NetworkMode": "service:db"}});
-        assert!(share(&mut body, &[]).is_err());
+        assert!(resolve_service_references(&mut body, &[]).is_err());
     }
 
     #[test]
@@ -212,7 +224,7 @@ mod tests {
         ]});
         let mut body = json!({"HostConfig": {"Binds": ["/a:/bound:rw"],
             "Mounts": [{"Type": "volume", "Target": "/listed"}, {"Type": "bind", "Source": "/x", "Target": "/y"}]}});
-        inherit(&mut body, &old, &json!({"/data/": {}, "/bound": {}}));
+        inherit_anonymous_volumes(&mut body, &old, &json!({"/data/": {}, "/bound": {}}));
         assert_eq!(
             body["HostConfig"]["Mounts"],
             json!([

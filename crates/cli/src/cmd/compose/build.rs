@@ -1,10 +1,10 @@
 //! `compose build`: builds the images of services that have a `build` section.
 
-use super::delegate::{push_one, type_in};
+use super::delegate::{push_one, run_subcommand};
 use super::progress::{self, note};
 use super::{Context, bake, order};
 use crate::flags::compose::Build as BuildFlags;
-use crate::output::Diverted;
+use crate::output::RedirectGuard;
 use crate::{Failure, Outcome};
 use anyhow::{Context as _, anyhow};
 use skep_compose::{Build, LocalService};
@@ -19,13 +19,13 @@ pub(super) async fn build(context: &Context<'_>, flags: &BuildFlags) -> Outcome 
     if services.is_empty() {
         note("No services to build");
     }
-    order::able(&services)?;
+    order::check_supported(&services)?;
     if flags.print {
         println!("{}", serde_json::to_string_pretty(&bake::file(&services))?);
         return Ok(());
     }
     if context.is_dry() {
-        services.iter().for_each(|service| progress::say("Image", &service.image, "Build"));
+        services.iter().for_each(|service| progress::report_status("Image", &service.image, "Build"));
         return Ok(());
     }
     if !matches!(flags.sbom.as_str(), "" | "false") {
@@ -100,7 +100,7 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
         let text = "dockerfile_inline needs a folder as its context, not an address";
         return Err(anyhow!("service {}: {text}", service.key).into());
     }
-    let inline = wish.inline.as_deref().map(written).transpose()?;
+    let inline = wish.inline.as_deref().map(write_temp_file).transpose()?;
     let variables = context.files()?.project.environment();
     let (secrets, _files) = secrets(&wish.secrets, variables)?;
     let mut words = words(wish, flags);
@@ -121,20 +121,20 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
     if !wish.cache_to.is_empty() {
         note(&format!("WARNING: service {}: cache_to is passed over: the daemon keeps its cache itself", service.key));
     }
-    progress::lead_in("Image", &service.image, "Building");
+    progress::report_before_output("Image", &service.image, "Building");
     // Keep build output off stdout, where callers expect only the output of the service's command.
     let diverted = match (flags.check, flags.quiet) {
         (true, _) => None,
-        (false, true) => Some(Diverted::to_nowhere()),
-        (false, false) => Some(Diverted::to_standard_error()),
+        (false, true) => Some(RedirectGuard::to_nowhere()),
+        (false, false) => Some(RedirectGuard::to_standard_error()),
     };
-    let built = type_in(context.client, words).await;
+    let built = run_subcommand(context.client, words).await;
     drop(diverted);
     built.map_err(|failure| match failure {
         Failure::Code(code) => Failure::Code(code),
         other => Failure::Other(anyhow!("service {}: {other}", service.key)),
     })?;
-    progress::say("Image", &service.image, if flags.check { "Checked" } else { "Built" });
+    progress::report_status("Image", &service.image, if flags.check { "Checked" } else { "Built" });
     Ok(())
 }
 
@@ -149,7 +149,8 @@ fn secrets(
     given: &[String],
     variables: &BTreeMap<String, String>,
 ) -> anyhow::Result<(Vec<String>, Vec<tempfile::NamedTempFile>)> {
-    let (mut words, mut files) = (Vec::new(), Vec::new());
+    let mut words = Vec::new();
+    let mut files = Vec::new();
     for secret in given {
         let variable = secret.split(',').find_map(|pair| pair.strip_prefix("env="));
         let value = variable.filter(|name| std::env::var_os(name).is_none()).and_then(|name| variables.get(name));
@@ -157,7 +158,7 @@ fn secrets(
             words.push(secret.clone());
             continue;
         };
-        let file = written(value)?;
+        let file = write_temp_file(value)?;
         words.push(secret.replace(&format!("env={name}"), &format!("src={}", file.path().display())));
         files.push(file);
     }
@@ -204,7 +205,7 @@ fn words(wish: &Build, flags: &BuildFlags) -> Vec<String> {
 }
 
 /// Writes `text` to a temporary file that only its owner can read. The file is removed on drop.
-fn written(text: &str) -> anyhow::Result<tempfile::NamedTempFile> {
+fn write_temp_file(text: &str) -> anyhow::Result<tempfile::NamedTempFile> {
     let mut file =
         tempfile::Builder::new().prefix("skep-build-").tempfile().context("a temporary file for the build")?;
     file.write_all(text.as_bytes()).with_context(|| file.path().display().to_string())?;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Ignore patterns for editor temporary files and version control directories.
-const PASSED_OVER: &str =
+const DEFAULT_IGNORES: &str =
     ".git\n**/.git\n**/.idea\n**/*~\n**/.#*\n**/#*#\n**/*.swp\n**/*.swx\n**/.*.sw?\n**/4913\n**/.DS_Store";
 
 /// A watch rule with its patterns parsed.
@@ -24,7 +24,7 @@ pub(super) struct Rule {
 
 /// The pending actions for one service.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Work {
+pub(super) struct WatchActions {
     /// Files to copy or remove, mapped to their paths in the containers.
     pub(super) sync: BTreeMap<PathBuf, String>,
     pub(super) exec: Vec<Hook>,
@@ -44,7 +44,7 @@ pub(super) fn rules(service: &LocalService, ignored: &str) -> Result<Vec<Rule>> 
         Ok(Rule {
             service: service.key.clone(),
             watch: watch.clone(),
-            ignore: read(&format!("{PASSED_OVER}\n{}", watch.ignore.join("\n")))?,
+            ignore: read(&format!("{DEFAULT_IGNORES}\n{}", watch.ignore.join("\n")))?,
             include: read(&watch.include.join("\n"))?,
             context: (PathBuf::from(context.unwrap_or_default()), read(ignored)?),
         })
@@ -70,8 +70,8 @@ impl Rule {
 }
 
 /// Returns the actions that changes of these files trigger, by service.
-pub(super) fn work(rules: &[Rule], changed: &BTreeSet<PathBuf>) -> BTreeMap<String, Work> {
-    let mut all: BTreeMap<String, Work> = BTreeMap::new();
+pub(super) fn work(rules: &[Rule], changed: &BTreeSet<PathBuf>) -> BTreeMap<String, WatchActions> {
+    let mut all: BTreeMap<String, WatchActions> = BTreeMap::new();
     for rule in rules {
         let mut is_concerned = false;
         for path in changed {

@@ -1,12 +1,12 @@
 //! Converges a project to its desired state: inspects the current state, plans the changes, announces them and applies
 //! them.
 
-use super::make::{self, Manner};
-use super::objects::Fate;
-use super::order::{self, able};
-use super::plan::{self, Net, Recreate, Step, Wish, Work};
+use super::execute::{self, StepOptions};
+use super::objects::ObjectAction;
+use super::observed::{self, ProjectContainer};
+use super::order::{self, check_supported};
+use super::plan::{self, DesiredService, NetworkPlan, Recreate, ServiceSteps, Step};
 use super::renew::{self, Objects};
-use super::seen::{self, Seen};
 use super::{Context, body, images, labels, progress, sharing, stopping};
 use crate::Outcome;
 use crate::flags::compose::Making;
@@ -33,7 +33,7 @@ pub(super) struct Options {
 ///
 /// # Errors
 /// Stops at the first failure. Objects created before it are kept.
-pub(super) async fn bring_about(context: &Context<'_>, options: &Options) -> Outcome<BTreeSet<String>> {
+pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -> Outcome<BTreeSet<String>> {
     let files = context.files()?;
     let chosen = order::select(&files.local.services, &options.named, !options.no_deps)?;
     let scales = plan::scales(&options.making.scale)?;
@@ -41,14 +41,15 @@ pub(super) async fn bring_about(context: &Context<'_>, options: &Options) -> Out
         return Err(anyhow!("no such service: {unknown}").into());
     }
     let services: Vec<&LocalService> = context.services().iter().filter(|one| chosen.contains(&one.key)).collect();
-    able(&services)?;
+    check_supported(&services)?;
     let images = images::ensure(context, &services, &options.making).await?;
     let mut seen = context.seen().await?;
     orphans(context, &seen, options).await?;
-    let sharing = services.iter().filter(|one| !body::shared_services(&one.body).is_empty() || shares_others(one));
-    seen::find_shares(context.client, &mut seen, &sharing.map(|one| one.key.clone()).collect()).await?;
-    let objects = renew::look(context, &seen, &chosen, options.making.yes).await?;
-    let wishes: Vec<Wish> = services
+    let sharing =
+        services.iter().filter(|one| !body::shared_services(&one.body).is_empty() || shares_external_containers(one));
+    observed::find_shares(context.client, &mut seen, &sharing.map(|one| one.key.clone()).collect()).await?;
+    let objects = renew::plan_objects(context, &seen, &chosen, options.making.yes).await?;
+    let wishes: Vec<DesiredService> = services
         .iter()
         .map(|service| {
             let image = images.get(&service.key);
@@ -58,28 +59,30 @@ pub(super) async fn bring_about(context: &Context<'_>, options: &Options) -> Out
         .collect();
     let works = plan::project(&wishes, &seen);
     announce(context, &objects, &works);
-    warn_of_left_behind(&chosen, &works, context, &seen);
+    warn_about_stale_sharers(&chosen, &works, context, &seen);
     if context.is_dry() {
         let idle = seen.iter().filter(|one| chosen.contains(&one.service) && !one.one_off && !one.runs());
-        let stays = |one: &&Seen| !works.iter().flat_map(|work| &work.steps).any(|step| step.concerns(&one.id));
-        idle.filter(stays).for_each(|one| progress::say("Container", &one.name, "Start"));
+        let stays =
+            |one: &&ProjectContainer| !works.iter().flat_map(|work| &work.steps).any(|step| step.concerns(&one.id));
+        idle.filter(stays).for_each(|one| progress::report_status("Container", &one.name, "Start"));
         return Ok(chosen);
     }
     let former = renew::make(context, &objects, &works, &seen, options.timeout).await?;
-    let mut needs = order::needs_of_services(&files.local.services);
+    let mut needs = order::service_dependencies(&files.local.services);
     needs.retain(|key, _| chosen.contains(key));
     for wave in order::waves(&needs) {
         // List again, because this wave may need the IDs of containers just created.
         let seen = context.seen().await?;
         let works = works.iter().filter(|work| wave.contains(&work.service));
-        let of_wave: Vec<(&LocalService, &Work)> =
+        let of_wave: Vec<(&LocalService, &ServiceSteps)> =
             works.filter_map(|work| Some((context.service(&work.service)?, work))).collect();
         try_join_all(of_wave.into_iter().map(|(service, work)| {
             let image = images.get(&service.key);
-            let (renew_volumes, timeout) = (options.renew_volumes, options.timeout);
-            let manner = Manner { service, image, renew_volumes, timeout, former: &former };
+            let renew_volumes = options.renew_volumes;
+            let timeout = options.timeout;
+            let manner = StepOptions { service, image, renew_volumes, timeout, former: &former };
             let seen = &seen;
-            async move { make::steps(context, &manner, &work.steps, seen).await }
+            async move { execute::steps(context, &manner, &work.steps, seen).await }
         }))
         .await?;
     }
@@ -88,7 +91,7 @@ pub(super) async fn bring_about(context: &Context<'_>, options: &Options) -> Out
 }
 
 /// Whether a service shares namespaces or volumes with a container outside the project.
-fn shares_others(service: &LocalService) -> bool {
+fn shares_external_containers(service: &LocalService) -> bool {
     !sharing::shared_containers(&service.body).is_empty()
 }
 
@@ -99,7 +102,7 @@ fn wish(
     image: Option<&Image>,
     scale: u64,
     objects: &Objects<'_>,
-) -> Wish {
+) -> DesiredService {
     let named = options.named.is_empty() || options.named.contains(&service.key);
     let recreate = match (&options.making, named) {
         (making, true) if making.force_recreate => Recreate::Always,
@@ -111,16 +114,16 @@ fn wish(
     follows.extend(service.depends_on.iter().filter(|wish| wish.restart).map(|wish| wish.service.clone()));
     let connected = service.body["NetworkingConfig"]["EndpointsConfig"].as_object().into_iter().flatten();
     let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.net(name)?)));
-    Wish {
+    DesiredService {
         project: context.name().to_owned(),
         service: service.key.clone(),
         separator: context.separator(),
         container_name: service.container_name.clone(),
-        hashes: [labels::hash(service), labels::former_hash(service)],
+        hashes: [labels::hash(service), labels::legacy_hash(service)],
         image_id: image.map(|image| image.id.clone()).unwrap_or_default(),
         scale,
         recreate,
-        networks: networks.collect::<BTreeMap<String, Net>>(),
+        networks: networks.collect::<BTreeMap<String, NetworkPlan>>(),
         volumes: body::named_volumes(&service.body),
         renewed_volumes: objects.renewed_volumes(),
         shares: body::shared_services(&service.body),
@@ -129,13 +132,13 @@ fn wish(
 }
 
 /// Prints what will be replaced and why. In a dry run, prints all planned steps.
-fn announce(context: &Context<'_>, objects: &Objects<'_>, works: &[Work]) {
+fn announce(context: &Context<'_>, objects: &Objects<'_>, works: &[ServiceSteps]) {
     let is_dry = context.is_dry();
-    for (kind, name, fate) in objects.fates() {
+    for (kind, name, fate) in objects.planned_actions() {
         match fate {
-            Fate::Changed => progress::lead_in(kind, &name, "Recreate: its definition changed"),
-            Fate::Made if is_dry => progress::lead_in(kind, &name, "Create"),
-            Fate::Made | Fate::Stays => {}
+            ObjectAction::Changed => progress::report_before_output(kind, &name, "Recreate: its definition changed"),
+            ObjectAction::Made if is_dry => progress::report_before_output(kind, &name, "Create"),
+            ObjectAction::Made | ObjectAction::Stays => {}
         }
     }
     for step in works.iter().flat_map(|work| &work.steps) {
@@ -147,12 +150,17 @@ fn announce(context: &Context<'_>, objects: &Objects<'_>, works: &[Work]) {
             Step::Rename { from, to, .. } if is_dry => (from, format!("Rename to {to}")),
             Step::Create { .. } | Step::Remove { .. } | Step::Rename { .. } => continue,
         };
-        progress::lead_in("Container", name, &what);
+        progress::report_before_output("Container", name, &what);
     }
 }
 
 /// Warns about unselected services that share namespaces or volumes with a container that is being replaced.
-fn warn_of_left_behind(chosen: &BTreeSet<String>, works: &[Work], context: &Context<'_>, seen: &[Seen]) {
+fn warn_about_stale_sharers(
+    chosen: &BTreeSet<String>,
+    works: &[ServiceSteps],
+    context: &Context<'_>,
+    seen: &[ProjectContainer],
+) {
     let is_replaced = |key: &String| {
         let steps = works.iter().filter(|work| work.service == *key).flat_map(|work| &work.steps);
         steps.into_iter().any(|step| matches!(step, Step::Replace { .. }))
@@ -169,7 +177,7 @@ fn warn_of_left_behind(chosen: &BTreeSet<String>, works: &[Work], context: &Cont
     }
 }
 
-async fn orphans(context: &Context<'_>, seen: &[Seen], options: &Options) -> Outcome {
+async fn orphans(context: &Context<'_>, seen: &[ProjectContainer], options: &Options) -> Outcome {
     let orphans = plan::orphans(&context.known(), seen);
     if orphans.is_empty() {
         return Ok(());

@@ -1,7 +1,7 @@
 //! `compose down`: removes a project, dependents first.
 
-use super::namesake::Namesake;
-use super::progress::{note, say};
+use super::progress::{note, report_status};
+use super::stack_conflict::SameNameStack;
 use super::{Context, labels, stopping};
 use crate::cell::text;
 use crate::client::{query, segment};
@@ -55,7 +55,7 @@ async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize>
     let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
     let answer = context.client.get(&format!("/{section}{}", query(&[("filters", &filters)]))).await?;
     let list = if section == "volumes" { &answer["Volumes"] } else { &answer };
-    let stack = if section == "volumes" { Namesake::find(context.client, context.name()).await? } else { None };
+    let stack = if section == "volumes" { SameNameStack::find(context.client, context.name()).await? } else { None };
     let mut count = 0;
     for object in list.as_array().into_iter().flatten() {
         let name = text(&object["Name"]);
@@ -69,14 +69,14 @@ async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize>
             ));
             continue;
         }
-        say(kind, &name, "Removing");
+        report_status(kind, &name, "Removing");
         let id = if section == "volumes" { name.clone() } else { text(&object["Id"]) };
         match context.client.delete(&format!("/{section}/{}", segment(&id))).await {
-            Ok(_) => say(kind, &name, "Removed"),
-            Err(Failure::Api(error)) if error.status == 404 => say(kind, &name, "Removed"),
+            Ok(_) => report_status(kind, &name, "Removed"),
+            Err(Failure::Api(error)) if error.status == 404 => report_status(kind, &name, "Removed"),
             // Keep the object if something else still uses it.
             Err(Failure::Api(error)) if matches!(error.status, 403 | 409) => {
-                say(kind, &name, "Resource is still in use");
+                report_status(kind, &name, "Resource is still in use");
             }
             Err(failure) => return Err(failure),
         }
@@ -89,19 +89,21 @@ async fn images(context: &Context<'_>, flags: &Down) -> Outcome<usize> {
     let mut count = 0;
     let mut done: Vec<&str> = Vec::new();
     for service in context.services() {
-        let own = context.names_image_of(service);
+        let own = context.has_default_image_name(service);
         if (which == "local" && !own) || done.contains(&service.image.as_str()) {
             continue;
         }
         done.push(&service.image);
         match context.client.delete(&format!("/images/{}", segment(&service.image))).await {
             Ok(Value::Array(_)) => {
-                say("Image", &service.image, "Removed");
+                report_status("Image", &service.image, "Removed");
                 count += 1;
             }
             Ok(_) => {}
             Err(Failure::Api(error)) if error.status == 404 => {}
-            Err(Failure::Api(error)) if error.status == 409 => say("Image", &service.image, "Resource is still in use"),
+            Err(Failure::Api(error)) if error.status == 409 => {
+                report_status("Image", &service.image, "Resource is still in use")
+            }
             Err(failure) => return Err(failure),
         }
     }

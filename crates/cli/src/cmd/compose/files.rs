@@ -1,6 +1,6 @@
 //! `compose config`: prints the resolved configuration.
 
-use super::project::{self, FromFiles, Need, Reading, Settings};
+use super::project::{self, LoadOptions, ProjectFiles, Requirement, Settings};
 use super::{labels, order};
 use crate::cell::text;
 use crate::client::{Payload, segment};
@@ -20,7 +20,7 @@ pub(super) async fn config(client: &Client, files: &Files, settings: &Settings, 
         // Listing all profiles requires loading all services.
         chosen.profile = vec!["*".into()];
     }
-    let mut reading = Reading {
+    let mut reading = LoadOptions {
         enabled: &flags.names,
         keep_variables: flags.no_interpolate,
         keep_paths: flags.no_path_resolution,
@@ -28,14 +28,14 @@ pub(super) async fn config(client: &Client, files: &Files, settings: &Settings, 
         unchecked: flags.no_consistency,
         overlay: None,
     };
-    let load = |reading: &Reading<'_>| {
-        let loaded = project::load(&chosen, settings, reading, Need::Files)?;
+    let load = |reading: &LoadOptions<'_>| {
+        let loaded = project::load(&chosen, settings, reading, Requirement::Files)?;
         loaded.files.context("files were asked for")
     };
     let mut found = load(&reading)?;
     let mut shown = None;
     if flags.resolve_image_digests || flags.lock_image_digests {
-        let overlay = with_digests(client, &found.local.services).await?;
+        let overlay = digest_override_file(client, &found.local.services).await?;
         if flags.lock_image_digests {
             shown = Some(overlay);
         } else {
@@ -45,7 +45,7 @@ pub(super) async fn config(client: &Client, files: &Files, settings: &Settings, 
     }
     let shown = match shown {
         Some(shown) => shown,
-        None => part(&found, flags)?,
+        None => render_selection(&found, flags)?,
     };
     let shown = shown.trim_end();
     if flags.quiet {
@@ -60,7 +60,7 @@ pub(super) async fn config(client: &Client, files: &Files, settings: &Settings, 
 }
 
 /// Renders the part of the configuration that the flags select, by default all of it.
-fn part(found: &FromFiles, flags: &Config) -> anyhow::Result<String> {
+fn render_selection(found: &ProjectFiles, flags: &Config) -> anyhow::Result<String> {
     let services = &found.local.services;
     let keys = order::select(services, &flags.names, true)?;
     let of_each =
@@ -103,7 +103,7 @@ fn lines(all: impl IntoIterator<Item = String>) -> String {
     all.into_iter().collect::<Vec<_>>().join("\n")
 }
 
-fn variables(found: &FromFiles, format: &str) -> anyhow::Result<String> {
+fn variables(found: &ProjectFiles, format: &str) -> anyhow::Result<String> {
     let rows: Vec<Value> = found
         .project
         .variables()
@@ -128,7 +128,7 @@ fn variables(found: &FromFiles, format: &str) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// An image is not found in its registry.
-async fn with_digests(client: &Client, services: &[LocalService]) -> Outcome<String> {
+async fn digest_override_file(client: &Client, services: &[LocalService]) -> Outcome<String> {
     let mut digests: BTreeMap<&str, String> = BTreeMap::new();
     let mut all = json!({});
     for service in services.iter().filter(|service| service.build.is_none()) {
@@ -139,7 +139,7 @@ async fn with_digests(client: &Client, services: &[LocalService]) -> Outcome<Str
             None => {
                 let path = format!("/distribution/{}/json", segment(image));
                 let headers = registry::auth_header(image);
-                let answer = client.value_with(Method::GET, &path, &headers, Payload::Empty).await?;
+                let answer = client.request_json(Method::GET, &path, &headers, Payload::Empty).await?;
                 text(&answer["Descriptor"]["digest"])
             }
         };

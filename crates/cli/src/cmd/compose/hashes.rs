@@ -43,7 +43,7 @@ pub(super) fn network(definition: &Value) -> String {
 pub(super) fn volume(definition: &Value) -> String {
     of(&object(&[
         ("name", word(&definition["name"])),
-        ("driver", word(&definition["driver"]).or_else(|| Some(quoted(VOLUME_DRIVER)))),
+        ("driver", word(&definition["driver"]).or_else(|| Some(go_json_string(VOLUME_DRIVER)))),
         ("driver_opts", words(&definition["driver_opts"])),
         ("labels", words(&definition["labels"])),
     ]))
@@ -60,7 +60,7 @@ fn object(fields: &[(&str, Option<String>)]) -> String {
 }
 
 fn word(value: &Value) -> Option<String> {
-    Some(text(value)).filter(|word| !word.is_empty()).map(|word| quoted(&word))
+    Some(text(value)).filter(|word| !word.is_empty()).map(|word| go_json_string(&word))
 }
 
 fn flag(value: &Value) -> Option<String> {
@@ -70,21 +70,22 @@ fn flag(value: &Value) -> Option<String> {
 /// Encodes a string map as JSON, sorted by key. Returns `None` if it is empty.
 fn words(value: &Value) -> Option<String> {
     let map = value.as_object().filter(|map| !map.is_empty())?;
-    let mut pairs: Vec<(&String, String)> = map.iter().map(|(key, value)| (key, quoted(&text(value)))).collect();
+    let mut pairs: Vec<(&String, String)> =
+        map.iter().map(|(key, value)| (key, go_json_string(&text(value)))).collect();
     pairs.sort();
-    let pairs = pairs.iter().map(|(key, value)| format!("{}:{value}", quoted(key)));
+    let pairs = pairs.iter().map(|(key, value)| format!("{}:{value}", go_json_string(key)));
     Some(format!("{{{}}}", pairs.collect::<Vec<_>>().join(",")))
 }
 
 /// Encodes a JSON string like Go does, with HTML-sensitive characters escaped.
-fn quoted(word: &str) -> String {
-    let mut quoted = Value::from(word).to_string();
+fn go_json_string(word: &str) -> String {
+    let mut go_json_string = Value::from(word).to_string();
     for (character, escaped) in
         [('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")]
     {
-        quoted = quoted.replace(character, escaped);
+        go_json_string = go_json_string.replace(character, escaped);
     }
-    quoted
+    go_json_string
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Runs the `post_start` and `pre_stop` lifecycle hooks in containers.
 
-use super::seen::Seen;
+use super::observed::ProjectContainer;
 use super::{Context, progress, requests};
 use crate::cell::text;
 use crate::stream::Frames;
@@ -12,21 +12,23 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
 /// Interval for polling a hook's exit status after its output has ended.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs a container's `post_start` hooks.
 ///
 /// # Errors
 /// A hook fails, or the daemon returns an error.
-pub(super) async fn after_start(context: &Context<'_>, one: &Seen) -> Outcome {
+pub(super) async fn after_start(context: &Context<'_>, one: &ProjectContainer) -> Outcome {
     let Some(service) = context.service(&one.service) else { return Ok(()) };
     for hook in &service.post_start {
-        run(context.client, &one.id, &one.name, hook).await.map_err(|failure| explained("post_start", one, failure))?;
+        run(context.client, &one.id, &one.name, hook)
+            .await
+            .map_err(|failure| hook_error("post_start", one, failure))?;
     }
     Ok(())
 }
 
-fn explained(what: &str, one: &Seen, failure: Failure) -> Failure {
+fn hook_error(what: &str, one: &ProjectContainer, failure: Failure) -> Failure {
     anyhow!("container {}: {what}: {failure}", one.name).into()
 }
 
@@ -72,7 +74,7 @@ pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> O
         let seen = client.get(&format!("/exec/{created}/json")).await?;
         match (seen["Running"] == true, seen["ExitCode"].as_i64()) {
             // A command may close its output before it ends.
-            (true, _) => tokio::time::sleep(POLL).await,
+            (true, _) => tokio::time::sleep(POLL_INTERVAL).await,
             (false, Some(0) | None) => return Ok(()),
             (false, Some(code)) => {
                 // Only name the program, because its arguments may contain secrets.
@@ -90,21 +92,21 @@ async fn show(mut stream: impl tokio::io::AsyncRead + Unpin, multiplexed: bool, 
         let mut frames = Frames::new(stream);
         while let Some((_, data)) = frames.next().await? {
             pending.extend(data);
-            whole_lines(&mut pending, name);
+            print_complete_lines(&mut pending, name);
         }
     } else {
         while stream.read_buf(&mut pending).await? > 0 {
-            whole_lines(&mut pending, name);
+            print_complete_lines(&mut pending, name);
         }
     }
     if !pending.is_empty() {
         pending.push(b'\n');
     }
-    whole_lines(&mut pending, name);
+    print_complete_lines(&mut pending, name);
     Ok(())
 }
 
-fn whole_lines(pending: &mut Vec<u8>, name: &str) {
+fn print_complete_lines(pending: &mut Vec<u8>, name: &str) {
     while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
         let line: Vec<u8> = pending.drain(..=end).collect();
         progress::note(&format!("{name} -> {}", String::from_utf8_lossy(&line).trim_end()));

@@ -63,8 +63,8 @@ pub(super) async fn ensure(
         let present = find(context.client, &service.image).await?;
         match (action(service, pull, making, present.as_ref(), Utc::now()), context.is_dry()) {
             (Action::Nothing, _) => {}
-            (Action::Build, true) => progress::say("Image", &service.image, "Build"),
-            (Action::Pull, true) => progress::say("Image", &service.image, "Pull"),
+            (Action::Build, true) => progress::report_status("Image", &service.image, "Build"),
+            (Action::Pull, true) => progress::report_status("Image", &service.image, "Pull"),
             (Action::Build, false) => builds.build(service).await?,
             (Action::Pull, false) => match pull_one(context.client, service, making.quiet_pull).await {
                 // If a periodic refresh fails, keep using the older image.
@@ -111,12 +111,12 @@ fn age_limit(policy: &str) -> Option<Duration> {
     match policy {
         "daily" => Some(DAY),
         "weekly" => Some(7 * DAY),
-        policy => span(policy.strip_prefix("every_")?),
+        policy => parse_duration(policy.strip_prefix("every_")?),
     }
 }
 
 /// Parses a positive duration such as `1w2d` or `12h`.
-fn span(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     let nanoseconds = duration::parse_ns_with_days(text).filter(|nanoseconds| *nanoseconds > 0)?;
     Some(Duration::from_nanos(nanoseconds.unsigned_abs()))
 }
@@ -154,22 +154,26 @@ pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
         }
         done.push(&service.image);
         let built = service.build.is_some();
-        if built && (flags.ignore_buildable || context.names_image_of(service)) {
-            progress::say("Service", &service.key, "Skipped - No image to be pulled");
+        if built && (flags.ignore_buildable || context.has_default_image_name(service)) {
+            progress::report_status("Service", &service.key, "Skipped - No image to be pulled");
             continue;
         }
         if flags.policy == "missing" && find(context.client, &service.image).await?.is_some() {
-            progress::say("Service", &service.key, "Skipped - Image is already present locally");
+            progress::report_status("Service", &service.key, "Skipped - Image is already present locally");
             continue;
         }
         if context.is_dry() {
-            progress::say("Image", &service.image, "Pull");
+            progress::report_status("Image", &service.image, "Pull");
             continue;
         }
         match pull_one(context.client, service, flags.quiet).await {
             Ok(()) => {}
             Err(failure) if built => {
-                progress::say("Service", &service.key, "Warning - some service image(s) must be built from source");
+                progress::report_status(
+                    "Service",
+                    &service.key,
+                    "Warning - some service image(s) must be built from source",
+                );
                 note(&format!("WARNING: {failure}"));
             }
             Err(failure) if flags.ignore_pull_failures => note(&format!("WARNING: {failure}")),
@@ -185,12 +189,12 @@ pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
 async fn pull_one(client: &Client, service: &LocalService, quiet: bool) -> Outcome {
     let quiet = quiet || !crate::terminal::output_is_terminal();
     if quiet {
-        progress::say("Image", &service.image, "Pulling");
+        progress::report_status("Image", &service.image, "Pulling");
     } else {
-        progress::lead_in("Image", &service.image, "Pulling");
+        progress::report_before_output("Image", &service.image, "Pulling");
     }
     registry::pull_to_stderr(client, &service.image, &service.platform, quiet).await?;
-    progress::say("Image", &service.image, "Pulled");
+    progress::report_status("Image", &service.image, "Pulled");
     Ok(())
 }
 
@@ -203,7 +207,7 @@ pub(super) async fn push(context: &Context<'_>, flags: &Push) -> Outcome {
             continue;
         }
         if context.is_dry() {
-            progress::say("Image", &service.image, "Push");
+            progress::report_status("Image", &service.image, "Push");
             continue;
         }
         match push_one(context.client, service, flags.quiet).await {
@@ -272,6 +276,6 @@ mod tests {
         // The tag time is in the future because the clock was wrong.
         check("daily", -5, Action::Nothing);
         assert_eq!(tagged("0001-01-01T00:00:00Z"), None);
-        assert_eq!((span("12"), span("h"), span("0s")), (None, None, None));
+        assert_eq!((parse_duration("12"), parse_duration("h"), parse_duration("0s")), (None, None, None));
     }
 }

@@ -14,7 +14,7 @@ pub(super) const NETWORK: &str = "com.docker.compose.network";
 pub(super) const VOLUME: &str = "com.docker.compose.volume";
 pub(super) const VERSION: &str = "com.docker.compose.version";
 pub(super) const CONFIG_FILES: &str = "com.docker.compose.project.config_files";
-pub(super) const WORKING_FOLDER: &str = "com.docker.compose.project.working_dir";
+pub(super) const WORKING_DIR: &str = "com.docker.compose.project.working_dir";
 pub(super) const VARIABLES: &str = "com.docker.compose.project.environment_file";
 pub(super) const DEPENDS_ON: &str = "com.docker.compose.depends_on";
 pub(super) const IMAGE: &str = "com.docker.compose.image";
@@ -25,7 +25,7 @@ pub(super) fn hash(service: &LocalService) -> String {
 }
 
 /// Returns the config hash that skep's first releases put on containers of the same service.
-pub(super) fn former_hash(service: &LocalService) -> String {
+pub(super) fn legacy_hash(service: &LocalService) -> String {
     hash_of(&service.written_definition, service)
 }
 
@@ -51,7 +51,7 @@ pub(super) fn depends_on(service: &LocalService) -> String {
 }
 
 /// Parses a `depends_on` label, written by skep or docker compose, into service keys.
-pub(super) fn needed(label: &str) -> Vec<String> {
+pub(super) fn parse_depends_on(label: &str) -> Vec<String> {
     let key = |part: &str| part.split(':').next().unwrap_or_default().to_owned();
     label.split(',').map(key).filter(|key| !key.is_empty()).collect()
 }
@@ -99,12 +99,12 @@ volumes: {data: {}}
         let local = skep_compose::load(&request, &Disk).unwrap().to_local(&Disk).unwrap();
         // The hash that `config --hash web` printed in those releases.
         let released = "98f92fa69b917f9db1c28496e59c99da59494d74c2c55f8da3733974837cad2b";
-        assert_eq!(former_hash(&local.services[0]), released);
+        assert_eq!(legacy_hash(&local.services[0]), released);
     }
 
     #[test]
     fn needs_are_read_back() {
-        assert_eq!(needed("db:service_healthy:false,cache:service_started:true"), ["db", "cache"]);
-        assert_eq!(needed(""), [""; 0]);
+        assert_eq!(parse_depends_on("db:service_healthy:false,cache:service_started:true"), ["db", "cache"]);
+        assert_eq!(parse_depends_on(""), [""; 0]);
     }
 }

@@ -1,10 +1,10 @@
 //! Shows the logs of several containers at once, prefixing each line with the container's name.
 
-use super::seen::Seen;
+use super::observed::ProjectContainer;
 use super::{Context, progress};
 use crate::cell::text;
 use crate::client::query;
-use crate::cmd::system::point_in_time;
+use crate::cmd::system::parse_time_argument;
 use crate::flags::compose::Logs;
 use crate::stream::{self, Frames};
 use crate::{Client, Failure, Outcome, output};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
 /// Interval for polling a container that is restarting.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CHUNK_BYTES: usize = 32 * 1024;
 /// Lines longer than this are split.
 const LINE_BYTES_MAX: usize = 1 << 20;
@@ -28,8 +28,8 @@ pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
     }
     let now = Utc::now();
     let options = Options {
-        since: point_in_time(&flags.since, now)?,
-        until: point_in_time(&flags.until, now)?,
+        since: parse_time_argument(&flags.since, now)?,
+        until: parse_time_argument(&flags.until, now)?,
         tail: flags.tail.clone(),
         timestamps: flags.timestamps,
         follow: flags.follow,
@@ -50,7 +50,7 @@ pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
 }
 
 /// Returns a container's name without the project prefix, such as `web-1`.
-pub(super) fn short(project: &str, one: &Seen) -> String {
+pub(super) fn short(project: &str, one: &ProjectContainer) -> String {
     let rest = one.name.strip_prefix(project).and_then(|rest| rest.strip_prefix(['-', '_']));
     rest.unwrap_or(&one.name).to_owned()
 }
@@ -65,7 +65,7 @@ pub(super) struct Prefixes {
 }
 
 impl Prefixes {
-    pub(super) fn new(project: &str, containers: &[Seen], is_wanted: bool, has_colors: bool) -> Self {
+    pub(super) fn new(project: &str, containers: &[ProjectContainer], is_wanted: bool, has_colors: bool) -> Self {
         let widths = containers.iter().map(|one| short(project, one).chars().count());
         let mut services: Vec<String> = containers.iter().map(|one| one.service.clone()).collect();
         services.sort();
@@ -74,8 +74,9 @@ impl Prefixes {
         Self { project: project.to_owned(), width, services: has_colors.then_some(services), is_wanted }
     }
 
-    pub(super) fn of(&self, one: &Seen) -> String {
-        let (name, width) = (short(&self.project, one), self.width);
+    pub(super) fn of(&self, one: &ProjectContainer) -> String {
+        let name = short(&self.project, one);
+        let width = self.width;
         match &self.services {
             _ if !self.is_wanted => String::new(),
             None => format!("{name:width$}  | "),
@@ -99,15 +100,15 @@ pub(super) struct Options {
 }
 
 /// Follows a container's logs across restarts, and returns its final exit code.
-pub(super) async fn follow(client: &Client, one: &Seen, prefix: String, options: &Options) -> Outcome<i64> {
+pub(super) async fn follow(client: &Client, one: &ProjectContainer, prefix: String, options: &Options) -> Outcome<i64> {
     output(client, one, &prefix, options).await?;
     loop {
         let Some(state) = state(client, one).await? else { return Ok(0) };
         match (state["Restarting"] == true, state["Running"] == true) {
-            (true, _) => tokio::time::sleep(POLL).await,
+            (true, _) => tokio::time::sleep(POLL_INTERVAL).await,
             (false, true) => {
                 let again = Options {
-                    since: point_in_time(&text(&state["StartedAt"]), Utc::now())?,
+                    since: parse_time_argument(&text(&state["StartedAt"]), Utc::now())?,
                     until: String::new(),
                     tail: "all".into(),
                     timestamps: options.timestamps,
@@ -121,14 +122,14 @@ pub(super) async fn follow(client: &Client, one: &Seen, prefix: String, options:
 }
 
 /// Waits until a container has exited and is not restarting, and returns its exit code.
-pub(super) async fn end(client: &Client, one: &Seen) -> Outcome<i64> {
+pub(super) async fn end(client: &Client, one: &ProjectContainer) -> Outcome<i64> {
     loop {
         let Some(state) = state(client, one).await? else { return Ok(0) };
         if state["Restarting"] != true && state["Running"] != true {
             return Ok(state["ExitCode"].as_i64().unwrap_or(0));
         }
         if state["Restarting"] == true {
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         } else {
             client.post(&format!("/containers/{}/wait", one.id), Value::Null).await?;
         }
@@ -136,7 +137,7 @@ pub(super) async fn end(client: &Client, one: &Seen) -> Outcome<i64> {
 }
 
 /// Returns a container's `State`, or `None` if the container has been removed.
-async fn state(client: &Client, one: &Seen) -> Outcome<Option<Value>> {
+async fn state(client: &Client, one: &ProjectContainer) -> Outcome<Option<Value>> {
     match client.get(&format!("/containers/{}/json", one.id)).await {
         Ok(seen) => Ok(Some(seen["State"].clone())),
         Err(Failure::Api(error)) if error.status == 404 => Ok(None),
@@ -144,7 +145,7 @@ async fn state(client: &Client, one: &Seen) -> Outcome<Option<Value>> {
     }
 }
 
-async fn output(client: &Client, one: &Seen, prefix: &str, options: &Options) -> Outcome {
+async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: &Options) -> Outcome {
     let seen = client.get(&format!("/containers/{}/json", one.id)).await?;
     let flag = |on: bool| if on { "1" } else { "" };
     let path = query(&[
@@ -218,7 +219,11 @@ mod tests {
 
     #[test]
     fn names_lose_the_project_and_are_padded() {
-        let one = |name: &str, service: &str| Seen { name: name.into(), service: service.into(), ..Seen::default() };
+        let one = |name: &str, service: &str| ProjectContainer {
+            name: name.into(),
+            service: service.into(),
+            ..ProjectContainer::default()
+        };
         let all = [one("shop-web-1", "web"), one("shop_database_1", "database"), one("front", "front")];
         let lines = |is_wanted, has_colors| {
             let prefixes = Prefixes::new("shop", &all, is_wanted, has_colors);
@@ -231,10 +236,14 @@ mod tests {
 
     #[test]
     fn containers_of_a_service_have_its_colour() {
-        let one = |name: &str, service: &str| Seen { name: name.into(), service: service.into(), ..Seen::default() };
+        let one = |name: &str, service: &str| ProjectContainer {
+            name: name.into(),
+            service: service.into(),
+            ..ProjectContainer::default()
+        };
         let all = [one("shop-a-1", "a"), one("shop-b-1", "b"), one("shop-b-2", "b")];
         let prefixes = Prefixes::new("shop", &all, true, true);
-        let color = |one: &Seen| prefixes.of(one).split('m').next().unwrap().to_owned();
+        let color = |one: &ProjectContainer| prefixes.of(one).split('m').next().unwrap().to_owned();
         assert_eq!(color(&all[1]), color(&all[2]));
         assert_ne!(color(&all[0]), color(&all[1]));
     }

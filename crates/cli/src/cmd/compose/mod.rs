@@ -14,26 +14,26 @@ mod changes;
 mod converge;
 mod delegate;
 mod down;
+mod execute;
 mod files;
 mod hashes;
 mod hooks;
 mod images;
 mod labels;
 mod logs;
-mod look;
-mod make;
-mod namesake;
 mod objects;
+mod observed;
 mod order;
 mod plan;
 mod progress;
 mod project;
 mod ps;
+mod query_commands;
 mod renew;
 mod requests;
 mod run;
-mod seen;
 mod sharing;
+mod stack_conflict;
 mod starting;
 mod states;
 mod stopping;
@@ -44,33 +44,36 @@ mod watch;
 use crate::flags::compose::{Compose, Verb};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
-use project::{FromFiles, Loaded, Need, Reading, Settings};
-use seen::Seen;
+use observed::ProjectContainer;
+use project::{LoadOptions, LoadedProject, ProjectFiles, Requirement, Settings};
 use skep_compose::LocalService;
 
 pub(crate) async fn dispatch(client: &Client, flags: Compose) -> Outcome {
     let settings = project::settings(&flags.files)?;
-    let (word, dry_run) = (word(&flags.verb), flags.manner.dry_run);
-    progress::begin(&flags.manner, word, &settings.0)?;
-    if dry_run && !can_be_foreseen(&flags.verb) {
-        return Err(anyhow!("--dry-run: what {word} does depends on what runs in the containers; leave it out").into());
+    let verb_name = verb_name(&flags.verb);
+    let dry_run = flags.manner.dry_run;
+    progress::begin(&flags.manner, verb_name, &settings.0)?;
+    if dry_run && !supports_dry_run(&flags.verb) {
+        return Err(
+            anyhow!("--dry-run: what {verb_name} does depends on what runs in the containers; leave it out").into()
+        );
     }
     if flags.manner.all_resources {
         progress::note(
             "WARNING: --all-resources is not supported: networks and volumes that no service uses are passed over",
         );
     }
-    let client = &if dry_run { client.without_changes() } else { client.clone() };
-    let ended = obey(client, flags, settings).await;
+    let client = &if dry_run { client.dry_run_client() } else { client.clone() };
+    let ended = run_verb(client, flags, settings).await;
     progress::pause();
     ended
 }
 
-async fn obey(client: &Client, flags: Compose, settings: Settings) -> Outcome {
+async fn run_verb(client: &Client, flags: Compose, settings: Settings) -> Outcome {
     match &flags.verb {
         Verb::Ls(ls) => return ps::projects(client, ls).await,
         Verb::Config(config) => return files::config(client, &flags.files, &settings, config).await,
-        Verb::Version(version) => return look::version(version),
+        Verb::Version(version) => return query_commands::version(version),
         Verb::Publish(_) => {
             let why = "files are not published to registries: keep them in a repository, and the images with 'skep compose push'";
             return Err(anyhow!("{why}").into());
@@ -81,10 +84,10 @@ async fn obey(client: &Client, flags: Compose, settings: Settings) -> Outcome {
         }
         _ => {}
     }
-    let (enabled, need) = asked(&flags.verb);
-    let reading = Reading { enabled: &enabled, ..Reading::default() };
+    let (enabled, need) = load_requirements(&flags.verb);
+    let reading = LoadOptions { enabled: &enabled, ..LoadOptions::default() };
     let mut loaded = project::load(&flags.files, &settings, &reading, need)?;
-    namesake::check(client, &flags.verb, &loaded.name).await?;
+    stack_conflict::check(client, &flags.verb, &loaded.name).await?;
     let has_underscores = flags.manner.compatibility || settings.is_on("COMPOSE_COMPATIBILITY");
     if has_underscores && let Some(files) = &mut loaded.files {
         files.local.services.iter_mut().for_each(|service| rename_image(&loaded.name, service));
@@ -95,18 +98,18 @@ async fn obey(client: &Client, flags: Compose, settings: Settings) -> Outcome {
         Verb::Build(flags) => build::build(context, &flags).await,
         // Handled above, because they need no project.
         Verb::Bridge(_) | Verb::Config(_) | Verb::Ls(_) | Verb::Publish(_) | Verb::Version(_) => Ok(()),
-        Verb::Commit(flags) => look::commit(context, flags).await,
-        Verb::Cp(flags) => look::copy(context, flags).await,
+        Verb::Commit(flags) => query_commands::commit(context, flags).await,
+        Verb::Cp(flags) => query_commands::copy(context, flags).await,
         Verb::Create(flags) => up::create(context, flags).await,
         Verb::Down(flags) => down::down(context, &flags).await,
-        Verb::Events(flags) => look::events(context, flags).await,
+        Verb::Events(flags) => query_commands::events(context, flags).await,
         Verb::Exec(flags) => run::exec(context, flags).await,
-        Verb::Export(flags) => look::export(context, flags).await,
-        Verb::Images(flags) => look::images(context, &flags).await,
+        Verb::Export(flags) => query_commands::export(context, flags).await,
+        Verb::Images(flags) => query_commands::images(context, &flags).await,
         Verb::Kill(flags) => states::kill(context, &flags).await,
         Verb::Logs(flags) => logs::logs(context, &flags).await,
         Verb::Pause(flags) => states::each(context, &flags.services, "pause", ["Pausing", "Paused"]).await,
-        Verb::Port(flags) => look::port(context, &flags).await,
+        Verb::Port(flags) => query_commands::port(context, &flags).await,
         Verb::Ps(flags) => ps::ps(context, &flags).await,
         Verb::Pull(flags) => images::pull(context, &flags).await,
         Verb::Push(flags) => images::push(context, &flags).await,
@@ -115,12 +118,12 @@ async fn obey(client: &Client, flags: Compose, settings: Settings) -> Outcome {
         Verb::Run(flags) => run::run(context, *flags).await,
         Verb::Scale(flags) => up::scale(context, flags).await,
         Verb::Start(flags) => up::start(context, &flags).await,
-        Verb::Stats(flags) => look::stats(context, flags).await,
+        Verb::Stats(flags) => query_commands::stats(context, flags).await,
         Verb::Stop(flags) => states::stop(context, &flags).await,
-        Verb::Top(flags) => look::top(context, &flags.services).await,
+        Verb::Top(flags) => query_commands::top(context, &flags.services).await,
         Verb::Unpause(flags) => states::each(context, &flags.services, "unpause", ["Unpausing", "Unpaused"]).await,
         Verb::Up(flags) => up::up(context, *flags).await,
-        Verb::Volumes(flags) => look::volumes(context, &flags).await,
+        Verb::Volumes(flags) => query_commands::volumes(context, &flags).await,
         Verb::Wait(flags) => states::wait(context, &flags).await,
         Verb::Watch(flags) => watch::watch(context, &flags).await,
     }
@@ -142,7 +145,7 @@ fn rename_image(project: &str, service: &mut LocalService) {
 }
 
 /// Returns the subcommand's name, for the progress heading.
-fn word(verb: &Verb) -> &'static str {
+fn verb_name(verb: &Verb) -> &'static str {
     match verb {
         Verb::Attach(_) => "attach",
         Verb::Bridge(_) => "bridge",
@@ -183,7 +186,7 @@ fn word(verb: &Verb) -> &'static str {
 }
 
 /// Whether a subcommand supports `--dry-run`.
-fn can_be_foreseen(verb: &Verb) -> bool {
+fn supports_dry_run(verb: &Verb) -> bool {
     !matches!(
         verb,
         Verb::Attach(_) | Verb::Commit(_) | Verb::Cp(_) | Verb::Exec(_) | Verb::Run(_) | Verb::Wait(_) | Verb::Watch(_)
@@ -192,31 +195,31 @@ fn can_be_foreseen(verb: &Verb) -> bool {
 
 /// Returns the services that a subcommand names, which are enabled regardless of their profiles, and whether it needs
 /// the compose files.
-fn asked(verb: &Verb) -> (Vec<String>, Need) {
+fn load_requirements(verb: &Verb) -> (Vec<String>, Requirement) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();
     match verb {
-        Verb::Build(flags) => (flags.services.clone(), Need::Files),
-        Verb::Create(flags) => (flags.services.clone(), Need::Files),
-        Verb::Pull(flags) => (flags.services.clone(), Need::Files),
-        Verb::Push(flags) => (flags.services.clone(), Need::Files),
-        Verb::Run(flags) => (first(&flags.words), Need::Files),
-        Verb::Scale(flags) => (scaled(&flags.numbers), Need::Files),
-        Verb::Up(flags) => (flags.services.clone(), Need::Files),
-        Verb::Watch(flags) => (flags.services.clone(), Need::Files),
-        Verb::Start(flags) => (flags.services.clone(), Need::Name),
-        Verb::Stop(flags) => (flags.services.clone(), Need::Name),
-        Verb::Restart(flags) => (flags.services.clone(), Need::Name),
-        Verb::Rm(flags) => (flags.services.clone(), Need::Name),
-        Verb::Down(flags) => (flags.services.clone(), Need::Name),
-        _ => (Vec::new(), Need::Name),
+        Verb::Build(flags) => (flags.services.clone(), Requirement::Files),
+        Verb::Create(flags) => (flags.services.clone(), Requirement::Files),
+        Verb::Pull(flags) => (flags.services.clone(), Requirement::Files),
+        Verb::Push(flags) => (flags.services.clone(), Requirement::Files),
+        Verb::Run(flags) => (first(&flags.words), Requirement::Files),
+        Verb::Scale(flags) => (scaled(&flags.numbers), Requirement::Files),
+        Verb::Up(flags) => (flags.services.clone(), Requirement::Files),
+        Verb::Watch(flags) => (flags.services.clone(), Requirement::Files),
+        Verb::Start(flags) => (flags.services.clone(), Requirement::Name),
+        Verb::Stop(flags) => (flags.services.clone(), Requirement::Name),
+        Verb::Restart(flags) => (flags.services.clone(), Requirement::Name),
+        Verb::Rm(flags) => (flags.services.clone(), Requirement::Name),
+        Verb::Down(flags) => (flags.services.clone(), Requirement::Name),
+        _ => (Vec::new(), Requirement::Name),
     }
 }
 
 /// The loaded project and the daemon client, shared by all compose subcommands.
 struct Context<'a> {
     client: &'a Client,
-    loaded: Loaded,
+    loaded: LoadedProject,
     is_dry: bool,
     has_underscores: bool,
 }
@@ -237,11 +240,11 @@ impl Context<'_> {
     }
 
     /// Whether the service's image has the generated default name.
-    fn names_image_of(&self, service: &LocalService) -> bool {
+    fn has_default_image_name(&self, service: &LocalService) -> bool {
         service.image == format!("{}{}{}", self.name(), self.separator(), service.key)
     }
 
-    fn files(&self) -> anyhow::Result<&FromFiles> {
+    fn files(&self) -> anyhow::Result<&ProjectFiles> {
         self.loaded.files.as_ref().ok_or_else(|| anyhow!("this needs the project's files: -f FILE"))
     }
 
@@ -254,13 +257,13 @@ impl Context<'_> {
         self.services().iter().find(|service| service.key == key)
     }
 
-    async fn seen(&self) -> Outcome<Vec<Seen>> {
-        seen::containers(self.client, self.name()).await
+    async fn seen(&self) -> Outcome<Vec<ProjectContainer>> {
+        observed::containers(self.client, self.name()).await
     }
 
     /// Lists the containers of the named services, or of all enabled services if none is named. One-off containers are
     /// excluded.
-    async fn chosen(&self, named: &[String]) -> Outcome<Vec<Seen>> {
+    async fn chosen(&self, named: &[String]) -> Outcome<Vec<ProjectContainer>> {
         let seen = self.seen().await?;
         let known = self.known();
         for name in named {
@@ -269,7 +272,7 @@ impl Context<'_> {
             }
         }
         // Orphan containers are handled by other subcommands.
-        let ours = |one: &Seen| match named {
+        let ours = |one: &ProjectContainer| match named {
             [] => self.loaded.files.is_none() || self.service(&one.service).is_some(),
             named => named.contains(&one.service),
         };
@@ -285,7 +288,7 @@ impl Context<'_> {
 
     /// Returns a service's container with number `index`. If `index` is 0, returns the first one, preferring a running
     /// container.
-    async fn one(&self, service: &str, index: u64) -> Outcome<Seen> {
+    async fn one(&self, service: &str, index: u64) -> Outcome<ProjectContainer> {
         let all = self.chosen(&[service.to_owned()]).await?;
         let found = match index {
             0 => all.iter().find(|one| one.runs()).or_else(|| all.first()),

@@ -8,7 +8,7 @@ use skep_compose::{LocalNetwork, LocalVolume};
 
 /// The planned action for a network or volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum ObjectAction {
     /// The object is up to date or external.
     Stays,
     Made,
@@ -17,23 +17,23 @@ pub(super) enum Fate {
 }
 
 /// The daemon's predefined networks, which belong to no project.
-const OF_THE_DAEMON: [&str; 3] = ["host", "none", "bridge"];
+const PREDEFINED_NETWORKS: [&str; 3] = ["host", "none", "bridge"];
 
 /// Decides the action for a network. `definition` comes from the compose files, and `found` is the existing network of
 /// that name.
 ///
 /// # Errors
 /// An external network does not exist.
-pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Value>) -> Result<Fate> {
+pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Value>) -> Result<ObjectAction> {
     let Some(body) = &wish.body else {
         return match found {
-            None if !OF_THE_DAEMON.contains(&wish.name.as_str()) => {
+            None if !PREDEFINED_NETWORKS.contains(&wish.name.as_str()) => {
                 Err(anyhow!("network {} declared as external, but could not be found", wish.name))
             }
-            _ => Ok(Fate::Stays),
+            _ => Ok(ObjectAction::Stays),
         };
     };
-    let Some(found) = found else { return Ok(Fate::Made) };
+    let Some(found) = found else { return Ok(ObjectAction::Made) };
     let hash = text(&found["Labels"][labels::HASH]);
     let same = match hash.as_str() {
         // Without a config hash, compare only the settings that the daemon does not fill with defaults.
@@ -44,13 +44,13 @@ pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Va
             let present = subnets(&found["IPAM"]["Config"]);
             text(&body["Driver"]) == text(&found["Driver"])
                 && flag(&body["Internal"]) == flag(&found["Internal"])
-                && holds(&found["Options"], &body["Options"])
-                && holds(&found["Labels"], &body["Labels"])
+                && contains_all(&found["Options"], &body["Options"])
+                && contains_all(&found["Labels"], &body["Labels"])
                 && subnets(&body["IPAM"]["Config"]).iter().all(|wanted| wanted.is_empty() || present.contains(wanted))
         }
         hash => hash == hashes::network(definition),
     };
-    Ok(if same { Fate::Stays } else { Fate::Changed })
+    Ok(if same { ObjectAction::Stays } else { ObjectAction::Changed })
 }
 
 /// Decides the action for a volume. Its actual settings are compared too, so that a hash mismatch alone never destroys
@@ -58,21 +58,21 @@ pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Va
 ///
 /// # Errors
 /// An external volume does not exist.
-pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Value>) -> Result<Fate> {
+pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Value>) -> Result<ObjectAction> {
     let (body, found) = match (&wish.body, found) {
         (None, None) => return Err(anyhow!("external volume \"{}\" not found", wish.name)),
-        (None, Some(_)) => return Ok(Fate::Stays),
-        (Some(_), None) => return Ok(Fate::Made),
+        (None, Some(_)) => return Ok(ObjectAction::Stays),
+        (Some(_), None) => return Ok(ObjectAction::Made),
         (Some(body), Some(found)) => (body, found),
     };
     let hash = text(&found["Labels"][labels::HASH]);
     let same = hash == hashes::volume(definition)
         || text(&body["Driver"]) == text(&found["Driver"])
-            && holds(&found["Options"], &body["DriverOpts"])
-            && holds(&body["DriverOpts"], &found["Options"])
+            && contains_all(&found["Options"], &body["DriverOpts"])
+            && contains_all(&body["DriverOpts"], &found["Options"])
             // Without a config hash, differing labels do not justify recreating the volume.
-            && (hash.is_empty() || holds(&found["Labels"], &body["Labels"]));
-    Ok(if same { Fate::Stays } else { Fate::Changed })
+            && (hash.is_empty() || contains_all(&found["Labels"], &body["Labels"]));
+    Ok(if same { ObjectAction::Stays } else { ObjectAction::Changed })
 }
 
 fn flag(value: &Value) -> bool {
@@ -80,7 +80,7 @@ fn flag(value: &Value) -> bool {
 }
 
 /// Whether `map` contains all entries of `pairs`.
-fn holds(map: &Value, pairs: &Value) -> bool {
+fn contains_all(map: &Value, pairs: &Value) -> bool {
     pairs.as_object().into_iter().flatten().all(|(key, value)| map.get(key).is_some_and(|own| text(own) == text(value)))
 }
 
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn check_network(definition: Value, labels: Value, expect: Fate) {
+    fn check_network(definition: Value, labels: Value, expect: ObjectAction) {
         let body = json!({"Driver": "bridge", "Labels": {"a": "1"}, "Options": {}, "Internal": false,
             "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}});
         let wish = LocalNetwork { key: "n".into(), name: "x_n".into(), body: Some(body) };
@@ -102,23 +102,26 @@ mod tests {
     fn a_network_is_what_its_hash_says_and_without_one_what_is_seen() {
         let definition = json!({"name": "x_n", "labels": {"a": "1"}});
         let hash = hashes::network(&definition);
-        check_network(definition.clone(), json!({labels::HASH: hash}), Fate::Stays);
-        check_network(json!({"name": "x_n"}), json!({labels::HASH: hash, "a": "1"}), Fate::Changed);
-        check_network(definition.clone(), json!({"a": "1", "com.docker.compose.project": "x"}), Fate::Stays);
-        check_network(definition, json!({"a": "2"}), Fate::Changed);
+        check_network(definition.clone(), json!({labels::HASH: hash}), ObjectAction::Stays);
+        check_network(json!({"name": "x_n"}), json!({labels::HASH: hash, "a": "1"}), ObjectAction::Changed);
+        check_network(definition.clone(), json!({"a": "1", "com.docker.compose.project": "x"}), ObjectAction::Stays);
+        check_network(definition, json!({"a": "2"}), ObjectAction::Changed);
     }
 
     #[test]
     fn external_ones_must_be_there_and_are_never_changed() {
         let external = |name: &str| LocalNetwork { key: "n".into(), name: name.into(), body: None };
-        assert_eq!(network(&external("host"), &json!({}), None).unwrap(), Fate::Stays);
-        assert_eq!(network(&external("x"), &json!({}), Some(&json!({"Driver": "other"}))).unwrap(), Fate::Stays);
+        assert_eq!(network(&external("host"), &json!({}), None).unwrap(), ObjectAction::Stays);
+        assert_eq!(
+            network(&external("x"), &json!({}), Some(&json!({"Driver": "other"}))).unwrap(),
+            ObjectAction::Stays
+        );
         assert!(network(&external("x"), &json!({}), None).unwrap_err().to_string().contains("could not be found"));
         let volume_wish = LocalVolume { key: "v".into(), name: "v".into(), body: None };
         assert!(volume(&volume_wish, &json!({}), None).is_err());
     }
 
-    fn check_volume(found_labels: Value, options: Value, expect: Fate) {
+    fn check_volume(found_labels: Value, options: Value, expect: ObjectAction) {
         let body = json!({"Driver": "local", "DriverOpts": {"o": "size=1m"}, "Labels": {"a": "1"}});
         let wish = LocalVolume { key: "v".into(), name: "x_v".into(), body: Some(body) };
         let definition = json!({"name": "x_v", "driver_opts": {"o": "size=1m"}, "labels": {"a": "1"}});
@@ -129,11 +132,11 @@ mod tests {
     #[test]
     fn a_volume_changed_only_where_it_can_be_seen() {
         let same = json!({"o": "size=1m"});
-        check_volume(Value::Null, same.clone(), Fate::Stays);
-        check_volume(Value::Null, json!({"o": "size=2m"}), Fate::Changed);
-        check_volume(Value::Null, json!({"o": "size=1m", "type": "tmpfs"}), Fate::Changed);
+        check_volume(Value::Null, same.clone(), ObjectAction::Stays);
+        check_volume(Value::Null, json!({"o": "size=2m"}), ObjectAction::Changed);
+        check_volume(Value::Null, json!({"o": "size=1m", "type": "tmpfs"}), ObjectAction::Changed);
         // A hash computed in a different way.
-        check_volume(json!({labels::HASH: "77", "a": "1"}), same.clone(), Fate::Stays);
-        check_volume(json!({labels::HASH: "77", "a": "2"}), same, Fate::Changed);
+        check_volume(json!({labels::HASH: "77", "a": "1"}), same.clone(), ObjectAction::Stays);
+        check_volume(json!({labels::HASH: "77", "a": "2"}), same, ObjectAction::Changed);
     }
 }

@@ -1,13 +1,13 @@
 //! Selects services and orders them by their dependencies. Does no I/O.
 
 use super::Context;
-use super::seen::Seen;
+use super::observed::ProjectContainer;
 use anyhow::{Result, anyhow};
 use skep_compose::LocalService;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The dependencies of each service, by its key.
-pub(super) type Needs = BTreeMap<String, BTreeSet<String>>;
+pub(super) type Dependencies = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns the keys of the named services, or of all services if none is named. With `with_needs`, their transitive
 /// dependencies are included.
@@ -32,14 +32,14 @@ pub(super) fn select(services: &[LocalService], named: &[String], with_needs: bo
 }
 
 /// Returns the dependencies that the files declare.
-pub(super) fn needs_of_services(services: &[LocalService]) -> Needs {
+pub(super) fn service_dependencies(services: &[LocalService]) -> Dependencies {
     let needs = |service: &LocalService| service.depends_on.iter().map(|wish| wish.service.clone()).collect();
     services.iter().map(|service| (service.key.clone(), needs(service))).collect()
 }
 
 /// Returns the dependencies that containers' labels record.
-pub(super) fn needs_of_containers(seen: &[Seen]) -> Needs {
-    let mut all = Needs::new();
+pub(super) fn container_dependencies(seen: &[ProjectContainer]) -> Dependencies {
+    let mut all = Dependencies::new();
     for one in seen {
         all.entry(one.service.clone()).or_default().extend(one.needs.iter().cloned());
     }
@@ -48,7 +48,7 @@ pub(super) fn needs_of_containers(seen: &[Seen]) -> Needs {
 
 /// Sorts services topologically into waves, each of which depends only on earlier waves. A cycle, which can only come
 /// from labels set by other tools, becomes one final wave.
-pub(super) fn waves(needs: &Needs) -> Vec<Vec<String>> {
+pub(super) fn waves(needs: &Dependencies) -> Vec<Vec<String>> {
     let mut left: BTreeMap<&String, BTreeSet<&String>> = needs
         .iter()
         .map(|(key, needed)| (key, needed.iter().filter(|other| *other != key && needs.contains_key(*other)).collect()))
@@ -72,11 +72,11 @@ pub(super) fn waves(needs: &Needs) -> Vec<Vec<String>> {
 }
 
 /// Groups containers into waves in stop order, dependents first.
-pub(super) fn last_first<'s>(needs: &Needs, seen: &'s [Seen]) -> Vec<Vec<&'s Seen>> {
+pub(super) fn stop_order<'s>(needs: &Dependencies, seen: &'s [ProjectContainer]) -> Vec<Vec<&'s ProjectContainer>> {
     let mut order = waves(needs);
     order.reverse();
     let of_wave = |wave: &Vec<String>| seen.iter().filter(|one| wave.contains(&one.service)).collect::<Vec<_>>();
-    let mut all: Vec<Vec<&Seen>> = order.iter().map(of_wave).collect();
+    let mut all: Vec<Vec<&ProjectContainer>> = order.iter().map(of_wave).collect();
     // Containers of unknown services have no known dependencies.
     all.insert(0, seen.iter().filter(|one| !needs.contains_key(&one.service)).collect());
     all.retain(|wave| !wave.is_empty());
@@ -87,7 +87,7 @@ pub(super) fn last_first<'s>(needs: &Needs, seen: &'s [Seen]) -> Vec<Vec<&'s See
 ///
 /// # Errors
 /// A service can be neither created nor built.
-pub(super) fn able(services: &[&LocalService]) -> Result<()> {
+pub(super) fn check_supported(services: &[&LocalService]) -> Result<()> {
     match services.iter().find_map(|service| service.refused.as_ref()) {
         Some(why) => Err(anyhow!("{why}")),
         None => Ok(()),
@@ -95,9 +95,9 @@ pub(super) fn able(services: &[&LocalService]) -> Result<()> {
 }
 
 /// Returns the dependencies of containers, from their labels and from the files where those are known.
-pub(super) fn needs(context: &Context<'_>, seen: &[Seen]) -> Needs {
-    let mut needs = needs_of_containers(seen);
-    for (key, needed) in needs_of_services(context.services()) {
+pub(super) fn needs(context: &Context<'_>, seen: &[ProjectContainer]) -> Dependencies {
+    let mut needs = container_dependencies(seen);
+    for (key, needed) in service_dependencies(context.services()) {
         needs.entry(key).or_default().extend(needed);
     }
     needs
@@ -107,7 +107,7 @@ pub(super) fn needs(context: &Context<'_>, seen: &[Seen]) -> Needs {
 mod tests {
     use super::*;
 
-    fn needs(of: &[(&str, &[&str])]) -> Needs {
+    fn needs(of: &[(&str, &[&str])]) -> Dependencies {
         of.iter().map(|(key, list)| ((*key).to_owned(), list.iter().map(|n| (*n).to_owned()).collect())).collect()
     }
 
@@ -131,9 +131,9 @@ mod tests {
 
     #[test]
     fn containers_of_dependents_go_first() {
-        let one = |service: &str| Seen { service: service.into(), ..Seen::default() };
+        let one = |service: &str| ProjectContainer { service: service.into(), ..ProjectContainer::default() };
         let seen = [one("db"), one("old"), one("web")];
-        let order = last_first(&needs(&[("web", &["db"]), ("db", &[])]), &seen);
+        let order = stop_order(&needs(&[("web", &["db"]), ("db", &[])]), &seen);
         let names: Vec<Vec<&str>> = order.iter().map(|w| w.iter().map(|s| s.service.as_str()).collect()).collect();
         assert_eq!(names, [["old"], ["web"], ["db"]]);
     }

@@ -1,12 +1,12 @@
 //! Plans which containers to create, replace, restart and remove so that a project matches its files. Does no I/O.
 
-use super::seen::Seen;
+use super::observed::ProjectContainer;
 use anyhow::{Result, anyhow};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Length of the ID prefix in the temporary name of a replacement container.
-pub(super) const TEMPORARY_ID_LETTERS: usize = 12;
+pub(super) const TEMPORARY_ID_LENGTH: usize = 12;
 
 /// The policy for recreating containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) enum Recreate {
 
 /// The planned state of a network that containers should be connected to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Net {
+pub(super) enum NetworkPlan {
     /// The network exists, with this ID.
     Present(String),
     /// The network must be created, so any existing endpoint with its name is stale.
@@ -32,7 +32,7 @@ pub(super) enum Net {
 
 /// A service's desired state.
 #[derive(Debug, Clone)]
-pub(super) struct Wish {
+pub(super) struct DesiredService {
     pub(super) project: String,
     pub(super) service: String,
     /// The separator between the parts of a container's name.
@@ -45,7 +45,7 @@ pub(super) struct Wish {
     pub(super) scale: u64,
     pub(super) recreate: Recreate,
     /// The service's networks by name.
-    pub(super) networks: BTreeMap<String, Net>,
+    pub(super) networks: BTreeMap<String, NetworkPlan>,
     /// The name and target path of each volume.
     pub(super) volumes: Vec<(String, String)>,
     /// The volumes that are recreated, losing their data.
@@ -58,7 +58,7 @@ pub(super) struct Wish {
 
 /// Why a container is replaced or restarted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Why {
+pub(super) enum ChangeReason {
     Asked,
     Definition,
     Image,
@@ -76,7 +76,7 @@ pub(super) enum Why {
     Connected(String),
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for ChangeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Asked => f.write_str("that was asked for"),
@@ -106,7 +106,7 @@ pub(super) enum Step {
         name: String,
         old: String,
         old_name: String,
-        why: Why,
+        why: ChangeReason,
     },
     /// Completes an interrupted replacement by giving the new container its final name.
     Rename {
@@ -118,7 +118,7 @@ pub(super) enum Step {
     Restart {
         id: String,
         name: String,
-        why: Why,
+        why: ChangeReason,
     },
     Remove {
         id: String,
@@ -142,14 +142,14 @@ impl Step {
 
 /// The steps for one service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Work {
+pub(super) struct ServiceSteps {
     pub(super) service: String,
     pub(super) steps: Vec<Step>,
 }
 
 /// The effects of the plan so far on other services.
 #[derive(Debug, Default)]
-struct Fallout {
+struct PlanEffects {
     /// The IDs of containers that will be removed, mapped to their services.
     gone: BTreeMap<String, String>,
     /// Services that get new containers.
@@ -158,7 +158,7 @@ struct Fallout {
     restarted: BTreeSet<String>,
 }
 
-impl Wish {
+impl DesiredService {
     /// Returns the name of the service's container with this number.
     pub(super) fn name(&self, number: u64) -> String {
         match (&self.container_name, self.separator) {
@@ -167,62 +167,62 @@ impl Wish {
         }
     }
 
-    fn changed(&self, one: &Seen, fallout: &Fallout) -> Option<Why> {
+    fn recreate_reason(&self, one: &ProjectContainer, fallout: &PlanEffects) -> Option<ChangeReason> {
         // A volume can only be recreated once its containers are removed.
         if let Some((name, _)) = one.volumes.iter().find(|(name, _)| self.renewed_volumes.contains(name)) {
-            return Some(Why::Volume(name.clone()));
+            return Some(ChangeReason::Volume(name.clone()));
         }
         match self.recreate {
-            Recreate::Always => return Some(Why::Asked),
+            Recreate::Always => return Some(ChangeReason::Asked),
             Recreate::Never => return None,
             Recreate::Changed => {}
         }
         if !self.hashes.contains(&one.hash) {
-            return Some(Why::Definition);
+            return Some(ChangeReason::Definition);
         }
         if !self.image_id.is_empty() && !one.image_id.is_empty() && one.image_id != self.image_id {
-            return Some(Why::Image);
+            return Some(ChangeReason::Image);
         }
         let shared = one.shares.iter().find_map(|id| fallout.gone.get(id));
         if let Some(service) = shared.or_else(|| self.shares.intersection(&fallout.renewed).next()) {
-            return Some(Why::Shared(service.clone()));
+            return Some(ChangeReason::Shared(service.clone()));
         }
-        if one.shares_what_is_gone {
-            return Some(Why::Gone);
+        if one.shares_missing_container {
+            return Some(ChangeReason::Gone);
         }
-        let lacks = |(name, wanted): &(&String, &Net)| match (one.networks.get(*name), wanted) {
-            (None, Net::Renamed(former)) => !one.networks.contains_key(former),
-            (None, _) | (Some(_), Net::Missing | Net::Renamed(_)) => true,
-            (Some(id), Net::Present(wanted)) => !id.is_empty() && id != wanted,
-            (Some(_), Net::Renewed) => false,
+        let lacks = |(name, wanted): &(&String, &NetworkPlan)| match (one.networks.get(*name), wanted) {
+            (None, NetworkPlan::Renamed(former)) => !one.networks.contains_key(former),
+            (None, _) | (Some(_), NetworkPlan::Missing | NetworkPlan::Renamed(_)) => true,
+            (Some(id), NetworkPlan::Present(wanted)) => !id.is_empty() && id != wanted,
+            (Some(_), NetworkPlan::Renewed) => false,
         };
         if let Some((name, _)) = self.networks.iter().find(lacks) {
-            return Some(Why::Network(name.clone()));
+            return Some(ChangeReason::Network(name.clone()));
         }
         let other = self.volumes.iter().find(|wanted| !one.volumes.contains(wanted));
-        other.map(|(name, _)| Why::Volume(name.clone()))
+        other.map(|(name, _)| ChangeReason::Volume(name.clone()))
     }
 
     /// Returns why a container that is not replaced must be restarted, if it must.
-    fn interrupted(&self, one: &Seen, fallout: &Fallout) -> Option<Why> {
-        let anew = self.networks.iter().find(|(_, net)| matches!(net, Net::Renewed | Net::Renamed(_)));
+    fn restart_reason(&self, one: &ProjectContainer, fallout: &PlanEffects) -> Option<ChangeReason> {
+        let anew = self.networks.iter().find(|(_, net)| matches!(net, NetworkPlan::Renewed | NetworkPlan::Renamed(_)));
         if let Some((name, _)) = anew {
-            return Some(Why::Connected(name.clone()));
+            return Some(ChangeReason::Connected(name.clone()));
         }
         if !one.runs() {
             return None;
         }
         if let Some(service) = self.follows.intersection(&fallout.renewed).next() {
-            return Some(Why::Follows(service.clone()));
+            return Some(ChangeReason::Follows(service.clone()));
         }
-        self.shares.intersection(&fallout.restarted).next().map(|service| Why::SharedRestart(service.clone()))
+        self.shares.intersection(&fallout.restarted).next().map(|service| ChangeReason::SharedRestart(service.clone()))
     }
 }
 
 /// Plans the steps for each service. `wishes` must be in start order, and `seen` holds the project's existing
 /// containers.
-pub(super) fn project(wishes: &[Wish], seen: &[Seen]) -> Vec<Work> {
-    let mut fallout = Fallout::default();
+pub(super) fn project(wishes: &[DesiredService], seen: &[ProjectContainer]) -> Vec<ServiceSteps> {
+    let mut fallout = PlanEffects::default();
     let mut all = Vec::new();
     for wish in wishes {
         let steps = service(wish, seen, &fallout);
@@ -239,15 +239,16 @@ pub(super) fn project(wishes: &[Wish], seen: &[Seen]) -> Vec<Work> {
         if is_renewed || !had_any && !steps.is_empty() {
             fallout.renewed.insert(wish.service.clone());
         }
-        all.push(Work { service: wish.service.clone(), steps });
+        all.push(ServiceSteps { service: wish.service.clone(), steps });
     }
     all
 }
 
 /// Plans the steps for one service.
-fn service(wish: &Wish, seen: &[Seen], fallout: &Fallout) -> Vec<Step> {
+fn service(wish: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffects) -> Vec<Step> {
     let ours = seen.iter().filter(|one| one.service == wish.service && !one.one_off);
-    let (temporary, mut present): (Vec<Seen>, Vec<Seen>) = ours.cloned().partition(|one| is_temporary(&one.name));
+    let (temporary, mut present): (Vec<ProjectContainer>, Vec<ProjectContainer>) =
+        ours.cloned().partition(|one| is_temporary(&one.name));
     let mut steps = Vec::new();
     for mut one in temporary {
         let to = wish.name(one.number);
@@ -260,18 +261,19 @@ fn service(wish: &Wish, seen: &[Seen], fallout: &Fallout) -> Vec<Step> {
         }
     }
     // When scaling down, prefer to keep up-to-date containers and low numbers.
-    present.sort_by_key(|one| (wish.changed(one, fallout).is_some(), one.number));
+    present.sort_by_key(|one| (wish.recreate_reason(one, fallout).is_some(), one.number));
     let keep = usize::try_from(wish.scale).unwrap_or(usize::MAX).min(present.len());
     let last = present.iter().map(|one| one.number).max().unwrap_or(0);
     for one in present.drain(keep..) {
         steps.push(Step::Remove { runs: one.runs(), id: one.id, name: one.name });
     }
     for one in &present {
-        let (id, old_name) = (one.id.clone(), one.name.clone());
-        if let Some(why) = wish.changed(one, fallout) {
+        let id = one.id.clone();
+        let old_name = one.name.clone();
+        if let Some(why) = wish.recreate_reason(one, fallout) {
             let number = one.number.max(1);
             steps.push(Step::Replace { number, name: wish.name(number), old: id, old_name, why });
-        } else if let Some(why) = wish.interrupted(one, fallout) {
+        } else if let Some(why) = wish.restart_reason(one, fallout) {
             steps.push(Step::Restart { id, name: old_name, why });
         }
     }
@@ -285,11 +287,11 @@ fn service(wish: &Wish, seen: &[Seen], fallout: &Fallout) -> Vec<Step> {
 /// Whether `name` is the temporary name of a replacement, such as `0123456789ab_shop-web-1`.
 fn is_temporary(name: &str) -> bool {
     let id = name.split_once('_').map(|(id, _)| id).unwrap_or_default();
-    id.len() == TEMPORARY_ID_LETTERS && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+    id.len() == TEMPORARY_ID_LENGTH && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// Returns the orphans: containers whose service is not in the files. Services disabled by profiles do not count.
-pub(super) fn orphans(known: &[String], seen: &[Seen]) -> Vec<Seen> {
+pub(super) fn orphans(known: &[String], seen: &[ProjectContainer]) -> Vec<ProjectContainer> {
     seen.iter().filter(|one| !one.one_off && !known.contains(&one.service)).cloned().collect()
 }
 

@@ -1,7 +1,7 @@
 use super::*;
 
-fn seen(name: &str, number: u64, hash: &str) -> Seen {
-    Seen {
+fn seen(name: &str, number: u64, hash: &str) -> ProjectContainer {
+    ProjectContainer {
         id: format!("id-{name}"),
         name: name.into(),
         service: "web".into(),
@@ -9,12 +9,12 @@ fn seen(name: &str, number: u64, hash: &str) -> Seen {
         hash: hash.into(),
         image_id: "sha256:1".into(),
         state: "running".into(),
-        ..Seen::default()
+        ..ProjectContainer::default()
     }
 }
 
-fn wish(scale: u64, recreate: Recreate) -> Wish {
-    Wish {
+fn wish(scale: u64, recreate: Recreate) -> DesiredService {
+    DesiredService {
         project: "shop".into(),
         service: "web".into(),
         separator: '-',
@@ -42,11 +42,11 @@ fn line(step: &Step) -> String {
 }
 
 /// Checks the planned steps, formatted as one line.
-fn check(wish: &Wish, present: &[Seen], expect: &str) {
+fn check(wish: &DesiredService, present: &[ProjectContainer], expect: &str) {
     check_all(std::slice::from_ref(wish), present, expect);
 }
 
-fn check_all(wishes: &[Wish], present: &[Seen], expect: &str) {
+fn check_all(wishes: &[DesiredService], present: &[ProjectContainer], expect: &str) {
     let found: Vec<String> = project(wishes, present).iter().flat_map(|work| &work.steps).map(line).collect();
     assert_eq!(found.join(" "), expect);
 }
@@ -65,9 +65,9 @@ fn what_changed_is_replaced_unless_told_otherwise() {
     check(&wish(1, Recreate::Changed), &old, "shop_web_1>shop-web-1");
     check(&wish(1, Recreate::Never), &old, "");
     check(&wish(1, Recreate::Always), &[seen("shop-web-1", 1, "new")], "shop-web-1>shop-web-1");
-    let other_image = Wish { image_id: "sha256:2".into(), ..wish(1, Recreate::Changed) };
+    let other_image = DesiredService { image_id: "sha256:2".into(), ..wish(1, Recreate::Changed) };
     check(&other_image, &[seen("shop-web-1", 1, "new")], "shop-web-1>shop-web-1");
-    let unknown = Wish { image_id: String::new(), ..wish(1, Recreate::Changed) };
+    let unknown = DesiredService { image_id: String::new(), ..wish(1, Recreate::Changed) };
     check(&unknown, &[seen("shop-web-1", 1, "new")], "");
 }
 
@@ -89,8 +89,8 @@ fn replacements_that_were_cut_short_are_finished() {
 
 #[test]
 fn a_name_of_its_own_and_one_off_runs() {
-    let named = Wish { container_name: Some("front".into()), ..wish(1, Recreate::Changed) };
-    let run = Seen { one_off: true, ..seen("shop-web-run-1", 1, "old") };
+    let named = DesiredService { container_name: Some("front".into()), ..wish(1, Recreate::Changed) };
+    let run = ProjectContainer { one_off: true, ..seen("shop-web-run-1", 1, "old") };
     check(&named, std::slice::from_ref(&run), "+front");
     assert!(orphans(&["web".into()], std::slice::from_ref(&run)).is_empty());
     assert_eq!(orphans(&["db".into()], &[seen("shop-web-1", 1, "x"), run]).len(), 1);
@@ -104,11 +104,11 @@ fn scales_are_read() {
 
 /// Returns five services: a gateway, one that shares its network namespace, one that shares the second's, one linked to
 /// the gateway, and an independent one.
-fn gateway(hash: &str) -> Vec<Wish> {
+fn gateway(hash: &str) -> Vec<DesiredService> {
     let one = |service: &str, shares: &[&str], follows: &[&str]| {
         let set = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect();
         let hashes = [if service == "gw" { hash.into() } else { "new".into() }, "former".into()];
-        Wish {
+        DesiredService {
             service: service.into(),
             hashes,
             shares: set(shares),
@@ -125,8 +125,8 @@ fn gateway(hash: &str) -> Vec<Wish> {
     ]
 }
 
-fn behind_gateway() -> Vec<Seen> {
-    let one = |service: &str, shares: &[&str]| Seen {
+fn behind_gateway() -> Vec<ProjectContainer> {
+    let one = |service: &str, shares: &[&str]| ProjectContainer {
         service: service.into(),
         shares: shares.iter().map(|id| (*id).to_owned()).collect(),
         ..seen(&format!("shop-{service}-1"), 1, "new")
@@ -155,7 +155,7 @@ fn what_stood_on_a_removed_container_follows_the_new_one() {
     let mut seen = behind_gateway();
     seen.remove(0);
     seen[0].shares = BTreeSet::new();
-    seen[0].shares_what_is_gone = true;
+    seen[0].shares_missing_container = true;
     let expect = "+shop-gw-1 shop-net-1>shop-net-1 shop-more-1>shop-more-1 ~shop-link-1";
     check_all(&gateway("new"), &seen, expect);
     // Only some services are selected, and the gateway is not among them.
@@ -169,31 +169,32 @@ fn more_containers_of_a_service_restart_nobody() {
     check_all(&wishes, &behind_gateway(), "+shop-gw-2");
 }
 
-fn check_network(connected: &[(&str, &str)], wanted: Net, expect: &str) {
+fn check_network(connected: &[(&str, &str)], wanted: NetworkPlan, expect: &str) {
     let networks = connected.iter().map(|(name, id)| ((*name).to_owned(), (*id).to_owned())).collect();
-    let one = Seen { networks, ..seen("shop-web-1", 1, "new") };
-    let wish = Wish { networks: BTreeMap::from([("front".to_owned(), wanted)]), ..wish(1, Recreate::Changed) };
+    let one = ProjectContainer { networks, ..seen("shop-web-1", 1, "new") };
+    let wish =
+        DesiredService { networks: BTreeMap::from([("front".to_owned(), wanted)]), ..wish(1, Recreate::Changed) };
     check(&wish, &[one], expect);
 }
 
 #[test]
 fn containers_are_connected_to_the_networks_of_now() {
     let replaced = "shop-web-1>shop-web-1";
-    check_network(&[("front", "1")], Net::Present("1".into()), "");
+    check_network(&[("front", "1")], NetworkPlan::Present("1".into()), "");
     // A container that never ran may not know the id yet.
-    check_network(&[("front", "")], Net::Present("1".into()), "");
-    check_network(&[("front", "1")], Net::Present("2".into()), replaced);
-    check_network(&[("old", "1")], Net::Present("2".into()), replaced);
-    check_network(&[("front", "1")], Net::Missing, replaced);
-    check_network(&[("front", "1")], Net::Renewed, "~shop-web-1");
-    check_network(&[("old", "1")], Net::Renamed("old".into()), "~shop-web-1");
-    check_network(&[("other", "1")], Net::Renamed("old".into()), replaced);
+    check_network(&[("front", "")], NetworkPlan::Present("1".into()), "");
+    check_network(&[("front", "1")], NetworkPlan::Present("2".into()), replaced);
+    check_network(&[("old", "1")], NetworkPlan::Present("2".into()), replaced);
+    check_network(&[("front", "1")], NetworkPlan::Missing, replaced);
+    check_network(&[("front", "1")], NetworkPlan::Renewed, "~shop-web-1");
+    check_network(&[("old", "1")], NetworkPlan::Renamed("old".into()), "~shop-web-1");
+    check_network(&[("other", "1")], NetworkPlan::Renamed("old".into()), replaced);
 }
 
 #[test]
 fn what_shares_namespaces_of_a_restarted_container_restarts() {
     let mut wishes = gateway("new");
-    wishes[0].networks = BTreeMap::from([("front".to_owned(), Net::Renewed)]);
+    wishes[0].networks = BTreeMap::from([("front".to_owned(), NetworkPlan::Renewed)]);
     let mut seen = behind_gateway();
     seen[0].networks = BTreeMap::from([("front".to_owned(), "1".to_owned())]);
     check_all(&wishes, &seen, "~shop-gw-1 ~shop-net-1 ~shop-more-1");
@@ -202,13 +203,13 @@ fn what_shares_namespaces_of_a_restarted_container_restarts() {
 #[test]
 fn containers_mount_the_volumes_of_now() {
     let at = |name: &str| vec![(name.to_owned(), "/data".to_owned())];
-    let one = Seen { volumes: at("one"), ..seen("shop-web-1", 1, "new") };
-    let check_volume = |wish: &Wish, expect: &str| check(wish, std::slice::from_ref(&one), expect);
-    check_volume(&Wish { volumes: at("one"), ..wish(1, Recreate::Changed) }, "");
-    check_volume(&Wish { volumes: at("two"), ..wish(1, Recreate::Changed) }, "shop-web-1>shop-web-1");
+    let one = ProjectContainer { volumes: at("one"), ..seen("shop-web-1", 1, "new") };
+    let check_volume = |wish: &DesiredService, expect: &str| check(wish, std::slice::from_ref(&one), expect);
+    check_volume(&DesiredService { volumes: at("one"), ..wish(1, Recreate::Changed) }, "");
+    check_volume(&DesiredService { volumes: at("two"), ..wish(1, Recreate::Changed) }, "shop-web-1>shop-web-1");
     let renewed_volumes = BTreeSet::from(["one".to_owned()]);
-    let renewed = Wish { volumes: at("one"), renewed_volumes, ..wish(1, Recreate::Changed) };
+    let renewed = DesiredService { volumes: at("one"), renewed_volumes, ..wish(1, Recreate::Changed) };
     check_volume(&renewed, "shop-web-1>shop-web-1");
     // The container must be replaced even with `Recreate::Never`, or the volume could not be removed.
-    check_volume(&Wish { recreate: Recreate::Never, ..renewed }, "shop-web-1>shop-web-1");
+    check_volume(&DesiredService { recreate: Recreate::Never, ..renewed }, "shop-web-1>shop-web-1");
 }

@@ -57,12 +57,12 @@ pub(super) fn begin(manner: &Manner, verb: &'static str, variables: &BTreeMap<St
     Ok(())
 }
 
-fn said<'a>(flag: &'a str, variables: &'a BTreeMap<String, String>, name: &str) -> &'a str {
+fn flag_or_env<'a>(flag: &'a str, variables: &'a BTreeMap<String, String>, name: &str) -> &'a str {
     if flag.is_empty() { variables.get(name).map(String::as_str).unwrap_or_default() } else { flag }
 }
 
 fn colors_of(manner: &Manner, variables: &BTreeMap<String, String>) -> Result<Colors> {
-    match said(&manner.ansi, variables, "COMPOSE_ANSI") {
+    match flag_or_env(&manner.ansi, variables, "COMPOSE_ANSI") {
         _ if manner.no_ansi => Ok(Colors::Never),
         "" | "auto" => Ok(Colors::Auto),
         "always" => Ok(Colors::Always),
@@ -72,7 +72,7 @@ fn colors_of(manner: &Manner, variables: &BTreeMap<String, String>) -> Result<Co
 }
 
 fn kind_of(manner: &Manner, variables: &BTreeMap<String, String>, is_terminal: bool) -> Result<Kind> {
-    match said(&manner.progress, variables, "COMPOSE_PROGRESS") {
+    match flag_or_env(&manner.progress, variables, "COMPOSE_PROGRESS") {
         "" | "auto" if is_terminal => Ok(Kind::Tty),
         "" | "auto" | "plain" => Ok(Kind::Plain),
         // Lines can change in place only on a terminal.
@@ -95,12 +95,12 @@ pub(super) fn has_colors() -> bool {
 }
 
 /// Suppresses all further output except warnings.
-pub(super) fn hush() {
+pub(super) fn set_quiet() {
     report().kind = Kind::Quiet;
 }
 
 /// Reports an object's state, for example `Container`, `shop-web-1`, `Starting`.
-pub(super) fn say(object: &str, name: &str, what: &str) {
+pub(super) fn report_status(object: &str, name: &str, what: &str) {
     let mut report = report();
     let dry = if report.is_dry { DRY_RUN } else { "" };
     match report.kind {
@@ -118,13 +118,13 @@ pub(super) fn say(object: &str, name: &str, what: &str) {
 }
 
 /// Ends the live display and reports an object's state, before an operation that prints its own progress.
-pub(super) fn lead_in(object: &str, name: &str, what: &str) {
+pub(super) fn report_before_output(object: &str, name: &str, what: &str) {
     pause();
     let is_terminal = report().kind == Kind::Tty;
     if is_terminal {
         eprintln!("{} {object} {name}  {what}", if report().is_dry { DRY_RUN } else { "" });
     } else {
-        say(object, name, what);
+        report_status(object, name, what);
     }
 }
 

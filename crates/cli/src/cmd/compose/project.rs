@@ -9,19 +9,19 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The default compose file names, in order of precedence.
-const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const COMPOSE_FILE_NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 /// The default override file names, in order of precedence.
-const OVERRIDES: [&str; 4] =
+const OVERRIDE_FILE_NAMES: [&str; 4] =
     ["compose.override.yaml", "compose.override.yml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 
 /// Maximum size of an env file in bytes.
-const VARIABLES_BYTES_MAX: usize = 1 << 20;
+const ENV_FILE_BYTES_MAX: usize = 1 << 20;
 
 /// A project that a command works on.
-pub(super) struct Loaded {
+pub(super) struct LoadedProject {
     pub(super) name: String,
     /// The loaded compose files, or `None` if only the project name is known.
-    pub(super) files: Option<FromFiles>,
+    pub(super) files: Option<ProjectFiles>,
     pub(super) settings: Settings,
 }
 
@@ -38,7 +38,7 @@ impl Settings {
 
 /// A command's options for loading the files.
 #[derive(Default)]
-pub(super) struct Reading<'a> {
+pub(super) struct LoadOptions<'a> {
     /// Services that are enabled regardless of their profiles.
     pub(super) enabled: &'a [String],
     pub(super) keep_variables: bool,
@@ -49,7 +49,7 @@ pub(super) struct Reading<'a> {
     pub(super) overlay: Option<String>,
 }
 
-pub(super) struct FromFiles {
+pub(super) struct ProjectFiles {
     pub(super) project: Project,
     pub(super) local: Local,
     pub(super) folder: PathBuf,
@@ -59,7 +59,7 @@ pub(super) struct FromFiles {
 
 /// What a subcommand needs to know about the project.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum Requirement {
     Files,
     /// The project name suffices, as for commands on existing containers.
     Name,
@@ -69,22 +69,27 @@ pub(super) enum Need {
 ///
 /// # Errors
 /// No compose file is found, or it is invalid.
-pub(super) fn load(flags: &Files, settings: &Settings, reading: &Reading<'_>, need: Need) -> Result<Loaded> {
-    let here = here()?;
-    let (paths, found_in) = paths(flags, &settings.0, &here);
+pub(super) fn load(
+    flags: &Files,
+    settings: &Settings,
+    reading: &LoadOptions<'_>,
+    need: Requirement,
+) -> Result<LoadedProject> {
+    let working_dir = working_dir()?;
+    let (paths, found_in) = paths(flags, &settings.0, &working_dir);
     let named = flags.project_name.clone().or_else(|| settings.0.get("COMPOSE_PROJECT_NAME").cloned());
     if paths.is_empty() {
         return match (named.filter(|name| !name.is_empty()), need) {
-            (Some(name), Need::Name) => Ok(Loaded { name, files: None, settings: settings.clone() }),
+            (Some(name), Requirement::Name) => Ok(LoadedProject { name, files: None, settings: settings.clone() }),
             _ => Err(anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)")),
         };
     }
     let folder = match &flags.project_directory {
-        Some(folder) => here.join(folder),
+        Some(folder) => working_dir.join(folder),
         None => found_in,
     };
     let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
-    let named = variable_files(flags, &settings.0);
+    let named = env_files(flags, &settings.0);
     // The loader defaults to `.env` if given no env files, so pass an empty file to disable that.
     let none = if named.is_empty() && settings.is_on("COMPOSE_DISABLE_ENV_FILE") {
         Some(tempfile::NamedTempFile::new().context("an empty file in the place of .env")?)
@@ -93,10 +98,10 @@ pub(super) fn load(flags: &Files, settings: &Settings, reading: &Reading<'_>, ne
     };
     let variables = match &none {
         Some(empty) => vec![empty.path().to_owned()],
-        None => named.iter().map(|path| here.join(path)).collect(),
+        None => named.iter().map(|path| working_dir.join(path)).collect(),
     };
     let request = Request {
-        inputs: inputs(&paths, &here, reading)?,
+        inputs: inputs(&paths, &working_dir, reading)?,
         folder: folder.clone(),
         profiles: profiles(flags, &settings.0),
         environment: environment(),
@@ -114,11 +119,11 @@ pub(super) fn load(flags: &Files, settings: &Settings, reading: &Reading<'_>, ne
     warn(&project);
     let local = project.to_local(&Disk)?;
     let absolute = |path: &String| {
-        if path == "-" { path.clone() } else { here.join(path).to_string_lossy().into_owned() }
+        if path == "-" { path.clone() } else { working_dir.join(path).to_string_lossy().into_owned() }
     };
-    Ok(Loaded {
+    Ok(LoadedProject {
         name: project.name().to_owned(),
-        files: Some(FromFiles {
+        files: Some(ProjectFiles {
             project,
             local,
             folder,
@@ -129,16 +134,17 @@ pub(super) fn load(flags: &Files, settings: &Settings, reading: &Reading<'_>, ne
     })
 }
 
-fn inputs(paths: &[String], here: &Path, reading: &Reading<'_>) -> Result<Vec<Input>> {
-    let overlay = reading.overlay.iter().map(|text| Ok(Input { path: here.join("digests"), text: Some(text.clone()) }));
+fn inputs(paths: &[String], working_dir: &Path, reading: &LoadOptions<'_>) -> Result<Vec<Input>> {
+    let overlay =
+        reading.overlay.iter().map(|text| Ok(Input { path: working_dir.join("digests"), text: Some(text.clone()) }));
     let given = paths.iter().map(|path| {
         let text = if path == "-" { Some(standard_input()?) } else { None };
-        Ok(Input { path: here.join(path), text })
+        Ok(Input { path: working_dir.join(path), text })
     });
     given.chain(overlay).collect()
 }
 
-fn here() -> Result<PathBuf> {
+fn working_dir() -> Result<PathBuf> {
     std::env::current_dir().context("the working directory is gone")
 }
 
@@ -148,7 +154,7 @@ fn environment() -> BTreeMap<String, String> {
 }
 
 /// Returns the env files given by `--env-file`, or else by `COMPOSE_ENV_FILES`.
-fn variable_files(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<String> {
+fn env_files(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<String> {
     if !flags.env_file.is_empty() {
         return flags.env_file.clone();
     }
@@ -162,15 +168,17 @@ fn variable_files(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<
 /// # Errors
 /// The working directory no longer exists.
 pub(super) fn settings(flags: &Files) -> Result<Settings> {
-    let (environment, here) = (environment(), here()?);
-    let folder = flags.project_directory.as_ref().map_or_else(|| here.clone(), |folder| here.join(folder));
-    let mut paths: Vec<PathBuf> = variable_files(flags, &environment).iter().map(|path| here.join(path)).collect();
+    let environment = environment();
+    let working_dir = working_dir()?;
+    let folder =
+        flags.project_directory.as_ref().map_or_else(|| working_dir.clone(), |folder| working_dir.join(folder));
+    let mut paths: Vec<PathBuf> = env_files(flags, &environment).iter().map(|path| working_dir.join(path)).collect();
     if paths.is_empty() && !Settings(environment.clone()).is_on("COMPOSE_DISABLE_ENV_FILE") {
         paths.push(folder.join(".env"));
     }
     let mut found = BTreeMap::new();
     for path in paths {
-        let text = Disk.read(&path, VARIABLES_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+        let text = Disk.read(&path, ENV_FILE_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let more = text.and_then(|text| skep_compose::variables(&text, &environment).ok()).unwrap_or_default();
         found.extend(more.into_iter().filter(|(name, _)| name.starts_with("COMPOSE_")));
     }
@@ -179,7 +187,7 @@ pub(super) fn settings(flags: &Files) -> Result<Settings> {
 }
 
 /// Returns the paths of the compose files and the directory of the first one.
-fn paths(flags: &Files, environment: &BTreeMap<String, String>, here: &Path) -> (Vec<String>, PathBuf) {
+fn paths(flags: &Files, environment: &BTreeMap<String, String>, working_dir: &Path) -> (Vec<String>, PathBuf) {
     let mut given = flags.file.clone();
     if given.is_empty() {
         let separator = environment.get("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
@@ -187,19 +195,20 @@ fn paths(flags: &Files, environment: &BTreeMap<String, String>, here: &Path) -> 
         given.extend(listed.split(separator).filter(|path| !path.is_empty()).map(str::to_owned));
     }
     if let Some(first) = given.first() {
-        let first = here.join(first);
+        let first = working_dir.join(first);
         let folder = if given[0] == "-" { None } else { first.parent() };
-        return (given.clone(), folder.unwrap_or(here).to_owned());
+        return (given.clone(), folder.unwrap_or(working_dir).to_owned());
     }
-    let begin = flags.project_directory.as_ref().map_or_else(|| here.to_owned(), |folder| here.join(folder));
+    let begin =
+        flags.project_directory.as_ref().map_or_else(|| working_dir.to_owned(), |folder| working_dir.join(folder));
     for folder in begin.ancestors() {
         let there = |names: &[&str]| names.iter().map(|name| folder.join(name)).find(|path| path.is_file());
-        if let Some(file) = there(&NAMES) {
-            let found = std::iter::once(file).chain(there(&OVERRIDES));
+        if let Some(file) = there(&COMPOSE_FILE_NAMES) {
+            let found = std::iter::once(file).chain(there(&OVERRIDE_FILE_NAMES));
             return (found.map(|path| path.to_string_lossy().into_owned()).collect(), folder.to_owned());
         }
     }
-    (Vec::new(), here.to_owned())
+    (Vec::new(), working_dir.to_owned())
 }
 
 fn profiles(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<String> {
@@ -226,11 +235,11 @@ mod tests {
         let environment = BTreeMap::from([("COMPOSE_ENV_FILES".to_owned(), "one.env, two.env,".to_owned())]);
         let files = |flags: &[&str]| {
             let env_file = flags.iter().map(|path| (*path).to_owned()).collect();
-            variable_files(&Files { env_file, ..Files::default() }, &environment)
+            env_files(&Files { env_file, ..Files::default() }, &environment)
         };
         assert_eq!(files(&[]), ["one.env", "two.env"]);
         assert_eq!(files(&["three.env"]), ["three.env"]);
-        assert!(variable_files(&Files::default(), &BTreeMap::new()).is_empty());
+        assert!(env_files(&Files::default(), &BTreeMap::new()).is_empty());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::Context;
 use super::labels;
-use super::seen::Seen;
+use super::observed::ProjectContainer;
 use crate::cell::text;
 use crate::client::query;
 use crate::cmd::container;
@@ -29,7 +29,8 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
         context.chosen(&flags.names).await?
     };
     if flags.all {
-        let ours = |one: &Seen| one.one_off && (flags.names.is_empty() || flags.names.contains(&one.service));
+        let ours =
+            |one: &ProjectContainer| one.one_off && (flags.names.is_empty() || flags.names.contains(&one.service));
         containers.extend(context.seen().await?.into_iter().filter(ours));
     }
     containers.retain(|one| match wanted.as_slice() {
@@ -63,7 +64,7 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
 }
 
 /// Returns a container's row of `skep ps`, with the project's columns added.
-fn row(project: &str, one: &Seen, whole: bool) -> Value {
+fn row(project: &str, one: &ProjectContainer, whole: bool) -> Value {
     let status = text(&one.row["Status"]);
     let health = ["healthy", "unhealthy", "starting"]
         .into_iter()
@@ -154,7 +155,7 @@ mod tests {
 
     #[test]
     fn rows_tell_health_and_exit_codes() {
-        let seen = |status: &str| Seen { row: json!({ "Status": status }), ..Seen::default() };
+        let seen = |status: &str| ProjectContainer { row: json!({ "Status": status }), ..ProjectContainer::default() };
         let check = |status: &str, health: &str, code: i64| {
             let row = row("p", &seen(status), false);
             assert_eq!((&row["Health"], &row["ExitCode"]), (&json!(health), &json!(code)), "{status}");

@@ -1,9 +1,9 @@
 //! Creates a project's networks and volumes, and recreates those whose definition has changed.
 
-use super::objects::{self, Fate};
-use super::plan::{Net, Step, Work};
+use super::objects::{self, ObjectAction};
+use super::observed::ProjectContainer;
+use super::plan::{NetworkPlan, ServiceSteps, Step};
 use super::requests::explain;
-use super::seen::Seen;
 use super::{Context, body, hashes, labels, progress, stopping};
 use crate::cell::text;
 use crate::client::{query, segment};
@@ -18,11 +18,11 @@ pub(super) struct Objects<'a> {
     networks: Vec<Object<'a, LocalNetwork>>,
     volumes: Vec<Object<'a, LocalVolume>>,
     /// Project networks that are obsolete because the files now give them a different name.
-    outdated: Vec<Outdated>,
+    outdated: Vec<RenamedNetwork>,
 }
 
 /// A project network under its previous name.
-struct Outdated {
+struct RenamedNetwork {
     id: String,
     name: String,
     /// The network's new name.
@@ -31,7 +31,7 @@ struct Outdated {
 
 struct Object<'a, T> {
     wish: &'a T,
-    fate: Fate,
+    fate: ObjectAction,
     /// The config hash of the object's definition.
     hash: String,
     /// The object's ID, or empty if it does not exist.
@@ -40,25 +40,25 @@ struct Object<'a, T> {
 
 impl Objects<'_> {
     /// Returns the planned state of the network `name`, or `None` if the project does not track it.
-    pub(super) fn net(&self, name: &str) -> Option<Net> {
+    pub(super) fn net(&self, name: &str) -> Option<NetworkPlan> {
         let found = self.networks.iter().find(|one| one.wish.name == name)?;
         match found.fate {
-            Fate::Changed => Some(Net::Renewed),
-            Fate::Made => {
+            ObjectAction::Changed => Some(NetworkPlan::Renewed),
+            ObjectAction::Made => {
                 let former = self.outdated.iter().find(|one| one.present == name);
-                Some(former.map_or(Net::Missing, |former| Net::Renamed(former.name.clone())))
+                Some(former.map_or(NetworkPlan::Missing, |former| NetworkPlan::Renamed(former.name.clone())))
             }
-            Fate::Stays if found.id.is_empty() => None,
-            Fate::Stays => Some(Net::Present(found.id.clone())),
+            ObjectAction::Stays if found.id.is_empty() => None,
+            ObjectAction::Stays => Some(NetworkPlan::Present(found.id.clone())),
         }
     }
 
     pub(super) fn renewed_volumes(&self) -> BTreeSet<String> {
-        self.volumes.iter().filter(|one| one.fate == Fate::Changed).map(|one| one.wish.name.clone()).collect()
+        self.volumes.iter().filter(|one| one.fate == ObjectAction::Changed).map(|one| one.wish.name.clone()).collect()
     }
 
     /// Yields the kind, name and planned action of each network and volume.
-    pub(super) fn fates(&self) -> impl Iterator<Item = (&'static str, String, Fate)> {
+    pub(super) fn planned_actions(&self) -> impl Iterator<Item = (&'static str, String, ObjectAction)> {
         let networks = self.networks.iter().map(|one| ("Network", one.wish.name.clone(), one.fate));
         networks.chain(self.volumes.iter().map(|one| ("Volume", one.wish.name.clone(), one.fate)))
     }
@@ -69,15 +69,15 @@ impl Objects<'_> {
 ///
 /// # Errors
 /// An external object is missing, or the daemon returns an error.
-pub(super) async fn look<'a>(
+pub(super) async fn plan_objects<'a>(
     context: &'a Context<'_>,
-    seen: &[Seen],
+    seen: &[ProjectContainer],
     chosen: &BTreeSet<String>,
     yes: bool,
 ) -> Outcome<Objects<'a>> {
     let services = context.services().iter().filter(|service| chosen.contains(&service.key));
     let mut objects = compare(context, &services.collect::<Vec<_>>()).await?;
-    spare(context, &mut objects, seen, chosen, yes).await?;
+    keep_protected_objects(context, &mut objects, seen, chosen, yes).await?;
     Ok(objects)
 }
 
@@ -91,7 +91,8 @@ async fn compare<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Ou
     let files = context.files()?;
     let definitions = files.project.to_local_json();
     let present = context.client.get("/networks").await?;
-    let (mut networks, mut outdated) = (Vec::new(), Vec::new());
+    let mut networks = Vec::new();
+    let mut outdated = Vec::new();
     for wish in files.local.networks.iter().filter(is_used) {
         let found = present.as_array().into_iter().flatten().find(|one| one["Name"] == wish.name.as_str());
         let definition = &definitions["networks"][&wish.key];
@@ -103,14 +104,14 @@ async fn compare<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Ou
                 && label(labels::PROJECT) == context.name()
                 && label(labels::NETWORK) == wish.key
         });
-        outdated.extend(renamed.map(|one| Outdated {
+        outdated.extend(renamed.map(|one| RenamedNetwork {
             id: text(&one["Id"]),
             name: text(&one["Name"]),
             present: wish.name.clone(),
         }));
         networks.push(Object { wish, fate, hash: hashes::network(definition), id });
         if let Some(found) = found.filter(|_| wish.body.is_some()) {
-            warn_of_stranger("network", &wish.name, found, context.name());
+            warn_if_foreign("network", &wish.name, found, context.name());
         }
     }
     let present = context.client.get("/volumes").await?;
@@ -122,13 +123,13 @@ async fn compare<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Ou
         let fate = objects::volume(wish, definition, found)?;
         volumes.push(Object { wish, fate, hash: hashes::volume(definition), id: String::new() });
         if let Some(found) = found.filter(|_| wish.body.is_some()) {
-            warn_of_stranger("volume", &wish.name, found, context.name());
+            warn_if_foreign("volume", &wish.name, found, context.name());
         }
     }
     Ok(Objects { networks, volumes, outdated })
 }
 
-fn warn_of_stranger(kind: &str, name: &str, found: &Value, project: &str) {
+fn warn_if_foreign(kind: &str, name: &str, found: &Value, project: &str) {
     let owner = text(&found["Labels"][labels::PROJECT]);
     if owner.is_empty() {
         progress::note(&format!(
@@ -142,51 +143,52 @@ fn warn_of_stranger(kind: &str, name: &str, found: &Value, project: &str) {
 }
 
 /// Cancels the recreation of objects that other containers use, and of volumes that the user wants to keep.
-async fn spare(
+async fn keep_protected_objects(
     context: &Context<'_>,
     objects: &mut Objects<'_>,
-    seen: &[Seen],
+    seen: &[ProjectContainer],
     chosen: &BTreeSet<String>,
     yes: bool,
 ) -> Outcome {
-    if objects.fates().all(|(.., fate)| fate != Fate::Changed) {
+    if objects.planned_actions().all(|(.., fate)| fate != ObjectAction::Changed) {
         return Ok(());
     }
     let ours: BTreeSet<&String> =
         seen.iter().filter(|one| !one.one_off && chosen.contains(&one.service)).map(|one| &one.id).collect();
     let rows = context.client.get(&format!("/containers/json{}", query(&[("all", "1")]))).await?;
-    let others: Vec<Seen> = super::seen::sorted(&rows).into_iter().filter(|one| !ours.contains(&one.id)).collect();
-    let users = |uses: &dyn Fn(&Seen) -> bool| {
+    let others: Vec<ProjectContainer> =
+        super::observed::parse_list(&rows).into_iter().filter(|one| !ours.contains(&one.id)).collect();
+    let users = |uses: &dyn Fn(&ProjectContainer) -> bool| {
         others.iter().filter(|one| uses(one)).map(|one| one.name.clone()).collect::<Vec<_>>().join(", ")
     };
-    for one in objects.networks.iter_mut().filter(|one| one.fate == Fate::Changed) {
+    for one in objects.networks.iter_mut().filter(|one| one.fate == ObjectAction::Changed) {
         let users = users(&|other| other.networks.contains_key(&one.wish.name));
         if !users.is_empty() {
-            one.fate = Fate::Stays;
-            held("network", &one.wish.name, &users);
+            one.fate = ObjectAction::Stays;
+            warn_still_in_use("network", &one.wish.name, &users);
         }
     }
-    for one in objects.volumes.iter_mut().filter(|one| one.fate == Fate::Changed) {
+    for one in objects.volumes.iter_mut().filter(|one| one.fate == ObjectAction::Changed) {
         let name = &one.wish.name;
         let users = users(&|other| other.volumes.iter().any(|(volume, _)| volume == name));
         if !users.is_empty() {
-            one.fate = Fate::Stays;
-            held("volume", name, &users);
-        } else if !yes && (context.is_dry() || !is_agreed(name)) {
-            one.fate = Fate::Stays;
+            one.fate = ObjectAction::Stays;
+            warn_still_in_use("volume", name, &users);
+        } else if !yes && (context.is_dry() || !confirm_recreate_volume(name)) {
+            one.fate = ObjectAction::Stays;
         }
     }
     Ok(())
 }
 
-fn held(kind: &str, name: &str, users: &str) {
+fn warn_still_in_use(kind: &str, name: &str, users: &str) {
     progress::note(&format!(
         "WARNING: The definition of {kind} \"{name}\" has changed, but {users} uses it too: it stays as it is. Remove that container, or name its service as well"
     ));
 }
 
 /// Asks the user whether a volume may be recreated, losing its data. No answer means no.
-fn is_agreed(name: &str) -> bool {
+fn confirm_recreate_volume(name: &str) -> bool {
     progress::pause();
     eprint!(
         "Volume \"{name}\" exists but doesn't match configuration in compose file. Recreate (data will be lost)? [y/N] "
@@ -201,7 +203,7 @@ fn is_agreed(name: &str) -> bool {
 }
 
 /// Inspect data, by ID, of containers that had to be removed before their replacements were created.
-pub(super) type Former = BTreeMap<String, Value>;
+pub(super) type RemovedContainers = BTreeMap<String, Value>;
 
 /// Creates missing networks and volumes and recreates changed ones. First stops the affected containers and those
 /// planned for a restart.
@@ -211,31 +213,34 @@ pub(super) type Former = BTreeMap<String, Value>;
 pub(super) async fn make(
     context: &Context<'_>,
     objects: &Objects<'_>,
-    works: &[Work],
-    seen: &[Seen],
+    works: &[ServiceSteps],
+    seen: &[ProjectContainer],
     timeout: Option<i64>,
-) -> Outcome<Former> {
+) -> Outcome<RemovedContainers> {
     let steps = || works.iter().flat_map(|work| &work.steps);
-    let restarts = |one: &Seen| steps().any(|step| matches!(step, Step::Restart { id, .. } if *id == one.id));
+    let restarts =
+        |one: &ProjectContainer| steps().any(|step| matches!(step, Step::Restart { id, .. } if *id == one.id));
     let networks: Vec<&Object<'_, LocalNetwork>> =
-        objects.networks.iter().filter(|one| one.fate == Fate::Changed).collect();
+        objects.networks.iter().filter(|one| one.fate == ObjectAction::Changed).collect();
     let volumes = objects.renewed_volumes();
-    let connected = |one: &Seen| networks.iter().any(|network| one.networks.contains_key(&network.wish.name));
-    let mounts = |one: &Seen| one.volumes.iter().any(|(name, _)| volumes.contains(name));
-    let down: Vec<Seen> = seen.iter().filter(|one| restarts(one) || connected(one) || mounts(one)).cloned().collect();
+    let connected =
+        |one: &ProjectContainer| networks.iter().any(|network| one.networks.contains_key(&network.wish.name));
+    let mounts = |one: &ProjectContainer| one.volumes.iter().any(|(name, _)| volumes.contains(name));
+    let down: Vec<ProjectContainer> =
+        seen.iter().filter(|one| restarts(one) || connected(one) || mounts(one)).cloned().collect();
     stopping::stop_all(context, &down, timeout).await?;
-    let mut former = Former::new();
+    let mut former = RemovedContainers::new();
     for one in down.iter().filter(|one| mounts(one)) {
         former.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
         super::requests::remove(context.client, &one.id, &one.name, false).await?;
     }
     for network in networks {
-        let stays = |one: &&Seen| {
+        let stays = |one: &&ProjectContainer| {
             !steps()
                 .any(|step| matches!(step, Step::Replace { old: id, .. } | Step::Remove { id, .. } if *id == one.id))
         };
         let name = &network.wish.name;
-        let containers: Vec<&Seen> =
+        let containers: Vec<&ProjectContainer> =
             down.iter().filter(|one| one.networks.contains_key(name) && !former.contains_key(&one.id)).collect();
         for one in &containers {
             disconnect(context, name, one).await?;
@@ -247,17 +252,17 @@ pub(super) async fn make(
             connect(context, name, one).await?;
         }
     }
-    for volume in objects.volumes.iter().filter(|one| one.fate != Fate::Stays) {
+    for volume in objects.volumes.iter().filter(|one| one.fate != ObjectAction::Stays) {
         let name = &volume.wish.name;
-        if volume.fate == Fate::Changed {
+        if volume.fate == ObjectAction::Changed {
             let removed = context.client.delete(&format!("/volumes/{}", segment(name))).await;
             explain(removed, || format!("failed to remove volume {name}, whose definition has changed"))?;
         }
         create_volume(context, volume).await?;
     }
-    for network in objects.networks.iter().filter(|one| one.fate == Fate::Made) {
+    for network in objects.networks.iter().filter(|one| one.fate == ObjectAction::Made) {
         create_network(context, network).await?;
-        let Some(Net::Renamed(old)) = objects.net(&network.wish.name) else { continue };
+        let Some(NetworkPlan::Renamed(old)) = objects.net(&network.wish.name) else { continue };
         for one in down.iter().filter(|one| restarts(one) && one.networks.contains_key(&old)) {
             disconnect(context, &old, one).await?;
             connect(context, &network.wish.name, one).await?;
@@ -271,9 +276,9 @@ pub(super) async fn make(
 /// # Errors
 /// The daemon is unreachable.
 pub(super) async fn remove_outdated(context: &Context<'_>, objects: &Objects<'_>) -> Outcome {
-    for Outdated { id, name, .. } in &objects.outdated {
+    for RenamedNetwork { id, name, .. } in &objects.outdated {
         match context.client.delete(&format!("/networks/{}", segment(id))).await {
-            Ok(_) => progress::say("Network", name, "Removed"),
+            Ok(_) => progress::report_status("Network", name, "Removed"),
             // As in `down`, keep a network that is still in use.
             Err(Failure::Api(_)) => {}
             Err(failure) => return Err(failure),
@@ -286,24 +291,24 @@ pub(super) async fn remove_outdated(context: &Context<'_>, objects: &Objects<'_>
 ///
 /// # Errors
 /// An external object is missing, or the daemon returns an error.
-pub(super) async fn make_missing(context: &Context<'_>, service: &LocalService) -> Outcome {
+pub(super) async fn create_missing(context: &Context<'_>, service: &LocalService) -> Outcome {
     let objects = compare(context, &[service]).await?;
-    for network in objects.networks.iter().filter(|one| one.fate == Fate::Made) {
+    for network in objects.networks.iter().filter(|one| one.fate == ObjectAction::Made) {
         create_network(context, network).await?;
     }
-    for volume in objects.volumes.iter().filter(|one| one.fate == Fate::Made) {
+    for volume in objects.volumes.iter().filter(|one| one.fate == ObjectAction::Made) {
         create_volume(context, volume).await?;
     }
     Ok(())
 }
 
-async fn disconnect(context: &Context<'_>, network: &str, one: &Seen) -> Outcome {
+async fn disconnect(context: &Context<'_>, network: &str, one: &ProjectContainer) -> Outcome {
     let body = json!({"Container": one.id, "Force": true});
     context.client.post(&format!("/networks/{}/disconnect", segment(network)), body).await.map(drop)
 }
 
 /// Connects a container to a network with the endpoint settings from the compose files.
-async fn connect(context: &Context<'_>, network: &str, one: &Seen) -> Outcome {
+async fn connect(context: &Context<'_>, network: &str, one: &ProjectContainer) -> Outcome {
     let endpoints = context.service(&one.service).map(|service| &service.body["NetworkingConfig"]["EndpointsConfig"]);
     let endpoint = endpoints.map(|endpoints| endpoints[network].clone()).unwrap_or_default();
     let body = json!({"Container": one.id, "EndpointConfig": endpoint});
@@ -313,30 +318,30 @@ async fn connect(context: &Context<'_>, network: &str, one: &Seen) -> Outcome {
 
 async fn create_network(context: &Context<'_>, network: &Object<'_, LocalNetwork>) -> Outcome {
     let (Some(body), name) = (&network.wish.body, &network.wish.name) else { return Ok(()) };
-    progress::say("Network", name, "Creating");
+    progress::report_status("Network", name, "Creating");
     let mut body = body.clone();
     body["Name"] = name.clone().into();
     body["CheckDuplicate"] = true.into();
-    labels::add(&mut body, &owned(context, labels::NETWORK, &network.wish.key, &network.hash));
+    labels::add(&mut body, &ownership_labels(context, labels::NETWORK, &network.wish.key, &network.hash));
     let made = context.client.post("/networks/create", body).await;
     explain(made, || format!("failed to create network {name}"))?;
-    progress::say("Network", name, "Created");
+    progress::report_status("Network", name, "Created");
     Ok(())
 }
 
 async fn create_volume(context: &Context<'_>, volume: &Object<'_, LocalVolume>) -> Outcome {
     let (Some(body), name) = (&volume.wish.body, &volume.wish.name) else { return Ok(()) };
     let shown = format!("\"{name}\"");
-    progress::say("Volume", &shown, "Creating");
+    progress::report_status("Volume", &shown, "Creating");
     let mut body = body.clone();
-    labels::add(&mut body, &owned(context, labels::VOLUME, &volume.wish.key, &volume.hash));
+    labels::add(&mut body, &ownership_labels(context, labels::VOLUME, &volume.wish.key, &volume.hash));
     let made = context.client.post("/volumes/create", body).await;
     explain(made, || format!("failed to create volume {name}"))?;
-    progress::say("Volume", &shown, "Created");
+    progress::report_status("Volume", &shown, "Created");
     Ok(())
 }
 
-fn owned(context: &Context<'_>, kind: &'static str, key: &str, hash: &str) -> [(&'static str, String); 4] {
+fn ownership_labels(context: &Context<'_>, kind: &'static str, key: &str, hash: &str) -> [(&'static str, String); 4] {
     [
         (labels::PROJECT, context.name().to_owned()),
         (kind, key.to_owned()),

@@ -1,6 +1,6 @@
 //! Helpers that stop or remove a single container and add context to daemon errors.
 
-use super::progress::say;
+use super::progress::report_status;
 use super::stop_query;
 use crate::client::{query, segment};
 use crate::{Client, Failure, Outcome};
@@ -11,11 +11,11 @@ use serde_json::Value;
 /// # Errors
 /// The daemon returns an error other than "not found".
 pub(super) async fn stop(client: &Client, id: &str, name: &str, timeout: Option<i64>) -> Outcome {
-    say("Container", name, "Stopping");
-    absent_is_fine(
+    report_status("Container", name, "Stopping");
+    ignore_not_found(
         client.post(&format!("/containers/{}/stop{}", segment(id), stop_query(timeout)), Value::Null).await,
     )?;
-    say("Container", name, "Stopped");
+    report_status("Container", name, "Stopped");
     Ok(())
 }
 
@@ -24,14 +24,14 @@ pub(super) async fn stop(client: &Client, id: &str, name: &str, timeout: Option<
 /// # Errors
 /// The daemon returns an error other than "not found".
 pub(super) async fn remove(client: &Client, id: &str, name: &str, volumes: bool) -> Outcome {
-    say("Container", name, "Removing");
+    report_status("Container", name, "Removing");
     let options = query(&[("v", if volumes { "1" } else { "" }), ("force", "1")]);
-    absent_is_fine(client.delete(&format!("/containers/{}{options}", segment(id))).await)?;
-    say("Container", name, "Removed");
+    ignore_not_found(client.delete(&format!("/containers/{}{options}", segment(id))).await)?;
+    report_status("Container", name, "Removed");
     Ok(())
 }
 
-fn absent_is_fine(result: Outcome<Value>) -> Outcome {
+fn ignore_not_found(result: Outcome<Value>) -> Outcome {
     match result {
         Err(Failure::Api(error)) if error.status == 404 => Ok(()),
         other => other.map(drop),

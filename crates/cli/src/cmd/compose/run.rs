@@ -1,9 +1,9 @@
 //! `compose run` and `compose exec`: run a command in a new or an existing container of a service.
 
-use super::body::{self, Purpose};
-use super::converge::{Options, bring_about};
-use super::order::{self, able};
-use super::{Context, images, labels, make, progress, renew, starting};
+use super::body::{self, ContainerKind};
+use super::converge::{Options, converge_project};
+use super::order::{self, check_supported};
+use super::{Context, execute, images, labels, progress, renew, starting};
 use crate::cmd::process;
 use crate::flags::compose::{Attach, Exec, Making, Run};
 use crate::flags::container as container_flags;
@@ -57,9 +57,9 @@ pub(super) async fn attach(context: &Context<'_>, flags: Attach) -> Outcome {
 pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
     let key = &flags.words[0];
     let service = context.service(key).with_context(|| format!("no such service: {key}"))?;
-    able(&[service])?;
+    check_supported(&[service])?;
     if flags.quiet {
-        progress::hush();
+        progress::set_quiet();
     }
     let making = Making {
         build: flags.build,
@@ -71,9 +71,9 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
     };
     let images = images::ensure(context, &[service], &making).await?;
     if flags.no_deps || service.depends_on.is_empty() {
-        renew::make_missing(context, service).await?;
+        renew::create_missing(context, service).await?;
     } else {
-        start_needed(context, key, making).await?;
+        start_dependencies(context, key, making).await?;
         super::waiting::dependencies(context, &service.depends_on).await?;
     }
     let slug = slug()?;
@@ -83,10 +83,10 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
     });
     let image_id = images.get(key).map(|image| image.id.as_str()).unwrap_or_default();
     let seen = context.seen().await?;
-    let mut body = body::build(service, &make::origin(context)?, Purpose::OneOff(&slug), image_id, &seen)?;
+    let mut body = body::build(service, &execute::origin(context)?, ContainerKind::OneOff(&slug), image_id, &seen)?;
     let tty = flags.tty && !flags.no_tty && !flags.detach && has_terminal();
-    change(&mut body, &flags, tty)?;
-    let id = make::create(context.client, &name, body, service).await?;
+    apply_run_flags(&mut body, &flags, tty)?;
+    let id = execute::create(context.client, &name, body, service).await?;
     progress::pause();
     if flags.detach {
         context.client.post(&format!("/containers/{id}/start"), Value::Null).await?;
@@ -109,17 +109,18 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
 }
 
 /// Creates and starts a service's dependencies.
-async fn start_needed(context: &Context<'_>, key: &str, making: Making) -> Outcome {
+async fn start_dependencies(context: &Context<'_>, key: &str, making: Making) -> Outcome {
     let mut needed = order::select(context.services(), &[key.to_owned()], true)?;
     needed.remove(key);
     let options = Options { named: needed.iter().cloned().collect(), making, ..Options::default() };
-    let chosen: BTreeSet<String> = bring_about(context, &options).await?;
+    let chosen: BTreeSet<String> = converge_project(context, &options).await?;
     starting::start_services(context, &chosen, true).await
 }
 
 /// Applies the `run` flags to the service's create request.
-fn change(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<()> {
-    let (interactive, attached) = (flags.interactive && !flags.detach, !flags.detach);
+fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<()> {
+    let interactive = flags.interactive && !flags.detach;
+    let attached = !flags.detach;
     for (field, value) in [
         ("Tty", tty.into()),
         ("OpenStdin", interactive.into()),
@@ -245,7 +246,7 @@ mod tests {
         let mut body = json!({"Cmd": ["serve"], "Entrypoint": ["/e"], "Env": ["A=b"], "HostConfig": {
             "PortBindings": {"80/tcp": [{"HostPort": "80"}]}, "RestartPolicy": {"Name": "always"}, "Mounts": []},
             "NetworkingConfig": {"EndpointsConfig": {"n": {"Aliases": ["web"]}}}});
-        change(&mut body, &flags(words), false).unwrap();
+        apply_run_flags(&mut body, &flags(words), false).unwrap();
         body
     }
 

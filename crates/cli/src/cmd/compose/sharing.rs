@@ -5,17 +5,18 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The `HostConfig` fields that can join another container's namespace.
-pub(super) const SPACES: [&str; 3] = ["NetworkMode", "PidMode", "IpcMode"];
+pub(super) const NAMESPACE_FIELDS: [&str; 3] = ["NetworkMode", "PidMode", "IpcMode"];
 
 /// Returns the IDs or names of the containers whose namespaces or volumes `container` was created to use.
 pub(super) fn shared_containers(container: &Value) -> BTreeSet<String> {
     let host = &container["HostConfig"];
-    let spaces = SPACES.iter().filter_map(|field| text(&host[*field]).strip_prefix("container:").map(str::to_owned));
+    let spaces =
+        NAMESPACE_FIELDS.iter().filter_map(|field| text(&host[*field]).strip_prefix("container:").map(str::to_owned));
     spaces.chain(words(&host["VolumesFrom"]).iter().map(|wish| before_colon(wish))).collect()
 }
 
 /// Normalizes a container path to the form that the daemon reports.
-pub(super) fn normal(path: &str) -> String {
+pub(super) fn normalize_path(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     format!("/{}", parts.join("/"))
 }

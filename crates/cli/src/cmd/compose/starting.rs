@@ -1,23 +1,23 @@
 //! Starts a project's services in the order of their dependencies.
 
-use super::progress::say;
-use super::seen::Seen;
+use super::observed::ProjectContainer;
+use super::progress::report_status;
 use super::{Context, hooks, order, waiting};
 use crate::{Failure, Outcome};
 use futures_util::future::try_join_all;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-pub(super) async fn containers_of(context: &Context<'_>, chosen: &BTreeSet<String>) -> Outcome<Vec<Seen>> {
+pub(super) async fn containers_of(context: &Context<'_>, chosen: &BTreeSet<String>) -> Outcome<Vec<ProjectContainer>> {
     let seen = context.seen().await?;
     Ok(seen.into_iter().filter(|one| !one.one_off && chosen.contains(&one.service)).collect())
 }
 
 /// Starts services in dependency order. With `wait`, each first waits for its `depends_on` conditions.
 pub(super) async fn start_services(context: &Context<'_>, chosen: &BTreeSet<String>, wait: bool) -> Outcome {
-    let mut needs = order::needs_of_services(context.services());
+    let mut needs = order::service_dependencies(context.services());
     if context.loaded.files.is_none() {
-        needs = order::needs_of_containers(&context.seen().await?);
+        needs = order::container_dependencies(&context.seen().await?);
     }
     needs.retain(|key, _| chosen.contains(key));
     for wave in order::waves(&needs) {
@@ -28,9 +28,9 @@ pub(super) async fn start_services(context: &Context<'_>, chosen: &BTreeSet<Stri
 
 async fn start_service(context: &Context<'_>, key: &str, wait: bool) -> Outcome {
     let containers = context.chosen(&[key.to_owned()]).await?;
-    if containers.iter().all(Seen::runs) {
+    if containers.iter().all(ProjectContainer::runs) {
         for one in &containers {
-            say("Container", &one.name, "Running");
+            report_status("Container", &one.name, "Running");
         }
         return Ok(());
     }
@@ -38,16 +38,16 @@ async fn start_service(context: &Context<'_>, key: &str, wait: bool) -> Outcome 
         waiting::dependencies(context, &service.depends_on).await?;
     }
     try_join_all(containers.iter().filter(|one| !one.runs()).map(|one| async move {
-        say("Container", &one.name, "Starting");
+        report_status("Container", &one.name, "Starting");
         let started = context.client.post(&format!("/containers/{}/start", one.id), Value::Null).await;
         if let Err(failure) = started {
-            say("Container", &one.name, "Error");
+            report_status("Container", &one.name, "Error");
             return Err(failure);
         }
         if !context.is_dry() {
             hooks::after_start(context, one).await?;
         }
-        say("Container", &one.name, "Started");
+        report_status("Container", &one.name, "Started");
         Ok::<(), Failure>(())
     }))
     .await

@@ -1,7 +1,7 @@
 //! Compose subcommands that change the state of existing containers.
 
-use super::progress::{self, note, say};
-use super::seen::Seen;
+use super::observed::ProjectContainer;
+use super::progress::{self, note, report_status};
 use super::stopping::{stop_all, stop_and_remove};
 use super::{Context, down, hooks, order, requests, stop_query};
 use crate::client::query;
@@ -31,11 +31,11 @@ pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
         named.extend(more.into_iter().filter(|key| !flags.services.contains(key)));
     }
     let containers = context.chosen(&named).await?;
-    let mut waves = order::last_first(&order::needs(context, &containers), &containers);
+    let mut waves = order::stop_order(&order::needs(context, &containers), &containers);
     waves.reverse();
     for wave in waves {
         try_join_all(wave.into_iter().map(|one| async move {
-            say("Container", &one.name, "Restarting");
+            report_status("Container", &one.name, "Restarting");
             if one.runs() {
                 hooks::before_stop(context, &one.service, &one.id, &one.name).await?;
             }
@@ -44,7 +44,7 @@ pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
             if !context.is_dry() {
                 hooks::after_start(context, one).await?;
             }
-            say("Container", &one.name, "Started");
+            report_status("Container", &one.name, "Started");
             Ok::<(), Failure>(())
         }))
         .await?;
@@ -58,15 +58,15 @@ pub(super) async fn kill(context: &Context<'_>, flags: &Kill) -> Outcome {
         let orphans = super::plan::orphans(&context.known(), &context.seen().await?);
         stop_and_remove(context, &orphans, Some(0), false).await?;
     }
-    containers.retain(Seen::runs);
+    containers.retain(ProjectContainer::runs);
     if containers.is_empty() {
         return Err(anyhow!("no container to kill").into());
     }
     try_join_all(containers.iter().map(|one| async move {
-        say("Container", &one.name, "Killing");
+        report_status("Container", &one.name, "Killing");
         let path = format!("/containers/{}/kill{}", one.id, query(&[("signal", &flags.signal)]));
         context.client.post(&path, Value::Null).await?;
-        say("Container", &one.name, "Killed");
+        report_status("Container", &one.name, "Killed");
         Ok::<(), Failure>(())
     }))
     .await
@@ -78,9 +78,9 @@ pub(super) async fn kill(context: &Context<'_>, flags: &Kill) -> Outcome {
 pub(super) async fn each(context: &Context<'_>, named: &[String], verb: &str, words: [&str; 2]) -> Outcome {
     let containers = context.chosen(named).await?;
     try_join_all(containers.iter().filter(|one| one.runs()).map(|one| async move {
-        say("Container", &one.name, words[0]);
+        report_status("Container", &one.name, words[0]);
         context.client.post(&format!("/containers/{}/{verb}", one.id), Value::Null).await?;
-        say("Container", &one.name, words[1]);
+        report_status("Container", &one.name, words[1]);
         Ok::<(), Failure>(())
     }))
     .await

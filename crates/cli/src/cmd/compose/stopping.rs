@@ -1,14 +1,14 @@
 //! Stops and removes a project's containers, dependents first.
 
-use super::seen::Seen;
+use super::observed::ProjectContainer;
 use super::{Context, body, hooks, order, requests};
 use crate::cell::text;
 use crate::{Failure, Outcome};
 use futures_util::future::try_join_all;
 
 /// Stops containers, dependents first.
-pub(super) async fn stop_all(context: &Context<'_>, containers: &[Seen], timeout: Option<i64>) -> Outcome {
-    for wave in order::last_first(&order::needs(context, containers), containers) {
+pub(super) async fn stop_all(context: &Context<'_>, containers: &[ProjectContainer], timeout: Option<i64>) -> Outcome {
+    for wave in order::stop_order(&order::needs(context, containers), containers) {
         let running = wave.into_iter().filter(|one| one.runs());
         try_join_all(running.map(|one| hooks::stop(context, &one.service, &one.id, &one.name, timeout))).await?;
     }
@@ -18,11 +18,11 @@ pub(super) async fn stop_all(context: &Context<'_>, containers: &[Seen], timeout
 /// Stops and removes containers, dependents first.
 pub(super) async fn stop_and_remove(
     context: &Context<'_>,
-    containers: &[Seen],
+    containers: &[ProjectContainer],
     timeout: Option<i64>,
     volumes: bool,
 ) -> Outcome {
-    for wave in order::last_first(&order::needs(context, containers), containers) {
+    for wave in order::stop_order(&order::needs(context, containers), containers) {
         try_join_all(wave.into_iter().map(|one| async move {
             if one.runs() {
                 hooks::stop(context, &one.service, &one.id, &one.name, timeout).await?;
@@ -37,7 +37,7 @@ pub(super) async fn stop_and_remove(
 
 /// Removes a container's anonymous volumes explicitly. The daemon would keep those inherited from a previous container,
 /// because they are mounted by name.
-async fn remove_anonymous(context: &Context<'_>, one: &Seen) -> Outcome {
+async fn remove_anonymous(context: &Context<'_>, one: &ProjectContainer) -> Outcome {
     for mount in one.row["Mounts"].as_array().into_iter().flatten() {
         let name = text(&mount["Name"]);
         if mount["Type"] != "volume" || !body::is_anonymous(&name) {

@@ -1,7 +1,7 @@
 //! `compose up`, `create`, `scale` and `start`: create a project from its files and run it.
 
-use super::converge::{Options, bring_about};
-use super::seen::Seen;
+use super::converge::{Options, converge_project};
+use super::observed::ProjectContainer;
 use super::starting::{containers_of, start_services};
 use super::{Context, attached, plan, progress, waiting, watch};
 use crate::Outcome;
@@ -30,7 +30,7 @@ pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
     if flags.watch && !context.services().iter().any(|service| !service.watch.is_empty()) {
         return Err(watch::nothing_to_watch().into());
     }
-    let chosen = bring_about(context, &options).await?;
+    let chosen = converge_project(context, &options).await?;
     if flags.no_start || context.is_dry() {
         return Ok(());
     }
@@ -45,12 +45,12 @@ pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
     let containers = containers_of(context, &chosen).await?;
     let shown = containers.iter().filter(|one| is_shown(context, &flags, one)).map(|one| one.id.clone()).collect();
     let first_end = match (&flags.exit_code_from, flags.abort_on_container_failure) {
-        (Some(_), _) => attached::FirstEnd::StopsAll,
-        (None, true) => attached::FirstEnd::StopsAllIfItFailed,
-        (None, false) if flags.abort_on_container_exit => attached::FirstEnd::StopsAll,
-        (None, false) => attached::FirstEnd::IsSaid,
+        (Some(_), _) => attached::OnExit::StopsAll,
+        (None, true) => attached::OnExit::StopsAllIfItFailed,
+        (None, false) if flags.abort_on_container_exit => attached::OnExit::StopsAll,
+        (None, false) => attached::OnExit::IsSaid,
     };
-    let follow = attached::Follow {
+    let follow = attached::FollowOptions {
         since: format!("{}.{:09}", begin.timestamp(), begin.timestamp_subsec_nanos()),
         timestamps: flags.timestamps,
         prefix: !flags.no_log_prefix,
@@ -63,16 +63,16 @@ pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
     if !flags.watch {
         return attached::follow_all(context, &containers, &follow).await;
     }
-    let rules = watch::Rules { services: flags.services, quiet: flags.making.quiet_build, prune: true };
+    let rules = watch::WatchOptions { services: flags.services, quiet: flags.making.quiet_build, prune: true };
     tokio::select! {
         ended = attached::follow_all(context, &containers, &follow) => ended,
-        ended = watch::go_on(context, &rules) => ended,
+        ended = watch::watch_loop(context, &rules) => ended,
     }
 }
 
 /// Whether `up` shows a container's output, based on the named services, the attach flags and the service's `attach`
 /// setting.
-fn is_shown(context: &Context<'_>, flags: &Up, one: &Seen) -> bool {
+fn is_shown(context: &Context<'_>, flags: &Up, one: &ProjectContainer) -> bool {
     let is_named = flags.services.is_empty() || flags.services.contains(&one.service) || flags.attach_dependencies;
     let is_wanted = if flags.attach.is_empty() { is_named } else { flags.attach.contains(&one.service) };
     is_wanted
@@ -88,7 +88,7 @@ async fn wait_for(context: &Context<'_>, chosen: &BTreeSet<String>, seconds: Opt
 }
 
 /// Returns the state that `--wait` waits for: completion if another service depends on it, otherwise readiness.
-fn goal(context: &Context<'_>, one: &Seen) -> waiting::Goal {
+fn goal(context: &Context<'_>, one: &ProjectContainer) -> waiting::Goal {
     let ends = |wish: &Dependency| wish.service == one.service && wish.condition == Condition::Completed;
     let awaited = context.services().iter().any(|service| service.depends_on.iter().any(ends));
     if awaited { waiting::Goal::Completed } else { waiting::Goal::Ready }
@@ -96,14 +96,14 @@ fn goal(context: &Context<'_>, one: &Seen) -> waiting::Goal {
 
 pub(super) async fn create(context: &Context<'_>, flags: Create) -> Outcome {
     let options = Options { named: flags.services, making: flags.making, ..Options::default() };
-    bring_about(context, &options).await.map(drop)
+    converge_project(context, &options).await.map(drop)
 }
 
 pub(super) async fn scale(context: &Context<'_>, flags: Scale) -> Outcome {
     let named: Vec<String> = plan::scales(&flags.numbers)?.into_keys().collect();
     let making = Making { scale: flags.numbers, ..Making::default() };
     let options = Options { named, no_deps: flags.no_deps, making, ..Options::default() };
-    let chosen = bring_about(context, &options).await?;
+    let chosen = converge_project(context, &options).await?;
     if context.is_dry() {
         return Ok(());
     }

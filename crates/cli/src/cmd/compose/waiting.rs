@@ -1,8 +1,8 @@
 //! Waits for containers to meet `depends_on` and `--wait` conditions.
 
 use super::Context;
+use super::observed::ProjectContainer;
 use super::progress::{self, note};
-use super::seen::Seen;
 use crate::cell::text;
 use crate::{Client, Outcome};
 use anyhow::anyhow;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use skep_compose::{Condition, Dependency};
 use std::time::{Duration, Instant};
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The container state to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,27 +61,27 @@ pub(super) async fn dependencies(context: &Context<'_>, dependencies: &[Dependen
 ///
 /// # Errors
 /// The container can no longer reach the goal, or the deadline has passed.
-pub(super) async fn container(client: &Client, one: &Seen, goal: Goal, until: Option<Instant>) -> Outcome {
-    progress::say("Container", &one.name, "Waiting");
+pub(super) async fn container(client: &Client, one: &ProjectContainer, goal: Goal, until: Option<Instant>) -> Outcome {
+    progress::report_status("Container", &one.name, "Waiting");
     loop {
         let state = client.get(&format!("/containers/{}/json", one.id)).await?;
         match verdict(&state, &one.name, goal) {
             Verdict::Reached => break,
             Verdict::Failed(reason) => {
-                progress::say("Container", &one.name, "Error");
+                progress::report_status("Container", &one.name, "Error");
                 return Err(anyhow!("{reason}").into());
             }
             Verdict::Wait if until.is_some_and(|until| Instant::now() >= until) => {
                 return Err(anyhow!("timeout waiting for container {}", one.name).into());
             }
-            Verdict::Wait => tokio::time::sleep(POLL).await,
+            Verdict::Wait => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
     let reached = match goal {
         Goal::Completed => "Exited",
         Goal::Healthy | Goal::Ready => "Healthy",
     };
-    progress::say("Container", &one.name, reached);
+    progress::report_status("Container", &one.name, reached);
     Ok(())
 }
 

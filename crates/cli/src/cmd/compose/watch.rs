@@ -1,10 +1,10 @@
 //! `compose watch`: watches source files, and syncs, restarts or rebuilds services when they change.
 
-use super::changes::{self, Rule, Work};
-use super::converge::{Options, bring_about};
-use super::order::{self, able};
+use super::changes::{self, Rule, WatchActions};
+use super::converge::{Options, converge_project};
+use super::observed::ProjectContainer;
+use super::order::{self, check_supported};
 use super::progress::note;
-use super::seen::Seen;
 use super::{Context, hooks, starting, states};
 use crate::cell::text;
 use crate::client::{Payload, segment};
@@ -21,12 +21,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Debounce interval: changes this close together are handled as one batch.
-const QUIET: Duration = Duration::from_millis(300);
+const DEBOUNCE: Duration = Duration::from_millis(300);
 /// Maximum directory depth that is scanned.
 const DEPTH_MAX: usize = 64;
 
 /// Options for `compose watch`.
-pub(super) struct Rules {
+pub(super) struct WatchOptions {
     /// The services to watch. Empty means all services that have watch rules.
     pub(super) services: Vec<String>,
     /// Whether to suppress build output.
@@ -36,17 +36,17 @@ pub(super) struct Rules {
 }
 
 pub(super) async fn watch(context: &Context<'_>, flags: &Watch) -> Outcome {
-    let rules = Rules { services: flags.services.clone(), quiet: flags.quiet, prune: flags.prune };
-    let services = watched(context, &rules.services)?;
-    able(&services)?;
+    let rules = WatchOptions { services: flags.services.clone(), quiet: flags.quiet, prune: flags.prune };
+    let services = watched_services(context, &rules.services)?;
+    check_supported(&services)?;
     if !flags.no_up {
         let making = Making { build: true, quiet_build: flags.quiet, ..Making::default() };
         let options = Options { named: flags.services.clone(), making, ..Options::default() };
-        let chosen = bring_about(context, &options).await?;
+        let chosen = converge_project(context, &options).await?;
         starting::start_services(context, &chosen, true).await?;
     }
     super::progress::pause();
-    go_on(context, &rules).await
+    watch_loop(context, &rules).await
 }
 
 /// Returns the error for a selection in which no service has rules.
@@ -54,7 +54,7 @@ pub(super) fn nothing_to_watch() -> anyhow::Error {
     anyhow!("none of the selected services is configured for watch: give one a 'develop' section with 'watch'")
 }
 
-fn watched<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::Result<Vec<&'a LocalService>> {
+fn watched_services<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::Result<Vec<&'a LocalService>> {
     let chosen = order::select(context.services(), named, false)?;
     let services = context.services().iter().filter(|one| chosen.contains(&one.key) && !one.watch.is_empty());
     let services: Vec<&LocalService> = services.collect();
@@ -66,10 +66,10 @@ fn watched<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::Result<Vec
 ///
 /// # Errors
 /// The files cannot be watched.
-pub(super) async fn go_on(context: &Context<'_>, flags: &Rules) -> Outcome {
+pub(super) async fn watch_loop(context: &Context<'_>, flags: &WatchOptions) -> Outcome {
     let mut rules = Vec::new();
-    for service in watched(context, &flags.services)? {
-        rules.extend(changes::rules(service, &ignored(service)?)?);
+    for service in watched_services(context, &flags.services)? {
+        rules.extend(changes::rules(service, &read_dockerignore(service)?)?);
     }
     let (sender, mut events) = mpsc::unbounded_channel();
     let mut watcher = notify::recommended_watcher(move |event| {
@@ -88,20 +88,20 @@ pub(super) async fn go_on(context: &Context<'_>, flags: &Rules) -> Outcome {
     }
     note("Watch enabled");
     let first = rules.iter().filter(|rule| rule.watch.initial_sync).map(|rule| rule.watch.path.clone()).collect();
-    act(context, flags, &rules, &first).await;
+    handle_changes(context, flags, &rules, &first).await;
     while let Some(event) = events.recv().await {
         let mut changed = BTreeSet::new();
         take(event, &rules, &mut changed);
-        while let Ok(Some(event)) = tokio::time::timeout(QUIET, events.recv()).await {
+        while let Ok(Some(event)) = tokio::time::timeout(DEBOUNCE, events.recv()).await {
             take(event, &rules, &mut changed);
         }
-        act(context, flags, &rules, &changed).await;
+        handle_changes(context, flags, &rules, &changed).await;
     }
     Ok(())
 }
 
 /// Reads the `.dockerignore` of a service's build context. Empty if there is none.
-fn ignored(service: &LocalService) -> anyhow::Result<String> {
+fn read_dockerignore(service: &LocalService) -> anyhow::Result<String> {
     let Some(build) = service.build.as_ref().filter(|build| !build.is_remote) else { return Ok(String::new()) };
     let path = Path::new(&build.context).join(".dockerignore");
     match std::fs::read(&path) {
@@ -121,13 +121,13 @@ fn take(event: notify::Result<Event>, rules: &[Rule], changed: &mut BTreeSet<Pat
     }
 }
 
-async fn act(context: &Context<'_>, flags: &Rules, rules: &[Rule], changed: &BTreeSet<PathBuf>) {
+async fn handle_changes(context: &Context<'_>, flags: &WatchOptions, rules: &[Rule], changed: &BTreeSet<PathBuf>) {
     let mut files = BTreeSet::new();
     for path in changed {
         add_files(path, &mut files, DEPTH_MAX);
     }
     for (service, work) in changes::work(rules, &files) {
-        if let Err(failure) = serve(context, flags, &service, &work).await {
+        if let Err(failure) = apply_actions(context, flags, &service, &work).await {
             note(&format!("WARNING: watch: service {service}: {failure}"));
         }
         super::progress::pause();
@@ -147,13 +147,13 @@ fn add_files(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
     }
 }
 
-async fn serve(context: &Context<'_>, flags: &Rules, service: &str, work: &Work) -> Outcome {
+async fn apply_actions(context: &Context<'_>, flags: &WatchOptions, service: &str, work: &WatchActions) -> Outcome {
     if work.rebuild {
         note(&format!("Rebuilding service \"{service}\" after changes were detected..."));
         return rebuild(context, flags, service).await;
     }
     let mut containers = context.chosen(&[service.to_owned()]).await?;
-    containers.retain(Seen::runs);
+    containers.retain(ProjectContainer::runs);
     if !work.sync.is_empty() {
         note(&format!("Syncing service \"{service}\" after {} changes were detected", work.sync.len()));
         for one in &containers {
@@ -174,7 +174,7 @@ async fn serve(context: &Context<'_>, flags: &Rules, service: &str, work: &Work)
 }
 
 /// Copies changed files into a container, and removes deleted files from it.
-async fn sync(context: &Context<'_>, one: &Seen, work: &Work) -> Outcome {
+async fn sync(context: &Context<'_>, one: &ProjectContainer, work: &WatchActions) -> Outcome {
     let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| path.symlink_metadata().is_ok());
     if !gone.is_empty() {
         let places = gone.into_iter().map(|(_, place)| place.clone());
@@ -194,11 +194,11 @@ async fn sync(context: &Context<'_>, one: &Seen, work: &Work) -> Outcome {
     packing.explain(context.client.send(Method::PUT, &path, &[], payload).await).map(drop)
 }
 
-async fn rebuild(context: &Context<'_>, flags: &Rules, service: &str) -> Outcome {
+async fn rebuild(context: &Context<'_>, flags: &WatchOptions, service: &str) -> Outcome {
     let before = context.chosen(&[service.to_owned()]).await?;
     let making = Making { build: true, quiet_build: flags.quiet, ..Making::default() };
     let options = Options { named: vec![service.to_owned()], no_deps: true, making, ..Options::default() };
-    let chosen = bring_about(context, &options).await?;
+    let chosen = converge_project(context, &options).await?;
     starting::start_services(context, &chosen, false).await?;
     note(&format!("service \"{service}\" successfully built"));
     let images: BTreeSet<String> = before.into_iter().map(|one| one.image_id).filter(|_| flags.prune).collect();

@@ -2,7 +2,7 @@
 
 use super::machine_plan::{Listing, plan};
 use super::plan::{Plan, Step};
-use super::{OWN_NAME, finished, is_agreed, list, source, told, undone};
+use super::{HELPER_NAME, check_failures, confirm_plan, list, report_step, source, with_cleanup};
 use crate::cell::text;
 use crate::client::{Payload, query, segment};
 use crate::flags::system::ImportDocker;
@@ -22,7 +22,7 @@ const EMPTY_IMAGE: &str = "skep-import:empty";
 const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
 
 /// The name of the volume currently being copied, which must be removed if the copy is interrupted.
-type Copying = RefCell<Option<String>>;
+type PartialVolume = RefCell<Option<String>>;
 
 pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
     let docker = source(&flags.socket).await?;
@@ -30,22 +30,22 @@ pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
         return Err(anyhow!("{} is this daemon's own socket: name Docker's", flags.socket).into());
     }
     let plan = plan(&listing(&docker).await?, &listing(client).await?);
-    if !is_agreed(&plan, flags.yes, flags.dry_run)? {
+    if !confirm_plan(&plan, flags.yes, flags.dry_run)? {
         return Ok(());
     }
-    let copying = Copying::default();
+    let copying = PartialVolume::default();
     let has_data = plan.steps.iter().any(|step| step.kind.ends_with("volume"));
     let failed = if has_data {
         let both = [&docker, client];
         let undo = async || {
             remove_helpers(both).await?;
-            discard(client, &copying).await
+            remove_partial_volume(client, &copying).await
         };
-        undone(make_images(both), steps(&docker, client, &plan, &copying), undo).await?
+        with_cleanup(create_helper_images(both), steps(&docker, client, &plan, &copying), undo).await?
     } else {
         steps(&docker, client, &plan, &copying).await?
     };
-    finished(failed)?;
+    check_failures(failed)?;
     if plan.steps.iter().any(|step| step.kind == "container") {
         println!(
             "The containers are made and do not run yet: stop Docker's, then 'skep start NAME' or 'skep compose up'."
@@ -72,22 +72,22 @@ async fn listing(client: &Client) -> Outcome<Listing> {
 }
 
 /// Executes the plan's steps and returns how many failed.
-async fn steps(docker: &Client, client: &Client, plan: &Plan, copying: &Copying) -> Outcome<usize> {
+async fn steps(docker: &Client, client: &Client, plan: &Plan, copying: &PartialVolume) -> Outcome<usize> {
     let mut failed = 0;
     for step in &plan.steps {
-        failed += usize::from(!told(step.kind, &step.name, make(docker, client, step, copying).await));
+        failed += usize::from(!report_step(step.kind, &step.name, make(docker, client, step, copying).await));
     }
     Ok(failed)
 }
 
-async fn make(docker: &Client, client: &Client, step: &Step, copying: &Copying) -> Outcome {
+async fn make(docker: &Client, client: &Client, step: &Step, copying: &PartialVolume) -> Outcome {
     let body = step.body.clone();
     match step.kind {
         "image" => {
             let names: Vec<String> =
                 list(&body["Names"]).map(|name| query(&[("names", &text(name))]).replacen('?', "", 1)).collect();
             let images = get_stream(docker, &format!("/images/get?{}", names.join("&"))).await?;
-            pass_on(images, client, Method::POST, "/images/load?quiet=1").await
+            pipe_to_daemon(images, client, Method::POST, "/images/load?quiet=1").await
         }
         "network" => network(client, body).await,
         "data of volume" => {
@@ -123,7 +123,7 @@ async fn network(client: &Client, mut body: Value) -> Outcome {
 }
 
 /// Creates a volume and copies its data. The volume is removed on failure, so that a partial copy never looks complete.
-async fn volume(docker: &Client, client: &Client, name: &str, body: Value, copying: &Copying) -> Outcome {
+async fn volume(docker: &Client, client: &Client, name: &str, body: Value, copying: &PartialVolume) -> Outcome {
     client.post("/volumes/create", body.clone()).await?;
     // A volume with driver options mounts external storage, which needs no copy.
     if body["DriverOpts"].as_object().is_some_and(|options| !options.is_empty()) {
@@ -135,15 +135,15 @@ async fn volume(docker: &Client, client: &Client, name: &str, body: Value, copyi
         copying.take();
     } else {
         remove_containers([docker, client]).await?;
-        discard(client, copying).await?;
+        remove_partial_volume(client, copying).await?;
     }
     copied
 }
 
 /// Removes the partially copied volume, if any.
-async fn discard(client: &Client, copying: &Copying) -> Outcome {
+async fn remove_partial_volume(client: &Client, copying: &PartialVolume) -> Outcome {
     match copying.take() {
-        Some(name) => gone(client.delete(&format!("/volumes/{}", segment(&name))).await),
+        Some(name) => ignore_not_found(client.delete(&format!("/volumes/{}", segment(&name))).await),
         None => Ok(()),
     }
 }
@@ -156,15 +156,15 @@ async fn copy(docker: &Client, client: &Client, name: &str) -> Outcome {
         "Image": EMPTY_IMAGE, "Cmd": ["none"], "HostConfig": {"Mounts": [mount], "NetworkMode": "none"},
     });
     for side in [docker, client] {
-        side.post(&format!("/containers/create?name={OWN_NAME}"), container.clone()).await?;
+        side.post(&format!("/containers/create?name={HELPER_NAME}"), container.clone()).await?;
     }
-    let data = get_stream(docker, &format!("/containers/{OWN_NAME}/archive?path=/volume")).await?;
-    pass_on(data, client, Method::PUT, &format!("/containers/{OWN_NAME}/archive?path=/")).await?;
+    let data = get_stream(docker, &format!("/containers/{HELPER_NAME}/archive?path=/volume")).await?;
+    pipe_to_daemon(data, client, Method::PUT, &format!("/containers/{HELPER_NAME}/archive?path=/")).await?;
     remove_containers([docker, client]).await
 }
 
 /// Streams one daemon's response body into a request to the other, without storing it.
-async fn pass_on(from: Response<Incoming>, to: &Client, method: Method, path: &str) -> Outcome {
+async fn pipe_to_daemon(from: Response<Incoming>, to: &Client, method: Method, path: &str) -> Outcome {
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
     let (sent, answer) = tokio::join!(download(from, writer), to.send(method, path, &[], payload));
@@ -177,12 +177,12 @@ async fn pass_on(from: Response<Incoming>, to: &Client, method: Method, path: &s
     sent.map(drop)
 }
 
-async fn make_images(both: [&Client; 2]) -> Outcome {
+async fn create_helper_images(both: [&Client; 2]) -> Outcome {
     remove_helpers(both).await?;
     for side in both {
         let reader = Box::new(Cursor::new(EMPTY_ARCHIVE));
         let payload = Payload::Stream { reader, content_type: "application/x-tar" };
-        let path = format!("/images/create{}", query(&[("fromSrc", "-"), ("repo", OWN_NAME), ("tag", "empty")]));
+        let path = format!("/images/create{}", query(&[("fromSrc", "-"), ("repo", HELPER_NAME), ("tag", "empty")]));
         json_lines(side.send(Method::POST, &path, &[], payload).await?, |line| progress_error(&line)).await?;
     }
     Ok(())
@@ -192,19 +192,19 @@ async fn make_images(both: [&Client; 2]) -> Outcome {
 async fn remove_helpers(both: [&Client; 2]) -> Outcome {
     remove_containers(both).await?;
     for side in both {
-        gone(side.delete(&format!("/images/{}", segment(EMPTY_IMAGE))).await)?;
+        ignore_not_found(side.delete(&format!("/images/{}", segment(EMPTY_IMAGE))).await)?;
     }
     Ok(())
 }
 
 async fn remove_containers(both: [&Client; 2]) -> Outcome {
     for side in both {
-        gone(side.delete(&format!("/containers/{OWN_NAME}?force=1")).await)?;
+        ignore_not_found(side.delete(&format!("/containers/{HELPER_NAME}?force=1")).await)?;
     }
     Ok(())
 }
 
-fn gone(outcome: Outcome<Value>) -> Outcome {
+fn ignore_not_found(outcome: Outcome<Value>) -> Outcome {
     match outcome {
         Err(Failure::Api(error)) if error.status == 404 => Ok(()),
         outcome => outcome.map(drop),

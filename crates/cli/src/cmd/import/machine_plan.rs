@@ -1,9 +1,9 @@
 //! Plans a host import by comparing the objects of two engines. Does no I/O.
 
 use super::plan::Plan;
-use super::{OWN_NAME, list};
+use super::{HELPER_NAME, list};
 use crate::cell::text;
-use crate::cmd::stack::same::normal;
+use crate::cmd::stack::compare::without_empty_fields;
 use serde_json::{Map, Value, json};
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +14,9 @@ const PREDEFINED: [&str; 5] = ["bridge", "host", "none", "docker_gwbridge", "ing
 const NO_TAG: &str = "<none>:<none>";
 const TASK_LABEL: &str = "com.docker.swarm.task.id";
 /// Length of the short container ID, which is the default hostname.
-const SHORT_ID: usize = 12;
+const SHORT_ID_LENGTH: usize = 12;
 /// Length of an anonymous volume's generated name.
-const ANONYMOUS_NAME: usize = 64;
+const ANONYMOUS_NAME_LENGTH: usize = 64;
 
 /// The objects of one engine as the API lists them. Containers are in `inspect` format.
 #[derive(Debug, Clone, Default)]
@@ -39,11 +39,11 @@ pub(super) fn plan(there: &Listing, here: &Listing) -> Plan {
 }
 
 fn tags(image: &Value) -> Vec<String> {
-    list(&image["RepoTags"]).map(text).filter(|tag| tag != NO_TAG && !tag.starts_with(OWN_NAME)).collect()
+    list(&image["RepoTags"]).map(text).filter(|tag| tag != NO_TAG && !tag.starts_with(HELPER_NAME)).collect()
 }
 
 /// Yields the standalone containers. Task containers are imported with their services instead.
-fn own_containers(listing: &Listing) -> impl Iterator<Item = &Value> {
+fn standalone_containers(listing: &Listing) -> impl Iterator<Item = &Value> {
     listing.containers.iter().filter(|container| container["Config"]["Labels"][TASK_LABEL].is_null())
 }
 
@@ -51,7 +51,7 @@ fn images(plan: &mut Plan, there: &Listing, here: &Listing) {
     let ids: BTreeSet<String> = list(&here.images).map(|image| text(&image["Id"])).collect();
     let present: BTreeMap<String, String> =
         list(&here.images).flat_map(|image| tags(image).into_iter().map(|tag| (tag, text(&image["Id"])))).collect();
-    let used: BTreeSet<String> = own_containers(there).map(|container| text(&container["Image"])).collect();
+    let used: BTreeSet<String> = standalone_containers(there).map(|container| text(&container["Image"])).collect();
     for image in list(&there.images) {
         let id = text(&image["Id"]);
         let (old, new): (Vec<String>, Vec<String>) = tags(image).into_iter().partition(|tag| present.contains_key(tag));
@@ -99,9 +99,9 @@ fn network_spec(network: &Value) -> Value {
 fn volumes(plan: &mut Plan, there: &Listing, here: &Listing) {
     let present: BTreeMap<String, &Value> =
         list(&here.volumes["Volumes"]).map(|volume| (text(&volume["Name"]), volume)).collect();
-    let mounts = own_containers(there).flat_map(|container| list(&container["Mounts"]));
+    let mounts = standalone_containers(there).flat_map(|container| list(&container["Mounts"]));
     let used: BTreeSet<String> = mounts.map(|mount| text(&mount["Name"])).collect();
-    let running: BTreeSet<String> = own_containers(there)
+    let running: BTreeSet<String> = standalone_containers(there)
         .filter(|container| container["State"]["Running"] == true)
         .flat_map(|container| list(&container["Mounts"]))
         .map(|mount| text(&mount["Name"]))
@@ -109,7 +109,7 @@ fn volumes(plan: &mut Plan, there: &Listing, here: &Listing) {
     for volume in list(&there.volumes["Volumes"]) {
         let name = text(&volume["Name"]);
         let driver = text(&volume["Driver"]);
-        let is_anonymous = name.len() == ANONYMOUS_NAME && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_anonymous = name.len() == ANONYMOUS_NAME_LENGTH && name.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_anonymous && !used.contains(&name) {
             continue;
         }
@@ -150,26 +150,31 @@ fn containers(plan: &mut Plan, there: &Listing, here: &Listing) {
     let names: BTreeMap<String, String> =
         there.containers.iter().map(|container| (text(&container["Id"]), name(container))).collect();
     // Containers that share another's namespaces must be created after it.
-    let mut own: Vec<&Value> = own_containers(there).collect();
-    own.sort_by_key(|container| (shares(container), text(&container["Created"])));
+    let mut own: Vec<&Value> = standalone_containers(there).collect();
+    own.sort_by_key(|container| (depends_on_container(container), text(&container["Created"])));
     for container in own {
         let body = container_body(container, &names);
         let name = name(container);
         if let Some(old) = present.get(&name) {
-            plan.compare("container", &name, &essence(&container_body(old, &BTreeMap::new())), &essence(&body));
+            plan.compare(
+                "container",
+                &name,
+                &user_settings(&container_body(old, &BTreeMap::new())),
+                &user_settings(&body),
+            );
             continue;
         }
         let project = text(&container["Config"]["Labels"]["com.docker.compose.project"]);
         let note = if project.is_empty() { String::new() } else { format!("of the project {project}") };
         plan.make("container", &name, note, body);
     }
-    if own_containers(there).next().is_some() {
+    if standalone_containers(there).next().is_some() {
         let how = "'docker commit' makes an image of one that matters";
         plan.left.push(format!("what containers changed in their own files, outside of volumes: {how}"));
     }
 }
 
-fn shares(container: &Value) -> bool {
+fn depends_on_container(container: &Value) -> bool {
     let host = &container["HostConfig"];
     ["NetworkMode", "PidMode", "IpcMode"].iter().any(|mode| text(&host[*mode]).starts_with("container:"))
         || list(&host["VolumesFrom"]).chain(list(&host["Links"])).next().is_some()
@@ -178,7 +183,7 @@ fn shares(container: &Value) -> bool {
 /// Returns the create request that reproduces a container.
 fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value {
     let id = text(&container["Id"]);
-    let short = &id[..id.len().min(SHORT_ID)];
+    let short = &id[..id.len().min(SHORT_ID_LENGTH)];
     let mut body = container["Config"].clone();
     let mut host = container["HostConfig"].clone();
     let shares_network = text(&host["NetworkMode"]).starts_with("container:");
@@ -207,7 +212,7 @@ fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value 
         container["NetworkSettings"]["Networks"].as_object().into_iter().flatten().map(endpoint).collect();
     body["HostConfig"] = host;
     body["NetworkingConfig"] = json!({ "EndpointsConfig": endpoints });
-    normal(&body)
+    without_empty_fields(&body)
 }
 
 /// Returns the container's explicit mounts plus its image-defined volumes. Those are mounted by name, so that their
@@ -228,11 +233,11 @@ fn volumes_by_name(container: &Value, host: &Value) -> Vec<Value> {
 }
 
 /// Extracts the user-chosen settings of a create request for comparison. Engines fill in the other fields differently.
-fn essence(body: &Value) -> Value {
+fn user_settings(body: &Value) -> Value {
     let pick = |from: &Value, names: &[&str]| -> Value {
         names.iter().map(|name| ((*name).to_owned(), from[*name].clone())).collect::<Map<_, _>>().into()
     };
     let config = ["Image", "Cmd", "Entrypoint", "Env", "Labels", "User", "WorkingDir", "Tty"];
     let host = ["Binds", "PortBindings", "RestartPolicy", "Memory", "NanoCpus", "Privileged", "CapAdd", "CapDrop"];
-    normal(&json!({"Config": pick(body, &config), "HostConfig": pick(&body["HostConfig"], &host)}))
+    without_empty_fields(&json!({"Config": pick(body, &config), "HostConfig": pick(&body["HostConfig"], &host)}))
 }

@@ -9,7 +9,7 @@ mod machine_plan;
 mod plan;
 #[cfg(test)]
 mod plan_tests;
-mod reader;
+mod secret_reader;
 mod swarm;
 mod swarm_plan;
 
@@ -23,14 +23,14 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The name of an import's temporary objects.
-const OWN_NAME: &str = "skep-import";
+const HELPER_NAME: &str = "skep-import";
 /// Exit code after SIGINT, by shell convention.
 const INTERRUPTED: i32 = 128 + 2;
 
 /// Connects to the Docker daemon at `socket` and negotiates the API version.
 async fn source(socket: &str) -> Outcome<Client> {
     let host = if socket.contains("://") { socket.to_owned() } else { format!("unix://{socket}") };
-    Client::new(Some(&host), None)?.at_its_version().await
+    Client::new(Some(&host), None)?.negotiate_docker_version().await
 }
 
 fn list(value: &Value) -> impl Iterator<Item = &Value> {
@@ -39,7 +39,7 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// Prints the plan and asks for confirmation. Returns `false` for an empty plan or a dry run, and fails if the user
 /// declines.
-fn is_agreed(plan: &Plan, yes: bool, dry_run: bool) -> Outcome<bool> {
+fn confirm_plan(plan: &Plan, yes: bool, dry_run: bool) -> Outcome<bool> {
     print!("{}", plan.page());
     if plan.steps.is_empty() {
         println!("Nothing is missing here.");
@@ -60,7 +60,7 @@ fn is_agreed(plan: &Plan, yes: bool, dry_run: bool) -> Outcome<bool> {
 }
 
 /// Prints the outcome of a step, and returns whether it succeeded.
-fn told(kind: &str, name: &str, outcome: Outcome<()>) -> bool {
+fn report_step(kind: &str, name: &str, outcome: Outcome<()>) -> bool {
     match &outcome {
         Ok(()) => println!("made {kind} {name}"),
         Err(failure) => eprintln!("{kind} {name}: {failure}"),
@@ -69,7 +69,7 @@ fn told(kind: &str, name: &str, outcome: Outcome<()>) -> bool {
 }
 
 /// Returns the closing error if any steps failed.
-fn finished(failed: usize) -> Outcome {
+fn check_failures(failed: usize) -> Outcome {
     match failed {
         0 => Ok(()),
         count => Err(anyhow!("{count} could not be made: run the same again when the reasons are gone").into()),
@@ -78,7 +78,7 @@ fn finished(failed: usize) -> Outcome {
 
 /// Runs `make`, then `work`, and always `undo`, even after SIGINT, SIGTERM or SIGHUP. Signals are deferred until `make`
 /// has finished, so that an object cannot be created after its cleanup.
-async fn undone<T>(
+async fn with_cleanup<T>(
     make: impl Future<Output = Outcome>,
     work: impl Future<Output = Outcome<T>>,
     undo: impl AsyncFnOnce() -> Outcome,

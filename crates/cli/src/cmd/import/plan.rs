@@ -4,7 +4,7 @@ use crate::cmd::stack::difference::{Line, fields};
 use serde_json::Value;
 
 /// Maximum number of differing fields that are listed per object.
-const FIELDS_NAMED_MAX: usize = 4;
+const LISTED_FIELDS_MAX: usize = 4;
 
 /// An object to create on this daemon.
 #[derive(Debug, Clone, PartialEq)]
@@ -46,13 +46,13 @@ impl Plan {
         }
         // List only field names, because values may be long or secret.
         let path = |line: &Line| {
-            let (Line::Gone(text) | Line::Come(text)) = line;
+            let (Line::Removed(text) | Line::Added(text)) = line;
             text.split(':').next().unwrap_or_default().to_owned()
         };
         let mut paths: Vec<String> = lines.iter().map(path).collect();
         paths.dedup();
-        let more = paths.len().saturating_sub(FIELDS_NAMED_MAX);
-        paths.truncate(FIELDS_NAMED_MAX);
+        let more = paths.len().saturating_sub(LISTED_FIELDS_MAX);
+        paths.truncate(LISTED_FIELDS_MAX);
         if more > 0 {
             paths.push(format!("{more} more"));
         }

@@ -2,11 +2,11 @@
 
 use super::plan::{Plan, Step};
 use super::swarm_plan::{Listing, plan};
-use super::{finished, is_agreed, list, reader, source, told};
+use super::{check_failures, confirm_plan, list, report_step, secret_reader, source};
 use crate::cell::text;
 use crate::client::{Payload, query, segment};
+use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::registry::credentials;
-use crate::cmd::sequence::in_sequence;
 use crate::flags::swarm::Import;
 use crate::{Client, Outcome};
 use anyhow::anyhow;
@@ -21,16 +21,16 @@ pub(crate) async fn import(client: &Client, flags: &Import) -> Outcome {
     let node = manager(&docker, &client.get("/info").await?, &flags.socket).await?;
     let there = listing(&docker).await?;
     let plan = plan(&there, &listing(client).await?);
-    if !is_agreed(&plan, flags.yes, flags.dry_run)? {
+    if !confirm_plan(&plan, flags.yes, flags.dry_run)? {
         return Ok(());
     }
     let contents = secrets(&docker, &node, &flags.reader_image, &there, &plan).await?;
     let mut failed = 0;
     for step in &plan.steps {
         let made = make(client, step, &contents, flags.with_registry_auth).await;
-        failed += usize::from(!told(step.kind, &step.name, made));
+        failed += usize::from(!report_step(step.kind, &step.name, made));
     }
-    finished(failed)?;
+    check_failures(failed)?;
     println!("The services are starting: 'skep service ls' shows how far they are.");
     Ok(())
 }
@@ -79,7 +79,7 @@ async fn secrets(
     if wanted.is_empty() {
         return Ok(BTreeMap::new());
     }
-    reader::contents(docker, node, image, &wanted).await
+    secret_reader::contents(docker, node, image, &wanted).await
 }
 
 async fn make(client: &Client, step: &Step, contents: &BTreeMap<String, Vec<u8>>, with_auth: bool) -> Outcome {
@@ -98,9 +98,9 @@ async fn make(client: &Client, step: &Step, contents: &BTreeMap<String, Vec<u8>>
             let auth = if with_auth { credentials(&image) } else { None };
             let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
             client
-                .value_with(Method::POST, "/services/create", &headers, Payload::Json(body))
+                .request_json(Method::POST, "/services/create", &headers, Payload::Json(body))
                 .await
-                .map(|answer| crate::cmd::service_answer::warn(&answer))
+                .map(|answer| crate::cmd::service_response::warn(&answer))
         }
         _ => label_node(client, &body).await,
     }
@@ -120,7 +120,7 @@ async fn fill_ids(client: &Client, spec: &mut Value) -> Outcome {
 }
 
 async fn label_node(client: &Client, body: &Value) -> Outcome {
-    in_sequence(|| async {
+    retry_on_conflict(|| async {
         let path = format!("/nodes/{}", segment(&text(&body["ID"])));
         let node = client.get(&path).await?;
         let mut spec = node["Spec"].clone();

@@ -3,7 +3,7 @@
 use super::list;
 use super::plan::Plan;
 use crate::cell::text;
-use crate::cmd::stack::same::{comparable, normal};
+use crate::cmd::stack::compare::{comparable, without_empty_fields};
 use ipnet::IpNet;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -93,7 +93,12 @@ fn configs(plan: &mut Plan, there: &Listing, here: &Listing) {
     for config in list(&there.configs) {
         let name = spec_name(config);
         match present.get(&name) {
-            Some(old) => plan.compare("config", &name, &normal(&old["Spec"]), &normal(&config["Spec"])),
+            Some(old) => plan.compare(
+                "config",
+                &name,
+                &without_empty_fields(&old["Spec"]),
+                &without_empty_fields(&config["Spec"]),
+            ),
             None => plan.make("config", &name, "", config["Spec"].clone()),
         }
     }
@@ -106,7 +111,7 @@ fn secrets(plan: &mut Plan, there: &Listing, here: &Listing) {
         let name = spec_name(secret);
         let spec = &secret["Spec"];
         if let Some(old) = present.get(&name) {
-            plan.compare("secret", &name, &normal(&old["Spec"]), &normal(spec));
+            plan.compare("secret", &name, &without_empty_fields(&old["Spec"]), &without_empty_fields(spec));
         } else if !spec["Driver"].is_null() {
             let driver = text(&spec["Driver"]["Name"]);
             plan.left.push(format!("secret {name}: the driver {driver} keeps it, not Docker"));
@@ -153,7 +158,7 @@ fn services(plan: &mut Plan, there: &Listing, here: &Listing) {
     let present = by_name(&here.services);
     for service in list(&there.services) {
         let name = spec_name(service);
-        let spec = by_names(&service["Spec"], &there.networks);
+        let spec = portable_spec(&service["Spec"], &there.networks);
         if !spec["TaskTemplate"]["PluginSpec"].is_null() {
             plan.left.push(format!("service {name}: it installs a plugin: skep plugin install"));
             continue;
@@ -164,11 +169,11 @@ fn services(plan: &mut Plan, there: &Listing, here: &Listing) {
         }
         match present.get(&name) {
             Some(old) => {
-                let old = comparable(&by_names(&old["Spec"], &here.networks));
+                let old = comparable(&portable_spec(&old["Spec"], &here.networks));
                 plan.compare("service", &name, &old, &comparable(&spec));
             }
             None => {
-                plan.left.extend(bound(&name, &spec));
+                plan.left.extend(migration_notes(&name, &spec));
                 plan.make("service", &name, tasks(&spec), spec);
             }
         }
@@ -184,7 +189,7 @@ fn tasks(spec: &Value) -> String {
 }
 
 /// Makes a service spec portable between swarms: replaces object IDs with names and removes `ForceUpdate`.
-fn by_names(spec: &Value, networks: &Value) -> Value {
+fn portable_spec(spec: &Value, networks: &Value) -> Value {
     let mut spec = spec.clone();
     let task = &mut spec["TaskTemplate"];
     if let Some(task) = task.as_object_mut() {
@@ -211,11 +216,11 @@ fn by_names(spec: &Value, networks: &Value) -> Value {
         }
     }
     // The mutable indexing above inserted null fields.
-    normal(&spec)
+    without_empty_fields(&spec)
 }
 
 /// Lists a service's ties to the old machines or to Docker, each with advice.
-fn bound(name: &str, spec: &Value) -> Vec<String> {
+fn migration_notes(name: &str, spec: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     let task = &spec["TaskTemplate"];
     for mount in list(&task["ContainerSpec"]["Mounts"]) {

@@ -2,14 +2,14 @@
 
 use super::objects;
 use crate::cell::text;
-use crate::cmd::service_progress::{Look, UP_TO_DATE, look, monitor};
+use crate::cmd::service_progress::{ServiceProgress, UP_TO_DATE, monitor, progress};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use skep_compose::Service;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until each of the `deployed` services has kept all its tasks running for its monitor period.
 ///
@@ -21,26 +21,28 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
     loop {
         let services = objects::list(client, "services", stack, &[]).await?;
         let tasks = objects::list(client, "tasks", stack, &[UP_TO_DATE.to_owned()]).await?;
-        let (mut reached, mut updating, mut patience) = (true, false, Duration::ZERO);
+        let mut reached = true;
+        let mut updating = false;
+        let mut patience = Duration::ZERO;
         for service in &services {
             let name = text(&service["Spec"]["Name"]);
             // Do not wait for scheduled jobs, which only run when they are due.
             if !deployed.iter().any(|one| one.name == name) || service["Skep"]["Schedule"].is_object() {
                 continue;
             }
-            let look = look(service, tasks.iter().filter(|task| task["ServiceID"] == service["ID"]));
-            if let Some(message) = &look.ended {
+            let progress = progress(service, tasks.iter().filter(|task| task["ServiceID"] == service["ID"]));
+            if let Some(message) = &progress.ended {
                 return Err(anyhow!("service {name}: {message}").into());
             }
-            let line = format!("{name}: {}", line(&look));
+            let line = format!("{name}: {}", line(&progress));
             if !quiet && told.get(&name) != Some(&line) {
                 println!("{line}");
             }
             told.insert(name, line);
-            reached &= look.reached();
-            updating |= look.updating;
+            reached &= progress.reached();
+            updating |= progress.updating;
             // A completed job needs no monitoring period.
-            patience = patience.max(if look.is_job { Duration::ZERO } else { monitor(service) });
+            patience = patience.max(if progress.is_job { Duration::ZERO } else { monitor(service) });
         }
         if !reached {
             stable_since = None;
@@ -50,21 +52,21 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
             }
             return Ok(());
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn line(look: &Look) -> String {
-    let what = if look.is_job { "tasks completed" } else { "tasks" };
-    let updating = if look.updating { ", updating" } else { "" };
-    let error = look
+fn line(progress: &ServiceProgress) -> String {
+    let what = if progress.is_job { "tasks completed" } else { "tasks" };
+    let updating = if progress.updating { ", updating" } else { "" };
+    let error = progress
         .wait
         .as_ref()
-        .or(look.error.as_ref())
-        .filter(|_| !look.reached())
+        .or(progress.error.as_ref())
+        .filter(|_| !progress.reached())
         .map(|error| format!(" ({error})"))
         .unwrap_or_default();
-    format!("{} out of {} {what}{updating}{error}", look.done(), look.wanted)
+    format!("{} out of {} {what}{updating}{error}", progress.done(), progress.wanted)
 }
 
 #[cfg(test)]
@@ -76,7 +78,7 @@ mod tests {
     fn a_line_says_how_far_a_service_is_and_what_is_wrong() {
         let service = json!({"Spec": {"Mode": {"Replicated": {"Replicas": 2}}}, "UpdateStatus": {"State": "updating"}});
         let task = |slot: u64, state: &str, error: &str| json!({"Slot": slot, "DesiredState": "running", "Status": {"State": state, "Err": error}});
-        let shown = |tasks: &[serde_json::Value]| line(&look(&service, tasks.iter()));
+        let shown = |tasks: &[serde_json::Value]| line(&progress(&service, tasks.iter()));
         let one = task(1, "running", "");
         assert_eq!(shown(&[one.clone(), task(2, "pending", "why")]), "1 out of 2 tasks, updating (why)");
         assert_eq!(shown(&[one, task(2, "running", "")]), "2 out of 2 tasks, updating");

@@ -1,12 +1,12 @@
 //! Implements `depends_on` for stacks: a service is deployed only after its dependencies meet their conditions.
 
-use crate::cmd::service_progress::{self, Look};
+use crate::cmd::service_progress::{self, ServiceProgress};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use skep_compose::{Condition, Dependency, Service};
 use std::time::Duration;
 
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits for the dependencies of `service`, printing progress.
 ///
@@ -32,8 +32,8 @@ async fn one(client: &Client, service: &Service, needed: &Service, dependency: &
     };
     let mut told = String::new();
     loop {
-        let (_, look) = service_progress::read(client, &needed.name).await?;
-        let line = match verdict(&look, dependency.condition) {
+        let (_, progress) = service_progress::read(client, &needed.name).await?;
+        let line = match verdict(&progress, dependency.condition) {
             Verdict::Reached => return Ok(()),
             Verdict::Failed(reason) => {
                 let text = format!("service {} waits for {} {goal}, which failed", service.name, needed.name);
@@ -45,7 +45,7 @@ async fn one(client: &Client, service: &Service, needed: &Service, dependency: &
             println!("{line}");
         }
         told = line;
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -59,26 +59,28 @@ enum Verdict {
 
 /// Decides whether a dependency meets `condition`. A task with a health check only becomes RUNNING once the check
 /// passes.
-fn verdict(look: &Look, condition: Condition) -> Verdict {
+fn verdict(progress: &ServiceProgress, condition: Condition) -> Verdict {
     let (have, failed) = match condition {
-        Condition::Completed => (look.completed, None),
-        Condition::Healthy if look.over > 0 && !look.is_job => (look.running, Some("its task ended".to_owned())),
-        Condition::Started | Condition::Healthy => (look.done(), None),
+        Condition::Completed => (progress.completed, None),
+        Condition::Healthy if progress.over > 0 && !progress.is_job => {
+            (progress.running, Some("its task ended".to_owned()))
+        }
+        Condition::Started | Condition::Healthy => (progress.done(), None),
     };
-    if let Some(reason) = look.ended.clone().or(failed) {
+    if let Some(reason) = progress.ended.clone().or(failed) {
         return Verdict::Failed(reason);
     }
-    if have >= look.wanted && !look.partial {
+    if have >= progress.wanted && !progress.partial {
         return Verdict::Reached;
     }
-    let error = look.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-    Verdict::Wait(format!("({have}/{}){error}", look.wanted))
+    let error = progress.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+    Verdict::Wait(format!("({have}/{}){error}", progress.wanted))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::service_progress::look;
+    use crate::cmd::service_progress::progress;
     use serde_json::{Value, json};
 
     fn task(slot: u64, state: &str, error: &str) -> Value {
@@ -92,7 +94,7 @@ mod tests {
     }
 
     fn check(service: &Value, tasks: &[Value], condition: Condition, expect: Verdict) {
-        assert_eq!(verdict(&look(service, tasks.iter()), condition), expect, "{condition:?}: {service} {tasks:?}");
+        assert_eq!(verdict(&progress(service, tasks.iter()), condition), expect, "{condition:?}: {service} {tasks:?}");
     }
 
     fn wait(detail: &str) -> Verdict {
@@ -120,7 +122,8 @@ mod tests {
 
     #[test]
     fn a_task_that_ended_was_started_and_is_not_healthy() {
-        let (once, ended) = (replicated(1, "none"), [task(1, "complete", "")]);
+        let once = replicated(1, "none");
+        let ended = [task(1, "complete", "")];
         check(&once, &ended, Condition::Completed, Verdict::Reached);
         check(&once, &ended, Condition::Started, Verdict::Reached);
         check(&once, &ended, Condition::Healthy, Verdict::Failed("its task ended".into()));

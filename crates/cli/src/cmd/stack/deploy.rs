@@ -1,12 +1,12 @@
 //! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
 use super::resolve::{network_ids, spec};
-use super::{by_name, converge, dependencies, diff, files, objects, remove, same, stack_name, writers};
+use super::{by_name, compare, converge, dependencies, diff, files, objects, remove, stack_name, volume_conflicts};
 use crate::cell::text;
 use crate::client::{Payload, query, segment};
-use crate::cmd::sequence::OUT_OF_SEQUENCE;
+use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
 use crate::cmd::service_progress::stopped_update;
-use crate::cmd::{registry, service_answer};
+use crate::cmd::{registry, service_response};
 use crate::flags::stack::Deploy;
 use crate::{Client, Failure, Outcome, parse};
 use anyhow::anyhow;
@@ -15,7 +15,7 @@ use hyper::Method;
 use serde_json::Value;
 use skep_compose::{FileObject, Service, Stack};
 
-type Answer = hyper::Response<hyper::body::Incoming>;
+type HttpResponse = hyper::Response<hyper::body::Incoming>;
 
 /// Maximum number of attempts to update a service that is being changed concurrently.
 const UPDATE_ATTEMPTS: usize = 10;
@@ -32,14 +32,14 @@ pub(super) async fn deploy(client: &Client, flags: &Deploy) -> Outcome {
         check_external(client, &stack).await?;
         return diff::show(client, flags, name, &stack).await;
     }
-    writers::check_compose_project(client, name, &stack).await?;
+    volume_conflicts::check_compose_project(client, name, &stack).await?;
     if flags.prune {
         prune(client, name, &stack).await?;
     } else {
-        writers::check_renamed(client, name, &stack).await?;
+        volume_conflicts::check_renamed(client, name, &stack).await?;
     }
     check_external(client, &stack).await?;
-    make_networks(client, name, &stack).await?;
+    create_networks(client, name, &stack).await?;
     file_objects(client, "secret", &stack.secrets).await?;
     file_objects(client, "config", &stack.configs).await?;
     services(client, flags, name, &stack).await?;
@@ -76,7 +76,7 @@ async fn check_external(client: &Client, stack: &Stack) -> Outcome {
     Ok(())
 }
 
-async fn make_networks(client: &Client, name: &str, stack: &Stack) -> Outcome {
+async fn create_networks(client: &Client, name: &str, stack: &Stack) -> Outcome {
     let present = by_name(objects::list(client, "networks", name, &[]).await?);
     for (network, body) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         println!("Creating network {network}");
@@ -94,7 +94,8 @@ async fn file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Out
         let path = format!("/{kind}s/{}", segment(&object.name));
         match client.get(&path).await {
             Ok(present) if present["Spec"]["Name"] == object.name.as_str() => {
-                let same = same::normal(&present["Spec"]) == same::normal(&object.body);
+                let same =
+                    compare::without_empty_fields(&present["Spec"]) == compare::without_empty_fields(&object.body);
                 // Always send secrets, because only the daemon can compare their data. If it differs, the services that
                 // use the secret are restarted.
                 if kind == "secret" || !same {
@@ -132,9 +133,9 @@ async fn services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) ->
             eprintln!("No credentials are stored for the registry of {}: nodes pull it without", wanted.image);
         }
         if let Some(old) = old {
-            let same = same::specs(&old["Spec"], &same::with_network_ids(&spec, &networks));
+            let same = compare::specs(&old["Spec"], &compare::with_network_ids(&spec, &networks));
             if same
-                && !is_sent_anyway(old, auth.is_some())
+                && !needs_update_anyway(old, auth.is_some())
                 && super::resolve::rebuilt_image(client, flags, old, &spec).await.is_none()
             {
                 println!("Service {} (id: {}) is up to date", wanted.name, text(&old["ID"]));
@@ -149,7 +150,7 @@ async fn services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) ->
 
 /// Whether to update a service even though its spec is unchanged: to resume a paused or rolled-back update, or to
 /// refresh the registry credentials. Jobs are not updated for credentials, because they would run again.
-fn is_sent_anyway(stored: &Value, has_credentials: bool) -> bool {
+fn needs_update_anyway(stored: &Value, has_credentials: bool) -> bool {
     stopped_update(stored).is_some() || (has_credentials && !stored["JobStatus"].is_object())
 }
 
@@ -174,13 +175,13 @@ async fn send(client: &Client, wanted: &Service, old: Option<&Value>, spec: Valu
     };
     let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    service_answer::warn(&answer);
+    service_response::warn(&answer);
     Ok(())
 }
 
 /// Updates a service, retrying on version conflicts, which a rolling update causes by recording its progress. The
 /// file's spec wins in any case.
-async fn update(client: &Client, old: &Value, mut spec: Value, headers: &[(&str, String)]) -> Outcome<Answer> {
+async fn update(client: &Client, old: &Value, mut spec: Value, headers: &[(&str, String)]) -> Outcome<HttpResponse> {
     let id = text(&old["ID"]);
     let mut version = old["Version"]["Index"].to_string();
     for _ in 1..UPDATE_ATTEMPTS {
@@ -222,8 +223,10 @@ mod tests {
     #[test]
     fn an_unchanged_service_is_sent_for_a_stopped_update_or_credentials() {
         let update = |state: &str| json!({"UpdateStatus": {"State": state}});
-        assert!(is_sent_anyway(&update("paused"), false) && is_sent_anyway(&update("rollback_completed"), false));
-        assert!(!is_sent_anyway(&update("completed"), false) && is_sent_anyway(&update("completed"), true));
-        assert!(!is_sent_anyway(&json!({"JobStatus": {}}), true));
+        assert!(
+            needs_update_anyway(&update("paused"), false) && needs_update_anyway(&update("rollback_completed"), false)
+        );
+        assert!(!needs_update_anyway(&update("completed"), false) && needs_update_anyway(&update("completed"), true));
+        assert!(!needs_update_anyway(&json!({"JobStatus": {}}), true));
     }
 }

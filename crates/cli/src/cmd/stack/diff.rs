@@ -1,7 +1,7 @@
 //! `stack deploy --diff`: shows what a deployment would create, update and remove.
 
 use super::difference::{self, Line};
-use super::{by_name, objects, resolve, same};
+use super::{by_name, compare, objects, resolve};
 use crate::cell::text;
 use crate::client::segment;
 use crate::cmd::service_progress::stopped_update;
@@ -19,8 +19,8 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
         println!("{title}");
         for line in lines {
             match line {
-                Line::Gone(text) => println!("{}", style(format!("  - {text}")).red()),
-                Line::Come(text) => println!("{}", style(format!("  + {text}")).green()),
+                Line::Removed(text) => println!("{}", style(format!("  - {text}")).red()),
+                Line::Added(text) => println!("{}", style(format!("  + {text}")).green()),
             }
         }
     };
@@ -46,12 +46,12 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
             print(format!("Service {} would be created", wanted.name), Vec::new());
             continue;
         };
-        let comparable = |spec: &Value| same::comparable(&same::with_network_ids(spec, &names));
+        let comparable = |spec: &Value| compare::comparable(&compare::with_network_ids(spec, &names));
         let mut lines = difference::fields(&comparable(&old["Spec"]), &comparable(&spec));
         if let Some(built) = resolve::rebuilt_image(client, flags, old, &spec).await {
             lines.extend([
-                Line::Gone(format!("ImageID: {}", text(&old["Skep"]["ImageID"]))),
-                Line::Come(format!("ImageID: {built}")),
+                Line::Removed(format!("ImageID: {}", text(&old["Skep"]["ImageID"]))),
+                Line::Added(format!("ImageID: {built}")),
             ]);
         }
         if !lines.is_empty() {
@@ -87,7 +87,8 @@ async fn file_object(client: &Client, kind: &str, wanted: &FileObject) -> Outcom
         }
         Err(failure) => return Err(failure),
     };
-    let (mut old, mut new) = (same::normal(&present["Spec"]), same::normal(&wanted.body));
+    let mut old = compare::without_empty_fields(&present["Spec"]);
+    let mut new = compare::without_empty_fields(&wanted.body);
     let data = [&mut old, &mut new].map(|spec| spec.as_object_mut().and_then(|fields| fields.remove("Data")));
     let [before, after] = data.map(Option::unwrap_or_default);
     let mut lines = difference::fields(&old, &new);

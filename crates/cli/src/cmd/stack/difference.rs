@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 /// A removed or added line of a diff.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Line {
-    Gone(String),
-    Come(String),
+    Removed(String),
+    Added(String),
 }
 
 /// Lists the differences from `old` to `new`, one line per value, prefixed with the field's path.
@@ -30,17 +30,18 @@ fn compare(path: &str, old: &Value, new: &Value, lines: &mut Vec<Line>) {
             }
         }
         (Value::Array(_) | Value::Null, Value::Array(_)) | (Value::Array(_), Value::Null) => {
-            let (old, new) = (items(old), items(new));
-            let gone = without(old, new);
-            let come = without(new, old);
+            let old = items(old);
+            let new = items(new);
+            let gone = multiset_difference(old, new);
+            let come = multiset_difference(new, old);
             // If only the order differs, show both lists: order matters for commands and name servers.
             let (gone, come) = if gone.is_empty() && come.is_empty() { (list(old), list(new)) } else { (gone, come) };
-            lines.extend(gone.iter().map(|item| Line::Gone(line(path, item))));
-            lines.extend(come.iter().map(|item| Line::Come(line(path, item))));
+            lines.extend(gone.iter().map(|item| Line::Removed(line(path, item))));
+            lines.extend(come.iter().map(|item| Line::Added(line(path, item))));
         }
         (old, new) => {
-            lines.extend((!old.is_null()).then(|| Line::Gone(line(path, old))));
-            lines.extend((!new.is_null()).then(|| Line::Come(line(path, new))));
+            lines.extend((!old.is_null()).then(|| Line::Removed(line(path, old))));
+            lines.extend((!new.is_null()).then(|| Line::Added(line(path, new))));
         }
     }
 }
@@ -55,7 +56,7 @@ fn list(items: &[Value]) -> Vec<Value> {
 }
 
 /// Returns the `items` that `others` lack; duplicates count separately.
-fn without(items: &[Value], others: &[Value]) -> Vec<Value> {
+fn multiset_difference(items: &[Value], others: &[Value]) -> Vec<Value> {
     let mut others: Vec<&Value> = others.iter().collect();
     let is_new = |item: &&Value| match others.iter().position(|other| other == item) {
         Some(found) => {
@@ -69,32 +70,33 @@ fn without(items: &[Value], others: &[Value]) -> Vec<Value> {
 
 fn line(path: &str, value: &Value) -> String {
     match value {
-        Value::String(text) => format!("{path}: {}", shown(text)),
+        Value::String(text) => format!("{path}: {}", escape_controls(text)),
         other => format!("{path}: {other}"),
     }
 }
 
 /// Escapes text that contains control characters, so that it cannot affect the terminal.
-fn shown(text: &str) -> String {
+fn escape_controls(text: &str) -> String {
     if text.chars().any(char::is_control) { Value::from(text).to_string() } else { text.to_owned() }
 }
 
 /// Diffs two base64-encoded config contents by line. For binary content, only the sizes are shown.
 pub(super) fn content(old: &Value, new: &Value) -> Vec<Line> {
     let read = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
-    let (old, new) = (read(old), read(new));
+    let old = read(old);
+    let new = read(new);
     if old == new {
         return Vec::new();
     }
     let (Ok(before), Ok(after)) = (std::str::from_utf8(&old), std::str::from_utf8(&new)) else {
-        return vec![Line::Gone(format!("{} bytes", old.len())), Line::Come(format!("{} bytes", new.len()))];
+        return vec![Line::Removed(format!("{} bytes", old.len())), Line::Added(format!("{} bytes", new.len()))];
     };
     let changes = similar::TextDiff::from_lines(before, after);
     let line = |change: similar::Change<&str>| {
-        let text = shown(change.value().trim_end_matches(['\r', '\n']));
+        let text = escape_controls(change.value().trim_end_matches(['\r', '\n']));
         match change.tag() {
-            similar::ChangeTag::Delete => Some(Line::Gone(text)),
-            similar::ChangeTag::Insert => Some(Line::Come(text)),
+            similar::ChangeTag::Delete => Some(Line::Removed(text)),
+            similar::ChangeTag::Insert => Some(Line::Added(text)),
             similar::ChangeTag::Equal => None,
         }
     };
@@ -108,8 +110,8 @@ mod tests {
 
     fn check(lines: Vec<Line>, expect: &[&str]) {
         let text = |line| match line {
-            Line::Gone(text) => format!("-{text}"),
-            Line::Come(text) => format!("+{text}"),
+            Line::Removed(text) => format!("-{text}"),
+            Line::Added(text) => format!("+{text}"),
         };
         assert_eq!(lines.into_iter().map(text).collect::<Vec<_>>(), expect);
     }

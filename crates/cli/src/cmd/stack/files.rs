@@ -38,7 +38,7 @@ pub(super) fn load(flags: &Flags, interpolate: bool) -> Result<Project> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
     let profiles = flags.profile.clone();
-    let request = Request { inputs, folder: normal(&folder), environment, profiles, interpolate, local: None };
+    let request = Request { inputs, folder: canonical_dir(&folder), environment, profiles, interpolate, local: None };
     let project = skep_compose::load(&request, &Disk)?;
     warn(&project);
     Ok(project)
@@ -64,6 +64,6 @@ pub(crate) fn standard_input() -> Result<String> {
 }
 
 /// Canonicalizes a directory path, so that the same stack always gets the same paths.
-fn normal(folder: &Path) -> PathBuf {
+fn canonical_dir(folder: &Path) -> PathBuf {
     folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf())
 }

@@ -1,6 +1,7 @@
 //! The `stack` subcommands. A stack is only a label on services, networks, secrets and configs: the daemon has no stack
 //! object.
 
+pub(crate) mod compare;
 mod converge;
 mod dependencies;
 mod deploy;
@@ -10,8 +11,7 @@ pub(crate) mod files;
 mod objects;
 mod remove;
 mod resolve;
-pub(crate) mod same;
-mod writers;
+mod volume_conflicts;
 
 use super::{service, task};
 use crate::cell::text;
@@ -49,7 +49,7 @@ async fn list(client: &Client, flags: &Ls) -> Outcome {
         *counts.entry(text(&service["Spec"]["Labels"][NAMESPACE_LABEL])).or_default() += 1;
     }
     let mut names: Vec<(String, u64)> = counts.into_iter().collect();
-    names.sort_by(|a, b| task::natural(&a.0, &b.0));
+    names.sort_by(|a, b| task::natural_cmp(&a.0, &b.0));
     let row =
         |(name, count): (String, u64)| json!({"Name": name, "Services": count.to_string(), "Orchestrator": "Swarm"});
     let rows = names.into_iter().map(row).collect();

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The object kinds in removal order.
 const KINDS: [(&str, &str); 4] =
     [("service", "services"), ("secret", "secrets"), ("config", "configs"), ("network", "networks")];
@@ -72,17 +72,17 @@ async fn wait(client: &Client, stack: &str) -> Outcome {
     loop {
         let tasks = objects::list(client, "tasks", stack, &[]).await?;
         let nodes = if tasks.is_empty() { Value::Null } else { client.get("/nodes").await? };
-        let lost = on_nodes_that_are_down(&tasks, &nodes);
+        let lost = tasks_on_down_nodes(&tasks, &nodes);
         let counts = [
             ("task", tasks.len() - lost.values().sum::<usize>()),
             ("service", objects::list(client, "services", stack, &[]).await?.len()),
             ("network", objects::list(client, "networks", stack, &[]).await?.len()),
         ];
         let left: Vec<String> =
-            counts.into_iter().filter(|(_, count)| *count > 0).map(|(word, count)| number(count, word)).collect();
+            counts.into_iter().filter(|(_, count)| *count > 0).map(|(word, count)| pluralize(count, word)).collect();
         if left.is_empty() {
             for (node, count) in lost {
-                let what = number(count, "task");
+                let what = pluralize(count, "task");
                 eprintln!("Node {node} is down: {what} on it will go when it is back, or with: node rm --force {node}");
             }
             return Ok(());
@@ -92,16 +92,16 @@ async fn wait(client: &Client, stack: &str) -> Outcome {
             println!("{line}");
         }
         told = line;
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn number(count: usize, word: &str) -> String {
+fn pluralize(count: usize, word: &str) -> String {
     format!("{count} {word}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Counts the tasks on each down node, by hostname. These tasks cannot report that they have stopped.
-fn on_nodes_that_are_down(tasks: &[Value], nodes: &Value) -> BTreeMap<String, usize> {
+fn tasks_on_down_nodes(tasks: &[Value], nodes: &Value) -> BTreeMap<String, usize> {
     let down = nodes.as_array().into_iter().flatten().filter(|node| node["Status"]["State"] == "down");
     let count = |node: &Value| tasks.iter().filter(|task| task["NodeID"] == node["ID"]).count();
     down.map(|node| (text(&node["Description"]["Hostname"]), count(node))).filter(|(_, count)| *count > 0).collect()
@@ -118,6 +118,6 @@ mod tests {
             |id: &str, state: &str| json!({"ID": id, "Description": {"Hostname": id}, "Status": {"State": state}});
         let nodes = json!([node("a", "ready"), node("b", "down"), node("c", "down")]);
         let tasks = [json!({"NodeID": "a"}), json!({"NodeID": "b"}), json!({"NodeID": "b"}), json!({})];
-        assert_eq!(on_nodes_that_are_down(&tasks, &nodes), BTreeMap::from([("b".to_owned(), 2)]));
+        assert_eq!(tasks_on_down_nodes(&tasks, &nodes), BTreeMap::from([("b".to_owned(), 2)]));
     }
 }

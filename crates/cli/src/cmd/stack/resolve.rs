@@ -64,14 +64,16 @@ pub(super) async fn rebuilt_image(client: &Client, flags: &Deploy, old: &Value, 
     if flags.resolve_image != "always" || image.contains('@') {
         return None;
     }
-    let (present, built) = (&old["Skep"]["ImageID"], service::built_image(client, &image, &text(&old["ID"])).await);
+    let present = &old["Skep"]["ImageID"];
+    let built = service::built_image(client, &image, &text(&old["ID"])).await;
     let is_new = built["ImageID"] != *present && (present.is_string() || built["Worker"].is_string());
     built["ImageID"].as_str().filter(|_| is_new).map(str::to_owned)
 }
 
 /// Sets the IDs in a spec's secret or config references, by looking up their names.
 async fn fill_ids(client: &Client, spec: &mut Value, field: &str, kind: &str, to_come: &[&FileObject]) -> Outcome {
-    let (name_field, id_field) = (format!("{kind}Name"), format!("{kind}ID"));
+    let name_field = format!("{kind}Name");
+    let id_field = format!("{kind}ID");
     let word = kind.to_lowercase();
     let references = spec["TaskTemplate"]["ContainerSpec"][field].as_array_mut();
     for reference in references.into_iter().flatten() {

@@ -9,15 +9,15 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use skep_console::Program;
 use std::io::{Write, stdin, stdout};
 use std::time::Duration;
-use tables::{Look, Table};
+use tables::{Sample, Table};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay between the first two samples, which give the initial rates.
-const FIRST_PERIOD: Duration = Duration::from_millis(500);
+const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval for polling the keyboard. A thread that blocked on stdin would steal input from a spawned shell.
-const KEY_PERIOD: Duration = Duration::from_millis(30);
+const KEY_POLL_INTERVAL: Duration = Duration::from_millis(30);
 const KEYS: &str = "tab or 1-3: table   up/down: row   l: logs   s: shell   q: quit";
 
 /// Guard that switches the terminal to the alternate screen and hides the cursor until dropped.
@@ -53,25 +53,28 @@ struct View {
 }
 
 pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
-    let first = look(client).await?;
-    tokio::time::sleep(FIRST_PERIOD).await;
-    let mut last = look(client).await?;
+    let first = sample(client).await?;
+    tokio::time::sleep(FIRST_SAMPLE_INTERVAL).await;
+    let mut last = sample(client).await?;
     let tab = if last.services.is_null() { 2 } else { 1 };
     let mut view = View { tables: tables::of(&first, &last), tab, chosen: String::new(), trouble: String::new() };
     if !(terminal::input_is_terminal() && terminal::output_is_terminal()) {
         print!("{}", view.tables.map(|table| text_of(&table)).join("\n"));
         return output::flush();
     }
-    let ((sender, mut looks), client) = (mpsc::channel(1), client.clone());
+    let (sender, mut looks) = mpsc::channel(1);
+    let client = client.clone();
     tokio::spawn(async move {
         while let Ok(place) = sender.reserve().await {
-            tokio::time::sleep(LOOK_PERIOD).await;
-            place.send(look(&client).await);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            place.send(sample(&client).await);
         }
     });
     // Catch SIGINT, so that Ctrl-C only stops the logs being followed.
-    let (_interrupts, mut ends) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let (mut screen, mut shown) = (Screen::enter(), String::new());
+    let _interrupts = signal(SignalKind::interrupt())?;
+    let mut ends = signal(SignalKind::terminate())?;
+    let mut screen = Screen::enter();
+    let mut shown = String::new();
     loop {
         let picture = view.picture(terminal::size().unwrap_or((24, 80)));
         if picture != shown {
@@ -84,7 +87,7 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
                 Ok(next) => (view.tables, view.trouble, last) = (tables::of(&last, &next), String::new(), next),
                 Err(failure) => view.trouble = failure.to_string().replace(char::is_control, " "),
             },
-            () = tokio::time::sleep(KEY_PERIOD) => {}
+            () = tokio::time::sleep(KEY_POLL_INTERVAL) => {}
         }
         for key in keys()?.replace("\x1b[A", "k").replace("\x1b[B", "j").chars() {
             let Some(command) = view.press(key) else { return Ok(()) };
@@ -97,25 +100,27 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
                     .filter(|code| *code != 0)
                     .map(|code| format!("skep {} ended with {code}", command.join(" ")))
                     .unwrap_or_default();
-                (screen, shown) = (Screen::enter(), String::new());
+                screen = Screen::enter();
+                shown = String::new();
             }
         }
     }
 }
 
-async fn look(client: &Client) -> Outcome<Look> {
+async fn sample(client: &Client) -> Outcome<Sample> {
     let load = client.get("/skep/load").await?;
     let nodes = match client.get("/nodes").await {
-        Err(Failure::Api(refusal)) if refusal.status == 503 => return Ok(Look { load, ..Look::default() }),
+        Err(Failure::Api(refusal)) if refusal.status == 503 => return Ok(Sample { load, ..Sample::default() }),
         nodes => nodes?,
     };
     let wanted = format!("/tasks{}", query(&[("filters", r#"{"desired-state":["ready","running","complete"]}"#)]));
-    Ok(Look { load, nodes, services: client.get("/services?status=true").await?, tasks: client.get(&wanted).await? })
+    Ok(Sample { load, nodes, services: client.get("/services?status=true").await?, tasks: client.get(&wanted).await? })
 }
 
 /// Returns pending keyboard input without blocking. Returns `q` if the terminal has closed.
 fn keys() -> std::io::Result<String> {
-    let (input, mut typed) = (stdin(), [0; 64]);
+    let input = stdin();
+    let mut typed = [0; 64];
     if poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec::default())).unwrap_or(0) == 0 {
         return Ok(String::new());
     }
@@ -135,7 +140,8 @@ impl View {
 
     /// Handles a key press. Returns the command to run, which is usually empty, or `None` to quit.
     fn press(&mut self, key: char) -> Option<Vec<String>> {
-        let (at, rows) = (self.position(), &self.tables[self.tab].rows);
+        let at = self.position();
+        let rows = &self.tables[self.tab].rows;
         let next = if key == 'j' { at + 1 } else { at.saturating_sub(1) };
         match (key, rows.get(at)) {
             ('q' | '\x03', _) => return None,
@@ -150,12 +156,13 @@ impl View {
     }
 
     fn picture(&self, (height, width): (u16, u16)) -> String {
-        let (table, at) = (&self.tables[self.tab], self.position());
+        let table = &self.tables[self.tab];
+        let at = self.position();
         let styled = |style: &str, line: &str| {
             format!("\x1b[{style}m{}\x1b[0m", console::truncate_str(line, usize::from(width).saturating_sub(1), ""))
         };
         let title = |(tab, table): (usize, &Table)| {
-            let hurting = table.rows.iter().filter(|row| row.hurts).count();
+            let hurting = table.rows.iter().filter(|row| row.has_problem).count();
             let title = format!(
                 "{} {}{}",
                 table.title,
@@ -175,8 +182,8 @@ impl View {
         for (number, (line, row)) in
             rows.lines().zip(&table.rows).enumerate().skip((at + 1).saturating_sub(room)).take(room)
         {
-            let style = format!("{}{}", if row.hurts { "31" } else { "0" }, if number == at { ";7" } else { "" });
-            lines.push(styled(&style, &format!("{} {line}", if row.hurts { '!' } else { ' ' })));
+            let style = format!("{}{}", if row.has_problem { "31" } else { "0" }, if number == at { ";7" } else { "" });
+            lines.push(styled(&style, &format!("{} {line}", if row.has_problem { '!' } else { ' ' })));
         }
         format!("\x1b[H{}\x1b[J", lines.join("\x1b[K\r\n"))
     }

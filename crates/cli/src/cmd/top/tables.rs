@@ -10,7 +10,7 @@ const NEARLY_FULL: f64 = 0.9;
 
 /// One sample of API responses. Only `load` is set unless the node is a manager.
 #[derive(Default)]
-pub(super) struct Look {
+pub(super) struct Sample {
     pub(super) load: Value,
     pub(super) nodes: Value,
     pub(super) services: Value,
@@ -21,7 +21,7 @@ pub(super) struct Look {
 pub(super) struct Row {
     pub(super) id: String,
     pub(super) cells: Vec<String>,
-    pub(super) hurts: bool,
+    pub(super) has_problem: bool,
     cpu: f64,
     /// The command that shows this row's logs, or empty if there is none. `shell` is the command that opens a shell.
     pub(super) logs: Vec<String>,
@@ -63,7 +63,7 @@ fn words(command: &str, last: &[&str]) -> Vec<String> {
     command.split(' ').chain(last.iter().copied()).map(str::to_owned).collect()
 }
 
-pub(super) fn of(before: &Look, now: &Look) -> [Table; 3] {
+pub(super) fn of(before: &Sample, now: &Sample) -> [Table; 3] {
     let loads = loads(before, now);
     let tasks = if now.tasks.is_null() { containers(&loads) } else { tasks(now, &loads) };
     let mut tables = [
@@ -82,7 +82,10 @@ pub(super) fn of(before: &Look, now: &Look) -> [Table; 3] {
     for table in &mut tables {
         // Compare whole percents, so that idle rows keep their order.
         table.rows.sort_by(|a, b| {
-            b.hurts.cmp(&a.hurts).then(b.cpu.floor().total_cmp(&a.cpu.floor())).then(a.cells[0].cmp(&b.cells[0]))
+            b.has_problem
+                .cmp(&a.has_problem)
+                .then(b.cpu.floor().total_cmp(&a.cpu.floor()))
+                .then(a.cells[0].cmp(&b.cells[0]))
         });
         // Names and errors are user-supplied, so strip terminal control characters.
         table
@@ -95,7 +98,7 @@ pub(super) fn of(before: &Look, now: &Look) -> [Table; 3] {
 }
 
 /// Computes resource usage keyed by task ID, or by container ID if the node is not a manager.
-fn loads(before: &Look, now: &Look) -> BTreeMap<String, Load> {
+fn loads(before: &Sample, now: &Sample) -> BTreeMap<String, Load> {
     let mut loads = BTreeMap::new();
     for node in list(&now.load["Nodes"]) {
         let earlier = by_id(&before.load["Nodes"], &node["ID"]);
@@ -112,9 +115,10 @@ fn loads(before: &Look, now: &Look) -> BTreeMap<String, Load> {
     loads
 }
 
-fn nodes(before: &Look, now: &Look) -> Vec<Row> {
+fn nodes(before: &Sample, now: &Sample) -> Vec<Row> {
     let row = |load: &Value| {
-        let (node, earlier) = (by_id(&now.nodes, &load["ID"]), by_id(&before.load["Nodes"], &load["ID"]));
+        let node = by_id(&now.nodes, &load["ID"]);
+        let earlier = by_id(&before.load["Nodes"], &load["ID"]);
         let grown = |key: &str| number(&load[key]) - number(&earlier[key]);
         let full = |key: &str| share(number(&load[key]), number(&load[format!("{key}Limit")]));
         let shares = [share(grown("BusyTicks"), grown("Ticks")), full("Memory"), full("Disk")];
@@ -132,8 +136,8 @@ fn nodes(before: &Look, now: &Look) -> Vec<Row> {
             list(&load["Containers"]).len().to_string(),
             text(&node["Description"]["Engine"]["EngineVersion"]),
         ]);
-        let hurts = load["Error"].is_string() || shares[1].max(shares[2]) > NEARLY_FULL;
-        Row { id: text(&load["ID"]), cells, hurts, cpu: shares[0] * 100.0, ..Row::default() }
+        let has_problem = load["Error"].is_string() || shares[1].max(shares[2]) > NEARLY_FULL;
+        Row { id: text(&load["ID"]), cells, has_problem, cpu: shares[0] * 100.0, ..Row::default() }
     };
     list(&now.load["Nodes"]).iter().map(row).collect()
 }
@@ -142,12 +146,13 @@ fn load_cells(load: &Load) -> [String; 2] {
     [format!("{:.1}%", load.cpu), size::binary(load.memory)]
 }
 
-fn services(now: &Look, loads: &BTreeMap<String, Load>) -> Vec<Row> {
+fn services(now: &Sample, loads: &BTreeMap<String, Load>) -> Vec<Row> {
     let row = |service: &Value| {
         let tasks: Vec<&Value> = list(&now.tasks).iter().filter(|task| task["ServiceID"] == service["ID"]).collect();
         let mut sum = Load::default();
         for load in tasks.iter().filter_map(|task| loads.get(task["ID"].as_str()?)) {
-            (sum.cpu, sum.memory) = (sum.cpu + load.cpu, sum.memory + load.memory);
+            sum.cpu = sum.cpu + load.cpu;
+            sum.memory = sum.memory + load.memory;
         }
         let [running, desired] = ["RunningTasks", "DesiredTasks"].map(|key| number(&service["ServiceStatus"][key]));
         let is_job = service["JobStatus"].is_object() || service["Skep"]["Schedule"].is_object();
@@ -156,7 +161,8 @@ fn services(now: &Look, loads: &BTreeMap<String, Load>) -> Vec<Row> {
         let upkeep = service["Skep"]["Troubles"].as_object().and_then(|troubles| troubles.values().next());
         let waits = || tasks.iter().map(|task| &task["Status"]["Err"]).find(|error| error.is_string());
         let trouble = paused.or(upkeep).or_else(waits).map(text).unwrap_or_default();
-        let (id, hurts) = (text(&service["ID"]), !trouble.is_empty() || (running < desired && !is_job));
+        let id = text(&service["ID"]);
+        let has_problem = !trouble.is_empty() || (running < desired && !is_job);
         let first = tasks.iter().find(|task| task["Status"]["State"] == "running");
         let [cpu, memory] = load_cells(&sum);
         Row {
@@ -165,25 +171,24 @@ fn services(now: &Look, loads: &BTreeMap<String, Load>) -> Vec<Row> {
             shell: first.map(|task| words("exec -it", &[&text(&task["ID"]), "sh"])).unwrap_or_default(),
             cpu: sum.cpu,
             id,
-            hurts,
+            has_problem,
         }
     };
     list(&now.services).iter().map(row).collect()
 }
 
-fn tasks(now: &Look, loads: &BTreeMap<String, Load>) -> Vec<Row> {
+fn tasks(now: &Sample, loads: &BTreeMap<String, Load>) -> Vec<Row> {
     let row = |task: &Value| {
-        let (id, state) = (text(&task["ID"]), text(&task["Status"]["State"]));
-        let (load, node) = (
-            loads.get(&id).cloned().unwrap_or_default(),
-            text(&by_id(&now.nodes, &task["NodeID"])["Description"]["Hostname"]),
-        );
+        let id = text(&task["ID"]);
+        let state = text(&task["Status"]["State"]);
+        let load = loads.get(&id).cloned().unwrap_or_default();
+        let node = text(&by_id(&now.nodes, &task["NodeID"])["Description"]["Hostname"]);
         let slot = task["Slot"].as_u64().map_or_else(|| node.clone(), |slot| slot.to_string());
         let name = format!("{}.{slot}", text(&by_id(&now.services, &task["ServiceID"])["Spec"]["Name"]));
         let trouble = if load.is_near_limit { "near its limit of memory".into() } else { text(&task["Status"]["Err"]) };
         let [cpu, memory] = load_cells(&load);
         Row {
-            hurts: state != "running" || !trouble.is_empty(),
+            has_problem: state != "running" || !trouble.is_empty(),
             cells: vec![name, node, state, cpu, memory, trouble],
             logs: words("service logs --follow --tail 100", &[&id]),
             shell: words("exec -it", &[&id, "sh"]),
@@ -196,12 +201,12 @@ fn tasks(now: &Look, loads: &BTreeMap<String, Load>) -> Vec<Row> {
 
 fn containers(loads: &BTreeMap<String, Load>) -> Vec<Row> {
     let row = |(id, load): (&String, &Load)| {
-        let ([cpu, memory], trouble) =
-            (load_cells(load), if load.is_near_limit { "near its limit of memory" } else { "" });
+        let [cpu, memory] = load_cells(load);
+        let trouble = if load.is_near_limit { "near its limit of memory" } else { "" };
         Row {
             id: id.clone(),
             cells: vec![load.name.clone(), String::new(), "running".into(), cpu, memory, trouble.into()],
-            hurts: load.is_near_limit,
+            has_problem: load.is_near_limit,
             cpu: load.cpu,
             logs: words("logs --follow --tail 100", &[id]),
             shell: words("exec -it", &[id, "sh"]),
@@ -215,12 +220,12 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn look(seconds: u64) -> Look {
+    fn sample(seconds: u64) -> Sample {
         let container = |task: &str, used: u64| json!({"ID": task, "TaskID": task, "CPUNanoseconds": used * seconds, "Memory": 1024});
         let task = |id: &str, state: &str| json!({"ID": id, "ServiceID": id, "Slot": 1, "NodeID": "n", "Status": {"State": state}});
         let service = |id: &str, running: u64| json!({"ID": id, "Spec": {"Name": format!("{id}\x1b[2J")}, "ServiceStatus": {"RunningTasks": running, "DesiredTasks": 1}});
         let up = json!({"ID": "n", "Hostname": "a", "Seconds": seconds, "Containers": [container("idle", 0), container("work", 500_000_000)]});
-        Look {
+        Sample {
             load: json!({"Nodes": [up, json!({"ID": "m", "Hostname": "b", "Error": "away"})]}),
             nodes: json!([{"ID": "m", "Status": {"State": "down"}}]),
             services: json!([service("idle", 1), service("work", 1), service("stuck", 0)]),
@@ -230,7 +235,7 @@ mod tests {
 
     #[test]
     fn trouble_comes_first_then_processor_time_and_names_command_no_terminal() {
-        let [nodes, services, tasks] = of(&look(10), &look(12));
+        let [nodes, services, tasks] = of(&sample(10), &sample(12));
         assert_eq!(nodes.rows[0].cells[..4], ["b", "", "down", "-"]);
         let shown: Vec<String> = services.rows.iter().map(|row| row.cells[..3].join(" ")).collect();
         assert_eq!(shown, ["stuck [2J 0/1 0.0%", "work [2J 1/1 50.0%", "idle [2J 1/1 0.0%"]);

@@ -103,7 +103,7 @@ pub(crate) struct Restart {
 
 #[derive(Args, Debug)]
 pub(crate) struct Rm {
-    /// Include containers of one-off runs (they are always removed)
+    /// Deprecated; has no effect
     #[arg(short, long, hide = true)]
     pub(crate) all: bool,
     /// Do not prompt for confirmation

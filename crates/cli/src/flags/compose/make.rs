@@ -267,7 +267,7 @@ pub(crate) struct Run {
     /// Drop a capability (repeatable)
     #[arg(long)]
     pub(crate) cap_drop: Vec<String>,
-    /// Run in the background and print the container's name
+    /// Run in the background and print the container's ID
     #[arg(short, long)]
     pub(crate) detach: bool,
     /// Replace the image's entrypoint

@@ -103,12 +103,12 @@ pub(crate) fn free_subnet(store: &Store) -> Result<Ipv4Net, String> {
     });
     let first = free.next().ok_or("could not find an available, non-overlapping IPv4 address pool")?;
     let sites: BTreeSet<IpNet> = store.nodes().flat_map(|node| node.description.subnets.iter().copied()).collect();
-    let is_apart = |subnet: &Ipv4Net| !sites.iter().any(|site| meet(site, &IpNet::V4(*subnet)));
+    let is_apart = |subnet: &Ipv4Net| !sites.iter().any(|site| subnets_overlap(site, &IpNet::V4(*subnet)));
     // If the nodes' subnets cover all pools, use an overlapping subnet anyway.
     Ok(if is_apart(&first) { first } else { free.find(is_apart).unwrap_or(first) })
 }
 
-fn meet(one: &IpNet, other: &IpNet) -> bool {
+fn subnets_overlap(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
 }
 

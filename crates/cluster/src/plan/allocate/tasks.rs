@@ -34,7 +34,7 @@ pub(crate) fn tasks(draft: &mut Draft<'_>, waiters: &mut Waiters) {
                 }
                 Err(reason) => {
                     draft.waiting(|| format!("task {}: {reason}", task.id));
-                    draft.say_why(&task.id, &reason);
+                    draft.set_task_reason(&task.id, &reason);
                 }
             }
         }
@@ -97,7 +97,8 @@ pub(crate) fn nodes(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
             let kept = held.iter().filter(|(network, _)| wanted.contains(*network));
             kept.map(|(network, net)| (network.clone(), *net)).collect::<BTreeMap<_, _>>()
         };
-        let (mut attachments, mut attachments_ipv6) = (kept(&node.attachments), kept(&node.attachments_ipv6));
+        let mut attachments = kept(&node.attachments);
+        let mut attachments_ipv6 = kept(&node.attachments_ipv6);
         for network in wanted {
             let Some(object) = draft.store.network(network.as_str()).cloned() else { continue };
             for family in families(&object) {

@@ -59,7 +59,7 @@ impl Filters {
 
     /// Like [`Self::failing`], for the node that has the task's volumes. A drain does not exclude that node, since the
     /// data may be unable to move.
-    pub(crate) fn failing_at_home(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
+    pub(crate) fn failing_on_volume_node(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
         let node = &load.node;
         let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;
         self.first_failing(load, of_service, is_up && node.spec.availability != Availability::Pause)

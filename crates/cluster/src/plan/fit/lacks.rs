@@ -52,7 +52,7 @@ pub(crate) fn lacks(store: &Store, task: &Task) -> Vec<String> {
             lines.push(format!("not on {}: {text}", names(nodes.iter().map(|load| &*load.node))));
         }
     }
-    lines.extend(away(&with(Failed::Ready)));
+    lines.extend(describe_unavailable(&with(Failed::Ready)));
     lines
 }
 
@@ -82,7 +82,7 @@ fn constraints(filters: &Filters, failed: &[&NodeLoad], all: &Loads) -> Vec<Stri
             Some(found) => format!("{} ({found})", name(node)),
             None => format!("{} (none)", name(node)),
         };
-        Some(format!("constraint {constraint} is not met by {}", listed(unmet.iter().map(has).collect())))
+        Some(format!("constraint {constraint} is not met by {}", join_truncated(unmet.iter().map(has).collect())))
     };
     filters.constraints.iter().flatten().filter_map(line).collect()
 }
@@ -92,10 +92,28 @@ fn resources(filters: &Filters, failed: &[&NodeLoad]) -> Vec<String> {
     let mut lines = Vec::new();
     let memory = |bytes: i64| format!("{} GiB", rounded(bytes as f64 / GIB));
     let processors = |nano: i64| rounded(nano as f64 / NANO_CPUS);
-    lines.extend(most(failed, filters.reservation.memory_bytes, |load| load.memory_bytes_left, "of memory", memory));
-    lines.extend(most(failed, filters.reservation.nano_cpus, |load| load.nano_cpus_left, "CPUs", processors));
+    lines.extend(describe_shortage(
+        failed,
+        filters.reservation.memory_bytes,
+        |load| load.memory_bytes_left,
+        "of memory",
+        memory,
+    ));
+    lines.extend(describe_shortage(
+        failed,
+        filters.reservation.nano_cpus,
+        |load| load.nano_cpus_left,
+        "CPUs",
+        processors,
+    ));
     for (kind, count) in &filters.reservation.generic {
-        lines.extend(most(failed, *count, |load| load.generic_left(kind), kind, |count| count.to_string()));
+        lines.extend(describe_shortage(
+            failed,
+            *count,
+            |load| load.generic_left(kind),
+            kind,
+            |count| count.to_string(),
+        ));
     }
     if lines.is_empty() && !failed.is_empty() {
         let nodes = names(failed.iter().map(|load| &*load.node));
@@ -105,7 +123,7 @@ fn resources(filters: &Filters, failed: &[&NodeLoad]) -> Vec<String> {
 }
 
 /// Describes the requested amount of a resource and the most that is free on any node, if that is not enough.
-fn most(
+fn describe_shortage(
     nodes: &[&NodeLoad],
     wanted: i64,
     free: impl Fn(&NodeLoad) -> i64,
@@ -120,7 +138,7 @@ fn most(
     })
 }
 
-fn away(failed: &[&NodeLoad]) -> Option<String> {
+fn describe_unavailable(failed: &[&NodeLoad]) -> Option<String> {
     let state = |load: &&NodeLoad| {
         let node = &load.node;
         let why = match (node.status.state, node.spec.availability) {
@@ -132,7 +150,7 @@ fn away(failed: &[&NodeLoad]) -> Option<String> {
         };
         format!("{} {why}", name(node))
     };
-    (!failed.is_empty()).then(|| listed(failed.iter().map(state).collect()))
+    (!failed.is_empty()).then(|| join_truncated(failed.iter().map(state).collect()))
 }
 
 /// Formats with one decimal place, or two for amounts below 1, dropping trailing zeros.
@@ -147,10 +165,10 @@ pub(crate) fn name(node: &Node) -> &str {
 }
 
 pub(crate) fn names<'n>(nodes: impl Iterator<Item = &'n Node>) -> String {
-    listed(nodes.map(|node| name(node).to_owned()).collect())
+    join_truncated(nodes.map(|node| name(node).to_owned()).collect())
 }
 
-fn listed(mut parts: Vec<String>) -> String {
+fn join_truncated(mut parts: Vec<String>) -> String {
     let more = parts.len().saturating_sub(NODES_NAMED_MAX);
     parts.truncate(NODES_NAMED_MAX);
     if more > 0 {

@@ -73,7 +73,8 @@ impl Loads {
         spec_version: Option<u64>,
         now: Timestamp,
     ) -> (Vec<u32>, Vec<u32>) {
-        let (mut counts, mut failures) = (vec![0; self.0.len()], vec![0; self.0.len()]);
+        let mut counts = vec![0; self.0.len()];
+        let mut failures = vec![0; self.0.len()];
         for task in store.tasks_of_service(service).filter(|task| task.status.state >= TaskState::Assigned) {
             let Some(at) = self.position(task.node_id.as_str()) else { continue };
             counts[at] += u32::from(task.is_wanted());

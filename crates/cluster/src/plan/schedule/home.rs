@@ -4,8 +4,8 @@ use super::{assign, awaited_writer, place, refuse};
 use crate::plan::constraint;
 use crate::plan::draft::Draft;
 use crate::plan::fit::{self, Filters, Loads, name};
-use crate::plan::homes::{self, Home, Relocation};
 use crate::plan::slots::is_leaving;
+use crate::plan::volume_affinity::{self, Relocation, VolumePlacement};
 use crate::store::Store;
 use crate::volumes::{self, move_of, of_task_on};
 use skep_model::node::{Availability, Node, NodeState};
@@ -21,22 +21,22 @@ pub(super) fn place_bound(draft: &mut Draft<'_>, loads: &mut Loads, service: &Se
     let mut free = Vec::new();
     for id in tasks.iter().copied() {
         let Some(task) = draft.store.task(id).cloned() else { continue };
-        let waits = match homes::home(&draft.store, service, &task) {
-            Home::Anywhere { except } if except.is_empty() => {
+        let waits = match volume_affinity::home(&draft.store, service, &task) {
+            VolumePlacement::Anywhere { except } if except.is_empty() => {
                 free.push(id);
                 None
             }
-            Home::Anywhere { except } => {
+            VolumePlacement::Anywhere { except } => {
                 place(draft, loads, service.id.as_str(), &[id], &except);
                 claim_if_assigned(draft, service, id);
                 None
             }
-            Home::At { node, name } => place_at(draft, loads, service, &task, (&node, &name)),
-            Home::Excluded { node, volumes } => Some(leave_excluded(draft, service, &task, &node, volumes)),
-            Home::Split { from, volumes, to, may_move } => {
-                Some(gather(draft, service, &task, (&from, &to), volumes, may_move))
+            VolumePlacement::At { node, name } => place_at(draft, loads, service, &task, (&node, &name)),
+            VolumePlacement::Excluded { node, volumes } => Some(leave_excluded(draft, service, &task, &node, volumes)),
+            VolumePlacement::Split { from, volumes, to, may_move } => {
+                Some(gather_volumes(draft, service, &task, (&from, &to), volumes, may_move))
             }
-            Home::Unavailable(reason) => Some(reason),
+            VolumePlacement::Unavailable(reason) => Some(reason),
         };
         if let Some(reason) = waits {
             refuse(draft, id, &format!("no suitable node ({reason})"));
@@ -48,7 +48,7 @@ pub(super) fn place_bound(draft: &mut Draft<'_>, loads: &mut Loads, service: &Se
 
 fn claim_if_assigned(draft: &mut Draft<'_>, service: &Service, id: &str) {
     if draft.store.task(id).is_some_and(|task| task.status.state == TaskState::Assigned) {
-        homes::claim(draft, service, id);
+        volume_affinity::claim(draft, service, id);
     }
 }
 
@@ -69,14 +69,14 @@ fn place_at(
     let load = &mut loads.0[at];
     let siblings = u32::try_from(siblings).unwrap_or(u32::MAX);
     let failed = match volumes::holds(node, volume) {
-        true => filters.failing_at_home(load, siblings),
+        true => filters.failing_on_volume_node(load, siblings),
         false => filters.failing(load, siblings),
     };
     let unfit = failed.map(|failed| fit::text(failed, 1)).or_else(|| overlap(&draft.store, task, node));
     if unfit.is_none() && !volumes::is_leaving(task, node) {
         let resources = load.take(&filters.reservation);
         assign(draft, task.id.as_str(), load, resources, "scheduler assigned task to the node of its volumes");
-        homes::claim(draft, service, task.id.as_str());
+        volume_affinity::claim(draft, service, task.id.as_str());
         return None;
     }
     let state = node_state(&draft.store, task, node, &unfit.unwrap_or_default());
@@ -116,7 +116,7 @@ fn leave_excluded(
     volumes: BTreeSet<String>,
 ) -> String {
     let volume = volumes.first().cloned().unwrap_or_default();
-    let outcome = match homes::relocate(draft, node, volumes, Some((service, task.slot)), None) {
+    let outcome = match volume_affinity::relocate(draft, node, volumes, Some((service, task.slot)), None) {
         Relocation::Moving(to) => format!("and moves to {to}"),
         Relocation::Blocked(reason) => format!("and cannot move: {reason}"),
     };
@@ -124,7 +124,7 @@ fn leave_excluded(
 }
 
 /// Moves a task's volumes onto one node if allowed, and returns the reason why the task waits.
-fn gather(
+fn gather_volumes(
     draft: &mut Draft<'_>,
     service: &Service,
     task: &Task,
@@ -133,7 +133,8 @@ fn gather(
     may_move: bool,
 ) -> String {
     let volume = volumes.first().cloned().unwrap_or_default();
-    let (here, there) = (name(from), name(to));
+    let here = name(from);
+    let there = name(to);
     if !may_move {
         return format!(
             "volume {volume} is on node {here}, and the other volumes on node {there}: bring them together with skep \
@@ -142,7 +143,7 @@ fn gather(
     }
     // If the constraints exclude both nodes, the volumes move to a third.
     let only = constraint::matches(&task.spec.placement, to).then_some(to);
-    match homes::relocate(draft, from, volumes, Some((service, task.slot)), only) {
+    match volume_affinity::relocate(draft, from, volumes, Some((service, task.slot)), only) {
         Relocation::Moving(to) => format!("volume {volume} is on node {here}, and moves to {to}"),
         Relocation::Blocked(reason) => {
             format!("volume {volume} is on node {here}, and cannot join the other volumes on node {there}: {reason}")

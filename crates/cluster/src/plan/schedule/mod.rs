@@ -5,7 +5,7 @@ mod tree;
 
 use super::draft::Draft;
 use super::fit::{Filters, Loads, NodeLoad, explain, name};
-use super::homes;
+use super::volume_affinity;
 use super::waiting::{Waiter, Waiters};
 use crate::store::Store;
 use crate::volumes;
@@ -37,7 +37,7 @@ pub(super) fn run(draft: &mut Draft<'_>, waiters: Waiters) {
     }
     let mut loads = Loads::of(&draft.store);
     for task in preassigned {
-        confirm(draft, &mut loads, &task);
+        confirm_preassigned(draft, &mut loads, &task);
     }
     for (service, tasks) in alike {
         let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
@@ -59,7 +59,7 @@ fn awaited_writer(store: &Store, task: &Task, node: &str) -> Option<String> {
 }
 
 /// Confirms a task that has a preassigned node, because it is global or being moved. It cannot run anywhere else.
-fn confirm(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
+fn confirm_preassigned(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
     let filters = Filters::of(&draft.store, task);
     let Some(at) = loads.position(task.node_id.as_str()) else { return };
     if let Some(reason) = awaited_writer(&draft.store, task, task.node_id.as_str()) {
@@ -131,8 +131,10 @@ fn volume_obstacle(store: &Store, task: &str, suitable: &[&Node], stale: &BTreeS
     let writer = suitable.iter().find_map(|node| awaited_writer(store, task, node.id.as_str()));
     writer.or_else(|| {
         let node = suitable.iter().find(|node| stale.contains(&node.id))?;
-        let volume =
-            SlotMounts::of_task(task).names().into_iter().find(|volume| homes::is_unusable(store, node, volume))?;
+        let volume = SlotMounts::of_task(task)
+            .names()
+            .into_iter()
+            .find(|volume| volume_affinity::is_unusable(store, node, volume))?;
         let host = name(node);
         Some(format!(
             "node {host} has an old copy of volume {volume}: to start empty, remove it there with skep volume rm \
@@ -148,7 +150,8 @@ fn assign(
     resources: BTreeMap<String, AssignedResource>,
     message: &str,
 ) {
-    let (now, node) = (draft.now, &load.node.id);
+    let now = draft.now;
+    let node = &load.node.id;
     if !load.is_touched {
         load.is_touched = true;
         draft.touch_node(node.as_str());
@@ -165,5 +168,5 @@ fn assign(
 
 fn refuse(draft: &mut Draft<'_>, task: &str, reason: &str) {
     draft.waiting(|| format!("task {task}: {reason}"));
-    draft.say_why(task, reason);
+    draft.set_task_reason(task, reason);
 }

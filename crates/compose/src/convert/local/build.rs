@@ -59,7 +59,7 @@ pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<
     let inline = node.get("dockerfile_inline").and_then(Node::as_text);
     let dockerfile = node.text_of("dockerfile");
     if inline.is_some() && !dockerfile.is_empty() {
-        return Err(node.wrong("can't use both dockerfile and dockerfile_inline"));
+        return Err(node.error_here("can't use both dockerfile and dockerfile_inline"));
     }
     let platforms = list(node.get("platforms"));
     let remote = is_remote(&context);
@@ -108,11 +108,12 @@ fn secrets(project: &Project, build: &Node) -> Result<Vec<String>> {
         let (source, Some(defined)) = mounts::referenced(project, "secrets", reference)? else { continue };
         let target = reference.text_of("target");
         let id = if target.is_empty() { &source } else { &target };
-        let (file, variable) = (defined.text_of("file"), defined.text_of("environment"));
+        let file = defined.text_of("file");
+        let variable = defined.text_of("environment");
         all.push(match (file.as_str(), variable.as_str()) {
             ("", "") => {
                 let message = format!("build.secrets: {source} needs a file or an environment variable");
-                return Err(reference.wrong(&message));
+                return Err(reference.error_here(&message));
             }
             ("", variable) => format!("id={id},env={variable}"),
             (file, _) => format!("id={id},src={file}"),
@@ -138,7 +139,8 @@ fn ulimits(build: &Node) -> Result<Vec<String>> {
 
 /// Splits `additional_contexts` into files and images, and references to other services' images.
 fn named_contexts(node: &Node) -> (Vec<String>, Vec<(String, String)>) {
-    let (mut named, mut from_services) = (Vec::new(), Vec::new());
+    let mut named = Vec::new();
+    let mut from_services = Vec::new();
     for (name, value) in node.get("additional_contexts").into_iter().flat_map(Node::entries) {
         let text = value.as_text().unwrap_or_default();
         match text.strip_prefix("service:") {

@@ -95,11 +95,11 @@ fn expose(node: &Node) -> Result<Map<String, Json>> {
         let text = item.as_text().unwrap_or_default();
         let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
         let (first, last) = range(ports).ok_or_else(|| {
-            item.wrong(&format!("expose: \"{text}\" is not a port: type 8000, 8000/udp or 8000-8010"))
+            item.error_here(&format!("expose: \"{text}\" is not a port: type 8000, 8000/udp or 8000-8010"))
         })?;
         count += last - first;
         if count > EXPOSED_MAX {
-            return Err(item.wrong(&format!("expose: more than {EXPOSED_MAX} ports")));
+            return Err(item.error_here(&format!("expose: more than {EXPOSED_MAX} ports")));
         }
         all.extend((first..=last).map(|port| (format!("{port}/{protocol}"), json!({}))));
     }
@@ -123,7 +123,7 @@ pub(super) fn placed_files(project: &Project, node: &Node) -> Result<Vec<PlacedF
                 user: reference.get("uid").map_or(Ok(0), Node::as_count)?,
                 group: reference.get("gid").map_or(Ok(0), Node::as_count)?,
                 mode: reference.get("mode").map_or(Ok(MODE_DEFAULT), units::file_mode)?,
-                content: files::own_content(project, section, &source, defined)?,
+                content: files::inline_content(project, section, &source, defined)?,
             });
         }
     }

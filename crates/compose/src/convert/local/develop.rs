@@ -60,7 +60,7 @@ pub(super) fn hooks(project: &Project, service: &Node, key: &str) -> Result<Vec<
 fn hook(project: &Project, node: &Node) -> Result<Hook> {
     let command = list(node.get("command"));
     if command.is_empty() {
-        return Err(node.wrong("a hook needs a command"));
+        return Err(node.error_here("a hook needs a command"));
     }
     Ok(Hook {
         command,
@@ -89,16 +89,18 @@ fn rule(project: &Project, node: &Node) -> Result<Watch> {
         "rebuild" => Action::Rebuild,
         other => {
             let known = "sync, sync+restart, sync+exec, restart or rebuild";
-            return Err(node.wrong(&format!("develop.watch: action \"{other}\" is not known: {known}")));
+            return Err(node.error_here(&format!("develop.watch: action \"{other}\" is not known: {known}")));
         }
     };
     let path = node.text_of("path");
     if path.is_empty() {
-        return Err(node.wrong("develop.watch: a rule needs a path"));
+        return Err(node.error_here("develop.watch: a rule needs a path"));
     }
     let target = node.text_of("target");
     if target.is_empty() && matches!(action, Action::Sync | Action::SyncRestart | Action::SyncExec) {
-        return Err(node.wrong("develop.watch: an action that copies files needs a target, a path in the containers"));
+        return Err(
+            node.error_here("develop.watch: an action that copies files needs a target, a path in the containers")
+        );
     }
     Ok(Watch {
         path: path.into(),

@@ -27,12 +27,12 @@ pub(super) type Ports = BTreeMap<String, Vec<Json>>;
 pub(super) fn ports(node: &Node) -> Result<Ports> {
     let mut all = Ports::new();
     for port in node.get("ports").map_or(&[][..], Node::items) {
-        let Some(target) = port.get("target") else { return Err(port.wrong("a port needs a target")) };
+        let Some(target) = port.get("target") else { return Err(port.error_here("a port needs a target")) };
         let target = number(target, target.as_int()?)?;
         let protocol = match port.text_of("protocol").to_lowercase().as_str() {
             "" => "tcp".to_owned(),
             known @ ("tcp" | "udp" | "sctp") => known.to_owned(),
-            other => return Err(port.wrong(&format!("protocol \"{other}\" is not known"))),
+            other => return Err(port.error_here(&format!("protocol \"{other}\" is not known"))),
         };
         let published = port.text_of("published");
         let published = if published == "0" { String::new() } else { published };
@@ -95,20 +95,20 @@ pub(super) fn config(
     let requests = device_requests(node)?;
     set(&mut host, "DeviceRequests", (!requests.is_empty()).then(|| requests.into()));
     limits(node, &mut host)?;
-    input_and_output(node, &mut host)?;
+    block_io(node, &mut host)?;
     if let Some(options) = node.get("storage_opt") {
         let instead = "leave storage_opt out, or put the files on a volume with a size";
-        return Err(options.wrong(&format!("a size for a container's own files is not supported: {instead}")));
+        return Err(options.error_here(&format!("a size for a container's own files is not supported: {instead}")));
     }
     Ok(host)
 }
 
 /// Converts `blkio_config`: the block IO weight and device rate limits.
-fn input_and_output(node: &Node, host: &mut Json) -> Result<()> {
+fn block_io(node: &Node, host: &mut Json) -> Result<()> {
     let Some(wish) = node.get("blkio_config") else { return Ok(()) };
     set(host, "BlkioWeight", wish.get("weight").map(Node::as_count).transpose()?.map(Json::from));
     if let Some(weights) = wish.get("weight_device") {
-        return Err(weights.wrong("weights of single devices are not supported: use weight, or device_write_bps"));
+        return Err(weights.error_here("weights of single devices are not supported: use weight, or device_write_bps"));
     }
     for (key, field) in [
         ("device_read_bps", "BlkioDeviceReadBps"),
@@ -132,7 +132,8 @@ fn first(node: &Node, keys: &[&str]) -> String {
 
 fn limits(node: &Node, host: &mut Json) -> Result<()> {
     let group = |name: &str| node.get("deploy").and_then(|plan| plan.get("resources")).and_then(|all| all.get(name));
-    let (limits, reservations) = (group("limits"), group("reservations"));
+    let limits = group("limits");
+    let reservations = group("reservations");
     // The value under `deploy` takes precedence over the legacy key.
     let pick = |group: Option<&Node>, key: &str, older: &str| {
         group.and_then(|group| group.get(key)).or_else(|| node.get(older)).cloned()
@@ -182,7 +183,7 @@ fn restart(node: &Node) -> Result<Json> {
         (None, Some(given)) => {
             let text = given.as_text().unwrap_or_default();
             let (word, attempts) = text.split_once(':').unwrap_or((&text, "0"));
-            let attempts = attempts.parse().map_err(|_| given.wrong("maximum retry count must be an integer"))?;
+            let attempts = attempts.parse().map_err(|_| given.error_here("maximum retry count must be an integer"))?;
             (given, word.to_owned(), attempts)
         }
         (None, None) => return Ok(json!({"Name": "no"})),
@@ -195,7 +196,7 @@ fn restart(node: &Node) -> Result<Json> {
         "on-failure" => json!({"Name": "on-failure", "MaximumRetryCount": attempts}),
         other => {
             let known = "no, always, on-failure, on-failure:3 or unless-stopped";
-            return Err(given.wrong(&format!("unknown restart policy: {other}: use {known}")));
+            return Err(given.error_here(&format!("unknown restart policy: {other}: use {known}")));
         }
     })
 }
@@ -208,7 +209,7 @@ fn security(node: &Node, folder: &Path, files: &dyn Files) -> Result<Vec<String>
         all.push(match option.split_once(['=', ':']) {
             Some(("seccomp", path)) if path != "unconfined" && path != "builtin" => {
                 let profile = read_text(files, &folder.join(path), PROFILE_BYTES_MAX);
-                format!("seccomp={}", profile.map_err(|error| node.wrong(&format!("seccomp profile: {error}")))?)
+                format!("seccomp={}", profile.map_err(|error| node.error_here(&format!("seccomp profile: {error}")))?)
             }
             // The daemon only accepts the newer `name=value` form.
             Some((name, value)) => format!("{name}={value}"),

@@ -7,7 +7,7 @@ mod develop;
 mod host;
 mod mounts;
 mod networks;
-mod printed;
+mod render;
 
 use super::{files, list, service};
 use crate::error::Result;
@@ -104,7 +104,7 @@ impl std::fmt::Debug for LocalService {
 }
 
 /// Service keys that affect how containers are managed but not their configuration.
-const NOT_DEFINING: [&str; 9] =
+const NON_DEFINING_KEYS: [&str; 9] =
     ["attach", "build", "depends_on", "deploy", "develop", "profiles", "pull_policy", "pull_refresh_after", "scale"];
 
 impl Project {
@@ -115,7 +115,8 @@ impl Project {
     pub fn to_local(&self, files: &dyn Files) -> Result<Local> {
         let services = order::names(self)?.iter().map(|key| convert(self, key, files)).collect();
         // Invalid networks and volumes are reported by the services that use them.
-        let (mut networks, mut volumes) = (BTreeMap::new(), BTreeMap::new());
+        let mut networks = BTreeMap::new();
+        let mut volumes = BTreeMap::new();
         for (_, service) in self.section("services") {
             let joined =
                 networks::names(service).into_iter().filter_map(|key| networks::network(self, &key, service).ok());
@@ -123,7 +124,8 @@ impl Project {
             let mounted = mounts::sources(service).filter_map(|key| mounts::volume(self, &key, service).ok());
             volumes.extend(mounted.map(|volume| (volume.key.clone(), volume)));
         }
-        let (networks, volumes) = (networks.into_values().collect(), volumes.into_values().collect());
+        let networks = networks.into_values().collect();
+        let volumes = volumes.into_values().collect();
         Ok(Local { name: self.name().to_owned(), networks, volumes, services })
     }
 }
@@ -142,10 +144,10 @@ fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
         platform: node.text_of("platform"),
         scale: scale(node).unwrap_or(1),
         container_name: node.get("container_name").and_then(Node::as_text),
-        depends_on: project.known_dependencies(key),
+        depends_on: project.valid_dependencies(key),
         attach: true,
         definition: definition(node),
-        written_definition: defining(node).to_string(),
+        written_definition: defining_keys(node).to_string(),
         ..LocalService::default()
     };
     if let Err(error) = fill(project, node, files, &mut service) {
@@ -162,19 +164,19 @@ fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
 fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalService) -> Result<()> {
     scale(node)?;
     build::convert(project, node, &service.image)?;
-    project.refuse_known(&service.key)?;
+    project.check_service_error(&service.key)?;
     let key = &service.key;
     if let Some(provider) = node.get("provider") {
         let kind = provider.text_of("type");
-        return Err(provider.wrong(&format!(
+        return Err(provider.error_here(&format!(
             "service \"{key}\" comes from the provider \"{kind}\", and providers are not supported: give it an image or a build"
         )));
     }
     if node.text_of("image").is_empty() && service.build.is_none() {
-        return Err(node.wrong(&format!("service \"{key}\" has neither an image nor a build context specified")));
+        return Err(node.error_here(&format!("service \"{key}\" has neither an image nor a build context specified")));
     }
     if service.scale > 1 && service.container_name.is_some() {
-        return Err(node.wrong(&format!(
+        return Err(node.error_here(&format!(
             "can't set container_name and {key} as container name must be unique: it would be {} containers",
             service.scale
         )));
@@ -183,10 +185,12 @@ fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalSe
     project.dependencies(key)?;
     service.attach = node.get("attach").map_or(Ok(true), Node::as_bool)?;
     let health = node.get("healthcheck").map(health_check).transpose()?;
-    service.has_health_check = service::checks(health.as_ref());
+    service.has_health_check = service::has_test(health.as_ref());
     if let Some(steps) = node.get("pre_start") {
         let instead = "make it a service of its own, and depend on it with condition: service_completed_successfully";
-        return Err(steps.wrong(&format!("pre_start is not supported, and \"{key}\" may not do without it: {instead}")));
+        return Err(
+            steps.error_here(&format!("pre_start is not supported, and \"{key}\" may not do without it: {instead}"))
+        );
     }
     service.post_start = develop::hooks(project, node, "post_start")?;
     service.pre_stop = develop::hooks(project, node, "pre_stop")?;
@@ -206,7 +210,9 @@ fn health_check(node: &Node) -> Result<Json> {
         return Ok(json!({"Test": ["NONE"]}));
     }
     if test.first().is_some_and(|word| !matches!(word.as_str(), "CMD" | "CMD-SHELL")) {
-        return Err(node.wrong("healthcheck.test must begin with CMD, CMD-SHELL or NONE, or be one text for the shell"));
+        return Err(
+            node.error_here("healthcheck.test must begin with CMD, CMD-SHELL or NONE, or be one text for the shell")
+        );
     }
     service::health_check(node)
 }
@@ -224,7 +230,7 @@ fn pull_policy(node: &Node) -> Result<()> {
         return Ok(());
     }
     let words = "always, missing, never, build, refresh, daily, weekly or every_12h";
-    Err(given.wrong(&format!("pull_policy \"{word}\" is not known: {words}")))
+    Err(given.error_here(&format!("pull_policy \"{word}\" is not known: {words}")))
 }
 
 fn scale(node: &Node) -> Result<u64> {
@@ -234,10 +240,10 @@ fn scale(node: &Node) -> Result<u64> {
 }
 
 /// Returns the part of a service that defines its containers.
-fn defining(node: &Node) -> Json {
+fn defining_keys(node: &Node) -> Json {
     let mut json = node.to_json();
     if let Some(object) = json.as_object_mut() {
-        object.retain(|key, _| !NOT_DEFINING.contains(&key.as_str()) && !key.starts_with("x-"));
+        object.retain(|key, _| !NON_DEFINING_KEYS.contains(&key.as_str()) && !key.starts_with("x-"));
         // Only the resources and the restart policy under `deploy` affect a container.
         for key in ["resources", "restart_policy"] {
             if let Some(part) = node.get("deploy").and_then(|plan| plan.get(key)) {
@@ -253,7 +259,7 @@ fn defining(node: &Node) -> Json {
 fn definition(node: &Node) -> String {
     let mut node = node.clone();
     typed::settle(&mut node, &Shape::Table(SERVICE));
-    defining(&node).to_string()
+    defining_keys(&node).to_string()
 }
 
 /// Returns the name of a network or volume: its explicit name, or else `PROJECT_KEY`.

@@ -71,9 +71,11 @@ pub(super) fn convert(project: &Project, service: &Node) -> Result<Mounts> {
 }
 
 fn one(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
-    let (kind, source, target) = (node.text_of("type"), node.text_of("source"), node.text_of("target"));
+    let kind = node.text_of("type");
+    let source = node.text_of("source");
+    let target = node.text_of("target");
     if target.is_empty() {
-        return Err(node.wrong("a mount needs a target"));
+        return Err(node.error_here("a mount needs a target"));
     }
     let read_only = node.flag("read_only")?;
     match kind.as_str() {
@@ -95,7 +97,7 @@ fn one(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
                 "disabled" => wire["NonRecursive"] = true.into(),
                 "writable" => wire["ReadOnlyNonRecursive"] = true.into(),
                 "readonly" => wire["ReadOnlyForceRecursive"] = true.into(),
-                other => return Err(node.wrong(&format!("bind.recursive \"{other}\" is not known"))),
+                other => return Err(node.error_here(&format!("bind.recursive \"{other}\" is not known"))),
             }
             all.mounts.push(mount("bind", &source, &target, read_only, "BindOptions", wire));
             Ok(())
@@ -116,7 +118,7 @@ fn one(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
         }
         other => {
             let known = "volume, bind, tmpfs or image";
-            Err(node.wrong(&format!("a mount of type \"{other}\" is not supported on one machine: use {known}")))
+            Err(node.error_here(&format!("a mount of type \"{other}\" is not supported on one machine: use {known}")))
         }
     }
 }
@@ -164,7 +166,7 @@ fn file(project: &Project, section: &str, folder: &str, node: &Node) -> Result<O
     if defined.flag("external")? {
         let word = section.trim_end_matches('s');
         let why = format!("only a swarm keeps {section}; give it a file or an environment variable");
-        return Err(node.wrong(&format!("unsupported external {word} {source}: {why}")));
+        return Err(node.error_here(&format!("unsupported external {word} {source}: {why}")));
     }
     let path = defined.text_of("file");
     if path.is_empty() {

@@ -61,7 +61,7 @@ pub(super) fn endpoints(project: &Project, key: &str, service: &Node) -> Result<
     if let Some(mode) = service.get("network_mode") {
         if service.get("networks").is_some() {
             let message = format!("service {key} declares mutually exclusive `network_mode` and `networks`");
-            return Err(mode.wrong(&format!("{message}: take one of them away")));
+            return Err(mode.error_here(&format!("{message}: take one of them away")));
         }
         let mode = mode.as_text().unwrap_or_default();
         // Of all network modes, only `bridge` supports links.
@@ -89,7 +89,7 @@ fn endpoint(key: &str, service: &Node, given: Option<&Node>) -> Result<Json> {
     let mut wire = json!({ "Aliases": aliases });
     let text = |name: &str| given.and_then(|given| given.get(name)).and_then(Node::as_text);
     if let Some(addresses) = given.and_then(|given| given.get("link_local_ips")) {
-        return Err(addresses.wrong("link-local addresses cannot be chosen: leave link_local_ips out"));
+        return Err(addresses.error_here("link-local addresses cannot be chosen: leave link_local_ips out"));
     }
     let links = list(service.get("external_links"));
     set(&mut wire, "Links", (!links.is_empty()).then(|| links.into()));

@@ -12,8 +12,8 @@ pub(crate) use source::{SourceTree, is_archive};
 
 use super::Rules;
 use super::error::{BuildError, BuildResult};
+use super::mount_namespace::MountNamespace;
 use super::parse::Chmod;
-use super::space::Space;
 use source::Item;
 use std::path::{Path, PathBuf};
 
@@ -55,7 +55,7 @@ pub(crate) enum Origin {
 
 /// One source of a `COPY` or `ADD`, after variable expansion.
 #[derive(Debug, Clone)]
-pub(crate) enum Wanted {
+pub(crate) enum SourceSpec {
     /// A path or pattern below the origin.
     Path(String),
     /// A here-document in the Dockerfile.
@@ -72,7 +72,7 @@ pub(crate) struct Request {
     /// `COPY` or `ADD`, for messages.
     pub(crate) keyword: &'static str,
     pub(crate) origin: Origin,
-    pub(crate) wanted: Vec<Wanted>,
+    pub(crate) wanted: Vec<SourceSpec>,
     /// The absolute destination path. A trailing slash means a directory.
     pub(crate) destination: String,
     pub(crate) chown: Option<String>,
@@ -92,14 +92,14 @@ pub(crate) struct Request {
 #[derive(Debug)]
 pub(crate) enum Outcome<T> {
     /// A cache hit; nothing was copied.
-    Known(T),
+    Cached(T),
     /// The files were copied to the upper directory. `digest` identifies the sources (`file:…`, `dir:…`, `multi:…`).
     Copied { digest: String },
 }
 
 /// Hashes the sources, looks up the digest with `known`, and copies the files on a cache miss.
 pub(crate) fn run<T>(
-    space: &mut Space,
+    space: &mut MountNamespace,
     request: &Request,
     make_dirs: impl FnOnce() -> BuildResult<StepDirs>,
     known: impl FnOnce(&str) -> Option<T>,
@@ -125,7 +125,7 @@ pub(crate) fn run<T>(
 }
 
 fn finish<T>(
-    space: &mut Space,
+    space: &mut MountNamespace,
     request: &Request,
     tree: &SourceTree,
     items: Vec<Item>,
@@ -140,7 +140,7 @@ fn finish<T>(
     }
     let digest = digest::digest(tree, &items)?;
     if let Some(known) = known(&digest) {
-        return Ok(Outcome::Known(known));
+        return Ok(Outcome::Cached(known));
     }
     let dirs = make_dirs()?;
     let root = space.mount_writable(&request.layers, &dirs.upper, &dirs.work, &dirs.tree)?;
@@ -152,7 +152,7 @@ fn finish<T>(
 
 /// Returns the content digest and the resolved host path of `path` in `tree`. Blocks while it reads all content.
 pub(crate) fn digest_of(tree: &SourceTree, path: &str) -> BuildResult<(String, PathBuf)> {
-    let item = source::one(tree, path)?;
+    let item = source::resolve_literal(tree, path)?;
     let real = tree.path().join(item.source());
     Ok((digest::digest(tree, &[item])?, real))
 }
@@ -160,7 +160,7 @@ pub(crate) fn digest_of(tree: &SourceTree, path: &str) -> BuildResult<(String, P
 /// Creates the directory `path` in the image, owned by `user` if given. The upper directory stays empty if `path`
 /// already exists.
 pub(crate) fn make_directory(
-    space: &mut Space,
+    space: &mut MountNamespace,
     layers: &[PathBuf],
     dirs: &StepDirs,
     path: &str,

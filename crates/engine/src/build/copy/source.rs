@@ -3,7 +3,7 @@
 use super::super::Rules;
 use super::super::error::{BuildError, BuildResult};
 use super::owner::{self, Owner};
-use super::{Request, Wanted};
+use super::{Request, SourceSpec};
 use crate::image::compress;
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
@@ -228,13 +228,13 @@ pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item
     let unpack = request.unpack.unwrap_or(request.keyword == "ADD");
     for wanted in &request.wanted {
         match wanted {
-            Wanted::Inline { name, content } => {
+            SourceSpec::Inline { name, content } => {
                 items.push(Item::Inline { name: name.clone(), content: content.clone() });
             }
-            Wanted::Tree { tree } => {
+            SourceSpec::Tree { tree } => {
                 items.push(Item::OtherDirectory { tree: tree.clone(), entries: walk(tree, Path::new(""))? });
             }
-            Wanted::Other { tree, path, name } => {
+            SourceSpec::Other { tree, path, name } => {
                 // Downloads are unpacked only on explicit request.
                 let unpack = request.unpack == Some(true);
                 match item(tree, path.clone(), OsString::from(name), unpack)? {
@@ -243,8 +243,8 @@ pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item
                     _ => {}
                 }
             }
-            Wanted::Path(text) if request.parents => items.extend(with_parents(tree, text)?),
-            Wanted::Path(text) => {
+            SourceSpec::Path(text) if request.parents => items.extend(with_parents(tree, text)?),
+            SourceSpec::Path(text) => {
                 for path in matches(tree, text)? {
                     let real = tree.resolve(&path)?.ok_or_else(|| tree.missing(&path.to_string_lossy()))?;
                     let name = path.file_name().map(OsString::from).unwrap_or_default();
@@ -259,11 +259,11 @@ pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item
     if tree.0.is_context && request.rules == Rules::BuildKit {
         items = items.into_iter().filter_map(Item::without_pipes).collect();
     }
-    leave_out(items, &request.excludes)
+    apply_excludes(items, &request.excludes)
 }
 
 /// Applies `--exclude`: by path to directory contents, and by name to files listed directly.
-fn leave_out(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item>> {
+fn apply_excludes(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item>> {
     if patterns.is_empty() {
         return Ok(items);
     }
@@ -276,7 +276,7 @@ fn leave_out(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item>> {
 }
 
 /// Resolves one literal (non-glob) path to an item.
-pub(crate) fn one(tree: &SourceTree, path: &str) -> BuildResult<Item> {
+pub(crate) fn resolve_literal(tree: &SourceTree, path: &str) -> BuildResult<Item> {
     let cleaned = clean(path);
     let below = cleaned.trim_start_matches("../").trim_start_matches("..");
     let path = if below == "." { PathBuf::new() } else { PathBuf::from(below) };
@@ -369,7 +369,7 @@ fn item(tree: &SourceTree, real: PathBuf, name: OsString, is_add: bool) -> Build
     }
     let entry = entry(&real, PathBuf::new(), &path, &metadata)?
         .ok_or_else(|| BuildError::Instruction(format!("unsupported type of file: {}", real.display())))?;
-    let entry = checked(tree, entry)?;
+    let entry = normalize_context_entry(tree, entry)?;
     if is_add && entry.kind == Kind::File && is_archive(tree, &real)? {
         return Ok(Item::Archive { name, entry });
     }
@@ -386,14 +386,14 @@ fn walk(tree: &SourceTree, real: &Path) -> BuildResult<Vec<Entry>> {
         let source = if below.as_os_str().is_empty() { real.to_owned() } else { real.join(&below) };
         // Sockets and overlayfs whiteouts are skipped.
         if let Some(entry) = entry(&source, below, found.path(), &metadata)? {
-            entries.push(checked(tree, entry)?);
+            entries.push(normalize_context_entry(tree, entry)?);
         }
     }
     Ok(entries)
 }
 
 /// Makes root the owner of a context entry and rejects devices. FIFOs are dropped later under BuildKit rules.
-fn checked(tree: &SourceTree, entry: Entry) -> BuildResult<Entry> {
+fn normalize_context_entry(tree: &SourceTree, entry: Entry) -> BuildResult<Entry> {
     if !tree.0.is_context {
         return Ok(entry);
     }
@@ -430,7 +430,7 @@ fn entry(source: &Path, target: PathBuf, path: &Path, metadata: &Metadata) -> Bu
 /// Whether a file is an archive that `ADD` unpacks.
 pub(crate) fn is_archive(tree: &SourceTree, path: &Path) -> BuildResult<bool> {
     // A compressed file need not be an archive, so check the first tar header.
-    let reader = plain(tree, path)?;
+    let reader = open_decompressed(tree, path)?;
     let mut header = tar::Header::new_old();
     if reader.take(HEADER_BYTES).read_exact(header.as_mut_bytes()).is_err() {
         return Ok(false);
@@ -443,7 +443,7 @@ pub(crate) fn is_archive(tree: &SourceTree, path: &Path) -> BuildResult<bool> {
 }
 
 /// Opens a file, decompressing it if necessary.
-pub(crate) fn plain(tree: &SourceTree, path: &Path) -> BuildResult<Box<dyn Read>> {
+pub(crate) fn open_decompressed(tree: &SourceTree, path: &Path) -> BuildResult<Box<dyn Read>> {
     let refused = |error: Error| BuildError::Unsupported(format!("ADD cannot unpack {}: {error}", path.display()));
     let file = tree.open_file(path)?;
     let (compression, stream) = compress::detect(file).map_err(|error| refused(error.into()))?;

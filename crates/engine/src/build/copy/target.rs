@@ -2,9 +2,9 @@
 //! symlinks resolve inside it.
 
 use super::super::error::{BuildError, BuildResult};
-use super::super::limited::Limited;
+use super::super::limited::LimitedReader;
 use super::owner::{Owner, ROOT};
-use super::source::{Entry, Item, Kind, SourceTree, plain};
+use super::source::{Entry, Item, Kind, SourceTree, open_decompressed};
 use super::{Chmod, Request, Rules};
 use crate::image::unpack;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
@@ -43,15 +43,15 @@ pub(crate) fn write(tree: &SourceTree, items: &[Item], request: &Request, chown:
         match item {
             Item::Directory(entries) => writer.directory(entries, destination)?,
             Item::File { name, entry } => {
-                let path = place(destination, name, is_directory, owner)?;
+                let path = prepare_target_path(destination, name, is_directory, owner)?;
                 writer.entry(entry, &path)?;
             }
             Item::Other { tree, name, entry } => {
-                let path = place(destination, name, is_directory, owner)?;
+                let path = prepare_target_path(destination, name, is_directory, owner)?;
                 Writer { tree, ..writer }.entry(entry, &path)?;
             }
             Item::Inline { name, content } => {
-                let path = place(destination, OsStr::new(name), is_directory, owner)?;
+                let path = prepare_target_path(destination, OsStr::new(name), is_directory, owner)?;
                 writer.inline(content, &path)?;
             }
             Item::Archive { entry, .. } => {
@@ -69,14 +69,14 @@ pub(crate) fn write(tree: &SourceTree, items: &[Item], request: &Request, chown:
 }
 
 /// Returns the target path of a single file and creates its parent directories.
-fn place(destination: &Path, name: &OsStr, is_directory: bool, owner: Owner) -> BuildResult<PathBuf> {
+fn prepare_target_path(destination: &Path, name: &OsStr, is_directory: bool, owner: Owner) -> BuildResult<PathBuf> {
     let path = if is_directory { destination.join(name) } else { destination.to_owned() };
     make_directories(path.parent().unwrap_or_else(|| Path::new("/")), owner)?;
-    led_to(path, owner)
+    resolve_symlink(path, owner)
 }
 
 /// Follows a symlink at `path` as `cp` does, even if its target does not exist yet.
-fn led_to(path: PathBuf, owner: Owner) -> BuildResult<PathBuf> {
+fn resolve_symlink(path: PathBuf, owner: Owner) -> BuildResult<PathBuf> {
     match (std::fs::read_link(&path), path.canonicalize()) {
         (Err(_), _) => Ok(path),
         (Ok(_), Ok(found)) => Ok(found),
@@ -84,7 +84,7 @@ fn led_to(path: PathBuf, owner: Owner) -> BuildResult<PathBuf> {
             let parent = path.parent().unwrap_or_else(|| Path::new("/"));
             let next = parent.join(link);
             make_directories(next.parent().unwrap_or_else(|| Path::new("/")), owner)?;
-            led_to(next, owner)
+            resolve_symlink(next, owner)
         }
         // A symlink loop is replaced by the copied file.
         (Ok(_), Err(_)) => Ok(path),
@@ -129,7 +129,7 @@ fn chown(path: &Path, owner: Owner) -> BuildResult<()> {
 /// Unpacks an archive into a directory, keeping the owners recorded in the archive.
 fn unpack(tree: &SourceTree, entry: &Entry, destination: &Path) -> BuildResult<()> {
     let name = entry.source.display();
-    let limited = Limited::new(plain(tree, &entry.source)?, ARCHIVE_BYTES_MAX);
+    let limited = LimitedReader::new(open_decompressed(tree, &entry.source)?, ARCHIVE_BYTES_MAX);
     unpack::unpack(limited, destination)
         .map(drop)
         .map_err(|error| BuildError::Instruction(format!("unpacking {name}: {}", Error::from(error))))

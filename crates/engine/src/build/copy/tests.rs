@@ -1,7 +1,7 @@
 //! Tests of copying on real overlay mounts. Requires root.
 
 use super::super::context;
-use super::super::space;
+use super::super::mount_namespace;
 use super::*;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -44,7 +44,7 @@ impl Bench {
         Request {
             keyword,
             origin: Origin::Context(SourceTree::open(&self.context(""), true).unwrap()),
-            wanted: sources.iter().map(|s| Wanted::Path((*s).to_owned())).collect(),
+            wanted: sources.iter().map(|s| SourceSpec::Path((*s).to_owned())).collect(),
             destination: destination.to_owned(),
             chown: None,
             chmod: None,
@@ -61,7 +61,7 @@ impl Bench {
         self.steps += 1;
         let directory = self.dir.path().join(format!("step{}", self.steps));
         let upper = directory.join("upper");
-        let outcome = space::run(move |space| {
+        let outcome = mount_namespace::run(move |space| {
             let make_dirs = || {
                 fs::create_dir(&directory).unwrap();
                 StepDirs::create(&directory)
@@ -71,7 +71,7 @@ impl Bench {
         .await;
         match outcome {
             Ok(Outcome::Copied { digest }) => Ok((upper, digest)),
-            Ok(Outcome::Known(())) => unreachable!("nothing is known"),
+            Ok(Outcome::Cached(())) => unreachable!("nothing is known"),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -347,7 +347,7 @@ async fn an_image_is_a_source_with_all_its_layers() {
     assert!(digest.starts_with("multi:"));
     assert!(!upper.join("to/gone").exists());
     assert_eq!((text(upper.join("to/kept")), text(upper.join("to/link"))), ("kept".into(), "kept".into()));
-    request.wanted = vec![Wanted::Path("/nope".into())];
+    request.wanted = vec![SourceSpec::Path("/nope".into())];
     assert_eq!(bench.run(request).await.unwrap_err(), "COPY failed: stat nope: file does not exist");
 }
 
@@ -362,7 +362,8 @@ async fn files_of_an_image_keep_their_owners() {
     for (chown, expect) in [(None, (7, 8)), (None, (8, 8)), (Some("5:6"), (5, 6))] {
         std::os::unix::fs::chown(layer.join("s/f"), Some(expect.0), Some(8)).unwrap();
         let mut request = bench.request("COPY", &["/s"], "/o");
-        (request.origin, request.chown) = (Origin::Image(bench.layers.clone()), chown.map(str::to_owned));
+        request.origin = Origin::Image(bench.layers.clone());
+        request.chown = chown.map(str::to_owned);
         let (upper, digest) = bench.run(request).await.unwrap();
         let found = fs::metadata(upper.join("o/f")).unwrap();
         assert_eq!((found.uid(), found.gid()), expect);

@@ -22,7 +22,7 @@ impl StageBuilder<'_> {
         created_by: Option<&str>,
     ) -> BuildResult<bool> {
         if let Some(image) = self.cached(key) {
-            self.go_on(state, image).await?;
+            self.continue_from_cached(state, image).await?;
             return Ok(true);
         }
         let Some(created_by) = created_by else { return Ok(false) };
@@ -33,7 +33,7 @@ impl StageBuilder<'_> {
     }
 
     /// Makes a cached image the stage's current image.
-    pub(super) async fn go_on(&mut self, state: &mut State, image: String) -> BuildResult<()> {
+    pub(super) async fn continue_from_cached(&mut self, state: &mut State, image: String) -> BuildResult<()> {
         self.output.print(" ---> Using cache\n").await?;
         self.was_cached = true;
         state.image = Some(image);
@@ -48,8 +48,8 @@ impl StageBuilder<'_> {
             None => None,
         };
         let image = images.commit_image(self.build.new_image(state, candidate.created_by, layer)).await?;
-        self.build.cache().learn(key.to_owned(), image.clone());
-        self.go_on(state, image).await
+        self.build.cache().insert(key.to_owned(), image.clone());
+        self.continue_from_cached(state, image).await
     }
 
     /// Returns the next steps of the `--cache-from` images whose history matches `state`.
@@ -59,9 +59,9 @@ impl StageBuilder<'_> {
             return Ok(Vec::new());
         }
         let images = self.build.builds.images();
-        let made = |image: &str| -> BuildResult<Vec<Made>> {
+        let made = |image: &str| -> BuildResult<Vec<HistoryStep>> {
             let entries = images.history(image)?.into_iter().rev();
-            Ok(entries.map(|entry| Made { by: entry.created_by, is_empty: entry.empty_layer }).collect())
+            Ok(entries.map(|entry| HistoryStep { by: entry.created_by, is_empty: entry.empty_layer }).collect())
         };
         let (so_far, layers) = match state.image.as_deref() {
             Some(image) => (made(image)?, images.resolve(image)?.diff_ids),
@@ -86,13 +86,18 @@ impl StageBuilder<'_> {
 
 /// One entry of an image's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Made {
+struct HistoryStep {
     by: String,
     is_empty: bool,
 }
 
 /// Returns the next step of `source` if its history and layers start with `so_far` and `layers`. Pure.
-fn next_step(so_far: &[Made], layers: &[String], source: &[Made], source_layers: &[String]) -> Option<Candidate> {
+fn next_step(
+    so_far: &[HistoryStep],
+    layers: &[String],
+    source: &[HistoryStep],
+    source_layers: &[String],
+) -> Option<Candidate> {
     let (beginning, rest) = source.split_at_checked(so_far.len())?;
     let (below, above) = source_layers.split_at_checked(layers.len())?;
     if beginning != so_far || below != layers {
@@ -107,8 +112,8 @@ fn next_step(so_far: &[Made], layers: &[String], source: &[Made], source_layers:
 mod tests {
     use super::*;
 
-    fn made(by: &str) -> Made {
-        Made { by: by.to_owned(), is_empty: by.starts_with('#') }
+    fn made(by: &str) -> HistoryStep {
+        HistoryStep { by: by.to_owned(), is_empty: by.starts_with('#') }
     }
 
     fn check(so_far: &[&str], layers: &[&str], expect: Option<(&str, Option<&str>)>) {

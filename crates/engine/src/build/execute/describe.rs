@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// Formats a history entry such as `/bin/sh -c #(nop) WORKDIR /x`. Config-only steps pass an extra leading space in
 /// `comment`.
-pub(super) fn no_operation(shell: &[String], comment: &str) -> String {
+pub(super) fn nop_history_entry(shell: &[String], comment: &str) -> String {
     format!("{} #(nop) {comment}", shell.join(" "))
 }
 

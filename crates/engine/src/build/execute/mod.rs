@@ -18,7 +18,7 @@ use super::client::BuildClient;
 use super::copy::SourceTree;
 use super::error::{BuildError, BuildResult};
 use super::expand::{self, ExpandError};
-use super::given::{self, Named};
+use super::given::{self, ResolvedContext};
 use super::output::{Printer, short_id};
 use super::parse::{Dockerfile, Instruction, Stage, Step};
 use super::{BuildOptions, stages};
@@ -69,7 +69,7 @@ pub(crate) struct Build<'a> {
 pub(crate) struct Files {
     pub(crate) context: SourceTree,
     /// Named contexts, by their normalised names.
-    pub(crate) named: BTreeMap<String, Named>,
+    pub(crate) named: BTreeMap<String, ResolvedContext>,
 }
 
 /// The status of a stage.
@@ -160,7 +160,7 @@ impl<'a> Build<'a> {
 
     /// Builds the target stage and returns its image ID.
     pub(crate) async fn run(mut self, printer: &mut Printer) -> BuildResult<String> {
-        self.find_sources(printer).await?;
+        self.load_cache_from_images(printer).await?;
         let built = self.build(printer).await;
         // Cache the successful steps even if a later one failed.
         self.save_cache();
@@ -170,7 +170,7 @@ impl<'a> Build<'a> {
     }
 
     async fn build(&mut self, printer: &mut Printer) -> BuildResult<String> {
-        let order = stages::needed(&self.stages, &self.images, &self.options.target)?;
+        let order = stages::required_stages(&self.stages, &self.images, &self.options.target)?;
         let target = *order.last().ok_or(BuildError::NoImage)?;
         for index in &order {
             self.outcomes[*index] = Some(watch::Sender::default());
@@ -190,7 +190,7 @@ impl<'a> Build<'a> {
             builders.push(StageBuilder::new(self, *index, labels.cloned(), output, number, count));
             number += 1 + self.stages[*index].steps.len();
         }
-        let (built, ()) = tokio::join!(self.side_by_side(builders), printer.relay(lanes));
+        let (built, ()) = tokio::join!(self.run_stages(builders), printer.relay(lanes));
         let declared = built?;
         self.warn_of_unused_args(&declared, printer).await?;
         match self.outcomes[target].as_ref().map(|outcome| outcome.borrow().clone()) {
@@ -201,7 +201,7 @@ impl<'a> Build<'a> {
 
     /// Runs all stages concurrently; the first error cancels the others. Returns the build arguments declared in any
     /// stage.
-    async fn side_by_side(&self, builders: Vec<StageBuilder<'_>>) -> BuildResult<Vec<String>> {
+    async fn run_stages(&self, builders: Vec<StageBuilder<'_>>) -> BuildResult<Vec<String>> {
         let mut running: FuturesUnordered<_> = builders.into_iter().map(StageBuilder::run).collect();
         let mut declared = Vec::new();
         let mut failure = None;
@@ -246,8 +246,8 @@ impl<'a> Build<'a> {
     }
 
     /// Looks up a named build context.
-    fn named(&self, name: &str) -> Option<&Named> {
-        self.files.named.get(&given::normal(name)).filter(|_| !self.files.named.is_empty())
+    fn named(&self, name: &str) -> Option<&ResolvedContext> {
+        self.files.named.get(&given::normalize_name(name)).filter(|_| !self.files.named.is_empty())
     }
 
     fn expand_global(&self, text: &str) -> BuildResult<String> {

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 /// The key under which clients store Docker Hub credentials.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 /// Capacity of the progress channel of a silent pull.
-const UNSEEN_PROGRESS_MAX: usize = 16;
+const SILENT_PROGRESS_MAX: usize = 16;
 
 impl StageBuilder<'_> {
     /// Returns a local image, pulling it if it is missing, is for another platform, or `always_pull` is set.
@@ -19,7 +19,7 @@ impl StageBuilder<'_> {
         let images = self.build.builds.images().clone();
         if !always_pull {
             match images.resolve(name) {
-                Ok(found) if fits(&found, platform) => return Ok(found),
+                Ok(found) if matches_platform(&found, platform) => return Ok(found),
                 Ok(_) => {}
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 Err(error) => return Err(error.into()),
@@ -31,7 +31,7 @@ impl StageBuilder<'_> {
         // Do not move the tag to an image for a foreign platform.
         let is_named = foreign_platform(platform)?.is_empty();
         let platform = (!platform.is_empty()).then_some(platform);
-        let pulled = self.output.pulling(|progress| async {
+        let pulled = self.output.with_pull_progress(|progress| async {
             tokio::select! {
                 pulled = images.pull_as(&name, platform, is_named, None, auth, progress) => Some(pulled),
                 () = self.build.stopped.cancelled() => None,
@@ -43,7 +43,7 @@ impl StageBuilder<'_> {
 
 impl Build<'_> {
     /// Finds or pulls the `--cache-from` images. An unavailable image only causes a warning.
-    pub(super) async fn find_sources(&mut self, printer: &mut Printer) -> BuildResult<()> {
+    pub(super) async fn load_cache_from_images(&mut self, printer: &mut Printer) -> BuildResult<()> {
         if self.options.no_cache {
             return Ok(());
         }
@@ -51,7 +51,7 @@ impl Build<'_> {
         for name in self.options.cache_from.clone() {
             let found = match images.resolve(&name) {
                 Ok(found) => Ok(found),
-                Err(_) => self.pull_unseen(&name).await,
+                Err(_) => self.pull_silently(&name).await,
             };
             match found {
                 Ok(found) => self.sources.push(found),
@@ -63,10 +63,10 @@ impl Build<'_> {
         Ok(())
     }
 
-    async fn pull_unseen(&self, name: &str) -> skep_model::Result<ImageInfo> {
+    async fn pull_silently(&self, name: &str) -> skep_model::Result<ImageInfo> {
         let reference = Reference::parse(name)?.with_default_tag();
         let auth = self.auth(&reference).await?;
-        let (progress, mut unseen) = mpsc::channel(UNSEEN_PROGRESS_MAX);
+        let (progress, mut unseen) = mpsc::channel(SILENT_PROGRESS_MAX);
         let drain = async { while unseen.recv().await.is_some() {} };
         let name = reference.familiar();
         let (pulled, ()) = tokio::join!(self.builds.images().pull(&name, None, auth, progress), drain);
@@ -83,8 +83,9 @@ impl Build<'_> {
     }
 }
 
-fn fits(image: &ImageInfo, platform: &str) -> bool {
+fn matches_platform(image: &ImageInfo, platform: &str) -> bool {
     let mut parts = platform.split('/');
-    let (os, architecture) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let os = parts.next().unwrap_or_default();
+    let architecture = parts.next().unwrap_or_default();
     (os.is_empty() || os == image.os) && (architecture.is_empty() || architecture == image.architecture)
 }

@@ -1,11 +1,11 @@
 //! Executes `RUN` in a container of the current image and commits its changes as a layer.
 
-use super::run_mounts::{Shown, script};
+use super::run_mounts::{StepMounts, script};
 use super::stage::StageBuilder;
 use super::{Change, State, describe, remove_directory, settings};
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::output::short_id;
-use crate::build::parse::{Command, Run, with_bodies};
+use crate::build::parse::{Command, Run, command_with_heredocs};
 use crate::build::{Builds, Rules};
 use crate::container::{AttachOptions, RemoveOptions, Stream, WaitCondition};
 use crate::emulators;
@@ -32,7 +32,7 @@ pub(crate) async fn remove_leftovers(builds: &Builds) {
 }
 
 /// The command of a `RUN` step.
-enum Work {
+enum RunCommand {
     Words(Vec<String>),
     /// A here-document that starts with a shebang line.
     Script {
@@ -41,11 +41,11 @@ enum Work {
     },
 }
 
-impl Work {
+impl RunCommand {
     fn of(state: &State, run: &Run) -> Self {
         match &run.command {
             Command::Shell(text) if !run.heredocs.is_empty() => {
-                let content = with_bodies(text, &run.heredocs);
+                let content = command_with_heredocs(text, &run.heredocs);
                 if content.starts_with("#!") {
                     let name = run.heredocs.first().map(|heredoc| heredoc.name.clone()).unwrap_or_default();
                     return Self::Script { name, content };
@@ -57,7 +57,7 @@ impl Work {
     }
 
     /// Returns the command as shown in the image history.
-    fn described(&self) -> Vec<String> {
+    fn history_text(&self) -> Vec<String> {
         match self {
             Self::Words(words) => words.clone(),
             Self::Script { content, .. } => vec![content.clone()],
@@ -67,8 +67,8 @@ impl Work {
 
 impl StageBuilder<'_> {
     pub(super) async fn run_step(&mut self, state: &mut State, run: &Run) -> BuildResult<()> {
-        let work = Work::of(state, run);
-        let words = work.described();
+        let work = RunCommand::of(state, run);
+        let words = work.history_text();
         let visible = self.args.visible(&state.config.env);
         let created_by = describe::run(&words, &self.args, &visible);
         let (mounts, identity) = self.resolve_mounts(state, run).await?;
@@ -98,16 +98,16 @@ impl StageBuilder<'_> {
         }
         let directory = self.build.step_directory();
         std::fs::create_dir(&directory).map_err(BuildError::io("create a step's directory"))?;
-        let mut shown = self.show(mounts, &directory).await?;
+        let mut step_mounts = self.prepare_mounts(mounts, &directory).await?;
         let words = match work {
-            Work::Words(words) => words,
-            Work::Script { name, content } => vec![script(&mut shown, &directory, &name, &content)?],
+            RunCommand::Words(words) => words,
+            RunCommand::Script { name, content } => vec![script(&mut step_mounts, &directory, &name, &content)?],
         };
         let mut host = self.host(network);
-        shown.add_to(&mut host);
-        let config = self.config(state, &image, &words, &visible, &shown);
-        let targets = shown.targets();
-        let files = std::mem::take(&mut shown.files);
+        step_mounts.add_to(&mut host);
+        let config = self.config(state, &image, &words, &visible, &step_mounts);
+        let targets = step_mounts.targets();
+        let files = std::mem::take(&mut step_mounts.files);
         let spec =
             ContainerSpec { config, host, files, without_image_volumes: keeps_volumes, ..ContainerSpec::default() };
         let (id, warnings) = self.build.builds.containers().create(spec).await?;
@@ -118,7 +118,7 @@ impl StageBuilder<'_> {
         };
         let removed = remove(&self.build.builds, &id).await;
         // Caches and agent sockets must outlive the container.
-        drop(shown);
+        drop(step_mounts);
         remove_directory(directory).await;
         done?;
         removed?;
@@ -132,7 +132,7 @@ impl StageBuilder<'_> {
         image: &str,
         words: &[String],
         visible: &BTreeMap<String, String>,
-        shown: &Shown,
+        step_mounts: &StepMounts,
     ) -> ContainerConfig {
         let mut config = ContainerConfig {
             image: image.to_owned(),
@@ -147,7 +147,7 @@ impl StageBuilder<'_> {
             healthcheck: Some(HealthConfig { test: vec!["NONE".to_owned()], ..HealthConfig::default() }),
             ..ContainerConfig::default()
         };
-        for (name, value) in visible.iter().chain(shown.env.iter().map(|(name, value)| (name, value))) {
+        for (name, value) in visible.iter().chain(step_mounts.env.iter().map(|(name, value)| (name, value))) {
             settings::set_env(&mut config, name, value);
         }
         config
@@ -201,7 +201,7 @@ impl StageBuilder<'_> {
         let mut attached = builds.containers().attach(id.as_str(), options).await?;
         let ended = crate::container::wait(builds.containers().registry(), id.as_str(), WaitCondition::NextExit)?;
         builds.containers().start(id.as_str()).await?;
-        let mut text = [Utf8Pieces::default(), Utf8Pieces::default()];
+        let mut text = [Utf8Decoder::default(), Utf8Decoder::default()];
         loop {
             tokio::select! {
                 chunk = attached.output.recv() => match chunk {
@@ -241,11 +241,11 @@ async fn remove(builds: &Builds, id: &ContainerId) -> BuildResult<()> {
 
 /// Streaming UTF-8 decoder that handles characters split across chunks.
 #[derive(Debug, Default)]
-struct Utf8Pieces {
+struct Utf8Decoder {
     held: Vec<u8>,
 }
 
-impl Utf8Pieces {
+impl Utf8Decoder {
     fn push(&mut self, data: &[u8]) -> String {
         self.held.extend_from_slice(data);
         let whole = match std::str::from_utf8(&self.held) {
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn characters_are_not_cut() {
-        let mut text = Utf8Pieces::default();
+        let mut text = Utf8Decoder::default();
         let bytes = "aé".as_bytes();
         assert_eq!(text.push(&bytes[..2]), "a");
         assert_eq!(text.push(&bytes[2..]), "é");

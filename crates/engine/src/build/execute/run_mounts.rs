@@ -2,7 +2,7 @@
 
 use super::State;
 use super::stage::StageBuilder;
-use crate::build::cache_mounts::{CacheLocks, CacheMount, CacheWish};
+use crate::build::cache_mounts::{CacheLocks, CacheMount, CacheMountSpec};
 use crate::build::client::SECRET_BYTES_MAX;
 use crate::build::copy::{self, Origin};
 use crate::build::error::{BuildError, BuildResult};
@@ -10,8 +10,8 @@ use crate::build::forward::AgentSocket;
 use crate::build::parse::{Run, RunMount, RunMountKind, Sharing};
 use crate::build::{expand, layered};
 use crate::paths::clean;
-use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayPoint};
-use skep_model::shim::takes_layers_one_by_one;
+use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayMountPoint};
+use skep_model::shim::supports_lowerdir_append;
 use skep_model::stored::Unknown;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -30,15 +30,15 @@ const OPTION_LENGTH_MAX: usize = 255;
 const DEFAULT_ID: &str = "default";
 
 /// A `RUN --mount` with its variables, target and source resolved.
-pub(super) struct Resolved {
+pub(super) struct ResolvedMount {
     mount: RunMount,
     /// The absolute, normalized target path.
     target: String,
     /// The source of a bind, or a cache's initial content.
-    source: Option<Found>,
+    source: Option<MountSource>,
 }
 
-impl Resolved {
+impl ResolvedMount {
     /// Returns the cache's ID. Caches with different initial content get different IDs.
     fn cache_id(&self) -> String {
         let Self { mount, target, .. } = self;
@@ -47,7 +47,7 @@ impl Resolved {
     }
 }
 
-enum Found {
+enum MountSource {
     /// A path in the context.
     Path(PathBuf),
     /// The layers of an image or a stage.
@@ -56,12 +56,12 @@ enum Found {
 
 /// The mounts of a step's container. Dropping it releases caches and sockets.
 #[derive(Default)]
-pub(super) struct Shown {
+pub(super) struct StepMounts {
     /// Mounts with their index in the instruction. Order matters, because a mount may be nested in an earlier one.
     binds: Vec<(usize, Mount)>,
     /// Index in the instruction of the mount being prepared.
     place: usize,
-    overlays: Vec<OverlayPoint>,
+    overlays: Vec<OverlayMountPoint>,
     pub(super) files: Vec<InjectedFile>,
     /// Environment variables set only for this command.
     pub(super) env: Vec<(String, String)>,
@@ -70,7 +70,7 @@ pub(super) struct Shown {
     sockets: Vec<AgentSocket>,
 }
 
-impl Shown {
+impl StepMounts {
     pub(super) fn add_to(&self, host: &mut HostConfig) {
         let mut binds: Vec<&(usize, Mount)> = self.binds.iter().collect();
         binds.sort_by_key(|(place, _)| *place);
@@ -107,7 +107,11 @@ impl Shown {
 
 impl StageBuilder<'_> {
     /// Resolves a `RUN` step's mounts. Also returns their contribution to the cache key.
-    pub(super) async fn resolve_mounts(&mut self, state: &State, run: &Run) -> BuildResult<(Vec<Resolved>, String)> {
+    pub(super) async fn resolve_mounts(
+        &mut self,
+        state: &State,
+        run: &Run,
+    ) -> BuildResult<(Vec<ResolvedMount>, String)> {
         let mut resolved = Vec::new();
         let mut identity = String::new();
         for text in &run.mounts {
@@ -125,7 +129,7 @@ impl StageBuilder<'_> {
             if !env.is_empty() {
                 identity.push_str(&format!("as {env:?}\n"));
             }
-            resolved.push(Resolved { mount, target, source });
+            resolved.push(ResolvedMount { mount, target, source });
         }
         Ok((resolved, identity))
     }
@@ -144,56 +148,62 @@ impl StageBuilder<'_> {
     }
 
     /// Resolves the source of a bind or a cache's initial content, with its digest or id.
-    async fn mount_source(&mut self, mount: &RunMount) -> BuildResult<(Option<Found>, String)> {
+    async fn mount_source(&mut self, mount: &RunMount) -> BuildResult<(Option<MountSource>, String)> {
         let is_cache = mount.kind == RunMountKind::Cache;
         if !matches!(mount.kind, RunMountKind::Bind | RunMountKind::Cache) || (is_cache && mount.from.is_none()) {
             return Ok((None, String::new()));
         }
         let source = self.source(mount.from.as_deref()).await?;
         match source.origin {
-            Origin::Image(layers) => Ok((Some(Found::Layers(layers)), format!("{} {}", source.image, mount.source))),
+            Origin::Image(layers) => {
+                Ok((Some(MountSource::Layers(layers)), format!("{} {}", source.image, mount.source)))
+            }
             Origin::Context(tree) => {
                 let path = mount.source.clone();
                 let hashing = tokio::task::spawn_blocking(move || copy::digest_of(&tree, &path));
                 let (digest, path) = hashing
                     .await
                     .map_err(|error| BuildError::io("hash the source of a mount")(std::io::Error::other(error)))??;
-                Ok((Some(Found::Path(path)), digest))
+                Ok((Some(MountSource::Path(path)), digest))
             }
         }
     }
 
     /// Prepares all mounts for the command. `directory` is the step's own existing directory.
-    pub(super) async fn show(&mut self, mounts: Vec<Resolved>, directory: &Path) -> BuildResult<Shown> {
-        let mut shown = Shown::default();
-        let is_cache = |(_, resolved): &(usize, Resolved)| resolved.mount.kind == RunMountKind::Cache;
+    pub(super) async fn prepare_mounts(
+        &mut self,
+        mounts: Vec<ResolvedMount>,
+        directory: &Path,
+    ) -> BuildResult<StepMounts> {
+        let mut step_mounts = StepMounts::default();
+        let is_cache = |(_, resolved): &(usize, ResolvedMount)| resolved.mount.kind == RunMountKind::Cache;
         let (caches, others): (Vec<_>, Vec<_>) = mounts.into_iter().enumerate().partition(is_cache);
         // Query the client before locking caches, so that a slow client does not block other builds.
         for (number, resolved) in others {
-            shown.place = number;
+            step_mounts.place = number;
             let own = directory.join(format!("mount-{number}"));
             match resolved.mount.kind {
-                RunMountKind::Bind => show_bind(&mut shown, resolved, own).await?,
-                RunMountKind::Tmpfs => shown.mount(Mount {
+                RunMountKind::Bind => mount_bind(&mut step_mounts, resolved, own).await?,
+                RunMountKind::Tmpfs => step_mounts.mount(Mount {
                     kind: MountKind::Tmpfs,
                     target: resolved.target,
                     tmpfs_size_bytes: resolved.mount.size,
                     ..Mount::default()
                 }),
                 RunMountKind::Cache => {}
-                RunMountKind::Secret => self.show_secret(&mut shown, resolved).await?,
-                RunMountKind::Ssh => self.show_agent(&mut shown, resolved, &own).await?,
+                RunMountKind::Secret => self.mount_secret(&mut step_mounts, resolved).await?,
+                RunMountKind::Ssh => self.mount_ssh_agent(&mut step_mounts, resolved, &own).await?,
             }
         }
-        shown.locks = self.lock_caches(&caches).await?;
+        step_mounts.locks = self.lock_caches(&caches).await?;
         for (number, resolved) in caches {
-            shown.place = number;
-            self.show_cache(&mut shown, resolved).await?;
+            step_mounts.place = number;
+            self.mount_cache(&mut step_mounts, resolved).await?;
         }
-        Ok(shown)
+        Ok(step_mounts)
     }
 
-    async fn lock_caches(&self, mounts: &[(usize, Resolved)]) -> BuildResult<CacheLocks> {
+    async fn lock_caches(&self, mounts: &[(usize, ResolvedMount)]) -> BuildResult<CacheLocks> {
         let locked = mounts.iter().filter(|(_, resolved)| resolved.mount.sharing == Sharing::Locked);
         let ids: BTreeSet<String> = locked.map(|(_, resolved)| resolved.cache_id()).collect();
         let caches = self.build.builds.caches();
@@ -209,10 +219,10 @@ impl StageBuilder<'_> {
         }
     }
 
-    async fn show_cache(&mut self, shown: &mut Shown, resolved: Resolved) -> BuildResult<()> {
+    async fn mount_cache(&mut self, step_mounts: &mut StepMounts, resolved: ResolvedMount) -> BuildResult<()> {
         let id = resolved.cache_id();
-        let Resolved { mount, target, source } = resolved;
-        let wish = CacheWish {
+        let ResolvedMount { mount, target, source } = resolved;
+        let wish = CacheMountSpec {
             id,
             target: target.clone(),
             sharing: mount.sharing,
@@ -222,16 +232,16 @@ impl StageBuilder<'_> {
         };
         let caches = self.build.builds.caches();
         let cache = tokio::select! {
-            cache = caches.take(wish, source.map(|found| beginning(found, mount.source))) => cache?,
+            cache = caches.take(wish, source.map(|found| initial_content(found, mount.source))) => cache?,
             () = self.output.ended() => return Err(BuildError::Cancelled),
         };
-        shown.bind(cache.path(), &target, mount.read_only);
-        shown.caches.push(cache);
+        step_mounts.bind(cache.path(), &target, mount.read_only);
+        step_mounts.caches.push(cache);
         Ok(())
     }
 
-    async fn show_secret(&mut self, shown: &mut Shown, resolved: Resolved) -> BuildResult<()> {
-        let Resolved { mount, target, .. } = resolved;
+    async fn mount_secret(&mut self, step_mounts: &mut StepMounts, resolved: ResolvedMount) -> BuildResult<()> {
+        let ResolvedMount { mount, target, .. } = resolved;
         let name =
             if mount.target.is_empty() { mount.env.as_str() } else { target.rsplit('/').next().unwrap_or(&target) };
         let id = if mount.id.is_empty() { name.to_owned() } else { mount.id };
@@ -244,7 +254,7 @@ impl StageBuilder<'_> {
                 let mode = mount.mode.unwrap_or(SECRET_MODE);
                 if mount.env.is_empty() || !mount.target.is_empty() {
                     let data = data.clone();
-                    shown.files.push(InjectedFile {
+                    step_mounts.files.push(InjectedFile {
                         target,
                         uid: mount.uid,
                         gid: mount.gid,
@@ -254,7 +264,7 @@ impl StageBuilder<'_> {
                     });
                 }
                 if !mount.env.is_empty() {
-                    shown.files.push(InjectedFile { variable: Some(mount.env), data, ..InjectedFile::default() });
+                    step_mounts.files.push(InjectedFile { variable: Some(mount.env), data, ..InjectedFile::default() });
                 }
                 Ok(())
             }
@@ -263,8 +273,13 @@ impl StageBuilder<'_> {
         }
     }
 
-    async fn show_agent(&mut self, shown: &mut Shown, resolved: Resolved, own: &Path) -> BuildResult<()> {
-        let Resolved { mount, target, .. } = resolved;
+    async fn mount_ssh_agent(
+        &mut self,
+        step_mounts: &mut StepMounts,
+        resolved: ResolvedMount,
+        own: &Path,
+    ) -> BuildResult<()> {
+        let ResolvedMount { mount, target, .. } = resolved;
         let id = if mount.id.is_empty() { DEFAULT_ID.to_owned() } else { mount.id };
         if !self.build.client.has_agent(&id).await? {
             return match mount.required {
@@ -279,30 +294,30 @@ impl StageBuilder<'_> {
         given.map_err(BuildError::io("give an agent's socket to its user"))?;
         std::fs::set_permissions(socket.path(), std::fs::Permissions::from_mode(mode))
             .map_err(BuildError::io("set the mode of an agent's socket"))?;
-        shown.bind(socket.path(), &target, false);
-        if !shown.env.iter().any(|(name, _)| name == AGENT_VARIABLE) {
-            shown.env.push((AGENT_VARIABLE.to_owned(), target));
+        step_mounts.bind(socket.path(), &target, false);
+        if !step_mounts.env.iter().any(|(name, _)| name == AGENT_VARIABLE) {
+            step_mounts.env.push((AGENT_VARIABLE.to_owned(), target));
         }
-        shown.sockets.push(socket);
+        step_mounts.sockets.push(socket);
         Ok(())
     }
 }
 
-fn beginning(found: Found, source: String) -> (Vec<PathBuf>, String) {
+fn initial_content(found: MountSource, source: String) -> (Vec<PathBuf>, String) {
     match found {
-        Found::Layers(layers) => (layers, source),
-        Found::Path(path) => (vec![path], String::new()),
+        MountSource::Layers(layers) => (layers, source),
+        MountSource::Path(path) => (vec![path], String::new()),
     }
 }
 
-async fn show_bind(shown: &mut Shown, resolved: Resolved, own: PathBuf) -> BuildResult<()> {
-    let Resolved { mount, target, source } = resolved;
+async fn mount_bind(step_mounts: &mut StepMounts, resolved: ResolvedMount, own: PathBuf) -> BuildResult<()> {
+    let ResolvedMount { mount, target, source } = resolved;
     let read_only = mount.read_only;
     let find = move || match source {
-        Some(Found::Layers(layers)) => layered::find(&layers, &mount.source),
-        Some(Found::Path(path)) if path.is_dir() => Ok(layered::Part::Directories(vec![path])),
-        Some(Found::Path(path)) => Ok(layered::Part::File(path)),
-        None => Ok(layered::Part::Directories(Vec::new())),
+        Some(MountSource::Layers(layers)) => layered::find(&layers, &mount.source),
+        Some(MountSource::Path(path)) if path.is_dir() => Ok(layered::LayeredPath::Directories(vec![path])),
+        Some(MountSource::Path(path)) => Ok(layered::LayeredPath::File(path)),
+        None => Ok(layered::LayeredPath::Directories(Vec::new())),
     };
     let part = tokio::task::spawn_blocking(find)
         .await
@@ -310,31 +325,32 @@ async fn show_bind(shown: &mut Shown, resolved: Resolved, own: PathBuf) -> Build
     let made = |path: &Path| std::fs::create_dir(path).map_err(BuildError::io("create a directory for a mount"));
     made(&own)?;
     match part {
-        layered::Part::File(path) if read_only => shown.bind(&path, &target, true),
-        layered::Part::File(path) => {
+        layered::LayeredPath::File(path) if read_only => step_mounts.bind(&path, &target, true),
+        layered::LayeredPath::File(path) => {
             // Writes must be discarded, so mount a copy.
             let copy = own.join("file");
             std::fs::copy(&path, &copy).map_err(BuildError::io(format!("copy {}", path.display())))?;
-            shown.bind(&copy, &target, false);
+            step_mounts.bind(&copy, &target, false);
         }
-        layered::Part::Directories(lower) => match lower.as_slice() {
+        layered::LayeredPath::Directories(lower) => match lower.as_slice() {
             [] => {
                 let empty = own.join("empty");
                 made(&empty)?;
-                shown.bind(&empty, &target, read_only);
+                step_mounts.bind(&empty, &target, read_only);
             }
-            [only] if read_only => shown.bind(only, &target, true),
-            _ if !can_be_stacked(&lower, &own) => {
+            [only] if read_only => step_mounts.bind(only, &target, true),
+            _ if !can_mount_overlay(&lower, &own) => {
                 let copy = own.join("copy");
-                copied(lower, copy.clone()).await?;
-                shown.bind(&copy, &target, read_only);
+                copy_layers(lower, copy.clone()).await?;
+                step_mounts.bind(&copy, &target, read_only);
             }
             _ => {
-                let (upper, work) = (own.join("upper"), own.join("work"));
+                let upper = own.join("upper");
+                let work = own.join("work");
                 made(&upper)?;
                 made(&work)?;
-                layered::like(&upper, &lower[0])?;
-                shown.overlays.push(OverlayPoint {
+                layered::copy_owner_and_mode(&upper, &lower[0])?;
+                step_mounts.overlays.push(OverlayMountPoint {
                     target,
                     lower,
                     writable: (!read_only).then_some((upper, work)),
@@ -347,31 +363,31 @@ async fn show_bind(shown: &mut Shown, resolved: Resolved, own: PathBuf) -> Build
 }
 
 /// Whether the runtime can mount these layers as an overlay. If not, they are copied.
-fn can_be_stacked(lower: &[PathBuf], own: &Path) -> bool {
+fn can_mount_overlay(lower: &[PathBuf], own: &Path) -> bool {
     let release = rustix::system::uname();
     let is_short = |path: &Path| path.as_os_str().len() <= OPTION_LENGTH_MAX;
-    takes_layers_one_by_one(&release.release().to_string_lossy())
+    supports_lowerdir_append(&release.release().to_string_lossy())
         && lower.iter().all(|path| is_short(path))
         && is_short(&own.join("upper"))
 }
 
-async fn copied(lower: Vec<PathBuf>, to: PathBuf) -> BuildResult<()> {
+async fn copy_layers(lower: Vec<PathBuf>, to: PathBuf) -> BuildResult<()> {
     let copying = tokio::task::spawn_blocking(move || {
         std::fs::create_dir(&to).map_err(BuildError::io("create a directory for a mount"))?;
-        layered::like(&to, &lower[0])?;
+        layered::copy_owner_and_mode(&to, &lower[0])?;
         layered::copy(&lower, &to)
     });
     copying.await.map_err(|error| BuildError::io("copy the source of a mount")(std::io::Error::other(error)))?
 }
 
 /// Writes a here-document script, mounts it into the container and returns its path there.
-pub(super) fn script(shown: &mut Shown, directory: &Path, name: &str, content: &str) -> BuildResult<String> {
+pub(super) fn script(step_mounts: &mut StepMounts, directory: &Path, name: &str, content: &str) -> BuildResult<String> {
     let path = directory.join("script");
     std::fs::write(&path, content).map_err(BuildError::io("write a here-document's script"))?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))
         .map_err(BuildError::io("write a here-document's script"))?;
     let name: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     let target = format!("/dev/pipes/{name}");
-    shown.bind(&path, &target, true);
+    step_mounts.bind(&path, &target, true);
     Ok(target)
 }

@@ -73,12 +73,12 @@ impl Settings<'_> {
             Instruction::Env(pairs) => {
                 let pairs = self.expand_pairs(state, pairs)?;
                 pairs.iter().for_each(|(name, value)| set_env(&mut state.config, name, value));
-                described("ENV", &pairs)
+                history_text("ENV", &pairs)
             }
             Instruction::Label(pairs) => {
                 let pairs = self.expand_pairs(state, pairs)?;
                 state.config.labels.extend(pairs.iter().cloned());
-                described("LABEL", &pairs)
+                history_text("LABEL", &pairs)
             }
             Instruction::Cmd(command) => {
                 let words = words(state, command);
@@ -178,7 +178,7 @@ pub(super) fn lookup<'s>(args: &BuildArgs, state: &'s State) -> impl Fn(&str) ->
     }
 }
 
-fn described(keyword: &str, pairs: &[(String, String)]) -> String {
+fn history_text(keyword: &str, pairs: &[(String, String)]) -> String {
     pairs.iter().fold(keyword.to_owned(), |text, (name, value)| format!("{text} {name}={value}"))
 }
 

@@ -4,11 +4,11 @@ use super::cached::Candidate;
 use super::settings::absolute;
 use super::stage::StageBuilder;
 use super::{Change, State, container_id, describe, expand_error, remove_directory};
-use crate::build::copy::{self, Origin, Outcome, Request, StepDirs, Wanted};
+use crate::build::copy::{self, Origin, Outcome, Request, SourceSpec, StepDirs};
 use crate::build::error::{BuildError, BuildResult};
-use crate::build::given::Named;
+use crate::build::given::ResolvedContext;
 use crate::build::parse::{Chmod, CopySource, Transfer};
-use crate::build::{Rules, cache, expand, fetch, git, space, stages};
+use crate::build::{Rules, cache, expand, fetch, git, mount_namespace, stages};
 use skep_model::ignore;
 use std::path::PathBuf;
 
@@ -20,7 +20,7 @@ pub(super) struct Source {
 }
 
 /// A cache hit for a copy: a local image or a step of a `--cache-from` image.
-enum Known {
+enum Cached {
     Image(String),
     Candidate(Candidate),
 }
@@ -34,7 +34,7 @@ impl StageBuilder<'_> {
             None => None,
         };
         let source = self.source(transfer.from.as_deref()).await?;
-        let comment = Comment::new(transfer, chown.as_deref(), chmod.as_ref(), &destination);
+        let comment = CopyHistoryEntry::new(transfer, chown.as_deref(), chmod.as_ref(), &destination);
         // The same paths in the same image give the same files, so they need no hashing.
         let fast = (!source.image.is_empty()).then(|| {
             let created_by = comment.created_by(state, &format!("{} {wanted:?} {:?}", source.image, transfer.excludes));
@@ -66,24 +66,26 @@ impl StageBuilder<'_> {
         &mut self,
         state: &mut State,
         request: Request,
-        comment: &Comment,
+        comment: &CopyHistoryEntry,
         fast: Option<String>,
     ) -> BuildResult<()> {
         let directory = self.build.step_directory();
         let known = (!self.build.options.no_cache).then(|| self.build.cache().known());
         let candidates = self.candidates(state)?;
         let images = self.build.builds.images().clone();
-        let (key_state, key_comment, step_directory) = (state.clone(), comment.clone(), directory.clone());
-        let outcome = space::run(move |space| {
+        let key_state = state.clone();
+        let key_comment = comment.clone();
+        let step_directory = directory.clone();
+        let outcome = mount_namespace::run(move |space| {
             let known = |digest: &str| {
                 let key = copy_key(&key_state, &key_comment, digest);
                 let image = known.as_ref().and_then(|known| images.resolve(known.get(&key)?).ok());
                 if let Some(image) = image {
-                    return Some((key, Known::Image(image.id)));
+                    return Some((key, Cached::Image(image.id)));
                 }
                 let created_by = key_comment.created_by(&key_state, digest);
                 let candidate = candidates.into_iter().find(|candidate| candidate.created_by == created_by)?;
-                Some((key, Known::Candidate(candidate)))
+                Some((key, Cached::Candidate(candidate)))
             };
             let make_dirs = || {
                 std::fs::create_dir(&step_directory).map_err(BuildError::io("create a step's directory"))?;
@@ -93,13 +95,13 @@ impl StageBuilder<'_> {
         })
         .await?;
         match outcome {
-            Outcome::Known((key, known)) => {
+            Outcome::Cached((key, known)) => {
                 match known {
-                    Known::Image(image) => self.go_on(state, image).await?,
-                    Known::Candidate(candidate) => self.adopt(state, &key, candidate).await?,
+                    Cached::Image(image) => self.continue_from_cached(state, image).await?,
+                    Cached::Candidate(candidate) => self.adopt(state, &key, candidate).await?,
                 }
                 if let Some(key) = fast {
-                    self.build.cache().learn(key, state.image().to_owned());
+                    self.build.cache().insert(key, state.image().to_owned());
                 }
                 Ok(())
             }
@@ -117,7 +119,7 @@ impl StageBuilder<'_> {
     }
 
     /// Returns the sources and the destination with variables expanded.
-    async fn wanted(&mut self, state: &State, transfer: &Transfer) -> BuildResult<(Vec<Wanted>, String)> {
+    async fn wanted(&mut self, state: &State, transfer: &Transfer) -> BuildResult<(Vec<SourceSpec>, String)> {
         let mut wanted = Vec::new();
         let destination = self.expand(state, &transfer.destination)?;
         let checksum = transfer.checksum.as_deref().map(|text| self.expand(state, text)).transpose()?;
@@ -135,7 +137,7 @@ impl StageBuilder<'_> {
                     } else {
                         heredoc.content.clone()
                     };
-                    Wanted::Inline { name: heredoc.name.clone(), content }
+                    SourceSpec::Inline { name: heredoc.name.clone(), content }
                 }
             });
         }
@@ -149,11 +151,11 @@ impl StageBuilder<'_> {
         path: String,
         destination: &str,
         checksum: Option<&str>,
-    ) -> BuildResult<Wanted> {
+    ) -> BuildResult<SourceSpec> {
         if !transfer.add {
             return match fetch::is_url(&path) {
                 true => Err(BuildError::Instruction(format!("COPY failed: source can't be a URL: {path}"))),
-                false => Ok(Wanted::Path(path)),
+                false => Ok(SourceSpec::Path(path)),
             };
         }
         if let Some(repository) = git::Repository::parse(&path) {
@@ -162,19 +164,19 @@ impl StageBuilder<'_> {
                 cloned = git::clone(&repository, &directory, transfer.keep_git_dir, checksum) => cloned?,
                 () = self.output.ended() => return Err(BuildError::Cancelled),
             };
-            return Ok(Wanted::Tree { tree });
+            return Ok(SourceSpec::Tree { tree });
         }
         if !fetch::is_url(&path) {
             if checksum.is_some() {
                 let message = "checksum can't be specified for non-HTTP(S) sources".to_owned();
                 return Err(BuildError::Instruction(format!("ADD failed: {message}")));
             }
-            return Ok(Wanted::Path(path));
+            return Ok(SourceSpec::Path(path));
         }
         self.fetch(&path, destination, checksum).await
     }
 
-    async fn fetch(&mut self, url: &str, destination: &str, checksum: Option<&str>) -> BuildResult<Wanted> {
+    async fn fetch(&mut self, url: &str, destination: &str, checksum: Option<&str>) -> BuildResult<SourceSpec> {
         let directory = self.build.step_directory();
         let fetched = tokio::select! {
             fetched = fetch::fetch(url, &directory, checksum) => fetched?,
@@ -184,7 +186,7 @@ impl StageBuilder<'_> {
             return Err(BuildError::Instruction(format!("ADD failed: cannot determine filename from url: {url}")));
         }
         let name = if fetched.name.is_empty() { fetch::CONTENT.to_owned() } else { fetched.name };
-        Ok(Wanted::Other { tree: fetched.tree, path: PathBuf::from(fetch::CONTENT), name })
+        Ok(SourceSpec::Other { tree: fetched.tree, path: PathBuf::from(fetch::CONTENT), name })
     }
 
     /// Resolves the `--from` of a `COPY` or a mount to a context, a stage or an image.
@@ -194,10 +196,10 @@ impl StageBuilder<'_> {
             return Ok(Source { origin: Origin::Context(build.files.context.clone()), image: String::new() });
         };
         match build.named(from) {
-            Some(Named::Files(tree)) => {
+            Some(ResolvedContext::Files(tree)) => {
                 return Ok(Source { origin: Origin::Context(tree.clone()), image: String::new() });
             }
-            Some(Named::Image(name)) => {
+            Some(ResolvedContext::Image(name)) => {
                 let image = self.image(name, &build.options.platform, false).await?.id;
                 return Ok(Source { origin: Origin::Image(self.layers(Some(&image))?), image });
             }
@@ -231,7 +233,7 @@ impl StageBuilder<'_> {
             "." => "/".to_owned(),
             path => format!("/{path}"),
         };
-        let created_by = describe::no_operation(&state.shell(), &format!("WORKDIR {}", state.config.working_dir));
+        let created_by = describe::nop_history_entry(&state.shell(), &format!("WORKDIR {}", state.config.working_dir));
         let rules = self.build.options.rules;
         let user = (rules == Rules::BuildKit && !state.config.user.is_empty()).then(|| state.config.user.clone());
         let owner = user.as_ref().map(|user| format!("of {user}"));
@@ -243,8 +245,9 @@ impl StageBuilder<'_> {
         self.output.print(format!(" ---> Running in {id}\n")).await?;
         let directory = self.build.step_directory();
         let layers = self.layers(state.image.as_deref())?;
-        let (step_directory, path) = (directory.clone(), state.config.working_dir.clone());
-        let is_new = space::run(move |space| {
+        let step_directory = directory.clone();
+        let path = state.config.working_dir.clone();
+        let is_new = mount_namespace::run(move |space| {
             std::fs::create_dir(&step_directory).map_err(BuildError::io("create a step's directory"))?;
             let dirs = StepDirs::create(&step_directory)?;
             copy::make_directory(space, &layers, &dirs, &path, user.as_deref())?;
@@ -267,13 +270,13 @@ impl StageBuilder<'_> {
 
 /// The parts of a copy's history entry other than the digest.
 #[derive(Debug, Clone)]
-struct Comment {
+struct CopyHistoryEntry {
     /// The keyword and flags, such as `COPY --chown=x `.
     start: String,
     destination: String,
 }
 
-impl Comment {
+impl CopyHistoryEntry {
     fn new(transfer: &Transfer, chown: Option<&str>, chmod: Option<&Chmod>, destination: &str) -> Self {
         let chown = chown.map(|owner| format!("--chown={owner} ")).unwrap_or_default();
         let chmod = chmod.map(|mode| format!("--chmod={mode} ")).unwrap_or_default();
@@ -285,11 +288,11 @@ impl Comment {
 
     fn created_by(&self, state: &State, digest: &str) -> String {
         let comment = format!("{}{digest} in {} ", self.start, self.destination);
-        describe::no_operation(&state.shell(), &comment)
+        describe::nop_history_entry(&state.shell(), &comment)
     }
 }
 
-fn copy_key(state: &State, comment: &Comment, digest: &str) -> String {
+fn copy_key(state: &State, comment: &CopyHistoryEntry, digest: &str) -> String {
     let created_by = comment.created_by(state, digest);
     let extra = [state.author.as_str()];
     cache::Step { parent: state.base(), created_by: &created_by, config: &state.config, extra: &extra }.key()

@@ -13,7 +13,7 @@ const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
 /// Instructions that accept flags. Each validates its own.
 const WITH_FLAGS: [&str; 5] = ["FROM", "RUN", "COPY", "ADD", "HEALTHCHECK"];
 /// Instructions that may be given a JSON array.
-const LISTS: [&str; 7] = ["RUN", "CMD", "ENTRYPOINT", "SHELL", "VOLUME", "COPY", "ADD"];
+const JSON_FORM_INSTRUCTIONS: [&str; 7] = ["RUN", "CMD", "ENTRYPOINT", "SHELL", "VOLUME", "COPY", "ADD"];
 
 type Flags = [(String, Option<String>)];
 
@@ -36,7 +36,8 @@ pub(crate) fn check_trigger(step: &Step) -> Result<(), ParseError> {
 
 fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
     let (keyword, rest) = line.text.split_once(char::is_whitespace).unwrap_or((&line.text, ""));
-    let (keyword, rest) = (keyword.to_ascii_uppercase(), rest.trim_start());
+    let keyword = keyword.to_ascii_uppercase();
+    let rest = rest.trim_start();
     let at = |message: String| ParseError::at(line.number, message);
     if !WITH_FLAGS.contains(&keyword.as_str())
         && let Some(flag) = rest.strip_prefix("--").filter(|flag| flag.starts_with(char::is_alphanumeric))
@@ -44,7 +45,9 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
         let name = flag.split(|c: char| c == '=' || c.is_whitespace()).next().unwrap_or_default();
         return Err(at(format!("Unknown flag: {name}")));
     }
-    let array = serde_json::from_str::<Vec<serde_json::Value>>(rest).ok().filter(|_| LISTS.contains(&keyword.as_str()));
+    let array = serde_json::from_str::<Vec<serde_json::Value>>(rest)
+        .ok()
+        .filter(|_| JSON_FORM_INSTRUCTIONS.contains(&keyword.as_str()));
     if array.is_some_and(|array| array.iter().any(|word| !word.is_string())) {
         return Err(at("arrays must be comprised of strings only".into()));
     }
@@ -66,7 +69,7 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
         parsed.next();
     }
     match parsed.next() {
-        Some(Ok(found)) => typed(found, line),
+        Some(Ok(found)) => convert_instruction(found, line),
         Some(Err(error)) => Err(failed(&error)),
         None => Err(at(format!("unknown instruction: {keyword}"))),
     }
@@ -126,7 +129,7 @@ fn docker_message(keyword: &str, rest: &str, error: &syntax::Error) -> String {
     }
 }
 
-fn typed(found: syntax::Instruction<'_>, line: &Line) -> Result<Instruction, ParseError> {
+fn convert_instruction(found: syntax::Instruction<'_>, line: &Line) -> Result<Instruction, ParseError> {
     use syntax::Instruction as Found;
     let at = |message: String| ParseError::at(line.number, message);
     let one = |keyword: &str, value: String| {
@@ -282,18 +285,18 @@ fn transfer_flags(transfer: &mut Transfer, flags: &Flags, line: usize) -> Result
             }
             ("exclude", _) => transfer.excludes.push(flag_value(name, value, line)?.to_owned()),
             ("checksum", true) => transfer.checksum = Some(flag_value(name, value, line)?.to_owned()),
-            ("keep-git-dir", true) => transfer.keep_git_dir = switch(name, value.as_deref(), line)?,
-            ("unpack", true) => transfer.unpack = Some(switch(name, value.as_deref(), line)?),
+            ("keep-git-dir", true) => transfer.keep_git_dir = bool_flag(name, value.as_deref(), line)?,
+            ("unpack", true) => transfer.unpack = Some(bool_flag(name, value.as_deref(), line)?),
             // Ignored: layers are always built independently of those below them.
-            ("link", _) => drop(switch(name, value.as_deref(), line)?),
-            ("parents", false) => transfer.parents = switch(name, value.as_deref(), line)?,
+            ("link", _) => drop(bool_flag(name, value.as_deref(), line)?),
+            ("parents", false) => transfer.parents = bool_flag(name, value.as_deref(), line)?,
             _ => return Err(at(format!("Unknown flag: {name}"))),
         }
     }
     Ok(())
 }
 
-fn switch(name: &str, value: Option<&str>, line: usize) -> Result<bool, ParseError> {
+fn bool_flag(name: &str, value: Option<&str>, line: usize) -> Result<bool, ParseError> {
     match value {
         None | Some("true") => Ok(true),
         Some("false") => Ok(false),
@@ -329,7 +332,11 @@ fn health(found: syntax::HealthcheckInstruction<'_>, line: usize) -> Result<Heal
     if command == Command::Shell(String::new()) {
         return Err(at("Missing command after HEALTHCHECK CMD".into()));
     }
-    let (mut interval, mut timeout, mut start_period, mut start_interval, mut retries) = (None, None, None, None, None);
+    let mut interval = None;
+    let mut timeout = None;
+    let mut start_period = None;
+    let mut start_interval = None;
+    let mut retries = None;
     for (name, value) in &flags(&found.options) {
         let value = flag_value(name, value, line)?;
         match name.as_str() {
@@ -358,7 +365,7 @@ fn health_duration(name: &str, value: &str) -> Result<Duration, String> {
 
 /// Returns the shell command of a `RUN` with here-documents. A lone here-document is the script itself; otherwise the
 /// bodies are appended for the shell to read.
-pub(crate) fn with_bodies(command: &str, heredocs: &[Heredoc]) -> String {
+pub(crate) fn command_with_heredocs(command: &str, heredocs: &[Heredoc]) -> String {
     let alone = !command.contains(char::is_whitespace) && command.starts_with("<<");
     match heredocs {
         [only] if alone => only.content.clone(),

@@ -75,7 +75,7 @@ pub(crate) fn split(text: &str) -> Result<(Vec<Line>, char), ParseError> {
         if text.is_empty() {
             continue;
         }
-        let mut heredocs = openings(&text);
+        let mut heredocs = find_heredocs(&text);
         for heredoc in &mut heredocs {
             read_body(heredoc, &mut source).ok_or_else(|| {
                 ParseError::at(number, format!("unterminated heredoc: no line is {:?}", heredoc.name))
@@ -89,7 +89,8 @@ pub(crate) fn split(text: &str) -> Result<(Vec<Line>, char), ParseError> {
 /// Parses a parser directive of the form `# key=value`.
 fn directive(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.strip_prefix('#')?.split_once('=')?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     let word = key.starts_with(|c: char| c.is_ascii_alphabetic()) && key.chars().all(|c| c.is_ascii_alphanumeric());
     (word && !value.is_empty()).then_some((key, value))
 }
@@ -116,7 +117,7 @@ fn read_body<'a>(heredoc: &mut Heredoc, source: &mut impl Iterator<Item = (usize
 }
 
 /// Finds the `<<NAME` here-documents of a `RUN`, `COPY` or `ADD`, also inside `ONBUILD`. Their bodies are still empty.
-fn openings(text: &str) -> Vec<Heredoc> {
+fn find_heredocs(text: &str) -> Vec<Heredoc> {
     let mut words = text.split_whitespace();
     let mut keyword = words.next().unwrap_or_default();
     if keyword.eq_ignore_ascii_case("ONBUILD") {
@@ -125,10 +126,10 @@ fn openings(text: &str) -> Vec<Heredoc> {
     if !["RUN", "COPY", "ADD"].iter().any(|known| keyword.eq_ignore_ascii_case(known)) {
         return Vec::new();
     }
-    shell_words(text).iter().filter_map(|word| opening(word)).collect()
+    shell_words(text).iter().filter_map(|word| parse_heredoc_start(word)).collect()
 }
 
-fn opening(word: &str) -> Option<Heredoc> {
+fn parse_heredoc_start(word: &str) -> Option<Heredoc> {
     let rest = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<")?;
     let (strip_tabs, rest) = match rest.strip_prefix('-') {
         Some(rest) => (true, rest),

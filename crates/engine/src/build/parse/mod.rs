@@ -11,7 +11,7 @@ mod mount;
 mod words;
 
 pub(crate) use chmod::Chmod;
-pub(crate) use convert::with_bodies;
+pub(crate) use convert::command_with_heredocs;
 pub(crate) use instruction::{Command, CopySource, Health, Instruction, Run, Step, Transfer};
 pub(crate) use lines::{DOCKERFILE_BYTES_MAX, Line};
 pub(crate) use mount::{RunMount, RunMountKind, Sharing};
@@ -87,7 +87,9 @@ pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
         let step = convert::step(line, escape)?;
         match (&step.instruction, dockerfile.stages.last_mut()) {
             (Instruction::From { image, name, platform }, _) => {
-                let (image, name, platform) = (image.clone(), name.clone(), platform.clone());
+                let image = image.clone();
+                let name = name.clone();
+                let platform = platform.clone();
                 if name.is_some() && dockerfile.stages.iter().any(|stage| stage.name == name) {
                     let name = name.unwrap_or_default();
                     return Err(ParseError::at(step.line, format!("duplicate name {name}")));

@@ -93,13 +93,13 @@ fn heredocs_reach_run_and_copy() {
         panic!("not a RUN")
     };
     assert_eq!(text, "<<EOF");
-    assert_eq!(convert::with_bodies(&text, &heredocs), "echo a\n");
+    assert_eq!(convert::command_with_heredocs(&text, &heredocs), "echo a\n");
     let Instruction::Run(Run { command: Command::Shell(text), heredocs, .. }) =
         one("RUN --network=none cat <<A <<B > /x\n1\nA\n2\nB")
     else {
         panic!("not a RUN")
     };
-    assert_eq!(convert::with_bodies(&text, &heredocs), "cat <<A <<B > /x\n1\nA\n2\nB\n");
+    assert_eq!(convert::command_with_heredocs(&text, &heredocs), "cat <<A <<B > /x\n1\nA\n2\nB\n");
     let Instruction::Transfer(copy) = one("COPY <<a.txt <<'b' x /d/\nA\na.txt\nB\nb") else { panic!("not a COPY") };
     assert_eq!(copy.destination, "/d/");
     let [CopySource::Inline(a), CopySource::Inline(b), CopySource::Path(x)] = copy.sources.as_slice() else {

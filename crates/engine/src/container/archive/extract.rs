@@ -5,7 +5,7 @@ use crate::image::attributes::{Attributes, apply, attributes, set_times, times};
 use crate::image::meter::Metered;
 use crate::image::sparse::Sparse;
 use crate::image::{compress, tree};
-use crate::sys::mounts::{Below, Tree, fd_path, is_mount};
+use crate::sys::mounts::{Subtree, Tree, fd_path, is_mount};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxFlags, Uid};
 use skep_model::{Error, Result};
 use std::ffi::OsStr;
@@ -62,7 +62,7 @@ impl Target {
 
     fn entry(
         &self,
-        base: &Below,
+        base: &Subtree,
         entry: &mut tar::Entry<'_, impl Read>,
         extended: &[(Vec<u8>, Vec<u8>)],
     ) -> Result<()> {
@@ -78,24 +78,26 @@ impl Target {
         self.check_writable(&parent)?;
         let mut attributes = attributes(entry.header(), extended)?;
         if let Some((uid, gid)) = self.owner {
-            (attributes.uid, attributes.gid) = (Uid::from_raw(uid), Gid::from_raw(gid));
+            attributes.uid = Uid::from_raw(uid);
+            attributes.gid = Gid::from_raw(gid);
         }
         if let Some(users) = self.view.users {
             attributes.uid = Uid::from_raw(users.outside(attributes.uid.as_raw()));
             attributes.gid = Gid::from_raw(users.outside(attributes.gid.as_raw()));
         }
         let place = DirEntry { parent: parent.as_fd(), name: Path::new(name) };
-        let made = self.make_room(entry.header().entry_type().is_dir(), place, &relative).and_then(|present_dir| {
-            let kind = entry.header().entry_type();
-            match kind {
-                tar::EntryType::Link => link(base, entry, place),
-                tar::EntryType::Directory => directory(place, present_dir, &attributes),
-                tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
-                    file(entry, sparse, place, &attributes)
+        let made =
+            self.remove_existing(entry.header().entry_type().is_dir(), place, &relative).and_then(|present_dir| {
+                let kind = entry.header().entry_type();
+                match kind {
+                    tar::EntryType::Link => link(base, entry, place),
+                    tar::EntryType::Directory => directory(place, present_dir, &attributes),
+                    tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
+                        file(entry, sparse, place, &attributes)
+                    }
+                    _ => other(entry, place, &attributes),
                 }
-                _ => other(entry, place, &attributes),
-            }
-        });
+            });
         made.map_err(|error| error.context(relative.display()))
     }
 
@@ -113,7 +115,7 @@ impl Target {
     }
 
     /// Removes any existing entry at a name. Returns `true` if an existing directory is kept to be merged instead.
-    fn make_room(&self, is_dir: bool, DirEntry { parent, name }: DirEntry<'_>, relative: &Path) -> Result<bool> {
+    fn remove_existing(&self, is_dir: bool, DirEntry { parent, name }: DirEntry<'_>, relative: &Path) -> Result<bool> {
         let present = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).ok();
         let Some(present) = present else { return Ok(false) };
         let present_dir = FileType::from_raw_mode(present.st_mode) == FileType::Directory;
@@ -184,7 +186,7 @@ fn holds_mount(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::
 }
 
 /// Creates a hard link to an existing or previously unpacked file.
-fn link(base: &Below, entry: &tar::Entry<'_, impl Read>, place: DirEntry<'_>) -> Result<()> {
+fn link(base: &Subtree, entry: &tar::Entry<'_, impl Read>, place: DirEntry<'_>) -> Result<()> {
     let target = below(&entry.link_name_bytes().unwrap_or_default())?;
     let name = target.file_name().ok_or_else(|| Error::invalid("link without a target"))?;
     let parent = base.make_directories(target.parent().unwrap_or_else(|| Path::new("")))?;
@@ -230,7 +232,8 @@ fn other(
 ) -> Result<()> {
     let header = entry.header();
     let device = |kind| -> std::io::Result<(FileType, u64)> {
-        let (major, minor) = (header.device_major()?, header.device_minor()?);
+        let major = header.device_major()?;
+        let minor = header.device_minor()?;
         Ok((kind, rustix::fs::makedev(major.unwrap_or_default(), minor.unwrap_or_default())))
     };
     let node = match header.entry_type() {

@@ -77,7 +77,7 @@ impl Archives {
         let container = self.registry.find(name)?;
         let info = container.info();
         let view = self.view(&container, false).await?;
-        let asked = Asked::of(path);
+        let asked = RequestedPath::of(path);
         let stat = asked.open(&view.tree).and_then(|found| asked.stat(&found));
         stat.map_err(|error| no_such_path(&info, path, &error))
     }
@@ -86,7 +86,7 @@ impl Archives {
         let container = self.registry.find(name)?;
         let info = container.info();
         let view = self.view(&container, false).await?;
-        let asked = Asked::of(path);
+        let asked = RequestedPath::of(path);
         let found = asked.open(&view.tree).map_err(|error| no_such_path(&info, path, &error))?;
         let stat = asked.stat(&found)?;
         self.events.emit_container(&info, "archive-path", &[("path", path)]);
@@ -122,7 +122,7 @@ impl Archives {
         let container = self.registry.find(name)?;
         let info = container.info();
         self.events.emit_container(&info, "extract-to-dir", &[("path", path)]);
-        let owner = if options.as_user { self.overlays.user_of_copies(&info)? } else { None };
+        let owner = if options.as_user { self.overlays.copy_owner(&info)? } else { None };
         let view = self.view(&container, true).await?;
         let place = clean(path);
         let directory =
@@ -188,7 +188,7 @@ fn no_such_path(info: &ContainerInfo, path: &str, error: &std::io::Error) -> Err
 
 /// A requested path, with the meaning of a trailing `/` or `/.`.
 #[derive(Debug, PartialEq, Eq)]
-struct Asked {
+struct RequestedPath {
     /// The normalized absolute path.
     place: String,
     /// The top-level name in the archive, which the client strips again.
@@ -197,10 +197,11 @@ struct Asked {
     needs_directory: bool,
 }
 
-impl Asked {
+impl RequestedPath {
     fn of(path: &str) -> Self {
         let trimmed = path.trim_end_matches('/');
-        let (place, is_content) = (clean(path), trimmed == "." || trimmed.ends_with("/."));
+        let place = clean(path);
+        let is_content = trimmed == "." || trimmed.ends_with("/.");
         let base = Path::new(&place).file_name().map_or_else(|| "/".into(), |name| name.to_string_lossy().into_owned());
         let name = if is_content { ".".to_owned() } else { base };
         Self { place, name, needs_directory: is_content || trimmed.len() < path.len() }
@@ -272,8 +273,8 @@ mod tests {
     #[test]
     fn the_end_of_a_path_says_what_is_meant() {
         let check = |path: &str, place: &str, name: &str, needs_directory: bool| {
-            let expect = Asked { place: place.into(), name: name.into(), needs_directory };
-            assert_eq!(Asked::of(path), expect, "{path}");
+            let expect = RequestedPath { place: place.into(), name: name.into(), needs_directory };
+            assert_eq!(RequestedPath::of(path), expect, "{path}");
         };
         check("/d", "/d", "d", false);
         check("d/", "/d", "d", true);

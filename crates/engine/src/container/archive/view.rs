@@ -1,13 +1,13 @@
 //! Access for `cp` to a running or stopped container's files, as its processes see them.
 
-use crate::container::registry::{Container, Owned};
+use crate::container::registry::{Container, LockedState};
 use crate::container::subpaths::{Subpaths, VolumeSource};
 use crate::container::{Archives, shim, sources};
 use crate::own_thread;
 use crate::sys::mounts::Tree;
 use crate::sys::stopped::{self, Bind};
 use crate::volume::Volumes;
-use skep_model::container::{BindReach, ContainerInfo, MountKind};
+use skep_model::container::{BindRecursion, ContainerInfo, MountKind};
 use skep_model::shim::UserRange;
 use skep_model::{Error, Result};
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
 /// How long to wait for the previous run's shim to release the root file system.
-const LAST_SHIM_MAX: Duration = Duration::from_secs(10);
+const PREVIOUS_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for mounting, since a source may be on an unresponsive remote host.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -25,7 +25,7 @@ pub(crate) struct View {
     /// The user namespace range, if file owners must be translated between host and container IDs.
     pub(crate) users: Option<UserRange>,
     /// The container's lock, which delays a start: two mounts of one writable layer would not see each other's changes.
-    _turn: Option<OwnedMutexGuard<Owned>>,
+    _lock: Option<OwnedMutexGuard<LockedState>>,
 }
 
 impl Archives {
@@ -34,21 +34,21 @@ impl Archives {
     pub(super) async fn view(&self, container: &Container, to_write: bool) -> Result<View> {
         let users = self.config.defaults.user_range(&container.info().host);
         if let Some(tree) = self.overlays.running_tree(&container.info())? {
-            return Ok(View { tree, users, _turn: None });
+            return Ok(View { tree, users, _lock: None });
         }
         let owned = container.lock().await;
         let info = container.info();
         if let Some(tree) = self.overlays.running_tree(&info)? {
-            return Ok(View { tree, users, _turn: None });
+            return Ok(View { tree, users, _lock: None });
         }
         if let Some((pid, ticks)) = owned.last_shim {
-            let _ = tokio::time::timeout(LAST_SHIM_MAX, shim::wait_gone(pid, ticks)).await;
+            let _ = tokio::time::timeout(PREVIOUS_SHIM_TIMEOUT, shim::wait_for_pid_exit(pid, ticks)).await;
         }
         self.volumes.acquire_all(&info).await?;
         let tree = self.stopped_tree(&info, to_write).await;
         // The mounts stay usable: the kernel releases them when the last descriptor is closed.
         self.volumes.release_all(&info).await;
-        Ok(View { tree: tree?, users: None, _turn: Some(owned) })
+        Ok(View { tree: tree?, users: None, _lock: Some(owned) })
     }
 
     async fn stopped_tree(&self, info: &ContainerInfo, to_write: bool) -> Result<Tree> {
@@ -94,8 +94,9 @@ fn binds(volumes: &Volumes, info: &ContainerInfo) -> Result<Vec<Bind>> {
     for (source, target) in own {
         if binds.iter().all(|bind| bind.target != target) {
             let readonly = info.host.readonly_rootfs;
-            let (source, target) = (source.into(), target.into());
-            binds.push(Bind { source, subpath: PathBuf::new(), target, readonly, reach: BindReach::Whole });
+            let source = source.into();
+            let target = target.into();
+            binds.push(Bind { source, subpath: PathBuf::new(), target, readonly, reach: BindRecursion::Whole });
         }
     }
     Ok(binds)

@@ -12,7 +12,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// The default CDI specification directories. Later ones take precedence.
-const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+const DEFAULT_SPEC_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 const FILE_BYTES_MAX: u64 = 4 << 20;
 const DRIVER: &str = "cdi";
 /// The conventional device name for all devices of a kind.
@@ -103,7 +103,7 @@ pub(crate) fn edits(host: &HostConfig, folders: &[PathBuf]) -> Result<Edits> {
 
 /// Returns the `configured` directories of CDI files, or the default ones if there are none.
 pub fn directories(configured: &[PathBuf]) -> Vec<PathBuf> {
-    if configured.is_empty() { FOLDERS.map(PathBuf::from).into() } else { configured.to_vec() }
+    if configured.is_empty() { DEFAULT_SPEC_DIRS.map(PathBuf::from).into() } else { configured.to_vec() }
 }
 
 /// Returns the qualified names of all CDI devices in `directories`, and one name for each GPU.
@@ -252,7 +252,8 @@ impl DeviceNode {
         let metadata =
             std::fs::metadata(path).map_err(|error| Error::invalid(format!("CDI device {path}: {error}")))?;
         let kind = if metadata.file_type().is_block_device() { "b" } else { "c" };
-        let (major, minor) = (rustix::fs::major(metadata.rdev()), rustix::fs::minor(metadata.rdev()));
+        let major = rustix::fs::major(metadata.rdev());
+        let minor = rustix::fs::minor(metadata.rdev());
         let access = if self.permissions.is_empty() { "rwm" } else { &self.permissions };
         let node = json!({
             "path": self.path, "type": kind, "major": major, "minor": minor, "fileMode": metadata.mode() & 0o777,

@@ -56,7 +56,13 @@ pub(crate) fn probe_of(config: &ContainerConfig) -> Option<Probe> {
 }
 
 /// Returns the health status and failing streak after a probe.
-pub(crate) fn judge(before: HealthStatus, streak: u32, ok: bool, starting: bool, retries: u32) -> (HealthStatus, u32) {
+pub(crate) fn next_health_status(
+    before: HealthStatus,
+    streak: u32,
+    ok: bool,
+    starting: bool,
+    retries: u32,
+) -> (HealthStatus, u32) {
     match (ok, starting && before == HealthStatus::Starting) {
         (true, _) => (HealthStatus::Healthy, 0),
         // Failures do not count during the start period.
@@ -70,16 +76,18 @@ impl Execs {
     /// Spawns a task that runs health probes until the container exits.
     pub(crate) fn watch_health(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
         let Some(probe) = probe_of(&container.info().config) else { return };
-        let (execs, container, run_ended) = (self.clone(), container.clone(), run_ended.clone());
+        let execs = self.clone();
+        let container = container.clone();
+        let run_ended = run_ended.clone();
         self.tasks.watch(async move {
             tokio::select! {
                 () = run_ended.cancelled() => {}
-                () = execs.probe_for_ever(&container, &probe) => {}
+                () = execs.probe_loop(&container, &probe) => {}
             }
         });
     }
 
-    async fn probe_for_ever(self: &Arc<Self>, container: &Arc<Container>, probe: &Probe) {
+    async fn probe_loop(self: &Arc<Self>, container: &Arc<Container>, probe: &Probe) {
         loop {
             let info = container.info();
             let starting = now().since(info.state.started_at) < probe.start_period;
@@ -103,7 +111,7 @@ impl Execs {
         let (exit_code, output) = match outcome {
             Ok(Ok(exit_code)) => (exit_code, said),
             Ok(Err(error)) => (EXIT_CODE_TIMEOUT, error.message),
-            Err(_) => (EXIT_CODE_TIMEOUT, timed_out(probe.timeout, &said)),
+            Err(_) => (EXIT_CODE_TIMEOUT, timeout_message(probe.timeout, &said)),
         };
         let starting = start.since(container.info().state.started_at) < probe.start_period;
         let mut changed = None;
@@ -111,7 +119,7 @@ impl Execs {
             let Some(health) = &mut info.state.health else { return };
             let before = health.status;
             (health.status, health.failing_streak) =
-                judge(before, health.failing_streak, exit_code == 0, starting, probe.retries);
+                next_health_status(before, health.failing_streak, exit_code == 0, starting, probe.retries);
             health.log.push(HealthProbe { start, end: now(), exit_code, output, unknown: Unknown::NONE });
             if health.log.len() > LOG_MAX {
                 health.log.remove(0);
@@ -128,7 +136,7 @@ impl Execs {
 }
 
 /// Returns Docker's message for a timed-out probe, with the duration in Go's format.
-fn timed_out(limit: Duration, said: &str) -> String {
+fn timeout_message(limit: Duration, said: &str) -> String {
     let limit = skep_units::duration::text(limit.as_nanos().try_into().unwrap_or(i64::MAX));
     let text = format!("Health check exceeded timeout ({limit})");
     if said.is_empty() { text } else { format!("{text}: {said}") }
@@ -144,7 +152,7 @@ mod tests {
             [(300, "one", "(300ms): one"), (1500, "", "(1.5s)"), (30_000, "", "(30s)"), (90_000, "", "(1m30s)")]
         {
             let expect = format!("Health check exceeded timeout {expect}");
-            assert_eq!(timed_out(Duration::from_millis(milliseconds), said), expect);
+            assert_eq!(timeout_message(Duration::from_millis(milliseconds), said), expect);
         }
     }
     use skep_model::container::HealthConfig;
@@ -165,10 +173,10 @@ mod tests {
     #[test]
     fn failures_count_after_the_start_period_only() {
         use HealthStatus::{Healthy, Starting, Unhealthy};
-        assert_eq!(judge(Starting, 0, false, true, 3), (Starting, 0));
-        assert_eq!(judge(Starting, 0, true, true, 3), (Healthy, 0));
-        assert_eq!(judge(Starting, 1, false, false, 3), (Starting, 2));
-        assert_eq!(judge(Healthy, 2, false, false, 3), (Unhealthy, 3));
-        assert_eq!(judge(Healthy, 0, false, true, 1), (Unhealthy, 1));
+        assert_eq!(next_health_status(Starting, 0, false, true, 3), (Starting, 0));
+        assert_eq!(next_health_status(Starting, 0, true, true, 3), (Healthy, 0));
+        assert_eq!(next_health_status(Starting, 1, false, false, 3), (Starting, 2));
+        assert_eq!(next_health_status(Healthy, 2, false, false, 3), (Unhealthy, 3));
+        assert_eq!(next_health_status(Healthy, 0, false, true, 1), (Unhealthy, 1));
     }
 }

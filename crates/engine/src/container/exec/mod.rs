@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 /// Maximum number of finished execs kept for inspection.
-const ENDED_MAX: usize = 512;
+const FINISHED_EXECS_MAX: usize = 512;
 
 /// All execs since the engine opened.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ impl Table {
     fn retire(&self, id: &str) {
         let mut ended = lock(&self.ended);
         ended.push_back(id.to_owned());
-        if ended.len() > ENDED_MAX
+        if ended.len() > FINISHED_EXECS_MAX
             && let Some(oldest) = ended.pop_front()
         {
             lock(&self.by_id).remove(&oldest);
@@ -161,13 +161,20 @@ impl Execs {
             }
             Err(error) => {
                 let _ = std::fs::remove_dir_all(&run_dir);
-                return Err(ExitRecord { exit_code: 126, started: false, error: error.message, ..shim::lost() });
+                return Err(ExitRecord {
+                    exit_code: 126,
+                    started: false,
+                    error: error.message,
+                    ..shim::lost_exit_record()
+                });
             }
         };
         self.table.change(&exec.id, |exec| exec.pid = started.pid);
-        let (execs, container, id) = (self.clone(), container.clone(), exec.id.clone());
+        let execs = self.clone();
+        let container = container.clone();
+        let id = exec.id.clone();
         self.tasks.watch(async move {
-            let record = shim::wait_exit(&run_dir, &started).await.unwrap_or_else(shim::lost);
+            let record = shim::wait_exit(&run_dir, &started).await.unwrap_or_else(shim::lost_exit_record);
             execs.exec_ended(&container, &id, record.exit_code);
             drop(hold);
             let _ = std::fs::remove_dir_all(&run_dir);

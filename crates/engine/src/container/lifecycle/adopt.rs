@@ -6,7 +6,7 @@ use crate::container::exec::probe_of;
 use crate::container::launcher::joined_containers;
 use crate::container::registry::Container;
 use crate::container::{record, shim};
-use crate::folders::subdirectories;
+use crate::directories::subdirectories;
 use crate::id::is_id;
 use crate::state_file::Unreadable;
 use crate::sys::process;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How long engine startup waits for the removal of `--rm` containers that exited meanwhile.
-const REMOVALS_MAX: Duration = Duration::from_secs(5);
+const REMOVALS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Containers {
     /// Loads all containers from disk.
@@ -45,7 +45,7 @@ impl Containers {
                 return self.keep_unreadable(&id, &Unreadable::new(&file, why, Vec::new()));
             }
             // An interrupted `create`, which was never acknowledged to a client.
-            Ok(None) if unreadable::is_half_made(&dir, &self.paths.overlay_dir(&id)) => return,
+            Ok(None) if unreadable::is_interrupted_create(&dir, &self.paths.overlay_dir(&id)) => return,
             Ok(None) => return self.keep_unreadable(&id, &Unreadable::new(&file, "it is missing", Vec::new())),
             Err(error) => return self.keep_unreadable(&id, &error),
         };
@@ -76,7 +76,7 @@ impl Containers {
         // A shim may stay alive briefly after writing the exit record, to flush the last output.
         let record = shim::read_exit(&run_dir);
         match started {
-            Some(started) if alive && record.is_none() => self.take_over(container, started).await,
+            Some(started) if alive && record.is_none() => self.adopt_running(container, started).await,
             started => {
                 let claims_to_run = info.state.status.is_running() || info.state.status == ContainerStatus::Removing;
                 if !claims_to_run && started.is_none() {
@@ -90,18 +90,18 @@ impl Containers {
                 }
                 let exit = match record {
                     Some(record) => record,
-                    None => self.end_lost(&info).await,
+                    None => self.clean_up_after_lost_shim(&info).await,
                 };
-                self.settle(container, &exit, false).await;
+                self.record_exit(container, &exit, false).await;
             }
         }
     }
 
-    async fn take_over(self: &Arc<Self>, container: &Arc<Container>, started: Started) {
+    async fn adopt_running(self: &Arc<Self>, container: &Arc<Container>, started: Started) {
         let mut owned = container.lock().await;
         owned.last_shim = Some((started.shim_pid, started.shim_start_ticks));
         owned.running = Some(started.clone());
-        self.note_unrecorded_start(container, &started);
+        self.recover_unrecorded_start(container, &started);
         let health = probe_of(&container.info().config);
         let paused = container.info().state.status == ContainerStatus::Paused;
         let info = container.change(|info| {
@@ -114,15 +114,16 @@ impl Containers {
                 info.state.health = Some(Health { status: HealthStatus::Starting, ..Health::default() });
             }
         });
-        self.networks.adopt_legs(&info);
+        self.networks.adopt_endpoints(&info);
         self.watch_process(container.clone(), started);
         self.execs.watch_health(container, &owned.run_ended);
         self.watch_memory(container, &owned.run_ended);
     }
 
-    /// Removes exited `--rm` containers, and applies restart policies once `plugins_answer` is cancelled.
-    pub(crate) async fn apply_policies(self: &Arc<Self>, plugins_answer: CancellationToken) {
-        let (mut removals, mut starts) = (Vec::new(), Vec::new());
+    /// Removes exited `--rm` containers, and applies restart policies once `plugins_ready` is cancelled.
+    pub(crate) async fn apply_policies(self: &Arc<Self>, plugins_ready: CancellationToken) {
+        let mut removals = Vec::new();
+        let mut starts = Vec::new();
         for container in self.registry.all() {
             let info = container.info();
             if info.state.status.is_running() || info.unreadable.is_some() || !info.plugin.is_empty() {
@@ -135,23 +136,25 @@ impl Containers {
                 starts.push(info);
             }
         }
-        self.start_in_order(starts, &plugins_answer);
+        self.start_in_order(starts, &plugins_ready);
         // An unresponsive plugin must block only its own volumes, not the API.
-        let _ = tokio::time::timeout(REMOVALS_MAX, join_all(removals)).await;
+        let _ = tokio::time::timeout(REMOVALS_TIMEOUT, join_all(removals)).await;
     }
 
     /// Starts containers concurrently, each after those whose namespaces it joins. Those were created earlier, so there
     /// are no cycles.
-    fn start_in_order(self: &Arc<Self>, starts: Vec<Arc<ContainerInfo>>, plugins_answer: &CancellationToken) {
+    fn start_in_order(self: &Arc<Self>, starts: Vec<Arc<ContainerInfo>>, plugins_ready: &CancellationToken) {
         let attempted: BTreeMap<&str, CancellationToken> =
             starts.iter().map(|info| (info.id.as_str(), CancellationToken::new())).collect();
         for info in &starts {
             let joined = joined_containers(info).filter_map(|id| attempted.get(id));
-            let awaited: Vec<CancellationToken> = joined.chain([plugins_answer]).cloned().collect();
-            let (this, info, done) = (self.clone(), info.clone(), attempted[info.id.as_str()].clone().drop_guard());
+            let awaited: Vec<CancellationToken> = joined.chain([plugins_ready]).cloned().collect();
+            let this = self.clone();
+            let done = attempted[info.id.as_str()].clone().drop_guard();
+            let info = info.clone();
             self.tasks.watch(async move {
                 join_all(awaited.iter().map(CancellationToken::cancelled)).await;
-                this.networks.have_come(&info).await;
+                this.networks.wait_for_swarm_networks(&info).await;
                 let tasks = this.tasks.clone();
                 tasks.finish(async move {
                     this.start_by_policy(&info.id).await;

@@ -3,7 +3,7 @@
 use super::Containers;
 use crate::container::registry::Container;
 use crate::mutex::lock;
-use crate::volume::locks::{Purpose, VolumeLock};
+use crate::volume::locks::{LockPurpose, VolumeLock};
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::id::ContainerId;
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Directory in the exec root with a marker file for each container paused by a backup. If this daemon is killed, the
 /// next one uses the markers to resume them.
-const MARKS: &str = "paused-for-backup";
+const MARKER_DIR: &str = "paused-for-backup";
 
 /// The containers that backups need paused. An entry changes only under the lock of its container.
 pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, PauseCount>>;
@@ -40,7 +40,7 @@ impl Containers {
     pub(super) async fn lock_volumes_for_start(&self, info: &ContainerInfo) -> VolumeLock {
         let names = info.mounts.iter().map(|mount| mount.name.clone());
         let names: BTreeSet<String> = names.filter(|name| !name.is_empty()).collect();
-        self.volumes.locks.acquire(Purpose::Start, names).await
+        self.volumes.locks.acquire(LockPurpose::Start, names).await
     }
 
     /// Pauses a container unless it is paused already. Returns `None` if it has no processes.
@@ -64,8 +64,8 @@ impl Containers {
 
     async fn freeze_with_mark(&self, container: &Container) -> Result<bool> {
         let id = container.info().id.clone();
-        std::fs::create_dir_all(self.marks())?;
-        std::fs::write(self.marks().join(id.as_str()), "")?;
+        std::fs::create_dir_all(self.marker_dir())?;
+        std::fs::write(self.marker_dir().join(id.as_str()), "")?;
         let frozen = self.freeze_locked(container).await;
         if !matches!(frozen, Ok(true)) {
             // Pausing can fail after the processes have been frozen.
@@ -125,7 +125,7 @@ impl Containers {
 
     /// Resumes the containers that the previous daemon left paused for backups.
     pub(crate) async fn end_abandoned_backup_pauses(&self) {
-        for mark in std::fs::read_dir(self.marks()).into_iter().flatten().flatten() {
+        for mark in std::fs::read_dir(self.marker_dir()).into_iter().flatten().flatten() {
             let id = mark.file_name().to_string_lossy().into_owned();
             match self.registry.find(&id) {
                 Ok(container) => {
@@ -137,12 +137,12 @@ impl Containers {
         }
     }
 
-    fn marks(&self) -> PathBuf {
-        self.config.exec_root.join(MARKS)
+    fn marker_dir(&self) -> PathBuf {
+        self.config.exec_root.join(MARKER_DIR)
     }
 
     fn remove_mark(&self, id: &str) {
-        if let Err(error) = std::fs::remove_file(self.marks().join(id))
+        if let Err(error) = std::fs::remove_file(self.marker_dir().join(id))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(container = id, %error, "cannot remove the mark of a backup's pause");

@@ -31,7 +31,7 @@ impl Containers {
         reservation.keep();
         self.registry.forget_name(&before.name);
         let info = container.change(|info| info.name = new_name.to_owned());
-        let info = self.rename_legs(&container, &info).await;
+        let info = self.rename_endpoints(&container, &info).await;
         self.events.emit_container(&info, "rename", &[("oldName", &format!("/{}", before.name))]);
         Ok(())
     }
@@ -85,7 +85,8 @@ impl Containers {
     fn apply_limits(&self, before: &ContainerInfo, after: &ContainerInfo) -> Result<Vec<String>> {
         let path = self.paths.cgroup_path(after);
         let mut warnings = Vec::new();
-        let (before, after) = (&before.host.resources, &after.host.resources);
+        let before = &before.host.resources;
+        let after = &after.host.resources;
         let mut files = limit_files(before, after, self.kernel.cgroup_v2);
         if after.blkio_weight != before.blkio_weight {
             match resources::io_weights(after.blkio_weight, || self.kernel.io_weight_files()) {
@@ -118,8 +119,8 @@ impl Containers {
         let before = container.info();
         let spec = spec_of(&before)?;
         let mut points = Vec::new();
-        for wish in mounts::wishes(&spec.config, &spec.host)? {
-            points.push(self.mount_point(&before.id, wish).await?);
+        for request in mounts::mount_requests(&spec.config, &spec.host)? {
+            points.push(self.mount_point(&before.id, request).await?);
         }
         let info = container.change(|info| {
             info.args = spec
@@ -176,7 +177,8 @@ impl Containers {
 
     async fn store_layer(&self, info: &ContainerInfo, image: &mut NewImage) -> Result<()> {
         let upper = self.paths.overlay_dir(&info.id).join("diff");
-        let (looked, layers) = (upper.clone(), self.images.layer_dirs(&info.image_id)?);
+        let looked = upper.clone();
+        let layers = self.images.layer_dirs(&info.image_id)?;
         let looking = tokio::task::spawn_blocking(move || mount_points::made(&looked, &layers, &[]));
         let made = looking.await.map_err(|e| Error::internal(e.to_string()))?;
         image.parent = Some(info.image_id.clone());
@@ -217,7 +219,8 @@ fn merge(before: &Resources, wanted: &Resources) -> Resources {
     };
     // `nano_cpus` and quota/period express the same limit; the one in the update wins.
     if wanted.nano_cpus != 0 {
-        (out.cpu_period_us, out.cpu_quota_us) = (0, 0);
+        out.cpu_period_us = 0;
+        out.cpu_quota_us = 0;
     } else if wanted.cpu_quota_us != 0 || wanted.cpu_period_us != 0 {
         out.nano_cpus = 0;
     }
@@ -249,7 +252,7 @@ fn limit_files(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static
     }
     if after.cpu_shares != before.cpu_shares {
         let writes: Writes = if v2 {
-            vec![("cpu.weight", weight_of(after.cpu_shares).to_string())]
+            vec![("cpu.weight", shares_to_weight(after.cpu_shares).to_string())]
         } else {
             vec![("cpu.shares", after.cpu_shares.to_string())]
         };
@@ -285,7 +288,7 @@ fn memory_files(before: &Resources, after: &Resources, v2: bool) -> Writes {
 
 /// Converts cgroup v1 CPU shares to a v2 weight with the OCI runtimes' formula, which libcontainer also uses at start.
 /// It maps the default 1024 to the default 100.
-fn weight_of(shares: i64) -> i64 {
+fn shares_to_weight(shares: i64) -> i64 {
     const SHARES_MIN: i64 = 2;
     const SHARES_MAX: i64 = 262_144;
     const WEIGHT_MAX: i64 = 10_000;
@@ -332,6 +335,6 @@ mod tests {
         assert_eq!(memory_files(&small, &large, false)[0].0, "memory.memsw.limit_in_bytes");
         assert_eq!(memory_files(&large, &small, false)[0].0, "memory.limit_in_bytes");
         assert_eq!(memory_files(&Resources::default(), &small, false)[0].0, "memory.limit_in_bytes");
-        assert_eq!((weight_of(2), weight_of(1024), weight_of(262_144)), (1, 100, 10_000));
+        assert_eq!((shares_to_weight(2), shares_to_weight(1024), shares_to_weight(262_144)), (1, 100, 10_000));
     }
 }

@@ -3,8 +3,8 @@
 use super::Containers;
 use crate::container::record;
 use crate::container::registry::Container;
+use crate::network::endpoint_config::{check_address, dns_names, reset_endpoint};
 use crate::network::endpoints::{Plan, namespace_of};
-use crate::network::legs::{check_address, clear_leg, dns_names};
 use crate::network::link_parts;
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
 use skep_model::{Error, Result};
@@ -75,10 +75,11 @@ impl Containers {
         let was_connected = !leg.endpoint_id.is_empty();
         if was_connected {
             self.networks.disconnect_running(&info, &leg).await?;
-            clear_leg(&mut leg);
+            reset_endpoint(&mut leg);
         }
         let mut info = container.change(|info| drop(info.endpoints.remove(name)));
-        let ports = if was_connected { self.networks.settle_main_leg(&info).await } else { Ok(info.ports.clone()) };
+        let ports =
+            if was_connected { self.networks.update_primary_endpoint(&info).await } else { Ok(info.ports.clone()) };
         if let Ok(ports) = &ports {
             info = container.change(|info| info.ports.clone_from(ports));
         }
@@ -103,20 +104,20 @@ impl Containers {
         Ok(())
     }
 
-    pub(super) async fn rename_legs(&self, container: &Container, info: &ContainerInfo) -> Arc<ContainerInfo> {
+    pub(super) async fn rename_endpoints(&self, container: &Container, info: &ContainerInfo) -> Arc<ContainerInfo> {
         let names = |leg: &EndpointInfo| dns_names(info, &leg.config);
         let info = container.change(|info| {
             for leg in info.endpoints.values_mut().filter(|leg| !leg.dns_names.is_empty()) {
                 leg.dns_names = names(leg);
             }
         });
-        self.networks.rename_legs(&info).await;
+        self.networks.rename_endpoints(&info).await;
         info
     }
 }
 
 /// Records the endpoints, ports and sandbox of an applied network plan in the container's state.
-pub(super) fn adopt_plan(container: &Container, plan: &Plan, shim_pid: u32) {
+pub(super) fn record_network_plan(container: &Container, plan: &Plan, shim_pid: u32) {
     container.change(|info| {
         for (name, leg) in &plan.endpoints {
             info.endpoints.insert(name.clone(), leg.clone());

@@ -2,7 +2,7 @@
 
 use super::Containers;
 use crate::container::image_mounts::image_point;
-use crate::container::mounts::{self, Wish};
+use crate::container::mounts::{self, MountRequest};
 use crate::container::registry::Container;
 use crate::container::spec::confinement::security_options;
 use crate::container::spec::{capabilities, devices, resources};
@@ -11,9 +11,9 @@ use crate::container::users::check_users;
 use crate::container::{AppArmorStatus, apparmor, merge, names, record, shim, sources, sysctls};
 use crate::id::new_id;
 use crate::network::check_links;
-use crate::network::legs::leg_wishes;
+use crate::network::endpoint_config::requested_endpoints;
 use crate::sys::mounts::{Tree, fd_path};
-use crate::volume::driver::Wanted;
+use crate::volume::driver::VolumeRequest;
 use skep_model::container::{
     ContainerConfig, ContainerInfo, ContainerSpec, ContainerState, HostConfig, MountKind, MountPoint, RestartMode,
 };
@@ -71,17 +71,17 @@ impl Containers {
         if plugin.is_empty() {
             self.config.defaults.complete(&mut host);
         }
-        let host = self.complete_host(host)?;
-        let config = self.named_config(config, &host, &id)?;
+        let host = self.apply_host_defaults(host)?;
+        let config = self.with_hostname(config, &host, &id)?;
         let warnings = self.check(&config, &host)?;
         let apparmor_profile = if plugin.is_empty() { apparmor::choose(&host, &self.kernel)? } else { String::new() };
-        let wishes = mounts::wishes(&config, &host)?;
-        let endpoints = leg_wishes(&self.networks, &host.network_mode, networks, &config.mac_address)?;
+        let mount_requests = mounts::mount_requests(&config, &host)?;
+        let endpoints = requested_endpoints(&self.networks, &host.network_mode, networks, &config.mac_address)?;
         check_links(&|name| self.registry.info(name), &endpoints)?;
         self.check_volumes_from(&host)?;
         let reservation = self.reserve_name(&name, &id)?;
         // Do this last, so that a rejected request creates no directories on the host.
-        sources::prepare(&wishes).await?;
+        sources::prepare(&mount_requests).await?;
         let layers = self.images.layer_dirs(&image.id)?;
         let mut info = ContainerInfo {
             id: id.clone(),
@@ -98,10 +98,10 @@ impl Containers {
             apparmor_profile,
             ..ContainerInfo::default()
         };
-        self.locate(&mut info, &layers);
-        let made = self.make(&mut info, wishes, layers).await;
+        self.set_paths(&mut info, &layers);
+        let made = self.create_resources(&mut info, mount_requests, layers).await;
         if let Err(error) = made {
-            self.unmake(&info).await;
+            self.roll_back_create(&info).await;
             return Err(error);
         }
         reservation.0.keep();
@@ -111,11 +111,16 @@ impl Containers {
     }
 
     /// Creates the container's volumes, directories and record, and fills new volumes from the image.
-    async fn make(self: &Arc<Self>, info: &mut ContainerInfo, wishes: Vec<Wish>, layers: Vec<PathBuf>) -> Result<()> {
+    async fn create_resources(
+        self: &Arc<Self>,
+        info: &mut ContainerInfo,
+        mount_requests: Vec<MountRequest>,
+        layers: Vec<PathBuf>,
+    ) -> Result<()> {
         let mut fresh = Vec::new();
-        for wish in wishes {
-            let no_copy = wish.no_copy;
-            let point = self.mount_point(&info.id, wish).await?;
+        for request in mount_requests {
+            let no_copy = request.no_copy;
+            let point = self.mount_point(&info.id, request).await?;
             let copies = point.kind == MountKind::Volume && !no_copy && image_has(&point.destination, &layers);
             info.mounts.push(point.clone());
             if copies {
@@ -124,7 +129,7 @@ impl Containers {
                 fresh.push((volume, point.destination));
             }
         }
-        let inherited = self.mounts_of_others(info)?;
+        let inherited = self.volumes_from_mounts(info)?;
         info.mounts.extend(inherited);
         let overlay = self.paths.overlay_dir(&info.id);
         let dir = self.paths.container_dir(&info.id);
@@ -143,7 +148,7 @@ impl Containers {
         done
     }
 
-    async fn unmake(self: &Arc<Self>, info: &ContainerInfo) {
+    async fn roll_back_create(self: &Arc<Self>, info: &ContainerInfo) {
         self.volumes.release_all(info).await;
         let _ = std::fs::remove_dir_all(self.paths.container_dir(&info.id));
         let _ = std::fs::remove_dir_all(self.paths.overlay_dir(&info.id));
@@ -152,7 +157,7 @@ impl Containers {
         }
     }
 
-    fn complete_host(&self, mut host: HostConfig) -> Result<HostConfig> {
+    fn apply_host_defaults(&self, mut host: HostConfig) -> Result<HostConfig> {
         if matches!(host.network_mode.as_str(), "" | "default") {
             host.network_mode = "bridge".into();
         }
@@ -181,7 +186,7 @@ impl Containers {
     }
 
     /// Sets and validates the hostname according to the network and UTS modes.
-    fn named_config(
+    fn with_hostname(
         &self,
         mut config: ContainerConfig,
         host: &HostConfig,
@@ -263,7 +268,7 @@ impl Containers {
     }
 
     /// Returns the mounts inherited through `--volumes-from`, except those whose target is already used.
-    fn mounts_of_others(&self, info: &ContainerInfo) -> Result<Vec<MountPoint>> {
+    fn volumes_from_mounts(&self, info: &ContainerInfo) -> Result<Vec<MountPoint>> {
         let mut out: Vec<MountPoint> = Vec::new();
         for other in &info.host.volumes_from {
             let (name, mode) = other.split_once(':').unwrap_or((other, ""));
@@ -277,28 +282,33 @@ impl Containers {
         Ok(out)
     }
 
-    pub(super) async fn mount_point(self: &Arc<Self>, id: &ContainerId, wish: Wish) -> Result<MountPoint> {
-        if wish.kind == MountKind::Bind {
+    pub(super) async fn mount_point(self: &Arc<Self>, id: &ContainerId, request: MountRequest) -> Result<MountPoint> {
+        if request.kind == MountKind::Bind {
             return Ok(MountPoint {
                 kind: MountKind::Bind,
-                source: wish.source,
-                destination: wish.target,
-                mode: wish.mode,
-                rw: wish.rw,
-                propagation: if wish.propagation.is_empty() { "rprivate".into() } else { wish.propagation },
-                reach: wish.reach,
+                source: request.source,
+                destination: request.target,
+                mode: request.mode,
+                rw: request.rw,
+                propagation: if request.propagation.is_empty() { "rprivate".into() } else { request.propagation },
+                reach: request.reach,
                 ..MountPoint::default()
             });
         }
-        if wish.kind == MountKind::Image {
-            return image_point(&self.images, wish);
+        if request.kind == MountKind::Image {
+            return image_point(&self.images, request);
         }
-        let wanted = Wanted { name: wish.source, driver: wish.driver, options: wish.options, labels: wish.labels };
+        let wanted = VolumeRequest {
+            name: request.source,
+            driver: request.driver,
+            options: request.options,
+            labels: request.labels,
+        };
         let (volume, _) = self.volumes.ensure(wanted, Some(id)).await?;
         let mut source = self.volumes.mount_source(&volume);
-        if !wish.subpath.is_empty() {
+        if !request.subpath.is_empty() {
             self.volumes.acquire(&volume.name, id).await?;
-            let found = subpath(&volume.name, &source, &wish.subpath).await;
+            let found = subpath(&volume.name, &source, &request.subpath).await;
             self.volumes.release(&volume.name, &id.0).await;
             source = found?;
         }
@@ -306,10 +316,10 @@ impl Containers {
             kind: MountKind::Volume,
             name: volume.name,
             source,
-            destination: wish.target,
+            destination: request.target,
             driver: volume.driver,
-            mode: if wish.mode.is_empty() { "z".into() } else { wish.mode },
-            rw: wish.rw,
+            mode: if request.mode.is_empty() { "z".into() } else { request.mode },
+            rw: request.rw,
             ..MountPoint::default()
         })
     }

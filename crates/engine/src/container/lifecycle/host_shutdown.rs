@@ -36,7 +36,7 @@ impl Containers {
 
     async fn stop_one(self: &Arc<Self>, container: Arc<Container>) {
         container.cancel_restart();
-        if self.end_waiting_restart(&container).await {
+        if self.cancel_pending_restart(&container).await {
             return;
         }
         let stopped = self.signal_and_wait(&container, None, None).await;

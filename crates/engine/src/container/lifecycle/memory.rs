@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 impl Containers {
     /// Watches a container that has a memory limit for OOM kills until it exits.
     pub(super) fn watch_memory(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
-        container.forget_out_of_memory();
+        container.reset_oom_reported();
         let info = container.info();
         if info.host.resources.memory_bytes <= 0 {
             return;
@@ -24,7 +24,9 @@ impl Containers {
             // An OOM kill is then reported at exit instead.
             Err(error) => return tracing::debug!(id = %info.id, %error, "its memory cannot be watched"),
         };
-        let (this, container, run_ended) = (self.clone(), container.clone(), run_ended.clone());
+        let this = self.clone();
+        let container = container.clone();
+        let run_ended = run_ended.clone();
         self.tasks.watch(async move {
             loop {
                 let ready = tokio::select! {
@@ -35,8 +37,8 @@ impl Containers {
                 // Drain the descriptor; its content is irrelevant.
                 let _ = rustix::io::read(events.get_ref(), &mut [0; 4096]);
                 ready.clear_ready();
-                if memory.has_happened() && !run_ended.is_cancelled() {
-                    container.tell_out_of_memory();
+                if memory.take_oom_kill() && !run_ended.is_cancelled() {
+                    container.mark_oom_reported();
                     this.events.emit_container(&container.info(), "oom", &[]);
                 }
             }

@@ -2,9 +2,9 @@
 
 use super::Containers;
 use crate::container::launcher::clear_run_dir;
-use crate::container::registry::{Container, Owned};
+use crate::container::registry::{Container, LockedState};
 use crate::container::{record, shim};
-use crate::network::legs::clear_leg;
+use crate::network::endpoint_config::reset_endpoint;
 use skep_model::container::{ContainerInfo, ContainerStatus, HealthStatus, RestartMode};
 use skep_model::shim::{ExitRecord, Started};
 use skep_recurring::Backoff;
@@ -44,7 +44,7 @@ impl Containers {
             let id = container.info().id.clone();
             let record = match shim::wait_exit(&this.paths.run_dir(&id), &started).await {
                 Some(record) => record,
-                None => this.end_lost(&container.info()).await,
+                None => this.clean_up_after_lost_shim(&container.info()).await,
             };
             // Exit handling must not be cancelled halfway, so daemon shutdown waits for it.
             let tasks = this.tasks.clone();
@@ -53,7 +53,7 @@ impl Containers {
     }
 
     /// Kills the processes and removes the cgroups of a container whose shim was killed.
-    pub(super) async fn end_lost(&self, info: &ContainerInfo) -> ExitRecord {
+    pub(super) async fn clean_up_after_lost_shim(&self, info: &ContainerInfo) -> ExitRecord {
         let groups = self.paths.cgroup_path(info);
         let end = move || {
             let groups = skep_cgroup::Groups::of_path(Path::new(&groups));
@@ -63,7 +63,7 @@ impl Containers {
         if let Err(error) = tokio::task::spawn_blocking(end).await {
             tracing::error!(id = %info.id, %error, "cannot end a container whose shim was killed");
         }
-        shim::lost()
+        shim::lost_exit_record()
     }
 
     async fn process_ended(self: Arc<Self>, container: Arc<Container>, started: Started, exit: ExitRecord) {
@@ -75,7 +75,7 @@ impl Containers {
         owned.run_ended.cancel();
         let ran = exit.at.since(started.at);
         let restart = wants_restart(&container.info(), exit.exit_code) && self.may_restart();
-        self.settle(&container, &exit, restart).await;
+        self.record_exit(&container, &exit, restart).await;
         let info = container.info();
         if restart {
             let backoff = next_backoff(&mut owned.backoff, ran);
@@ -88,18 +88,18 @@ impl Containers {
     }
 
     /// Handles an exit: releases the network and volumes, saves the record, and emits events.
-    pub(super) async fn settle(self: &Arc<Self>, container: &Container, exit: &ExitRecord, restart: bool) {
+    pub(super) async fn record_exit(self: &Arc<Self>, container: &Container, exit: &ExitRecord, restart: bool) {
         let info = container.info();
         self.networks.release(&info).await;
         // Clear the endpoints first, so that a client reacting to the event sees none.
-        let info = container.change(|info| info.endpoints.values_mut().for_each(clear_leg));
+        let info = container.change(|info| info.endpoints.values_mut().for_each(reset_endpoint));
         self.execs.forget_execs(&info.id);
         clear_run_dir(&self.paths.run_dir(&info.id));
         self.volumes.release_all(&info).await;
         if !restart && info.host.restart_policy.mode == RestartMode::No {
             container.forget_files();
         }
-        if exit.oom_killed && !container.tell_out_of_memory() {
+        if exit.oom_killed && !container.mark_oom_reported() {
             self.events.emit_container(&info, "oom", &[]);
         }
         self.events.emit_container(&info, "die", &[("exitCode", &exit.exit_code.to_string())]);
@@ -155,7 +155,7 @@ impl Containers {
 
     async fn restart_now(self: Arc<Self>, container: Arc<Container>) {
         let _volumes = self.lock_volumes_for_start(&container.info()).await;
-        let mut owned: tokio::sync::OwnedMutexGuard<Owned> = container.lock().await;
+        let mut owned: tokio::sync::OwnedMutexGuard<LockedState> = container.lock().await;
         if container.info().state.status != ContainerStatus::Restarting || self.is_host_shutting_down() {
             return;
         }

@@ -4,7 +4,7 @@ use super::Containers;
 use crate::container::RemoveOptions;
 use crate::container::launcher::clear_run_dir;
 use crate::container::registry::Container;
-use crate::folders::delete_tree;
+use crate::directories::delete_tree;
 use skep_model::container::{ContainerInfo, ContainerStatus, MountKind};
 use skep_model::{Error, Result};
 use std::path::Path;

@@ -4,7 +4,7 @@
 use super::Containers;
 use crate::container::shim;
 use crate::own_thread;
-use crate::sys::remount::{Inside, replace_socket};
+use crate::sys::remount::{ContainerMounts, replace_socket};
 use futures_util::future::join_all;
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, MountKind};
@@ -22,7 +22,9 @@ impl Containers {
         let has_binds = |info: &ContainerInfo| info.mounts.iter().any(|point| point.kind == MountKind::Bind);
         let running = self.registry.infos().into_iter().filter(|info| info.state.pid != 0 && has_binds(info));
         join_all(running.map(|info| async move {
-            let (run_dir, sockets, container) = (self.paths.run_dir(&info.id), sockets.to_vec(), info.clone());
+            let run_dir = self.paths.run_dir(&info.id);
+            let sockets = sockets.to_vec();
+            let container = info.clone();
             let work = move || remount(&container, &run_dir, &sockets);
             if let Err(error) = own_thread::within(REMOUNT_TIMEOUT, "mount", work).await.flatten() {
                 tracing::warn!(
@@ -43,7 +45,7 @@ fn remount(info: &ContainerInfo, run_dir: &Path, sockets: &[PathBuf]) -> Result<
         let Some(socket) = sockets.iter().find(|socket| inode(socket) == Some(source)) else { continue };
         // Opened before the root, whose opening confirms that the pid is still the container's.
         let namespace = std::fs::File::open(format!("/proc/{}/ns/mnt", info.state.pid))?;
-        let inside = Inside { mount_namespace: namespace.as_fd(), root: &shim::open_root(run_dir, info)? };
+        let inside = ContainerMounts { mount_namespace: namespace.as_fd(), root: &shim::open_root(run_dir, info)? };
         if replace_socket(&inside, socket, &point.destination, !point.rw)? {
             tracing::info!(container = info.name, at = point.destination, "mounted the new API socket in a container");
         }

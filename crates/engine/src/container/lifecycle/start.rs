@@ -5,8 +5,8 @@ use super::Containers;
 use crate::container::attach::connect_pending;
 use crate::container::exec::probe_of;
 use crate::container::launcher::{clear_run_dir, read_plan};
-use crate::container::lifecycle::connect::adopt_plan;
-use crate::container::registry::{Container, Owned};
+use crate::container::lifecycle::connect::record_network_plan;
+use crate::container::registry::{Container, LockedState};
 use crate::container::shim::{self, Outcome};
 use crate::container::subpaths::Subpaths;
 use crate::container::{record, sources};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for the previous run's shim to release the root file system.
-const LAST_SHIM_MAX: Duration = Duration::from_secs(10);
+const PREVIOUS_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_CODE_NOT_STARTED: i32 = 128;
 
 impl Containers {
@@ -55,9 +55,13 @@ impl Containers {
     }
 
     /// Starts a container whose lock is held.
-    pub(super) async fn start_locked(self: &Arc<Self>, container: &Arc<Container>, owned: &mut Owned) -> Result<()> {
+    pub(super) async fn start_locked(
+        self: &Arc<Self>,
+        container: &Arc<Container>,
+        owned: &mut LockedState,
+    ) -> Result<()> {
         if let Some((pid, ticks)) = owned.last_shim.take() {
-            let _ = tokio::time::timeout(LAST_SHIM_MAX, shim::wait_gone(pid, ticks)).await;
+            let _ = tokio::time::timeout(PREVIOUS_SHIM_TIMEOUT, shim::wait_for_pid_exit(pid, ticks)).await;
         }
         let info = container.info();
         let result = self.try_start(container, &info).await;
@@ -68,7 +72,7 @@ impl Containers {
         owned.last_shim = Some((started.shim_pid, started.shim_start_ticks));
         owned.running = Some(started.clone());
         owned.run_ended = tokio_util::sync::CancellationToken::new();
-        let info = note_start(container, &started);
+        let info = mark_running(container, &started);
         if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
             // The container is running anyway, and the shim's record shows that too.
             tracing::error!(id = %info.id, %error, "cannot record a start");
@@ -91,17 +95,17 @@ impl Containers {
     }
 
     /// Records a start that the previous daemon did not live to save, using the shim's start record.
-    pub(super) fn note_unrecorded_start(&self, container: &Container, started: &Started) {
+    pub(super) fn recover_unrecorded_start(&self, container: &Container, started: &Started) {
         let info = container.info();
         if info.state.started_at == started.at {
             return;
         }
         match read_plan(&self.paths.run_dir(&info.id)) {
-            Ok(plan) => adopt_plan(container, &plan, started.shim_pid),
+            Ok(plan) => record_network_plan(container, &plan, started.shim_pid),
             Err(error) => tracing::error!(id = %info.id, %error, "a container that was being started has no network"),
         }
         container.change(|info| info.manually_stopped = false);
-        let info = note_start(container, started);
+        let info = mark_running(container, started);
         if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
             tracing::error!(id = %info.id, %error, "cannot record a start");
         }
@@ -135,14 +139,14 @@ impl Containers {
     ) -> BoxFuture<'a, Result<Started, ExitRecord>> {
         Box::pin(async move {
             let run_dir = self.paths.run_dir(&info.id);
-            plugin::run_dir::prepare(&self.paths, info).map_err(not_started)?;
-            self.volumes.acquire_all(info).await.map_err(not_started)?;
+            plugin::run_dir::prepare(&self.paths, info).map_err(start_failure)?;
+            self.volumes.acquire_all(info).await.map_err(start_failure)?;
             let planned = self.networks.plan(info, &|name| self.registry.info(name));
             let plan = match planned {
                 Ok(plan) => plan,
                 Err(error) => {
                     self.volumes.release_all(info).await;
-                    return Err(not_started(error));
+                    return Err(start_failure(error));
                 }
             };
             let result = self.try_start_with(container, info, &plan, &run_dir).await;
@@ -151,7 +155,7 @@ impl Containers {
                 self.volumes.release_all(info).await;
                 clear_run_dir(&run_dir);
             }
-            result.inspect(|started| adopt_plan(container, &plan, started.shim_pid))
+            result.inspect(|started| record_network_plan(container, &plan, started.shim_pid))
         })
     }
 
@@ -165,13 +169,13 @@ impl Containers {
         // The shim joins cgroups in about 10 ms. Warm up again, since the container may have been created long ago.
         shim::expect_start();
         clear_run_dir(run_dir);
-        let subpaths = Subpaths::of(&self.volumes, info, run_dir).await.map_err(not_started)?;
-        sources::check(&info.mounts, &subpaths).await.map_err(not_started)?;
-        let config = self.launcher.prepare(container, info, plan, &subpaths).await.map_err(not_started)?;
-        let starting = self.launcher.spawn(run_dir, &config).await.map_err(not_started)?;
-        self.networks.connect(info, plan, starting.pid).await.map_err(not_started)?;
-        connect_pending(container, run_dir).await.map_err(not_started)?;
-        match starting.go(run_dir).await.map_err(not_started)? {
+        let subpaths = Subpaths::of(&self.volumes, info, run_dir).await.map_err(start_failure)?;
+        sources::check(&info.mounts, &subpaths).await.map_err(start_failure)?;
+        let config = self.launcher.prepare(container, info, plan, &subpaths).await.map_err(start_failure)?;
+        let starting = self.launcher.spawn(run_dir, &config).await.map_err(start_failure)?;
+        self.networks.connect(info, plan, starting.pid).await.map_err(start_failure)?;
+        connect_pending(container, run_dir).await.map_err(start_failure)?;
+        match starting.go(run_dir).await.map_err(start_failure)? {
             Outcome::Started(started) => Ok(started),
             Outcome::Failed(mut record) => {
                 record.error = format!("failed to create shim task: {}", record.error);
@@ -196,7 +200,7 @@ fn check_not_running(status: ContainerStatus) -> Result<()> {
 }
 
 /// Marks a container as running and resets the state of its previous run.
-fn note_start(container: &Container, started: &Started) -> Arc<ContainerInfo> {
+fn mark_running(container: &Container, started: &Started) -> Arc<ContainerInfo> {
     container.change(|info| {
         info.state.status = ContainerStatus::Running;
         info.state.pid = started.pid;
@@ -209,6 +213,6 @@ fn note_start(container: &Container, started: &Started) -> Arc<ContainerInfo> {
     })
 }
 
-fn not_started(error: Error) -> ExitRecord {
+fn start_failure(error: Error) -> ExitRecord {
     ExitRecord { exit_code: EXIT_CODE_NOT_STARTED, at: now(), oom_killed: false, error: error.message, started: false }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for a container to exit after SIGKILL.
-const KILL_MAX: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT_DEFAULT_S: i64 = 10;
 const SIGNAL_MAX: i32 = 64;
 const SIGKILL: i32 = libc::SIGKILL;
@@ -57,7 +57,7 @@ impl Containers {
         Ok(())
     }
 
-    async fn send_signal_and_tell(&self, info: &ContainerInfo, signal: i32) -> Result<()> {
+    async fn send_signal_with_event(&self, info: &ContainerInfo, signal: i32) -> Result<()> {
         self.send_signal(info, signal).await?;
         self.events.emit_container(info, "kill", &[("signal", &signal.to_string())]);
         Ok(())
@@ -71,7 +71,7 @@ impl Containers {
         signal: Option<i32>,
     ) -> Result<()> {
         self.mark_stopped(container);
-        if self.end_waiting_restart(container).await {
+        if self.cancel_pending_restart(container).await {
             return Ok(());
         }
         self.signal_and_wait(container, timeout_s, signal).await
@@ -92,7 +92,7 @@ impl Containers {
             let _ = ended.wait_for(|snapshot| !snapshot.info.state.status.is_running()).await;
         };
         tokio::pin!(ended);
-        self.send_signal_and_tell(&info, signal.unwrap_or_else(|| stop_signal(&info))).await?;
+        self.send_signal_with_event(&info, signal.unwrap_or_else(|| stop_signal(&info))).await?;
         if info.state.status == ContainerStatus::Paused {
             self.thaw(container).await?;
         }
@@ -107,8 +107,8 @@ impl Containers {
                 }
             }
         }
-        self.send_signal_and_tell(&container.info(), SIGKILL).await?;
-        tokio::time::timeout(KILL_MAX, ended).await.map_err(|_| {
+        self.send_signal_with_event(&container.info(), SIGKILL).await?;
+        tokio::time::timeout(KILL_TIMEOUT, ended).await.map_err(|_| {
             Error::internal(format!(
                 "cannot stop container: {}: tried to kill container, but did not receive an exit event",
                 info.id
@@ -126,7 +126,7 @@ impl Containers {
     }
 
     /// Cancels a pending restart. Returns `true` if the container has no running process.
-    pub(super) async fn end_waiting_restart(&self, container: &Container) -> bool {
+    pub(super) async fn cancel_pending_restart(&self, container: &Container) -> bool {
         let owned = container.lock().await;
         if owned.running.is_some() {
             return false;
@@ -153,7 +153,7 @@ impl Containers {
         }
         if number == SIGKILL || number == stop_signal(&info) {
             self.mark_stopped(&container);
-            if self.end_waiting_restart(&container).await {
+            if self.cancel_pending_restart(&container).await {
                 return Ok(());
             }
         }
@@ -169,8 +169,9 @@ impl Containers {
             if info.state.status == ContainerStatus::Paused {
                 self.thaw(&container).await?;
             }
-            let _ = tokio::time::timeout(KILL_MAX, ended.wait_for(|snapshot| !snapshot.info.state.status.is_running()))
-                .await;
+            let _ =
+                tokio::time::timeout(KILL_TIMEOUT, ended.wait_for(|snapshot| !snapshot.info.state.status.is_running()))
+                    .await;
         }
         Ok(())
     }

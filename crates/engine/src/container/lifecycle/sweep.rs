@@ -4,7 +4,7 @@
 use super::Containers;
 use crate::container::launcher::clear_run_dir;
 use crate::container::shim;
-use crate::folders::{DYING, delete_tree, subdirectories};
+use crate::directories::{REMOVING_SUFFIX, delete_tree, subdirectories};
 use crate::id::is_id;
 use crate::sys::process;
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ impl Containers {
             over.remove(info.id.as_str());
         }
         for root in ["containers", "overlay"] {
-            over.extend(sweep_folders(&self.config.data_root.join(root), &known));
+            over.extend(sweep_dirs(&self.config.data_root.join(root), &known));
         }
         for volume in self.volumes.list() {
             if !volume.made_for.is_empty() && !known.contains(volume.made_for.as_str()) {
@@ -34,15 +34,15 @@ impl Containers {
         }
         let using = alive().map(|info| info.id.0.clone()).collect();
         self.volumes.release_stray(&using).await;
-        self.sweep_groups(&over);
+        self.sweep_cgroups(&over);
     }
 
     fn sweep_run_dirs(&self, alive: &BTreeSet<PathBuf>) {
-        for name in listed(&self.paths.run_root()) {
+        for name in list_subdirs(&self.paths.run_root()) {
             let dir = self.paths.run_root().join(name);
             if !alive.contains(&dir) {
                 let dir = set_aside(&dir);
-                end_shim(&dir);
+                kill_orphaned_container(&dir);
                 clear_run_dir(&dir);
             }
         }
@@ -50,7 +50,7 @@ impl Containers {
 
     /// Removes the empty cgroups of this daemon's stopped or removed containers. Others are left alone, because another
     /// daemon may share the parent cgroup.
-    fn sweep_groups(&self, over: &BTreeSet<String>) {
+    fn sweep_cgroups(&self, over: &BTreeSet<String>) {
         let parent = self.config.cgroup_parent.trim_matches('/');
         if parent.is_empty() {
             return;
@@ -58,7 +58,7 @@ impl Containers {
         for root in self.kernel.cgroup_roots() {
             let dir = root.join(parent);
             // Removal fails harmlessly for a cgroup that is gone or in use.
-            for name in listed(&dir).iter().filter(|name| over.contains(*name)) {
+            for name in list_subdirs(&dir).iter().filter(|name| over.contains(*name)) {
                 let _ = std::fs::remove_dir(dir.join(name));
             }
         }
@@ -66,10 +66,10 @@ impl Containers {
 }
 
 /// Removes the directories of unknown containers and returns their IDs.
-fn sweep_folders(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
+fn sweep_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
     let mut swept = Vec::new();
-    for name in listed(root) {
-        let id = name.strip_suffix(DYING).unwrap_or(&name).trim_start_matches('.');
+    for name in list_subdirs(root) {
+        let id = name.strip_suffix(REMOVING_SUFFIX).unwrap_or(&name).trim_start_matches('.');
         if !is_id(id) || known.contains(name.as_str()) {
             continue;
         }
@@ -92,13 +92,13 @@ fn set_aside(run_dir: &Path) -> PathBuf {
 }
 
 /// Kills the container of an orphaned shim, which makes the shim exit.
-fn end_shim(run_dir: &Path) {
+fn kill_orphaned_container(run_dir: &Path) {
     let Ok(Some(started)) = shim::read_started(run_dir) else { return };
     process::kill(started.pid, started.pid_start_ticks);
 }
 
 /// Lists the subdirectories to check for leftovers. Any that cannot be listed now are handled at a later startup.
-fn listed(dir: &Path) -> Vec<String> {
+fn list_subdirs(dir: &Path) -> Vec<String> {
     let (names, complete) = subdirectories(dir);
     if let Err(error) = complete {
         tracing::warn!(dir = %dir.display(), %error, "cannot look for all leftovers");
@@ -113,13 +113,15 @@ mod tests {
     #[test]
     fn only_folders_of_unknown_containers_are_swept() {
         let root = tempfile::tempdir().unwrap();
-        let (known, lost, dying) = ("a".repeat(64), "b".repeat(64), "c".repeat(64));
-        for name in [&known, &lost, &format!(".{dying}{DYING}"), "lost+found", "backup"] {
+        let known = "a".repeat(64);
+        let lost_exit_record = "b".repeat(64);
+        let dying = "c".repeat(64);
+        for name in [&known, &lost_exit_record, &format!(".{dying}{REMOVING_SUFFIX}"), "lost+found", "backup"] {
             std::fs::create_dir(root.path().join(name)).unwrap();
         }
-        let mut swept = sweep_folders(root.path(), &[known.as_str()].into());
+        let mut swept = sweep_dirs(root.path(), &[known.as_str()].into());
         swept.sort();
-        assert_eq!(swept, [lost, dying]);
+        assert_eq!(swept, [lost_exit_record, dying]);
         let (mut left, complete) = subdirectories(root.path());
         complete.unwrap();
         left.sort();

@@ -3,11 +3,11 @@
 
 use super::Containers;
 use crate::container::launcher::read_plan;
-use crate::container::lifecycle::connect::adopt_plan;
+use crate::container::lifecycle::connect::record_network_plan;
 use crate::container::record::RECORD;
-use crate::container::registry::{Container, refusal};
+use crate::container::registry::{Container, unreadable_record_error};
 use crate::container::{RemoveOptions, shim};
-use crate::network::legs::clear_leg;
+use crate::network::endpoint_config::reset_endpoint;
 use crate::state_file::{self, Unreadable, take};
 use crate::sys::process;
 use serde_json::{Map, Value};
@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for the shim of a force-removed container to exit.
-const SHIM_END_MAX: Duration = Duration::from_secs(10);
+const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a directory without a record was left by an interrupted `create`: neither a start nor the container has
 /// written anything.
-pub(super) fn is_half_made(folder: &Path, overlay: &Path) -> bool {
+pub(super) fn is_interrupted_create(folder: &Path, overlay: &Path) -> bool {
     let names = |folder: &Path| match std::fs::read_dir(folder) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(Vec::new()),
         Err(_) => None,
@@ -113,30 +113,30 @@ impl Containers {
     fn keep_network(&self, container: &Container, started: &Started) {
         if container.info().endpoints.is_empty() || container.info().sandbox_key.is_empty() {
             match read_plan(&self.paths.run_dir(&container.info().id)) {
-                Ok(plan) => adopt_plan(container, &plan, started.shim_pid),
+                Ok(plan) => record_network_plan(container, &plan, started.shim_pid),
                 Err(error) => tracing::error!(id = %container.info().id, %error, "a running container has no network"),
             }
         }
-        self.networks.adopt_legs(&container.info());
+        self.networks.adopt_endpoints(&container.info());
     }
 
     /// Spawns a task that records the exit of a running container with an unreadable record.
     fn watch_unreadable(self: &Arc<Self>, container: Arc<Container>, started: Started) {
         let this = self.clone();
         self.tasks.watch(async move {
-            shim::wait_gone(started.shim_pid, started.shim_start_ticks).await;
+            shim::wait_for_pid_exit(started.shim_pid, started.shim_start_ticks).await;
             let _owned = container.lock().await;
-            this.note_unreadable_end(&container).await;
+            this.record_unreadable_exit(&container).await;
         });
     }
 
-    async fn note_unreadable_end(self: &Arc<Self>, container: &Container) {
+    async fn record_unreadable_exit(self: &Arc<Self>, container: &Container) {
         if !container.info().state.status.is_running() {
             return;
         }
         self.networks.release(&container.info()).await;
         container.change_at_exit(|info| {
-            info.endpoints.values_mut().for_each(clear_leg);
+            info.endpoints.values_mut().for_each(reset_endpoint);
             info.ports.clear();
             info.sandbox_key.clear();
             info.state.status = ContainerStatus::Dead;
@@ -152,14 +152,14 @@ impl Containers {
     ) -> Result<()> {
         let _owned = container.lock().await;
         let info = container.info();
-        if let Some(refusal) = refusal(&info).filter(|_| !options.force) {
-            return Err(refusal);
+        if let Some(unreadable_record_error) = unreadable_record_error(&info).filter(|_| !options.force) {
+            return Err(unreadable_record_error);
         }
         if container.is_removed() {
             return Ok(());
         }
-        self.end_unreadable(&info).await;
-        self.note_unreadable_end(container).await;
+        self.kill_unreadable(&info).await;
+        self.record_unreadable_exit(container).await;
         self.volumes.release_all(&info).await;
         let own = self.volumes.list().into_iter().filter(|volume| volume.made_for == info.id).map(|volume| volume.name);
         let mounted =
@@ -179,11 +179,15 @@ impl Containers {
     }
 
     /// Kills all processes of a container with an unreadable record.
-    async fn end_unreadable(&self, info: &ContainerInfo) {
-        self.end_lost(info).await;
+    async fn kill_unreadable(&self, info: &ContainerInfo) {
+        self.clean_up_after_lost_shim(info).await;
         let Ok(Some(started)) = shim::read_started(&self.paths.run_dir(&info.id)) else { return };
         process::kill(started.pid, started.pid_start_ticks);
-        let _ = tokio::time::timeout(SHIM_END_MAX, shim::wait_gone(started.shim_pid, started.shim_start_ticks)).await;
+        let _ = tokio::time::timeout(
+            SHIM_EXIT_TIMEOUT,
+            shim::wait_for_pid_exit(started.shim_pid, started.shim_start_ticks),
+        )
+        .await;
     }
 }
 
@@ -230,16 +234,17 @@ mod tests {
     #[test]
     fn only_an_untouched_folder_is_half_made() {
         let folder = tempfile::tempdir().unwrap();
-        let (own, overlay) = (folder.path().join("own"), folder.path().join("overlay"));
-        assert!(is_half_made(&own, &overlay));
+        let own = folder.path().join("own");
+        let overlay = folder.path().join("overlay");
+        assert!(is_interrupted_create(&own, &overlay));
         std::fs::create_dir_all(overlay.join("diff")).unwrap();
         std::fs::create_dir(&own).unwrap();
         std::fs::write(own.join("container.json.tmp"), "").unwrap();
-        assert!(is_half_made(&own, &overlay));
+        assert!(is_interrupted_create(&own, &overlay));
         std::fs::write(overlay.join("diff/data"), "").unwrap();
-        assert!(!is_half_made(&own, &overlay));
+        assert!(!is_interrupted_create(&own, &overlay));
         std::fs::remove_file(overlay.join("diff/data")).unwrap();
         std::fs::write(own.join("hosts"), "").unwrap();
-        assert!(!is_half_made(&own, &overlay));
+        assert!(!is_interrupted_create(&own, &overlay));
     }
 }

@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use skep_model::Timestamp;
 use skep_model::shim::SyslogFormat;
-use skep_model::syslog::SyslogHead;
+use skep_model::syslog::SyslogHeader;
 use std::collections::BTreeMap;
 use std::io::{Error, Result, Write};
 
@@ -47,7 +47,7 @@ pub(super) enum Format {
         fields: BTreeMap<String, String>,
         has_nanoseconds: bool,
         /// Whether to request an acknowledgement from the server.
-        wants_receipt: bool,
+        wants_ack: bool,
     },
 }
 
@@ -63,7 +63,8 @@ impl Format {
         let mut bytes = Vec::new();
         match self {
             Self::Syslog { format, facility, hostname, tag, counts_bytes } => {
-                let head = SyslogHead { format: *format, facility: *facility, hostname, tag, pid: std::process::id() };
+                let head =
+                    SyslogHeader { format: *format, facility: *facility, hostname, tag, pid: std::process::id() };
                 for line in batch {
                     let head = head.text(severity(line), line.at, &chrono::Local);
                     let length = head.len() + text(line).len();
@@ -83,10 +84,11 @@ impl Format {
                     bytes.push(0);
                 }
             }
-            Self::Fluentd { tag, fields, has_nanoseconds, wants_receipt } => {
-                let entry = |line: &LogLine| (Moment { at: line.at, exact: *has_nanoseconds }, record(fields, line));
+            Self::Fluentd { tag, fields, has_nanoseconds, wants_ack } => {
+                let entry =
+                    |line: &LogLine| (FluentdTime { at: line.at, exact: *has_nanoseconds }, record(fields, line));
                 let entries: Vec<_> = batch.iter().map(entry).collect();
-                let receipt = wants_receipt.then(|| hex::encode(rand::rng().random::<[u8; 16]>()));
+                let receipt = wants_ack.then(|| hex::encode(rand::rng().random::<[u8; 16]>()));
                 let options = receipt.as_deref().map(|receipt| BTreeMap::from([("chunk", receipt)]));
                 bytes = match options {
                     Some(options) => rmp_serde::to_vec(&(tag, entries, options)),
@@ -162,12 +164,12 @@ fn record(fields: &BTreeMap<String, String>, line: &LogLine) -> BTreeMap<String,
 }
 
 /// A Fluentd timestamp: whole seconds, or an `EventTime` with nanoseconds.
-struct Moment {
+struct FluentdTime {
     at: Timestamp,
     exact: bool,
 }
 
-impl Serialize for Moment {
+impl Serialize for FluentdTime {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
         struct Raw([u8; 8]);
         impl Serialize for Raw {
@@ -239,11 +241,11 @@ mod tests {
 
     #[test]
     fn fluentd_gets_a_tag_and_records() {
-        let format = |has_nanoseconds, wants_receipt| Format::Fluentd {
+        let format = |has_nanoseconds, wants_ack| Format::Fluentd {
             tag: "t".into(),
             fields: fields(&[("container_id", "c")]),
             has_nanoseconds,
-            wants_receipt,
+            wants_ack,
         };
         type Record = BTreeMap<String, String>;
         let message = format(false, false).message(&[line(Stream::Stdout, "hi\n")]).unwrap();

@@ -1,8 +1,8 @@
 //! Ships container logs to external log services. Lines are read from the container's log file, so a slow or
 //! unreachable service never blocks the container and receives the missed lines later.
 
+mod connection;
 mod encode;
-mod link;
 mod service;
 
 use crate::container::registry::Container;
@@ -11,7 +11,7 @@ use crate::paths::Paths;
 use crate::shared::Shared;
 use crate::state_file;
 use crate::tasks::Tasks;
-use link::Link;
+use connection::Connection;
 use serde::{Deserialize, Serialize};
 pub(crate) use service::Service;
 use skep_model::Timestamp;
@@ -27,9 +27,9 @@ use tokio::sync::mpsc::Receiver;
 const BATCH_MAX: usize = 256;
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 /// How long to keep retrying a removed container's last lines while its log service is unreachable.
-const FAREWELL_MAX: Duration = Duration::from_secs(60);
+const REMOVED_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a container's removal waits for its last lines to be shipped.
-const LAST_LINES_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The file in a container's directory that stores the shipping position.
 const POSITION_FILE: &str = "shipped.json";
 
@@ -77,7 +77,8 @@ impl Shipper {
             Err(error) => return tracing::warn!(id = %info.id, %error, "cannot send a log to its service"),
         };
         let dir = self.paths.container_dir(&info.id);
-        let (logs, container) = (self.logs.clone(), container.clone());
+        let logs = self.logs.clone();
+        let container = container.clone();
         // Take the lock before the process can exit, so that a removal waits for shipping.
         let turn = container.shipping.clone().try_lock_owned();
         self.tasks.watch(async move {
@@ -100,11 +101,11 @@ impl Shipper {
     /// Waits briefly for a container's log to be shipped before it is deleted. After the timeout, shipping continues
     /// from the open file.
     pub(crate) async fn ship_last_lines(&self, container: &Container) {
-        let _ = tokio::time::timeout(LAST_LINES_MAX, container.shipping.lock()).await;
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, container.shipping.lock()).await;
     }
 
     /// At engine startup, ships the unsent lines of stopped containers.
-    pub(crate) fn ship_remains(&self) {
+    pub(crate) fn ship_stopped_containers(&self) {
         for container in self.registry.all() {
             if !container.info().state.status.is_running() {
                 self.ship_log(&container);
@@ -119,7 +120,7 @@ struct Shipment {
     dir: PathBuf,
     container: Arc<Container>,
     info: Arc<ContainerInfo>,
-    link: Option<Link>,
+    link: Option<Connection>,
 }
 
 impl Shipment {
@@ -147,7 +148,8 @@ impl Shipment {
                 return;
             }
             batch.iter().for_each(|line| position.pass(line));
-            let (dir, bytes) = (self.dir.clone(), serde_json::to_vec(&position).unwrap_or_default());
+            let dir = self.dir.clone();
+            let bytes = serde_json::to_vec(&position).unwrap_or_default();
             // If the directory is gone, the container was removed and the position is not needed.
             let save = move || state_file::write(&dir.join(POSITION_FILE), &bytes, Durability::Whole);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(save).await
@@ -161,7 +163,8 @@ impl Shipment {
 
     /// Retries until the batch is delivered. Returns `false` on giving up for a removed container.
     async fn deliver(&mut self, batch: &[LogLine]) -> bool {
-        let (mut backoff, troubles) = (RECONNECT, Recurring::default());
+        let mut backoff = RECONNECT;
+        let troubles = Recurring::default();
         let mut removed_at = None;
         loop {
             let Err(error) = self.try_once(batch).await else {
@@ -171,11 +174,13 @@ impl Shipment {
                 return true;
             };
             self.link = None;
-            let (now, target) = (Instant::now(), &self.service.target);
+            let now = Instant::now();
+            let target = &self.service.target;
             if troubles.failed(&error, now).is_some() {
                 tracing::warn!(container = self.info.name, place = %target, %error, "a log service is away: its lines wait");
             }
-            if self.container.is_removed() && now.duration_since(*removed_at.get_or_insert(now)) > FAREWELL_MAX {
+            if self.container.is_removed() && now.duration_since(*removed_at.get_or_insert(now)) > REMOVED_RETRY_TIMEOUT
+            {
                 tracing::warn!(container = self.info.name, place = %target, "the last lines of a removed container are lost");
                 return false;
             }
@@ -186,7 +191,7 @@ impl Shipment {
     async fn try_once(&mut self, batch: &[LogLine]) -> std::io::Result<()> {
         let link = match &mut self.link {
             Some(link) if link.is_open() => link,
-            other => other.insert(Link::connect(&self.service.target).await?),
+            other => other.insert(Connection::connect(&self.service.target).await?),
         };
         link.send(&self.service.format, batch).await
     }

@@ -1,11 +1,11 @@
 //! Reads the address and format of a log service from a container's options.
 
 use super::encode::{Compression, Format};
-use crate::container::log_options::{chosen, facility, option, split_address, syslog_format, tag};
+use crate::container::log_options::{facility, option, selected_attributes, split_address, syslog_format, tag};
 use serde_json::{Map, Value};
 use skep_model::container::{ContainerInfo, LogConfig};
 use skep_model::{Error, Result};
-use skep_tls::{Own, Trust};
+use skep_tls::{TlsIdentity, Trust};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -81,12 +81,12 @@ fn syslog(info: &ContainerInfo) -> Result<Option<Service>> {
 fn syslog_tls(config: &LogConfig) -> Result<TlsConnector> {
     let file = |name: &str| Some(option(config, name)).filter(|path| !path.is_empty()).map(Path::new);
     let trust = match file("syslog-tls-ca-cert") {
-        _ if option(config, "syslog-tls-skip-verify") == "true" => Trust::Anybody,
+        _ if option(config, "syslog-tls-skip-verify") == "true" => Trust::AnyServer,
         Some(path) => Trust::These(skep_tls::certificates(path)?),
-        None => Trust::MachineAnd(Vec::new()),
+        None => Trust::SystemAnd(Vec::new()),
     };
     let own = match (file("syslog-tls-cert"), file("syslog-tls-key")) {
-        (Some(certificate), Some(key)) => Some(Own::read(certificate, key)?),
+        (Some(certificate), Some(key)) => Some(TlsIdentity::read(certificate, key)?),
         _ => None,
     };
     Ok(Arc::new(skep_tls::client(trust, own)?).into())
@@ -126,7 +126,7 @@ fn gelf(info: &ContainerInfo) -> Result<Service> {
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value.into()))
     .collect();
-    fields.extend(chosen(info).into_iter().map(|(name, value)| (format!("_{name}"), value.into())));
+    fields.extend(selected_attributes(info).into_iter().map(|(name, value)| (format!("_{name}"), value.into())));
     Ok(Service { target, format: Format::Gelf { fields, compression } })
 }
 
@@ -138,7 +138,7 @@ fn fluentd(info: &ContainerInfo) -> Result<Service> {
         Some(("tcp", address)) => Address::Tcp(with_port(address, FLUENTD_PORT)),
         Some(("unix", path)) => Address::Unix(path.into()),
         Some(("tls", address)) => {
-            let tls = skep_tls::client(Trust::MachineAnd(Vec::new()), None)?;
+            let tls = skep_tls::client(Trust::SystemAnd(Vec::new()), None)?;
             Address::Tls(with_port(address, FLUENTD_PORT), Arc::new(tls).into())
         }
         Some((scheme, _)) => return Err(Error::invalid(format!("unsupported scheme in fluentd-address: {scheme}"))),
@@ -152,9 +152,9 @@ fn fluentd(info: &ContainerInfo) -> Result<Service> {
     let is = |name: &str| option(config, name) == "true";
     let format = Format::Fluentd {
         tag: tag(option(config, "tag"), info)?,
-        fields: chosen(info).into_iter().chain(own).collect(),
+        fields: selected_attributes(info).into_iter().chain(own).collect(),
         has_nanoseconds: is("fluentd-sub-second-precision"),
-        wants_receipt: is("fluentd-request-ack"),
+        wants_ack: is("fluentd-request-ack"),
     };
     Ok(Service { target, format })
 }

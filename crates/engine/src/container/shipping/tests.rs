@@ -22,7 +22,8 @@ fn shipment(dir: &Path, address: &str) -> Shipment {
         counts_bytes: false,
     };
     let container = Container::new(ContainerInfo::default(), Vec::new());
-    let (info, service) = (container.info(), Service { target: Address::Tcp(address.into()), format });
+    let info = container.info();
+    let service = Service { target: Address::Tcp(address.into()), format };
     Shipment { service, dir: dir.into(), container, info, link: None }
 }
 

@@ -71,7 +71,7 @@ pub(crate) fn store_profile(directory: &Path, profile: &Value) -> Result<Seccomp
 pub(crate) struct SecurityOptions {
     pub(crate) no_new_privileges: bool,
     /// Whether `/sys/fs/cgroup` is writable, for programs that manage their own child cgroups.
-    pub(crate) writable_groups: bool,
+    pub(crate) writable_cgroups: bool,
     pub(crate) seccomp_unconfined: bool,
     /// The JSON text of a custom seccomp profile.
     pub(crate) seccomp_profile: Option<String>,
@@ -90,8 +90,8 @@ pub(crate) fn security_options(options: &[String]) -> Result<SecurityOptions> {
         match (key, value) {
             ("no-new-privileges", "" | "true") => out.no_new_privileges = true,
             ("no-new-privileges", "false") => out.no_new_privileges = false,
-            ("writable-cgroups", "" | "true") => out.writable_groups = true,
-            ("writable-cgroups", "false") => out.writable_groups = false,
+            ("writable-cgroups", "" | "true") => out.writable_cgroups = true,
+            ("writable-cgroups", "false") => out.writable_cgroups = false,
             ("seccomp", "unconfined") => out.seccomp_unconfined = true,
             ("seccomp", "builtin" | "") => {}
             ("seccomp", profile) => out.seccomp_profile = Some(profile.to_owned()),

@@ -68,7 +68,9 @@ fn rule(kind: &str, major: Option<i64>, minor: Option<i64>, access: &str) -> Val
 fn parse_rule(text: &str) -> Result<Value> {
     let bad = || Error::invalid(format!("invalid device cgroup rule format: '{text}'"));
     let mut parts = text.split_ascii_whitespace();
-    let (kind, numbers, access) = (parts.next(), parts.next(), parts.next());
+    let kind = parts.next();
+    let numbers = parts.next();
+    let access = parts.next();
     let (Some(kind @ ("a" | "b" | "c")), Some(numbers), Some(access)) = (kind, numbers, access) else {
         return Err(bad());
     };

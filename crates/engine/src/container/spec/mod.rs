@@ -12,7 +12,7 @@ use crate::sys::kernel::Kernel;
 use crate::sys::propagation;
 use serde_json::{Value, json};
 use skep_model::Result;
-use skep_model::container::{BindReach, ContainerInfo, ExecConfig, MountKind, OverlayPoint};
+use skep_model::container::{BindRecursion, ContainerInfo, ExecConfig, MountKind, OverlayMountPoint};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -113,7 +113,7 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
             None => default.iter().map(|&path| path.to_owned()).chain(more.iter().cloned()).collect(),
         }
     };
-    if input.info.mounts.iter().any(|point| propagation::goes_out(&point.propagation)) {
+    if input.info.mounts.iter().any(|point| propagation::propagates_to_host(&point.propagation)) {
         // Otherwise all mounts become slaves of the host's before they enter the container.
         linux["rootfsPropagation"] = "shared".into();
     }
@@ -133,7 +133,7 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
         "ociVersion": OCI_VERSION,
         "process": process,
         "root": {"path": "rootfs", "readonly": host.readonly_rootfs},
-        "mounts": mounts(input, security.writable_groups),
+        "mounts": mounts(input, security.writable_cgroups),
         "linux": linux,
     });
     cdi::edits(host, input.device_folders)?.apply(&mut spec)?;
@@ -246,7 +246,7 @@ fn namespaces(wanted: &Namespaces) -> Vec<Value> {
     out
 }
 
-fn mounts(input: &Input<'_>, writable_groups: bool) -> Vec<Value> {
+fn mounts(input: &Input<'_>, writable_cgroups: bool) -> Vec<Value> {
     let host = &input.info.host;
     let mount = |target: &str, kind: &str, source: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": source, "options": options});
     let access = |is_open: bool| if host.privileged || is_open { "rw" } else { "ro" };
@@ -260,7 +260,7 @@ fn mounts(input: &Input<'_>, writable_groups: bool) -> Vec<Value> {
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
         ),
         mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", access(false)]),
-        mount("/sys/fs/cgroup", "cgroup", "cgroup", &[access(writable_groups), "nosuid", "noexec", "nodev"]),
+        mount("/sys/fs/cgroup", "cgroup", "cgroup", &[access(writable_cgroups), "nosuid", "noexec", "nodev"]),
         mount("/dev/mqueue", "mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
     ];
     let size = if host.shm_size == 0 { DEFAULT_SHM_BYTES } else { host.shm_size };
@@ -314,9 +314,9 @@ fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> V
             continue;
         }
         let propagation = if point.propagation.is_empty() { "rprivate" } else { &point.propagation };
-        let mut options = vec![if point.reach == BindReach::Alone { "bind" } else { "rbind" }, propagation];
+        let mut options = vec![if point.reach == BindRecursion::Alone { "bind" } else { "rbind" }, propagation];
         options.push(if point.rw { "rw" } else { "ro" });
-        if !point.rw && point.reach == BindReach::Whole && crate::sys::mounts::makes_trees_readonly() {
+        if !point.rw && point.reach == BindRecursion::Whole && crate::sys::mounts::has_mount_setattr() {
             // Otherwise submounts of the source would stay writable.
             options.push("rro");
         }
@@ -350,7 +350,7 @@ fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> V
 
 /// Returns an OCI overlay mount with one option per layer. The runtime passes each option to the kernel separately,
 /// with a limit of 255 bytes each.
-fn overlay(point: &OverlayPoint) -> Value {
+fn overlay(point: &OverlayMountPoint) -> Value {
     let mut options: Vec<String> = point.lower.iter().map(|path| format!("lowerdir+={}", path.display())).collect();
     match &point.writable {
         Some((upper, work)) => {

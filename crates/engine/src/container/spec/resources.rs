@@ -250,7 +250,8 @@ pub(crate) fn rlimits(ulimits: &[Ulimit], kernel: &Kernel) -> Result<(Vec<Value>
     let mut out = Vec::new();
     for ulimit in ulimits {
         let number = |value: i64| u64::try_from(value).unwrap_or(u64::MAX);
-        let (soft, hard) = (number(ulimit.soft), number(ulimit.hard));
+        let soft = number(ulimit.soft);
+        let hard = number(ulimit.hard);
         if !kernel.hard_limits.iter().any(|(name, _)| *name == ulimit.name) {
             return Err(Error::invalid(format!("invalid ulimit type: {}", ulimit.name)));
         }

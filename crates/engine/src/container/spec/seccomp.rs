@@ -25,7 +25,7 @@ const EAFNOSUPPORT: u32 = 97;
 const PERSONALITIES: [u64; 5] = [0x0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 #[rustfmt::skip]
-const ALWAYS: &[&str] = &[
+const ALWAYS_ALLOWED: &[&str] = &[
     "accept", "accept4", "access", "adjtimex", "alarm", "bind", "brk", "cachestat", "capget", "capset", "chdir",
     "chmod", "chown", "chown32", "clock_adjtime", "clock_adjtime64", "clock_getres", "clock_getres_time64",
     "clock_gettime", "clock_gettime64", "clock_nanosleep", "clock_nanosleep_time64", "close", "close_range",
@@ -78,7 +78,7 @@ const ALWAYS: &[&str] = &[
 
 /// System calls that are allowed only with a given capability.
 #[rustfmt::skip]
-const WITH_CAPABILITY: &[(&str, &[&str])] = &[
+const ALLOWED_WITH_CAPABILITY: &[(&str, &[&str])] = &[
     ("CAP_DAC_READ_SEARCH", &["open_by_handle_at"]),
     ("CAP_SYS_ADMIN", &[
         "bpf", "clone", "clone3", "fanotify_init", "fsconfig", "fsmount", "fsopen", "fspick", "lookup_dcookie",
@@ -102,8 +102,8 @@ const WITH_CAPABILITY: &[(&str, &[&str])] = &[
 
 /// Returns the default seccomp profile, in OCI form, for a container with these capabilities.
 pub(crate) fn default_profile(capabilities: &BTreeSet<String>) -> Value {
-    let mut rules = vec![allow(ALWAYS)];
-    for (capability, calls) in WITH_CAPABILITY {
+    let mut rules = vec![allow(ALWAYS_ALLOWED)];
+    for (capability, calls) in ALLOWED_WITH_CAPABILITY {
         if capabilities.contains(*capability) {
             rules.push(allow(calls));
         }

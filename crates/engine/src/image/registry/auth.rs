@@ -1,7 +1,7 @@
 //! Registry authentication: parses a challenge and obtains the matching credentials or token.
 
 use super::super::RegistryAuth;
-use super::failure::{Attempt, Failure};
+use super::failure::{Failure, RegistryResult};
 use super::http;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -91,7 +91,7 @@ pub(crate) async fn answer(
     scope: &str,
     auth: Option<&RegistryAuth>,
     may_be_plain: bool,
-) -> Attempt<Authorization> {
+) -> RegistryResult<Authorization> {
     let login = auth.filter(|auth| !auth.username.is_empty() || !auth.identity_token.is_empty());
     let Challenge::Bearer { realm, service, scope: asked } = challenge else {
         let login = login.filter(|auth| !auth.username.is_empty());
@@ -129,7 +129,7 @@ pub(crate) async fn answer(
     let status = response.status().as_u16();
     let body = http::body(response, TOKEN_BYTES_MAX, realm).await?;
     if status != 200 {
-        return Err(match Failure::from_answer(status, &body) {
+        return Err(match Failure::from_response(status, &body) {
             Failure::Denied(text) if login.is_some() => Failure::BadCredentials(text),
             other => other,
         });
@@ -141,7 +141,7 @@ fn basic(auth: &RegistryAuth) -> Authorization {
     Authorization(format!("Basic {}", STANDARD.encode(format!("{}:{}", auth.username, auth.password))))
 }
 
-fn token(body: &[u8]) -> Attempt<String> {
+fn token(body: &[u8]) -> RegistryResult<String> {
     #[derive(Deserialize)]
     struct Tokens {
         #[serde(default)]

@@ -7,7 +7,7 @@ use super::super::manifest::{ACCEPTED_MANIFESTS, Descriptor};
 use super::super::store::JSON_BYTES_MAX;
 use super::auth::{self, Authorization};
 use super::endpoint::{Endpoint, Trust};
-use super::failure::{Attempt, Failure};
+use super::failure::{Failure, RegistryResult};
 use super::http::{body, causes, send};
 use super::trust;
 use crate::config::Transfers;
@@ -39,7 +39,7 @@ pub(crate) enum Access {
 
 /// A manifest as the registry sent it; its digest is computed here.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct FetchedManifest {
     pub(crate) media_type: String,
     pub(crate) digest: Digest,
     pub(crate) body: Vec<u8>,
@@ -62,7 +62,7 @@ impl Client {
         reference: &Reference,
         auth: Option<&RegistryAuth>,
         access: Access,
-    ) -> Attempt<Self> {
+    ) -> RegistryResult<Self> {
         let http = http(endpoint).await?;
         let secure = format!("https://{}", endpoint.place);
         let is_secure = match endpoint.trust {
@@ -95,13 +95,13 @@ impl Client {
     }
 
     /// Checks that the registry responds at `/v2/` and accepts our credentials.
-    pub(crate) async fn ping(&self) -> Attempt<()> {
+    pub(crate) async fn ping(&self) -> RegistryResult<()> {
         let url = format!("{}/v2/", self.base);
         self.exchange(&url, || self.http.get(&url)).await.map(drop)
     }
 
     /// Fetches a manifest by tag or digest.
-    pub(crate) async fn manifest(&self, wanted: &str) -> Attempt<Found> {
+    pub(crate) async fn manifest(&self, wanted: &str) -> RegistryResult<FetchedManifest> {
         let url = self.url(&format!("manifests/{wanted}"));
         let response =
             self.exchange(&url, || self.http.get(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", "))).await?;
@@ -121,11 +121,11 @@ impl Client {
                 ImageError::DigestMismatch { expected: expected.to_string(), actual: digest.to_string() }.into()
             );
         }
-        Ok(Found { media_type, digest, body })
+        Ok(FetchedManifest { media_type, digest, body })
     }
 
     /// Returns the digest that the registry states for a manifest, without fetching it; `None` if it states none.
-    pub(crate) async fn manifest_digest(&self, wanted: &str) -> Attempt<Option<Digest>> {
+    pub(crate) async fn manifest_digest(&self, wanted: &str) -> RegistryResult<Option<Digest>> {
         let url = self.url(&format!("manifests/{wanted}"));
         let response =
             self.exchange(&url, || self.http.head(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", "))).await?;
@@ -133,7 +133,7 @@ impl Client {
     }
 
     /// Fetches a small blob into memory and verifies its digest.
-    pub(crate) async fn small_blob(&self, descriptor: &Descriptor) -> Attempt<Vec<u8>> {
+    pub(crate) async fn small_blob(&self, descriptor: &Descriptor) -> RegistryResult<Vec<u8>> {
         let url = self.url(&format!("blobs/{}", descriptor.digest));
         let response = self.exchange(&url, || self.http.get(&url)).await?;
         let body = body(response, JSON_BYTES_MAX, &url).await?;
@@ -149,7 +149,7 @@ impl Client {
     }
 
     /// Requests a blob starting at `offset`. The registry may ignore the range and respond with 200 instead of 206.
-    pub(crate) async fn blob(&self, digest: &Digest, offset: u64) -> Attempt<Response> {
+    pub(crate) async fn blob(&self, digest: &Digest, offset: u64) -> RegistryResult<Response> {
         let url = self.url(&format!("blobs/{digest}"));
         self.exchange(&url, || match offset {
             0 => self.http.get(&url),
@@ -158,7 +158,7 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn has_blob(&self, digest: &Digest) -> Attempt<bool> {
+    pub(crate) async fn has_blob(&self, digest: &Digest) -> RegistryResult<bool> {
         let url = self.url(&format!("blobs/{digest}"));
         match self.exchange(&url, || self.http.head(&url)).await {
             Ok(_) => Ok(true),
@@ -168,7 +168,7 @@ impl Client {
     }
 
     /// Lists all tags of the repository.
-    pub(crate) async fn tags(&self) -> Attempt<Vec<String>> {
+    pub(crate) async fn tags(&self) -> RegistryResult<Vec<String>> {
         #[derive(Deserialize)]
         struct Page {
             // `null` if the repository has no tags.
@@ -188,7 +188,7 @@ impl Client {
         Err(ImageError::Limit(format!("{} has more tags than can be listed", self.repository)).into())
     }
 
-    pub(crate) async fn put_manifest(&self, tag: &str, media_type: &str, body: &[u8]) -> Attempt<()> {
+    pub(crate) async fn put_manifest(&self, tag: &str, media_type: &str, body: &[u8]) -> RegistryResult<()> {
         let url = self.url(&format!("manifests/{tag}"));
         let put = || self.http.put(&url).header(CONTENT_TYPE, media_type).body(body.to_vec());
         self.exchange(&url, put).await.map(drop)
@@ -199,22 +199,22 @@ impl Client {
     }
 
     /// Sends a request, retrying once after an authentication challenge. Non-success responses become errors.
-    pub(super) async fn exchange(&self, url: &str, request: impl Fn() -> RequestBuilder) -> Attempt<Response> {
+    pub(super) async fn exchange(&self, url: &str, request: impl Fn() -> RequestBuilder) -> RegistryResult<Response> {
         // Other clients request `/v2/` first, so users know this URL from error messages.
         let first = format!("{}/v2/", self.base);
         let response = send(self.authorized(request()).await, &first).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
-            return succeeded(response, url).await;
+            return check_status(response, url).await;
         }
         let headers = response.headers().get_all(WWW_AUTHENTICATE).iter();
         let challenge = headers.filter_map(|value| auth::parse_challenge(value.to_str().ok()?)).next();
-        let Some(challenge) = challenge else { return succeeded(response, url).await };
+        let Some(challenge) = challenge else { return check_status(response, url).await };
         let plain = self.base.starts_with("http://");
         let authorization = auth::answer(&self.http, &challenge, &self.scope, self.auth.as_ref(), plain).await?;
         *self.authorization.lock().await = Some(authorization);
         let response = send(self.authorized(request()).await, url).await?;
         let gave_password = challenge == auth::Challenge::Basic && response.status() == StatusCode::UNAUTHORIZED;
-        match succeeded(response, url).await {
+        match check_status(response, url).await {
             Err(Failure::Denied(text)) if gave_password => Err(Failure::BadCredentials(text)),
             outcome => outcome,
         }
@@ -228,7 +228,7 @@ impl Client {
     }
 }
 
-async fn http(endpoint: &Endpoint) -> Attempt<reqwest::Client> {
+async fn http(endpoint: &Endpoint) -> RegistryResult<reqwest::Client> {
     let folder = endpoint.certificates.clone();
     let is_insecure = endpoint.trust != Trust::Known;
     let tls = tokio::task::spawn_blocking(move || trust::tls(&folder, is_insecure)).await;
@@ -254,7 +254,7 @@ fn next_page(response: &Response) -> Option<String> {
 
 /// Rejects a manifest whose `mediaType` contradicts its `Content-Type`, because different clients would read it as
 /// different images.
-fn check_type(told: &str, body: &[u8], url: &str) -> Attempt<()> {
+fn check_type(told: &str, body: &[u8], url: &str) -> RegistryResult<()> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Typed {
@@ -271,11 +271,11 @@ fn check_type(told: &str, body: &[u8], url: &str) -> Attempt<()> {
     Err(Failure::Other(skep_model::Error::invalid(why)))
 }
 
-pub(super) async fn succeeded(response: Response, url: &str) -> Attempt<Response> {
+pub(super) async fn check_status(response: Response, url: &str) -> RegistryResult<Response> {
     if response.status().is_success() {
         return Ok(response);
     }
     let status = response.status().as_u16();
     let body = body(response, ERROR_BODY_BYTES_MAX, url).await.unwrap_or_default();
-    Err(Failure::from_answer(status, &body))
+    Err(Failure::from_response(status, &body))
 }

@@ -6,8 +6,8 @@ use super::super::manifest::Descriptor;
 use super::super::partial::{self, Writer};
 use super::super::store::{Pin, Store};
 use super::client::Client;
-use super::failure::{Attempt, Failure};
-use super::{blocking, for_registry, hint, http, tell};
+use super::failure::{Failure, RegistryResult};
+use super::{blocking, http, on_registry_thread, report, try_report};
 use crate::progress::ProgressSender;
 use bytes::Bytes;
 use reqwest::StatusCode;
@@ -22,7 +22,7 @@ const ATTEMPTS_TOTAL_MAX: u32 = 100;
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// Capacity of the queue of chunks received but not yet written.
-const PIECES_AHEAD: usize = 32;
+const CHUNKS_AHEAD: usize = 32;
 /// Maximum number of progress reports per layer.
 const REPORTS_PER_LAYER: u64 = 100;
 const REPORT_BYTES_MIN: u64 = 256 * 1024;
@@ -33,7 +33,7 @@ pub(crate) fn backoff(attempt: u32) -> Duration {
 }
 
 /// A message to the writing thread.
-enum Piece {
+enum WriterMessage {
     Data(Bytes),
     /// The registry restarted the blob from the beginning.
     Restart,
@@ -45,11 +45,11 @@ pub(crate) async fn download(
     client: Arc<Client>,
     layer: Descriptor,
     progress: ProgressSender,
-) -> Attempt<Pin> {
+) -> RegistryResult<Pin> {
     let id = layer.digest.short().to_owned();
-    let busy = store.busy(&layer.digest);
+    let work_lock = store.work_lock(&layer.digest);
     // If another pull is fetching the same blob, wait for it and reuse the result.
-    let turn = busy.lock().await;
+    let turn = work_lock.lock().await;
     let pin = store.pin(&layer.digest);
     if !store.has_blob(&layer.digest) {
         let path = partial::path(store.root(), &layer.digest);
@@ -66,13 +66,14 @@ pub(crate) async fn download(
                 return Err(error.into());
             }
         }
-        hint(&progress, &id, "Verifying Checksum", 0, 0)?;
-        let (store, path, digest) =
-            (Arc::clone(&store), partial::path(store.root(), &layer.digest), layer.digest.clone());
+        try_report(&progress, &id, "Verifying Checksum", 0, 0)?;
+        let path = partial::path(store.root(), &layer.digest);
+        let store = Arc::clone(&store);
+        let digest = layer.digest.clone();
         blocking(move || store.keep_blob(&path, &digest)).await?;
     }
     drop(turn);
-    tell(&progress, Some(&id), "Download complete", 0, 0).await?;
+    report(&progress, Some(&id), "Download complete", 0, 0).await?;
     Ok(pin)
 }
 
@@ -98,13 +99,14 @@ async fn receive(
     path: &Path,
     id: &str,
     progress: &ProgressSender,
-) -> Attempt<Received> {
-    let (file, size) = (path.to_owned(), layer.size);
+) -> RegistryResult<Received> {
+    let file = path.to_owned();
+    let size = layer.size;
     let out = blocking(move || partial::open(&file, size)).await?;
     let began_at = out.bytes();
-    let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
+    let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let file = path.to_owned();
-    let writer = for_registry(move || write(&file, out, receiver));
+    let writer = on_registry_thread(move || write(&file, out, receiver));
     let fetcher = async {
         let outcome = fetch(client, layer, id, &sender, progress, began_at).await;
         drop(sender);
@@ -139,11 +141,11 @@ fn check(layer: &Descriptor, actual: Digest, size: u64) -> ImageResult<()> {
     Ok(())
 }
 
-fn write(path: &Path, mut out: Writer, mut pieces: mpsc::Receiver<Piece>) -> ImageResult<(Digest, u64)> {
+fn write(path: &Path, mut out: Writer, mut pieces: mpsc::Receiver<WriterMessage>) -> ImageResult<(Digest, u64)> {
     while let Some(piece) = pieces.blocking_recv() {
         match piece {
-            Piece::Data(data) => out.write_all(&data).map_err(ImageError::file("writing", path))?,
-            Piece::Restart => out = partial::begin(path)?,
+            WriterMessage::Data(data) => out.write_all(&data).map_err(ImageError::file("writing", path))?,
+            WriterMessage::Restart => out = partial::begin(path)?,
         }
     }
     out.flush().map_err(ImageError::file("writing", path))?;
@@ -156,10 +158,10 @@ async fn fetch(
     client: &Client,
     layer: &Descriptor,
     id: &str,
-    pieces: &mpsc::Sender<Piece>,
+    pieces: &mpsc::Sender<WriterMessage>,
     progress: &ProgressSender,
     began_at: u64,
-) -> Attempt<()> {
+) -> RegistryResult<()> {
     let mut received = began_at;
     let mut attempt = 0;
     let mut tries = 0;
@@ -170,12 +172,12 @@ async fn fetch(
             return Ok(());
         };
         attempt = if received > before { 1 } else { attempt + 1 };
-        if !failure.is_passing() || attempt >= client.transfers.attempts_max || tries >= ATTEMPTS_TOTAL_MAX {
+        if !failure.is_transient() || attempt >= client.transfers.attempts_max || tries >= ATTEMPTS_TOTAL_MAX {
             return Err(failure);
         }
         let pause = backoff(attempt);
         tracing::info!(layer = id, %failure, attempt, "a layer's download broke and will be resumed");
-        hint(progress, id, &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)?;
+        try_report(progress, id, &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)?;
         tokio::time::sleep(pause).await;
     }
     Ok(())
@@ -185,15 +187,15 @@ async fn fetch_once(
     client: &Client,
     layer: &Descriptor,
     id: &str,
-    pieces: &mpsc::Sender<Piece>,
+    pieces: &mpsc::Sender<WriterMessage>,
     progress: &ProgressSender,
     received: &mut u64,
-) -> Attempt<()> {
+) -> RegistryResult<()> {
     let closed = |_| Failure::Store(ImageError::Limit("the layer could not be written".into()));
     let mut response = client.blob(&layer.digest, *received).await?;
     if *received > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
         *received = 0;
-        pieces.send(Piece::Restart).await.map_err(closed)?;
+        pieces.send(WriterMessage::Restart).await.map_err(closed)?;
     }
     // The blob's total size according to the registry, if it states one.
     let offered = response.content_length().map(|length| length + *received);
@@ -212,10 +214,10 @@ async fn fetch_once(
             let why = format!("layer {}: more than the {} bytes it should have", layer.digest, layer.size);
             return Err(ImageError::Limit(why).into());
         }
-        pieces.send(Piece::Data(data)).await.map_err(closed)?;
+        pieces.send(WriterMessage::Data(data)).await.map_err(closed)?;
         if *received >= reported + step {
             reported = *received;
-            hint(progress, id, "Downloading", *received, layer.size)?;
+            try_report(progress, id, "Downloading", *received, layer.size)?;
         }
     }
     if *received < layer.size && offered == Some(*received) {

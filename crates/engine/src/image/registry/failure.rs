@@ -6,7 +6,7 @@ use skep_model::image::Reference;
 use skep_model::{Error, ErrorKind};
 
 /// The result of a registry request.
-pub(crate) type Attempt<T> = Result<T, Failure>;
+pub(crate) type RegistryResult<T> = Result<T, Failure>;
 
 const BODY_SHOWN_CHARACTERS: usize = 200;
 
@@ -60,7 +60,7 @@ struct RemoteError {
 
 impl Failure {
     /// Creates a failure from an unsuccessful response.
-    pub(crate) fn from_answer(status: u16, body: &[u8]) -> Self {
+    pub(crate) fn from_response(status: u16, body: &[u8]) -> Self {
         let envelope: Envelope = serde_json::from_slice(body).unwrap_or_default();
         let first = envelope.errors.first();
         let code = first.map(|error| error.code.clone()).unwrap_or_default();
@@ -70,7 +70,7 @@ impl Failure {
                 if error.message.is_empty() { words } else { format!("{words}: {}", error.message) }
             }
             None if !envelope.details.is_empty() => format!("unauthorized: {}", envelope.details),
-            None => shown(status, body),
+            None => unknown_error_text(status, body),
         };
         match status {
             401 | 403 => Self::Denied(text),
@@ -80,7 +80,7 @@ impl Failure {
     }
 
     /// Whether the failure is transient and worth retrying.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable(_) => true,
             Self::Refused { status, .. } => *status >= 500 || matches!(status, 408 | 429),
@@ -125,7 +125,7 @@ impl Failure {
 }
 
 /// Formats an error response of unknown format for the user.
-fn shown(status: u16, body: &[u8]) -> String {
+fn unknown_error_text(status: u16, body: &[u8]) -> String {
     let text: String = String::from_utf8_lossy(body).trim().chars().take(BODY_SHOWN_CHARACTERS).collect();
     match (status, text.is_empty()) {
         (401 | 403, true) => "denied: requested access to the resource is denied".to_owned(),
@@ -141,7 +141,7 @@ mod tests {
 
     fn check(status: u16, body: &str, kind: ErrorKind, text: &str) {
         let reference = Reference::parse("127.0.0.1:5000/a:1").unwrap();
-        let error = Failure::from_answer(status, body.as_bytes()).into_pull_error(&reference);
+        let error = Failure::from_response(status, body.as_bytes()).into_pull_error(&reference);
         assert_eq!((error.kind, error.message.as_str()), (kind, text));
     }
 

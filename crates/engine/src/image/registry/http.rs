@@ -1,7 +1,7 @@
 //! Sends HTTP requests and reads response bodies, with timeouts and size limits.
 
 use super::super::error::ImageError;
-use super::failure::{Attempt, Failure};
+use super::failure::{Failure, RegistryResult};
 use bytes::Bytes;
 use reqwest::{RequestBuilder, Response};
 use std::error::Error as _;
@@ -11,13 +11,13 @@ use std::time::Duration;
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a request with the idle timeout. `url` is used in error messages.
-pub(crate) async fn send(request: RequestBuilder, url: &str) -> Attempt<Response> {
+pub(crate) async fn send(request: RequestBuilder, url: &str) -> RegistryResult<Response> {
     let answer = tokio::time::timeout(IDLE_TIMEOUT, request.send()).await;
-    answer.map_err(|_| silent(url))?.map_err(|e| unreachable(url, &e))
+    answer.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable(url, &e))
 }
 
 /// Reads a whole body of limited size.
-pub(crate) async fn body(mut response: Response, limit: u64, url: &str) -> Attempt<Vec<u8>> {
+pub(crate) async fn body(mut response: Response, limit: u64, url: &str) -> RegistryResult<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some(chunk) = chunk(&mut response, url).await? {
         if (bytes.len() + chunk.len()) as u64 > limit {
@@ -29,12 +29,12 @@ pub(crate) async fn body(mut response: Response, limit: u64, url: &str) -> Attem
 }
 
 /// Reads the next chunk of a response body, with the idle timeout.
-pub(crate) async fn chunk(response: &mut Response, url: &str) -> Attempt<Option<Bytes>> {
+pub(crate) async fn chunk(response: &mut Response, url: &str) -> RegistryResult<Option<Bytes>> {
     let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await;
-    chunk.map_err(|_| silent(url))?.map_err(|e| unreachable(url, &e))
+    chunk.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable(url, &e))
 }
 
-pub(super) fn silent(url: &str) -> Failure {
+pub(super) fn idle_timeout_error(url: &str) -> Failure {
     Failure::Unreachable(format!("{url}: nothing came for {} seconds", IDLE_TIMEOUT.as_secs()))
 }
 

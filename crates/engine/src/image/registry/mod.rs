@@ -25,7 +25,7 @@ use super::{ImageStore, RegistryAuth, RemoteDescriptor};
 use crate::own_thread;
 use crate::progress::{Progress, ProgressSender};
 use client::{Access, Client};
-use failure::{Attempt, Failure};
+use failure::{Failure, RegistryResult};
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
@@ -35,16 +35,18 @@ use tokio::sync::mpsc::error::TrySendError;
 impl ImageStore {
     /// Returns a tag's digest in its registry. Uses HEAD, which registries do not count as a pull.
     pub async fn tag_digest(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<String> {
-        let (registries, reference) = (self.registries(), Reference::parse(reference)?.with_default_tag());
+        let registries = self.registries();
+        let reference = Reference::parse(reference)?.with_default_tag();
         let ask = |client, wanted| Box::pin(digest_of(client, wanted)) as BoxFuture<'static, _>;
-        Box::pin(ask_first(&registries, &reference, auth.as_ref(), ask)).await
+        Box::pin(query_with_mirrors(&registries, &reference, auth.as_ref(), ask)).await
     }
 
     /// Returns the paths of the `VOLUME` instructions of an image in its registry, without pulling its layers.
     pub async fn remote_volumes(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<BTreeSet<String>> {
-        let (registries, reference) = (self.registries(), Reference::parse(reference)?.with_default_tag());
+        let registries = self.registries();
+        let reference = Reference::parse(reference)?.with_default_tag();
         let ask = |client, wanted| Box::pin(volumes_of(client, wanted)) as BoxFuture<'static, _>;
-        Box::pin(ask_first(&registries, &reference, auth.as_ref(), ask)).await
+        Box::pin(query_with_mirrors(&registries, &reference, auth.as_ref(), ask)).await
     }
 }
 
@@ -54,16 +56,16 @@ pub(crate) fn remote_digest<'a>(
     reference: &'a Reference,
     auth: Option<&'a RegistryAuth>,
 ) -> BoxFuture<'a, Result<RemoteDescriptor>> {
-    Box::pin(ask_first(registries, reference, auth, |client, wanted| Box::pin(descriptor_of(client, wanted))))
+    Box::pin(query_with_mirrors(registries, reference, auth, |client, wanted| Box::pin(descriptor_of(client, wanted))))
 }
 
 /// Runs a manifest query against the mirrors and then the registry, in the same order as a pull so that both see the
 /// same image.
-async fn ask_first<T>(
+async fn query_with_mirrors<T>(
     registries: &Registries,
     reference: &Reference,
     auth: Option<&RegistryAuth>,
-    ask: fn(Client, String) -> BoxFuture<'static, Attempt<T>>,
+    ask: fn(Client, String) -> BoxFuture<'static, RegistryResult<T>>,
 ) -> Result<T> {
     for mirror in registries.mirrors_of(reference) {
         // Credentials are for the registry, not for its mirrors.
@@ -91,7 +93,7 @@ pub(crate) async fn remote_tags(
     asked.await.map_err(|failure: Failure| failure.into_pull_error(reference))
 }
 
-async fn digest_of(client: Client, wanted: String) -> Attempt<String> {
+async fn digest_of(client: Client, wanted: String) -> RegistryResult<String> {
     match client.manifest_digest(&wanted).await {
         Ok(Some(digest)) => Ok(digest.to_string()),
         Err(failure @ (Failure::Unreachable(_) | Failure::BadCredentials(_))) => Err(failure),
@@ -100,7 +102,7 @@ async fn digest_of(client: Client, wanted: String) -> Attempt<String> {
     }
 }
 
-async fn descriptor_of(client: Client, wanted: String) -> Attempt<RemoteDescriptor> {
+async fn descriptor_of(client: Client, wanted: String) -> RegistryResult<RemoteDescriptor> {
     let found = client.manifest(&wanted).await?;
     let platforms = match manifest::parse(&found.body)? {
         Document::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
@@ -123,7 +125,7 @@ async fn descriptor_of(client: Client, wanted: String) -> Attempt<RemoteDescript
 }
 
 /// Returns an image's `VOLUME` paths for the host's platform, or for the first platform if the host's is missing.
-async fn volumes_of(client: Client, wanted: String) -> Attempt<BTreeSet<String>> {
+async fn volumes_of(client: Client, wanted: String) -> RegistryResult<BTreeSet<String>> {
     let mut document = manifest::parse(&client.manifest(&wanted).await?.body)?;
     if let Document::List(list) = &document {
         let platform = manifest::Platform::parse("")?;
@@ -145,13 +147,19 @@ fn wanted(reference: &Reference) -> String {
 }
 
 /// Sends a progress report. Fails with `Cancelled` if the receiver was dropped.
-async fn tell(progress: &ProgressSender, id: Option<&str>, status: &str, current: u64, total: u64) -> Attempt<()> {
+async fn report(
+    progress: &ProgressSender,
+    id: Option<&str>,
+    status: &str,
+    current: u64,
+    total: u64,
+) -> RegistryResult<()> {
     let status = Progress::Status { id: id.map(str::to_owned), status: status.to_owned(), current, total };
     progress.send(status).await.map_err(|_| Failure::Cancelled)
 }
 
 /// Sends a progress report unless the channel is full, so that a slow client does not delay work that others wait for.
-fn hint(progress: &ProgressSender, id: &str, status: &str, current: u64, total: u64) -> Attempt<()> {
+fn try_report(progress: &ProgressSender, id: &str, status: &str, current: u64, total: u64) -> RegistryResult<()> {
     let status = Progress::Status { id: Some(id.to_owned()), status: status.to_owned(), current, total };
     match progress.try_send(status) {
         Ok(()) | Err(TrySendError::Full(_)) => Ok(()),
@@ -160,7 +168,9 @@ fn hint(progress: &ProgressSender, id: &str, status: &str, current: u64, total: 
 }
 
 /// Runs blocking store work.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> super::ImageResult<T> + Send + 'static) -> Attempt<T> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> super::ImageResult<T> + Send + 'static,
+) -> RegistryResult<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome.map_err(Failure::from),
         Err(e) => Err(Failure::Other(Error::internal(format!("the image store's work was stopped: {e}")))),
@@ -168,7 +178,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> super::ImageResult<T
 }
 
 /// Runs store work that reads from a registry on a dedicated thread.
-async fn for_registry<T: Send + 'static>(work: impl FnOnce() -> super::ImageResult<T> + Send + 'static) -> Attempt<T> {
+async fn on_registry_thread<T: Send + 'static>(
+    work: impl FnOnce() -> super::ImageResult<T> + Send + 'static,
+) -> RegistryResult<T> {
     let running = own_thread::start("layer", work).map_err(|error| Failure::Other(error.into()))?;
     match running.await {
         Ok(outcome) => outcome.map_err(Failure::from),
@@ -177,7 +189,7 @@ async fn for_registry<T: Send + 'static>(work: impl FnOnce() -> super::ImageResu
 }
 
 /// Garbage-collects what an unfinished transfer left in the store. A failure is only logged.
-async fn tidy(store: &std::sync::Arc<Store>) {
+async fn collect_leftovers(store: &std::sync::Arc<Store>) {
     let store = std::sync::Arc::clone(store);
     if let Err(failure) = blocking(move || store.collect()).await {
         tracing::warn!(%failure, "leftovers of a transfer stay until the next start");

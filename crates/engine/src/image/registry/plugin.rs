@@ -8,9 +8,9 @@ use super::super::manifest::{self, Document, Manifest};
 use super::super::store::Store;
 use super::client::{Access, Client};
 use super::endpoint::Registries;
-use super::failure::{Attempt, Failure};
+use super::failure::{Failure, RegistryResult};
 use super::pull::Pull;
-use super::{blocking, tell, wanted};
+use super::{blocking, report, wanted};
 use crate::progress::ProgressSender;
 use serde::Deserialize;
 use skep_model::image::Reference;
@@ -56,8 +56,8 @@ pub(crate) async fn pull(
         let client = Arc::new(Client::open(&registries.origin(reference).await, reference, auth, Access::Pull).await?);
         let word = wanted(reference);
         let found = client.manifest(&word).await?;
-        tell(progress, Some(&word), &format!("Pulling from {}", reference.repository), 0, 0).await?;
-        tell(progress, None, &format!("Digest: {}", found.digest), 0, 0).await?;
+        report(progress, Some(&word), &format!("Pulling from {}", reference.repository), 0, 0).await?;
+        report(progress, None, &format!("Digest: {}", found.digest), 0, 0).await?;
         let manifest = manifest_of_plugin(&found.body)?;
         let config = client.small_blob(&manifest.config).await?;
         let diff_ids = layers(&config)?;
@@ -65,18 +65,19 @@ pub(crate) async fn pull(
             return Err(ImageError::Config("a plugin's config and manifest disagree about its layers".into()).into());
         }
         let _pins = pull.layers(&client, &manifest.layers, &diff_ids).await?;
-        let (store, blob) = (Arc::clone(store), image_config(diff_ids)?);
+        let store = Arc::clone(store);
+        let blob = image_config(diff_ids)?;
         let image = blocking(move || store.add_image(&blob, None, Vec::new(), now)).await?;
         Ok(PulledPlugin { image, config })
     };
-    let outcome: Attempt<PulledPlugin> = bring.await;
+    let outcome: RegistryResult<PulledPlugin> = bring.await;
     if outcome.is_err() {
-        super::tidy(store).await;
+        super::collect_leftovers(store).await;
     }
     outcome.map_err(|failure| failure.into_pull_error(reference))
 }
 
-fn manifest_of_plugin(body: &[u8]) -> Attempt<Manifest> {
+fn manifest_of_plugin(body: &[u8]) -> RegistryResult<Manifest> {
     match manifest::parse(body)? {
         Document::Image(manifest) if manifest.config.media_type == PLUGIN_CONFIG => Ok(manifest),
         _ => Err(Failure::Other(Error::invalid("target is not a plugin: it may be an image, for docker pull"))),
@@ -84,7 +85,7 @@ fn manifest_of_plugin(body: &[u8]) -> Attempt<Manifest> {
 }
 
 /// Returns the diff IDs listed in a plugin's config.
-fn layers(config: &[u8]) -> Attempt<Vec<Digest>> {
+fn layers(config: &[u8]) -> RegistryResult<Vec<Digest>> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct Config {
@@ -95,7 +96,7 @@ fn layers(config: &[u8]) -> Attempt<Vec<Digest>> {
 }
 
 /// Builds the config of the image that a plugin runs from.
-fn image_config(diff_ids: Vec<Digest>) -> Attempt<Vec<u8>> {
+fn image_config(diff_ids: Vec<Digest>) -> RegistryResult<Vec<u8>> {
     let image = ImageConfig {
         architecture: skep_model::image::host_architecture().to_owned(),
         os: "linux".to_owned(),

@@ -6,13 +6,13 @@ use super::super::digest::{self, Digest};
 use super::super::error::ImageError;
 use super::super::index;
 use super::super::manifest::{self, Descriptor, Document, Manifest, Platform};
-use super::super::peer::{Described, LayerSource};
+use super::super::peer::{ImageDescription, LayerSource};
 use super::super::store::{Pin, Store};
-use super::client::{Access, Client, Found};
+use super::client::{Access, Client, FetchedManifest};
 use super::download::download;
 use super::endpoint::{Endpoint, Registries};
-use super::failure::{Attempt, Failure};
-use super::{blocking, hint, tell, tidy, wanted};
+use super::failure::{Failure, RegistryResult};
+use super::{blocking, collect_leftovers, report, try_report, wanted};
 use crate::progress::ProgressSender;
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
@@ -43,7 +43,8 @@ pub(crate) fn pull<'a>(
     auth: Option<&'a RegistryAuth>,
 ) -> BoxFuture<'a, Result<Digest>> {
     Box::pin(async move {
-        let (store, reference) = (pull.store, pull.reference);
+        let store = pull.store;
+        let reference = pull.reference;
         for mirror in registries.mirrors_of(reference) {
             // Credentials are for the registry, not for its mirrors.
             match pull.from(&mirror, None).await {
@@ -54,7 +55,7 @@ pub(crate) fn pull<'a>(
         }
         let outcome = pull.from(&registries.origin(reference).await, auth).await;
         if outcome.is_err() {
-            tidy(store).await;
+            collect_leftovers(store).await;
         }
         outcome.map_err(|failure| failure.into_pull_error(reference))
     })
@@ -67,38 +68,40 @@ impl From<Failure> for Error {
 }
 
 impl Pull<'_> {
-    async fn from(&self, endpoint: &Endpoint, auth: Option<&RegistryAuth>) -> Attempt<Digest> {
+    async fn from(&self, endpoint: &Endpoint, auth: Option<&RegistryAuth>) -> RegistryResult<Digest> {
         let client = Arc::new(Client::open(endpoint, self.reference, auth, Access::Pull).await?);
         let word = wanted(self.reference);
         let found = client.manifest(&word).await?;
         let status = format!("Pulling from {}", self.reference.repository);
-        tell(self.progress, Some(&word), &status, 0, 0).await?;
+        report(self.progress, Some(&word), &status, 0, 0).await?;
         let top = found.digest.clone();
         let mut bodies = vec![found.body.clone()];
         let manifest = self.image_manifest(&client, found, &mut bodies).await?;
         let id = manifest.config.digest.clone();
-        if self.store.index().whole_image(&id).is_none() {
+        if self.store.index().complete_image(&id).is_none() {
             self.content(&client, &manifest, &bodies).await?;
         } else {
-            self.note_pulled_again(&id).await;
+            self.refresh_pull_time(&id).await;
         }
-        let is_news = !self.is_named || self.give_names(&id, &top, bodies).await?;
+        let is_news = !self.is_named || self.set_references(&id, &top, bodies).await?;
         let name = self.reference.familiar();
         let status = match is_news {
             true => format!("Status: Downloaded newer image for {name}"),
             false => format!("Status: Image is up to date for {name}"),
         };
-        tell(self.progress, None, &format!("Digest: {top}"), 0, 0).await?;
-        tell(self.progress, None, &status, 0, 0).await?;
+        report(self.progress, None, &format!("Digest: {top}"), 0, 0).await?;
+        report(self.progress, None, &status, 0, 0).await?;
         Ok(id)
     }
 
     /// Refreshes an existing image's pull time, which protects it from automatic pruning. A failure, such as a full
     /// disk, is only logged.
-    async fn note_pulled_again(&self, id: &Digest) {
-        let (store, id, now) = (Arc::clone(self.store), id.clone(), self.now);
+    async fn refresh_pull_time(&self, id: &Digest) {
+        let store = Arc::clone(self.store);
+        let id = id.clone();
+        let now = self.now;
         let note = move |index: &mut index::Index| {
-            index.note_added(&id, now);
+            index.record_added(&id, now);
             Ok::<(), ImageError>(())
         };
         if let Err(failure) = blocking(move || store.change(note)).await {
@@ -108,9 +111,14 @@ impl Pull<'_> {
 
     /// Resolves a manifest or list to the image manifest for our platform. A manifest fetched from a list is appended
     /// to `bodies`.
-    async fn image_manifest(&self, client: &Client, found: Found, bodies: &mut Vec<Vec<u8>>) -> Attempt<Manifest> {
+    async fn image_manifest(
+        &self,
+        client: &Client,
+        found: FetchedManifest,
+        bodies: &mut Vec<Vec<u8>>,
+    ) -> RegistryResult<Manifest> {
         let list = match manifest::parse(&found.body)? {
-            Document::Image(manifest) => return checked(manifest),
+            Document::Image(manifest) => return require_image_manifest(manifest),
             Document::List(list) => list,
         };
         let platform = match &self.platform {
@@ -127,13 +135,13 @@ impl Pull<'_> {
         let found = client.manifest(&chosen.digest.to_string()).await?;
         bodies.push(found.body.clone());
         match manifest::parse(&found.body)? {
-            Document::Image(manifest) => checked(manifest),
+            Document::Image(manifest) => require_image_manifest(manifest),
             Document::List(_) => Err(ImageError::Archive("manifest list inside a manifest list".into()).into()),
         }
     }
 
     /// Downloads the config and layers and adds the image to the store.
-    async fn content(&self, client: &Arc<Client>, manifest: &Manifest, bodies: &[Vec<u8>]) -> Attempt<()> {
+    async fn content(&self, client: &Arc<Client>, manifest: &Manifest, bodies: &[Vec<u8>]) -> RegistryResult<()> {
         let blob = client.small_blob(&manifest.config).await?;
         let config = ImageConfig::parse(&blob)?;
         self.check_platform(&config)?;
@@ -149,17 +157,22 @@ impl Pull<'_> {
         let _brought: Vec<Pin> = digest::chain_ids(diff_ids).iter().map(|chain_id| self.store.pin(chain_id)).collect();
         if let Some(nearer) = self.nearer {
             nearer
-                .bring(&Described { config: blob.clone(), manifests: bodies.to_vec(), diff_ids: diff_ids.clone() })
+                .bring(&ImageDescription {
+                    config: blob.clone(),
+                    manifests: bodies.to_vec(),
+                    diff_ids: diff_ids.clone(),
+                })
                 .await;
         }
         let _pins = self.layers(client, &manifest.layers, diff_ids).await?;
-        let (store, now) = (Arc::clone(self.store), self.now);
+        let store = Arc::clone(self.store);
+        let now = self.now;
         blocking(move || store.add_image(&blob, None, Vec::new(), now)).await?;
         Ok(())
     }
 
     /// Checks the image's architecture if a platform was requested explicitly.
-    fn check_platform(&self, config: &ImageConfig) -> Attempt<()> {
+    fn check_platform(&self, config: &ImageConfig) -> RegistryResult<()> {
         let Some(wish) = &self.platform else { return Ok(()) };
         if config.architecture == wish.architecture || config.architecture.is_empty() {
             return Ok(());
@@ -181,7 +194,7 @@ impl Pull<'_> {
         client: &Arc<Client>,
         layers: &[Descriptor],
         diff_ids: &[Digest],
-    ) -> Attempt<Vec<Pin>> {
+    ) -> RegistryResult<Vec<Pin>> {
         let chain = digest::chain_ids(diff_ids);
         let mut pins: Vec<Pin> = chain.iter().map(|chain_id| self.store.pin(chain_id)).collect();
         let slots = Arc::new(Semaphore::new(client.transfers.downloads_max));
@@ -191,11 +204,11 @@ impl Pull<'_> {
         for (layer, chain_id) in layers.iter().zip(&chain) {
             let id = layer.digest.short();
             if self.store.index().layer(chain_id).is_some() {
-                tell(self.progress, Some(id), "Already exists", 0, 0).await?;
+                report(self.progress, Some(id), "Already exists", 0, 0).await?;
                 arrivals.push(None);
                 continue;
             }
-            tell(self.progress, Some(id), "Pulling fs layer", 0, 0).await?;
+            report(self.progress, Some(id), "Pulling fs layer", 0, 0).await?;
             let (sender, arrival) = oneshot::channel();
             let work = download(Arc::clone(self.store), Arc::clone(client), layer.clone(), self.progress.clone());
             let slots = Arc::clone(&slots);
@@ -216,28 +229,31 @@ impl Pull<'_> {
         Ok(pins)
     }
 
-    async fn unpack(&self, layer: &Descriptor, below: Option<&Digest>, diff_id: &Digest) -> Attempt<()> {
+    async fn unpack(&self, layer: &Descriptor, below: Option<&Digest>, diff_id: &Digest) -> RegistryResult<()> {
         let chain_id = Digest::chain(below, diff_id);
-        let busy = self.store.busy(&chain_id);
-        let turn = busy.lock().await;
+        let work_lock = self.store.work_lock(&chain_id);
+        let turn = work_lock.lock().await;
         // Another pull may have unpacked the layer meanwhile.
         if self.store.index().layer(&chain_id).is_none() {
-            let (store, progress) = (Arc::clone(self.store), self.progress.clone());
-            let (layer, below, diff_id) = (layer.clone(), below.cloned(), diff_id.clone());
+            let store = Arc::clone(self.store);
+            let progress = self.progress.clone();
+            let layer = layer.clone();
+            let below = below.cloned();
+            let diff_id = diff_id.clone();
             blocking(move || {
                 let path = store.blob_path(&layer.digest);
                 let file = std::fs::File::open(&path).map_err(ImageError::file("opening", &path))?;
-                let watched = Watched::new(file, &layer, progress);
+                let watched = ProgressReader::new(file, &layer, progress);
                 store.add_blob_layer(watched, &layer.digest, layer.size, below.as_ref(), &diff_id)
             })
             .await?;
         }
         drop(turn);
-        tell(self.progress, Some(layer.digest.short()), "Pull complete", 0, 0).await
+        report(self.progress, Some(layer.digest.short()), "Pull complete", 0, 0).await
     }
 
     /// Points the tag and digest references at the image. Returns whether anything changed.
-    async fn give_names(&self, id: &Digest, top: &Digest, manifests: Vec<Vec<u8>>) -> Attempt<bool> {
+    async fn set_references(&self, id: &Digest, top: &Digest, manifests: Vec<Vec<u8>>) -> RegistryResult<bool> {
         let mut names = vec![Reference {
             registry: self.reference.registry.clone(),
             repository: self.reference.repository.clone(),
@@ -245,13 +261,15 @@ impl Pull<'_> {
             digest: Some(top.to_string()),
         }];
         if self.reference.digest.is_none() {
-            names.push(index::stored_form(self.reference.clone()));
+            names.push(index::normalize_reference(self.reference.clone()));
         }
         let index = self.store.index();
         if names.iter().all(|name| index.reference(name) == Some(id)) {
             return Ok(false);
         }
-        let (store, id, now) = (Arc::clone(self.store), id.clone(), self.now);
+        let store = Arc::clone(self.store);
+        let id = id.clone();
+        let now = self.now;
         blocking(move || {
             store.keep_manifests(&id, &manifests, |index| {
                 names.into_iter().for_each(|name| index.set_reference(name, &id, now))
@@ -263,7 +281,7 @@ impl Pull<'_> {
 }
 
 /// Rejects manifests of non-image artifacts and of images with foreign layers.
-fn checked(manifest: Manifest) -> Attempt<Manifest> {
+fn require_image_manifest(manifest: Manifest) -> RegistryResult<Manifest> {
     let kind = manifest.config.media_type.as_str();
     if !matches!(kind, "" | "application/octet-stream" | manifest::DOCKER_CONFIG | manifest::OCI_CONFIG) {
         let why = format!("encountered remote \"{kind}\" when fetching: it is not a container image");
@@ -277,7 +295,7 @@ fn checked(manifest: Manifest) -> Attempt<Manifest> {
 }
 
 /// A blob reader that reports extraction progress.
-struct Watched<R> {
+struct ProgressReader<R> {
     inner: R,
     id: String,
     read: u64,
@@ -286,21 +304,21 @@ struct Watched<R> {
     progress: ProgressSender,
 }
 
-impl<R: Read> Watched<R> {
+impl<R: Read> ProgressReader<R> {
     fn new(inner: R, layer: &Descriptor, progress: ProgressSender) -> Self {
         let id = layer.digest.short().to_owned();
         Self { inner, id, read: 0, total: layer.size, reported: 0, progress }
     }
 }
 
-impl<R: Read> Read for Watched<R> {
+impl<R: Read> Read for ProgressReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.read += count as u64;
         let is_end = count == 0 && self.reported < self.read;
         if is_end || self.read > self.reported + self.total / EXTRACT_REPORTS {
             self.reported = self.read;
-            hint(&self.progress, &self.id, "Extracting", self.read, self.total)
+            try_report(&self.progress, &self.id, "Extracting", self.read, self.total)
                 .map_err(|failure| io::Error::other(failure.to_string()))?;
         }
         Ok(count)

@@ -3,7 +3,7 @@
 use super::super::RegistryAuth;
 use super::super::digest::Digest;
 use super::super::error::ImageError;
-use super::super::index::{Image, LayerRecord, stored_form};
+use super::super::index::{Image, LayerRecord, normalize_reference};
 use super::super::manifest::{
     DOCKER_CONFIG, DOCKER_LAYER, DOCKER_LIST, DOCKER_MANIFEST, Descriptor, ImageList, Manifest, OCI_CONFIG, OCI_INDEX,
     OCI_LAYER_GZIP, OCI_LAYER_ZSTD, OCI_MANIFEST, Platform, descriptor,
@@ -12,10 +12,10 @@ use super::super::store::{Pin, Store};
 use super::client::{Access, Client};
 use super::download::backoff;
 use super::endpoint::Registries;
-use super::failure::{Attempt, Failure};
+use super::failure::{Failure, RegistryResult};
 use super::plugin::PLUGIN_CONFIG;
-use super::upload::{Flow, Start};
-use super::{blocking, tell};
+use super::upload::{IdleDeadline, UploadStart};
+use super::{blocking, report};
 use crate::progress::{Progress, ProgressSender};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -51,14 +51,14 @@ pub(crate) fn push<'a>(
         if reference.digest.is_some() {
             return Err(Error::invalid("cannot push a digest reference"));
         }
-        let reference = &stored_form(reference.clone());
+        let reference = &normalize_reference(reference.clone());
         let index = store.index();
         let image = index.reference(reference).and_then(|id| index.image(id)).cloned().ok_or_else(|| {
             Error::not_found(format!("An image does not exist locally with the tag: {}", reference.familiar_name()))
         })?;
         let images = images.iter().map(|id| index.find(id).cloned()).collect::<Result<Vec<_>>>()?;
         let repository = format!("{}/{}", reference.registry, reference.repository);
-        tell(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
+        report(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
         let client = Client::open(&registries.origin(reference).await, reference, auth, Access::Push).await?;
         let push = Push { store, client, reference, progress };
         let tag = reference.tag.clone().unwrap_or_default();
@@ -79,7 +79,7 @@ pub(crate) fn push<'a>(
             })
         })
         .await?;
-        tell(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
+        report(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
         let pushed = Progress::Pushed { tag, digest: digest.to_string(), size };
         progress.send(pushed).await.map_err(|_| Failure::Cancelled.into_error())
     })
@@ -96,14 +96,14 @@ pub(crate) async fn push_plugin(
 ) -> Result<()> {
     let image = Arc::clone(store.index().find(image)?);
     let repository = format!("{}/{}", reference.registry, reference.repository);
-    tell(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
+    report(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
     let client = Client::open(&registries.origin(reference).await, reference, auth, Access::Push).await?;
     let push = Push { store, client, reference, progress };
     let config = Config { blob: config, media_type: Some(PLUGIN_CONFIG) };
     let tag = reference.tag.clone().unwrap_or_default();
     let pushed = push.image(&image, &config, Some(&tag)).await;
     let Pushed { digest, size, .. } = pushed.map_err(Failure::into_error)?;
-    tell(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
+    report(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
     Ok(())
 }
 
@@ -129,7 +129,7 @@ struct Pushed {
 
 impl Push<'_> {
     /// Pushes one image per platform and then their manifest list.
-    async fn list(&self, images: &[Arc<Image>], tag: &str) -> Attempt<Pushed> {
+    async fn list(&self, images: &[Arc<Image>], tag: &str) -> RegistryResult<Pushed> {
         let mut list = ImageList { schema_version: 2, media_type: DOCKER_LIST.into(), manifests: Vec::new() };
         let mut media_type = DOCKER_LIST;
         for image in images {
@@ -153,7 +153,7 @@ impl Push<'_> {
         media_type: &'static str,
         manifest: &impl Serialize,
         tag: Option<&str>,
-    ) -> Attempt<Pushed> {
+    ) -> RegistryResult<Pushed> {
         let body = serde_json::to_vec(manifest).map_err(|e| ImageError::Archive(e.to_string()))?;
         let digest = Digest::of(&body);
         self.client.put_manifest(tag.unwrap_or(&digest.to_string()), media_type, &body).await?;
@@ -161,7 +161,7 @@ impl Push<'_> {
     }
 
     /// Pushes an image's layers, then its config, then its manifest.
-    async fn image(&self, image: &Image, config: &Config, tag: Option<&str>) -> Attempt<Pushed> {
+    async fn image(&self, image: &Image, config: &Config, tag: Option<&str>) -> RegistryResult<Pushed> {
         let mut layers = Vec::new();
         let mut pins = vec![self.store.pin(&image.id)];
         for chain_id in image.chain.iter() {
@@ -171,7 +171,7 @@ impl Push<'_> {
         }
         // Docker shows the topmost layer first.
         for layer in layers.iter().rev() {
-            tell(self.progress, Some(layer.diff_id.short()), "Preparing", 0, 0).await?;
+            report(self.progress, Some(layer.diff_id.short()), "Preparing", 0, 0).await?;
         }
         // Collect the futures first: a closure over references is not `Send` for every lifetime.
         let work: Vec<_> = layers.iter().map(|layer| self.layer(layer)).collect();
@@ -180,7 +180,7 @@ impl Push<'_> {
         let id = Digest::of(&config.blob);
         let size = config.blob.len() as u64;
         if !self.client.has_blob(&id).await? {
-            let config = Blob { digest: &id, size, content: Content::Here(&config.blob), elsewhere: None };
+            let config = Blob { digest: &id, size, content: Content::Here(&config.blob), mount_source: None };
             self.send(id.short(), &config).await?;
         }
         let (media_type, mut manifest) = manifest(&id, size, sent.iter().map(|(sent, _)| sent));
@@ -190,12 +190,13 @@ impl Push<'_> {
         self.manifest(media_type, &manifest, tag).await
     }
 
-    async fn layer(&self, layer: &Arc<LayerRecord>) -> Attempt<(Sent, Pin)> {
+    async fn layer(&self, layer: &Arc<LayerRecord>) -> RegistryResult<(Sent, Pin)> {
         let id = layer.diff_id.short();
         // Two pushes must not compress the same layer twice.
-        let busy = self.store.busy(&layer.chain_id);
-        let turn = busy.lock().await;
-        let (store, chain_id) = (Arc::clone(self.store), layer.chain_id.clone());
+        let work_lock = self.store.work_lock(&layer.chain_id);
+        let turn = work_lock.lock().await;
+        let store = Arc::clone(self.store);
+        let chain_id = layer.chain_id.clone();
         let missing = || ImageError::Archive("the image was removed while it was pushed".into());
         let (blob, pin) = blocking(move || {
             let layer = store.index().layer(&chain_id).cloned().ok_or_else(missing)?;
@@ -205,23 +206,23 @@ impl Push<'_> {
         drop(turn);
         let sent = Sent { digest: blob.digest, size: blob.size, zstd: blob.zstd };
         if self.client.has_blob(&sent.digest).await? {
-            tell(self.progress, Some(id), "Layer already exists", 0, 0).await?;
+            report(self.progress, Some(id), "Layer already exists", 0, 0).await?;
             return Ok((sent, pin));
         }
-        let elsewhere = self.elsewhere(&layer.chain_id);
+        let mount_source = self.mount_source(&layer.chain_id);
         let content = Content::File(self.store.blob_path(&sent.digest));
-        let blob = Blob { digest: &sent.digest, size: sent.size, content, elsewhere: elsewhere.as_deref() };
-        let status = match (self.send(id, &blob).await?, &elsewhere) {
-            (Sending::Mounted, Some(other)) => format!("Mounted from {other}"),
+        let blob = Blob { digest: &sent.digest, size: sent.size, content, mount_source: mount_source.as_deref() };
+        let status = match (self.send(id, &blob).await?, &mount_source) {
+            (UploadOutcome::Mounted, Some(other)) => format!("Mounted from {other}"),
             _ => "Pushed".to_owned(),
         };
-        tell(self.progress, Some(id), &status, 0, 0).await?;
+        report(self.progress, Some(id), &status, 0, 0).await?;
         Ok((sent, pin))
     }
 
     /// Returns another repository of this registry known from earlier pulls and pushes to have the layer, for a
     /// cross-repository mount.
-    fn elsewhere(&self, chain_id: &Digest) -> Option<String> {
+    fn mount_source(&self, chain_id: &Digest) -> Option<String> {
         let index = self.store.index();
         let images = index.images().filter(|image| image.chain.contains(chain_id));
         let mut names = images.flat_map(|image| image.names.iter()).filter(|name| name.digest.is_some());
@@ -231,7 +232,7 @@ impl Push<'_> {
     }
 
     /// Uploads a blob, retrying transient failures.
-    async fn send(&self, id: &str, blob: &Blob<'_>) -> Attempt<Sending> {
+    async fn send(&self, id: &str, blob: &Blob<'_>) -> RegistryResult<UploadOutcome> {
         let mut attempt = 0;
         loop {
             let failure = match self.upload(id, blob).await {
@@ -239,20 +240,20 @@ impl Push<'_> {
                 Err(failure) => failure,
             };
             attempt += 1;
-            if !failure.is_passing() || attempt >= self.client.transfers.attempts_max {
+            if !failure.is_transient() || attempt >= self.client.transfers.attempts_max {
                 return Err(failure);
             }
             let pause = backoff(attempt);
-            tell(self.progress, Some(id), &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0).await?;
+            report(self.progress, Some(id), &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0).await?;
             tokio::time::sleep(pause).await;
         }
     }
 
-    async fn upload(&self, id: &str, blob: &Blob<'_>) -> Attempt<Sending> {
-        let Start::At(location) = self.client.start_upload(blob.digest, blob.elsewhere).await? else {
-            return Ok(Sending::Mounted);
+    async fn upload(&self, id: &str, blob: &Blob<'_>) -> RegistryResult<UploadOutcome> {
+        let UploadStart::At(location) = self.client.start_upload(blob.digest, blob.mount_source).await? else {
+            return Ok(UploadOutcome::Mounted);
         };
-        let flow = Flow::new();
+        let flow = IdleDeadline::new();
         let body = match &blob.content {
             Content::Here(bytes) => bytes.to_vec().into(),
             Content::File(path) => {
@@ -260,7 +261,7 @@ impl Push<'_> {
             }
         };
         self.client.finish_upload(&location, (blob.digest, blob.size), body, &flow).await?;
-        Ok(Sending::Sent)
+        Ok(UploadOutcome::Sent)
     }
 }
 
@@ -270,7 +271,7 @@ struct Blob<'a> {
     size: u64,
     content: Content<'a>,
     /// Another repository from which the registry may be able to mount the blob.
-    elsewhere: Option<&'a str>,
+    mount_source: Option<&'a str>,
 }
 
 enum Content<'a> {
@@ -278,7 +279,7 @@ enum Content<'a> {
     File(PathBuf),
 }
 
-enum Sending {
+enum UploadOutcome {
     Sent,
     Mounted,
 }
@@ -291,12 +292,20 @@ struct Sent {
 }
 
 /// Streams a file as a request body and reports upload progress.
-async fn body(path: PathBuf, id: String, size: u64, progress: ProgressSender, flow: Flow) -> Attempt<reqwest::Body> {
+async fn body(
+    path: PathBuf,
+    id: String,
+    size: u64,
+    progress: ProgressSender,
+    flow: IdleDeadline,
+) -> RegistryResult<reqwest::Body> {
     let file = tokio::fs::File::open(&path).await.map_err(ImageError::file("opening", &path))?;
     let step = size / REPORTS_PER_LAYER + 1;
     let state = (ReaderStream::with_capacity(file, CHUNK_BYTES), 0_u64, 0_u64);
     let chunks = stream::try_unfold(state, move |(mut file, mut sent, mut reported)| {
-        let (id, progress, flow) = (id.clone(), progress.clone(), flow.clone());
+        let id = id.clone();
+        let progress = progress.clone();
+        let flow = flow.clone();
         async move {
             let Some(chunk) = file.try_next().await? else { return Ok(None) };
             sent += chunk.len() as u64;
@@ -304,7 +313,7 @@ async fn body(path: PathBuf, id: String, size: u64, progress: ProgressSender, fl
             if sent >= reported + step || sent == size {
                 reported = sent;
                 let gone = |_| std::io::Error::other("the receiver of the progress went away");
-                tell(&progress, Some(&id), "Pushing", sent, size).await.map_err(gone)?;
+                report(&progress, Some(&id), "Pushing", sent, size).await.map_err(gone)?;
             }
             Ok::<_, std::io::Error>(Some((chunk, (file, sent, reported))))
         }

@@ -4,27 +4,27 @@
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use skep_model::{Error, Result};
-use skep_tls::{Own, Trust, certificates};
+use skep_tls::{TlsIdentity, Trust, certificates};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The certificates configured for one registry.
 #[derive(Debug, Default)]
-struct Folder {
+struct CertificateDir {
     roots: Vec<CertificateDer<'static>>,
     /// The client certificate.
-    own: Option<Own>,
+    own: Option<TlsIdentity>,
 }
 
 /// Builds the TLS configuration for a registry from the certificates in `folder`. An insecure registry may present any
 /// certificate.
 pub(super) fn tls(folder: &Path, is_insecure: bool) -> Result<ClientConfig> {
-    let found = Folder::read(folder)?;
-    let trust = if is_insecure { Trust::Anybody } else { Trust::MachineAnd(found.roots) };
+    let found = CertificateDir::read(folder)?;
+    let trust = if is_insecure { Trust::AnyServer } else { Trust::SystemAnd(found.roots) };
     skep_tls::client(trust, found.own)
 }
 
-impl Folder {
+impl CertificateDir {
     /// Reads a certificate directory: `*.crt` are CAs, and `NAME.cert` with `NAME.key` is the client certificate.
     fn read(folder: &Path) -> Result<Self> {
         let unreadable = |e: std::io::Error| Error::internal(format!("cannot read {}: {e}", folder.display()));
@@ -40,7 +40,7 @@ impl Folder {
         for path in &paths {
             match path.extension().and_then(|extension| extension.to_str()) {
                 Some("crt") => found.roots.extend(certificates(path)?),
-                Some("cert") => found.own = Some(Own::read(path, &key_of(path)?)?),
+                Some("cert") => found.own = Some(TlsIdentity::read(path, &key_of(path)?)?),
                 Some("key") if !path.with_extension("cert").exists() => {
                     let wanted = path.with_extension("cert");
                     return Err(Error::invalid(format!(
@@ -87,7 +87,8 @@ mod tests {
             let params = CertificateParams::new(vec!["registry.lan".to_owned()]).unwrap();
             (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
         };
-        let ((certificate, key), (_, other_key)) = (made(), made());
+        let (certificate, key) = made();
+        let (_, other_key) = made();
         write("ca.crt", &certificate);
         check("");
         write("client.cert", &certificate);

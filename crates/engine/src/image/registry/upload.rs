@@ -2,7 +2,7 @@
 
 use super::super::digest::Digest;
 use super::client::{self, Client};
-use super::failure::{Attempt, Failure};
+use super::failure::{Failure, RegistryResult};
 use super::http::{self, IDLE_TIMEOUT};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 /// How long to wait for the response after a blob is sent. A registry with external storage responds only once a large
 /// blob has arrived there.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The registry's response to the start of an upload.
-pub(crate) enum Start {
+pub(crate) enum UploadStart {
     /// The registry mounted the blob from another repository.
     Mounted,
     /// The URL to upload the blob to.
@@ -25,16 +25,16 @@ pub(crate) enum Start {
 
 /// The idle deadline of an upload, extended whenever more of the body is sent.
 #[derive(Debug, Clone)]
-pub(crate) struct Flow(Arc<Mutex<Instant>>);
+pub(crate) struct IdleDeadline(Arc<Mutex<Instant>>);
 
-impl Flow {
+impl IdleDeadline {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Mutex::new(Instant::now() + IDLE_TIMEOUT)))
     }
 
     /// Extends the deadline after progress. `is_end` selects the longer timeout for the response.
     pub(crate) fn note(&self, is_end: bool) {
-        let patience = if is_end { ANSWER_TIMEOUT } else { IDLE_TIMEOUT };
+        let patience = if is_end { RESPONSE_TIMEOUT } else { IDLE_TIMEOUT };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + patience;
     }
 
@@ -52,25 +52,29 @@ impl Flow {
 
 impl Client {
     /// Starts an upload, unless the registry can mount the blob from the repository `elsewhere`.
-    pub(crate) async fn start_upload(&self, digest: &Digest, elsewhere: Option<&str>) -> Attempt<Start> {
+    pub(crate) async fn start_upload(
+        &self,
+        digest: &Digest,
+        mount_source: Option<&str>,
+    ) -> RegistryResult<UploadStart> {
         let mut url = self.url("blobs/uploads/");
-        if let Some(other) = elsewhere {
+        if let Some(other) = mount_source {
             url += &format!("?mount={digest}&from={other}");
         }
         // Some registries require `Content-Length` even for an empty body.
         let response = match self.exchange(&url, || self.http.post(&url).header(CONTENT_LENGTH, 0)).await {
             // Without read access to the other repository, upload the blob normally.
-            Err(Failure::Denied(_) | Failure::NotFound { .. }) if elsewhere.is_some() => {
+            Err(Failure::Denied(_) | Failure::NotFound { .. }) if mount_source.is_some() => {
                 return Box::pin(self.start_upload(digest, None)).await;
             }
             answer => answer?,
         };
-        if elsewhere.is_some() && response.status() == StatusCode::CREATED {
-            return Ok(Start::Mounted);
+        if mount_source.is_some() && response.status() == StatusCode::CREATED {
+            return Ok(UploadStart::Mounted);
         }
         let bad = || Failure::Other(Error::internal("the registry did not say where to upload to"));
         let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).ok_or_else(bad)?;
-        response.url().join(location).map(|url| Start::At(url.into())).map_err(|_| bad())
+        response.url().join(location).map(|url| UploadStart::At(url.into())).map_err(|_| bad())
     }
 
     /// Uploads a whole blob to a URL from [`Client::start_upload`]. The body can be sent only once, so this relies on
@@ -80,8 +84,8 @@ impl Client {
         location: &str,
         (digest, size): (&Digest, u64),
         body: reqwest::Body,
-        flow: &Flow,
-    ) -> Attempt<()> {
+        flow: &IdleDeadline,
+    ) -> RegistryResult<()> {
         let bad = |e| Failure::Other(Error::internal(format!("bad upload address: {e}")));
         let mut url = url::Url::parse(location).map_err(bad)?;
         url.query_pairs_mut().append_pair("digest", &digest.to_string());
@@ -92,9 +96,9 @@ impl Client {
         let request = if is_same_host { self.authorized(request).await } else { request };
         let response = tokio::select! {
             response = request.send() => response.map_err(|e| http::unreachable(location, &e))?,
-            () = flow.stopped() => return Err(http::silent(location)),
+            () = flow.stopped() => return Err(http::idle_timeout_error(location)),
         };
-        client::succeeded(response, location).await.map(drop)
+        client::check_status(response, location).await.map(drop)
     }
 }
 
@@ -102,17 +106,17 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn patience(flow: &Flow) -> Duration {
+    fn patience(flow: &IdleDeadline) -> Duration {
         flow.0.lock().unwrap().duration_since(Instant::now())
     }
 
     #[tokio::test]
     async fn an_upload_is_given_up_only_when_nothing_moves() {
-        let flow = Flow::new();
+        let flow = IdleDeadline::new();
         flow.note(false);
         assert!(patience(&flow) > IDLE_TIMEOUT - Duration::from_secs(10));
         flow.note(true);
-        assert!(patience(&flow) > ANSWER_TIMEOUT - Duration::from_secs(10), "storage behind the registry takes long");
+        assert!(patience(&flow) > RESPONSE_TIMEOUT - Duration::from_secs(10), "storage behind the registry takes long");
         *flow.0.lock().unwrap() = Instant::now();
         flow.stopped().await;
     }

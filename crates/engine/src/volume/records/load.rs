@@ -1,7 +1,7 @@
 //! Loads volume records at startup. A volume with a damaged record keeps its content and name.
 
 use super::{DATA, RECORD, Record};
-use crate::folders::{is_dying, subdirectories};
+use crate::directories::{is_being_removed, subdirectories};
 use crate::state_file::{self, Unreadable, take};
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, Result, Timestamp, validate};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The placeholder driver of a volume whose content location is unknown. No plugin can have this name.
-pub(crate) const UNKNOWN: &str = "(unknown)";
+pub(crate) const UNKNOWN_DRIVER: &str = "(unknown)";
 
 /// Reads all records below `root`.
 pub(super) fn load(root: &Path) -> BTreeMap<String, Record> {
@@ -22,7 +22,7 @@ pub(super) fn load(root: &Path) -> BTreeMap<String, Record> {
 }
 
 fn load_one(folder: &Path, name: &str) -> Option<Record> {
-    if name.starts_with('.') && is_dying(name) {
+    if name.starts_with('.') && is_being_removed(name) {
         let _ = std::fs::remove_dir_all(folder);
         return None;
     }
@@ -31,7 +31,7 @@ fn load_one(folder: &Path, name: &str) -> Option<Record> {
     let path = folder.join(RECORD);
     let error = match state_file::read::<Record>(&path) {
         Ok(Some(record)) if record.info.name == name => return Some(relocate(folder, record)),
-        Ok(Some(_)) if is_dying(name) => {
+        Ok(Some(_)) if is_being_removed(name) => {
             let _ = std::fs::remove_dir_all(folder);
             return None;
         }
@@ -39,7 +39,7 @@ fn load_one(folder: &Path, name: &str) -> Option<Record> {
             Unreadable::new(&path, format!("it is the record of the volume {:?}", record.info.name), Vec::new())
         }
         Ok(None) => {
-            remove_half_made(folder);
+            remove_interrupted_create(folder);
             if !folder.exists() {
                 return None;
             }
@@ -53,7 +53,8 @@ fn load_one(folder: &Path, name: &str) -> Option<Record> {
 /// Updates a record's mount point after the data root has moved, and saves it for older versions, which trust that
 /// path.
 fn relocate(folder: &Path, mut record: Record) -> Record {
-    let (stored, data) = (Path::new(&record.info.mountpoint), folder.join(DATA));
+    let stored = Path::new(&record.info.mountpoint);
+    let data = folder.join(DATA);
     if record.info.driver == "local" && stored.ends_with(DATA) && stored != data {
         record.info.mountpoint = data.to_string_lossy().into_owned();
         if let Err(error) = save(&folder.join(RECORD), &record) {
@@ -64,7 +65,7 @@ fn relocate(folder: &Path, mut record: Record) -> Record {
 }
 
 /// Removes the empty data directory and partial record of an interrupted create. Anything with other content is kept.
-fn remove_half_made(folder: &Path) {
+fn remove_interrupted_create(folder: &Path) {
     for name in state_file::temporary_names(RECORD) {
         let _ = std::fs::remove_file(folder.join(name));
     }
@@ -83,21 +84,22 @@ fn rebuild(folder: &Path, name: &str, error: &Unreadable) -> Record {
     let created = std::fs::metadata(folder).and_then(|metadata| metadata.modified());
     let info = VolumeInfo {
         name: name.to_owned(),
-        driver: if is_here { "local" } else { UNKNOWN }.into(),
+        driver: if is_here { "local" } else { UNKNOWN_DRIVER }.into(),
         mountpoint: data.to_string_lossy().into_owned(),
         created: created.map(|at| Timestamp::from_chrono(at.into())).unwrap_or_default(),
         labels: take(&mut fields, "labels"),
         ..VolumeInfo::default()
     };
     let record = Record { info, sealed_options: String::new() };
-    let (file, reason) = (error.path.display(), &error.why);
+    let file = error.path.display();
+    let reason = &error.why;
     if !is_here {
         tracing::error!(
             volume = name, %file, reason,
             "the record of a volume cannot be read, so nobody knows where its content is: put the file back and \
              start the daemon again, or remove the volume with --force and create it anew"
         );
-    } else if let Err(error) = write_anew(&error.path, &record) {
+    } else if let Err(error) = replace_damaged(&error.path, &record) {
         tracing::error!(volume = name, %file, reason, %error, "the record of a volume is damaged; its content is used as it is");
     } else {
         tracing::error!(volume = name, %file, reason, "the record of a volume was damaged: it has a new one, perhaps without labels");
@@ -105,7 +107,7 @@ fn rebuild(folder: &Path, name: &str, error: &Unreadable) -> Record {
     record
 }
 
-fn write_anew(path: &Path, record: &Record) -> Result<()> {
+fn replace_damaged(path: &Path, record: &Record) -> Result<()> {
     match state_file::put_aside(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}

@@ -5,7 +5,7 @@ mod load;
 use super::filesystem;
 use super::mount_dirs::MountDirs;
 use super::secrets::{self, Options, SealingKey};
-use crate::folders::{DYING, delete_tree};
+use crate::directories::{REMOVING_SUFFIX, delete_tree};
 use crate::mutex::lock;
 use crate::{own_thread, state_file};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub(super) const DATA: &str = "_data";
 
 /// The ownership of a new volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Use<'a> {
+pub(crate) enum Ownership<'a> {
     Named,
     /// A volume that a user created without a name.
     Anonymous,
@@ -64,7 +64,12 @@ impl Records {
     }
 
     /// Returns the named volume, creating its record if needed, and whether it was created.
-    pub(crate) fn ensure(&self, volume: VolumeInfo, options: &Options, use_for: Use<'_>) -> Result<(VolumeInfo, bool)> {
+    pub(crate) fn ensure(
+        &self,
+        volume: VolumeInfo,
+        options: &Options,
+        use_for: Ownership<'_>,
+    ) -> Result<(VolumeInfo, bool)> {
         let shown = secrets::hide(options);
         let sealed_options = if shown == *options { String::new() } else { self.key.seal(&volume.name, options)? };
         let mut table = lock(&self.table);
@@ -74,19 +79,20 @@ impl Records {
         let info = VolumeInfo {
             options: shown,
             labels: match use_for {
-                Use::Named => volume.labels,
-                Use::Container(_) | Use::Anonymous => {
+                Ownership::Named => volume.labels,
+                Ownership::Container(_) | Ownership::Anonymous => {
                     [(ANONYMOUS_LABEL.to_owned(), String::new())].into_iter().chain(volume.labels).collect()
                 }
             },
-            anonymous: use_for != Use::Named,
+            anonymous: use_for != Ownership::Named,
             made_for: match use_for {
-                Use::Container(id) => id.clone(),
-                Use::Named | Use::Anonymous => ContainerId::default(),
+                Ownership::Container(id) => id.clone(),
+                Ownership::Named | Ownership::Anonymous => ContainerId::default(),
             },
             ..volume
         };
-        let (data, record) = (self.data(&info.name), self.folder(&info.name).join(RECORD));
+        let data = self.data(&info.name);
+        let record = self.folder(&info.name).join(RECORD);
         if record.exists() {
             let why = "was not found when the daemon started, and is there: start the daemon again";
             return Err(Error::conflict(format!("create {}: its record {} {why}", info.name, record.display())));
@@ -95,7 +101,7 @@ impl Records {
         std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o755))?;
         let record = Record { info: info.clone(), sealed_options };
         // A named volume must be durable before it is acknowledged; a container's create syncs its own record.
-        self.write(&record, if use_for == Use::Named { Durability::Durable } else { Durability::Whole })?;
+        self.write(&record, if use_for == Ownership::Named { Durability::Durable } else { Durability::Whole })?;
         table.insert(info.name.clone(), record);
         Ok((info, true))
     }
@@ -173,7 +179,7 @@ impl Records {
 
     /// Returns the error for using a volume whose record is damaged.
     pub(crate) fn refusal(&self, volume: &VolumeInfo) -> Option<Error> {
-        (volume.driver == load::UNKNOWN).then(|| {
+        (volume.driver == load::UNKNOWN_DRIVER).then(|| {
             Error::conflict(format!(
                 "the record of volume {} is damaged, so nobody knows where its content is: put a whole {} in its place and start the daemon again, or remove the volume with --force",
                 volume.name,
@@ -219,7 +225,7 @@ impl Records {
             return Err(Error::not_found(format!("get {name}: no such volume")));
         }
         // Add a random suffix, because an earlier volume of this name may still be being removed.
-        let dying = self.root.join(format!(".{name}-{:08x}{DYING}", rand::random::<u32>()));
+        let dying = self.root.join(format!(".{name}-{:08x}{REMOVING_SUFFIX}", rand::random::<u32>()));
         match std::fs::rename(self.root.join(name), &dying) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(Error::from(error).context(format!("remove {name}")));
@@ -239,7 +245,7 @@ mod tests {
         let options = options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
         let mountpoint = volumes.data(name).to_string_lossy().into_owned();
         let volume = VolumeInfo { name: name.into(), driver: "local".into(), mountpoint, ..VolumeInfo::default() };
-        volumes.ensure(volume, &options, Use::Named).unwrap().1
+        volumes.ensure(volume, &options, Ownership::Named).unwrap().1
     }
 
     #[tokio::test]

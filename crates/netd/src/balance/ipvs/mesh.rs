@@ -24,17 +24,19 @@ pub fn services(ports: &[IngressPort], hops: &[IpAddr], families: &[Family]) -> 
 
 fn destinations(port: &IngressPort, hops: &[IpAddr], family: Family) -> BTreeMap<Destination, u32> {
     let mut weights = BTreeMap::new();
-    let is_meant = |address: &IpAddr| Family::of(*address) == family;
+    let matches_task_image = |address: &IpAddr| Family::of(*address) == family;
     // Removing a destination cuts its connections, so keep idle ones at weight 0 and let connections to stopping tasks
     // finish. UDP has no end to wait for.
     if port.protocol != Protocol::Udp {
-        let idle =
-            hops.iter().filter(|hop| is_meant(hop)).map(|hop| Destination { address: *hop, port: port.published_port });
+        let idle = hops
+            .iter()
+            .filter(|hop| matches_task_image(hop))
+            .map(|hop| Destination { address: *hop, port: port.published_port });
         weights.extend(idle.map(|destination| (destination, 0)));
     }
-    let draining = port.draining.iter().filter(|target| is_meant(&target.address));
+    let draining = port.draining.iter().filter(|target| matches_task_image(&target.address));
     weights.extend(draining.map(|target| (Destination { address: target.address, port: target.port }, 0)));
-    for target in port.everywhere.iter().filter(|target| is_meant(&target.address)) {
+    for target in port.everywhere.iter().filter(|target| matches_task_image(&target.address)) {
         *weights.entry(Destination { address: target.address, port: target.port }).or_default() += 1;
     }
     weights
@@ -96,7 +98,8 @@ mod tests {
 
     #[test]
     fn marks_tell_protocols_and_ports_apart_and_are_known_again() {
-        let (tcp, udp) = (mark_of(&port(Protocol::Tcp, &[], &[])), mark_of(&port(Protocol::Udp, &[], &[])));
+        let tcp = mark_of(&port(Protocol::Tcp, &[], &[]));
+        let udp = mark_of(&port(Protocol::Udp, &[], &[]));
         assert_ne!(tcp, udp);
         for mark in [tcp, udp] {
             assert!(is_mesh(&Service { mark, family: Family::V4 }));

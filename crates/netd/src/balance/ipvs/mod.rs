@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn a_draining_backend_stays_known_and_a_service_of_such_takes_nothing_new() {
-        let (open, drained) = (service("10.0.1.5", &[("10.0.1.7", 1), ("10.0.1.8", 0)]), service("10.0.1.6", &[]));
+        let open = service("10.0.1.5", &[("10.0.1.7", 1), ("10.0.1.8", 0)]);
+        let drained = service("10.0.1.6", &[]);
         let all = [&open, &drained];
         let balanced = Ipvs.balanced(&all).unwrap();
         let destinations = &balanced[&Service { mark: 0x0a00_0105, family: Family::V4 }].destinations;
@@ -156,7 +157,8 @@ mod tests {
         unnamed.vip_ipv6 = Some("fd00::2:6".parse().unwrap());
         let services = Ipvs.balanced(&[&unnamed]).unwrap();
         assert_eq!(services.keys().map(|service| service.mark).collect::<Vec<_>>(), [0x0001_0005, 0x0002_0006]);
-        (unnamed.vip, unnamed.vip_ipv6) = (None, None);
+        unnamed.vip = None;
+        unnamed.vip_ipv6 = None;
         assert!(Ipvs.balanced(&[&unnamed]).unwrap().is_empty());
     }
 }

@@ -68,7 +68,8 @@ services:
     ensure!(foreseen.contains(why), "{foreseen}");
 
     let started = |name: &str| host.ok(&["inspect", "-f", "{{.State.StartedAt}}", name]);
-    let (linked, alone) = (started("shop-linked-1")?, started("shop-alone-1")?);
+    let linked = started("shop-linked-1")?;
+    let alone = started("shop-alone-1")?;
     shop.says(("V", "2"), &["up", "-d", "-t", "1"])?;
     ensure!(shop.replaced(&before)? == ["behind", "beside", "gateway"]);
     ensure!(started("shop-linked-1")? != linked, "what is linked to it was not restarted");

@@ -5,7 +5,7 @@ use super::changes::WAITS;
 use crate::Scenario;
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use skep_conformance::{Ending, Host, wait};
+use skep_conformance::{Host, KillOnDrop, wait};
 use std::fs::{self, File};
 use std::process::Stdio;
 
@@ -54,7 +54,7 @@ services:
     fs::write(notes.join("lock"), "1\n")?;
     let said = shop.folder.join("said");
     let child = shop.skep_command(&["watch"]).stdout(Stdio::null()).stderr(File::create(&said)?).spawn()?;
-    let watch = Ending(child);
+    let watch = KillOnDrop(child);
     wait::until("the watch", || {
         let said = fs::read_to_string(&said)?;
         ensure!(said.contains("Watch enabled"), "{said}");

@@ -93,7 +93,8 @@ async fn build(docker: &Docker) -> Result<()> {
 
 /// Collects stdout and stderr of a finite stream.
 async fn outputs(mut stream: impl Stream<Item = Result<LogOutput, Error>> + Unpin) -> Result<(String, String)> {
-    let (mut out, mut err) = (String::new(), String::new());
+    let mut out = String::new();
+    let mut err = String::new();
     while let Some(piece) = stream.try_next().await? {
         match &piece {
             LogOutput::StdErr { .. } => err += &piece.to_string(),

@@ -7,7 +7,7 @@ use crate::{Scenario, say};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use skep_conformance::terminal::Terminal;
-use skep_conformance::{Ending, Lab, Node, Options, client, wait};
+use skep_conformance::{KillOnDrop, Lab, Node, Options, client, wait};
 use std::io::{BufRead, BufReader};
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
@@ -40,7 +40,8 @@ fn serve_users(node: &Node) -> Result<()> {
 /// Returns the response body and status code, separated by a space.
 fn ask(node: &Node, token: &str, request: &str, more: &[&str]) -> Result<String> {
     let (method, path) = request.split_once(' ').context("no path")?;
-    let (proof, url) = (format!("Authorization: Bearer {token}"), format!("https://127.0.0.1:8443{path}"));
+    let proof = format!("Authorization: Bearer {token}");
+    let url = format!("https://127.0.0.1:8443{path}");
     node.inside_ok(
         &[
             &[
@@ -80,11 +81,12 @@ fn users_and_top(lab: &Lab) -> Result<()> {
     let task = settled(manager, "web", 1)?.remove(0);
     top(manager)?;
 
-    let (look, change) =
-        (wait::until("the console", || log_in(manager, "look", PASSWORD))?, log_in(manager, "change", PASSWORD)?);
+    let look = wait::until("the console", || log_in(manager, "look", PASSWORD))?;
+    let change = log_in(manager, "change", PASSWORD)?;
     let inspect = format!("GET /api/containers/{}/json", task.id);
     for request in ["GET /api/services", "GET /api/tasks", &inspect] {
-        let (hidden, shown) = (ask(manager, &look, request, &[])?, ask(manager, &change, request, &[])?);
+        let hidden = ask(manager, &look, request, &[])?;
+        let shown = ask(manager, &change, request, &[])?;
         ensure!(
             hidden.contains("KEY=(hidden)") && !hidden.contains("s3cret") && shown.contains("KEY=s3cret"),
             "{hidden}"
@@ -92,10 +94,8 @@ fn users_and_top(lab: &Lab) -> Result<()> {
         ensure!(ask(manager, "guessed", request, &[])?.ends_with(" 401"));
         ensure!(ask(manager, &change, request, &["-H", "Origin: https://other.example"])?.ends_with(" 403"));
     }
-    let (terminal, file) = (
-        format!("POST /terminal/{}", task.id),
-        format!("GET /api/containers/{}/archive?path=/proc/1/environ", task.id),
-    );
+    let terminal = format!("POST /terminal/{}", task.id);
+    let file = format!("GET /api/containers/{}/archive?path=/proc/1/environ", task.id);
     for request in [
         "GET /api/swarm",
         "GET /api/nodes/../swarm",
@@ -162,7 +162,8 @@ fn top(manager: &Node) -> Result<()> {
 
 /// `browser.js` has the steps, and says on its output when the leader is to die.
 fn in_chromium(lab: &Lab) -> Result<()> {
-    let (home, folder) = (lab.node(2), lab.node(2).scratch().join("browser").display().to_string());
+    let home = lab.node(2);
+    let folder = lab.node(2).scratch().join("browser").display().to_string();
     let modules = client::environment("SKEP_TEST_CONSOLE_MODULES").display().to_string();
     let files = format!("{ROOT}/tests/conformance/tests/cluster/console/*.* {ROOT}/crates/console/web");
     shell(
@@ -187,7 +188,7 @@ fn in_chromium(lab: &Lab) -> Result<()> {
         folder.clone()
     };
     let script = format!("cd {folder}; exec node browser.js {skep} {pictures} '{PASSWORD}' 2>&1");
-    let mut browser = Ending(home.spawn_inside(&["sh", "-c", &script])?);
+    let mut browser = KillOnDrop(home.spawn_inside(&["sh", "-c", &script])?);
     let mut said = Vec::new();
     for line in BufReader::new(browser.0.stdout.take().context("no output")?).lines() {
         match line?.as_str() {

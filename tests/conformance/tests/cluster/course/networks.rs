@@ -125,7 +125,8 @@ fn named<'a>(listing: &'a str, name: &str) -> Result<Vec<&'a str>> {
 
 /// Checks both interfaces of a task as the course shows them, and returns its overlay address.
 fn task_links(shown: &str) -> Result<String> {
-    let (leg, way_out) = (link(shown, "eth0")?, link(shown, "eth1")?);
+    let leg = link(shown, "eth0")?;
+    let way_out = link(shown, "eth1")?;
     let [address] = inets(leg)[..] else { anyhow::bail!("{leg}") };
     let address = address.strip_suffix("/24").with_context(|| leg.to_owned())?;
     ensure!(address.starts_with("10.0.1.") && leg.contains("mtu 1450") && leg.contains("brd 10.0.1.255"), "{leg}");

@@ -24,7 +24,9 @@ fn stop(skep: &Cli, node: &Node) -> Result<()> {
 
 pub(super) fn never_empty(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, second, third) = (lab.node(1), lab.node(2), lab.node(3));
+    let manager = lab.node(1);
+    let second = lab.node(2);
+    let third = lab.node(3);
     let skep = own(manager);
     create(&skep, "db", &format!("--constraint node.hostname==h2 {DATABASE}"))?;
     content(manager, "h2")?;

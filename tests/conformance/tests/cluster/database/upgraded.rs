@@ -11,7 +11,9 @@ const OWN: &str = "SKEP_TEST_SKEP";
 pub(super) fn from_version_0_3(lab: &Lab) -> Result<()> {
     lab.nodes().iter().try_for_each(|node| restart_with(node, RELEASED))?;
     form(lab, 3)?;
-    let (first, second, third) = (lab.node(1), lab.node(2), lab.node(3));
+    let first = lab.node(1);
+    let second = lab.node(2);
+    let third = lab.node(3);
     let skep = own(first);
     second.import_busybox()?;
     for (name, flags) in [("db", "--update-order start-first"), ("idle", "")] {

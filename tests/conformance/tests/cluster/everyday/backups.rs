@@ -4,7 +4,7 @@ use super::common::{becomes, form, holds, own, refused, restart_with, run, shell
 use crate::swarm::{all_ready, leader, settled};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::trials::Skipped;
-use skep_conformance::{Ending, Lab, Node, client, wait};
+use skep_conformance::{KillOnDrop, Lab, Node, client, wait};
 use std::io::{self, Read};
 use std::process::{Command, Stdio};
 
@@ -39,15 +39,15 @@ fn check_one_instant(node: &Node, data: &str, wal: &str) -> Result<()> {
 }
 
 /// Starts a backup that stalls until its output is read.
-fn stalled_backup(node: &Node) -> Result<Ending> {
+fn stalled_backup(node: &Node) -> Result<KillOnDrop> {
     let mut command = own(node).command(&["volume", "backup", "data", "-"]);
-    let mut backup = Ending(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
+    let mut backup = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?);
     backup.0.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
     Ok(backup)
 }
 
 /// Reads a backup to its end, and returns whether it has succeeded.
-fn finish(mut backup: Ending) -> Result<bool> {
+fn finish(mut backup: KillOnDrop) -> Result<bool> {
     io::copy(backup.0.stdout.as_mut().context("no output")?, &mut io::sink())?;
     Ok(backup.0.wait()?.success())
 }
@@ -62,7 +62,7 @@ pub(super) fn beside_containers(lab: &Lab) -> Result<()> {
 
     let first = stalled_backup(node)?;
     let second = stalled_backup(node)?;
-    let mut start = Ending(node.command(&["start", "late"]).stdout(Stdio::null()).spawn()?);
+    let mut start = KillOnDrop(node.command(&["start", "late"]).stdout(Stdio::null()).spawn()?);
     ensure!(finish(first)?);
     ensure!(status("user")? == "paused" && status("late")? == "created");
     ensure!(finish(second)? && start.0.wait()?.success());
@@ -156,7 +156,9 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn beside_version_0_3(lab: &Lab) -> Result<()> {
-    let (manager, upgraded, old) = (lab.node(1), lab.node(2), lab.node(3));
+    let manager = lab.node(1);
+    let upgraded = lab.node(2);
+    let old = lab.node(3);
     let skep = own(manager);
     for node in lab.nodes() {
         shell(node, "mkdir /var/lib/saved")?;
@@ -219,14 +221,15 @@ fn create_secrets(manager: &Node, store: &Node) -> Result<()> {
 
 pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
     let program = std::env::var("SKEP_TEST_MINIO").map_err(|_| Skipped("needs MinIO: install micromamba"))?;
-    let (manager, store) = (lab.node(1), lab.node(2));
+    let manager = lab.node(1);
+    let store = lab.node(2);
     let skep = own(manager);
     let (user, password) = MINIO_KEYS.split_once(':').context("no password")?;
     let server = format!(
         "MINIO_ROOT_USER={user} MINIO_ROOT_PASSWORD={password} MINIO_REGION=eu-test-1 MINIO_DOMAIN=store.test \
          MINIO_UPDATE=off MINIO_BROWSER=off HOME=/var/lib/minio-home exec {program} server /var/lib/minio >/var/lib/minio.log 2>&1"
     );
-    let _minio = Ending(store.spawn_inside(&["sh", "-ec", &server])?);
+    let _minio = KillOnDrop(store.spawn_inside(&["sh", "-ec", &server])?);
     form(lab, 1)?;
     // Object Lock also enables versioning.
     wait::until("a bucket", || minio(store, "s3", "/backups -X PUT -H x-amz-bucket-object-lock-enabled:true"))?;

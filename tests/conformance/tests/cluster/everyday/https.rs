@@ -5,14 +5,15 @@ use crate::say;
 use crate::swarm::{leader, on_all, running, settled};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use skep_conformance::{Ending, Lab, Node, client, wait};
+use skep_conformance::{KillOnDrop, Lab, Node, client, wait};
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Sends an HTTPS request to a node from the outside machine.
 pub(crate) fn get(lab: &Lab, node: &Node, host: &str, path: &str, options: &[&str]) -> Result<String> {
-    let (place, url) = (format!("{host}:443:{}", node.address()), format!("https://{host}{path}"));
+    let place = format!("{host}:443:{}", node.address());
+    let url = format!("https://{host}{path}");
     lab.outside_ok(
         &[&["curl", "-sS", "--noproxy", "*", "--max-time", "30", "--resolve", &place, &url], options].concat(),
     )
@@ -39,7 +40,7 @@ pub(crate) fn own_certificate(manager: &Node, host: &str) -> Result<String> {
 
 /// Starts an ACME CA (pebble) on the last machine, with `app.test` resolving to `seen`. Returns the path of its root
 /// certificate.
-fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(Ending, String)> {
+fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(KillOnDrop, String)> {
     let node = lab.nodes().last().context("no machine")?;
     let [certificate, key] = self_signed(node, &format!("IP:{}", node.address()))?;
     let [config, root] = ["pebble.json", "root.pem"].map(|name| node.scratch().join(name).display().to_string());
@@ -50,7 +51,7 @@ fn pebble(lab: &Lab, seen: &Node, life_s: u32) -> Result<(Ending, String)> {
     fs::write(&config, json!({"pebble": settings}).to_string())?;
     shell(node, &format!("echo {} app.test >>/etc/hosts", seen.address()))?;
     let serve = format!("PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 exec pebble -config {config} >{config}.log 2>&1");
-    let server = Ending(node.spawn_inside(&["sh", "-c", &serve])?);
+    let server = KillOnDrop(node.spawn_inside(&["sh", "-c", &serve])?);
     wait::until("the authority", || {
         shell(node, &format!("curl -fsk --noproxy '*' -o {root} https://127.0.0.1:15000/roots/0"))
     })?;
@@ -99,7 +100,9 @@ fn under_load(lab: &Lab, node: &Node, work: impl FnOnce() -> Result<()>) -> Resu
 pub(super) fn by_acme(lab: &Lab) -> Result<()> {
     let (_pebble, root) = pebble(lab, lab.node(2), 86_400)?;
     form(lab, 1)?;
-    let (manager, skep, trust) = (lab.node(1), own(lab.node(1)), ["--cacert", root.as_str()]);
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
+    let trust = ["--cacert", root.as_str()];
     manager.build_whoami()?;
     build(manager, "docs", "manual")?;
     let flags = "--replicas 2 --constraint node.role==worker --update-monitor 100ms --stop-grace-period 5s";
@@ -192,7 +195,8 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
         wait::until("a renewed certificate", || holds(serial()? != first))?;
         leading.start_daemon()?;
         // A different binary, as an upgrade installs.
-        let (newer, before) = (leading.scratch().join("skep"), leading.role_pids("proxy")?);
+        let newer = leading.scratch().join("skep");
+        let before = leading.role_pids("proxy")?;
         fs::copy(client::environment("SKEP_TEST_SKEP"), &newer)?;
         leading.set_program(&newer);
         leading.stop_daemon()?;
@@ -241,7 +245,8 @@ function call() {
 
 pub(super) fn protocols(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, skep) = (lab.node(1), own(lab.node(1)));
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
     let certificate = own_certificate(manager, "app.test")?;
     let file = json!({"services": {"app": {
         "image": "busybox", "command": ["/usr/bin/node", "-e", SERVER.replace('$', "$$")], "stop_grace_period": "100ms",

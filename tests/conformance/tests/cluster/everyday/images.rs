@@ -6,7 +6,7 @@ use super::common::{
 use crate::swarm::{leader, logged, on_all, settled, tasks};
 use anyhow::{Result, ensure};
 use serde_json::json;
-use skep_conformance::{Ending, Lab, Node, wait};
+use skep_conformance::{KillOnDrop, Lab, Node, wait};
 use std::fs;
 use std::time::Duration;
 
@@ -23,7 +23,9 @@ fn all_have(manager: &Node, replicas: usize, text: &str) -> Result<()> {
 
 pub(super) fn built(lab: &Lab) -> Result<()> {
     lab.form_swarm(1, &["--task-history-limit", "1"])?;
-    let (manager, closed, builder) = (lab.node(1), lab.node(2), lab.node(3));
+    let manager = lab.node(1);
+    let closed = lab.node(2);
+    let builder = lab.node(3);
     let table =
         || own(manager).ok(&["image", "ls", "--swarm", "--format", "{{.Repository}} {{.Nodes}}: {{.Services}}"]);
     closed.inside_ok(&[
@@ -60,7 +62,8 @@ pub(super) fn built(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
-    let (manager, skep) = (lab.node(1), own(lab.node(1)));
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
     let registry = format!("{}:5000", manager.address());
     on_all(lab, |node| configure(node, &json!({"insecure-registries": [registry]}).to_string()))?;
     form(lab, 1)?;
@@ -72,7 +75,7 @@ pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
     )?;
     let serve =
         format!("echo $$ >/run/registry.pid; exec docker-registry serve {} >{} 2>&1", config.display(), log.display());
-    let _server = Ending(manager.spawn_inside(&["sh", "-c", &serve])?);
+    let _server = KillOnDrop(manager.spawn_inside(&["sh", "-c", &serve])?);
     wait::until("the registry", || manager.curl(&format!("http://{registry}/v2/")))?;
     let image = format!("{registry}/web:stable");
     let push = |steps: &str| {
@@ -129,7 +132,8 @@ pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
     let count = |method: &str| -> Result<usize> {
         Ok(fs::read_to_string(&log)?.matches(&format!("\"{method} /v2/web/manifests/")).count())
     };
-    let (heads, gets) = (count("HEAD")?, count("GET")?);
+    let heads = count("HEAD")?;
+    let gets = count("GET")?;
     wait::until("two more looks at the tag", || holds(count("HEAD")? + count("GET")? >= heads + gets + 2))?;
     ensure!(count("GET")? == gets, "a look at a tag that has not moved counts as a pull");
     push("CMD [\"/missing\"]")?;
@@ -144,7 +148,9 @@ pub(super) fn of_a_registry(lab: &Lab) -> Result<()> {
 
 pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     form(lab, 3)?;
-    let (manager, builder, spare) = (lab.node(1), lab.node(4), lab.node(5));
+    let manager = lab.node(1);
+    let builder = lab.node(4);
+    let spare = lab.node(5);
     builder.import_busybox()?;
     build_with(builder, "large", "RUN head -c 24000000 /dev/urandom >/large\nCMD [\"sleep\", \"100000\"]")?;
     let sum = run(builder, "run --rm large sha256sum /large")?;
@@ -209,7 +215,8 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
 /// Checks that a full disk prunes a node's copy of an image only if another copy exists.
 pub(super) fn only_copies(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, worker) = (lab.node(1), lab.node(2));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
     build_with(manager, "only", "LABEL kept=yes")?;
     for image in ["only", "busybox"] {
         create(manager, image, &format!("--constraint node.role==worker {image} sleep 100000"))?;

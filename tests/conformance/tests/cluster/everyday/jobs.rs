@@ -16,7 +16,8 @@ fn runs(manager: &Node, service: &str) -> Result<Vec<Value>> {
 pub(super) fn by_the_clock(lab: &Lab) -> Result<()> {
     form(lab, 3)?;
     on_all(lab, |node| node.import_busybox())?;
-    let (manager, skep) = (lab.node(1), own(lab.node(1)));
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
     let marks = manager.scratch().join("marks");
     fs::create_dir(&marks)?;
     let mount = format!("type=bind,src={},dst=/marks", marks.display());
@@ -98,7 +99,9 @@ pub(super) fn by_the_clock(lab: &Lab) -> Result<()> {
 
 pub(super) fn host_access(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, skep, worker) = (lab.node(1), own(lab.node(1)), lab.node(2));
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
+    let worker = lab.node(2);
     let gpu = |name: &str| json!({"name": name, "containerEdits": {"deviceNodes": [{"path": format!("/dev/gpu{name}"), "hostPath": "/dev/zero"}]}});
     let cdi = json!({"cdiVersion": "0.6.0", "kind": "vendor.example/gpu", "devices": [gpu("0"), gpu("1")]});
     shell(worker, &format!("mkdir -p /etc/cdi; echo '{cdi}' >/etc/cdi/gpu.json"))?;

@@ -54,7 +54,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 
 /// Uses each of these features once, in a five-node swarm upgraded from the first release.
 pub(crate) fn after_an_upgrade(lab: &Lab) -> Result<()> {
-    let (manager, skep) = (lab.node(1), own(lab.node(1)));
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
     build(manager, "site", "upgraded")?;
     https::own_certificate(manager, "site.test")?;
     let flags = "--replicas 5 -p site.test:80/https --https-secret site.test --shm-size 8m --follow-tag 1s --update-parallelism 0";

@@ -5,7 +5,7 @@ use super::https::get;
 use crate::swarm::{leader, logged, on_all, running, settled, tasks};
 use anyhow::{Result, ensure};
 use serde_json::json;
-use skep_conformance::{Cli, Ending, Lab, Node, wait};
+use skep_conformance::{Cli, KillOnDrop, Lab, Node, wait};
 
 /// Passwords, each with its hash by bcrypt.
 const PASSWORDS: [(&str, &str); 2] = [
@@ -31,7 +31,7 @@ pub(super) fn renewed_logins(lab: &Lab) -> Result<()> {
     let serve = format!(
         "touch /run/htpasswd; echo '{config}' >/run/registry.yml; exec docker-registry serve /run/registry.yml >/dev/null 2>&1"
     );
-    let _server = Ending(manager.spawn_inside(&["sh", "-c", &serve])?);
+    let _server = KillOnDrop(manager.spawn_inside(&["sh", "-c", &serve])?);
     change_to(PASSWORDS[0])?;
     let image = format!("{registry}/web");
     build(manager, &image, "private")?;
@@ -71,7 +71,8 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
         configure(worker, r#"{"allow-services": ["/dev/full"], "prune-images-at": 80}"#)?;
     }
     form(lab, 3)?;
-    let (builder, first) = (lab.node(1), leader(lab, lab.node(1))?);
+    let builder = lab.node(1);
+    let first = leader(lab, lab.node(1))?;
     let others: Vec<&Node> = lab.nodes()[..3].iter().filter(|node| node.number() != first.number()).collect();
     let asked = own(others[0]);
     let serves = |text: &str| {
@@ -113,12 +114,15 @@ pub(super) fn through_faults(lab: &Lab) -> Result<()> {
 pub(super) fn older_builds(lab: &Lab) -> Result<()> {
     form(lab, 3)?;
     on_all(lab, |node| node.import_busybox())?;
-    let (skep, old, new) = (own(lab.node(1)), lab.node(2), lab.node(3));
+    let skep = own(lab.node(1));
+    let old = lab.node(2);
+    let new = lab.node(3);
     let id_on = |node: &Node| run(node, "inspect --format {{.Id}} web");
     let pinned = |name: &str| Ok(lab.node(1).get(&format!("/services/{name}"))?["Skep"]["ImageID"].to_string());
     build(old, "web", "old")?;
     build(new, "web", "new")?;
-    let (old_id, new_id) = (id_on(old)?, id_on(new)?);
+    let old_id = id_on(old)?;
+    let new_id = id_on(new)?;
     // One more tag does not make it the newest build of the first.
     run(old, "tag web web:backup")?;
     becomes("backup", || run(&skep, "image ls --swarm"))?;
@@ -148,7 +152,8 @@ pub(super) fn warnings(client: &Cli, line: &str) -> Result<String> {
 /// Data that a new task would not find, of an image that only another node has.
 pub(super) fn data_warnings(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (skep, worker) = (own(lab.node(1)), lab.node(2));
+    let skep = own(lab.node(1));
+    let worker = lab.node(2);
     worker.import_busybox()?;
     build_with(worker, "db", "VOLUME /db/data")?;
     becomes("db", || run(&skep, "image ls --swarm --format {{.Repository}}"))?;
@@ -168,7 +173,8 @@ pub(super) fn data_warnings(lab: &Lab) -> Result<()> {
 /// A stack and a compose project of one name have the same volumes.
 pub(super) fn compose_beside_a_stack(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, worker) = (own(lab.node(1)), own(lab.node(2)));
+    let manager = own(lab.node(1));
+    let worker = own(lab.node(2));
     let file = lab.node(1).scratch().join("compose.yaml");
     let db = json!({
         "image": "busybox", "command": "sleep 100000", "stop_grace_period": "100ms", "volumes": ["db:/db"],
@@ -192,7 +198,8 @@ pub(super) fn compose_beside_a_stack(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn example(lab: &Lab) -> Result<()> {
-    let (manager, skep) = (lab.node(1), own(lab.node(1)));
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/everyday");
     // No ACME CA is reachable, so a self-signed certificate is used.
     configure(manager, r#"{"acme-directory": "https://127.0.0.1:1/dir"}"#)?;

@@ -31,7 +31,9 @@ fn table(manager: &Node) -> Result<String> {
 
 pub(super) fn stay_and_move(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, skep, second) = (lab.node(1), own(lab.node(1)), lab.node(2));
+    let manager = lab.node(1);
+    let skep = own(lab.node(1));
+    let second = lab.node(2);
     run(second, "volume create --label kept=yes data")?;
     becomes("[data h2]", || table(manager))?;
     database(&skep, &["--constraint", "node.role==worker"])?;
@@ -63,7 +65,9 @@ pub(super) fn stay_and_move(lab: &Lab) -> Result<()> {
 
 pub(super) fn through_faults(lab: &Lab) -> Result<()> {
     form(lab, 3)?;
-    let (manager, from, to) = (lab.node(1), lab.node(4), lab.node(5));
+    let manager = lab.node(1);
+    let from = lab.node(4);
+    let to = lab.node(5);
     run(from, "volume create data")?;
     let sum = |node: &Node| shell(node, "sha256sum </var/lib/skep/volumes/data/_data/large");
     shell(from, "head -c 24000000 /dev/urandom >/var/lib/skep/volumes/data/_data/large")?;

@@ -10,7 +10,9 @@ const PASSWORD: &str = "the-database-password";
 
 pub(super) fn is_limited(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, worker, skep) = (lab.node(1), lab.node(2), own(lab.node(1)));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
+    let skep = own(lab.node(1));
     worker.import_busybox()?;
     manager.ok_with_input(&["secret", "create", "password", "-"], PASSWORD)?;
     let on_manager = "--constraint node.role==manager";

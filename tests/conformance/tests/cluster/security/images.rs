@@ -12,7 +12,9 @@ const ON_MANAGER: &str = "--constraint node.role==manager --stop-grace-period 10
 
 pub(super) fn of_a_worker(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, worker, skep) = (lab.node(1), lab.node(2), own(lab.node(1)));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
+    let skep = own(lab.node(1));
     worker.import_busybox()?;
     create(&skep, "early", &format!("{ON_MANAGER} --replicas 0 late"))?;
     build(worker, "app", "first")?;

@@ -11,7 +11,8 @@ CMD [\"httpd\", \"-f\", \"-h\", \"/www\"]";
 
 pub(super) fn only_to_what_is_published(lab: &Lab) -> Result<()> {
     form(lab, 1)?;
-    let (manager, worker) = (lab.node(1), lab.node(2));
+    let manager = lab.node(1);
+    let worker = lab.node(2);
     build_with(manager, "files", SITE)?;
     own_certificate(manager, "files.test")?;
     run(manager, "network create -d overlay net")?;

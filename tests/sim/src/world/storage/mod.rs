@@ -143,7 +143,8 @@ impl Storage {
 
     /// Does the agent's checks before a start: the copy is the chosen one, and a new one has been reported.
     fn check_copies(&self, world: &mut World, node: usize) {
-        let (mut refused, mut delayed) = (BTreeSet::new(), BTreeSet::new());
+        let mut refused = BTreeSet::new();
+        let mut delayed = BTreeSet::new();
         let stored = world.raft.truth.node(world.nodes[node].id.as_str());
         for task in world.nodes[node].agent.tasks() {
             for (name, chosen) in &task.volumes {
@@ -157,7 +158,8 @@ impl Storage {
             }
         }
         let conditions = &mut world.nodes[node].conditions;
-        (conditions.refused_tasks, conditions.delayed_tasks) = (refused, delayed);
+        conditions.refused_tasks = refused;
+        conditions.delayed_tasks = delayed;
     }
 
     fn report(&self, world: &mut World, leader: usize, store: &Store, node: usize) {

@@ -6,7 +6,7 @@ use super::settings::{self, Settings};
 use super::{Build, Change, State, announcement, changes_files, container_id, describe, expand_error};
 use crate::build::args::BuildArgs;
 use crate::build::error::{BuildError, BuildResult};
-use crate::build::given::Named;
+use crate::build::given::ResolvedContext;
 use crate::build::output::Output;
 use crate::build::parse::{self, Instruction, Step};
 use crate::build::{cache, expand, stages};
@@ -36,7 +36,7 @@ pub(super) struct StageBuilder<'b> {
 }
 
 /// A stage's index and result: its final state and the build arguments it declared.
-pub(super) type Ended = (usize, BuildResult<(State, Vec<String>)>);
+pub(super) type StageResult = (usize, BuildResult<(State, Vec<String>)>);
 
 impl<'b> StageBuilder<'b> {
     pub(super) fn new(
@@ -62,7 +62,7 @@ impl<'b> StageBuilder<'b> {
     }
 
     /// Builds the stage. Steps that succeeded before a failure stay cached.
-    pub(super) async fn run(mut self) -> Ended {
+    pub(super) async fn run(mut self) -> StageResult {
         let built = Box::pin(self.steps()).await;
         if built.is_err()
             && let Err(error) = self.store_pending().await
@@ -87,7 +87,7 @@ impl<'b> StageBuilder<'b> {
         self.begin(&format!("FROM {base}")).await?;
         let found = self.base(base, parent).await;
         let mut state = self.end(found).await?;
-        self.say_image(&state).await?;
+        self.print_image_id(&state).await?;
         self.triggers(&mut state).await?;
         let labels = self.labels.take();
         for step in stage.steps.iter().chain(&labels) {
@@ -95,9 +95,9 @@ impl<'b> StageBuilder<'b> {
                 self.flush(&mut state).await?;
             }
             let text = self.announce(step);
-            self.say(text).await?;
+            self.print_ordered(text).await?;
             self.step(step, &mut state).await.map_err(|error| error.at_line(step.line))?;
-            self.say_image(&state).await?;
+            self.print_image_id(&state).await?;
         }
         self.flush(&mut state).await?;
         if let Some(image) = &state.image {
@@ -147,14 +147,16 @@ impl<'b> StageBuilder<'b> {
             Some(state) => State { has_own_cmd: false, ..state },
             None if name == SCRATCH => State { platform: foreign_platform(&platform)?, ..State::default() },
             None => match build.named(name) {
-                Some(Named::Files(tree)) => {
+                Some(ResolvedContext::Files(tree)) => {
                     let layer = build.builds.images().commit_dir(None, tree.path()).await?;
                     let mut state = State { platform: foreign_platform(&platform)?, ..State::default() };
                     let created_by = format!("FROM {name}");
                     self.commit(&mut state, Change { created_by, layer: Some(layer), keys: Vec::new() }).await?;
                     state
                 }
-                Some(Named::Image(image)) => State::of(self.image(image, &platform, build.options.pull).await?),
+                Some(ResolvedContext::Image(image)) => {
+                    State::of(self.image(image, &platform, build.options.pull).await?)
+                }
                 None => State::of(self.image(name, &platform, build.options.pull).await?),
             },
         };
@@ -201,7 +203,7 @@ impl<'b> StageBuilder<'b> {
 
     /// Records a step that changes only the config.
     async fn settings_step(&mut self, state: &mut State, comment: &str) -> BuildResult<()> {
-        let created_by = describe::no_operation(&state.shell(), &format!(" {comment}"));
+        let created_by = describe::nop_history_entry(&state.shell(), &format!(" {comment}"));
         // The cache cannot have entries on top of a pending image.
         if self.pending.is_empty() {
             let key = self.key(state, &created_by, &[]);
@@ -212,7 +214,7 @@ impl<'b> StageBuilder<'b> {
         self.pending.push(self.build.new_image(state, created_by, None));
         // Docker creates a container for every step. Here only a made-up ID is printed.
         let id = container_id();
-        self.say(format!(" ---> Running in {id}\nRemoving intermediate container {id}\n")).await
+        self.print_ordered(format!(" ---> Running in {id}\nRemoving intermediate container {id}\n")).await
     }
 
     pub(super) fn key(&self, state: &State, created_by: &str, extra: &[&str]) -> String {
@@ -225,7 +227,7 @@ impl<'b> StageBuilder<'b> {
         let new = self.build.new_image(state, change.created_by, change.layer);
         let image = self.build.builds.images().commit_image(new).await?;
         for key in change.keys {
-            self.build.cache().learn(key, image.clone());
+            self.build.cache().insert(key, image.clone());
         }
         state.image = Some(image);
         Ok(())

@@ -12,11 +12,11 @@ use crate::image::NewImage;
 #[derive(Debug, Default)]
 pub(in crate::build::execute) struct Pending {
     images: Vec<NewImage>,
-    said: Vec<Said>,
+    buffered: Vec<BufferedOutput>,
 }
 
 #[derive(Debug)]
-enum Said {
+enum BufferedOutput {
     Text(String),
     /// The output line with the ID of the pending image at this index.
     Image(usize),
@@ -34,19 +34,19 @@ impl Pending {
 
 impl StageBuilder<'_> {
     /// Prints build output, or buffers it while images are pending to preserve the order.
-    pub(in crate::build::execute) async fn say(&mut self, text: String) -> BuildResult<()> {
+    pub(in crate::build::execute) async fn print_ordered(&mut self, text: String) -> BuildResult<()> {
         if self.pending.is_empty() {
             return self.output.print(text).await;
         }
-        self.pending.said.push(Said::Text(text));
+        self.pending.buffered.push(BufferedOutput::Text(text));
         Ok(())
     }
 
     /// Prints the current image's ID, or buffers the line if that image is pending.
-    pub(in crate::build::execute) async fn say_image(&mut self, state: &State) -> BuildResult<()> {
+    pub(in crate::build::execute) async fn print_image_id(&mut self, state: &State) -> BuildResult<()> {
         match self.pending.images.len().checked_sub(1) {
             Some(last) => {
-                self.pending.said.push(Said::Image(last));
+                self.pending.buffered.push(BufferedOutput::Image(last));
                 Ok(())
             }
             None => self.output.print(format!(" ---> {}\n", short_id(state.image()))).await,
@@ -74,13 +74,13 @@ impl StageBuilder<'_> {
             let extra = [image.author.as_str()];
             let step =
                 cache::Step { parent: &parent, created_by: &image.created_by, config: &image.config, extra: &extra };
-            self.build.cache().learn(step.key(), id.clone());
+            self.build.cache().insert(step.key(), id.clone());
             parent.clone_from(id);
         }
-        for said in pending.said {
-            let text = match said {
-                Said::Text(text) => text,
-                Said::Image(index) => format!(" ---> {}\n", short_id(&ids[index])),
+        for buffered in pending.buffered {
+            let text = match buffered {
+                BufferedOutput::Text(text) => text,
+                BufferedOutput::Image(index) => format!(" ---> {}\n", short_id(&ids[index])),
             };
             self.output.print(text).await?;
         }

@@ -1,0 +1,134 @@
+//! Upgrades a tunnel through the leader to a direct connection, if the network allows one.
+//!
+//! The sender writes a random token into the tunnel and listens on port 7946. The receiver connects to that port and
+//! presents the token, or writes a byte into the tunnel if it cannot. The port is thus open only while an image is
+//! offered, and only to the node that the leader named.
+
+use skep_identity::Identity;
+use skep_identity::link::{self, Link};
+use skep_identity::net::TcpListener;
+use skep_model::id::NodeId;
+use skep_model::inventory::{IMAGE_PORT, ImageSource};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+
+/// Timeout for a direct connection and its handshake. A firewall that drops packets delays each transfer by this much.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Timeout for sending the token through the tunnel and receiving the response.
+const OFFER_MAX: Duration = Duration::from_secs(15);
+const HANDSHAKES_MAX: usize = 32;
+/// The token sent when the sender cannot listen because another program uses the port.
+const NO_TOKEN: u128 = 0;
+
+type Expected = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<Link>>>>;
+
+pub(super) struct DirectListener {
+    identity: Identity,
+    address: SocketAddr,
+    /// The listening socket, shared by all pending offers.
+    listener: tokio::sync::Mutex<Weak<TcpListener>>,
+    expected: Expected,
+    handshakes: Arc<Semaphore>,
+}
+
+impl DirectListener {
+    pub(super) fn new(identity: Identity, address: IpAddr) -> Self {
+        let address = SocketAddr::new(address, IMAGE_PORT);
+        let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        Self { identity, address, listener: Default::default(), expected: Expected::default(), handshakes }
+    }
+
+    /// Offers a direct connection to the receiver. Returns the connection, if the receiver made one, and the tunnel.
+    pub(super) async fn offer(
+        &self,
+        receiver: &NodeId,
+        mut tunnel: DuplexStream,
+    ) -> io::Result<(Option<Link>, DuplexStream)> {
+        let listener = self.listen().await;
+        let token = if listener.is_some() { rand::random::<u128>().max(1) } else { NO_TOKEN };
+        let (arrived, arrival) = oneshot::channel();
+        {
+            let mut expected = self.expected.lock().unwrap_or_else(PoisonError::into_inner);
+            expected.retain(|_, offer| !offer.is_closed());
+            expected.extend(listener.as_ref().map(|_| ((receiver.clone(), token), arrived)));
+        }
+        tunnel.write_u128(token).await?;
+        let direct = async {
+            tokio::select! {
+                Ok(link) = arrival => Ok(Some(link)),
+                read = tunnel.read_u8() => read.map(|_| None),
+                error = self.accept(listener.as_deref()) => Err(error),
+            }
+        };
+        let mut direct = timeout(OFFER_MAX, Box::pin(direct)).await??;
+        if let Some(link) = &mut direct {
+            link.write_u8(1).await?;
+            link.flush().await?;
+        }
+        Ok((direct, tunnel))
+    }
+
+    async fn listen(&self) -> Option<Arc<TcpListener>> {
+        let mut shared = self.listener.lock().await;
+        if let Some(listener) = shared.upgrade() {
+            return Some(listener);
+        }
+        let listener = Arc::new(TcpListener::bind(self.address).await.ok()?);
+        *shared = Arc::downgrade(&listener);
+        Some(listener)
+    }
+
+    /// Accepts connections and passes each to the pending offer whose token it presents.
+    async fn accept(&self, listener: Option<&TcpListener>) -> io::Error {
+        let Some(listener) = listener else { return std::future::pending().await };
+        loop {
+            let stream = match listener.accept().await {
+                Ok((stream, _)) => stream,
+                Err(error) => return error,
+            };
+            let Ok(place) = self.handshakes.clone().try_acquire_owned() else { continue };
+            let identity = self.identity.clone();
+            let expected = self.expected.clone();
+            tokio::spawn(timeout(CONNECT_MAX, async move {
+                let _place = place;
+                let (node, mut link) = link::accept(&identity, stream).await.ok()?;
+                let key = (node, link.read_u128().await.ok()?);
+                let offer = expected.lock().unwrap_or_else(PoisonError::into_inner).remove(&key)?;
+                offer.send(link).ok()
+            }));
+        }
+    }
+
+    /// Responds to a sender's offer. Returns the direct connection, or `None` if the image must come through the
+    /// tunnel.
+    pub(super) async fn accept_offer(
+        &self,
+        source: &ImageSource,
+        tunnel: &mut DuplexStream,
+    ) -> io::Result<Option<Link>> {
+        let token =
+            timeout(OFFER_MAX, tunnel.read_u128()).await?.map_err(|_| io::Error::other("it cannot be reached"))?;
+        let address = source.address.parse().ok().filter(|_| token != NO_TOKEN);
+        let connect = async {
+            let mut link =
+                link::connect(&self.identity, &source.node, SocketAddr::new(address?, IMAGE_PORT)).await.ok()?;
+            link.write_u128(token).await.ok()?;
+            link.flush().await.ok()?;
+            Some(link)
+        };
+        // Once the token is sent, the sender may have chosen this connection, so allow more time for its confirmation.
+        if let Ok(Some(mut link)) = timeout(CONNECT_MAX, Box::pin(connect)).await
+            && matches!(timeout(OFFER_MAX, link.read_u8()).await, Ok(Ok(_)))
+        {
+            return Ok(Some(link));
+        }
+        tunnel.write_u8(0).await?;
+        Ok(None)
+    }
+}

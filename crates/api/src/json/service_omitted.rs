@@ -1,0 +1,62 @@
+//! Tracks which parts of a service spec the client omitted, so that the spec is returned as it was sent. Tools compare
+//! their desired spec with the returned one.
+
+use super::service::{ServiceSpec, TaskSpec};
+use std::collections::BTreeSet;
+use std::mem::take;
+
+/// An optional part of a spec: its name, a function that tests whether it is omitted, and a function that removes it.
+type Part = (&'static str, fn(&ServiceSpec) -> bool, fn(&mut ServiceSpec));
+
+const PARTS: [Part; 8] = [
+    ("EndpointSpec", |spec| spec.endpoint_spec.is_none(), |spec| spec.endpoint_spec = None),
+    ("Resources", |spec| spec.task_template.resources.is_none(), |spec| spec.task_template.resources = None),
+    ("Placement", |spec| spec.task_template.placement.is_none(), |spec| spec.task_template.placement = None),
+    (
+        "RestartPolicy",
+        |spec| spec.task_template.restart_policy.is_none(),
+        |spec| spec.task_template.restart_policy = None,
+    ),
+    (
+        "RestartPolicy.Delay",
+        |spec| spec.task_template.restart_policy.as_ref().is_some_and(|policy| policy.delay.is_none()),
+        |spec| spec.task_template.restart_policy.iter_mut().for_each(|policy| policy.delay = None),
+    ),
+    (
+        "RestartPolicy.Window",
+        |spec| spec.task_template.restart_policy.as_ref().is_some_and(|policy| policy.window.is_none()),
+        |spec| spec.task_template.restart_policy.iter_mut().for_each(|policy| policy.window = None),
+    ),
+    (
+        "DNSConfig",
+        |spec| spec.task_template.container_spec.as_ref().is_some_and(|container| container.dns_config.is_none()),
+        |spec| spec.task_template.container_spec.iter_mut().for_each(|container| container.dns_config = None),
+    ),
+    (
+        // Clients may specify the networks outside the task template.
+        "TaskTemplate.Networks",
+        |spec| spec.task_template.networks.is_empty() && !spec.networks.is_empty(),
+        |spec| spec.networks = take(&mut spec.task_template.networks),
+    ),
+];
+
+impl ServiceSpec {
+    /// Returns the names of the spec parts that the client omitted.
+    pub(super) fn left_out(&self) -> BTreeSet<String> {
+        PARTS.iter().filter(|(_, is_missing, _)| is_missing(self)).map(|(name, ..)| (*name).to_owned()).collect()
+    }
+
+    /// Removes the named parts from the spec.
+    pub(super) fn remove_parts(&mut self, parts: &BTreeSet<String>) {
+        PARTS.iter().filter(|(name, ..)| parts.contains(*name)).for_each(|(.., remove)| remove(self));
+    }
+}
+
+impl TaskSpec {
+    /// Removes the parts of the task template that the client omitted.
+    pub(super) fn without_omitted_parts(self, left_out: &BTreeSet<String>) -> Self {
+        let mut service = ServiceSpec { task_template: self, ..ServiceSpec::default() };
+        service.remove_parts(left_out);
+        service.task_template
+    }
+}

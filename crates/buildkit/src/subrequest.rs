@@ -1,0 +1,88 @@
+//! Frontend subrequests, which inspect a Dockerfile without building it (`docker build --check` and `--call`).
+
+use crate::attrs::{Request, Subrequest};
+use crate::services::BuildKit;
+use crate::solve::dockerfile;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use skep_engine::build::{LintResult, Target, check, targets};
+use skep_engine::image::ImageStore;
+use skep_model::{Error, Result};
+use std::collections::{BTreeMap, HashMap};
+
+/// Version of the response format.
+const VERSION: &str = "1.0.0";
+
+impl BuildKit {
+    /// Serves a subrequest and returns the result metadata that BuildKit clients expect.
+    ///
+    /// # Errors
+    /// The Dockerfile is missing or is not on the client.
+    pub(crate) async fn answer(&self, question: Subrequest, request: &Request) -> Result<HashMap<String, Vec<u8>>> {
+        if !request.address.is_empty() && !request.has_own_dockerfile {
+            return Err(Error::not_implemented("only a Dockerfile of this machine can be looked at without a build"));
+        }
+        let session = self.0.sessions.wait(&request.session).await?;
+        let session_for_dir = self.session_for_dir(request, &request.dockerfile_folder, &session).await?;
+        let name = request.dockerfile();
+        let (text, _) = dockerfile(&session_for_dir, &request.dockerfile_folder, name).await?;
+        let answer = match question {
+            Subrequest::Lint => lint(self.0.engine.images(), &text, name, &request.options.build_args),
+            Subrequest::Targets => list(&targets(&text)?, &text),
+        };
+        // The client exits with this status code.
+        let has_findings = answer["warnings"].as_array().is_some_and(|found| !found.is_empty());
+        let code = if has_findings || !answer["buildError"].is_null() { "1" } else { "0" };
+        let plain = serde_json::to_vec_pretty(&answer).map_err(|e| Error::internal(e.to_string()))?;
+        let fields = [
+            ("result.json", plain.clone()),
+            ("result.txt", plain),
+            ("result.statuscode", code.into()),
+            ("version", VERSION.into()),
+        ];
+        Ok(fields.map(|(name, value)| (name.to_owned(), value)).into())
+    }
+}
+
+/// Lints a Dockerfile and returns the warnings in BuildKit's JSON format.
+#[must_use]
+pub fn lint(images: &ImageStore, text: &str, name: &str, arguments: &BTreeMap<String, Option<String>>) -> Value {
+    let variables = |image: &str| images.resolve(image).ok().map(|image| image.config.env);
+    let LintResult { warnings, error, .. } = check(text, arguments, &variables);
+    let warnings: Vec<Value> = warnings
+        .iter()
+        .map(|warning| {
+            json!({
+                "ruleName": warning.rule,
+                "description": warning.description,
+                "url": warning.url(),
+                "detail": warning.detail,
+                "location": location(warning.line),
+            })
+        })
+        .collect();
+    let source = json!({"filename": name, "language": "Dockerfile", "data": STANDARD.encode(text)});
+    let mut found = json!({"warnings": warnings, "sources": [source]});
+    if let Some((message, line)) = error {
+        found["buildError"] = json!({"message": message, "location": location(line)});
+    }
+    found
+}
+
+fn list(targets: &[Target], text: &str) -> Value {
+    let shown = |target: &Target| {
+        json!({
+            "name": target.name,
+            "default": target.is_default,
+            "base": target.base,
+            "platform": target.platform,
+            "location": location(target.line),
+        })
+    };
+    json!({"targets": targets.iter().map(shown).collect::<Vec<_>>(), "sources": [STANDARD.encode(text)]})
+}
+
+fn location(line: usize) -> Value {
+    json!({"ranges": [{"start": {"line": line}, "end": {"line": line}}]})
+}

@@ -1,0 +1,171 @@
+//! Executes the container steps of a plan.
+
+use super::body::{self, ContainerKind, ProjectLabels};
+use super::images::Image;
+use super::observed::ProjectContainer;
+use super::plan::{Step, TEMPORARY_ID_LENGTH};
+use super::progress::{note, report_status};
+use super::renew::RemovedContainers;
+use super::requests::{explain, remove};
+use super::{Context, hooks, stop_query};
+use crate::client::{Payload, query};
+use crate::{Client, Outcome};
+use anyhow::Context as _;
+use futures_util::future::try_join_all;
+use hyper::Method;
+use serde_json::Value;
+use skep_compose::{LocalService, PlacedFile};
+use std::io::Cursor;
+
+/// Returns the label values that all containers of the project share.
+///
+/// # Errors
+/// The project's files are not known.
+pub(super) fn origin(context: &Context<'_>) -> anyhow::Result<ProjectLabels> {
+    let files = context.files()?;
+    Ok(ProjectLabels {
+        project: context.name().to_owned(),
+        folder: files.folder.to_string_lossy().into_owned(),
+        files: files.paths.join(","),
+        variables: files.variables.join(","),
+    })
+}
+
+/// Options for executing a service's steps.
+pub(super) struct StepOptions<'a> {
+    pub(super) service: &'a LocalService,
+    pub(super) image: Option<&'a Image>,
+    pub(super) renew_volumes: bool,
+    pub(super) timeout: Option<i64>,
+    /// Inspect data of the containers to replace that have already been removed.
+    pub(super) former: &'a RemovedContainers,
+}
+
+/// Executes a service's steps: renames first, then the rest concurrently.
+///
+/// # Errors
+/// Returns the error of the first step that fails.
+pub(super) async fn steps(
+    context: &Context<'_>,
+    manner: &StepOptions<'_>,
+    steps: &[Step],
+    seen: &[ProjectContainer],
+) -> Outcome {
+    for step in steps {
+        if let Step::Rename { id, from, to } = step {
+            rename(context.client, id, to).await?;
+            report_status("Container", from, &format!("Renamed to {to}"));
+        }
+    }
+    try_join_all(steps.iter().map(|step| one(context, manner, step, seen))).await.map(drop)
+}
+
+async fn one(context: &Context<'_>, manner: &StepOptions<'_>, step: &Step, seen: &[ProjectContainer]) -> Outcome {
+    match step {
+        // Renames are already done. Containers to restart are already stopped and start with the rest.
+        Step::Rename { .. } | Step::Restart { .. } => Ok(()),
+        Step::Remove { id, name, runs } => {
+            if *runs {
+                hooks::stop(context, &manner.service.key, id, name, manner.timeout).await?;
+            }
+            remove(context.client, id, name, false).await
+        }
+        Step::Create { number, name, .. } => {
+            report_status("Container", name, "Creating");
+            let body = container(context, manner, *number, seen)?;
+            create(context.client, name, body, manner.service).await?;
+            report_status("Container", name, "Created");
+            Ok(())
+        }
+        Step::Replace { number, name, old, old_name, .. } => {
+            replace(context, manner, (*number, name), (old, old_name), seen).await
+        }
+    }
+}
+
+/// Replaces a container. The new one is created first, so that the old one survives if creation fails.
+async fn replace(
+    context: &Context<'_>,
+    manner: &StepOptions<'_>,
+    (number, name): (u64, &str),
+    (old, old_name): (&str, &str),
+    seen: &[ProjectContainer],
+) -> Outcome {
+    report_status("Container", old_name, "Recreate");
+    let mut body = container(context, manner, number, seen)?;
+    let former = manner.former.get(old);
+    if !manner.renew_volumes {
+        let of_image = manner.image.map(|image| &image.volumes).unwrap_or(&Value::Null);
+        match former {
+            Some(former) => body::inherit_anonymous_volumes(&mut body, former, of_image),
+            None => {
+                let present = context.client.get(&format!("/containers/{old}/json")).await?;
+                body::inherit_anonymous_volumes(&mut body, &present, of_image);
+            }
+        }
+    }
+    if former.is_some() {
+        create(context.client, name, body, manner.service).await?;
+        report_status("Container", name, "Recreated");
+        return Ok(());
+    }
+    let short: String = old.chars().take(TEMPORARY_ID_LENGTH).collect();
+    let id = create(context.client, &format!("{short}_{name}"), body, manner.service).await?;
+    hooks::before_stop(context, &manner.service.key, old, old_name).await?;
+    context.client.post(&format!("/containers/{old}/stop{}", stop_query(manner.timeout)), Value::Null).await?;
+    let volumes = query(&[("v", if manner.renew_volumes { "1" } else { "" })]);
+    context.client.delete(&format!("/containers/{old}{volumes}")).await?;
+    rename(context.client, &id, name).await?;
+    report_status("Container", name, "Recreated");
+    Ok(())
+}
+
+fn container(
+    context: &Context<'_>,
+    manner: &StepOptions<'_>,
+    number: u64,
+    seen: &[ProjectContainer],
+) -> anyhow::Result<Value> {
+    let image_id = manner.image.map(|image| image.id.as_str()).unwrap_or_default();
+    body::build(manner.service, &origin(context)?, ContainerKind::Number(number), image_id, seen)
+}
+
+/// Creates a container and copies the service's files into it. The container is removed if the copy fails.
+///
+/// # Errors
+/// The daemon returns an error.
+pub(super) async fn create(client: &Client, name: &str, body: Value, service: &LocalService) -> Outcome<String> {
+    let path = format!("/containers/create{}", query(&[("name", name), ("platform", &service.platform)]));
+    let created = explain(client.post(&path, body).await, || format!("failed to create container {name}"))?;
+    for warning in created["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        note(&format!("WARNING: {warning}"));
+    }
+    let id = created["Id"].as_str().context("the daemon gave no container id")?.to_owned();
+    if let Err(failure) = copy_files_in(client, &id, &service.files).await {
+        client.delete(&format!("/containers/{id}?v=1&force=1")).await?;
+        return Err(failure);
+    }
+    Ok(id)
+}
+
+async fn copy_files_in(client: &Client, id: &str, files: &[PlacedFile]) -> Outcome {
+    if files.is_empty() {
+        return Ok(());
+    }
+    let mut archive = tar::Builder::new(Vec::new());
+    for file in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(file.content.len() as u64);
+        header.set_mode(file.mode);
+        header.set_uid(file.user);
+        header.set_gid(file.group);
+        archive.append_data(&mut header, file.path.trim_start_matches('/'), file.content.as_slice())?;
+    }
+    let reader = Box::new(Cursor::new(archive.into_inner()?));
+    let payload = Payload::Stream { reader, content_type: "application/x-tar" };
+    client.send(Method::PUT, &format!("/containers/{id}/archive?path=%2F"), &[], payload).await.map(drop)
+}
+
+async fn rename(client: &Client, id: &str, name: &str) -> Outcome {
+    client.post(&format!("/containers/{id}/rename{}", query(&[("name", name)])), Value::Null).await.map(drop)
+}

@@ -1,0 +1,292 @@
+//! The read-only compose commands (images, top, port, events, stats, volumes, version), plus cp, commit and export,
+//! which only resolve a container and delegate.
+
+use super::observed::ProjectContainer;
+use super::{Context, labels};
+use crate::cell::text;
+use crate::client::{query, segment};
+use crate::cmd::system::parse_time_argument;
+use crate::cmd::{self, container, container_resources, copy};
+use crate::flags::compose::{Commit, Cp, Events, Export, Images, Port, Stats, Version, Volumes};
+use crate::flags::{container as container_flags, container_files, container_resources as tune_flags};
+use crate::format::{Listing, table};
+use crate::{Outcome, human, raw, stream};
+use anyhow::anyhow;
+use chrono::{DateTime, Local, SecondsFormat, Utc};
+use serde_json::{Map, Value, json};
+use skep_units::size;
+use std::collections::BTreeSet;
+
+/// The reported compose version. It starts with the docker compose version that skep matches, because scripts check it.
+const VERSION: &str = concat!("5.6.1+skep-", env!("CARGO_PKG_VERSION"));
+
+pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
+    let containers = context.chosen(&flags.services).await?;
+    let mut rows = Vec::new();
+    let mut ids = BTreeSet::new();
+    for one in &containers {
+        let image = context.client.get(&format!("/images/{}/json", segment(&one.image_id))).await?;
+        ids.insert(human::short_id(&one.image_id));
+        rows.push(image_row(&one.name, &image));
+    }
+    if flags.quiet {
+        for id in ids {
+            println!("{id}");
+        }
+        return Ok(());
+    }
+    if flags.format == "json" {
+        println!("{}", Value::from(rows));
+        return Ok(());
+    }
+    for row in &mut rows {
+        row["ID"] = human::short_id(&text(&row["ID"])).into();
+        row["Size"] = size::decimal(row["Size"].as_f64().unwrap_or(0.0)).into();
+        row["Created"] = human::ago(&text(&row["Created"]), Utc::now()).into();
+    }
+    let columns = [
+        ("ContainerName", "CONTAINER"),
+        ("Repository", "REPOSITORY"),
+        ("Tag", "TAG"),
+        ("Platform", "PLATFORM"),
+        ("ID", "IMAGE ID"),
+        ("Size", "SIZE"),
+        ("Created", "CREATED"),
+    ];
+    Listing { columns: &columns, rows, id: "ID", formats: raw::NONE }.print(&flags.format, false)
+}
+
+/// Builds the unformatted `compose images` row for a container's image.
+fn image_row(container: &str, image: &Value) -> Value {
+    let named = image["RepoTags"].as_array().into_iter().flatten().map(text).next().unwrap_or_default();
+    let (repository, tag) = named.rsplit_once(':').unwrap_or(("<none>", "<none>"));
+    let parts = ["Os", "Architecture", "Variant"].map(|field| text(&image[field]));
+    let platform: Vec<&str> = parts.iter().map(String::as_str).filter(|part| !part.is_empty()).collect();
+    json!({
+        "ContainerName": container, "Repository": repository, "Tag": tag, "ID": image["Id"], "Size": image["Size"],
+        "Platform": platform.join("/"), "Created": image["Created"], "LastTagTime": image["Metadata"]["LastTagTime"],
+    })
+}
+
+/// `compose top`: prints the processes of all containers in one table, with the union of their columns.
+pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
+    let containers = context.chosen(named).await?;
+    let mut answers = Vec::new();
+    for one in containers.into_iter().filter(ProjectContainer::runs) {
+        let answer = context.client.get(&format!("/containers/{}/top", one.id)).await?;
+        answers.push((one, answer));
+    }
+    let (titles, rows) = processes(&answers);
+    if !rows.is_empty() {
+        print!("{}", table(&titles, &rows));
+    }
+    Ok(())
+}
+
+fn processes(answers: &[(ProjectContainer, Value)]) -> (Vec<String>, Vec<Vec<String>>) {
+    let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
+    let mut titles = vec!["SERVICE".to_owned(), "#".to_owned()];
+    for (_, answer) in answers {
+        for title in words(&answer["Titles"]) {
+            if !titles.contains(&title) {
+                titles.push(title);
+            }
+        }
+    }
+    let mut rows = Vec::new();
+    for (one, answer) in answers {
+        let own = words(&answer["Titles"]);
+        for process in answer["Processes"].as_array().into_iter().flatten().map(words) {
+            let cell = |title: &String| {
+                let place = own.iter().position(|known| known == title);
+                place.and_then(|place| process.get(place)).cloned().unwrap_or_else(|| "-".to_owned())
+            };
+            let first = [one.service.clone(), one.number.to_string()];
+            rows.push(first.into_iter().chain(titles.iter().skip(2).map(cell)).collect());
+        }
+    }
+    (titles, rows)
+}
+
+pub(super) async fn port(context: &Context<'_>, flags: &Port) -> Outcome {
+    if !matches!(flags.protocol.as_str(), "tcp" | "udp" | "sctp") {
+        return Err(anyhow!("--protocol \"{}\" is not known: tcp or udp", flags.protocol).into());
+    }
+    let one = context.one(&flags.service, flags.index).await?;
+    let port = Some(format!("{}/{}", flags.private_port, flags.protocol));
+    container::port(context.client, &container_flags::Port { container: one.name, port }).await
+}
+
+pub(super) async fn events(context: &Context<'_>, flags: Events) -> Outcome {
+    let filters = json!({"type": ["container"], "label": [format!("{}={}", labels::PROJECT, context.name())]});
+    let now = Utc::now();
+    let options = query(&[
+        ("since", &parse_time_argument(&flags.since, now)?),
+        ("until", &parse_time_argument(&flags.until, now)?),
+        ("filters", &filters.to_string()),
+    ]);
+    let answer = stream::get_stream(context.client, &format!("/events{options}")).await?;
+    stream::json_lines(answer, |event| {
+        let shown = compose_event(&event);
+        if !flags.services.is_empty() && !flags.services.iter().any(|service| shown["service"] == service.as_str()) {
+            return Ok(());
+        }
+        if flags.json {
+            println!("{shown}")
+        } else {
+            println!("{}", event_line(&shown))
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Converts an event to docker compose's format: adds the service and drops the compose labels.
+fn compose_event(event: &Value) -> Value {
+    let all = event["Actor"]["Attributes"].as_object().into_iter().flatten();
+    let own: Map<String, Value> = all
+        .filter(|(name, _)| !name.starts_with("com.docker.compose."))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
+    let at = DateTime::from_timestamp_nanos(event["timeNano"].as_i64().unwrap_or(0)).with_timezone(&Local);
+    json!({
+        "time": at.to_rfc3339_opts(SecondsFormat::Nanos, true), "type": event["Type"], "action": event["Action"],
+        "id": event["Actor"]["ID"], "service": event["Actor"]["Attributes"][labels::SERVICE], "attributes": own,
+    })
+}
+
+fn event_line(shown: &Value) -> String {
+    let attributes = shown["attributes"].as_object().into_iter().flatten();
+    let attributes: Vec<String> = attributes.map(|(name, value)| format!("{name}={}", text(value))).collect();
+    let word = |field: &str| text(&shown[field]);
+    let time = DateTime::parse_from_rfc3339(&word("time")).map(|at| at.format("%Y-%m-%d %H:%M:%S%.6f").to_string());
+    let time = time.unwrap_or_default();
+    format!("{time} {} {} {} ({})", word("type"), word("action"), word("id"), attributes.join(", "))
+}
+
+pub(super) async fn stats(context: &Context<'_>, flags: Stats) -> Outcome {
+    let containers = context.chosen(&flags.services).await?;
+    let shown = containers.into_iter().filter(|one| flags.all || one.runs());
+    let running: Vec<String> = shown.map(|one| one.name).collect();
+    if running.is_empty() {
+        return Err(anyhow!("no running containers for project \"{}\"", context.name()).into());
+    }
+    let flags = tune_flags::Stats {
+        all: false,
+        format: flags.format,
+        no_stream: flags.no_stream,
+        no_trunc: flags.no_trunc,
+        containers: running,
+    };
+    container_resources::stats(context.client, &flags).await
+}
+
+pub(super) async fn commit(context: &Context<'_>, flags: Commit) -> Outcome {
+    let flags = container_files::Commit {
+        author: flags.author,
+        change: flags.change,
+        message: flags.message,
+        pause: flags.pause,
+        container: context.one(&flags.service, flags.index).await?.id,
+        reference: flags.reference,
+    };
+    cmd::container_files::commit(context.client, &flags).await
+}
+
+pub(super) async fn export(context: &Context<'_>, flags: Export) -> Outcome {
+    let container = context.one(&flags.service, flags.index).await?.id;
+    cmd::container_files::export(context.client, &container_files::Export { output: flags.output, container }).await
+}
+
+/// `compose volumes`: lists the project's volumes, or only those mounted by the given services.
+pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
+    let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
+    let answer = context.client.get(&format!("/volumes{}", query(&[("filters", &filters)]))).await?;
+    let mounted: Option<BTreeSet<String>> = match flags.services.as_slice() {
+        [] => None,
+        named => {
+            Some(context.chosen(named).await?.into_iter().flat_map(|one| one.volumes).map(|(name, _)| name).collect())
+        }
+    };
+    let all = answer["Volumes"].as_array().into_iter().flatten();
+    let wanted = all.filter(|volume| mounted.as_ref().is_none_or(|names| names.contains(&text(&volume["Name"]))));
+    cmd::network::show_volumes(wanted, &flags.format, flags.quiet)
+}
+
+pub(super) fn version(flags: &Version) -> Outcome {
+    let number = VERSION;
+    match flags.format.as_str() {
+        _ if flags.short => println!("{number}"),
+        "json" => println!("{}", json!({"version": format!("v{number}")})),
+        "" | "pretty" => println!("Docker Compose version v{number}"),
+        other => return Err(anyhow!("unsupported format \"{other}\": pretty or json").into()),
+    }
+    Ok(())
+}
+
+/// `compose cp`: copies from one container of a service, or to all of them.
+pub(super) async fn copy(context: &Context<'_>, flags: Cp) -> Outcome {
+    let service = |place: &str| match place.split_once(':') {
+        Some((service, path)) if !service.contains('/') && !service.starts_with('.') => {
+            Some((service.to_owned(), path.to_owned()))
+        }
+        _ => None,
+    };
+    let source = match service(&flags.source) {
+        Some((key, path)) => format!("{}:{path}", context.one(&key, flags.index).await?.id),
+        None => flags.source.clone(),
+    };
+    let destinations = match service(&flags.destination) {
+        None => vec![flags.destination.clone()],
+        Some((key, path)) if flags.index > 0 => vec![format!("{}:{path}", context.one(&key, flags.index).await?.id)],
+        Some((key, path)) => {
+            context.one(&key, 0).await?;
+            let all = context.seen().await?.into_iter();
+            let ours = all.filter(|one| one.service == key && (flags.all || !one.one_off));
+            ours.map(|one| format!("{}:{path}", one.id)).collect()
+        }
+    };
+    for destination in destinations {
+        let flags = container_files::Cp {
+            archive: flags.archive,
+            follow_link: flags.follow_link,
+            quiet: true,
+            source: source.clone(),
+            destination,
+        };
+        copy::cp(context.client, &flags).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_are_of_services_and_without_the_projects_labels() {
+        let event = json!({"Type": "container", "Action": "start", "timeNano": 1_000_000_000_i64, "Actor": {"ID": "77",
+            "Attributes": {"image": "busybox", labels::SERVICE: "web", labels::PROJECT: "shop"}}});
+        let shown = compose_event(&event);
+        assert_eq!(
+            (&shown["service"], &shown["id"], &shown["type"]),
+            (&json!("web"), &json!("77"), &json!("container"))
+        );
+        assert_eq!(shown["attributes"], json!({"image": "busybox"}));
+        let line = event_line(&shown);
+        assert!(line.ends_with(":01.000000 container start 77 (image=busybox)"), "{line}");
+    }
+
+    #[test]
+    fn processes_of_all_containers_share_a_table() {
+        let one =
+            |service: &str| ProjectContainer { service: service.into(), number: 1, ..ProjectContainer::default() };
+        let answers = [
+            (one("a"), json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]})),
+            (one("b"), json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]})),
+        ];
+        let (titles, rows) = processes(&answers);
+        assert_eq!(titles, ["SERVICE", "#", "UID", "CMD", "PID"]);
+        assert_eq!(rows, [["a", "1", "root", "sleep", "-"], ["b", "1", "app", "-", "7"]]);
+    }
+}

@@ -1,0 +1,30 @@
+//! Retries read-modify-write updates on version conflicts, so that concurrent changes are not lost.
+
+use crate::{Failure, Outcome};
+use std::time::{Duration, Instant};
+
+/// The daemon's error for an update with a stale version.
+pub(crate) const OUT_OF_SEQUENCE: &str = "update out of sequence";
+/// How long to keep retrying. A longer conflict is caused by a program, not by a user or a manager.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between retries, which lets this manager catch up with writes made through another.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Runs a read-modify-write `attempt`, retrying it on version conflicts.
+///
+/// # Errors
+/// The errors of `attempt`.
+pub(crate) async fn retry_on_conflict<T, F>(mut attempt: impl FnMut() -> F) -> Outcome<T>
+where
+    F: Future<Output = Outcome<T>>,
+{
+    let begin = Instant::now();
+    loop {
+        match attempt().await {
+            Err(Failure::Api(error)) if error.message.contains(OUT_OF_SEQUENCE) && begin.elapsed() < RETRY_TIMEOUT => {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            other => return other,
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Applies the flags for skep-specific service settings, which are stored as `skep.*` labels.
+
+use crate::cell::text;
+use crate::flags::service_extensions::OwnSettings;
+use anyhow::Result;
+use serde_json::Value;
+use skep_model::https::{ROUTES_LABEL, Route};
+
+/// The suffix that marks a `--publish` value as an HTTPS route.
+const HTTPS: &str = "/https";
+
+pub(super) fn is_route(published: &str) -> bool {
+    published.ends_with(HTTPS)
+}
+
+pub(super) fn apply(spec: &mut Value, flags: &OwnSettings) {
+    flags.labels().for_each(|(label, value)| set(spec, &label, value));
+}
+
+fn set(spec: &mut Value, label: &str, value: String) {
+    match spec["Labels"].as_object_mut() {
+        Some(labels) if value.is_empty() => drop(labels.remove(label)),
+        _ if value.is_empty() => {}
+        _ => spec["Labels"][label] = value.into(),
+    }
+}
+
+/// Adds and removes the HTTPS routes among the given `--publish` values. A route is identified by its host and path.
+pub(super) fn change_routes(spec: &mut Value, add: &[String], remove: &[String]) -> Result<()> {
+    let routes = |given: &[String]| {
+        given.iter().filter_map(|text| text.strip_suffix(HTTPS)).map(Route::parse).collect::<Result<Vec<_>, _>>()
+    };
+    let added = routes(add)?;
+    let removed = routes(remove)?;
+    if added.is_empty() && removed.is_empty() {
+        return Ok(());
+    }
+    let mut all = Route::of_labels(&[(ROUTES_LABEL.to_owned(), text(&spec["Labels"][ROUTES_LABEL]))].into())?;
+    all.retain(|route| {
+        !added.iter().chain(&removed).any(|other| (&other.host, &other.path) == (&route.host, &route.path))
+    });
+    let texts: Vec<String> =
+        all.iter().chain(&added).map(|Route { host, path, port }| format!("{host}{path}:{port}")).collect();
+    set(spec, ROUTES_LABEL, texts.join(","));
+    Ok(())
+}
+
+/// Formats a service's HTTPS routes for the ports column of `service ls`.
+pub(super) fn format_routes(spec: &Value) -> Vec<String> {
+    let routes = Route::of_labels(&[(ROUTES_LABEL.to_owned(), text(&spec["Labels"][ROUTES_LABEL]))].into());
+    routes.unwrap_or_default().iter().map(|Route { host, path, port }| format!("{host}{path}->{port}{HTTPS}")).collect()
+}

@@ -1,0 +1,94 @@
+//! Records the nodes' reports: their presence, their state and their tasks' status.
+
+use super::not_found;
+use crate::command::{Object, Write};
+use crate::store::Store;
+use skep_model::id::NodeId;
+use skep_model::level::Level;
+use skep_model::node::{Node, NodeDescription, NodeState};
+use skep_model::task::TaskStatus;
+use skep_model::{Error, Result};
+use std::sync::Arc;
+
+/// Adds a node that has been issued a certificate but has not connected yet.
+///
+/// # Errors
+/// The node's id is already in use.
+pub fn join_node(store: &Store, node: Node) -> Result<Vec<Write>> {
+    if store.node(node.id.as_str()).is_some() {
+        return Err(super::exists(format!("node {} already exists", node.id)));
+    }
+    Ok(vec![Write::Put { object: Object::Node(Arc::new(node)), expected: 0 }])
+}
+
+/// Marks a node READY and records its description and addresses when it opens a session. Writes nothing if nothing
+/// changed.
+///
+/// # Errors
+/// The node is not in the swarm.
+pub fn node_ready(
+    store: &Store,
+    id: &NodeId,
+    description: NodeDescription,
+    address: &str,
+    data_path_address: &str,
+) -> Result<Vec<Write>> {
+    change_node(store, id, |node| {
+        node.description = description;
+        node.data_path_address = data_path_address.to_owned();
+        node.status.state = NodeState::Ready;
+        node.status.message = crate::levels::incompatibility_of(store, node).unwrap_or_default();
+        node.status.address = address.to_owned();
+    })
+}
+
+/// Sets a node's state after a heartbeat expired or a session ended.
+///
+/// # Errors
+/// The node is not in the swarm.
+pub fn node_state(store: &Store, id: &NodeId, state: NodeState, message: &str) -> Result<Vec<Write>> {
+    change_node(store, id, |node| {
+        node.status.state = state;
+        node.status.message = message.to_owned();
+    })
+}
+
+fn change_node(store: &Store, id: &NodeId, change: impl FnOnce(&mut Node)) -> Result<Vec<Write>> {
+    let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
+    let mut node = (**present).clone();
+    change(&mut node);
+    if node == **present {
+        return Ok(Vec::new());
+    }
+    Ok(vec![Write::put(Object::Node(Arc::new(node)))])
+}
+
+/// Records the task statuses that a node reports. Reports that are outdated, unchanged or about deleted tasks are
+/// skipped.
+///
+/// Propose the writes as an independent command, and rebuild dropped writes (a planner wrote in between) from the same
+/// reports.
+///
+/// # Errors
+/// A task belongs to another node.
+pub fn task_status(store: &Store, node: &NodeId, updates: &[(String, TaskStatus)]) -> Result<Vec<Write>> {
+    let mut newest: std::collections::BTreeMap<&str, skep_model::task::Task> = Default::default();
+    for (id, status) in updates {
+        let Some(present) = store.task(id) else { continue };
+        if present.node_id != *node {
+            let text = "rpc error: code = PermissionDenied desc = cannot update a task not assigned this node";
+            return Err(Error::forbidden(text));
+        }
+        let task = newest.entry(id).or_insert_with(|| (**present).clone());
+        if status.state >= task.status.state && !task.status.state.is_terminal() {
+            task.status = status.clone();
+            // A manager of 0.1 would drop the field, and its store would differ from the others'.
+            if let Some(container) = task.status.container.as_mut().filter(|container| container.awaits_ports) {
+                let mut managers = store.nodes().filter(|node| node.manager_status.is_some());
+                container.awaits_ports = !managers.any(|node| node.level() == Some(Level::FIRST));
+            }
+        }
+    }
+    let changed = newest.into_iter().filter(|(id, task)| store.task(id).is_some_and(|present| **present != *task));
+    Ok(changed.map(|(_, task)| Write::put(Object::Task(Arc::new(task)))).collect())
+}

@@ -1,0 +1,328 @@
+//! Keeps the records of volumes up to date with tasks and with the nodes' reports.
+
+use super::choose::{claimed_record, last_use, records_of_slot};
+use crate::command::{Key, Kind, Write};
+use crate::ids::IdSource;
+use crate::levels;
+use crate::plan::draft::Draft;
+use crate::plan::slots::{age, may_still_run};
+use crate::store::Store;
+use crate::volumes::{
+    Presence, binds, choose_copy, holds, is_current, is_stale, is_used_by, live_users, note_report, of_task_on,
+    presence, record_on,
+};
+use skep_model::Timestamp;
+use skep_model::level::Level;
+use skep_model::node::{Node, NodeState};
+use skep_model::service::{Service, ServiceMode};
+use skep_model::task::{Task, TaskState};
+use skep_model::volume::{Volume, VolumeState};
+use skep_model::volume_mounts::{SlotMounts, has_named_volume};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Returns the writes that create records for the volumes of all services. A swarm restored from the backup of a
+/// version without records needs them before the volumes' nodes are removed.
+pub fn adopt_volumes(store: &Store, now: Timestamp, ids: &mut dyn IdSource) -> Vec<Write> {
+    let mut draft = Draft::new(store, now, ids);
+    store.services().for_each(|service| of_service(&mut draft, service));
+    draft.finish().writes
+}
+
+/// Records the volumes that a service's tasks use without the scheduler having chosen them: those of global services
+/// and of services that run anywhere, and those of tasks that an earlier version placed.
+pub(crate) fn of_service(draft: &mut Draft<'_>, service: &Service) {
+    if !has_named_volume(&service.spec.task) {
+        return;
+    }
+    let mut tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).cloned().collect();
+    // Of two tasks in an update, the newer one stays.
+    tasks.sort_by(|a, b| age(b).cmp(&age(a)));
+    let mut seen = BTreeSet::new();
+    for task in tasks.iter().filter(|task| task.is_wanted() && task.status.state == TaskState::Running) {
+        if task.slot == 0 || seen.insert(task.slot) {
+            record_running(draft, service, task);
+        }
+    }
+    for (slot, node) in &service.homes {
+        let slot = slot.parse().unwrap_or(0);
+        record_earlier_use(draft, service, slot, node.as_str(), SlotMounts::of_service(service, slot));
+    }
+    for task in tasks.iter().filter(|task| task.status.container.is_some() && task.volumes.is_empty()) {
+        record_earlier_use(draft, service, task.slot, task.node_id.as_str(), SlotMounts::of_task(task));
+    }
+    if binds(service) {
+        update_slot_nodes(draft, service, &tasks);
+    }
+}
+
+fn record_running(draft: &mut Draft<'_>, service: &Service, task: &Task) {
+    let Some(node) = draft.store.node(task.node_id.as_str()).cloned() else { return };
+    if node.status.state == NodeState::Down || uses_superseded_copy(&draft.store, task) {
+        return;
+    }
+    for name in of_task_on(task, &node) {
+        let is_recorded = record_on(&draft.store, &node, &name).is_some_and(|record| {
+            is_current(record, &node)
+                && is_used_by(record, &task.service_name, task.slot)
+                && (record.is_binding || !binds(service))
+        });
+        // A copy chosen by the scheduler is already the record's. If the node now reports another one, the task has
+        // exited.
+        let was_chosen = task.volumes.get(&name).is_some_and(|copy| copy.is_set());
+        if !is_recorded && !was_chosen {
+            record_use(draft, service, task.slot, &node, &name);
+        }
+    }
+}
+
+/// Records the node where a slot last ran, for volumes that have no record for that slot yet.
+fn record_earlier_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &str, mounts: SlotMounts<'_>) {
+    let Some(node) = draft.store.node(node).cloned() else { return };
+    for name in mounts.names().iter().filter(|name| holds(&node, name)) {
+        let is_known = match slot {
+            0 => record_on(&draft.store, &node, name).is_some_and(|record| is_used_by(record, &service.spec.name, 0)),
+            _ => draft.store.volumes_named(name).any(|record| is_used_by(record, &service.spec.name, slot)),
+        };
+        // A record on another node is more recent information than a task's history.
+        let is_contested = || {
+            let is_own = record_on(&draft.store, &node, name).is_some_and(|record| is_current(record, &node));
+            let is_foreign = |record: &Arc<Volume>| record.is_binding && record.users.is_empty();
+            !is_own && (is_stale(&draft.store, &node, name) || draft.store.volumes_named(name).any(is_foreign))
+        };
+        if !is_known && !is_contested() {
+            record_use(draft, service, slot, &node, name);
+        }
+    }
+}
+
+/// Records that a slot uses the copy of `name` on `node`, and no other. The node need not have created it yet.
+fn record_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &Node, name: &str) {
+    let user = &service.spec.name;
+    let now = draft.now;
+    let here = record_on(&draft.store, node, name).cloned();
+    let has_other_users = |record: &Volume| {
+        record.users.iter().any(|(other, slots)| other != user || slots.iter().any(|other| *other != slot))
+    };
+    // Other slots are waiting for a volume that is missing on this node. A new volume of that name must not end their
+    // wait.
+    let is_lost = |record: &Volume| record.is_binding && presence(&draft.store, record) == Presence::Missing;
+    if here.as_ref().is_some_and(|here| is_lost(here) && has_other_users(here)) {
+        return;
+    }
+    let is_elsewhere = |record: &&Arc<Volume>| {
+        slot > 0 && is_used_by(record, user, slot) && here.as_ref().is_none_or(|here| here.id != record.id)
+    };
+    let mut previous: Vec<Arc<Volume>> = draft.store.volumes_named(name).filter(is_elsewhere).cloned().collect();
+    // A record follows its only user; an abandoned record follows the first of its users.
+    let goes_along = |record: &Arc<Volume>| record.node.is_empty() || !has_other_users(record);
+    let taken = here.or_else(|| previous.iter().position(goes_along).map(|at| previous.swap_remove(at)));
+    let Some(mut record) =
+        taken.map(|record| Volume::clone(&record)).or_else(|| new_record(draft, service, node, name))
+    else {
+        return;
+    };
+    if holds(node, name) && !is_current(&record, node) {
+        if record.state == VolumeState::Created {
+            record.backups_since = now;
+        }
+        choose_copy(&mut record, node, now);
+    }
+    record.node.clone_from(&node.id);
+    note_report(&mut record, node);
+    record.users.entry(user.clone()).or_default().insert(slot);
+    record.is_binding |= binds(service);
+    draft.put_volume(record);
+    for other in previous {
+        draft.edit_volume(other.id.as_str(), |other| forget_user(other, user, slot));
+    }
+}
+
+fn forget_user(record: &mut Volume, service: &str, slot: u64) {
+    if let Some(slots) = record.users.get_mut(service) {
+        slots.remove(&slot);
+    }
+    record.users.retain(|_, slots| !slots.is_empty());
+}
+
+/// Creates a record, unless the swarm has a node of version 0.1, which cannot read one.
+fn new_record(draft: &mut Draft<'_>, service: &Service, node: &Node, name: &str) -> Option<Volume> {
+    if draft.store.cluster()?.level_in_use < Level::INVENTORIES {
+        if levels::of_swarm(&draft.store) < Level::INVENTORIES {
+            return None;
+        }
+        draft.edit_cluster(|cluster| cluster.level_in_use = Level::INVENTORIES);
+    }
+    // The backups of a service from before level 0.4 are taken to be those of the volume that it has now.
+    let is_inherited = holds(node, name) && !service.has_single_writer;
+    let backups_since = if is_inherited { Timestamp::NEVER } else { draft.now };
+    let id = draft.fresh_id().into();
+    Some(Volume { id, name: name.to_owned(), state: VolumeState::Reserved, backups_since, ..Volume::default() })
+}
+
+/// Records the volumes of a newly assigned task, and stores the chosen copies in the task.
+pub(crate) fn claim(draft: &mut Draft<'_>, service: &Service, task: &str) {
+    let Some(task) = draft.store.task(task).cloned() else { return };
+    let Some(node) = draft.store.node(task.node_id.as_str()).cloned() else { return };
+    // A record that was abandoned while no service used it gets its first user here.
+    for record in records_of_slot(&draft.store, service, &task).iter().filter(|record| record.node.is_empty()) {
+        draft.edit_volume(record.id.as_str(), |record| {
+            record.users.entry(task.service_name.clone()).or_default().insert(task.slot);
+        });
+    }
+    let mut names = SlotMounts::of_task(&task).plain_names();
+    names.append(&mut of_task_on(&task, &node));
+    let mut copies = BTreeMap::new();
+    for name in names {
+        record_use(draft, service, task.slot, &node, &name);
+        copies.extend(record_on(&draft.store, &node, &name).map(|record| (name, record.copy)));
+    }
+    if !copies.is_empty() {
+        draft.change_task(task.id.as_str(), |task| task.volumes = copies);
+    }
+}
+
+/// Whether a user has chosen another copy, or none, since the task was assigned.
+pub(crate) fn uses_superseded_copy(store: &Store, task: &Task) -> bool {
+    task.volumes.iter().filter(|(_, copy)| copy.is_set()).any(|(name, copy)| {
+        !store.volumes_at(task.node_id.as_str(), name).any(|record| record.copy == *copy)
+            && claimed_record(store, name, &task.service_name, task.slot)
+                .is_some_and(|record| record.superseded.contains(copy))
+    })
+}
+
+/// Updates [`Service::homes`] for the slots that the service has, or had when it was stopped.
+fn update_slot_nodes(draft: &mut Draft<'_>, service: &Service, tasks: &[Arc<Task>]) {
+    let occupied = tasks.iter().filter(|task| task.desired_state != TaskState::Remove).map(|task| task.slot);
+    let mut slots: BTreeSet<u64> = occupied.collect();
+    let is_complete = matches!(service.spec.mode, ServiceMode::Replicated { replicas } if replicas > 0 && slots.len() as u64 >= replicas);
+    if !is_complete {
+        slots.extend(service.homes.keys().filter_map(|slot| slot.parse::<u64>().ok()));
+    }
+    let home = |slot: u64| {
+        let names = SlotMounts::of_service(service, slot).names();
+        let mut records = names.iter().filter_map(|name| claimed_record(&draft.store, name, &service.spec.name, slot));
+        let record = records.find(|record| record.state == VolumeState::Created)?;
+        Some((slot.to_string(), record.node.clone()))
+    };
+    let homes: BTreeMap<_, _> = slots.into_iter().filter_map(home).collect();
+    if homes != service.homes {
+        draft.edit_service(service.id.as_str(), |service| service.homes = homes);
+    }
+}
+
+/// Lists the slots that a service fills first when it is scaled up, so that its replicas get their volumes back: those
+/// that it had when it was stopped, then those whose volumes were used last.
+pub(crate) fn preferred_slots(store: &Store, service: &Service) -> Vec<u64> {
+    if !binds(service) {
+        return Vec::new();
+    }
+    let mut slots: Vec<u64> = service.homes.keys().filter_map(|slot| slot.parse().ok()).collect();
+    slots.sort_unstable();
+    let common = SlotMounts::of_service(service, 1).names();
+    // Where the slot is part of a volume's name, users expect the lowest numbers.
+    if common != SlotMounts::of_service(service, 2).names() {
+        return slots;
+    }
+    let mut earlier = Vec::new();
+    for record in common.iter().flat_map(|name| store.volumes_named(name)) {
+        let used = record.users.get(&service.spec.name).into_iter().flatten();
+        earlier.extend(used.filter(|slot| **slot > 0).map(|slot| (Reverse(last_use(record)), *slot)));
+    }
+    earlier.sort_unstable();
+    slots.extend(earlier.into_iter().map(|(_, slot)| slot));
+    slots
+}
+
+/// Updates the records on nodes whose report or tasks have changed.
+pub(crate) fn of_nodes(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
+    for id in nodes.iter().filter(|id| !id.is_empty()) {
+        let records: Vec<Arc<Volume>> = draft.store.volumes_of_node(id).cloned().collect();
+        if records.is_empty() {
+            continue;
+        }
+        let node = draft.store.node(id).cloned();
+        let mut users = BTreeMap::<String, Vec<Arc<Task>>>::new();
+        for task in draft.store.tasks_of_node(id).filter(|task| !task.status.state.is_terminal()) {
+            for name in SlotMounts::of_task(task).names() {
+                users.entry(name).or_default().push(Arc::clone(task));
+            }
+        }
+        for record in records {
+            let tasks = users.get(&record.name).map_or(&[][..], Vec::as_slice);
+            update(draft, &record, node.as_deref(), tasks);
+        }
+    }
+}
+
+/// Updates or removes one record. `tasks` are the non-terminated tasks on the record's node that mount the volume.
+fn update(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[Arc<Task>]) {
+    let mut record = before.clone();
+    if let Some(node) = node {
+        note_report(&mut record, node);
+    }
+    match tasks.iter().filter(|task| task.is_wanted()).max_by(|a, b| age(a).cmp(&age(b))) {
+        Some(task) => (record.last_user, record.idle_since) = (task.slot_name(), Timestamp::NEVER),
+        None if !record.idle_since.is_set() => record.idle_since = draft.now,
+        None => {}
+    }
+    // A node reports a new volume before it starts the task, so an unreported volume is not on the node's own disk. A
+    // task that should stop may still start if its node does not know yet.
+    let is_awaited =
+        tasks.iter().any(|task| task.status.state < TaskState::Running && may_still_run(&draft.store, task));
+    let is_over = match presence(&draft.store, &record) {
+        Presence::NotCreated if is_awaited => false,
+        Presence::NotCreated if !record.superseded.is_empty() => {
+            record.node = Default::default();
+            record.hostname.clear();
+            false
+        }
+        Presence::NotCreated => true,
+        Presence::Missing => !record.is_binding && live_users(&draft.store, &record).next().is_none(),
+        Presence::NodeRemoved => !record.is_binding,
+        Presence::Present | Presence::NodeDown | Presence::Unmarking | Presence::Superseded => false,
+    };
+    if is_over {
+        draft.remove(Key::new(Kind::Volume, record.id.as_str()));
+    } else if record != *before {
+        draft.put_volume(record);
+    }
+}
+
+/// Reattaches volume records whose host has rejoined the swarm under a new node id, as after a restore. `changed` are
+/// the nodes that have changed since the last plan.
+pub(crate) fn reattach(draft: &mut Draft<'_>, changed: &BTreeSet<String>) {
+    if changed.is_empty() {
+        return;
+    }
+    let store = &draft.store;
+    let mut found = Vec::new();
+    for record in store.volumes().filter(|record| record.is_binding && record.state == VolumeState::Created) {
+        let old = store.node(record.node.as_str());
+        if old.is_some_and(|old| old.status.state != NodeState::Down) {
+            continue;
+        }
+        let is_same_machine = |node: &&Arc<Node>| {
+            let has_same_name = node.description.hostname == record.hostname;
+            let has_copy = match node.copies.get(&record.name) {
+                Some(copy) if record.copy.is_set() => copy.created == record.copy && (old.is_none() || has_same_name),
+                // The record is from a node before level 0.4.
+                _ => has_same_name && holds(node, &record.name),
+            };
+            has_copy && node.status.state == NodeState::Ready && record_on(store, node, &record.name).is_none()
+        };
+        let node = match changed.contains(record.node.as_str()) {
+            true => store.nodes().find(is_same_machine),
+            false => changed.iter().filter_map(|id| store.node(id)).find(is_same_machine),
+        };
+        found.extend(node.map(|node| (record.id.clone(), Arc::clone(node))));
+    }
+    for (id, node) in found {
+        draft.done(|| format!("volume {id} is found again on node {}", node.id));
+        draft.edit_volume(id.as_str(), |record| {
+            record.node.clone_from(&node.id);
+            note_report(record, &node);
+        });
+    }
+}

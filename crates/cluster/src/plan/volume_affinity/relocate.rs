@@ -1,0 +1,366 @@
+//! Moves volumes away from a node that their tasks must leave: a drained one, or one that a constraint excludes.
+//! The tasks keep running there until most of the data has been copied.
+
+use crate::plan::constraint;
+use crate::plan::draft::Draft;
+use crate::plan::fit::{Filters, Loads, name};
+use crate::store::Store;
+use crate::volumes::{binding, binds, is_arriving, is_current, live_users, move_of, of_task_on, unit};
+use skep_model::Timestamp;
+use skep_model::level::Level;
+use skep_model::node::{Availability, Node, NodeState};
+use skep_model::service::Service;
+use skep_model::task::Task;
+use skep_model::volume::{MovePhase, Volume, VolumeMove};
+use skep_model::volume_mounts::SlotMounts;
+use skep_units::size::decimal;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Delay before a failed move to the same node is tried again. It doubles with each failure.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
+/// Minimum time that a failed move stays listed, during which the leader removes the partial copy.
+const FAILURE_KEPT: Duration = Duration::from_secs(60);
+/// Maximum number of nodes whose rejection reasons are listed in one message.
+const REFUSALS_NAMED_MAX: usize = 3;
+
+/// The outcome of asking for volumes to be moved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Relocation {
+    /// The volumes are being moved to the node with this name.
+    Moving(String),
+    /// The volumes cannot move now, for the given reason.
+    Blocked(String),
+}
+
+/// Moves a running task's volumes if the service's constraints exclude its node. Returns `None` if they do not, or if
+/// the task has no volumes there.
+pub(crate) fn follow_constraint(draft: &mut Draft<'_>, service: &Service, task: &Task) -> Option<Relocation> {
+    let node = draft.store.node(task.node_id.as_str()).cloned()?;
+    if constraint::matches(&service.spec.task.placement, &node) {
+        return None;
+    }
+    let mut volumes = binding(&draft.store, task);
+    let still_named = SlotMounts::of_service(service, task.slot).names();
+    volumes.retain(|name| still_named.contains(name));
+    (!volumes.is_empty()).then(|| relocate(draft, &node, volumes, Some((service, task.slot)), None))
+}
+
+/// Starts moving `volumes`, along with the volumes used together with them, unless they are already moving. `slot` is
+/// the slot that needs the move, or `None` for a drain. `only` restricts the target to one node.
+pub(crate) fn relocate(
+    draft: &mut Draft<'_>,
+    from: &Node,
+    volumes: BTreeSet<String>,
+    slot: Option<(&Service, u64)>,
+    only: Option<&Node>,
+) -> Relocation {
+    let Some(from) = draft.store.node(from.id.as_str()).cloned() else {
+        return Relocation::Blocked("its node is gone".into());
+    };
+    let volumes = unit(&draft.store, &from, volumes);
+    if let Some(moving) = move_of(&from, &volumes).filter(|moving| moving.phase != MovePhase::Failed) {
+        return Relocation::Moving(host_of(&draft.store, moving));
+    }
+    let to = match target(&draft.store, &from, &volumes, (slot, only), draft.now) {
+        Ok(to) => to,
+        Err(Obstacle { reason, retry_at }) => {
+            retry_at.into_iter().for_each(|at| draft.wake(at));
+            return Relocation::Blocked(reason);
+        }
+    };
+    draft.done(|| format!("volumes {volumes:?} move from node {} to node {}", from.id, to.id));
+    let is_earlier_try = |moving: &VolumeMove| moving.to == to.id && !moving.volumes.is_disjoint(&volumes);
+    let moving = VolumeMove {
+        id: draft.fresh_id(),
+        volumes: volumes.clone(),
+        to: to.id.clone(),
+        phase: MovePhase::Copying,
+        by_drain: slot.is_none(),
+        by_constraint: slot.is_some(),
+        retries: from.moves.iter().find(|moving| is_earlier_try(moving)).map_or(0, |failed| failed.retries + 1),
+        ..VolumeMove::default()
+    };
+    draft.edit_node(from.id.as_str(), |node| {
+        node.moves.retain(|moving| !is_earlier_try(moving));
+        // A manager before level 0.4 looks only at the first move of a volume.
+        node.moves.insert(0, moving);
+    });
+    Relocation::Moving(name(&to).to_owned())
+}
+
+fn host_of(store: &Store, moving: &VolumeMove) -> String {
+    store.node(moving.to.as_str()).map_or(moving.to.as_str(), |to| name(to)).to_owned()
+}
+
+/// The reason why no node can take some volumes now.
+struct Obstacle {
+    reason: String,
+    /// When a move to a node that failed before may be retried.
+    retry_at: Option<Timestamp>,
+}
+
+/// Chooses the target node for `volumes`, preferring the fewest failed attempts, then the fewest tasks.
+fn target(
+    store: &Store,
+    from: &Node,
+    volumes: &BTreeSet<String>,
+    (slot, only): (Option<(&Service, u64)>, Option<&Node>),
+    now: Timestamp,
+) -> Result<Arc<Node>, Obstacle> {
+    let needs = TargetRequirements::of(store, from, volumes, slot);
+    let loads = Loads::of(store);
+    let mut fit = Vec::new();
+    let mut refusals = Vec::new();
+    let mut retry_at: Option<Timestamp> = None;
+    for to in store.nodes().filter(|to| to.id != from.id && only.is_none_or(|only| only.id == to.id)) {
+        let failed = from.moves.iter().find(|moving| moving.to == to.id && !moving.volumes.is_disjoint(volumes));
+        let failed = failed.filter(|moving| moving.by_drain || moving.by_constraint);
+        match (needs.refusal(store, &loads, to), failed) {
+            (Some(reason), _) => refusals.push(reason),
+            (None, Some(failed)) if next_try(failed, now) > now => {
+                let at = next_try(failed, now);
+                retry_at = Some(retry_at.map_or(at, |earlier| earlier.min(at)));
+                refusals
+                    .insert(0, format!("the move to {} failed and will be tried again: {}", name(to), failed.error));
+            }
+            (None, failed) => fit.push((failed.map(|failed| failed.retries), to)),
+        }
+    }
+    let load = |node: &Node| loads.position(node.id.as_str()).map_or(0, |at| loads.0[at].active);
+    if let Some((_, to)) = fit.into_iter().min_by_key(|(retries, to)| (*retries, load(to))) {
+        return Ok(Arc::clone(to));
+    }
+    refusals.dedup();
+    refusals.truncate(REFUSALS_NAMED_MAX);
+    let reason = if refusals.is_empty() { "there is no other node".to_owned() } else { refusals.join("; ") };
+    Err(Obstacle { reason, retry_at })
+}
+
+fn next_try(failed: &VolumeMove, now: Timestamp) -> Timestamp {
+    let delay = RETRY_DELAY.saturating_mul(2_u32.saturating_pow(failed.retries)).min(RETRY_DELAY_MAX);
+    if failed.failed_at.is_set() { failed.failed_at.plus(delay) } else { now.plus(delay) }
+}
+
+/// Returns why a user cannot move volumes between two nodes now, if there is a reason. Free space is not checked,
+/// because the move measures it again and the user may just have freed some. Services without tasks are ignored: their
+/// constraints may change before the next start, which otherwise moves the volumes back.
+pub(crate) fn refusal(store: &Store, from: &Node, to: &Node, volumes: &BTreeSet<String>) -> Option<String> {
+    let mut needs = TargetRequirements { size_bytes: 0, ..TargetRequirements::of(store, from, volumes, None) };
+    needs.users.retain(|(_, is_active)| *is_active);
+    needs.refusal(store, &Loads::of(store), to)
+}
+
+/// The conditions that a node must meet to take some volumes.
+struct TargetRequirements<'a> {
+    from: &'a Node,
+    volumes: &'a BTreeSet<String>,
+    size_bytes: u64,
+    /// The next task of each slot that uses the volumes, and whether that slot currently has a task.
+    users: Vec<(Task, bool)>,
+    /// A task that uses the volumes but has no volume affinity, and so would not follow them.
+    stranded: Option<String>,
+}
+
+impl<'a> TargetRequirements<'a> {
+    fn of(store: &Store, from: &'a Node, volumes: &'a BTreeSet<String>, also: Option<(&Service, u64)>) -> Self {
+        let mut users = BTreeMap::new();
+        let mut add = |service: &Service, slot: u64, is_active: bool| {
+            users.entry((service.id.clone(), slot)).or_insert_with(|| (next_task(service, slot), is_active));
+        };
+        let mut stranded = None;
+        let tasks = store.tasks_of_node(from.id.as_str()).filter(|task| task.is_wanted());
+        for task in tasks.filter(|task| !of_task_on(task, from).is_disjoint(volumes)) {
+            match store.service(task.service_id.as_str()).filter(|service| binds(service)) {
+                Some(service) => add(service, task.slot, true),
+                None => stranded = Some(task.slot_name()),
+            }
+        }
+        if let Some((service, slot)) = also {
+            add(service, slot, true);
+        }
+        for record in store.volumes_of_node(from.id.as_str()).filter(|record| volumes.contains(&record.name)) {
+            live_users(store, record).filter(|(user, _)| binds(user)).for_each(|(user, slot)| add(user, slot, false));
+        }
+        let size_bytes =
+            volumes.iter().filter_map(|name| from.copies.get(name)?.size_bytes).fold(0, u64::saturating_add);
+        Self { from, volumes, size_bytes, users: users.into_values().collect(), stranded }
+    }
+
+    fn refusal(&self, store: &Store, loads: &Loads, to: &Node) -> Option<String> {
+        for node in [self.from, to] {
+            if node.status.state == NodeState::Down {
+                return Some(format!("node {} is down", name(node)));
+            }
+            if node.level() < Some(Level::INVENTORIES) {
+                return Some(format!("node {} runs a skep older than {}", name(node), Level::INVENTORIES));
+            }
+        }
+        if let Some(volume) = self.volumes.iter().find(|volume| !self.from.volumes.contains(*volume)) {
+            return Some(format!("node {} has not created volume {volume} yet", name(self.from)));
+        }
+        if let Some(task) = &self.stranded {
+            return Some(format!("task {task} uses it and would not go along"));
+        }
+        if let Some((task, _)) =
+            self.users.iter().find(|(task, is_active)| !can_run(store, loads, task, to, *is_active))
+        {
+            return Some(format!("{} uses it and cannot run on node {}", user_name(task), name(to)));
+        }
+        if let Some(record) = store.volumes_of_node(to.id.as_str()).find(|record| self.volumes.contains(&record.name)) {
+            return Some(format!(
+                "node {} has a volume of that name already, which {} used last",
+                name(to),
+                record.last_user
+            ));
+        }
+        if !to.volumes.is_disjoint(self.volumes) || is_arriving(store, to, self.volumes) {
+            return Some(format!("node {} has a volume of that name already: remove it there first", name(to)));
+        }
+        let free_bytes = to.volume_space_bytes?.saturating_sub(arriving_bytes(store, to));
+        (free_bytes < self.size_bytes).then(|| {
+            let free = decimal(free_bytes as f64);
+            let needed = decimal(self.size_bytes as f64);
+            format!("node {} has {free} of free space, and the volumes take {needed}", name(to))
+        })
+    }
+}
+
+/// Names a volume's user for messages. A job's first slot is named after its node, which a future task does not have
+/// yet.
+fn user_name(task: &Task) -> String {
+    match task.public_slot() {
+        0 => format!("job {}", task.service_name),
+        _ => format!("task {}", task.slot_name()),
+    }
+}
+
+fn next_task(service: &Service, slot: u64) -> Task {
+    Task {
+        service_id: service.id.clone(),
+        service_name: service.spec.name.clone(),
+        spec: Arc::new(service.spec.task.clone()),
+        endpoint: service.endpoint.clone(),
+        slot,
+        job_iteration: service.job_status.as_ref().map(|status| status.iteration),
+        ..Task::default()
+    }
+}
+
+/// Whether `task` could run on `node`. Capacity is checked only if `needs_room`, i.e. if the slot currently has a task.
+fn can_run(store: &Store, loads: &Loads, task: &Task, node: &Node, needs_room: bool) -> bool {
+    let filters = Filters::of(store, task);
+    let is_sibling = |other: &&Arc<Task>| other.service_id == task.service_id && other.is_wanted();
+    let has_room = || {
+        let siblings = store.tasks_of_node(node.id.as_str()).filter(is_sibling).count();
+        let siblings = u32::try_from(siblings).unwrap_or(u32::MAX);
+        loads.position(node.id.as_str()).is_some_and(|at| filters.fits(&loads.0[at], siblings))
+    };
+    filters.suits(node) && (!needs_room || has_room())
+}
+
+/// Returns the total size of the volumes that other moves are bringing to a node.
+fn arriving_bytes(store: &Store, to: &Node) -> u64 {
+    let mut total: u64 = 0;
+    for source in store.nodes() {
+        let is_under_way = |moving: &&VolumeMove| matches!(moving.phase, MovePhase::Copying | MovePhase::Stopping);
+        let moves = source.moves.iter().filter(|moving| moving.to == to.id).filter(is_under_way);
+        let sizes = moves.flat_map(|moving| &moving.volumes).filter_map(|name| source.copies.get(name)?.size_bytes);
+        total = sizes.fold(total, u64::saturating_add);
+    }
+    total
+}
+
+/// Explains why a volume that a service needs cannot leave its drained node.
+pub fn drain_obstacle(store: &Store, record: &Volume) -> Option<String> {
+    let node = store.node(record.node.as_str()).filter(|node| must_leave(store, node, record))?;
+    let volumes = unit(store, node, BTreeSet::from([record.name.clone()]));
+    if move_of(node, &volumes).is_some_and(|moving| moving.phase != MovePhase::Failed) {
+        return None;
+    }
+    target(store, node, &volumes, (None, None), Timestamp::NEVER).err().map(|obstacle| obstacle.reason)
+}
+
+fn must_leave(store: &Store, node: &Node, record: &Volume) -> bool {
+    node.spec.availability == Availability::Drain
+        && node.status.state == NodeState::Ready
+        && is_current(record, node)
+        && live_users(store, record).any(|(user, _)| binds(user))
+}
+
+/// Starts the moves that drains require, and cancels planner-started moves that are no longer needed. Checks all nodes,
+/// because a change to any node can unblock a drain.
+pub(crate) fn reconcile_moves(draft: &mut Draft<'_>) {
+    if draft.store.volumes().next().is_none() {
+        return;
+    }
+    let is_concerned = |node: &&Arc<Node>| !node.moves.is_empty() || node.spec.availability == Availability::Drain;
+    for node in draft.store.nodes().filter(is_concerned).cloned().collect::<Vec<_>>() {
+        review_moves(draft, &node);
+        drain(draft, &node);
+    }
+}
+
+fn drain(draft: &mut Draft<'_>, node: &Node) {
+    let records = draft.store.volumes_of_node(node.id.as_str()).filter(|record| must_leave(&draft.store, node, record));
+    let mut records: Vec<Arc<Volume>> = records.cloned().collect();
+    while let Some(record) = records.pop() {
+        let volumes = unit(&draft.store, node, BTreeSet::from([record.name.clone()]));
+        let (same_unit, others): (Vec<_>, Vec<_>) =
+            records.into_iter().partition(|other| volumes.contains(&other.name));
+        records = others;
+        let outcome = match relocate(draft, node, volumes, None, None) {
+            Relocation::Moving(to) => format!("moves from drained node {} to {to}", name(node)),
+            Relocation::Blocked(reason) => format!("and its tasks stay on drained node {}: {reason}", name(node)),
+        };
+        let users = same_unit.iter().chain([&record]).flat_map(|record| live_users(&draft.store, record));
+        for service in users.map(|(user, _)| user.spec.name.clone()).collect::<BTreeSet<_>>() {
+            draft.waiting(|| format!("service {service}: volume {} {outcome}", record.name));
+        }
+    }
+}
+
+/// Cancels moves that are no longer needed and have not stopped a task yet, and drops old failed moves.
+fn review_moves(draft: &mut Draft<'_>, node: &Node) {
+    let now = draft.now;
+    let mut moves = Vec::new();
+    for mut moving in node.moves.iter().cloned() {
+        let is_planned = moving.by_drain || moving.by_constraint;
+        let is_needed = is_planned && is_needed(&draft.store, node, &moving);
+        if is_planned && !is_needed && moving.phase == MovePhase::Copying {
+            // Mark it as failed, so that the leader removes the partial copy.
+            moving.phase = MovePhase::Failed;
+            moving.error =
+                if moving.by_drain { "the drain was taken back" } else { "it is not needed any more" }.into();
+        }
+        if is_planned && moving.phase == MovePhase::Failed {
+            if !moving.failed_at.is_set() {
+                moving.failed_at = now;
+            }
+            let forget_at = moving.failed_at.plus(FAILURE_KEPT);
+            match is_needed {
+                false if forget_at <= now => continue,
+                false => draft.wake(forget_at),
+                true => {}
+            }
+        }
+        moves.push(moving);
+    }
+    if moves != node.moves {
+        draft.edit_node(node.id.as_str(), |node| node.moves = moves);
+    }
+}
+
+fn is_needed(store: &Store, node: &Node, moving: &VolumeMove) -> bool {
+    if node.spec.availability == Availability::Drain {
+        return true;
+    }
+    let names_one = |task: &Task| !SlotMounts::of_task(task).names().is_disjoint(&moving.volumes);
+    let is_excluded = |(user, _): (&Arc<Service>, u64)| !constraint::matches(&user.spec.task.placement, node);
+    let mut records = store.volumes_of_node(node.id.as_str()).filter(|record| moving.volumes.contains(&record.name));
+    moving.by_constraint
+        && (records.any(|record| live_users(store, record).any(is_excluded))
+            || store.tasks_unassigned().any(|task| task.is_wanted() && names_one(task)))
+}

@@ -1,0 +1,208 @@
+//! Previous versions of secrets and configs, kept for as long as a service may be rolled back to them. Each is stored
+//! as a separate object under a reserved name, and the service's previous spec refers to it.
+
+use crate::command::{Key, Kind, Object, Write};
+use crate::store::Store;
+use skep_model::Timestamp;
+use skep_model::id::{ConfigId, SecretId};
+use skep_model::secret::{Config, Secret};
+use skep_model::service::{Service, ServiceSpec, TaskContainer, UpdateState};
+use skep_model::task::Task;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Selects between secrets and configs, which services refer to in the same way.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum File {
+    Secret,
+    Config,
+}
+
+const FILES: [File; 2] = [File::Secret, File::Config];
+
+impl File {
+    /// Returns the ids of the secrets or configs that a container refers to.
+    pub(crate) fn ids(self, container: &TaskContainer) -> Vec<&str> {
+        match self {
+            Self::Secret => container.secrets.iter().map(|reference| reference.secret_id.as_str()).collect(),
+            Self::Config => container.configs.iter().map(|reference| reference.config_id.as_str()).collect(),
+        }
+    }
+
+    /// Whether a container refers to `id` or to a previous version of it.
+    pub(crate) fn is_used(self, store: &Store, container: &TaskContainer, id: &str) -> bool {
+        self.ids(container).into_iter().any(|found| found == id || self.original(store, found).as_deref() == Some(id))
+    }
+
+    /// Rewrites the ids that a container refers to.
+    fn repoint(self, container: &mut TaskContainer, id: impl Fn(&str) -> Option<String>) {
+        match self {
+            Self::Secret => container.secrets.iter_mut().for_each(|reference| {
+                reference.secret_id =
+                    id(reference.secret_id.as_str()).map_or_else(|| reference.secret_id.clone(), SecretId);
+            }),
+            Self::Config => container.configs.iter_mut().for_each(|reference| {
+                reference.config_id =
+                    id(reference.config_id.as_str()).map_or_else(|| reference.config_id.clone(), ConfigId);
+            }),
+        }
+    }
+
+    /// If `id` is a previous version, returns the id of the secret or config it belongs to.
+    fn original(self, store: &Store, id: &str) -> Option<String> {
+        match self {
+            Self::Secret => store.secret(id)?.former_of.as_ref().map(ToString::to_string),
+            Self::Config => store.config(id)?.former_of.as_ref().map(ToString::to_string),
+        }
+    }
+
+    /// Returns when the previous version `id` was replaced.
+    fn replaced_at(self, store: &Store, id: &str) -> Timestamp {
+        match self {
+            Self::Secret => store.secret(id).map_or(Timestamp::NEVER, |secret| secret.meta.created_at),
+            Self::Config => store.config(id).map_or(Timestamp::NEVER, |config| config.meta.created_at),
+        }
+    }
+}
+
+/// Returns the id under which `version` of `id` is kept.
+fn previous_version_id(id: &str, version: u64) -> String {
+    format!("{id}-{version}")
+}
+
+/// Returns the name of a previous version. It contains `@`, so it cannot collide with a user's name.
+fn previous_version_name(name: &str, version: u64) -> String {
+    format!("{name}@{version}")
+}
+
+/// Copies a secret's current content into a previous-version object.
+pub(crate) fn previous_secret(present: &Secret) -> Secret {
+    let version = present.meta.version;
+    let mut former = Secret { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Secret::default() };
+    former.id = SecretId(previous_version_id(present.id.as_str(), version));
+    former.spec.name = previous_version_name(&present.spec.name, version);
+    former
+}
+
+/// Copies a config's current content into a previous-version object.
+pub(crate) fn previous_config(present: &Config) -> Config {
+    let version = present.meta.version;
+    let mut former = Config { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Config::default() };
+    former.id = ConfigId(previous_version_id(present.id.as_str(), version));
+    former.spec.name = previous_version_name(&present.spec.name, version);
+    former
+}
+
+/// Turns a removed secret into a previous-version object, keeping its content.
+pub(crate) fn removed_secret(present: &Secret) -> Secret {
+    let mut removed = Secret { former_of: Some(present.id.clone()), ..present.clone() };
+    removed.spec.name = previous_version_name(&present.spec.name, present.meta.version);
+    removed
+}
+
+/// Turns a removed config into a previous-version object, keeping its content.
+pub(crate) fn removed_config(present: &Config) -> Config {
+    let mut removed = Config { former_of: Some(present.id.clone()), ..present.clone() };
+    removed.spec.name = previous_version_name(&present.spec.name, present.meta.version);
+    removed
+}
+
+/// Forces a rolling update of the services that use `id`, and points their previous specs at the previous version
+/// `former`. Jobs are not rerun; their next run gets the new content.
+pub(crate) fn update_dependent_services(store: &Store, file: File, id: &str, former: &str) -> Vec<Write> {
+    let is_it = |found: &str| found == id || file.original(store, found).as_deref() == Some(id);
+    let to_former = |spec: &mut ServiceSpec| {
+        file.repoint(&mut spec.task.container, |found| (found == id).then(|| former.to_owned()));
+    };
+    let renewed = |service: &Arc<Service>| {
+        let mut changed = (**service).clone();
+        if let Some(previous) = &mut changed.previous_spec {
+            to_former(previous);
+        }
+        if !service.spec.mode.is_job() && file.ids(&service.spec.task.container).into_iter().any(is_it) {
+            let mut before = service.spec.clone();
+            to_former(&mut before);
+            changed.previous_spec = Some(Box::new(previous_spec(store, &changed, before)));
+            file.repoint(&mut changed.spec.task.container, |found| is_it(found).then(|| id.to_owned()));
+            changed.spec.task.force_update += 1;
+            changed.update_status = None;
+            changed.restarts.clear();
+        }
+        (changed != **service).then(|| Write::put(Object::Service(Arc::new(changed))))
+    };
+    store.services().filter(|service| !service.pending_delete).filter_map(renewed).collect()
+}
+
+/// Whether a service refers to `id`, or may be rolled back to a spec that does.
+pub(crate) fn is_needed_for_rollback(store: &Store, file: File, id: &str) -> bool {
+    let refers = |spec: &ServiceSpec| file.ids(&spec.task.container).contains(&id);
+    let services = store.services().filter(|service| !service.pending_delete);
+    services.into_iter().any(|service| refers(&service.spec) || service.previous_spec.as_deref().is_some_and(refers))
+}
+
+/// Returns the spec that a rollback of the next update restores. Normally that is `before`. If an update for new secret
+/// or config content is still in progress, it is the spec from before that update: stack deploys change the content and
+/// then the service, and a rollback should undo both.
+pub(crate) fn previous_spec(store: &Store, service: &Service, before: ServiceSpec) -> ServiceSpec {
+    let is_through = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Completed);
+    match service.previous_spec.as_deref() {
+        Some(previous) if !is_through && differs_in_content_only(store, previous, &service.spec) => previous.clone(),
+        _ => before,
+    }
+}
+
+fn differs_in_content_only(store: &Store, previous: &ServiceSpec, present: &ServiceSpec) -> bool {
+    let with_originals = |spec: &ServiceSpec| {
+        let mut spec = spec.clone();
+        spec.task.force_update = 0;
+        for file in FILES {
+            file.repoint(&mut spec.task.container, |id| file.original(store, id));
+        }
+        spec
+    };
+    let has_former = |file: File| {
+        let ids = file.ids(&previous.task.container);
+        ids.into_iter().any(|id| file.original(store, id).is_some())
+    };
+    FILES.into_iter().any(has_former) && with_originals(previous) == with_originals(present)
+}
+
+/// Whether a task already has the previous content that `wanted` refers to, although its own spec names the
+/// since-updated secret or config. A task that started before the change need not be replaced on rollback.
+pub(crate) fn has_content(store: &Store, wanted: &TaskContainer, task: &Task) -> bool {
+    let mut own = task.spec.container.clone();
+    for file in FILES {
+        file.repoint(&mut own, |id| {
+            let mut wanted = file.ids(wanted).into_iter();
+            let former = wanted.find(|former| file.original(store, former).as_deref() == Some(id))?;
+            let ran_before = task.running_at.is_set() && task.running_at <= file.replaced_at(store, former);
+            ran_before.then(|| former.to_owned())
+        });
+    }
+    own == *wanted
+}
+
+/// Lists the previous versions that no service can be rolled back to any more.
+pub(crate) fn unused_previous_versions(store: &Store) -> Vec<Key> {
+    let secrets = store.secrets().filter(|secret| secret.former_of.is_some());
+    let secrets = secrets.map(|secret| (File::Secret, Key::new(Kind::Secret, secret.id.as_str())));
+    let configs = store.configs().filter(|config| config.former_of.is_some());
+    let configs = configs.map(|config| (File::Config, Key::new(Kind::Config, config.id.as_str())));
+    let formers: Vec<(File, Key)> = secrets.chain(configs).collect();
+    if formers.is_empty() {
+        return Vec::new();
+    }
+    let mut used = BTreeSet::new();
+    for service in store.services().filter(|service| !service.pending_delete) {
+        for spec in [Some(&service.spec), service.previous_spec.as_deref()].into_iter().flatten() {
+            for file in FILES {
+                used.extend(file.ids(&spec.task.container).into_iter().map(|id| (file, id)));
+            }
+        }
+    }
+    formers.iter().filter(|(file, key)| !used.contains(&(*file, key.id.as_str()))).map(|(_, key)| key.clone()).collect()
+}
+
+#[cfg(test)]
+#[path = "previous_versions_tests.rs"]
+mod tests;

@@ -1,0 +1,69 @@
+//! Tracks when users last changed each node and service.
+//!
+//! Managers also write to these objects, such as node reports and update progress. Such writes must not cause a version
+//! conflict for a user's update.
+
+use super::id::Id;
+use super::table::Table;
+use crate::command::Object;
+use skep_model::service::Service;
+use std::sync::Arc;
+
+/// The version of the last user change, by node or service id. Local to this manager: not part of the replicated state,
+/// and ignored in comparisons.
+#[derive(Debug, Clone, Default)]
+pub(super) struct UserChangeVersions(Table<u64>);
+
+impl PartialEq for UserChangeVersions {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl UserChangeVersions {
+    /// Records the change from `old` to `new`.
+    pub(super) fn note(&mut self, old: Option<&Object>, new: &Object) {
+        let Some(id) = id_of(new) else { return };
+        let unchanged_since = match old.filter(|old| same_user_input(old, new)) {
+            Some(_) if self.0.find(&id).is_some() => return,
+            Some(old) => old.version(),
+            None => new.version(),
+        };
+        self.0.insert(id, Arc::new(unchanged_since));
+    }
+
+    /// Forgets an object that is removed.
+    pub(super) fn forget(&mut self, old: &Object) {
+        if let Some(id) = id_of(old) {
+            self.0.take_id(&id);
+        }
+    }
+
+    /// Whether it is certain that no user has changed the object since version `seen`.
+    pub(super) fn unchanged_since(&self, id: &str, seen: u64) -> bool {
+        self.0.get(id).is_some_and(|since| **since <= seen)
+    }
+}
+
+/// Returns the id of a node or service, the kinds that both users and managers write.
+fn id_of(object: &Object) -> Option<Id> {
+    match object {
+        Object::Node(node) => Some(Id::of(node.id.as_str())),
+        Object::Service(service) => Some(Id::of(service.id.as_str())),
+        _ => None,
+    }
+}
+
+fn same_user_input(old: &Object, new: &Object) -> bool {
+    match (old, new) {
+        (Object::Node(old), Object::Node(new)) => old.spec == new.spec,
+        // An update that changes nothing still counts: it reruns a job, and can be rolled back.
+        (Object::Service(old), Object::Service(new)) => {
+            let by_user = |service: &Service| service.schedule.is_none();
+            let runs =
+                |service: &Service| service.job_status.as_ref().filter(|_| by_user(service)).map(|job| job.iteration);
+            runs(old) == runs(new) && old.spec == new.spec && old.previous_spec == new.previous_spec
+        }
+        _ => false,
+    }
+}

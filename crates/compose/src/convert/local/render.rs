@@ -1,0 +1,132 @@
+//! Renders a project for `compose config`, as a compose file that skep and other tools read back as the same project.
+
+use super::{mounts, name_of, networks};
+use crate::project::{Condition, Project};
+use crate::schema_keys::ROOT;
+use crate::tree::{Entry, Map, Node, Value};
+use crate::{emit, typed};
+use serde_json::Value as Json;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The top-level sections of objects that services refer to.
+const OBJECTS: [&str; 4] = ["networks", "volumes", "secrets", "configs"];
+
+impl Project {
+    /// Renders the merged project as a compose file, with its name and all defaults made explicit.
+    #[must_use]
+    pub fn to_local_yaml(&self) -> String {
+        emit::yaml(&self.explicit())
+    }
+
+    /// Renders the merged project as JSON, with its name and all defaults made explicit.
+    #[must_use]
+    pub fn to_local_json(&self) -> Json {
+        self.explicit().to_json()
+    }
+
+    fn explicit(&self) -> Node {
+        let mut root = self.root().clone();
+        let at = root.at.clone();
+        let entry = |value: Value| Entry { key_at: at.clone(), node: Node::new(&at, value) };
+        let Some(map) = root.map_mut() else { return root };
+        map.remove("version");
+        map.insert("name".into(), entry(Value::Text(self.name().to_owned())));
+        let mut used: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+        for (key, service) in map.get_mut("services").and_then(|entry| entry.node.map_mut()).into_iter().flatten() {
+            self.complete(key, &mut service.node);
+            collect_used_objects(&service.node, &mut used);
+        }
+        for section in OBJECTS {
+            let names = used.remove(section).unwrap_or_default();
+            let objects = map.entry(section.into()).or_insert_with(|| entry(Value::Map(Map::new())));
+            if objects.node.is_null() {
+                objects.node.value = Value::Map(Map::new());
+            }
+            let Some(objects) = objects.node.map_mut() else { continue };
+            // Without interpolation it is unknown which objects are used, so keep them all.
+            objects.retain(|key, _| names.contains(key) || !self.is_interpolated());
+            if names.contains(networks::DEFAULT) && section == "networks" {
+                objects.entry(networks::DEFAULT.into()).or_insert_with(|| entry(Value::Map(Map::new())));
+            }
+            for (key, object) in objects.iter_mut() {
+                let name = name_of(self, Some(&object.node), key);
+                if let Some(object) = object.node.map_mut() {
+                    object.insert("name".into(), entry(Value::Text(name)));
+                }
+            }
+        }
+        map.retain(|_, entry| entry.node.map().is_none_or(|map| !map.is_empty()));
+        typed::settle(&mut root, &ROOT);
+        if self.is_interpolated() {
+            escape(&mut root);
+        }
+        root
+    }
+
+    /// Makes a service's defaults explicit, such as the default network and implicit dependencies.
+    fn complete(&self, key: &str, service: &mut Node) {
+        let at = service.at.clone();
+        let entry = |value: Value| Entry { key_at: at.clone(), node: Node::new(&at, value) };
+        let alone = service.get("networks").is_none() && service.get("network_mode").is_none();
+        let Some(map) = service.map_mut() else { return };
+        if alone && !map.contains_key("provider") {
+            let default = Map::from([(networks::DEFAULT.to_owned(), entry(Value::Null))]);
+            map.insert("networks".into(), entry(Value::Map(default)));
+        }
+        let build = map.get_mut("build").and_then(|build| build.node.map_mut());
+        if let Some(build) = build {
+            let folder = self.folder().to_string_lossy().into_owned();
+            build.entry("context".into()).or_insert_with(|| entry(Value::Text(folder)));
+            if !build.contains_key("dockerfile_inline") {
+                build.entry("dockerfile".into()).or_insert_with(|| entry(Value::Text("Dockerfile".into())));
+            }
+        }
+        if let Some(Value::List(ports)) = map.get_mut("ports").map(|ports| &mut ports.node.value) {
+            for port in ports.iter_mut().filter_map(Node::map_mut) {
+                port.entry("mode".into()).or_insert_with(|| entry(Value::Text("ingress".into())));
+                port.entry("protocol".into()).or_insert_with(|| entry(Value::Text("tcp".into())));
+            }
+        }
+        let mut wishes = map.get("depends_on").and_then(|given| given.node.map().cloned()).unwrap_or_default();
+        for wish in self.valid_dependencies(key) {
+            let condition = match wish.condition {
+                Condition::Started => "service_started",
+                Condition::Healthy => "service_healthy",
+                Condition::Completed => "service_completed_successfully",
+            };
+            let mut fields = Map::from([
+                ("condition".to_owned(), entry(Value::Text(condition.to_owned()))),
+                ("required".to_owned(), entry(Value::Bool(wish.required))),
+            ]);
+            if wish.restart {
+                fields.insert("restart".into(), entry(Value::Bool(true)));
+            }
+            wishes.insert(wish.service, entry(Value::Map(fields)));
+        }
+        if !wishes.is_empty() {
+            map.insert("depends_on".into(), entry(Value::Map(wishes)));
+        }
+    }
+}
+
+fn collect_used_objects(service: &Node, used: &mut BTreeMap<&str, BTreeSet<String>>) {
+    let mut note = |section, names: Vec<String>| used.entry(section).or_default().extend(names);
+    note("networks", networks::names(service));
+    note("volumes", mounts::sources(service).collect());
+    for user in [Some(service), service.get("build")].into_iter().flatten() {
+        for section in ["secrets", "configs"] {
+            let references = user.get(section).map_or(&[][..], Node::items);
+            note(section, references.iter().map(|reference| reference.text_of("source")).collect());
+        }
+    }
+}
+
+/// Doubles dollar signs, because reading the output interpolates again.
+fn escape(node: &mut Node) {
+    match &mut node.value {
+        Value::Text(text) if text.contains('$') => *text = text.replace('$', "$$"),
+        Value::List(items) => items.iter_mut().for_each(escape),
+        Value::Map(map) => map.values_mut().for_each(|entry| escape(&mut entry.node)),
+        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => {}
+    }
+}

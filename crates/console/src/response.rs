@@ -1,0 +1,69 @@
+//! Helpers for HTTP responses, and errors in the Docker API's JSON format.
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use http::{HeaderValue, Response, StatusCode, header};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use serde_json::{Value, json};
+use std::io;
+use std::time::Duration;
+
+/// Timeout for reading a whole body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
+pub(crate) type HttpResponse = Response<Body>;
+pub(crate) type Reply<T = HttpResponse> = Result<T, HttpError>;
+
+#[derive(Debug)]
+pub(crate) struct HttpError(pub(crate) StatusCode, pub(crate) String);
+
+pub(crate) fn refuse<T>(status: StatusCode, message: &str) -> Reply<T> {
+    Err(HttpError(status, message.to_owned()))
+}
+
+impl HttpError {
+    /// Creates a 502 error for a failure to reach the daemon or to run a command.
+    pub(crate) fn gateway(error: impl std::fmt::Display) -> Self {
+        Self(StatusCode::BAD_GATEWAY, format!("{error:#}"))
+    }
+
+    pub(crate) fn answer(self) -> HttpResponse {
+        let mut answer = value(&json!({"message": self.1}));
+        *answer.status_mut() = self.0;
+        answer
+    }
+}
+
+pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
+}
+
+pub(crate) fn streamed(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Body {
+    StreamBody::new(chunks.map(|piece| piece.map(Frame::data))).boxed_unsync()
+}
+
+pub(crate) fn chunks(body: Incoming) -> impl Stream<Item = io::Result<Bytes>> {
+    body.map_err(io::Error::other).into_data_stream()
+}
+
+pub(crate) fn typed(kind: &'static str, body: Body) -> HttpResponse {
+    let mut answer = Response::new(body);
+    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    answer
+}
+
+pub(crate) fn value(value: &Value) -> HttpResponse {
+    typed("application/json", full(value.to_string()))
+}
+
+pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Reply<Bytes> {
+    match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
+        Ok(Ok(whole)) => Ok(whole.to_bytes()),
+        _ => {
+            refuse(StatusCode::PAYLOAD_TOO_LARGE, &format!("the content broke off, or has more than {bytes_max} bytes"))
+        }
+    }
+}

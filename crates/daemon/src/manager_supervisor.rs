@@ -1,0 +1,215 @@
+//! Supervises this node's manager. Runs it while the node's certificate has the manager role, restarts it after a
+//! failure, and stops it when the node is demoted. The node's agent keeps running throughout.
+
+use crate::address::source_address_towards;
+use futures_util::FutureExt;
+use skep_agent::SwarmView;
+use skep_engine::Engine;
+use skep_identity::Identity;
+use skep_manager::{Control, Manager, ManagerConfig};
+use skep_model::node::Role;
+use skep_model::{Error, Result};
+use skep_recurring::Backoff;
+use std::future::pending;
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+
+/// The state of this node's manager.
+#[derive(Clone, Default)]
+pub(crate) struct ManagerState {
+    /// Whether this node has the manager role, even if its manager is down.
+    pub(crate) wanted: bool,
+    /// The handle to the running manager. `None` while the manager is down.
+    pub(crate) control: Option<Control>,
+    /// The reason why the manager is down.
+    pub(crate) error: String,
+}
+
+/// Everything needed to restart the manager.
+pub(crate) struct ManagerParams {
+    pub(crate) config: ManagerConfig,
+    pub(crate) identity: Identity,
+    /// The agent's view of the swarm, which names the managers to join through.
+    pub(crate) view: watch::Receiver<SwarmView>,
+    /// Manager addresses that were known before the agent had a session.
+    pub(crate) managers: Vec<String>,
+}
+
+pub(crate) struct ManagerSupervisor {
+    state: watch::Receiver<ManagerState>,
+    stop: CancellationToken,
+    task: JoinHandle<()>,
+}
+
+/// The reason why a running manager stopped.
+enum StopReason {
+    Failed(Error),
+    Demoted,
+    Stop,
+}
+
+impl ManagerSupervisor {
+    /// Starts supervising on `runtime`. Takes over `manager` if it is given; otherwise opens or joins a manager once
+    /// the node has the manager role.
+    pub(crate) fn start(params: ManagerParams, manager: Option<Manager>, runtime: &Handle) -> Self {
+        let stop = CancellationToken::new();
+        let control = manager.as_ref().map(Manager::control);
+        let wanted = params.identity.role() == Role::Manager;
+        let (sender, state) = watch::channel(ManagerState { wanted, control, error: String::new() });
+        let task = runtime.spawn(supervise(params, manager, sender, stop.clone()));
+        Self { state, stop, task }
+    }
+
+    pub(crate) fn state(&self) -> watch::Receiver<ManagerState> {
+        self.state.clone()
+    }
+
+    /// Shuts the manager down.
+    pub(crate) async fn shutdown(self) {
+        self.stop.cancel();
+        if let Err(error) = self.task.await {
+            tracing::error!(%error, "the manager's keeper died");
+        }
+    }
+}
+
+async fn supervise(
+    params: ManagerParams,
+    mut manager: Option<Manager>,
+    state: watch::Sender<ManagerState>,
+    stop: CancellationToken,
+) {
+    let mut renewed = params.identity.changed();
+    let mut backoff = RETRY_BACKOFF;
+    loop {
+        renewed.borrow_and_update();
+        let error = if params.identity.role() == Role::Worker {
+            state.send_replace(ManagerState::default());
+            match retire(&params, manager.take()).await {
+                Ok(()) => {
+                    tokio::select! {
+                        changed = renewed.changed() => if changed.is_err() { return },
+                        () = stop.cancelled() => return,
+                    }
+                    continue;
+                }
+                Err(error) => error,
+            }
+        } else if let Some(running) = manager.take() {
+            let ended = run(&running, &params, &mut renewed, &stop).await;
+            let wanted = !matches!(ended, StopReason::Demoted);
+            state.send_replace(ManagerState { wanted, ..ManagerState::default() });
+            running.shutdown().await;
+            match ended {
+                StopReason::Stop => return,
+                StopReason::Demoted => continue,
+                StopReason::Failed(error) => error,
+            }
+        } else {
+            let opened = AssertUnwindSafe(open(&params, &stop)).catch_unwind().await;
+            match opened.unwrap_or_else(|_| Err(Error::internal("it panicked while it was started"))) {
+                Ok(opened) => {
+                    let control = Some(opened.control());
+                    state.send_replace(ManagerState { wanted: true, control, error: String::new() });
+                    manager = Some(opened);
+                    backoff.reset();
+                    continue;
+                }
+                Err(_) if stop.is_cancelled() => return,
+                Err(error) => error,
+            }
+        };
+        let delay = backoff.next_delay();
+        tracing::error!(%error, retry_in = ?delay, "the manager is down");
+        state.send_replace(ManagerState { wanted: true, control: None, error: error.message });
+        tokio::select! {
+            () = tokio::time::sleep(delay) => {}
+            _ = renewed.changed() => {}
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+/// While this node's manager is up, publishes swarm events to the engine's event stream and runs the upkeep jobs.
+pub(crate) async fn run_alongside_manager(
+    engine: Engine,
+    acme: skep_upkeep::AcmeSettings,
+    mut state: watch::Receiver<ManagerState>,
+) {
+    loop {
+        let control = state.borrow_and_update().control.clone();
+        let told = async {
+            match &control {
+                Some(control) => {
+                    let upkeep = Box::pin(skep_upkeep::run(engine.clone(), control.clone(), acme.clone()));
+                    tokio::join!(skep_api::publish_swarm_events(&engine, control), upkeep).0
+                }
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            never = told => match never {},
+            changed = state.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Waits until the manager fails, the node is demoted or a stop is requested.
+async fn run(
+    manager: &Manager,
+    params: &ManagerParams,
+    renewed: &mut watch::Receiver<u64>,
+    stop: &CancellationToken,
+) -> StopReason {
+    loop {
+        tokio::select! {
+            error = manager.failed() => return StopReason::Failed(error),
+            () = stop.cancelled() => return StopReason::Stop,
+            changed = renewed.changed() => {
+                if changed.is_ok() && params.identity.role() == Role::Worker {
+                    tracing::info!("this node is no manager any more");
+                    return StopReason::Demoted;
+                }
+            }
+        }
+    }
+}
+
+/// Stops the manager of a node that is now a worker and deletes its obsolete Raft state.
+async fn retire(params: &ManagerParams, manager: Option<Manager>) -> Result<()> {
+    if let Some(manager) = manager {
+        manager.shutdown().await;
+    }
+    Manager::forget(&params.config)
+}
+
+/// Opens this node's existing manager state, or joins the swarm as a new manager.
+async fn open(params: &ManagerParams, stop: &CancellationToken) -> Result<Manager> {
+    let mut managers: Vec<String> = params.view.borrow().managers.iter().map(|(_, address)| address.clone()).collect();
+    managers.extend(params.managers.iter().filter(|known| !managers.contains(known)).cloned().collect::<Vec<_>>());
+    let config =
+        ManagerConfig { advertise_addr: advertise_address(&params.config, &managers).await, ..params.config.clone() };
+    if Manager::exists(&config) {
+        return Manager::open(config, params.identity.clone()).await;
+    }
+    Manager::join_until(stop, config, params.identity.clone(), &managers).await
+}
+
+/// Returns the manager's advertise address. A node that joined as a worker may have none, and then uses its source
+/// address towards the managers.
+async fn advertise_address(config: &ManagerConfig, managers: &[String]) -> String {
+    let known = &config.advertise_addr;
+    if !known.is_empty() || !config.listen_addr.ip().is_unspecified() {
+        return known.clone();
+    }
+    source_address_towards(managers)
+        .await
+        .map_or_else(String::new, |ip| SocketAddr::new(ip, config.listen_addr.port()).to_string())
+}

@@ -1,0 +1,143 @@
+//! `swarm init`: creates a new swarm, restores one from a backup, or forces a new cluster with only this manager.
+
+use super::rules::{ALREADY_IN_SWARM, LOCKED, check_init, not_ready};
+use super::{Participant, Shared, State, on_runtime};
+use crate::address;
+use crate::facts;
+use crate::swarm_settings::{AddressFlags, SwarmSettings};
+use skep_api::backend::InitRequest;
+use skep_identity::Identity;
+use skep_manager::{Manager, SwarmInit};
+use skep_model::id::NodeId;
+use skep_model::{Error, Result};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time that `swarm init` waits for the node's own agent session.
+const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Shared {
+    pub(crate) async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
+        let participant = match self.state() {
+            State::Outside => self.init_new_swarm(request).await?,
+            State::Participant(participant) if request.force_new_cluster && participant.is_manager() => {
+                self.reinit_swarm(&participant, &request).await?
+            }
+            State::Locked(_) if request.force_new_cluster => return Err(Error::unavailable(LOCKED)),
+            State::Broken(reason) if request.force_new_cluster => return Err(Error::unavailable(reason)),
+            State::Participant(_) | State::Pending | State::Locked(_) | State::Broken(_) => {
+                return Err(Error::unavailable(ALREADY_IN_SWARM));
+            }
+        };
+        // Wait so that the next command sees this node as ready. The swarm exists even if this times out.
+        let mut view = participant.view.clone();
+        let _ = tokio::time::timeout(FIRST_SESSION_TIMEOUT, view.wait_for(|view| view.connected)).await;
+        Ok(participant.node_id.clone())
+    }
+
+    async fn init_new_swarm(&self, request: InitRequest) -> Result<Arc<Participant>> {
+        check_init(&request)?;
+        let settings = self.founding(&request)?;
+        self.set(State::Pending);
+        let founded = self.try_init(request, settings).await;
+        self.record_outcome(&founded)?;
+        founded
+    }
+
+    async fn try_init(&self, request: InitRequest, settings: SwarmSettings) -> Result<Arc<Participant>> {
+        self.deps.store.save(&settings)?;
+        let system = self.deps.system.borrow().clone();
+        let init = SwarmInit {
+            spec: request.spec,
+            default_address_pools: request.default_addr_pool,
+            subnet_size: request.subnet_size,
+            data_path_port: request.data_path_port,
+            data_path_address: settings.data_path_addr.clone(),
+            availability: request.availability,
+            description: facts::node_description(system, &[]).await,
+        };
+        let config = self.manager_config(&settings);
+        let founding = async move {
+            match request.restore {
+                Some(backup) => Manager::restore(config, init, backup.file, backup.secret).await,
+                None => Manager::bootstrap(config, init).await,
+            }
+        };
+        let manager = on_runtime(&self.deps.manager_runtime, founding).await?;
+        let identity = manager.identity().clone();
+        self.start_roles(settings, identity, Some(manager)).await
+    }
+
+    /// Implements `--force-new-cluster`: keeps this manager and its state, and drops the other managers. Works even if
+    /// this manager is down, for example because the host's address has changed.
+    async fn reinit_swarm(&self, former: &Participant, request: &InitRequest) -> Result<Arc<Participant>> {
+        let settings = self.reinit_settings(&former.settings, request)?;
+        let Some(parts) = former.parts.lock().await.take() else { return Err(not_ready()) };
+        self.set(State::Pending);
+        let identity = parts.identity.clone();
+        parts.shutdown().await;
+        let alone = self.start_sole_manager(&settings, &identity).await;
+        let (settings, manager, failure) = match alone {
+            Ok(manager) => (settings, Some(manager), None),
+            // Continue with the previous settings.
+            Err(error) => (former.settings.clone(), None, Some(error)),
+        };
+        let participant = self.start_roles(settings, identity, manager).await;
+        self.set(match &participant {
+            Ok(participant) => State::Participant(participant.clone()),
+            Err(error) => State::Broken(error.message.clone()),
+        });
+        failure.map_or(participant, Err)
+    }
+
+    async fn start_sole_manager(&self, settings: &SwarmSettings, identity: &Identity) -> Result<Manager> {
+        let alone = Manager::force_new_cluster(self.manager_config(settings), identity.clone());
+        let manager = on_runtime(&self.deps.manager_runtime, alone).await?;
+        match self.deps.store.save(settings) {
+            Ok(()) => Ok(manager),
+            Err(error) => {
+                manager.shutdown().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns the settings for `--force-new-cluster`. If the user gives an address, they are resolved as for a new
+    /// swarm; otherwise the current addresses are kept. Clients always send a listen address, so its default value does
+    /// not count as given.
+    fn reinit_settings(&self, present: &SwarmSettings, request: &InitRequest) -> Result<SwarmSettings> {
+        let is_kept = request.advertise_addr.is_empty()
+            && address::is_default_listen(&request.listen_addr)
+            && !present.advertise_addr.is_empty();
+        if !is_kept {
+            return self.founding(request);
+        }
+        let data_path = address::data_path(&request.data_path_addr, &address::interfaces())?;
+        let data_path_addr = data_path.map_or_else(|| present.data_path_addr.clone(), |ip| ip.to_string());
+        Ok(SwarmSettings { data_path_addr, managers: Vec::new(), moved_from: None, ..present.clone() })
+    }
+
+    /// Resolves the addresses of a new swarm's first manager.
+    fn founding(&self, request: &InitRequest) -> Result<SwarmSettings> {
+        let interfaces = address::interfaces();
+        let ours = self.own_subnets();
+        let default = &self.deps.default_advertise_addr;
+        let listen = address::listen(&request.listen_addr, &interfaces)?;
+        let advertise = address::advertise(&request.advertise_addr, default, listen, &interfaces, &ours)?;
+        address::check_local(listen, advertise, &interfaces, &ours)?;
+        let data_path = address::data_path(&request.data_path_addr, &interfaces)?.unwrap_or(advertise.ip);
+        Ok(SwarmSettings {
+            listen_addr: SocketAddr::new(listen.ip, listen.port),
+            advertise_addr: advertise.to_string(),
+            data_path_addr: data_path.to_string(),
+            named: AddressFlags {
+                advertise: Some(request.advertise_addr.clone()),
+                data_path: Some(request.data_path_addr.clone()),
+            },
+            managers: Vec::new(),
+            moved_from: None,
+            leaving: false,
+        })
+    }
+}

@@ -1,0 +1,148 @@
+//! Runs file operations inside an image's file system, in a private mount namespace.
+//!
+//! The work runs on a short-lived thread. Its mounts are invisible to other threads and processes and disappear with
+//! it, even if the daemon is killed. The thread can `chroot` into the image so that symlinks cannot escape.
+
+use super::error::{BuildError, BuildResult};
+use crate::rootfs::OverlayOptions;
+use nix::sched::{CloneFlags, unshare};
+use rustix::fd::OwnedFd;
+use rustix::fs::{Mode, OFlags};
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
+use std::fs::Permissions;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use tokio::sync::oneshot;
+
+/// Mode of the root directory of an image without layers.
+const ROOT_MODE: u32 = 0o755;
+
+/// A thread's private mount namespace, in which image layers can be mounted and entered.
+#[derive(Debug, Default)]
+pub(crate) struct MountNamespace {
+    is_private: bool,
+    /// The root before [`MountNamespace::enter`].
+    outside: Option<OwnedFd>,
+    mounts: Vec<PathBuf>,
+}
+
+/// Runs the work on its own thread and undoes its mounts.
+pub(crate) async fn run<T: Send + 'static>(
+    work: impl FnOnce(&mut MountNamespace) -> BuildResult<T> + Send + 'static,
+) -> BuildResult<T> {
+    let (done, result) = oneshot::channel();
+    // The thread exits when the work is done and sends the result over the channel.
+    std::thread::Builder::new()
+        .name("build-files".into())
+        .spawn(move || {
+            let mut space = MountNamespace::default();
+            let result = work(&mut space);
+            space.close();
+            let _ = done.send(result);
+        })
+        .map_err(BuildError::io("start a thread for build files"))?;
+    result.await.map_err(|_| BuildError::Io {
+        doing: "work on build files".into(),
+        source: std::io::Error::other("the thread panicked"),
+    })?
+}
+
+impl MountNamespace {
+    /// Mounts the layers (topmost first) read-only and returns their root. `at` is an empty directory.
+    pub(crate) fn mount_read_only(&mut self, layers: &[PathBuf], at: &Path) -> BuildResult<PathBuf> {
+        match layers {
+            [] => Ok(at.to_owned()),
+            [only] => Ok(only.clone()),
+            _ => {
+                self.mount(layers, None, at, MountFlags::RDONLY)?;
+                Ok(at.to_owned())
+            }
+        }
+    }
+
+    /// Mounts the layers with writes going to `upper` and returns their root. Without layers, the root is `upper`
+    /// itself.
+    pub(crate) fn mount_writable(
+        &mut self,
+        layers: &[PathBuf],
+        upper: &Path,
+        work: &Path,
+        at: &Path,
+    ) -> BuildResult<PathBuf> {
+        inherit_root_attributes(upper, layers.first().map(PathBuf::as_path))?;
+        if layers.is_empty() {
+            return Ok(upper.to_owned());
+        }
+        self.mount(layers, Some((upper, work)), at, MountFlags::empty())?;
+        Ok(at.to_owned())
+    }
+
+    /// Changes this thread's root directory to `tree`.
+    pub(crate) fn enter(&mut self, tree: &Path) -> BuildResult<()> {
+        self.make_private()?;
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let outside = rustix::fs::open("/", flags, Mode::empty()).map_err(BuildError::io("open the root directory"))?;
+        rustix::process::chroot(tree).map_err(BuildError::io(format!("enter {}", tree.display())))?;
+        self.outside = Some(outside);
+        rustix::process::chdir("/").map_err(BuildError::io("enter the image's root directory"))
+    }
+
+    /// Undoes [`MountNamespace::enter`].
+    pub(crate) fn leave(&mut self) -> BuildResult<()> {
+        let Some(outside) = self.outside.take() else { return Ok(()) };
+        let left = rustix::process::fchdir(&outside).and_then(|()| rustix::process::chroot("."));
+        left.map_err(BuildError::io("leave an image's tree"))
+    }
+
+    fn mount(
+        &mut self,
+        layers: &[PathBuf],
+        upper: Option<(&Path, &Path)>,
+        at: &Path,
+        flags: MountFlags,
+    ) -> BuildResult<()> {
+        self.make_private()?;
+        let stack = OverlayOptions::new(layers, upper)?;
+        let doing = format!("mount the layers of an image at {}", at.display());
+        rustix::mount::mount("overlay", at, "overlay", flags, stack.options.as_c_str())
+            .map_err(BuildError::io(doing))?;
+        self.mounts.push(at.to_owned());
+        Ok(())
+    }
+
+    fn make_private(&mut self) -> BuildResult<()> {
+        if self.is_private {
+            return Ok(());
+        }
+        // `CLONE_FS` also gives this thread its own root and working directory.
+        unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)
+            .map_err(|errno| BuildError::io("make a mount namespace")(std::io::Error::from(errno)))?;
+        self.is_private = true;
+        // Our mounts do not propagate out, but the host's unmounts propagate in, so no disk stays busy.
+        rustix::mount::mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
+            .map_err(BuildError::io("make the mount namespace private"))
+    }
+
+    /// Leaves the chroot and unmounts. Anything that fails is cleaned up when the thread exits.
+    fn close(&mut self) {
+        if let Err(error) = self.leave() {
+            tracing::debug!(%error, "could not leave an image's tree");
+        }
+        for mount in self.mounts.drain(..).rev() {
+            if let Err(error) = rustix::mount::unmount(&mount, UnmountFlags::DETACH) {
+                tracing::debug!(%error, mount = %mount.display(), "could not unmount an image's tree");
+            }
+        }
+    }
+}
+
+/// Copies the top layer's root owner and mode to `upper`, which provides the overlay's root attributes.
+fn inherit_root_attributes(upper: &Path, top_layer: Option<&Path>) -> BuildResult<()> {
+    let doing = || format!("prepare {}", upper.display());
+    let below = top_layer.map(std::fs::metadata).transpose().map_err(BuildError::io(doing()))?;
+    let mode = below.as_ref().map_or(ROOT_MODE, |below| below.mode() & 0o7777);
+    if let Some(below) = &below {
+        std::os::unix::fs::chown(upper, Some(below.uid()), Some(below.gid())).map_err(BuildError::io(doing()))?;
+    }
+    std::fs::set_permissions(upper, Permissions::from_mode(mode)).map_err(BuildError::io(doing()))
+}

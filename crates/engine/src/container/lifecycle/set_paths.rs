@@ -1,0 +1,44 @@
+//! The absolute paths in a container's record. They are recomputed on load so that the data root can move, but are
+//! still stored because older versions read them.
+
+use super::Containers;
+use skep_model::container::{ContainerInfo, MountKind};
+use std::path::{Path, PathBuf};
+
+impl Containers {
+    /// Sets the paths of a container's own files, and of its image's `layers`.
+    pub(super) fn set_paths(&self, info: &mut ContainerInfo, layers: &[PathBuf]) {
+        let text = |path: PathBuf| path.to_string_lossy().into_owned();
+        let dir = self.paths.container_dir(&info.id);
+        let overlay = self.paths.overlay_dir(&info.id);
+        // A salvaged record has the path without the driver.
+        if info.host.log_config.driver == "json-file" || !info.log_path.is_empty() {
+            info.log_path = text(self.paths.log_path(info));
+        }
+        info.hostname_path = text(dir.join("hostname"));
+        info.hosts_path = text(dir.join("hosts"));
+        info.resolv_conf_path = text(dir.join("resolv.conf"));
+        info.lower_dir = layers.iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>().join(":");
+        info.merged_dir = text(overlay.join("merged"));
+        info.upper_dir = text(overlay.join("diff"));
+        info.work_dir = text(overlay.join("work"));
+    }
+
+    /// Updates a loaded record's paths for the current data root, leaving bind mounts alone. Returns whether anything
+    /// changed.
+    pub(super) fn relocate(&self, info: &mut ContainerInfo) -> bool {
+        // `<data root>/containers/<id>/hosts`
+        let old_root = Path::new(&info.hosts_path).ancestors().nth(3).unwrap_or(&self.config.data_root).to_owned();
+        let mut changed = old_root != self.config.data_root;
+        if changed {
+            self.set_paths(info, &self.images.layer_dirs(&info.image_id).unwrap_or_default());
+        }
+        for point in info.mounts.iter_mut().filter(|point| point.kind == MountKind::Volume) {
+            if let Some(source) = self.volumes.moved_source(&point.name, Path::new(&point.source), &old_root) {
+                point.source = source.to_string_lossy().into_owned();
+                changed = true;
+            }
+        }
+        changed
+    }
+}

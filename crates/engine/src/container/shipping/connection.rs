@@ -1,0 +1,117 @@
+//! A connection to a log service.
+
+use super::encode::Format;
+use super::service::Address;
+use crate::container::LogLine;
+use nix::errno::Errno;
+use nix::sys::socket::{MsgFlags, recv};
+use rustls::pki_types::ServerName;
+use serde::Deserialize;
+use std::io::{Error, ErrorKind, Result};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket, UnixStream, lookup_host};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of a Fluentd acknowledgement.
+const ACK_BYTES_MAX: usize = 4096;
+
+pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
+
+pub(super) enum Connection {
+    /// A stream connection, with its underlying socket for detecting that the peer has closed it.
+    Stream(Box<dyn Duplex>, OwnedFd),
+    Datagrams(UdpSocket),
+}
+
+/// Fluentd's acknowledgement.
+#[derive(Deserialize)]
+struct Ack {
+    ack: String,
+}
+
+impl Connection {
+    pub(super) async fn connect(target: &Address) -> Result<Self> {
+        let connecting = async {
+            Ok(match target {
+                Address::Unix(path) => {
+                    let stream = UnixStream::connect(path).await?;
+                    let socket = stream.as_fd().try_clone_to_owned()?;
+                    Self::Stream(Box::new(stream), socket)
+                }
+                Address::Tcp(address) => {
+                    let stream = TcpStream::connect(address).await?;
+                    let socket = stream.as_fd().try_clone_to_owned()?;
+                    Self::Stream(Box::new(stream), socket)
+                }
+                Address::Tls(address, tls) => {
+                    let host = address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
+                    let name = ServerName::try_from(host.to_owned()).map_err(Error::other)?;
+                    let stream = TcpStream::connect(address).await?;
+                    let socket = stream.as_fd().try_clone_to_owned()?;
+                    Self::Stream(Box::new(tls.connect(name, stream).await?), socket)
+                }
+                Address::Udp(address) => {
+                    let to = lookup_host(address).await?.next().ok_or(ErrorKind::AddrNotAvailable)?;
+                    let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
+                    socket.connect(to).await?;
+                    Self::Datagrams(socket)
+                }
+            })
+        };
+        with_timeout(connecting).await
+    }
+
+    /// Whether the peer still has the connection open. Checked before sending, so that lines are not lost.
+    pub(super) fn is_open(&self) -> bool {
+        let Self::Stream(_, socket) = self else { return true };
+        let looked = recv(socket.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT);
+        matches!(looked, Ok(1..) | Err(Errno::EAGAIN))
+    }
+
+    /// Sends a batch of lines and waits for the acknowledgement, if the format requests one.
+    pub(super) async fn send(&mut self, format: &Format, batch: &[LogLine]) -> Result<()> {
+        match self {
+            Self::Datagrams(socket) => {
+                for line in batch {
+                    for datagram in format.datagrams(line)? {
+                        // Datagram delivery is unreliable anyway, so ignore send errors.
+                        let _ = socket.send(&datagram).await;
+                    }
+                }
+                Ok(())
+            }
+            Self::Stream(stream, _) => {
+                let message = format.message(batch)?;
+                let sending = async {
+                    stream.write_all(&message.bytes).await?;
+                    stream.flush().await?;
+                    match &message.receipt {
+                        Some(expected) => read_ack(stream, expected).await,
+                        None => Ok(()),
+                    }
+                };
+                with_timeout(sending).await
+            }
+        }
+    }
+}
+
+async fn read_ack(stream: &mut dyn Duplex, expected: &str) -> Result<()> {
+    let mut answer = Vec::new();
+    loop {
+        if stream.read_buf(&mut answer).await? == 0 || answer.len() > ACK_BYTES_MAX {
+            return Err(Error::new(ErrorKind::UnexpectedEof, "it gives no receipt"));
+        }
+        // A parse error means that the response is still incomplete.
+        if let Ok(receipt) = rmp_serde::from_slice::<Ack>(&answer) {
+            return if receipt.ack == expected { Ok(()) } else { Err(Error::other("it gives another receipt")) };
+        }
+    }
+}
+
+async fn with_timeout<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(TIMEOUT, work).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
+}

@@ -1,0 +1,63 @@
+//! Lists and removes object directories, so that a crash never leaves a half-removed one under its original name.
+
+use skep_model::{Error, Result};
+use std::path::Path;
+
+/// The name suffix of a directory that is being removed.
+pub(crate) const REMOVING_SUFFIX: &str = ".removing";
+/// Maximum attempts to remove a directory that is still being written to.
+const REMOVE_TRIES: usize = 3;
+
+/// Returns the names of the subdirectories of `dir`, and an error if the listing may be incomplete.
+pub(crate) fn subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<()>) {
+    let mut names = Vec::new();
+    let mut complete = Ok(());
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return (names, Ok(())),
+        Err(error) => return (names, Err(error)),
+        Ok(entries) => entries,
+    };
+    for entry in entries {
+        match entry.and_then(|entry| Ok((entry.file_type()?.is_dir(), entry.file_name()))) {
+            Ok((true, name)) => names.extend(name.into_string()),
+            Ok((false, _)) => {}
+            Err(error) => complete = Err(error),
+        }
+    }
+    (names, complete)
+}
+
+/// Whether a name has the suffix of directories being removed. Without a leading dot (as older versions left them), it
+/// could also be an object's real name.
+pub(crate) fn is_being_removed(name: &str) -> bool {
+    name.ends_with(REMOVING_SUFFIX)
+}
+
+/// Removes a directory tree. Succeeds if it does not exist.
+pub(crate) fn delete_tree(dir: &Path) -> Result<()> {
+    let gone = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
+    // Rename first, so that a directory under its original name is always complete.
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let dying = if is_being_removed(&name) && name.starts_with('.') {
+        dir.to_owned()
+    } else {
+        // No object's name begins with a dot.
+        dir.with_file_name(format!(".{name}{REMOVING_SUFFIX}"))
+    };
+    match std::fs::rename(dir, &dying) {
+        Err(error) if gone(&error) => {}
+        Err(error) => return Err(Error::internal(format!("{}: {error}", dir.display()))),
+        Ok(()) => {}
+    }
+    let mut removed = std::fs::remove_dir_all(&dying);
+    for _ in 1..REMOVE_TRIES {
+        // A writer that opened a file by the old name may have added an entry, so retry.
+        if removed.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::DirectoryNotEmpty) {
+            removed = std::fs::remove_dir_all(&dying);
+        }
+    }
+    match removed {
+        Err(error) if !gone(&error) => Err(Error::internal(format!("{}: {error}", dir.display()))),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,214 @@
+//! Validates a container's requested endpoints and reserves their addresses and DNS names.
+
+use crate::id::new_id;
+use crate::network::{GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, Networks, State, has_dns};
+use ipnet::IpNet;
+use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
+use skep_model::id::EndpointId;
+use skep_model::network::{NetworkContainer, NetworkInfo, NetworkScope, mac_of, mac_text};
+use skep_model::stored::Unknown;
+use skep_model::{Error, Result};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+const OPTION_INTERFACE: &str = "com.docker.network.endpoint.ifname";
+
+/// Returns a new container's requested endpoints by network name. `mac_address` is the container-level setting of older
+/// clients and applies to the first endpoint.
+///
+/// # Errors
+/// A network does not exist, an address is invalid for its network, or two networks have the same name.
+pub(crate) fn requested_endpoints(
+    networks: &Networks,
+    mode: &str,
+    wanted: BTreeMap<String, EndpointConfig>,
+    mac_address: &str,
+) -> Result<BTreeMap<String, EndpointInfo>> {
+    let mut out = BTreeMap::new();
+    if mode.starts_with("container:") {
+        return Ok(out);
+    }
+    let find = |name: &str| networks.find(if name == "default" { "bridge" } else { name });
+    let mut legs: Vec<(NetworkInfo, EndpointConfig)> =
+        wanted.into_iter().map(|(name, config)| Ok((find(&name)?, config))).collect::<Result<_>>()?;
+    // The network mode names the first endpoint, unless the list already has that network under another name.
+    let main = networks.find(mode).map_err(|error| match mode {
+        "bridge" => Error::invalid(
+            "network bridge not found: this daemon has no default bridge (\"bridge\": \"none\"). Name a network, or \
+             \"host\" or \"none\"",
+        ),
+        _ => error,
+    })?;
+    if legs.iter().all(|(network, _)| network.id != main.id) {
+        legs.push((main.clone(), EndpointConfig::default()));
+    }
+    for (network, config) in legs {
+        check_address(&network, &config)?;
+        let name = &network.spec.name;
+        let before = out.insert(name.clone(), leg(&network, config));
+        // A swarm network and a local one may share a name, but a container's endpoints are keyed by name.
+        if before.is_some_and(|other| other.network_id != network.id) {
+            return Err(Error::invalid(format!("a container cannot be on two networks that are both called {name}")));
+        }
+    }
+    if let Some(first) = out.get_mut(&main.spec.name).filter(|leg| leg.config.mac_address.is_empty()) {
+        mac_address.clone_into(&mut first.config.mac_address);
+    }
+    Ok(out)
+}
+
+fn leg(network: &NetworkInfo, config: EndpointConfig) -> EndpointInfo {
+    EndpointInfo { network_id: network.id.clone(), config, ..EndpointInfo::default() }
+}
+
+/// Returns the interface name that the user requested for an endpoint, if any.
+pub(crate) fn interface_of(config: &EndpointConfig) -> Option<&str> {
+    config.driver_opts.get(OPTION_INTERFACE).map(String::as_str).filter(|name| !name.is_empty())
+}
+
+/// Validates an endpoint's configuration. A static address requires a user-defined network whose subnet contains it.
+pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> Result<()> {
+    if network.spec.config_only {
+        let name = &network.spec.name;
+        return Err(Error::forbidden(format!("{name} is a configuration for other networks, not for containers")));
+    }
+    if let Some(name) = interface_of(config)
+        && (name.len() > INTERFACE_NAME_LENGTH_MAX || name.contains(|c: char| c == '/' || c.is_whitespace()))
+    {
+        return Err(Error::invalid(format!("invalid interface name \"{name}\": at most 15 letters, without a slash")));
+    }
+    // An IPv6 address is ignored, like an IPv6 subnet, if the network has no IPv6.
+    let ipv6 = config.ipv6_address.filter(|_| network.spec.enable_ipv6 || network.scope == NetworkScope::Swarm);
+    let Some(address) = config.ipv4_address.or(ipv6) else { return Ok(()) };
+    if !has_dns(network) && network.spec.name != GATEWAY_NETWORK {
+        return Err(Error::invalid("user specified IP address is supported on user defined networks only"));
+    }
+    let subnets = network.spec.ipam.iter().filter_map(|config| config.subnet);
+    if network.scope == NetworkScope::Local && !subnets.into_iter().any(|net| net.contains(&address)) {
+        return Err(Error::invalid(format!(
+            "invalid config for network {}: no configured subnet contains IP address {address}",
+            network.spec.name
+        )));
+    }
+    Ok(())
+}
+
+/// Resets a stopped container's endpoint to the user's configuration.
+pub(crate) fn reset_endpoint(leg: &mut EndpointInfo) {
+    *leg = EndpointInfo { network_id: leg.network_id.clone(), config: leg.config.clone(), ..EndpointInfo::default() };
+}
+
+/// Whether containers in this network mode have endpoints of their own.
+pub(super) fn has_endpoints(mode: &str) -> bool {
+    mode != "host" && mode != "none" && !mode.starts_with("container:")
+}
+
+impl State {
+    /// Reserves the addresses of one endpoint.
+    pub(crate) fn reserve_endpoint(
+        &mut self,
+        info: &ContainerInfo,
+        name: &str,
+        wish: &EndpointInfo,
+    ) -> Result<EndpointInfo> {
+        let network = self.find(&wish.network_id.0).or_else(|_| self.find(name))?;
+        let mut leg = EndpointInfo {
+            network_id: network.id.clone(),
+            endpoint_id: EndpointId(new_id()),
+            config: wish.config.clone(),
+            ..EndpointInfo::default()
+        };
+        let pools = self.pools.get_mut(&network.id).map(Vec::as_mut_slice).unwrap_or_default();
+        for (pool, config) in pools.iter_mut().zip(&network.spec.ipam) {
+            let is_v4 = matches!(pool.net(), IpNet::V4(_));
+            let wanted = if is_v4 { wish.config.ipv4_address } else { wish.config.ipv6_address };
+            // On a swarm network, only the manager allocates addresses.
+            let wanted = wanted.filter(|address| pool.net().contains(address));
+            let taken = if is_v4 { leg.ip_address.is_some() } else { leg.ipv6_address.is_some() };
+            if taken || (network.scope == NetworkScope::Swarm && wanted.is_none()) {
+                continue;
+            }
+            let address = match wanted {
+                Some(address) if pool.claim(address) => address,
+                Some(_) => return Err(Error::forbidden("Address already in use")),
+                None => pool.allocate().ok_or_else(|| {
+                    Error::internal(format!(
+                        "no available {} addresses on this network's address pools: {} ({}): {}",
+                        if is_v4 { "IPv4" } else { "IPv6" },
+                        network.spec.name,
+                        network.id,
+                        pool.net()
+                    ))
+                })?,
+            };
+            if is_v4 {
+                leg.ip_address = Some(address);
+                leg.ip_prefix_len = pool.net().prefix_len();
+                leg.gateway = config.gateway;
+            } else {
+                leg.ipv6_address = Some(address);
+                leg.ipv6_prefix_len = pool.net().prefix_len();
+                leg.ipv6_gateway = config.gateway;
+            }
+        }
+        let Some(address) = leg.ip_address.or(leg.ipv6_address) else {
+            return Err(Error::internal(format!("network {} gave no address", network.spec.name)));
+        };
+        leg.mac_address = if wish.config.mac_address.is_empty() {
+            mac_text(mac_of(address))
+        } else {
+            wish.config.mac_address.clone()
+        };
+        leg.dns_names = if has_dns(&network) { dns_names(info, &leg.config) } else { Vec::new() };
+        self.record_endpoint(info, &leg);
+        Ok(leg)
+    }
+
+    /// Records an endpoint in its network's list of containers.
+    pub(super) fn record_endpoint(&mut self, info: &ContainerInfo, leg: &EndpointInfo) {
+        let net = |address: Option<IpAddr>, prefix: u8| address.and_then(|address| IpNet::new(address, prefix).ok());
+        let entry = NetworkContainer {
+            name: info.name.clone(),
+            endpoint_id: leg.endpoint_id.clone(),
+            mac_address: leg.mac_address.clone(),
+            ipv4: net(leg.ip_address, leg.ip_prefix_len),
+            ipv6: net(leg.ipv6_address, leg.ipv6_prefix_len),
+            unknown: Unknown::NONE,
+        };
+        self.legs.entry(leg.network_id.clone()).or_default().insert(info.id.clone(), entry);
+    }
+
+    /// Releases an endpoint's addresses and removes it from its network.
+    pub(crate) fn release_endpoint(&mut self, info: &ContainerInfo, leg: &EndpointInfo) {
+        for address in leg.ip_address.iter().chain(&leg.ipv6_address) {
+            for pool in self.pools.get_mut(&leg.network_id).into_iter().flatten() {
+                pool.release(*address);
+            }
+        }
+        if let Some(legs) = self.legs.get_mut(&leg.network_id) {
+            legs.remove(&info.id);
+        }
+    }
+
+    pub(super) fn adopt_endpoint(&mut self, info: &ContainerInfo, leg: &EndpointInfo) {
+        for address in leg.ip_address.iter().chain(&leg.ipv6_address) {
+            for pool in self.pools.get_mut(&leg.network_id).into_iter().flatten() {
+                pool.claim(*address);
+            }
+        }
+        self.record_endpoint(info, leg);
+    }
+}
+
+/// Returns a container's DNS names on a network, its own name first.
+pub fn dns_names(info: &ContainerInfo, config: &EndpointConfig) -> Vec<String> {
+    let own = [info.name.as_str()].into_iter();
+    let all = own.chain(config.aliases.iter().map(String::as_str)).chain([info.id.short(), &info.config.hostname]);
+    let mut names: Vec<String> = Vec::new();
+    for name in all.filter(|name| !name.is_empty()) {
+        if !names.iter().any(|known| known == name) {
+            names.push(name.to_owned());
+        }
+    }
+    names
+}

@@ -1,0 +1,58 @@
+//! Chooses a container's primary endpoint, which carries its default route and published ports.
+
+use crate::network::{GATEWAY_NETWORK, State, direct_mode};
+use skep_model::container::{ContainerInfo, EndpointInfo};
+use skep_model::network::{NetworkInfo, NetworkScope};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+type EndpointMap = BTreeMap<String, EndpointInfo>;
+
+/// Returns the primary endpoint: the gateway bridge, or else the externally connected endpoint with the highest
+/// priority.
+pub(super) fn primary_endpoint<'a>(
+    state: &State,
+    info: &ContainerInfo,
+    legs: &'a EndpointMap,
+) -> Option<(&'a str, &'a EndpointInfo)> {
+    let in_order = interface_order(info, legs).into_iter().filter_map(|name| Some((name, legs.get(name)?)));
+    // Ties go to the first endpoint in interface order.
+    in_order.min_by_key(|(name, leg)| {
+        let is_externally_connected = state.records.get(&leg.network_id).is_some_and(is_externally_connected);
+        let lacks_gateway = (leg.gateway.is_none(), leg.gateway.or(leg.ipv6_gateway).is_none());
+        (*name != GATEWAY_NETWORK, !is_externally_connected, lacks_gateway, Reverse(leg.config.gateway_priority))
+    })
+}
+
+/// Whether a container has external connectivity. The gateway bridge does not count if all its other networks are
+/// internal, because netd then lets only replies through.
+pub(super) fn has_external_connectivity(state: &State, legs: &EndpointMap) -> bool {
+    let network = |leg: &EndpointInfo| state.records.get(&leg.network_id);
+    let mut others = legs.iter().filter(|(name, _)| *name != GATEWAY_NETWORK).map(|(_, leg)| network(leg)).peekable();
+    if legs.contains_key(GATEWAY_NETWORK) {
+        return others.peek().is_none() || !others.all(|network| network.is_some_and(|network| network.spec.internal));
+    }
+    others.flatten().any(is_externally_connected)
+}
+
+/// Whether a container's ports are published. On a macvlan or ipvlan network they are not, because all ports are
+/// directly reachable.
+pub(super) fn publishes(state: &State, info: &ContainerInfo, legs: &EndpointMap) -> bool {
+    let network = primary_endpoint(state, info, legs).and_then(|(_, leg)| state.records.get(&leg.network_id));
+    has_external_connectivity(state, legs) && network.is_some_and(|network| direct_mode(&network.spec).is_none())
+}
+
+/// Whether a network has external connectivity. An overlay has it only through the gateway bridge.
+fn is_externally_connected(network: &NetworkInfo) -> bool {
+    network.scope == NetworkScope::Local && !network.spec.internal && network.spec.driver != "null"
+}
+
+/// Returns the endpoints in interface order: the one named by the network mode, the others by name, and the gateway
+/// bridge last.
+pub(super) fn interface_order<'a>(info: &ContainerInfo, legs: &'a EndpointMap) -> Vec<&'a str> {
+    let mut names: Vec<&str> = legs.keys().map(String::as_str).collect();
+    let mode = info.host.network_mode.as_str();
+    let is_main = |name: &str| name == mode || legs.get(name).is_some_and(|leg| leg.network_id.0 == mode);
+    names.sort_by_key(|&name| (name == GATEWAY_NETWORK, !is_main(name)));
+    names
+}

@@ -1,0 +1,22 @@
+//! Recovers from a damaged list of networks.
+
+use crate::state_file;
+use skep_model::network::NetworkInfo;
+use skep_model::{Error, Result};
+use skep_os::Durability;
+use std::path::Path;
+
+/// Renames a damaged network list aside and replaces it with its intact entries.
+pub(crate) fn repair(data_root: &Path) -> Result<()> {
+    let path = &data_root.join(super::RECORDS);
+    let Err(error) = state_file::read::<Vec<NetworkInfo>>(path) else { return Ok(()) };
+    let mut whole: Vec<NetworkInfo> = state_file::items(&error.bytes);
+    whole.retain(|network| !network.id.is_empty() && !network.spec.name.is_empty());
+    let aside = state_file::put_aside(path)?;
+    tracing::error!(
+        file = %path.display(), reason = error.why, put_aside = %aside.display(), kept = whole.len(),
+        "the list of networks is damaged: those that are missing now must be created again, under their names"
+    );
+    let bytes = serde_json::to_vec(&whole).map_err(|error| Error::internal(error.to_string()))?;
+    state_file::write(path, &bytes, Durability::Durable)
+}

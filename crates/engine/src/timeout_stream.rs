@@ -1,0 +1,56 @@
+//! Blocking reads and writes on an async stream, with an idle timeout.
+
+use std::io::{self, Read, Write};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+
+/// How long the peer may go without sending or accepting a byte.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Adapts an async stream for blocking code. Each call fails after `idle_timeout`, or when `cancel` fires.
+pub(crate) struct TimeoutStream<S> {
+    stream: S,
+    runtime: Handle,
+    pub(crate) idle_timeout: Duration,
+    pub(crate) cancel: CancellationToken,
+}
+
+impl<S> TimeoutStream<S> {
+    pub(crate) fn new(stream: S) -> Self {
+        Self { stream, runtime: Handle::current(), idle_timeout: IDLE_TIMEOUT, cancel: CancellationToken::new() }
+    }
+
+    fn wait<'a, T, F: Future<Output = io::Result<T>>>(
+        &'a mut self,
+        call: impl FnOnce(&'a mut S) -> F,
+    ) -> io::Result<T> {
+        let limit = self.idle_timeout;
+        let cancel = &self.cancel;
+        let call = call(&mut self.stream);
+        self.runtime.block_on(async {
+            match cancel.run_until_cancelled(tokio::time::timeout(limit, call)).await {
+                Some(Ok(done)) => done,
+                Some(Err(_)) => Err(io::Error::other(format!("the other side was silent for {} s", limit.as_secs()))),
+                None => Err(io::Error::other("the transfer was given up")),
+            }
+        })
+    }
+}
+
+impl<S: AsyncRead + Unpin> Read for TimeoutStream<S> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.wait(|stream| stream.read(buffer))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Write for TimeoutStream<S> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.wait(|stream| stream.write(data))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.wait(|stream| stream.flush())
+    }
+}

@@ -1,0 +1,113 @@
+//! An accepted TLS connection with its peer's identity and its lifetime limit.
+
+use super::connections::Entry;
+use super::quota::QuotaPermit;
+use crate::caller::Caller;
+use skep_identity::Peer;
+use skep_identity::net::TcpStream;
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_rustls::server::TlsStream;
+use tonic::transport::server::Connected;
+
+/// Maximum lifetime of a guest connection. A joining node fetches the root and requests a certificate, which takes a
+/// Raft write.
+const GUEST_LIFETIME_MAX: Duration = Duration::from_secs(30);
+
+/// Resolves when the connection must end.
+type End = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// A connection's caller, and the permits that it holds while it is open.
+pub(crate) struct Limits {
+    caller: Caller,
+    end: End,
+    _entry: Option<Entry>,
+    _guest_permit: Option<QuotaPermit>,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Limits {
+    pub(super) fn node(address: SocketAddr, peer: Peer, entry: Entry) -> Self {
+        let caller = Caller { peer: Some(peer), address };
+        let end = Box::pin(entry.cut.clone().cancelled_owned());
+        Self { caller, end, _entry: Some(entry), _guest_permit: None, _permit: None }
+    }
+
+    /// Limits for a caller that is not in the swarm, because it has no certificate or was removed.
+    pub(super) fn guest(address: SocketAddr, peer: Option<Peer>, permit: QuotaPermit) -> Self {
+        let caller = Caller { peer, address };
+        let end = Box::pin(tokio::time::sleep(GUEST_LIFETIME_MAX));
+        Self { caller, end, _entry: None, _guest_permit: Some(permit), _permit: None }
+    }
+
+    pub(super) fn with_permit(self, permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self { _permit: permit, ..self }
+    }
+}
+
+/// A TLS connection that fails once its node is removed or its guest time is up.
+pub(crate) struct Connection {
+    stream: TlsStream<TcpStream>,
+    limits: Limits,
+    over: bool,
+}
+
+impl Connection {
+    pub(super) fn new(stream: TlsStream<TcpStream>, limits: Limits) -> Self {
+        Self { stream, limits, over: false }
+    }
+
+    fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        self.over = self.over || self.limits.end.as_mut().poll(context).is_ready();
+        if self.over { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.limits.caller.clone()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.check(context)?;
+        Pin::new(&mut self.stream).poll_read(context, buf)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.check(context)?;
+        Pin::new(&mut self.stream).poll_write(context, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.check(context)?;
+        Pin::new(&mut self.stream).poll_write_vectored(context, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,154 @@
+//! Admission control for the cluster port. TLS handshakes have a timeout and a concurrency limit, in total and per
+//! address. Guests (callers without a certificate) are limited in number and in connection time. Removed nodes are
+//! disconnected and can reconnect only as guests, whose calls are rejected with the reason.
+
+mod connection;
+mod connections;
+mod quota;
+mod refusals;
+
+pub(crate) use connection::Connection;
+pub(crate) use refusals::Refusals;
+
+use crate::store_handle::{Changes, StoreHandle};
+use connection::Limits;
+use connections::Connections;
+use quota::{Quota, QuotaPermit};
+use skep_cluster::command::Kind;
+use skep_cluster::edit::is_locked_out;
+use skep_identity::net::{TcpListener, TcpStream};
+use skep_identity::{Identity, Peer};
+use skep_recurring::Recurring;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Maximum number of open connections, including handshakes. A swarm of 10,000 nodes keeps one per node.
+const CONNECTIONS_MAX: usize = 12_000;
+/// Maximum number of concurrent TLS handshakes. Each costs a socket, a task and a signature.
+const HANDSHAKES_MAX: usize = 512;
+/// Maximum number of concurrent handshakes per address, so that one idle client cannot use up the quota. Nodes that
+/// reconnect together from behind one NAT address retry.
+const HANDSHAKES_PER_ADDRESS_MAX: usize = 256;
+/// Maximum number of established connections from non-members: joining and removed nodes.
+const GUESTS_MAX: usize = 256;
+/// Maximum number of guests per address, enough for a rack of hosts that join together from behind one router.
+const GUESTS_PER_ADDRESS_MAX: usize = 128;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a failed accept (no file descriptors left), so as not to spin.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Accepts connections to the cluster port, within their limits.
+pub(crate) struct Acceptor {
+    identity: Identity,
+    store: StoreHandle,
+    refusals: Arc<Refusals>,
+    connections: Connections,
+    handshakes: Quota,
+    guests: Quota,
+}
+
+impl Acceptor {
+    pub(crate) fn new(identity: Identity, store: StoreHandle, refusals: Arc<Refusals>) -> Arc<Self> {
+        let handshakes = Quota::new(HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX);
+        let guests = Quota::new(GUESTS_MAX, GUESTS_PER_ADDRESS_MAX);
+        Arc::new(Self { identity, store, refusals, connections: Connections::default(), handshakes, guests })
+    }
+
+    /// Accepts connections until `stop` is cancelled. Handshakes run concurrently.
+    pub(crate) async fn accept(
+        self: Arc<Self>,
+        listener: TcpListener,
+        accepted: mpsc::Sender<io::Result<Connection>>,
+        stop: &CancellationToken,
+    ) {
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let tasks = TaskTracker::new();
+        let troubles = Recurring::default();
+        loop {
+            let connection = async {
+                // The semaphore is never closed.
+                let permit = permits.clone().acquire_owned().await.ok();
+                (permit, listener.accept().await)
+            };
+            let (permit, stream) = tokio::select! {
+                () = stop.cancelled() => return,
+                connection = connection => connection,
+            };
+            let (stream, address) = match stream {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    if troubles.failed(&error, std::time::Instant::now()).is_some() {
+                        tracing::warn!(%error, "cannot accept a connection");
+                    }
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let Some(trying) = self.handshakes.take(address.ip()) else {
+                self.refusals.note(address.ip(), "too many TLS handshakes at once");
+                continue;
+            };
+            let door = self.clone();
+            let accepted = accepted.clone();
+            tasks.spawn(async move {
+                let entered = door.admit_peer(stream, address).await;
+                drop(trying);
+                match entered {
+                    // Sending fails only if the server has stopped.
+                    Ok((stream, limits)) => {
+                        drop(accepted.send(Ok(Connection::new(stream, limits.with_permit(permit)))).await);
+                    }
+                    Err(reason) => door.refusals.note(address.ip(), &reason),
+                }
+            });
+        }
+    }
+
+    /// Performs the TLS handshake and admits the peer as a member or guest. Returns the reason on rejection.
+    async fn admit_peer(
+        &self,
+        stream: TcpStream,
+        address: SocketAddr,
+    ) -> Result<(tokio_rustls::server::TlsStream<TcpStream>, Limits), String> {
+        stream.set_nodelay(true).map_err(|e| e.to_string())?;
+        let acceptor = TlsAcceptor::from(self.identity.server_config());
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
+        let stream = stream.map_err(|_| "no TLS handshake in time".to_owned())?;
+        let stream = stream.map_err(|e| format!("TLS handshake failed: {e}"))?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let peer = certificate.map(|der| Peer::from_der(der)).transpose().map_err(|e| e.to_string())?;
+        let Some(peer) = peer else { return Ok((stream, Limits::guest(address, None, self.guest(address)?))) };
+        let entry = self.connections.enter(&peer.node_id);
+        // Check after registering the connection, so that any later removal finds it.
+        if is_locked_out(&self.store.snapshot(), &peer.node_id) {
+            return Ok((stream, Limits::guest(address, Some(peer), self.guest(address)?)));
+        }
+        Ok((stream, Limits::node(address, peer, entry)))
+    }
+
+    fn guest(&self, address: SocketAddr) -> Result<QuotaPermit, String> {
+        self.guests.take(address.ip()).ok_or_else(|| "too many callers that are no members".to_owned())
+    }
+
+    /// Closes the connections of nodes as they are removed. Never returns.
+    pub(crate) async fn disconnect_removed_nodes(&self) {
+        let mut changes = self.store.changes();
+        loop {
+            let concerns_us = match changes.recv().await {
+                Ok(Changes::Keys(_, keys, _)) => keys.iter().any(|key| key.kind == Kind::Cluster),
+                Ok(Changes::All) | Err(RecvError::Lagged(_)) => true,
+                Err(RecvError::Closed) => return std::future::pending().await,
+            };
+            if concerns_us && let Some(cluster) = self.store.snapshot().cluster() {
+                self.connections.cut(cluster.removed_nodes.keys());
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Adaptive chunk size for large transfers. Other traffic on the connection, especially heartbeats, waits behind at
+//! most one chunk, so chunks are sized to take only a moment.
+
+use std::time::Duration;
+
+/// Minimum chunk size: half a second at 256 kbit/s.
+const BYTES_MIN: usize = 16 * 1024;
+const BYTES_MAX: usize = 1024 * 1024;
+/// The chunk size doubles if a chunk took less than this, excluding the round-trip time.
+const CHUNK_TIME_MIN: Duration = Duration::from_millis(50);
+/// The chunk size halves if a chunk took more than this, excluding the round-trip time.
+const CHUNK_TIME_MAX: Duration = Duration::from_millis(150);
+
+/// A chunk size that adapts to the measured transfer times.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ChunkSize {
+    bytes: usize,
+    /// The fastest chunk's time, which approximates the round-trip time.
+    quickest: Duration,
+}
+
+impl Default for ChunkSize {
+    fn default() -> Self {
+        Self { bytes: BYTES_MIN, quickest: Duration::MAX }
+    }
+}
+
+impl ChunkSize {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Records that the last chunk was acknowledged after `took`, and adjusts the size.
+    pub(crate) fn arrived(&mut self, took: Duration) {
+        self.quickest = self.quickest.min(took);
+        let on_the_line = took.saturating_sub(self.quickest);
+        if on_the_line < CHUNK_TIME_MIN {
+            self.bytes = (self.bytes * 2).min(BYTES_MAX);
+        } else if on_the_line > CHUNK_TIME_MAX {
+            self.bytes = (self.bytes / 2).max(BYTES_MIN);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Simulates sending a megabyte. Returns the total time and the longest chunk's time without the round trip.
+    fn sent(bytes_per_second: f64, round_trip: Duration) -> (Duration, Duration) {
+        let mut size = ChunkSize::default();
+        let mut left = 1_000_000;
+        let mut total = Duration::ZERO;
+        let mut longest = Duration::ZERO;
+        while left > 0 {
+            let part = size.bytes().min(left);
+            let on_the_line = Duration::from_secs_f64(part as f64 / bytes_per_second);
+            size.arrived(round_trip + on_the_line);
+            left = left - part;
+            total = total + round_trip + on_the_line;
+            longest = longest.max(on_the_line);
+        }
+        (total, longest)
+    }
+
+    #[test]
+    fn a_slow_line_is_used_and_never_taken_for_long() {
+        let (total, longest) = sent(625_000.0, Duration::from_millis(1));
+        assert!(total < Duration::from_millis(1650), "5 Mbit/s carry a megabyte in 1.6 s: {total:?}");
+        assert!(longest < Duration::from_millis(250), "{longest:?}");
+        let (_, longest) = sent(32_000.0, Duration::from_millis(100));
+        assert!(longest < Duration::from_millis(1100), "{longest:?}");
+    }
+
+    #[test]
+    fn a_far_manager_gets_large_parts() {
+        let (total, _) = sent(125_000_000.0, Duration::from_millis(250));
+        assert!(total <= Duration::from_millis(1800), "{total:?}");
+    }
+}

@@ -1,0 +1,454 @@
+//! The leader's inventory of the images on each node. Decides which node sends an image, which pulls it, and which
+//! copies must be kept. Does no IO; time is an argument.
+
+use skep_cluster::Store;
+use skep_model::container::MountKind;
+use skep_model::id::NodeId;
+use skep_model::image::Reference;
+use skep_model::inventory::{
+    ImagePin, ImageRequest, ImageSource, ImagesByNode, InventoryImage, LayerKey, inventory_name, most_recently_tagged,
+};
+use skep_model::level::Level;
+use skep_model::node::{Node, NodeState, Role};
+use skep_model::service::TaskContainer;
+use skep_model::{Error, Result};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Maximum number of concurrent sends per node. More would only share its bandwidth; waiting nodes are served by nodes
+/// that have just received the image, so the number of senders triples each round.
+const SENDS_MAX: usize = 2;
+/// How long a copy that a node was allowed to prune is not counted, even if its reports still list it.
+const RELEASED_FOR: Duration = Duration::from_secs(600);
+/// The first level whose nodes do not prune the last copy of a tagged image by themselves.
+const KEEPS_LAST_COPY: Level = Level(0, 4);
+
+#[derive(Debug, Default)]
+pub(super) struct ImageInventory {
+    pub(super) holdings: ImagesByNode,
+    released: BTreeMap<(NodeId, String), Instant>,
+    /// Number of transfers in progress, by sender.
+    sending: BTreeMap<NodeId, usize>,
+    /// Number of pulls in progress, by image name.
+    pulling: BTreeMap<String, usize>,
+    pub(super) layers: BTreeMap<NodeId, BTreeSet<LayerKey>>,
+    /// The layers that each pulling node is downloading.
+    downloading: Vec<(NodeId, Vec<LayerKey>)>,
+}
+
+/// The leader's current decision on an image request.
+#[derive(Debug, PartialEq)]
+pub(super) enum FetchDecision {
+    /// Fetch from this source. Counts as in progress until [`ImageInventory::end`].
+    Take(ImageSource),
+    AwaitSender,
+    AwaitPull,
+    Nowhere,
+    /// The request is for a tag without digest that no manager has.
+    Undefined,
+}
+
+/// Lists the images of a task, each with its pin.
+fn images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<&ImagePin>)> {
+    let mounted = container.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
+    [(container.image.as_str(), container.image_pin.as_ref())]
+        .into_iter()
+        .chain(mounted.map(|mount| (mount.source.as_str(), None)))
+}
+
+/// Checks that a node requests an image of one of its own tasks, and returns that image's pin.
+pub(super) fn authorise(store: &Store, node: &NodeId, wish: &ImageRequest) -> Result<Option<ImagePin>> {
+    let task = store.task(wish.task.as_str()).filter(|task| task.node_id == *node && task.is_wanted());
+    let asked = Reference::parse(&wish.image)?.with_default_tag();
+    let is_it = |image: &str| {
+        let own = Reference::parse(image).map(Reference::with_default_tag);
+        // For a bare tag the node names the digest itself, and could make up an image of any layers.
+        own.is_ok_and(|own| match wish.layers.is_empty() {
+            true => own == asked || own == Reference { digest: None, ..asked.clone() },
+            false => own == asked && own.digest.is_some(),
+        })
+    };
+    let found = task.and_then(|task| images(&task.spec.container).find(|(image, _)| is_it(image)));
+    found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("that is no image of a task of this node"))
+}
+
+/// Whether a node can be asked to send an image. An older node would serve its HTTP API in the tunnel instead.
+fn can_send(node: &Node) -> bool {
+    node.status.state == NodeState::Ready && node.level() >= Some(Level::INVENTORIES)
+}
+
+fn is_manager(store: &Store, node: &NodeId) -> bool {
+    store.node(node.as_str()).is_some_and(|node| node.role == Role::Manager)
+}
+
+/// Whether the image is identified only by a tag, so that its receiver cannot verify it.
+fn is_bare_tag(image: &str, pin: Option<&ImagePin>) -> bool {
+    pin.is_none() && !image.contains('@')
+}
+
+impl ImageInventory {
+    pub(super) fn report(&mut self, store: &Store, node: &NodeId, images: Vec<InventoryImage>, now: Instant) {
+        self.released.retain(|(of, id), at| {
+            now < *at + RELEASED_FOR && (of != node || images.iter().any(|held| held.id == *id))
+        });
+        self.holdings.insert(node.clone(), images);
+        self.holdings.retain(|node, _| store.node(node.as_str()).is_some());
+        self.layers.retain(|node, _| store.node(node.as_str()).is_some());
+    }
+
+    /// Lists the other nodes that are up and have an image, each with its copy.
+    fn holders<'a>(
+        &'a self,
+        store: &'a Store,
+        but: &NodeId,
+        image: &str,
+        pin: Option<&ImagePin>,
+    ) -> Vec<(&'a Node, &'a InventoryImage)> {
+        let name = inventory_name(image).unwrap_or_default();
+        let matches_task_image = |held: &&InventoryImage| {
+            if pin.is_some() { held.matches_task_image(image, pin) } else { held.names.contains(&name) }
+        };
+        let others = self.holdings.iter().filter(|(node, _)| *node != but);
+        let copies = others.filter_map(|(node, images)| {
+            Some((&**store.node(node.as_str())?, images.iter().find(matches_task_image)?))
+        });
+        copies.filter(|(node, _)| can_send(node)).collect()
+    }
+
+    /// Returns the id of the image that a manager built, loaded or pulled last under a tag.
+    fn named_by_managers(&self, store: &Store, image: &str) -> Option<&str> {
+        let (node, held) = most_recently_tagged(&self.holdings, image, |node| is_manager(store, node))?;
+        is_manager(store, node).then_some(held.id.as_str())
+    }
+
+    /// Decides where `node` gets an image. It waits for another node's pull only if `may_wait` is set.
+    pub(super) fn begin(
+        &mut self,
+        store: &Store,
+        node: &NodeId,
+        (wish, pin): (&ImageRequest, Option<&ImagePin>),
+        may_wait: bool,
+    ) -> FetchDecision {
+        if !wish.layers.is_empty() {
+            return self.begin_layers(store, node, wish, may_wait);
+        }
+        let mut holders = self.holders(store, node, &wish.image, pin);
+        holders.retain(|(holder, _)| !wish.failed.contains(&holder.id));
+        // Managers define what a bare tag means. A worker may relay that image, since the receiver checks its id.
+        let is_bare = is_bare_tag(&wish.image, pin);
+        if is_bare {
+            let meant = self.named_by_managers(store, &wish.image);
+            if meant.is_none() && !wish.may_pull {
+                return FetchDecision::Undefined;
+            }
+            holders.retain(|(_, held)| Some(held.id.as_str()) == meant);
+        }
+        // The receiver can verify only an id or a digest. An image with merely equal content is accepted only from a
+        // manager.
+        let rank = |(holder, held): &(&Node, &InventoryImage)| {
+            let is_exact = pin.is_none_or(|pin| pin.id == held.id);
+            (is_exact, !is_exact && holder.role == Role::Manager)
+        };
+        let best = holders.iter().map(rank).max();
+        holders.retain(|holder| Some(rank(holder)) == best && best != Some((false, false)));
+        let sends = |node: &Node| self.sending.get(&node.id).copied().unwrap_or(0);
+        match holders.into_iter().min_by_key(|(holder, _)| sends(holder)) {
+            Some((holder, _)) if sends(holder) >= SENDS_MAX => FetchDecision::AwaitSender,
+            Some((holder, held)) => {
+                let address = holder.status.address.clone();
+                let is_manager = is_bare || holder.role == Role::Manager;
+                let source =
+                    ImageSource { node: holder.id.clone(), address, image_id: held.id.clone(), is_manager, layer: 0 };
+                *self.sending.entry(source.node.clone()).or_default() += 1;
+                FetchDecision::Take(source)
+            }
+            None if !wish.may_pull => FetchDecision::Nowhere,
+            None => match self.pulling.entry(inventory_name(&wish.image).unwrap_or_default()).or_default() {
+                1.. if may_wait => FetchDecision::AwaitPull,
+                pulls => {
+                    *pulls += 1;
+                    FetchDecision::Take(ImageSource::default())
+                }
+            },
+        }
+    }
+
+    /// Decides where a pulling node gets its lowest missing layers, preferring the node that has most of them. A node
+    /// only waits for one that is downloading, which itself never waits.
+    fn begin_layers(&mut self, store: &Store, node: &NodeId, wish: &ImageRequest, may_wait: bool) -> FetchDecision {
+        let others = self.layers.iter().filter(|(other, _)| *other != node && !wish.failed.contains(*other));
+        let holders = others.filter_map(|(other, own)| {
+            let top = wish.layers.iter().take_while(|layer| own.contains(layer)).count().checked_sub(1)?;
+            let sends = self.sending.get(other).copied().unwrap_or(0);
+            Some((store.node(other.as_str()).filter(|other| can_send(other))?, top, sends))
+        });
+        let is_coming = |(other, layers): &(NodeId, Vec<LayerKey>)| {
+            other != node && !wish.failed.contains(other) && layers.contains(&wish.layers[0])
+        };
+        match holders.max_by_key(|&(_, top, sends)| (sends < SENDS_MAX, top, Reverse(sends))) {
+            Some((_, _, SENDS_MAX..)) => FetchDecision::AwaitSender,
+            Some((holder, top, _)) => {
+                *self.sending.entry(holder.id.clone()).or_default() += 1;
+                let node = holder.id.clone();
+                let address = holder.status.address.clone();
+                FetchDecision::Take(ImageSource { node, address, layer: wish.layers[top], ..ImageSource::default() })
+            }
+            None if may_wait && self.downloading.iter().any(is_coming) => FetchDecision::AwaitPull,
+            None => {
+                self.downloading.push((node.clone(), wish.layers.clone()));
+                FetchDecision::Take(ImageSource::default())
+            }
+        }
+    }
+
+    pub(super) fn end(&mut self, node: &NodeId, wish: &ImageRequest, source: &ImageSource) {
+        if source.node.is_empty() && !wish.layers.is_empty() {
+            let own = self.downloading.iter().position(|(of, layers)| of == node && *layers == wish.layers);
+            return drop(own.map(|at| self.downloading.swap_remove(at)));
+        }
+        let count = match source.node.is_empty() {
+            true => inventory_name(&wish.image).and_then(|name| self.pulling.get_mut(&name)),
+            false => self.sending.get_mut(&source.node),
+        };
+        count.into_iter().for_each(|count| *count -= 1);
+        self.pulling.retain(|_, count| *count > 0);
+        self.sending.retain(|_, count| *count > 0);
+    }
+
+    /// Returns those of `ids` that `node` must keep: the images of its tasks, and the last copy of an image used by a
+    /// service or its previous spec. The others stop counting as copies, so that two nodes cannot prune the last two.
+    pub(super) fn release(
+        &mut self,
+        store: &Store,
+        node: &NodeId,
+        ids: &BTreeSet<String>,
+        now: Instant,
+    ) -> BTreeSet<String> {
+        let specs =
+            store.services().flat_map(|service| [Some(&service.spec), service.previous_spec.as_deref()]).flatten();
+        let named: Vec<_> = specs.flat_map(|spec| images(&spec.task.container)).collect();
+        let tasks = store.tasks_of_node(node.as_str()).filter(|task| task.is_wanted());
+        let used: Vec<_> = tasks.flat_map(|task| images(&task.spec.container)).collect();
+        let is_last = |held: &InventoryImage, image: &str, pin: Option<&ImagePin>| {
+            let holders = self.holders(store, node, image, pin);
+            // Copies cannot replace the manager's image that defines a bare tag.
+            let defines = |node: &NodeId, held: &InventoryImage| {
+                is_bare_tag(image, pin) && is_manager(store, node) && held.named_at.is_set()
+            };
+            !holders.iter().any(|(other, copy)| {
+                copy.id == held.id
+                    && (defines(&other.id, copy) || !defines(node, held))
+                    && !self.released.contains_key(&(other.id.clone(), copy.id.clone()))
+            })
+        };
+        let is_needed = |held: &&InventoryImage| {
+            used.iter().any(|(image, pin)| held.matches_task_image(image, *pin))
+                || named.iter().any(|(image, pin)| held.matches_task_image(image, *pin) && is_last(held, image, *pin))
+        };
+        let own = self.holdings.get(node).into_iter().flatten().filter(|held| ids.contains(&held.id));
+        let (needed, free): (Vec<_>, Vec<_>) = own.partition(is_needed);
+        let needed = needed.into_iter().map(|held| held.id.clone()).collect();
+        let free: Vec<_> = free.into_iter().map(|held| ((node.clone(), held.id.clone()), now)).collect();
+        self.released.extend(free);
+        needed
+    }
+
+    /// Returns whether another node that is up keeps the image `id` with all the tags that it has on `node`. If so,
+    /// the copy on `node` stops counting, so that two nodes cannot prune the last two.
+    pub(super) fn release_copy(&mut self, store: &Store, node: &NodeId, id: &str, now: Instant) -> bool {
+        let copy_on = |node: &NodeId| self.holdings.get(node)?.iter().find(|held| held.id == id);
+        let Some(own) = copy_on(node) else { return false };
+        // A new service finds a tag only where it was built, loaded or set, and prefers managers.
+        let standing = |node: &NodeId, held: &InventoryImage| {
+            let is_original = held.named_at.is_set();
+            (is_original, is_original && is_manager(store, node))
+        };
+        let replaces = |other: &Node, copy: &InventoryImage| {
+            can_send(other)
+                && other.level() >= Some(KEEPS_LAST_COPY)
+                && own.names.iter().all(|name| copy.names.contains(name))
+                && standing(&other.id, copy) >= standing(node, own)
+                && !self.released.contains_key(&(other.id.clone(), id.to_owned()))
+        };
+        let mut others = store.nodes().filter(|other| other.id != *node);
+        let is_kept = others.any(|other| copy_on(&other.id).is_some_and(|copy| replaces(other, copy)));
+        if is_kept {
+            self.released.insert((node.clone(), id.to_owned()), now);
+        }
+        is_kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_cluster::{Command, Object, Write};
+    use skep_model::service::Service;
+    use skep_model::task::{Task, TaskState};
+    use std::sync::Arc;
+
+    fn image() -> InventoryImage {
+        InventoryImage {
+            id: "id".into(),
+            content: "content".into(),
+            names: vec!["web:latest".into()],
+            ..InventoryImage::default()
+        }
+    }
+
+    fn built(id: &str, named_at: i64) -> InventoryImage {
+        InventoryImage { id: id.into(), named_at: skep_model::Timestamp(named_at), ..image() }
+    }
+
+    /// Nodes `n1` to `n6`, of which `n1` is the manager and `n6` is old, and a service of `web` with the task `t` on `n5`.
+    fn swarm() -> Store {
+        let node = |number| {
+            let mut node = Node { id: format!("n{number}").into(), ..Node::default() };
+            node.status.state = NodeState::Ready;
+            node.role = if number == 1 { Role::Manager } else { Role::Worker };
+            node.description.engine_version = match number {
+                6 => "0.2.0",
+                5 => "0.3.0",
+                _ => "0.4.0",
+            }
+            .into();
+            Object::Node(node.into())
+        };
+        let mut service = Service { id: "s".into(), ..Service::default() };
+        service.spec.task.container.image = "web".into();
+        let spec = Arc::new(service.spec.task.clone());
+        let task =
+            Task { id: "t".into(), node_id: "n5".into(), desired_state: TaskState::Running, spec, ..Task::default() };
+        let objects = (1..=6).map(node).chain([Object::Service(service.into()), Object::Task(task.into())]);
+        let mut store = Store::default();
+        store.apply(1, &Command { writes: objects.map(Write::put).collect(), ..Command::default() }).unwrap();
+        store
+    }
+
+    fn wish(image: &str) -> ImageRequest {
+        ImageRequest { task: "t".into(), image: image.into(), may_pull: true, ..ImageRequest::default() }
+    }
+
+    #[test]
+    fn a_node_gets_only_the_images_of_its_own_tasks() {
+        let store = swarm();
+        let may = |node: &str, image: &str| authorise(&store, &node.into(), &wish(image)).is_ok();
+        let digest = format!("sha256:{}", "a".repeat(64));
+        assert!(may("n5", "web:latest") && may("n5", &format!("web:latest@{digest}")));
+        assert!(!may("n4", "web") && !may("n5", "web:2") && !may("n5", &format!("other@{digest}")));
+    }
+
+    #[test]
+    fn one_node_pulls_and_then_each_holder_sends_to_two() {
+        let store = swarm();
+        let mut known = ImageInventory::default();
+        let wish = wish("web");
+        let begin = |known: &mut ImageInventory| known.begin(&store, &"n5".into(), (&wish, None), true);
+        known.report(&store, &"n6".into(), vec![image()], Instant::now());
+        assert_eq!(
+            (begin(&mut known), begin(&mut known)),
+            (FetchDecision::Take(ImageSource::default()), FetchDecision::AwaitPull)
+        );
+        known.report(&store, &"n1".into(), vec![built("id", 1)], Instant::now());
+        known.end(&"n5".into(), &wish, &ImageSource::default());
+        let FetchDecision::Take(source) = begin(&mut known) else { panic!("n1 is free") };
+        assert_eq!(
+            (begin(&mut known), begin(&mut known)),
+            (FetchDecision::Take(source.clone()), FetchDecision::AwaitSender)
+        );
+        known.end(&"n5".into(), &wish, &source);
+        known.report(&store, &"n2".into(), vec![image()], Instant::now());
+        assert!(matches!(begin(&mut known), FetchDecision::Take(source) if source.node.as_str() == "n2"));
+        let hopeless = ImageRequest { failed: ["n1".into(), "n2".into()].into(), may_pull: false, ..wish.clone() };
+        assert_eq!(known.begin(&store, &"n5".into(), (&hopeless, None), true), FetchDecision::Nowhere);
+    }
+
+    #[test]
+    fn a_layer_that_two_images_share_is_downloaded_once() {
+        let store = swarm();
+        let mut known = ImageInventory::default();
+        let of = |layers: &[LayerKey]| ImageRequest { layers: layers.to_vec(), ..wish("web") };
+        let begin = |known: &mut ImageInventory, node: &str, layers| {
+            known.begin(&store, &node.into(), (&of(layers), None), true)
+        };
+        let download = || FetchDecision::Take(ImageSource::default());
+        known.layers.insert("n6".into(), [1, 2, 3].into());
+        assert_eq!(begin(&mut known, "n1", &[1, 2, 3]), download());
+        assert_eq!(begin(&mut known, "n2", &[1, 2, 4]), FetchDecision::AwaitPull);
+        assert_eq!(begin(&mut known, "n3", &[9]), download());
+        known.layers.extend([("n1".into(), [1, 2].into()), ("n3".into(), [1].into())]);
+        let FetchDecision::Take(source) = begin(&mut known, "n2", &[1, 2, 4]) else { panic!("n1 has two of them") };
+        assert_eq!((source.node.as_str(), source.layer), ("n1", 2));
+        assert_eq!(
+            (begin(&mut known, "n2", &[4]), begin(&mut known, "n4", &[3])),
+            (download(), FetchDecision::AwaitPull)
+        );
+        known.end(&"n1".into(), &of(&[1, 2, 3]), &ImageSource::default());
+        assert_eq!(begin(&mut known, "n4", &[3]), download());
+        let made_up = ImageRequest { image: format!("web:latest@sha256:{}", "a".repeat(64)), ..of(&[1]) };
+        assert!([made_up, of(&[1])].iter().all(|wish| authorise(&store, &"n5".into(), wish).is_err()));
+    }
+
+    #[test]
+    fn of_two_nodes_that_prune_at_once_the_second_keeps_the_last_copy() {
+        let store = swarm();
+        let mut known = ImageInventory::default();
+        let now = Instant::now();
+        let unused = InventoryImage { id: "unused".into(), ..InventoryImage::default() };
+        let ids = BTreeSet::from(["id".to_owned(), "unused".to_owned()]);
+        for node in ["n1", "n2"] {
+            known.report(&store, &node.into(), vec![image(), unused.clone()], now);
+        }
+        assert_eq!(known.release(&store, &"n1".into(), &ids, now), BTreeSet::new());
+        known.report(&store, &"n1".into(), vec![image()], now);
+        assert_eq!(known.release(&store, &"n2".into(), &ids, now), ["id".to_owned()].into());
+    }
+
+    #[test]
+    fn a_bare_tag_means_a_managers_image_and_never_a_workers_build() {
+        let store = swarm();
+        let mut known = ImageInventory::default();
+        let now = Instant::now();
+        let wish = ImageRequest { may_pull: false, ..wish("web") };
+        let sent = |known: &mut ImageInventory, pin: Option<&ImagePin>| match known.begin(
+            &store,
+            &"n5".into(),
+            (&wish, pin),
+            true,
+        ) {
+            FetchDecision::Take(source) => Some(source.image_id),
+            _ => None,
+        };
+        known.report(&store, &"n2".into(), vec![built("workers", 9)], now);
+        assert_eq!(sent(&mut known, None), None);
+        assert_eq!(sent(&mut known, Some(&built("workers", 9).pin())).as_deref(), Some("workers"));
+        known.report(&store, &"n1".into(), vec![built("workers", 0)], now);
+        assert_eq!(sent(&mut known, None), None, "a copy on a manager is still the worker's build");
+        known.report(&store, &"n1".into(), vec![built("managers", 1)], now);
+        assert_eq!(sent(&mut known, None).as_deref(), Some("managers"));
+        known.report(&store, &"n3".into(), vec![built("managers", 0)], now);
+        let ids = BTreeSet::from(["managers".to_owned()]);
+        assert_eq!(known.release(&store, &"n1".into(), &ids, now), ids);
+    }
+
+    #[test]
+    fn the_last_copy_of_a_tagged_image_is_not_released() {
+        let store = swarm();
+        let now = Instant::now();
+        let released = |copies: &[(&str, InventoryImage)]| -> Vec<bool> {
+            let mut known = ImageInventory::default();
+            for (node, held) in copies {
+                known.report(&store, &(*node).into(), vec![held.clone()], now);
+            }
+            copies.iter().map(|(node, _)| known.release_copy(&store, &(*node).into(), "id", now)).collect()
+        };
+        assert_eq!(released(&[("n2", image())]), [false]);
+        assert_eq!(released(&[("n2", image()), ("n3", image())]), [true, false], "both ask at once");
+        assert_eq!(released(&[("n2", built("id", 1)), ("n3", image())]), [false, true], "the build stays");
+        assert_eq!(released(&[("n1", built("id", 1)), ("n2", built("id", 1))]), [false, true], "the manager's stays");
+        assert!(!released(&[("n2", image()), ("n3", InventoryImage { names: Vec::new(), ..image() })])[0]);
+        assert!(!released(&[("n2", image()), ("n5", image())])[0], "a node of 0.3 may prune its copy");
+    }
+}

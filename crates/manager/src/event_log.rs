@@ -1,0 +1,310 @@
+//! Logs the events that operators care about: leader changes, unreachable managers, nodes joining and going down,
+//! failed tasks, and paused or rolled-back updates.
+
+use crate::node_name::{name_of, named};
+use crate::raft::{Leadership, Members, Replicator};
+use crate::store_handle::Changes;
+use skep_cluster::Store;
+use skep_cluster::command::{Key, Kind};
+use skep_model::Error;
+use skep_model::id::{NodeId, ServiceId};
+use skep_model::node::{Node, NodeState};
+use skep_model::service::{Service, UpdateState};
+use skep_model::task::Task;
+use skep_recurring::{Recurring, RecurringEach};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::RecvError;
+use tokio_util::sync::CancellationToken;
+
+/// How often the managers' reachability is checked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a manager must be unreachable, or the swarm leaderless, before it is logged. A daemon restart takes about
+/// this long.
+const LOG_DELAY: Duration = Duration::from_secs(2);
+
+/// Logs events until `stop` is cancelled.
+pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Result<(), Error> {
+    let mut leadership = replicator.leadership();
+    let mut changes = replicator.store().changes();
+    let mut leaders = LeaderLog::default();
+    let mut managers = ReachabilityLog::default();
+    let mut facts = LastSeenStates::default();
+    loop {
+        let leads = *leadership.borrow_and_update() == Leadership::Us;
+        leaders.look(&replicator);
+        managers.look(&replicator);
+        // A sole leader has no other managers to poll.
+        let alone = leads && replicator.members().all().count() <= 1;
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            changed = leadership.changed() => changed.map_err(|_| Error::internal("Raft has stopped"))?,
+            followed = facts.follow(&replicator, &mut changes) => followed?,
+            () = tokio::time::sleep(POLL_INTERVAL), if !alone => {}
+        }
+    }
+}
+
+/// The leader that was logged last.
+#[derive(Default)]
+struct LeaderLog {
+    told: Option<NodeId>,
+    missing: Recurring,
+}
+
+impl LeaderLog {
+    fn look(&mut self, replicator: &Replicator) {
+        let Some(leader) = replicator.leader() else { return self.log_missing_quorum(replicator) };
+        let is_new = self.told.as_ref() != Some(&leader.node_id);
+        if self.missing.worked() || is_new {
+            let name = name_of(&replicator.store().snapshot(), &leader.node_id);
+            tracing::info!(leader = name, address = leader.address, "a manager leads the swarm");
+        }
+        self.told = Some(leader.node_id);
+    }
+
+    fn log_missing_quorum(&mut self, replicator: &Replicator) {
+        let since = match &*replicator.leadership().borrow() {
+            Leadership::Nobody { since } => *since,
+            Leadership::Us | Leadership::Other(_) => return,
+        };
+        let members = replicator.members();
+        let answering = replicator.reachable_here().unwrap_or_default();
+        if since.elapsed() < LOG_DELAY || members.voters.is_empty() {
+            return;
+        }
+        if self.missing.failed("", Instant::now()).is_some() {
+            let managers = members.voters.len();
+            let answering = members.voters.keys().filter(|id| answering.contains(id)).count();
+            tracing::warn!(
+                managers,
+                answering,
+                needed = managers / 2 + 1,
+                "the swarm has no leader: nothing in it can be changed until enough managers answer each other"
+            );
+        }
+    }
+}
+
+/// A change of a manager's reachability.
+#[derive(Debug, PartialEq, Eq)]
+enum ReachabilityChange {
+    /// The manager is unreachable. Holds the number of checks suppressed since the last log line.
+    Lost(u64),
+    Back,
+}
+
+/// Tracks the managers that this one cannot reach.
+#[derive(Default)]
+struct ReachabilityLog {
+    silent_since: BTreeMap<u64, Instant>,
+    told: RecurringEach<u64>,
+}
+
+impl ReachabilityLog {
+    fn look(&mut self, replicator: &Replicator) {
+        // A follower calls no other manager, so only the leader knows.
+        let Some(reachable) = replicator.reachable_here() else { return *self = Self::default() };
+        let members = replicator.members();
+        let failure = |id: u64| replicator.failure_of(id).unwrap_or_else(|| "no answer in time".into());
+        for (id, seen) in self.compare(&members, &reachable, failure, Instant::now()) {
+            let Some((_, member)) = members.all().find(|(other, _)| **other == id) else { continue };
+            let name = name_of(&replicator.store().snapshot(), &member.node_id);
+            let address = &member.address;
+            match seen {
+                ReachabilityChange::Lost(0) => {
+                    tracing::warn!(manager = name, address, reason = failure(id), "a manager cannot be reached");
+                }
+                ReachabilityChange::Lost(_) => {
+                    tracing::warn!(manager = name, address, reason = failure(id), "a manager still cannot be reached");
+                }
+                ReachabilityChange::Back => tracing::info!(manager = name, address, "a manager can be reached again"),
+            }
+        }
+    }
+
+    fn compare(
+        &mut self,
+        members: &Members,
+        reachable: &BTreeSet<u64>,
+        failure: impl Fn(u64) -> String,
+        now: Instant,
+    ) -> Vec<(u64, ReachabilityChange)> {
+        self.silent_since.retain(|id, _| members.all().any(|(member, _)| member == id));
+        let mut seen = Vec::new();
+        for (id, _) in members.all() {
+            if reachable.contains(id) {
+                self.silent_since.remove(id);
+                seen.extend(self.told.worked(id).then_some((*id, ReachabilityChange::Back)));
+                continue;
+            }
+            let since = *self.silent_since.entry(*id).or_insert(now);
+            if now.saturating_duration_since(since) >= LOG_DELAY {
+                seen.extend(
+                    self.told.failed(id, failure(*id), now).map(|left_out| (*id, ReachabilityChange::Lost(left_out))),
+                );
+            }
+        }
+        seen
+    }
+}
+
+/// The last seen states of nodes and updates. All managers track them, but only the leader logs changes.
+#[derive(Default)]
+struct LastSeenStates {
+    /// Whether the initial scan is done. That scan logs nothing, since it sees no changes.
+    has_looked: bool,
+    nodes: BTreeMap<NodeId, NodeState>,
+    updates: BTreeMap<ServiceId, UpdateState>,
+    /// Rate-limits the logging of nodes whose sessions end repeatedly.
+    away: RecurringEach<NodeId>,
+}
+
+impl LastSeenStates {
+    /// Logs store changes, and returns when a node has changed, since it may have become a manager.
+    ///
+    /// # Errors
+    /// The store is gone.
+    async fn follow(
+        &mut self,
+        replicator: &Replicator,
+        changes: &mut broadcast::Receiver<Changes>,
+    ) -> Result<(), Error> {
+        if !self.has_looked {
+            self.look(replicator, None);
+        }
+        loop {
+            match changes.recv().await {
+                Ok(Changes::Keys(_, keys, _)) => {
+                    self.look(replicator, Some(&keys));
+                    if keys.iter().any(|key| key.kind == Kind::Node) {
+                        return Ok(());
+                    }
+                }
+                Ok(Changes::All) | Err(RecvError::Lagged(_)) => {
+                    self.look(replicator, None);
+                    return Ok(());
+                }
+                Err(RecvError::Closed) => return Err(Error::internal("the store is gone")),
+            }
+        }
+    }
+
+    /// Checks the `changed` keys, or all objects if `None`.
+    fn look(&mut self, replicator: &Replicator, changed: Option<&[Key]>) {
+        let concerns = |key: &Key| matches!(key.kind, Kind::Node | Kind::Service);
+        if changed.is_some_and(|keys| !keys.iter().any(concerns)) {
+            return;
+        }
+        let store = replicator.store().snapshot();
+        let tells = self.has_looked && replicator.is_leader();
+        self.has_looked = true;
+        let Some(changed) = changed else {
+            store.nodes().for_each(|node| self.check_node(node, tells));
+            store.services().for_each(|service| self.check_update(service, tells));
+            self.nodes.retain(|id, _| store.node(id.as_str()).is_some());
+            return self.updates.retain(|id, _| store.service(id.as_str()).is_some());
+        };
+        for key in changed {
+            match key.kind {
+                Kind::Node => match store.node(&key.id) {
+                    Some(node) => self.check_node(node, tells),
+                    None => drop(self.nodes.remove(&NodeId::from(key.id.as_str()))),
+                },
+                Kind::Service => match store.service(&key.id) {
+                    Some(service) => self.check_update(service, tells),
+                    None => drop(self.updates.remove(&ServiceId::from(key.id.as_str()))),
+                },
+                Kind::Cluster
+                | Kind::Task
+                | Kind::Network
+                | Kind::Secret
+                | Kind::Config
+                | Kind::Volume
+                | Kind::Unknown => {}
+            }
+        }
+    }
+
+    fn check_node(&mut self, node: &Node, tells: bool) {
+        let state = node.status.state;
+        // A new leader marks all nodes as unknown, which is not a real change.
+        if state == NodeState::Unknown {
+            return;
+        }
+        let before = self.nodes.insert(node.id.clone(), state);
+        if before == Some(state) || !tells {
+            return;
+        }
+        let name = named(node);
+        let address = &node.status.address;
+        match (before, state) {
+            (_, NodeState::Down) => {
+                let reason = &node.status.message;
+                tracing::warn!(node = name, address, reason, "a node is down: its tasks are started on others");
+            }
+            (_, NodeState::Disconnected) => {
+                if self.away.failed(&node.id, "", Instant::now()).is_some() {
+                    tracing::info!(node = name, address, "a node's session has ended; it is down if it stays away");
+                }
+            }
+            (None, _) => tracing::info!(node = name, address, "a node has joined the swarm"),
+            (Some(before), _) => {
+                if self.away.worked(&node.id) || before == NodeState::Down {
+                    tracing::info!(node = name, address, "a node is back");
+                }
+            }
+        }
+    }
+
+    fn check_update(&mut self, service: &Service, tells: bool) {
+        let Some(status) = &service.update_status else { return };
+        let before = self.updates.insert(service.id.clone(), status.state);
+        let has_failed =
+            matches!(status.state, UpdateState::Paused | UpdateState::RollbackStarted | UpdateState::RollbackPaused);
+        if before != Some(status.state) && has_failed && tells {
+            tracing::warn!(service = service.spec.name, reason = status.message, "an update does not go on");
+        }
+    }
+}
+
+/// Logs failed tasks, rate-limited per service, since a broken service fails repeatedly.
+#[derive(Default)]
+pub(crate) struct Failures(RecurringEach<ServiceId>);
+
+impl Failures {
+    pub(crate) fn tell(&mut self, store: &Store, task: &Task) {
+        let Some(left_out) = self.0.failed(&task.service_id, &task.status.err, Instant::now()) else { return };
+        let state = task.status.state.as_str();
+        let reason = &task.status.err;
+        let node = name_of(store, &task.node_id);
+        tracing::warn!(task = task.slot_name(), node, state, reason, not_logged = left_out, "a task has ended badly");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Member;
+
+    #[test]
+    fn a_lost_manager_is_told_once_then_seldom_and_when_it_is_back() {
+        let member = |id: u64| (id, Member::default());
+        let members = Members { voters: (1..=3).map(member).collect(), ..Members::default() };
+        let mut managers = ReachabilityLog::default();
+        let start = Instant::now();
+        let mut look = |second: u64, reachable: &[u64]| {
+            let now = start + Duration::from_secs(second);
+            managers.compare(&members, &reachable.iter().copied().collect(), |_| "refused".into(), now)
+        };
+        assert_eq!(look(0, &[1, 2]), []);
+        assert_eq!(look(1, &[1, 2, 3]), [], "a daemon that is restarted is not lost");
+        assert_eq!(look(2, &[1, 2]), []);
+        assert_eq!(look(4, &[1, 2]), [(3, ReachabilityChange::Lost(0))]);
+        let lines: usize = (5..3600).map(|second| look(second, &[1, 2]).len()).sum();
+        assert!((1..10).contains(&lines), "{lines} reminders in an hour");
+        assert_eq!(look(3600, &[1, 2, 3]), [(3, ReachabilityChange::Back)]);
+        assert_eq!(look(3601, &[1, 2, 3]), []);
+    }
+}

@@ -1,0 +1,107 @@
+//! The initial state of a swarm: ids, a root certificate, tokens, and the first manager's certificate.
+
+use crate::ca::issue;
+use crate::config::{SwarmInit, host_of};
+use crate::external_ca::ExternalSigner;
+use crate::ids::RandomIds;
+use crate::lock;
+use crate::raft::member_id::FIRST_RAFT_ID;
+use crate::root::{Root, fresh_token, key_without_certificate_error};
+use skep_cluster::edit::{Bootstrap, check_spec};
+use skep_cluster::ids::IdSource;
+use skep_identity::{CertificateRequest, IdentityError, StoredIdentity};
+use skep_model::cluster::{Cluster, ClusterSpec, RootCa};
+use skep_model::id::{ClusterId, NodeId};
+use skep_model::node::{ManagerStatus, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
+use skep_model::stored::Unknown;
+use skep_model::{Error, Result};
+use skep_os::now;
+use zeroize::Zeroizing;
+
+/// Keys and certificates of a swarm that does not exist yet.
+pub(crate) struct NewSwarm {
+    cluster: Cluster,
+    node_id: NodeId,
+    pub(crate) stored: StoredIdentity,
+    certificate: NodeCertificate,
+}
+
+impl NewSwarm {
+    /// Creates the swarm's keys, using a new root or the one in the settings, which comes with its key or an external
+    /// CA. Removes the key from the settings.
+    pub(crate) async fn create(init: &mut SwarmInit) -> Result<Self> {
+        check_spec(&init.spec)?;
+        let root = root_of(&mut init.spec)?;
+        let root_pem = root.cert_pem().to_owned();
+        let cluster = Cluster {
+            id: ClusterId(RandomIds.swarm_id()),
+            spec: init.spec.clone(),
+            root_ca: RootCa {
+                worker_token: fresh_token(&root_pem)?,
+                manager_token: fresh_token(&root_pem)?,
+                digest: root.digest()?,
+                cert_pem: root_pem.clone(),
+                key_pem: root.key_pem().to_owned(),
+                ..RootCa::default()
+            },
+            default_address_pools: init.default_address_pools.clone(),
+            subnet_size: init.subnet_size,
+            data_path_port: init.data_path_port,
+            ..Cluster::default()
+        };
+        let node_id = NodeId(RandomIds.swarm_id());
+        let request = CertificateRequest::create()?;
+        let signer = ExternalSigner::without_certificate();
+        let issued = issue(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
+        let key_pem = request.key_pem().to_owned().into();
+        let stored = StoredIdentity { root_pem, chain_pem: issued.chain_pem, key_pem };
+        Ok(Self { cluster, node_id, stored, certificate: issued.certificate })
+    }
+
+    /// Returns the initial objects of the store.
+    pub(crate) fn facts(&self, init: SwarmInit, advertise_addr: &str) -> Result<Bootstrap> {
+        let mut cluster = self.cluster.clone();
+        lock::update_unlock_key(&mut cluster, false)?;
+        let node = own_node(&self.node_id, init, advertise_addr);
+        Ok(Bootstrap { cluster, node: Node { certificate: self.certificate.clone(), ..node } })
+    }
+}
+
+/// Builds this node's object as the only manager of its swarm.
+pub(crate) fn own_node(id: &NodeId, init: SwarmInit, advertise_addr: &str) -> Node {
+    let address = host_of(advertise_addr);
+    let data_path_address = if init.data_path_address.is_empty() { address.clone() } else { init.data_path_address };
+    Node {
+        id: id.clone(),
+        spec: NodeSpec { role: Role::Manager, availability: init.availability, ..NodeSpec::default() },
+        description: init.description,
+        status: NodeStatus { address, ..NodeStatus::default() },
+        manager_status: Some(ManagerStatus {
+            raft_id: FIRST_RAFT_ID,
+            address: advertise_addr.to_owned(),
+            leader: true,
+            reachable: true,
+            learner: false,
+            unknown: Unknown::NONE,
+        }),
+        role: Role::Manager,
+        data_path_address,
+        ..Node::default()
+    }
+}
+
+fn root_of(spec: &mut ClusterSpec) -> Result<Root> {
+    let key = std::mem::take(&mut spec.signing_ca_key).0;
+    let key_pem = Zeroizing::new(String::from_utf8(key).map_err(|_| IdentityError::Key)?);
+    let outside = spec.external_cas.iter().map(|external| &external.ca_cert);
+    let given = std::iter::once(&spec.signing_ca_cert).chain(outside).find(|cert_pem| !cert_pem.is_empty());
+    match given {
+        Some(cert_pem) => Root::given(cert_pem, &key_pem, !spec.external_cas.is_empty(), now()),
+        None if !spec.external_cas.is_empty() => Err(Error::invalid(
+            "an external CA signs for a root certificate, which a new swarm must be given: add cacert=FILE to \
+             --external-ca",
+        )),
+        None if !key_pem.is_empty() => Err(key_without_certificate_error()),
+        None => Root::fresh(now()),
+    }
+}

@@ -1,0 +1,55 @@
+//! Implements `--force-new-cluster`: one manager continues alone with its state after quorum was lost permanently.
+//! Operates on the files of a stopped manager.
+
+use super::epoch::Epoch;
+use super::machine::Machine;
+use super::member_id::own_raft_id;
+use super::retired;
+use super::seal::Seal;
+use super::seed::first_index_of_new_epoch;
+use super::snapshot::SnapshotFile;
+use super::types::{LogId, Member, Membership, Vote};
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
+use openraft::{RaftLogReader, RaftSnapshotBuilder};
+use skep_os::now;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+/// Makes the manager with the Raft directory `dir` the only member. Idempotent, even after a crash at any point.
+///
+/// All log entries are applied, not only those known to be committed, since the lost leader may have acknowledged the
+/// last ones.
+pub(super) async fn reset_to_single_member(dir: &Path, seal: Seal, own: Member) -> io::Result<()> {
+    let raft_id = own_raft_id(dir, 0)?;
+    // A new epoch, so that messages from the old swarm are rejected from now on.
+    Epoch::open(dir)?.set(rand::random::<u64>().max(super::epoch::FIRST + 1))?;
+    let mut log = retired::open_log(dir, seal.clone())?;
+    let mut closed = log.closed();
+    let (mut machine, _) = Machine::open(SnapshotFile::new(dir, seal))?;
+    let (applied, _) = machine.applied_state().await?;
+    let mut rest = Vec::new();
+    log.each_from(applied.map_or(0, |id| id.index + 1), |entry| rest.push(Ok((entry, None)))).await?;
+    machine.apply(tokio_stream::iter(rest)).await?;
+    let (applied, _) = machine.applied_state().await?;
+    let Some(last) = applied else {
+        let text = "this manager has nothing left to go on with: restore a backup with \"skep swarm restore\", or give \
+                    the swarm up with \"skep swarm leave --force\"";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+    };
+    let voters = vec![BTreeSet::from([raft_id])];
+    let membership = openraft::Membership::new(voters, BTreeMap::from([(raft_id, own)])).map_err(io::Error::other)?;
+    let first = LogId::new(last.leader_id, first_index_of_new_epoch(last.index, now()));
+    let mut snapshot = machine.get_snapshot_builder().await;
+    snapshot.begin_anew(first, Membership::new(Some(first), membership));
+    snapshot.build_snapshot().await?;
+    log.purge(first).await?;
+    if log.read_vote().await?.is_none() {
+        // The log was lost. As the only member, it cannot vote for another.
+        log.save_vote(&Vote::new(last.leader_id.term, raft_id)).await?;
+    }
+    drop(log);
+    // An error means that the files are closed.
+    let _ = closed.changed().await;
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! Finds the client subnets for which a container's replies on a published port would leave through the wrong
+//! interface.
+
+use crate::desired::Desired;
+use crate::rules::reply_path::AsymmetricRoutes;
+use skep_model::id::ContainerId;
+use skep_model::netstate::{DesiredEndpoint, NetworkKind};
+use std::collections::BTreeMap;
+
+/// For each endpoint that published ports lead to, returns the subnets of the container's other endpoints.
+pub(super) fn asymmetric_routes(desired: &Desired) -> AsymmetricRoutes {
+    let mut legs: BTreeMap<&ContainerId, Vec<&DesiredEndpoint>> = BTreeMap::new();
+    for endpoint in &desired.local.endpoints {
+        legs.entry(&endpoint.container).or_default().push(endpoint);
+    }
+    let mut asymmetric_routes = AsymmetricRoutes::new();
+    for legs in legs.values().filter(|legs| legs.len() > 1) {
+        for entrance in legs.iter().filter(|leg| is_entrance(desired, leg)) {
+            let others = legs.iter().filter(|leg| leg.id != entrance.id).flat_map(|leg| &leg.addresses);
+            for (net, to) in others.flat_map(|net| entrance.addresses.iter().map(move |to| (net, to.addr()))) {
+                if net.addr().is_ipv4() == to.is_ipv4() {
+                    asymmetric_routes.insert((net.trunc(), to));
+                }
+            }
+        }
+    }
+    asymmetric_routes
+}
+
+fn is_entrance(desired: &Desired, leg: &DesiredEndpoint) -> bool {
+    let is_of_mesh = leg.service.is_some() && !desired.cluster.ingress.is_empty();
+    let network = desired.network(&leg.network);
+    (is_of_mesh || !leg.ports.is_empty())
+        && network.is_some_and(|network| matches!(network.kind, NetworkKind::Bridge { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_model::netstate::{DesiredNetwork, DesiredPort, LocalNetState};
+    use skep_model::network::Protocol;
+
+    fn leg(container: &str, network: &str, address: &str, port: Option<u16>) -> DesiredEndpoint {
+        let published = |number| DesiredPort {
+            host_ip: None,
+            host_port: number,
+            container_port: number,
+            protocol: Protocol::Tcp,
+            relayed: false,
+        };
+        DesiredEndpoint {
+            id: format!("{container}-{network}").into(),
+            network: network.to_owned().into(),
+            container: container.to_owned().into(),
+            netns: "/n".into(),
+            interface: "eth0".into(),
+            addresses: vec![address.parse().unwrap()],
+            mac: [2, 0, 0, 0, 0, 1],
+            default_route: true,
+            dns_names: Vec::new(),
+            ports: port.map(published).into_iter().collect(),
+            service: None,
+            sysctls: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn only_ranges_of_other_legs_are_answered_elsewhere() {
+        let network = |id: &str| DesiredNetwork {
+            id: id.to_owned().into(),
+            name: id.into(),
+            kind: NetworkKind::Bridge { bridge: id.into(), inter_container: true, masquerade: true },
+            subnets: Vec::new(),
+            internal: false,
+            mtu: 0,
+            dns: true,
+            encrypted: false,
+        };
+        let endpoints = vec![
+            leg("web", "a", "172.30.1.2/24", Some(80)),
+            leg("web", "b", "10.0.1.2/24", None),
+            leg("web", "c", "fd00::2/64", None),
+            leg("lone", "a", "172.30.1.3/24", Some(81)),
+            leg("closed", "a", "172.30.1.4/24", None),
+            leg("closed", "b", "10.0.1.4/24", None),
+        ];
+        let local =
+            LocalNetState { networks: ["a", "b", "c"].map(network).into(), endpoints, ..LocalNetState::default() };
+        let found = asymmetric_routes(&Desired { local, ..Desired::default() });
+        assert_eq!(found, [("10.0.1.0/24".parse().unwrap(), "172.30.1.2".parse().unwrap())].into());
+    }
+}

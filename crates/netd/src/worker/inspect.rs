@@ -1,0 +1,87 @@
+//! Read-only requests: status, verification and service traces.
+
+use super::Worker;
+use crate::diagnosis;
+use crate::diff;
+use crate::plan::{NamespaceId, ObservedState};
+use crate::rules::{self, guard};
+use crate::trace::{self, Facts};
+use crate::wanted::wanted;
+use skep_model::error::Result;
+use skep_model::net_trace::ServiceTrace;
+use skep_model::netstate::{NetdCounters, NetdStatus};
+use std::collections::BTreeMap;
+
+impl Worker {
+    pub(super) fn status(&self) -> NetdStatus {
+        NetdStatus {
+            pid: std::process::id(),
+            balancer: self.balancer.name().to_owned(),
+            cluster_generation: self.read(|desired| desired.cluster.generation),
+            repairs: self.repairs,
+            failing: self.failing.lines(),
+            host_findings: self.host_findings.clone(),
+            counters: NetdCounters {
+                forged_frames: self.forged_frames.clone(),
+                foreign_tunnel_packets: self.foreign_tunnel_packets,
+                ..self.resolvers.counters()
+            },
+        }
+    }
+
+    pub(super) fn verify(&mut self) -> Result<Vec<String>> {
+        if let Some(reason) = self.failing.hold {
+            return Ok(vec![reason.to_owned()]);
+        }
+        let wanted = self.read(|desired| wanted(desired, &self.circumstances()));
+        let seen = self.kernel.observe_all(&wanted)?;
+        self.update_drop_counters(&seen);
+        self.diagnose_host(&seen)?;
+        let mut lines: Vec<String> = diff::difference(&wanted, &seen).iter().map(ToString::to_string).collect();
+        lines.extend(wanted.impossible);
+        lines.extend(self.host_filter_differences()?);
+        lines.extend(self.failing.ports.values().cloned());
+        lines.extend(self.failing.resolvers.iter().cloned());
+        Ok(lines)
+    }
+
+    /// Finds the host's own rules and links that conflict with skep's.
+    fn diagnose_host(&mut self, seen: &ObservedState) -> Result<()> {
+        let Some(host) = seen.places.get(&NamespaceId::Host) else { return Ok(()) };
+        let tables = self.kernel.ruleset()?;
+        self.host_findings = self.read(|desired| diagnosis::findings(desired, &self.circumstances(), host, &tables));
+        Ok(())
+    }
+
+    pub(super) fn trace(&mut self, service: &str) -> Result<ServiceTrace> {
+        let Some((id, name)) = self.read(|desired| trace::find(desired, service)) else {
+            return Ok(ServiceTrace { balancer: self.balancer.name().to_owned(), ..ServiceTrace::default() });
+        };
+        let mut wanted = self.read(|desired| wanted(desired, &self.circumstances()));
+        wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
+        let seen = self.kernel.observe_all(&wanted)?;
+        let mut traffic = BTreeMap::new();
+        for place in wanted.places.keys() {
+            traffic.insert(place.clone(), self.kernel.traffic(place)?);
+        }
+        let balancer = self.balancer.name();
+        let taken_ports = &self.failing.ports;
+        Ok(self.read(|desired| {
+            let facts = Facts { desired, wanted: &wanted, seen: &seen, traffic: &traffic, balancer, taken_ports };
+            trace::trace(&facts, &id, name)
+        }))
+    }
+
+    /// Updates the counts of dropped spoofed frames and tunnel packets. The kernel counts from the time the rules were
+    /// created.
+    pub(super) fn update_drop_counters(&mut self, seen: &ObservedState) {
+        let guards = seen.places.iter().filter_map(|(place, seen)| match place {
+            NamespaceId::Overlay(network) => Some((network, seen.guard.as_ref()?)),
+            NamespaceId::Host | NamespaceId::Container(_) => None,
+        });
+        let dropped = guards.map(|(network, table)| (network.clone(), guard::dropped(table)));
+        self.forged_frames = dropped.filter(|(_, frames)| *frames > 0).collect();
+        let host = seen.places.get(&NamespaceId::Host).and_then(|host| host.table.as_ref());
+        self.foreign_tunnel_packets = host.map_or(0, rules::host::dropped);
+    }
+}
