@@ -20,7 +20,7 @@ pub(crate) fn fire(service: &mut Service, due: Timestamp, now: Timestamp) {
             Overlap::Replace => (running.result, running.ended_at) = (RunResult::Replaced, now),
         }
     }
-    job.iteration = job.iteration + 1;
+    job.iteration += 1;
     job.last_execution = now;
     record(schedule, Run { number: job.iteration, due, started_at: now, result: RunResult::Running, ..Run::default() });
     service.restarts.clear();

@@ -56,7 +56,7 @@ mod tests {
             let part = size.bytes().min(left);
             let on_the_line = Duration::from_secs_f64(part as f64 / bytes_per_second);
             size.arrived(round_trip + on_the_line);
-            left = left - part;
+            left -= part;
             total = total + round_trip + on_the_line;
             longest = longest.max(on_the_line);
         }

@@ -247,12 +247,12 @@ struct Swarm {
     control_available: bool,
     error: String,
     remote_managers: Option<Vec<Peer>>,
-    #[serde(skip_serializing_if = "super::zero")]
+    #[serde(skip_serializing_if = "super::is_default")]
     nodes: usize,
     /// The swarm's feature level. This field is a skep extension.
     #[serde(skip_serializing_if = "Option::is_none")]
     feature_level: Option<String>,
-    #[serde(skip_serializing_if = "super::zero")]
+    #[serde(skip_serializing_if = "super::is_default")]
     managers: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<ClusterInfo>,

@@ -109,7 +109,7 @@ pub fn update_service(
         }
     } else if let Some(job) = &mut service.job_status {
         // Every update of a job runs it again, as in Docker Swarm.
-        job.iteration = job.iteration + 1;
+        job.iteration += 1;
         job.last_execution = now;
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { previous_spec(store, present, before) }));
@@ -129,7 +129,7 @@ pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Writ
     match (&service.schedule, &mut service.job_status) {
         (_, None) => return Err(invalid(format!("service {name} is no job: skep service restart replaces its tasks"))),
         (None, Some(job)) => {
-            job.iteration = job.iteration + 1;
+            job.iteration += 1;
             job.last_execution = now;
             service.restarts.clear();
         }

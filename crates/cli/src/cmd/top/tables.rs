@@ -151,8 +151,8 @@ fn services(now: &Sample, loads: &BTreeMap<String, Load>) -> Vec<Row> {
         let tasks: Vec<&Value> = list(&now.tasks).iter().filter(|task| task["ServiceID"] == service["ID"]).collect();
         let mut sum = Load::default();
         for load in tasks.iter().filter_map(|task| loads.get(task["ID"].as_str()?)) {
-            sum.cpu = sum.cpu + load.cpu;
-            sum.memory = sum.memory + load.memory;
+            sum.cpu += load.cpu;
+            sum.memory += load.memory;
         }
         let [running, desired] = ["RunningTasks", "DesiredTasks"].map(|key| number(&service["ServiceStatus"][key]));
         let is_job = service["JobStatus"].is_object() || service["Skep"]["Schedule"].is_object();
