@@ -114,6 +114,11 @@ impl<'a> Draft<'a> {
         [self.ids.next(), self.ids.next()].iter().flat_map(|bits| bits.to_be_bytes()).collect()
     }
 
+    /// The store as it was before this plan.
+    pub(crate) fn base(&self) -> &Store {
+        self.base
+    }
+
     /// A task as it was before this plan.
     pub(crate) fn stored_task(&self, id: &str) -> Option<&Arc<Task>> {
         self.base.task(id)

@@ -96,5 +96,13 @@ pub(super) fn networks(draft: &mut Draft<'_>) {
 
 /// Removes previous versions of secrets and configs that no service can be rolled back to.
 pub(super) fn contents(draft: &mut Draft<'_>) {
-    unused_previous_versions(&draft.store).into_iter().for_each(|key| draft.remove(key));
+    let mut unused = unused_previous_versions(&draft.store);
+    if unused.is_empty() {
+        return;
+    }
+    // Removals are applied first, so the store would refuse to remove a version that this very plan stops using. The
+    // write to the service causes another plan, which removes it.
+    let unused_before = unused_previous_versions(draft.base());
+    unused.retain(|key| unused_before.contains(key));
+    unused.into_iter().for_each(|key| draft.remove(key));
 }
