@@ -39,15 +39,15 @@ const MONITOR_SOURCES: [&str; 7] =
 const OUT_DIR_DEPTH: usize = 5;
 
 fn main() -> Result<()> {
-    let out = PathBuf::from(variable("OUT_DIR")?);
+    let out = PathBuf::from(required_env_var("OUT_DIR")?);
     build_init(&out)?;
     build_monitor(&out)
 }
 
 fn build_init(out: &Path) -> Result<()> {
     println!("cargo::rerun-if-changed={INIT_SOURCE}");
-    let mut rustc = Command::new(variable("RUSTC")?);
-    rustc.args(INIT_OPTIONS).arg("--target").arg(variable("TARGET")?).arg("-o").arg(out.join("docker-init"));
+    let mut rustc = Command::new(required_env_var("RUSTC")?);
+    rustc.args(INIT_OPTIONS).arg("--target").arg(required_env_var("TARGET")?).arg("-o").arg(out.join("docker-init"));
     if let Some(linker) = env::var_os("RUSTC_LINKER") {
         rustc.arg("-C").arg(format!("linker={}", linker.display()));
     }
@@ -62,8 +62,8 @@ fn build_monitor(out: &Path) -> Result<()> {
     // share it.
     let outer = out.ancestors().take(OUT_DIR_DEPTH + 1).find(|folder| folder.join("CACHEDIR.TAG").exists());
     let folder = outer.unwrap_or(out).join("inner");
-    let target = variable("TARGET")?;
-    let mut cargo = Command::new(variable("CARGO")?);
+    let target = required_env_var("TARGET")?;
+    let mut cargo = Command::new(required_env_var("CARGO")?);
     cargo.args(["rustc", "--locked", "--package", MONITOR, "--bin", MONITOR, "--profile", MONITOR_PROFILE]);
     cargo.arg("--target").arg(&target).arg("--target-dir").arg(&folder).arg("--").args(MONITOR_OPTIONS);
     // Clippy and extra flags, such as a fuzzer's, apply only to the outer build.
@@ -74,7 +74,7 @@ fn build_monitor(out: &Path) -> Result<()> {
     Ok(())
 }
 
-fn variable(name: &str) -> Result<OsString> {
+fn required_env_var(name: &str) -> Result<OsString> {
     Ok(env::var_os(name).ok_or_else(|| format!("{name} is not set"))?)
 }
 

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use skep_netd::desired::Desired;
+use skep_netd::desired::DesiredState;
 use skep_netd::dns::message::{Transport, answer, is_nxdomain, server_failure};
 use std::path::Path;
 use std::sync::LazyLock;
@@ -11,9 +11,9 @@ use std::sync::LazyLock;
 #[path = "../../crates/netd/src/dns/testing.rs"]
 mod testing;
 
-static WORLD: LazyLock<Desired> = LazyLock::new(|| {
+static WORLD: LazyLock<DesiredState> = LazyLock::new(|| {
     let (local, cluster) = testing::world();
-    Desired { local, cluster, managers_are_silent: true, ..Desired::default() }
+    DesiredState { local, cluster, managers_are_silent: true, ..DesiredState::default() }
 });
 
 fuzz_target!(|query: &[u8]| {

@@ -82,7 +82,7 @@ impl Attachments {
     }
 
     /// Returns all attachments that this node currently needs.
-    pub(crate) fn wishes(&self) -> AttachmentRequests {
+    pub(crate) fn requested_attachments(&self) -> AttachmentRequests {
         // Read the pending ones first: a container may take over its attachment between the two reads.
         let mut wishes = self.pending.borrow().clone();
         wishes.extend(self.executor.attachments());
@@ -98,31 +98,31 @@ impl Attachments {
     }
 
     /// Subscribes to changes of the attachments that this node needs.
-    pub(crate) fn changes(&self) -> Changes {
-        Changes { pending: self.pending.subscribe(), events: self.executor.container_events() }
+    pub(crate) fn changes(&self) -> AttachmentChanges {
+        AttachmentChanges { pending: self.pending.subscribe(), events: self.executor.container_events() }
     }
 }
 
 /// A subscription returned by [`Attachments::changes`].
-pub(crate) struct Changes {
+pub(crate) struct AttachmentChanges {
     pending: watch::Receiver<AttachmentRequests>,
     events: Option<broadcast::Receiver<Event>>,
 }
 
-impl Changes {
+impl AttachmentChanges {
     /// Waits for the next change. If `ask_again` is set, waits no longer than the retry delay.
     pub(crate) async fn next(&mut self, ask_again: bool) {
         let pause = if ask_again { RETRY_DELAY } else { Duration::MAX };
         tokio::select! {
             changed = self.pending.changed() => if changed.is_err() { std::future::pending::<()>().await },
-            () = container_change(&mut self.events) => {}
+            () = wait_for_container_change(&mut self.events) => {}
             () = tokio::time::sleep(pause) => {}
         }
     }
 }
 
 /// Waits until a container is created, removed, started, renamed, connected or disconnected, or exits.
-async fn container_change(events: &mut Option<broadcast::Receiver<Event>>) {
+async fn wait_for_container_change(events: &mut Option<broadcast::Receiver<Event>>) {
     use broadcast::error::RecvError;
     let Some(events) = events else { return std::future::pending().await };
     loop {

@@ -4,7 +4,7 @@ use crate::images::Images;
 use crate::network_info::network_info;
 use crate::proxy::{ProxyCommand, ProxySupervisor};
 use crate::readiness;
-use crate::sharing::{Sharing, check_copies};
+use crate::sharing::{ImageSharing, check_volume_copies};
 use crate::spec::{TASK_ID_LABEL, TASK_LABEL, container_spec, needs_gateway};
 use crate::step::Started;
 use crate::swarm_view::SwarmView;
@@ -79,7 +79,7 @@ pub trait Executor: Send + Sync + 'static {
     async fn clear_network(&self) -> Result<()>;
 
     /// Records whether the managers have been unreachable for a while, in which case new DNS names may be unknown here.
-    async fn note_silence(&self, _managers_are_silent: bool) -> Result<()> {
+    async fn set_managers_unreachable(&self, _managers_are_silent: bool) -> Result<()> {
         Ok(())
     }
 
@@ -136,21 +136,21 @@ impl EngineExecutor {
         address: IpAddr,
         description: watch::Receiver<NodeDescription>,
     ) -> Self {
-        self.images.sharing = Some(Sharing::start(self.engine.clone(), identity, address));
+        self.images.sharing = Some(ImageSharing::start(self.engine.clone(), identity, address));
         Self { description: Some(description), ..self }
     }
 
     /// Finds the task's container, even if it has been renamed.
     fn find_task(&self, task: &Task) -> Option<Arc<ContainerInfo>> {
         let named = self.engine.inspect(&task.container_name()).ok();
-        named.filter(|info| task_of(info).as_ref() == Some(&task.id)).or_else(|| self.find(&task.id))
+        named.filter(|info| task_id_of(info).as_ref() == Some(&task.id)).or_else(|| self.find(&task.id))
     }
 
     fn find(&self, task: &TaskId) -> Option<Arc<ContainerInfo>> {
-        self.engine.list().into_iter().find(|info| task_of(info).as_ref() == Some(task))
+        self.engine.list().into_iter().find(|info| task_id_of(info).as_ref() == Some(task))
     }
 
-    fn require(&self, task: &Task) -> Result<Arc<ContainerInfo>> {
+    fn require_container(&self, task: &Task) -> Result<Arc<ContainerInfo>> {
         self.find_task(task).ok_or_else(|| Error::not_found(format!("No such container: {}", task.container_name())))
     }
 
@@ -184,7 +184,7 @@ impl EngineExecutor {
         let options = RemoveOptions { force: true, volumes: true };
         let removed = self.engine.remove(id.as_str(), options).await;
         self.created.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
-        ignore_kinds(removed, &[ErrorKind::NotFound])
+        ignore_error_kinds(removed, &[ErrorKind::NotFound])
     }
 
     /// Rejects a task that needs host access the node's operator has not allowed, regardless of the managers' decision.
@@ -199,7 +199,7 @@ impl EngineExecutor {
     }
 
     async fn check_volumes(&self, task: &Task) -> Result<()> {
-        let checked = check_copies(task, |name| self.engine.volume_find(name));
+        let checked = check_volume_copies(task, |name| self.engine.volume_find(name));
         if let (Err(_), Some(sharing)) = (&checked, &self.images.sharing) {
             // This report makes the leader hold back the next task.
             sharing.report_now().await;
@@ -207,7 +207,7 @@ impl EngineExecutor {
         checked
     }
 
-    fn note_volume_user(&self, task: &Task) {
+    fn record_volume_user(&self, task: &Task) {
         for volume in SlotMounts::of_task(task).names() {
             if let Err(error) = self.engine.volume_set_used_by(&volume, &task.slot_name()) {
                 tracing::warn!(volume, %error, "cannot note which task uses a volume");
@@ -252,7 +252,7 @@ impl EngineExecutor {
 #[async_trait]
 impl Executor for EngineExecutor {
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()> {
-        let mut not_pulled = self.images.ensure_own(task, cancel).await?;
+        let mut not_pulled = self.images.ensure_task_image(task, cancel).await?;
         for mount in task.spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
             let failed = self.images.ensure(task, &mount.source, cancel).await?;
             not_pulled = not_pulled.or(failed);
@@ -260,12 +260,12 @@ impl Executor for EngineExecutor {
         if cancel.is_cancelled() {
             return Err(Error::unavailable("preparing was given up"));
         }
-        self.ensure_container(task, files).await.map_err(|error| with_reason(error, not_pulled))
+        self.ensure_container(task, files).await.map_err(|error| append_pull_error(error, not_pulled))
     }
 
     async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<Started> {
         self.ensure_container(task, files).await?;
-        let info = self.require(task)?;
+        let info = self.require_container(task)?;
         if !was_started(&info) {
             // Check again, because only the container prevents a volume from being removed.
             self.check_volumes(task).await?;
@@ -274,7 +274,7 @@ impl Executor for EngineExecutor {
             {
                 sharing.report_new_volumes().await?;
             }
-            ignore_kinds(self.engine.start(info.id.as_str()).await, &[ErrorKind::NotModified])?;
+            ignore_error_kinds(self.engine.start(info.id.as_str()).await, &[ErrorKind::NotModified])?;
         }
         let info = self.engine.inspect(info.id.as_str())?;
         let healthy = match health_of(&info) {
@@ -290,9 +290,9 @@ impl Executor for EngineExecutor {
 
     async fn watch(&self, task: &Task, until: WatchUntil) -> Result<WatchEvent> {
         let (_, mut events) = self.engine.events().subscribe(None);
-        let id = self.require(task)?.id.clone();
+        let id = self.require_container(task)?.id.clone();
         // Done here rather than at start, so that tasks started by an earlier version are recorded too.
-        self.note_volume_user(task);
+        self.record_volume_user(task);
         let exited = self.engine.wait(id.as_str(), WaitCondition::NotRunning)?;
         tokio::pin!(exited);
         let ports = served_ports(task);
@@ -312,8 +312,8 @@ impl Executor for EngineExecutor {
                     container.exit_code = result.exit_code;
                     return Ok(WatchEvent::Exited { container, cause: result.error });
                 }
-                () = health_change(&mut events, &id) => {}
-                () = readiness::ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
+                () = wait_for_health_change(&mut events, &id) => {}
+                () = readiness::wait_until_ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
                     return Ok(WatchEvent::Healthy);
                 }
             }
@@ -323,10 +323,10 @@ impl Executor for EngineExecutor {
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>> {
         let Some(info) = self.find_task(task) else { return Ok(None) };
         if info.state.status.is_running() {
-            self.proxy.drain(&task.id, readiness::drain_max(task)).await;
+            self.proxy.drain(&task.id, readiness::drain_timeout(task)).await;
         }
         let stopped = self.engine.stop(info.id.as_str(), None, None).await;
-        ignore_kinds(stopped, &[ErrorKind::NotModified, ErrorKind::NotFound])?;
+        ignore_error_kinds(stopped, &[ErrorKind::NotModified, ErrorKind::NotFound])?;
         let after = self.engine.inspect(info.id.as_str()).unwrap_or(info);
         if after.state.status.is_running() {
             return Err(Error::internal(format!("container {} did not stop", after.id)));
@@ -342,7 +342,7 @@ impl Executor for EngineExecutor {
     }
 
     async fn tasks(&self) -> Result<BTreeSet<TaskId>> {
-        Ok(self.engine.list().iter().filter_map(|info| task_of(info)).collect())
+        Ok(self.engine.list().iter().filter_map(|info| task_id_of(info)).collect())
     }
 
     async fn apply_network(&self, state: &ClusterNetState) -> Result<()> {
@@ -358,7 +358,7 @@ impl Executor for EngineExecutor {
         self.netd.clear_cluster().await
     }
 
-    async fn note_silence(&self, managers_are_silent: bool) -> Result<()> {
+    async fn set_managers_unreachable(&self, managers_are_silent: bool) -> Result<()> {
         self.netd.set_silence(managers_are_silent).await
     }
 
@@ -398,7 +398,7 @@ impl Executor for EngineExecutor {
 }
 
 /// Appends the pull error to a `No such image` error, which otherwise would not say why the image is missing.
-fn with_reason(error: Error, not_pulled: Option<Error>) -> Error {
+fn append_pull_error(error: Error, not_pulled: Option<Error>) -> Error {
     match not_pulled {
         Some(reason) if error.message.starts_with("No such image") => {
             Error { message: format!("{}: {}", error.message, reason.message), ..error }
@@ -427,7 +427,10 @@ fn served_ports(task: &Task) -> Vec<PortConfig> {
 }
 
 /// Waits until the container's health may have changed. Never returns for a container without a health check.
-async fn health_change(events: &mut tokio::sync::broadcast::Receiver<skep_engine::events::Event>, id: &ContainerId) {
+async fn wait_for_health_change(
+    events: &mut tokio::sync::broadcast::Receiver<skep_engine::events::Event>,
+    id: &ContainerId,
+) {
     use tokio::sync::broadcast::error::RecvError;
     loop {
         match events.recv().await {
@@ -440,14 +443,14 @@ async fn health_change(events: &mut tokio::sync::broadcast::Receiver<skep_engine
 }
 
 /// Maps errors of the kinds in `fine`, which mean that the desired state already holds, to `Ok`.
-fn ignore_kinds(result: Result<()>, fine: &[ErrorKind]) -> Result<()> {
+fn ignore_error_kinds(result: Result<()>, fine: &[ErrorKind]) -> Result<()> {
     match result {
         Err(error) if fine.contains(&error.kind) => Ok(()),
         other => other,
     }
 }
 
-fn task_of(info: &ContainerInfo) -> Option<TaskId> {
+fn task_id_of(info: &ContainerInfo) -> Option<TaskId> {
     let labels = &info.config.labels;
     labels.get(TASK_LABEL)?;
     labels.get(TASK_ID_LABEL).map(|id| TaskId(id.clone()))
@@ -518,7 +521,7 @@ mod tests {
     #[test]
     fn a_missing_image_says_why_it_was_not_pulled() {
         let check = |error: &str, not_pulled: Option<&str>, expect: &str| {
-            let error = with_reason(Error::not_found(error), not_pulled.map(Error::unavailable));
+            let error = append_pull_error(Error::not_found(error), not_pulled.map(Error::unavailable));
             assert_eq!(error, Error::not_found(expect));
         };
         check("No such image: x:1", Some("access denied"), "No such image: x:1: access denied");
@@ -530,9 +533,9 @@ mod tests {
     fn only_marked_containers_are_tasks() {
         let mut info = ContainerInfo::default();
         info.config.labels.insert(TASK_ID_LABEL.into(), "t1".into());
-        assert_eq!(task_of(&info), None);
+        assert_eq!(task_id_of(&info), None);
         info.config.labels.insert(TASK_LABEL.into(), String::new());
-        assert_eq!(task_of(&info), Some("t1".into()));
+        assert_eq!(task_id_of(&info), Some("t1".into()));
     }
 
     #[test]

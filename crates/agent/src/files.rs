@@ -43,12 +43,12 @@ impl Dependencies {
         for (reference, secret) in secrets {
             let name = &reference.secret_name;
             let data = content("secret", name, &secret.spec.template_driver, &secret.spec.data)?;
-            files.push(file(&reference.file, name, SECRETS_DIRECTORY, data)?);
+            files.push(build_injected_file(&reference.file, name, SECRETS_DIRECTORY, data)?);
         }
         for (reference, config) in configs {
             let name = &reference.config_name;
             let data = content("config", name, &config.spec.template_driver, &config.spec.data)?;
-            files.push(file(&reference.file, name, "", data)?);
+            files.push(build_injected_file(&reference.file, name, "", data)?);
         }
         Ok(files)
     }
@@ -56,7 +56,7 @@ impl Dependencies {
     fn secrets_of<'a>(&'a self, task: &'a Task) -> Result<Vec<(&'a SecretReference, &'a Secret)>> {
         let find = |reference: &'a SecretReference| {
             let id = reference.secret_id.as_str();
-            Ok((reference, &**self.secrets.get(id).ok_or_else(|| missing("secret", id))?))
+            Ok((reference, &**self.secrets.get(id).ok_or_else(|| missing_dependency_error("secret", id))?))
         };
         task.spec.container.secrets.iter().map(find).collect()
     }
@@ -64,7 +64,7 @@ impl Dependencies {
     fn configs_of<'a>(&'a self, task: &'a Task) -> Result<Vec<(&'a ConfigReference, &'a Config)>> {
         let find = |reference: &'a ConfigReference| {
             let id = reference.config_id.as_str();
-            Ok((reference, &**self.configs.get(id).ok_or_else(|| missing("config", id))?))
+            Ok((reference, &**self.configs.get(id).ok_or_else(|| missing_dependency_error("config", id))?))
         };
         task.spec.container.configs.iter().map(find).collect()
     }
@@ -92,7 +92,7 @@ fn template_values(
     Ok(TemplateValues { env, secrets: secrets.collect(), configs: configs.collect() })
 }
 
-fn missing(kind: &str, id: &str) -> Error {
+fn missing_dependency_error(kind: &str, id: &str) -> Error {
     Error::unavailable(format!("{kind} {id} has not reached this node yet"))
 }
 
@@ -100,20 +100,20 @@ fn target<'a>(file: &'a FileTarget, name: &'a str) -> &'a str {
     if file.name.is_empty() { name } else { &file.name }
 }
 
-fn file(target: &FileTarget, name: &str, directory: &str, data: Vec<u8>) -> Result<InjectedFile> {
+fn build_injected_file(target: &FileTarget, name: &str, directory: &str, data: Vec<u8>) -> Result<InjectedFile> {
     let name = self::target(target, name);
     let target_path = if name.starts_with('/') { name.to_owned() } else { format!("{directory}/{name}") };
     Ok(InjectedFile {
         target: target_path,
-        uid: owner(&target.uid)?,
-        gid: owner(&target.gid)?,
+        uid: parse_owner_id(&target.uid)?,
+        gid: parse_owner_id(&target.gid)?,
         mode: if target.mode == 0 { FILE_MODE } else { target.mode },
         data,
         variable: None,
     })
 }
 
-fn owner(text: &str) -> Result<u32> {
+fn parse_owner_id(text: &str) -> Result<u32> {
     if text.is_empty() {
         return Ok(0);
     }

@@ -17,7 +17,7 @@ pub struct HostShutdown {
 }
 
 /// Held by a task loop, which drops each token when it has finished that phase.
-pub(crate) struct Phases {
+pub(crate) struct ShutdownPhaseTokens {
     pub(crate) draining: TaskTrackerToken,
     pub(crate) stopping: TaskTrackerToken,
 }
@@ -39,8 +39,8 @@ impl HostShutdown {
         self.stopping.wait().await;
     }
 
-    pub(crate) fn register(&self) -> Phases {
-        Phases { draining: self.draining.token(), stopping: self.stopping.token() }
+    pub(crate) fn register(&self) -> ShutdownPhaseTokens {
+        ShutdownPhaseTokens { draining: self.draining.token(), stopping: self.stopping.token() }
     }
 
     pub(crate) fn requested(&self) -> CancellationToken {

@@ -1,6 +1,6 @@
 //! Brings the images of a task to this node: from another node if one has them, else from their registry.
 
-use crate::sharing::{FetchOutcome, Sharing, SwarmLayers};
+use crate::sharing::{FetchOutcome, ImageSharing, SwarmLayers};
 use skep_engine::Engine;
 use skep_engine::image::{LayerSource, RegistryAuth};
 use skep_engine::progress::Progress;
@@ -9,7 +9,7 @@ use skep_model::inventory::ImagePin;
 use skep_model::service::PullAuth;
 use skep_model::task::Task;
 use skep_model::{Error, ErrorKind, Result};
-use skep_recurring::RecurringEach;
+use skep_recurring::KeyedLogLimiter;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -22,18 +22,18 @@ const PULL_PROGRESS_QUEUE: usize = 64;
 pub(crate) struct Images {
     engine: Engine,
     /// Image sharing with other nodes; `None` outside a swarm.
-    pub(crate) sharing: Option<Arc<Sharing>>,
+    pub(crate) sharing: Option<Arc<ImageSharing>>,
     /// Rate-limits the logging of failed pulls per image, since tasks are recreated repeatedly.
-    pulls: RecurringEach<String>,
+    pulls: KeyedLogLimiter<String>,
 }
 
-fn pull_cancelled() -> Error {
+fn pull_cancelled_error() -> Error {
     Error::unavailable("the pull was given up")
 }
 
 impl Images {
     pub(crate) fn new(engine: Engine) -> Self {
-        Self { engine, sharing: None, pulls: RecurringEach::default() }
+        Self { engine, sharing: None, pulls: KeyedLogLimiter::default() }
     }
 
     /// Returns the id of the pinned image, or of an image with the same content, if present locally.
@@ -45,14 +45,14 @@ impl Images {
 
     /// Like [`Images::ensure`], for the task's own image. A pinned image is never substituted by another image of the
     /// same name.
-    pub(crate) async fn ensure_own(&self, task: &Task, cancel: &CancellationToken) -> Result<Option<Error>> {
+    pub(crate) async fn ensure_task_image(&self, task: &Task, cancel: &CancellationToken) -> Result<Option<Error>> {
         let container = &task.spec.container;
         let (Some(pin), Some(sharing)) = (&container.image_pin, &self.sharing) else {
             return self.ensure(task, &container.image, cancel).await;
         };
         let is_here = || self.find(pin).is_some();
         let fetch = Box::pin(sharing.fetch(task, &container.image, Some(pin), false, &is_here));
-        match cancel.run_until_cancelled(fetch).await.ok_or_else(pull_cancelled)? {
+        match cancel.run_until_cancelled(fetch).await.ok_or_else(pull_cancelled_error)? {
             FetchOutcome::Here => Ok(None),
             FetchOutcome::OldLeader => self.ensure(task, &container.image, cancel).await,
             FetchOutcome::Pull(_) => Err(Error::internal("the leader has a pinned image pulled")),
@@ -70,20 +70,23 @@ impl Images {
     /// Returns the pull error, if any, to be reported if the image turns out to be missing.
     pub(crate) async fn ensure(&self, task: &Task, image: &str, cancel: &CancellationToken) -> Result<Option<Error>> {
         let reference = Reference::parse(image)?.with_default_tag();
-        let brought = cancel.run_until_cancelled(Box::pin(self.bring(task, image, reference))).await;
-        let failed = brought.unwrap_or_else(|| Err(pull_cancelled())).err();
+        let brought = cancel.run_until_cancelled(Box::pin(self.fetch_or_pull(task, image, reference))).await;
+        let failed = brought.unwrap_or_else(|| Err(pull_cancelled_error())).err();
         if let Some(error) = &failed
             && self.pulls.failed(&image.to_owned(), error, Instant::now()).is_some()
         {
             tracing::warn!(image, %error, "pulling the image of a task failed");
         }
-        cancel.run_until_cancelled(Box::pin(self.check_copy(task, image))).await.ok_or_else(pull_cancelled)??;
+        cancel
+            .run_until_cancelled(Box::pin(self.verify_local_image(task, image)))
+            .await
+            .ok_or_else(pull_cancelled_error)??;
         Ok(failed)
     }
 
     /// Verifies that a local copy with this tag is a manager's image. The copy may be a worker's build that was fetched
     /// for a pinned task, which the user accepted only for that service.
-    async fn check_copy(&self, task: &Task, image: &str) -> Result<()> {
+    async fn verify_local_image(&self, task: &Task, image: &str) -> Result<()> {
         let local = self.engine.images().resolve(image).ok().filter(|_| !image.contains('@'));
         let is_unproven = local.is_some_and(|local| {
             !local.last_tag_time.is_set() && !local.repo_tags.is_empty() && local.repo_digests.is_empty()
@@ -99,7 +102,7 @@ impl Images {
         }
     }
 
-    async fn bring(&self, task: &Task, image: &str, mut reference: Reference) -> Result<()> {
+    async fn fetch_or_pull(&self, task: &Task, image: &str, mut reference: Reference) -> Result<()> {
         let images = self.engine.images();
         let auth = pull_auth(task, image);
         let local = images.resolve(image).ok();
@@ -160,7 +163,7 @@ impl Images {
                 }
             }
         };
-        tokio::join!(self.engine.images().pull_rest(image, nearer, auth, sender), drain).0.map(drop)
+        tokio::join!(self.engine.images().pull_missing_layers(image, nearer, auth, sender), drain).0.map(drop)
     }
 }
 

@@ -42,10 +42,10 @@ pub async fn join(
 async fn join_at(store: &CertStore, address: &str, token: &JoinToken, availability: Availability) -> Result<Identity> {
     let channel = connect_for_join(address, token).await?;
     let mut ca = CaClient::new(channel.clone());
-    let root_pem = deadline(ca.get_root_ca_certificate(GetRootCaCertificateRequest {})).await?.certificate_pem;
+    let root_pem = with_call_timeout(ca.get_root_ca_certificate(GetRootCaCertificateRequest {})).await?.certificate_pem;
     check_root(&root_pem, token)?;
     let request = CertificateRequest::create()?;
-    let issued = issue(channel, &request, token.to_text(), availability).await?;
+    let issued = request_certificate(channel, &request, token.to_text(), availability).await?;
     save(store, &root_pem, &issued, &request)
 }
 
@@ -55,7 +55,7 @@ async fn join_at(store: &CertStore, address: &str, token: &JoinToken, availabili
 /// The manager rejects the request or is unreachable.
 pub(crate) async fn renew(store: &CertStore, channel: Channel, identity: &Identity) -> Result<()> {
     let request = CertificateRequest::create()?;
-    let issued = issue(channel, &request, String::new(), Availability::Active).await?;
+    let issued = request_certificate(channel, &request, String::new(), Availability::Active).await?;
     let parts = StoredIdentity {
         root_pem: issued.root_ca_pem,
         chain_pem: issued.certificate_chain_pem,
@@ -68,7 +68,7 @@ pub(crate) async fn renew(store: &CertStore, channel: Channel, identity: &Identi
 ///
 /// # Errors
 /// The node's certificate was not issued by any of the new roots, and must be renewed first.
-pub(crate) fn trust(store: &CertStore, root_pem: &str, identity: &Identity) -> Result<()> {
+pub(crate) fn replace_trusted_roots(store: &CertStore, root_pem: &str, identity: &Identity) -> Result<()> {
     let stored = store.load()?.ok_or_else(|| Error::internal("this node's certificate is gone"))?;
     install_identity(store, identity, &StoredIdentity { root_pem: root_pem.to_owned(), ..stored })
 }
@@ -90,7 +90,7 @@ fn check_root(root_pem: &str, token: &JoinToken) -> Result<()> {
     Err(Error::invalid("remote CA does not match fingerprint. Expected: the certificate named by the join token"))
 }
 
-async fn issue(
+async fn request_certificate(
     channel: Channel,
     request: &CertificateRequest,
     token: String,
@@ -109,7 +109,7 @@ async fn issue(
         availability: availability.to_owned(),
     };
     let mut ca = NodeCaClient::new(channel);
-    deadline(ca.issue_node_certificate(call)).await
+    with_call_timeout(ca.issue_node_certificate(call)).await
 }
 
 fn save(
@@ -128,7 +128,7 @@ fn save(
     Ok(identity)
 }
 
-async fn deadline<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T> {
+async fn with_call_timeout<T>(call: impl Future<Output = Result<tonic::Response<T>, Status>>) -> Result<T> {
     match tokio::time::timeout(ISSUE_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status_to_error(&status)),

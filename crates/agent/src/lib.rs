@@ -5,10 +5,11 @@
 //! [`Agent::shutdown`] stops them all but leaves containers running. The agent never decides what should run and never
 //! reads the replicated store.
 
-mod assigned;
+mod assigned_set;
 mod attachments;
 mod backoff;
-mod contents;
+mod certificate_renewal;
+mod content_cache;
 mod dial;
 mod executor;
 mod files;
@@ -17,16 +18,15 @@ mod images;
 mod join;
 mod local_db;
 mod manager_addresses;
+mod manager_announcements;
 mod network;
 mod network_info;
-mod notices;
 mod proxy;
 mod readiness;
-mod renew;
-mod report;
 mod session;
 mod sharing;
 mod spec;
+mod status_queue;
 mod step;
 mod stopping_tasks;
 mod swarm_view;
@@ -48,22 +48,22 @@ pub use swarm_view::SwarmView;
 pub use template::NodeFacts;
 pub use tunnel::TaskApi;
 
-use contents::Contents;
+use content_cache::Contents;
 use dial::Dial;
 use futures_util::future::BoxFuture;
 use local_db::LocalDb;
 use manager_addresses::ManagerAddresses;
 use network::{NetworkReconciler, SILENCE_MAX};
-use report::Reporter;
-use session::{Apply, Sessions};
+use session::{ApplyAssignments, SessionLoop};
 use skep_identity::{CertStore, Identity};
 use skep_model::node::NodeDescription;
 use skep_model::{Error, Result};
+use status_queue::Reporter;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use task_loop::Shared;
+use task_loop::TaskLoopContext;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -122,7 +122,7 @@ impl Agent {
             let agent = Self::start_with(&config, dial).await?;
             let identity = config.identity;
             let store = config.certificates;
-            agent.loops.spawn(renew::run(identity, store, agent.view.clone(), agent.stop.clone()));
+            agent.loops.spawn(certificate_renewal::run(identity, store, agent.view.clone(), agent.stop.clone()));
             Ok(agent)
         })
     }
@@ -135,7 +135,7 @@ impl Agent {
         let network = Arc::new(NetworkReconciler::new());
         let contents = Contents::default();
         let host_shutdown = HostShutdown::default();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TaskLoopContext {
             stopping: Default::default(),
             executor: config.executor.clone(),
             db: db.clone(),
@@ -157,10 +157,10 @@ impl Agent {
         let attachments = Attachments::new(config.executor.clone(), network.clone());
         let (heard, notices) = mpsc::channel(1);
         if let Some(address) = config.listen_addr {
-            let listening = notices::run(config.identity.clone(), address, view.clone(), heard);
+            let listening = manager_announcements::run(config.identity.clone(), address, view.clone(), heard);
             loops.spawn(stop.clone().run_until_cancelled_owned(listening));
         }
-        let sessions = Sessions {
+        let sessions = SessionLoop {
             notices,
             dial,
             first: config.managers.first().cloned(),
@@ -184,13 +184,13 @@ impl Agent {
         let executor = config.executor.clone();
         let sessions_view = view.clone();
         loops.spawn(stop.clone().run_until_cancelled_owned(async move {
-            keeper.watch_silence(executor.as_ref(), sessions_view, SILENCE_MAX).await;
+            keeper.watch_manager_outage(executor.as_ref(), sessions_view, SILENCE_MAX).await;
         }));
         let executor = config.executor.clone();
         let executor_view = view.clone();
         loops.spawn(stop.clone().run_until_cancelled_owned(async move { executor.run(executor_view).await }));
         loops.spawn(sessions.run(stop.clone()));
-        let worker = tokio::spawn(work(worker, receiver, stop.clone()));
+        let worker = tokio::spawn(run_worker(worker, receiver, stop.clone()));
         let executor = config.executor.clone();
         Ok(Self { stop, loops, worker, reporter, network, executor, db, view, attachments, host_shutdown })
     }
@@ -223,7 +223,7 @@ impl Agent {
     /// Stops the agent. Containers keep running and are adopted at the next start.
     pub async fn shutdown(self) {
         if let Some(mut worker) = self.end().await {
-            worker.end_loops().await;
+            worker.stop_task_loops().await;
         }
     }
 
@@ -256,7 +256,11 @@ impl Agent {
 }
 
 /// Runs the worker's loop, and returns the worker when stopped.
-async fn work(mut worker: Worker, mut messages: mpsc::Receiver<Apply>, stop: CancellationToken) -> Worker {
+async fn run_worker(
+    mut worker: Worker,
+    mut messages: mpsc::Receiver<ApplyAssignments>,
+    stop: CancellationToken,
+) -> Worker {
     loop {
         tokio::select! {
             () = stop.cancelled() => return worker,

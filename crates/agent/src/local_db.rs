@@ -58,7 +58,7 @@ impl LocalDb {
     pub(crate) fn tasks(&self) -> Result<Vec<Task>> {
         let all = |view: &View<'_>| view.range(TASKS, &[], END)?.collect::<io::Result<Vec<_>>>();
         let mut tasks = Vec::new();
-        for (key, value) in self.records.read_blocking(all).map_err(failed)? {
+        for (key, value) in self.records.read_blocking(all).map_err(database_error)? {
             match codec::decode::<Task>(&value) {
                 Ok(task) => tasks.push(task),
                 Err(error) => {
@@ -86,7 +86,7 @@ impl LocalDb {
 
     /// Returns the last known manager addresses.
     pub(crate) fn managers(&self) -> Result<Vec<String>> {
-        let stored = self.records.read_blocking(|view| view.get(META, MANAGERS)).map_err(failed)?;
+        let stored = self.records.read_blocking(|view| view.get(META, MANAGERS)).map_err(database_error)?;
         let Some(bytes) = stored else { return Ok(Vec::new()) };
         Ok(codec::decode(&bytes).unwrap_or_else(|error| {
             tracing::warn!(%error, "the stored list of managers is unreadable: using the addresses from the join");
@@ -109,15 +109,15 @@ impl LocalDb {
             }
             Ok(changes)
         };
-        self.records.write(all).await.map_err(failed)
+        self.records.write(all).await.map_err(database_error)
     }
 
     async fn write(&self, change: Change) -> Result<()> {
-        self.records.write(move |_| Ok(vec![change])).await.map_err(failed)
+        self.records.write(move |_| Ok(vec![change])).await.map_err(database_error)
     }
 }
 
-fn failed(error: io::Error) -> Error {
+fn database_error(error: io::Error) -> Error {
     Error::internal(format!("task database: {error}"))
 }
 

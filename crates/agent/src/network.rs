@@ -1,14 +1,14 @@
 //! Reconciles the node's network with the swarm's desired state, and lets tasks wait for the networks they need.
 
 use crate::executor::Executor;
-use crate::readiness::drain_max;
+use crate::readiness::drain_timeout;
 use crate::swarm_view::SwarmView;
 use skep_model::id::{NetworkId, TaskId};
 use skep_model::netstate::{ClusterNetState, IngressBackend};
 use skep_model::service::PublishMode;
 use skep_model::task::Task;
 use skep_model::{Error, Result};
-use skep_recurring::{Backoff, Recurring};
+use skep_recurring::{Backoff, LogLimiter};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The network state that was last applied to the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Applied {
+struct AppliedNetworkState {
     generation: Option<u64>,
     networks: BTreeSet<String>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct NetworkReconciler {
     wanted: watch::Sender<Option<Arc<ClusterNetState>>>,
     /// This node's tasks that have ended, while the managers still list them as backends.
     ended: Mutex<BTreeSet<TaskId>>,
-    applied: watch::Sender<Applied>,
+    applied: watch::Sender<AppliedNetworkState>,
     /// Generation of the newest assignments.
     assigned: watch::Sender<u64>,
     /// The highest generation that a task is waiting for all nodes to apply.
@@ -58,12 +58,12 @@ impl NetworkReconciler {
     }
 
     /// Records the generation of newly applied assignments. Stopping tasks wait for other nodes to reach it.
-    pub(crate) fn note_assigned(&self, generation: u64) {
+    pub(crate) fn record_assigned_generation(&self, generation: u64) {
         self.assigned.send_replace(generation);
     }
 
     /// Waits until the kernel has a generation other than `told`, and returns it.
-    pub(crate) async fn next_applied(&self, told: Option<u64>) -> u64 {
+    pub(crate) async fn next_applied_generation(&self, told: Option<u64>) -> u64 {
         let mut applied = self.applied.subscribe();
         let next = applied.wait_for(|applied| applied.generation.is_some() && applied.generation != told).await;
         match next.map(|applied| applied.generation) {
@@ -74,7 +74,7 @@ impl NetworkReconciler {
     }
 
     /// Waits until a task needs a generation that not all nodes are known to have, and returns it.
-    pub(crate) async fn next_awaited(&self) -> u64 {
+    pub(crate) async fn next_awaited_generation(&self) -> u64 {
         let mut awaited = self.awaited.subscribe();
         let next = awaited.wait_for(|awaited| *awaited > *self.everywhere.borrow()).await;
         match next.map(|awaited| *awaited) {
@@ -84,7 +84,7 @@ impl NetworkReconciler {
     }
 
     /// Records that all nodes have applied the network state of `generation`.
-    pub(crate) fn note_applied_everywhere(&self, generation: u64) {
+    pub(crate) fn record_applied_everywhere(&self, generation: u64) {
         self.everywhere.send_if_modified(|known| {
             let newer = generation > *known;
             *known = generation.max(*known);
@@ -95,7 +95,7 @@ impl NetworkReconciler {
     /// Waits until no node's load balancer sends new connections to a stopping task. The wait is limited, since nodes
     /// and managers may be unreachable.
     pub(crate) async fn drain(&self, task: &Task) {
-        self.drain_within(task, drain_max(task)).await;
+        self.drain_within(task, drain_timeout(task)).await;
     }
 
     async fn drain_within(&self, task: &Task, max: Duration) {
@@ -131,7 +131,7 @@ impl NetworkReconciler {
 
     /// Removes a terminated task from this node's load balancers and DNS. The managers do this for all nodes, but only
     /// while they have a quorum.
-    pub(crate) fn note_ended(&self, task: &TaskId) {
+    pub(crate) fn remove_ended_task(&self, task: &TaskId) {
         let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         self.wanted.send_if_modified(|wanted| {
             let Some(state) = wanted.as_mut().filter(|state| is_backend(state, task)) else { return false };
@@ -148,14 +148,14 @@ impl NetworkReconciler {
 
     /// Notifies the DNS servers while there has been no manager session for longer than `max`. Returns when the session
     /// loop stops.
-    pub(crate) async fn watch_silence(
+    pub(crate) async fn watch_manager_outage(
         &self,
         executor: &dyn Executor,
         mut view: watch::Receiver<SwarmView>,
         max: Duration,
     ) {
         let note = async |are_silent| {
-            if let Err(error) = executor.note_silence(are_silent).await {
+            if let Err(error) = executor.set_managers_unreachable(are_silent).await {
                 tracing::warn!(%error, are_silent, "cannot tell the name servers whether managers are silent");
             }
         };
@@ -193,8 +193,9 @@ impl NetworkReconciler {
     }
 
     async fn wait_within(&self, ids: &[&NetworkId], max: Duration) -> Result<()> {
-        let missing =
-            |applied: &Applied| ids.iter().find(|id| !applied.networks.contains(id.as_str())).map(ToString::to_string);
+        let missing = |applied: &AppliedNetworkState| {
+            ids.iter().find(|id| !applied.networks.contains(id.as_str())).map(ToString::to_string)
+        };
         let mut applied = self.applied.subscribe();
         let waited = tokio::time::timeout(max, applied.wait_for(|applied| missing(applied).is_none()));
         if waited.await.is_ok_and(|outcome| outcome.is_ok()) {
@@ -208,7 +209,7 @@ impl NetworkReconciler {
     pub(crate) async fn run(&self, executor: Arc<dyn Executor>, stop: CancellationToken) {
         let mut wanted = self.wanted.subscribe();
         let mut backoff = RETRY_BACKOFF;
-        let troubles = Recurring::default();
+        let troubles = LogLimiter::default();
         loop {
             let state = wanted.borrow_and_update().clone();
             let failed = match state {
@@ -230,11 +231,11 @@ impl NetworkReconciler {
         }
     }
 
-    async fn apply(&self, executor: &dyn Executor, state: &ClusterNetState, troubles: &Recurring) -> bool {
+    async fn apply(&self, executor: &dyn Executor, state: &ClusterNetState, troubles: &LogLimiter) -> bool {
         match executor.apply_network(state).await {
             Ok(()) => {
                 let networks = state.networks.iter().map(|network| network.id.0.clone()).collect();
-                self.applied.send_replace(Applied { generation: Some(state.generation), networks });
+                self.applied.send_replace(AppliedNetworkState { generation: Some(state.generation), networks });
                 if troubles.worked() {
                     tracing::info!(generation = state.generation, "the swarm's network state is applied again");
                 }
@@ -315,12 +316,12 @@ mod tests {
         let late = keeper.wait_for_networks_within(&task("n2"), Duration::from_millis(10)).await.unwrap_err();
         assert_eq!(late.message, "network n2 has not reached this node yet");
         keeper.want(state(2, &["n1", "n2"]));
-        assert_eq!(keeper.next_applied(Some(1)).await, 2);
+        assert_eq!(keeper.next_applied_generation(Some(1)).await, 2);
         assert_eq!(executor.network_generations(), [1, 2]);
         keeper.want(state(2, &["n1", "n2"]));
         keeper.resync();
         keeper.want(state(3, &["n1"]));
-        while keeper.next_applied(Some(2)).await != 3 {}
+        while keeper.next_applied_generation(Some(2)).await != 3 {}
         let told = executor.network_generations();
         assert!(told == [1, 2, 3] || told == [1, 2, 2, 3] || told == [1, 2, 3, 3], "{told:?}");
         stop.cancel();
@@ -337,14 +338,14 @@ mod tests {
             let mut told = executor.silences.subscribe();
             told.wait_for(|told| *told == [true]).await.unwrap();
             connect(true);
-            keeper.note_assigned(1);
+            keeper.record_assigned_generation(1);
             told.wait_for(|told| *told == [true, false]).await.unwrap();
             connect(false);
             told.wait_for(|told| *told == [true, false, true]).await.unwrap();
         };
         tokio::select! {
             () = test => {}
-            () = keeper.watch_silence(&executor, session.subscribe(), Duration::from_millis(20)) => panic!("it ended"),
+            () = keeper.watch_manager_outage(&executor, session.subscribe(), Duration::from_millis(20)) => panic!("it ended"),
             () = tokio::time::sleep(Duration::from_secs(10)) => panic!("{:?}", executor.silences.borrow()),
         }
     }
@@ -352,7 +353,7 @@ mod tests {
     #[tokio::test]
     async fn a_task_in_balancers_waits_for_all_nodes_and_not_for_ever() {
         let keeper = NetworkReconciler::new();
-        keeper.note_assigned(7);
+        keeper.record_assigned_generation(7);
         keeper.drain(&Task::default()).await;
         assert_eq!(*keeper.awaited.borrow(), 0, "nobody balances to a task without networks and ports");
         let task = task("n1");
@@ -361,14 +362,14 @@ mod tests {
             *keeper.everywhere.borrow()
         };
         let manager = async {
-            assert_eq!(keeper.next_awaited().await, 7);
-            keeper.note_applied_everywhere(6);
-            assert_eq!(keeper.next_awaited().await, 7, "older news is no answer");
-            keeper.note_applied_everywhere(8);
+            assert_eq!(keeper.next_awaited_generation().await, 7);
+            keeper.record_applied_everywhere(6);
+            assert_eq!(keeper.next_awaited_generation().await, 7, "older news is no answer");
+            keeper.record_applied_everywhere(8);
         };
         assert_eq!(tokio::join!(drained, manager).0, 8);
         keeper.drain(&task).await;
-        keeper.note_assigned(9);
+        keeper.record_assigned_generation(9);
         keeper.drain_within(&task, Duration::from_millis(5)).await;
         assert_eq!(*keeper.everywhere.borrow(), 8, "given up");
     }
@@ -394,7 +395,7 @@ mod tests {
         };
         let keeper = NetworkReconciler::new();
         keeper.want(listing(1, &["a", "b"]));
-        keeper.note_ended(&"a".into());
+        keeper.remove_ended_task(&"a".into());
         assert_eq!(keeper.wanted.borrow().as_deref(), Some(&listing(1, &["b"])));
         keeper.want(listing(2, &["a", "b", "c"]));
         assert_eq!(keeper.wanted.borrow().as_deref(), Some(&listing(2, &["b", "c"])));

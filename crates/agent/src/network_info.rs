@@ -39,7 +39,7 @@ pub(crate) fn network_info(state: &ClusterNetState, network: &DesiredNetwork) ->
         },
         vni,
         balancer: balancer_endpoint(state, network),
-        peers: peers(state, network),
+        peers: peer_addresses(state, network),
         ..NetworkInfo::default()
     })
 }
@@ -49,7 +49,7 @@ fn balancer_endpoint(state: &ClusterNetState, network: &DesiredNetwork) -> Optio
     Some(NetworkContainer {
         name: format!("{}-endpoint", network.name),
         // A unique id with the same length and alphabet as a real endpoint id.
-        endpoint_id: EndpointId(format!("{:0<64.64}", hex_text(network.id.as_str()))),
+        endpoint_id: EndpointId(format!("{:0<64.64}", hex_encode(network.id.as_str()))),
         mac_address: mac_text(mac_of(own.addr())),
         ipv4: Some(own),
         ipv6: state.load_balancer_addresses_ipv6.get(&network.id).copied(),
@@ -57,12 +57,12 @@ fn balancer_endpoint(state: &ClusterNetState, network: &DesiredNetwork) -> Optio
     })
 }
 
-fn hex_text(text: &str) -> String {
+fn hex_encode(text: &str) -> String {
     text.bytes().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the tunnel addresses of this node and of all nodes with an endpoint on the network.
-fn peers(state: &ClusterNetState, network: &DesiredNetwork) -> Vec<IpAddr> {
+fn peer_addresses(state: &ClusterNetState, network: &DesiredNetwork) -> Vec<IpAddr> {
     let remotes = state.remotes.get(&network.id).into_iter().flatten().map(|remote| remote.tunnel);
     let nodes: BTreeSet<IpAddr> = remotes.chain(state.data_path_address).collect();
     nodes.into_iter().collect()

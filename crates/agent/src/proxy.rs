@@ -12,7 +12,7 @@ use skep_model::container::ContainerInfo;
 use skep_model::https::{ProxyStatus, ProxyTable};
 use skep_model::id::TaskId;
 use skep_proxy::{READY, control};
-use skep_recurring::{Backoff, Recurring};
+use skep_recurring::{Backoff, LogLimiter};
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -85,7 +85,7 @@ impl ProxySupervisor {
 
     pub(crate) async fn run(&self) {
         let mut backoff = RESTART_BACKOFF;
-        let troubles = Recurring::default();
+        let troubles = LogLimiter::default();
         loop {
             let began = Instant::now();
             let kept = self.supervise().await;
@@ -114,7 +114,7 @@ impl ProxySupervisor {
                 let is_due = |table: &Option<_>| has_sites(table) || (table.is_some() && former.is_ok());
                 let is_needed = tokio::select! {
                     table = wanted.wait_for(is_due) => has_sites(&*table.map_err(io::Error::other)?),
-                    () = self.until_stale(), if former.is_ok() => false,
+                    () = self.wait_until_stale(), if former.is_ok() => false,
                 };
                 match former {
                     Ok(former) if !is_needed => {
@@ -132,7 +132,8 @@ impl ProxySupervisor {
             loop {
                 let table = wanted.borrow_and_update().clone();
                 if let Some(table) = &table {
-                    timeout(CONTROL_TIMEOUT, control::write(&mut orders, &self.with_addresses(table))).await??;
+                    timeout(CONTROL_TIMEOUT, control::write(&mut orders, &self.with_container_addresses(table)))
+                        .await??;
                     if let Some(former) = former.take() {
                         retire(former).await;
                     }
@@ -144,7 +145,7 @@ impl ProxySupervisor {
                 }
                 tokio::select! {
                     changed = wanted.changed() => changed.map_err(io::Error::other)?,
-                    () = address_change(&mut events, table.as_deref()) => {}
+                    () = wait_for_address_change(&mut events, table.as_deref()) => {}
                 }
             }
         };
@@ -162,7 +163,7 @@ impl ProxySupervisor {
 
     /// Waits until a 0.3 proxy holds the address of a terminated task. Such a proxy can only be updated with a full
     /// table from a manager, and must not route to the next container that gets the address.
-    async fn until_stale(&self) {
+    async fn wait_until_stale(&self) {
         loop {
             tokio::time::sleep(FIRST_TABLE_MAX).await;
             let asked = async { control::read::<ProxyStatus>(&mut self.connect().await?).await };
@@ -209,12 +210,12 @@ impl ProxySupervisor {
     }
 
     /// Fills in the addresses and processes of this node's containers; one that does not run gets no address.
-    fn with_addresses(&self, table: &ProxyTable) -> ProxyTable {
+    fn with_container_addresses(&self, table: &ProxyTable) -> ProxyTable {
         let mut table = table.clone();
         for task in table.sites.iter_mut().flat_map(|site| &mut site.tasks) {
             if let Some(container) = &task.container {
                 let info = self.engine.inspect(container.as_str()).ok().filter(|info| info.state.status.is_running());
-                (task.address, task.pid) = info.map_or((None, 0), |info| (address(&info), info.state.pid));
+                (task.address, task.pid) = info.map_or((None, 0), |info| (container_address(&info), info.state.pid));
             }
         }
         table
@@ -222,7 +223,7 @@ impl ProxySupervisor {
 }
 
 /// Returns when a container of the table may have lost or changed its address.
-async fn address_change(events: &mut broadcast::Receiver<Event>, table: Option<&ProxyTable>) {
+async fn wait_for_address_change(events: &mut broadcast::Receiver<Event>, table: Option<&ProxyTable>) {
     let is_listed = |id: &String| {
         let mut tasks = table.iter().flat_map(|table| &table.sites).flat_map(|site| &site.tasks);
         tasks.any(|task| task.container.as_ref().is_some_and(|container| container.0 == *id))
@@ -239,7 +240,7 @@ async fn address_change(events: &mut broadcast::Receiver<Event>, table: Option<&
 }
 
 /// Returns the address at which the node itself reaches a task's container.
-fn address(info: &ContainerInfo) -> Option<IpAddr> {
+fn container_address(info: &ContainerInfo) -> Option<IpAddr> {
     if info.host.network_mode == "host" {
         return Some(Ipv4Addr::LOCALHOST.into());
     }

@@ -35,21 +35,21 @@ fn is_ready(process: u32, ports: &[PortConfig], started_at: Timestamp, now: Time
 }
 
 /// Waits until the process listens on all published TCP ports, or runs out of time.
-pub(crate) async fn ready(process: u32, ports: &[PortConfig], started_at: Timestamp) {
+pub(crate) async fn wait_until_ready(process: u32, ports: &[PortConfig], started_at: Timestamp) {
     let mut backoff = POLL_BACKOFF;
     while !is_ready(process, ports, started_at, skep_os::now()) {
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
-/// Whether the process becomes ready within [`QUICK_READY_WAIT`]. If so, starting the task takes one step, with one record and one
-/// report.
+/// Whether the process becomes ready within [`QUICK_READY_WAIT`]. If so, starting the task takes one step, with one
+/// record and one report.
 pub(crate) async fn is_ready_soon(process: u32, ports: &[PortConfig], started_at: Timestamp) -> bool {
-    tokio::time::timeout(QUICK_READY_WAIT, ready(process, ports, started_at)).await.is_ok()
+    tokio::time::timeout(QUICK_READY_WAIT, wait_until_ready(process, ports, started_at)).await.is_ok()
 }
 
 /// Returns how long the load balancers may take to drain a stopping task.
-pub(crate) fn drain_max(task: &Task) -> Duration {
+pub(crate) fn drain_timeout(task: &Task) -> Duration {
     task.spec.container.stop_grace_period.unwrap_or_default().max(DRAIN_MAX)
 }
 

@@ -1,14 +1,14 @@
 //! Maintains one session with a manager at a time, reconnecting indefinitely. Tasks keep running without a session.
 
-use crate::assigned::AssignmentError;
+use crate::assigned_set::AssignmentError;
 use crate::attachments::Attachments;
 use crate::backoff::JitteredBackoff;
-use crate::contents::{Contents, FetchError};
+use crate::content_cache::{Contents, FetchError};
 use crate::dial::Dial;
 use crate::local_db::LocalDb;
 use crate::manager_addresses::ManagerAddresses;
 use crate::network::NetworkReconciler;
-use crate::report::Reporter;
+use crate::status_queue::Reporter;
 use crate::swarm_view::SwarmView;
 use crate::tunnel::Tunnels;
 use skep_identity::root_cause_message;
@@ -20,7 +20,7 @@ use skep_proto::dispatcher::{
     ReportNetworkRequest, SessionMessage, SessionRequest, TunnelRequestsRequest,
 };
 use skep_proto::{LEADER_METADATA, codec};
-use skep_recurring::RecurringEach;
+use skep_recurring::KeyedLogLimiter;
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ const REDIRECTS_MAX: usize = 4;
 const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// An assignments message for the worker, with a channel for the result of applying it.
-pub(crate) struct Apply {
+pub(crate) struct ApplyAssignments {
     pub(crate) message: AssignmentsMessage,
     pub(crate) answer: oneshot::Sender<Result<(), AssignmentError>>,
 }
@@ -89,7 +89,7 @@ fn reason(status: &Status) -> String {
 }
 
 /// Everything a session needs; `run` is its loop.
-pub(crate) struct Sessions {
+pub(crate) struct SessionLoop {
     pub(crate) dial: Arc<dyn Dial>,
     /// The manager to ask before any other.
     pub(crate) first: Option<String>,
@@ -98,7 +98,7 @@ pub(crate) struct Sessions {
     pub(crate) notices: mpsc::Receiver<String>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) data_path_address: String,
-    pub(crate) worker: mpsc::Sender<Apply>,
+    pub(crate) worker: mpsc::Sender<ApplyAssignments>,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) network: Arc<NetworkReconciler>,
     pub(crate) db: LocalDb,
@@ -108,16 +108,16 @@ pub(crate) struct Sessions {
     pub(crate) contents: Contents,
 }
 
-impl Sessions {
+impl SessionLoop {
     /// Runs one session after another until `stop` is cancelled.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let mut backoff = JitteredBackoff::default();
-        let troubles = RecurringEach::default();
+        let troubles = KeyedLogLimiter::default();
         let mut leader = self.first.take();
         let mut redirects = 0;
         loop {
             let Some(address) = leader.take().or_else(|| self.managers.pick(&mut rand::rng())) else {
-                self.lost(&SessionEnd::NoManager);
+                self.handle_session_end(&SessionEnd::NoManager);
                 return;
             };
             let ended = tokio::select! {
@@ -139,7 +139,7 @@ impl Sessions {
             if troubles.failed(&address, &ended, Instant::now()).is_some() {
                 tracing::info!(manager = address, reason = %ended, "there is no session with a manager");
             }
-            self.lost(&ended);
+            self.handle_session_end(&ended);
             tokio::select! {
                 () = tokio::time::sleep(backoff.next(&mut rand::rng())) => {}
                 Some(address) = self.notices.recv() => {
@@ -153,7 +153,7 @@ impl Sessions {
         }
     }
 
-    fn lost(&self, ended: &SessionEnd) {
+    fn handle_session_end(&self, ended: &SessionEnd) {
         self.view.send_modify(|view| {
             view.connected = false;
             view.error = ended.to_string();
@@ -174,7 +174,7 @@ impl Sessions {
         backoff: &mut JitteredBackoff,
     ) -> Result<std::convert::Infallible, SessionEnd> {
         let mut identity = self.dial.changed();
-        let channel = deadline(self.dial.dial(address)).await?.map_err(SessionEnd::Connect)?;
+        let channel = with_call_timeout(self.dial.dial(address)).await?.map_err(SessionEnd::Connect)?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut described = self.description.clone();
         let mut description = described.borrow_and_update().clone();
@@ -184,8 +184,8 @@ impl Sessions {
             session_id: String::new(),
             data_path_address: self.data_path_address.clone(),
         };
-        let mut messages = deadline(client.session(request)).await??.into_inner();
-        let first = deadline(messages.message()).await??.ok_or(SessionEnd::Closed)?;
+        let mut messages = with_call_timeout(client.session(request)).await??.into_inner();
+        let first = with_call_timeout(messages.message()).await??.ok_or(SessionEnd::Closed)?;
         let session_id = first.session_id.clone();
         let period = Duration::from_millis(first.heartbeat_period_ms);
         let period = if period.is_zero() { HEARTBEAT_PERIOD_DEFAULT } else { period };
@@ -205,12 +205,12 @@ impl Sessions {
         // Boxed because the combined future is large.
         let mut work = Box::pin(async {
             tokio::select! {
-                ended = heartbeats(client.clone(), &session_id, period, &contents) => ended,
-                ended = assignments(client.clone(), &session_id, worker, backoff) => ended,
+                ended = send_heartbeats(client.clone(), &session_id, period, &contents) => ended,
+                ended = receive_assignments(client.clone(), &session_id, worker, backoff) => ended,
                 fetched = contents.fetch(client.clone(), &session_id) => fetched.map_err(SessionEnd::from),
-                ended = reports(client.clone(), &session_id, &reporter, &contents) => ended,
-                ended = tunnels(client.clone(), &session_id, address, &opener) => ended,
-                ended = network_reports(client.clone(), &session_id, &network, &contents) => ended,
+                ended = send_status_reports(client.clone(), &session_id, &reporter, &contents) => ended,
+                ended = serve_tunnel_requests(client.clone(), &session_id, address, &opener) => ended,
+                ended = send_network_reports(client.clone(), &session_id, &network, &contents) => ended,
                 ended = await_network_generations(client.clone(), &session_id, &network, &contents) => ended,
                 ended = sync_attachments(client.clone(), &session_id, (&attachments, has_attachments), &contents) => ended,
             }
@@ -262,16 +262,16 @@ async fn wait_for_change<T>(told: Option<&mut watch::Receiver<T>>) {
     }
 }
 
-async fn deadline<T>(call: impl Future<Output = T>) -> Result<T, SessionEnd> {
+async fn with_call_timeout<T>(call: impl Future<Output = T>) -> Result<T, SessionEnd> {
     tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(|_| SessionEnd::Deadline)
 }
 
 /// Awaits a call with a timeout that is extended while secret or config chunks are arriving.
-async fn answer<T>(contents: &Contents, call: impl Future<Output = T>) -> Result<T, SessionEnd> {
+async fn await_response<T>(contents: &Contents, call: impl Future<Output = T>) -> Result<T, SessionEnd> {
     contents.with_idle_timeout(CALL_TIMEOUT, call).await.ok_or(SessionEnd::Deadline)
 }
 
-async fn heartbeats(
+async fn send_heartbeats(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     mut period: Duration,
@@ -281,7 +281,7 @@ async fn heartbeats(
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
         tokio::time::sleep(period.mul_f64(share)).await;
         let request = HeartbeatRequest { session_id: session_id.to_owned() };
-        let answered = answer(contents, client.heartbeat(request)).await??.into_inner();
+        let answered = await_response(contents, client.heartbeat(request)).await??.into_inner();
         if answered.period_ms > 0 {
             period = Duration::from_millis(answered.period_ms);
         }
@@ -290,24 +290,24 @@ async fn heartbeats(
 
 /// Passes assignments to the worker. The back-off is reset only once assignments have been applied, so a session that
 /// fails earlier is not retried immediately.
-async fn assignments(
+async fn receive_assignments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
-    worker: mpsc::Sender<Apply>,
+    worker: mpsc::Sender<ApplyAssignments>,
     backoff: &mut JitteredBackoff,
 ) -> Result<std::convert::Infallible, SessionEnd> {
     let request = AssignmentsRequest { session_id: session_id.to_owned(), asks_for_contents: true };
-    let mut stream = deadline(client.assignments(request)).await??.into_inner();
+    let mut stream = with_call_timeout(client.assignments(request)).await??.into_inner();
     loop {
         let message = stream.message().await?.ok_or(SessionEnd::Closed)?;
         let (answer, taken) = oneshot::channel();
-        worker.send(Apply { message, answer }).await.map_err(|_| SessionEnd::Worker)?;
+        worker.send(ApplyAssignments { message, answer }).await.map_err(|_| SessionEnd::Worker)?;
         taken.await.map_err(|_| SessionEnd::Worker)??;
         backoff.reset();
     }
 }
 
-async fn reports(
+async fn send_status_reports(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     reporter: &Reporter,
@@ -315,9 +315,9 @@ async fn reports(
 ) -> Result<std::convert::Infallible, SessionEnd> {
     loop {
         let batch = reporter.next_batch().await;
-        match answer(contents, client.update_task_status(batch.to_request(session_id))).await? {
+        match await_response(contents, client.update_task_status(batch.to_request(session_id))).await? {
             Ok(_) => reporter.acknowledge(&batch),
-            Err(status) if is_final(&status) => {
+            Err(status) if is_permanent_rejection(&status) => {
                 tracing::warn!(%status, "the manager refuses a status report");
                 reporter.acknowledge(&batch);
             }
@@ -327,14 +327,14 @@ async fn reports(
 }
 
 /// Opens the tunnels that the manager asks for.
-async fn tunnels(
+async fn serve_tunnel_requests(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     address: &str,
     opener: &Tunnels,
 ) -> Result<std::convert::Infallible, SessionEnd> {
     let request = TunnelRequestsRequest { session_id: session_id.to_owned() };
-    let mut requests = match deadline(client.tunnel_requests(request)).await? {
+    let mut requests = match with_call_timeout(client.tunnel_requests(request)).await? {
         Ok(answer) => answer.into_inner(),
         // An older manager, which never requests tunnels.
         Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
@@ -347,7 +347,7 @@ async fn tunnels(
 
 /// Reports each network generation applied to the kernel, starting with the current one since a new leader has no
 /// state.
-async fn network_reports(
+async fn send_network_reports(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     network: &NetworkReconciler,
@@ -355,9 +355,9 @@ async fn network_reports(
 ) -> Result<std::convert::Infallible, SessionEnd> {
     let mut told = None;
     loop {
-        let generation = network.next_applied(told).await;
+        let generation = network.next_applied_generation(told).await;
         let request = ReportNetworkRequest { session_id: session_id.to_owned(), generation };
-        answer(contents, client.report_network(request)).await??;
+        await_response(contents, client.report_network(request)).await??;
         told = Some(generation);
     }
 }
@@ -370,10 +370,10 @@ async fn await_network_generations(
     contents: &Contents,
 ) -> Result<std::convert::Infallible, SessionEnd> {
     loop {
-        let generation = network.next_awaited().await;
+        let generation = network.next_awaited_generation().await;
         let request = AwaitNetworkRequest { session_id: session_id.to_owned(), generation };
-        if answer(contents, client.await_network(request)).await??.into_inner().reached {
-            network.note_applied_everywhere(generation);
+        if await_response(contents, client.await_network(request)).await??.into_inner().reached {
+            network.record_applied_everywhere(generation);
         }
     }
 }
@@ -389,11 +389,11 @@ async fn sync_attachments(
     let mut changes = attachments.changes();
     let mut told = if any { None } else { Some(BTreeMap::new()) };
     loop {
-        let wishes = attachments.wishes();
+        let wishes = attachments.requested_attachments();
         let mut ask_again = false;
         if told.as_ref() != Some(&wishes) {
             let request = AttachContainersRequest { session_id: session_id.to_owned(), wishes: codec::encode(&wishes) };
-            let answered = match answer(contents, client.attach_containers(request)).await? {
+            let answered = match await_response(contents, client.attach_containers(request)).await? {
                 Ok(answer) => answer.into_inner(),
                 // A manager of an older version.
                 Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
@@ -409,7 +409,7 @@ async fn sync_attachments(
 }
 
 /// Whether the manager rejected the statuses permanently, so that retrying would only block others.
-fn is_final(status: &Status) -> bool {
+fn is_permanent_rejection(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument)
 }
 

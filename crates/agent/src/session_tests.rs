@@ -1,5 +1,5 @@
 use super::*;
-use crate::contents::{Contents, Kind as ContentKind};
+use crate::content_cache::{Contents, Kind as ContentKind};
 use crate::files::Dependencies;
 use crate::testing::{FakeExecutor, message, overlay, task, updated};
 use crate::{Agent, AgentConfig};

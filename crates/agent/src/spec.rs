@@ -50,15 +50,15 @@ pub(crate) fn container_spec(
     if let Some(field) = task.unknown_variant() {
         return Err(Error::invalid(format!("skep {} does not know the task's {field}: upgrade this node", Level::OWN)));
     }
-    let networks = endpoints(task, node, gateway)?;
+    let networks = endpoint_configs(task, node, gateway)?;
     let network_mode = match local_network(task) {
         Some(name) => name.to_owned(),
         None => networks.keys().next().cloned().unwrap_or_else(|| "default".to_owned()),
     };
     Ok(ContainerSpec {
         name: task.container_name(),
-        config: config(task, node)?,
-        host: HostConfig { network_mode, ..host(task, node)? },
+        config: container_config(task, node)?,
+        host: HostConfig { network_mode, ..host_config(task, node)? },
         networks,
         files,
         ..ContainerSpec::default()
@@ -66,7 +66,7 @@ pub(crate) fn container_spec(
 }
 
 /// Builds one endpoint per attachment, with the addresses allocated by the swarm, plus one on the gateway network.
-fn endpoints(task: &Task, node: &NodeFacts, gateway: Option<&str>) -> Result<BTreeMap<String, EndpointConfig>> {
+fn endpoint_configs(task: &Task, node: &NodeFacts, gateway: Option<&str>) -> Result<BTreeMap<String, EndpointConfig>> {
     let mut endpoints = BTreeMap::new();
     for attachment in task.attachments.iter().filter(|leg| !leg.addresses.is_empty()) {
         let address = |v4: bool| attachment.addresses.iter().map(ipnet::IpNet::addr).find(|ip| ip.is_ipv4() == v4);
@@ -89,13 +89,13 @@ fn driver_options(task: &Task, node: &NodeFacts, network: &str) -> Result<BTreeM
         return Ok(BTreeMap::new());
     };
     let text = |text: &str| expand(text, task, node).map_err(|e| e.context("expanding driver options failed"));
-    expanded_values(&wanted.driver_opts, text)
+    expand_value_templates(&wanted.driver_opts, text)
 }
 
-fn config(task: &Task, node: &NodeFacts) -> Result<ContainerConfig> {
+fn container_config(task: &Task, node: &NodeFacts) -> Result<ContainerConfig> {
     let wish = &task.spec.container;
     let env = wish.env.iter().map(|pair| expand(pair, task, node).map_err(|e| e.context("expanding env failed")));
-    let (entrypoint, cmd) = command(wish);
+    let (entrypoint, cmd) = entrypoint_and_command(wish);
     Ok(ContainerConfig {
         hostname: expand(&wish.hostname, task, node).map_err(|e| e.context("expanding hostname failed"))?,
         user: wish.user.clone(),
@@ -106,7 +106,7 @@ fn config(task: &Task, node: &NodeFacts) -> Result<ContainerConfig> {
         cmd,
         image: wish.image.clone(),
         working_dir: wish.dir.clone(),
-        labels: labels(task, node),
+        labels: container_labels(task, node),
         stop_signal: wish.stop_signal.clone(),
         stop_timeout_s: wish.stop_grace_period.map(whole_seconds),
         healthcheck: wish.healthcheck.clone(),
@@ -128,7 +128,7 @@ fn resource_env(task: &Task) -> impl Iterator<Item = String> + '_ {
 
 /// Returns the entrypoint and command. A service's command replaces the image's entrypoint; arguments alone replace
 /// only the image's command.
-fn command(wish: &TaskContainer) -> (Option<Vec<String>>, Option<Vec<String>>) {
+fn entrypoint_and_command(wish: &TaskContainer) -> (Option<Vec<String>>, Option<Vec<String>>) {
     let given = |words: &Vec<String>| (!words.is_empty()).then(|| words.clone());
     (given(&wish.command), given(&wish.args))
 }
@@ -139,7 +139,7 @@ fn whole_seconds(time: Duration) -> i64 {
 }
 
 /// Merges the service's container labels with the swarm's own labels, which take precedence.
-fn labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
+fn container_labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
     let mut labels = task.spec.container.labels.clone();
     let own = [
         (TASK_LABEL, String::new()),
@@ -154,7 +154,7 @@ fn labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
     labels
 }
 
-fn host(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
+fn host_config(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
     let wish = &task.spec.container;
     let access = &wish.host_access;
     let mut port_bindings: BTreeMap<PortKey, Vec<PortBinding>> = BTreeMap::new();
@@ -162,25 +162,25 @@ fn host(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
         port_bindings.entry(key).or_default().push(binding);
     }
     Ok(HostConfig {
-        mounts: wish.mounts.iter().map(|mount| expanded_mount(mount, task, node)).collect::<Result<_>>()?,
+        mounts: wish.mounts.iter().map(|mount| expand_mount_templates(mount, task, node)).collect::<Result<_>>()?,
         port_bindings,
         readonly_rootfs: wish.read_only,
         cap_add: wish.capability_add.clone(),
         cap_drop: wish.capability_drop.clone(),
         group_add: wish.groups.clone(),
-        dns: wish.dns_nameservers.iter().map(|text| name_server(text)).collect::<Result<_>>()?,
+        dns: wish.dns_nameservers.iter().map(|text| parse_name_server(text)).collect::<Result<_>>()?,
         dns_search: wish.dns_search.clone(),
         dns_options: wish.dns_options.clone(),
         extra_hosts: wish.hosts.iter().flat_map(|line| extra_hosts(line)).collect(),
         sysctls: wish.sysctls.clone(),
         ulimits: wish.ulimits.clone(),
         init: wish.init,
-        resources: resources(&task.spec.resources),
+        resources: resource_limits(&task.spec.resources),
         oom_score_adj: wish.oom_score_adj,
         security_opt: [wish.security_opt.as_slice(), &access.security_opt].concat(),
         privileged: access.privileged,
         devices: access.devices.clone(),
-        device_requests: gpus(task).into_iter().collect(),
+        device_requests: gpu_device_request(task).into_iter().collect(),
         shm_size: access.shm_size,
         ipc_mode: access.ipc_mode.clone(),
         pid_mode: access.pid_mode.clone(),
@@ -190,7 +190,7 @@ fn host(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
 }
 
 /// Builds the device request for the GPUs that the scheduler assigned to the task, or for all GPUs.
-fn gpus(task: &Task) -> Option<DeviceRequest> {
+fn gpu_device_request(task: &Task) -> Option<DeviceRequest> {
     match task.resources.get(GPU_RESOURCE) {
         Some(AssignedResource::Named(names)) => Some(DeviceRequest {
             driver: "cdi".into(),
@@ -212,25 +212,25 @@ fn host_ports(task: &Task) -> impl Iterator<Item = (PortKey, PortBinding)> + '_ 
     })
 }
 
-fn expanded_mount(mount: &Mount, task: &Task, node: &NodeFacts) -> Result<Mount> {
+fn expand_mount_templates(mount: &Mount, task: &Task, node: &NodeFacts) -> Result<Mount> {
     let text = |text: &str| expand(text, task, node).map_err(|e| e.context("expanding mount failed"));
     Ok(Mount {
         source: text(&mount.source)?,
         target: text(&mount.target)?,
-        volume_labels: expanded_values(&mount.volume_labels, text)?,
-        volume_options: expanded_values(&mount.volume_options, text)?,
+        volume_labels: expand_value_templates(&mount.volume_labels, text)?,
+        volume_options: expand_value_templates(&mount.volume_options, text)?,
         ..mount.clone()
     })
 }
 
-fn expanded_values(
+fn expand_value_templates(
     map: &BTreeMap<String, String>,
     text: impl Fn(&str) -> Result<String>,
 ) -> Result<BTreeMap<String, String>> {
     map.iter().map(|(key, value)| Ok((key.clone(), text(value)?))).collect()
 }
 
-fn name_server(text: &str) -> Result<IpAddr> {
+fn parse_name_server(text: &str) -> Result<IpAddr> {
     text.parse().map_err(|_| Error::invalid(format!("{text} is not an IP address")))
 }
 
@@ -243,7 +243,7 @@ fn extra_hosts(line: &str) -> Vec<String> {
 
 /// Converts task resources to container limits. Reservations only affect scheduling, except that the memory reservation
 /// becomes the soft limit.
-fn resources(wish: &TaskResources) -> Resources {
+fn resource_limits(wish: &TaskResources) -> Resources {
     Resources {
         memory_bytes: wish.limit_memory_bytes,
         memory_reservation_bytes: wish.reserve_memory_bytes,

@@ -39,7 +39,7 @@ pub(crate) enum Action {
 
 /// The result of the last action.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum ActionOutcome {
     Prepared,
     Started(Started),
     Healthy,
@@ -72,10 +72,10 @@ pub struct Started {
 
 /// The input to the task state machine.
 #[derive(Debug, Clone)]
-pub(crate) struct Situation<'a> {
+pub(crate) struct StepInput<'a> {
     pub(crate) status: &'a TaskStatus,
     pub(crate) desired: TaskState,
-    pub(crate) outcome: Option<Outcome>,
+    pub(crate) outcome: Option<ActionOutcome>,
     /// Number of transient failures of the current action so far.
     pub(crate) failures: u32,
     /// The container was removed already.
@@ -91,9 +91,9 @@ pub(crate) struct Step {
 }
 
 /// Decides what happens next to a task.
-pub(crate) fn step(situation: &Situation<'_>) -> Step {
+pub(crate) fn step(situation: &StepInput<'_>) -> Step {
     let status = match &situation.outcome {
-        Some(outcome) => match after_outcome(situation, outcome) {
+        Some(outcome) => match status_after_outcome(situation, outcome) {
             Ok(status) => status,
             Err(step) => return step,
         },
@@ -110,51 +110,51 @@ pub(crate) fn step(situation: &Situation<'_>) -> Step {
 }
 
 /// Returns the status that an outcome leads to, or `Err` with the step that the outcome requires.
-fn after_outcome(situation: &Situation<'_>, outcome: &Outcome) -> Result<TaskStatus, Step> {
+fn status_after_outcome(situation: &StepInput<'_>, outcome: &ActionOutcome) -> Result<TaskStatus, Step> {
     let status = situation.status;
     let now = situation.now;
     match outcome {
-        Outcome::Prepared => Ok(advance_to(status, TaskState::Ready, "prepared", now)),
-        Outcome::Started(started) => {
+        ActionOutcome::Prepared => Ok(advance_to(status, TaskState::Ready, "prepared", now)),
+        ActionOutcome::Started(started) => {
             let mut next =
                 if started.healthy { advance_to(status, TaskState::Running, "started", now) } else { status.clone() };
             next.container = Some(started.container.clone());
             next.ports.clone_from(&started.ports);
             Ok(next)
         }
-        Outcome::Healthy => Ok(advance_to(status, TaskState::Running, "started", now)),
-        Outcome::Unhealthy => Ok(TaskStatus { draining: true, ..status.clone() }),
-        Outcome::Exited { container, .. } if container.exit_code == 0 => {
+        ActionOutcome::Healthy => Ok(advance_to(status, TaskState::Running, "started", now)),
+        ActionOutcome::Unhealthy => Ok(TaskStatus { draining: true, ..status.clone() }),
+        ActionOutcome::Exited { container, .. } if container.exit_code == 0 => {
             Ok(with_container(advance_to(status, TaskState::Complete, "finished", now), Some(container)))
         }
-        Outcome::Exited { container, cause } => {
+        ActionOutcome::Exited { container, cause } => {
             let mut message = format!("task: non-zero exit ({})", container.exit_code);
             if !cause.is_empty() {
                 message = format!("{message}: {cause}");
             }
-            Ok(with_container(fail(status, &message, now), Some(container)))
+            Ok(with_container(failed_status(status, &message, now), Some(container)))
         }
-        Outcome::Stopped(container) => {
+        ActionOutcome::Stopped(container) => {
             Ok(with_container(advance_to(status, TaskState::Shutdown, "shutdown", now), container.as_ref()))
         }
-        Outcome::StoppedUnhealthy(container) => {
+        ActionOutcome::StoppedUnhealthy(container) => {
             let code = container.as_ref().map_or(0, |container| container.exit_code);
             let message =
                 if code == 0 { UNHEALTHY.to_owned() } else { format!("task: non-zero exit ({code}): {UNHEALTHY}") };
-            Ok(with_container(fail(status, &message, now), container.as_ref()))
+            Ok(with_container(failed_status(status, &message, now), container.as_ref()))
         }
-        Outcome::Removed => Ok(status.clone()),
-        Outcome::Failed { message, passing } => after_failure(situation, message, *passing),
+        ActionOutcome::Removed => Ok(status.clone()),
+        ActionOutcome::Failed { message, passing } => status_after_failure(situation, message, *passing),
     }
 }
 
 /// Handles a failed action. A failed stop is retried indefinitely, so that `SHUTDOWN` always means the process is gone.
 /// Other failures terminate the task unless they are transient.
-fn after_failure(situation: &Situation<'_>, message: &str, passing: bool) -> Result<TaskStatus, Step> {
+fn status_after_failure(situation: &StepInput<'_>, message: &str, passing: bool) -> Result<TaskStatus, Step> {
     let ending = situation.desired >= TaskState::Shutdown || situation.status.draining;
     let again = ending || (passing && situation.failures < TRANSIENT_FAILURES_MAX);
     if !again {
-        return Ok(fail(situation.status, message, situation.now));
+        return Ok(failed_status(situation.status, message, situation.now));
     }
     let mut status = situation.status.clone();
     if status.err != message && !status.state.is_terminal() {
@@ -166,7 +166,7 @@ fn after_failure(situation: &Situation<'_>, message: &str, passing: bool) -> Res
 }
 
 /// Chooses the action for `status`; `Again` only advances to the next state.
-fn next_action(situation: &Situation<'_>, status: &TaskStatus) -> Action {
+fn next_action(situation: &StepInput<'_>, status: &TaskStatus) -> Action {
     if situation.desired >= TaskState::Shutdown {
         return match (status.state.is_terminal(), situation.desired, situation.removed) {
             (false, _, _) => Action::Stop,
@@ -196,7 +196,7 @@ fn next_action(situation: &Situation<'_>, status: &TaskStatus) -> Action {
 }
 
 /// Advances by one state, for states that can be left without any side effect.
-fn advance_one_state(situation: &Situation<'_>, status: &TaskStatus) -> TaskStatus {
+fn advance_one_state(situation: &StepInput<'_>, status: &TaskStatus) -> TaskStatus {
     match status.state {
         TaskState::New | TaskState::Pending | TaskState::Assigned => {
             advance_to(status, TaskState::Accepted, "accepted", situation.now)
@@ -224,7 +224,7 @@ fn advance_to(status: &TaskStatus, state: TaskState, message: &str, now: Timesta
 }
 
 /// Terminates the task with an error: `REJECTED` before `STARTING`, `FAILED` from then on.
-fn fail(status: &TaskStatus, err: &str, now: Timestamp) -> TaskStatus {
+fn failed_status(status: &TaskStatus, err: &str, now: Timestamp) -> TaskStatus {
     if status.state.is_terminal() {
         return status.clone();
     }

@@ -11,15 +11,15 @@ fn container(exit_code: i32) -> TaskContainerStatus {
     TaskContainerStatus { container_id: "c1".into(), exit_code, ..TaskContainerStatus::default() }
 }
 
-fn situation(status: &TaskStatus, desired: TaskState, outcome: Option<Outcome>) -> Situation<'_> {
-    Situation { status, desired, outcome, failures: 0, removed: false, now: NOW }
+fn situation(status: &TaskStatus, desired: TaskState, outcome: Option<ActionOutcome>) -> StepInput<'_> {
+    StepInput { status, desired, outcome, failures: 0, removed: false, now: NOW }
 }
 
 /// (state, desired, outcome) -> (state, message, err, action)
 fn check(
     from: TaskState,
     desired: TaskState,
-    outcome: Option<Outcome>,
+    outcome: Option<ActionOutcome>,
     expect: (TaskState, &str, &str, Action),
 ) -> TaskStatus {
     let status = status(from);
@@ -29,16 +29,16 @@ fn check(
     step.status
 }
 
-fn exited(code: i32) -> Outcome {
-    Outcome::Exited { container: container(code), cause: String::new() }
+fn exited(code: i32) -> ActionOutcome {
+    ActionOutcome::Exited { container: container(code), cause: String::new() }
 }
 
-fn failed(message: &str, passing: bool) -> Option<Outcome> {
-    Some(Outcome::Failed { message: message.into(), passing })
+fn failed(message: &str, passing: bool) -> Option<ActionOutcome> {
+    Some(ActionOutcome::Failed { message: message.into(), passing })
 }
 
-fn started(healthy: bool) -> Option<Outcome> {
-    Some(Outcome::Started(Started { container: container(0), ports: Vec::new(), healthy }))
+fn started(healthy: bool) -> Option<ActionOutcome> {
+    Some(ActionOutcome::Started(Started { container: container(0), ports: Vec::new(), healthy }))
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn climbs_to_running() {
     check(Assigned, Running, None, (Accepted, "accepted", "", Action::Again));
     check(Accepted, Running, None, (Preparing, "preparing", "", Action::Again));
     check(Preparing, Running, None, (Preparing, "before", "", Action::Prepare));
-    check(Preparing, Running, Some(Outcome::Prepared), (Ready, "prepared", "", Action::Again));
+    check(Preparing, Running, Some(ActionOutcome::Prepared), (Ready, "prepared", "", Action::Again));
     check(Ready, Running, None, (Starting, "starting", "", Action::Again));
     check(Starting, Running, None, (Starting, "before", "", Action::Start));
     let running = check(Starting, Running, started(true), (Running, "started", "", Action::Again));
@@ -64,8 +64,8 @@ fn jobs_climb_the_same_way() {
 #[test]
 fn stays_starting_until_healthy() {
     check(Starting, Running, started(false), (Starting, "before", "", Action::AwaitHealthy));
-    check(Starting, Running, Some(Outcome::Healthy), (Running, "started", "", Action::Again));
-    check(Starting, Running, Some(Outcome::Unhealthy), (Starting, "before", "", Action::StopUnhealthy));
+    check(Starting, Running, Some(ActionOutcome::Healthy), (Running, "started", "", Action::Again));
+    check(Starting, Running, Some(ActionOutcome::Unhealthy), (Starting, "before", "", Action::StopUnhealthy));
     check(Starting, Running, Some(exited(1)), (Failed, "before", "task: non-zero exit (1)", Action::Again));
 }
 
@@ -77,7 +77,8 @@ fn a_container_that_was_started_before_is_looked_at_again_not_trusted() {
 
 #[test]
 fn unhealthy_containers_are_stopped_and_fail() {
-    let draining = check(Running, Running, Some(Outcome::Unhealthy), (Running, "before", "", Action::StopUnhealthy));
+    let draining =
+        check(Running, Running, Some(ActionOutcome::Unhealthy), (Running, "before", "", Action::StopUnhealthy));
     assert!(draining.draining);
     // Also after a failure, and after a restart of the daemon.
     let stuck = step(&situation(&draining, Running, failed("stuck", false)));
@@ -87,13 +88,13 @@ fn unhealthy_containers_are_stopped_and_fail() {
     check(
         Running,
         Running,
-        Some(Outcome::StoppedUnhealthy(Some(container(137)))),
+        Some(ActionOutcome::StoppedUnhealthy(Some(container(137)))),
         (Failed, "before", "task: non-zero exit (137): dockerexec: unhealthy container", Action::Again),
     );
     check(
         Running,
         Running,
-        Some(Outcome::StoppedUnhealthy(Some(container(0)))),
+        Some(ActionOutcome::StoppedUnhealthy(Some(container(0)))),
         (Failed, "before", "dockerexec: unhealthy container", Action::Again),
     );
 }
@@ -119,7 +120,7 @@ fn errors_reject_before_starting_and_fail_after() {
 fn passing_errors_are_tried_again_with_growing_delay_and_a_limit() {
     let preparing = status(Preparing);
     let with_failures =
-        |failures| step(&Situation { failures, ..situation(&preparing, Running, failed("netd is away", true)) });
+        |failures| step(&StepInput { failures, ..situation(&preparing, Running, failed("netd is away", true)) });
     let first = with_failures(0);
     assert_eq!(first.action, Action::HoldUntil(NOW.plus(Duration::from_millis(100))));
     assert_eq!((first.status.state, first.status.err.as_str()), (Preparing, "netd is away"));
@@ -140,7 +141,7 @@ fn shutdown_stops_from_any_living_state() {
     for from in [Assigned, Accepted, Preparing, Ready, Starting, Running] {
         for desired in [Shutdown, Remove] {
             check(from, desired, None, (from, "before", "", Action::Stop));
-            check(from, desired, Some(Outcome::Stopped(None)), (Shutdown, "shutdown", "", Action::Again));
+            check(from, desired, Some(ActionOutcome::Stopped(None)), (Shutdown, "shutdown", "", Action::Again));
         }
     }
 }
@@ -149,7 +150,7 @@ fn shutdown_stops_from_any_living_state() {
 fn a_failed_stop_is_never_believed() {
     for failures in [0, 5, 1000] {
         let running = status(Running);
-        let failed = Situation { failures, ..situation(&running, Shutdown, failed("stuck", false)) };
+        let failed = StepInput { failures, ..situation(&running, Shutdown, failed("stuck", false)) };
         let step = step(&failed);
         assert_eq!(step.status.state, Running);
         assert!(matches!(step.action, Action::HoldUntil(_)));
@@ -168,7 +169,7 @@ fn remove_also_removes_the_container_once() {
         check(from, Remove, None, (from, "before", "", Action::Remove));
         check(from, Shutdown, None, (from, "before", "", Action::Hold));
         let status = status(from);
-        let done = Situation { removed: true, ..situation(&status, Remove, Some(Outcome::Removed)) };
+        let done = StepInput { removed: true, ..situation(&status, Remove, Some(ActionOutcome::Removed)) };
         assert_eq!(step(&done), Step { status: status.clone(), action: Action::Hold });
     }
 }
@@ -182,16 +183,16 @@ fn never_goes_back() {
     let outcomes = || {
         [
             None,
-            Some(Outcome::Prepared),
+            Some(ActionOutcome::Prepared),
             started(true),
             started(false),
-            Some(Outcome::Healthy),
-            Some(Outcome::Unhealthy),
+            Some(ActionOutcome::Healthy),
+            Some(ActionOutcome::Unhealthy),
             Some(exited(0)),
             Some(exited(1)),
-            Some(Outcome::Stopped(None)),
-            Some(Outcome::StoppedUnhealthy(Some(container(137)))),
-            Some(Outcome::Removed),
+            Some(ActionOutcome::Stopped(None)),
+            Some(ActionOutcome::StoppedUnhealthy(Some(container(137)))),
+            Some(ActionOutcome::Removed),
             failed("x", true),
             failed("x", false),
         ]

@@ -1,20 +1,20 @@
 //! The per-task loop: asks [`crate::step`] for the next action, performs it and records the outcome.
 
-use crate::contents::Contents;
+use crate::content_cache::Contents;
 use crate::executor::{Executor, WatchEvent, WatchUntil};
 use crate::files::Dependencies;
-use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdown, Phases};
+use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdown, ShutdownPhaseTokens};
 use crate::local_db::LocalDb;
 use crate::network::{NetworkReconciler, takes_connections};
-use crate::readiness::drain_max;
-use crate::report::Reporter;
-use crate::step::{Action, Outcome, Situation, step};
+use crate::readiness::drain_timeout;
+use crate::status_queue::Reporter;
+use crate::step::{Action, ActionOutcome, StepInput, step};
 use crate::stopping_tasks::StoppingTasks;
 use futures_util::FutureExt;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
 use skep_os::now;
-use skep_recurring::Recurring;
+use skep_recurring::LogLimiter;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 /// State shared by all task loops of a node.
-pub(crate) struct Shared {
+pub(crate) struct TaskLoopContext {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) db: LocalDb,
     pub(crate) reporter: Arc<Reporter>,
@@ -33,7 +33,7 @@ pub(crate) struct Shared {
     /// have been moved elsewhere.
     pub(crate) told: watch::Sender<bool>,
     /// Rate-limits the logging of database errors. Shared because a full disk fails every state change of every task.
-    pub(crate) troubles: Recurring,
+    pub(crate) troubles: LogLimiter,
     pub(crate) host_shutdown: HostShutdown,
     pub(crate) stopping: StoppingTasks,
 }
@@ -60,7 +60,7 @@ impl DesiredTask {
 }
 
 pub(crate) struct TaskLoop {
-    shared: Arc<Shared>,
+    shared: Arc<TaskLoopContext>,
     task: Task,
     wanted: watch::Receiver<DesiredTask>,
     status: watch::Sender<TaskStatus>,
@@ -71,7 +71,7 @@ pub(crate) struct TaskLoop {
 impl TaskLoop {
     /// Creates the loop. `task.status` comes from this node's own record if there is one, otherwise from the manager.
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<TaskLoopContext>,
         task: Task,
         wanted: watch::Receiver<DesiredTask>,
         status: watch::Sender<TaskStatus>,
@@ -86,12 +86,12 @@ impl TaskLoop {
         self.run_steps(phases)
     }
 
-    async fn run_steps(mut self, phases: Phases) {
+    async fn run_steps(mut self, phases: ShutdownPhaseTokens) {
         let host_shutdown = self.shared.host_shutdown.requested();
         let mut outcome = None;
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
-            let next = step(&Situation {
+            let next = step(&StepInput {
                 status: &self.task.status,
                 desired: wanted.desired,
                 failures: self.failures,
@@ -100,11 +100,11 @@ impl TaskLoop {
                 outcome: outcome.clone(),
             });
             self.failures = match outcome {
-                Some(Outcome::Failed { .. }) => self.failures.saturating_add(1),
+                Some(ActionOutcome::Failed { .. }) => self.failures.saturating_add(1),
                 Some(_) => 0,
                 None => self.failures,
             };
-            self.take_status(next.status).await;
+            self.record_and_report_status(next.status).await;
             if next.action == Action::Hold && self.removed && !wanted.assigned {
                 return self.forget().await;
             }
@@ -114,21 +114,21 @@ impl TaskLoop {
             // Do not interrupt a stop in progress: restarting it would send the signal twice.
             let is_stop = matches!(next.action, Action::Stop | Action::StopUnhealthy);
             let came = tokio::select! {
-                came = self.act(next.action) => came,
+                came = self.perform_action(next.action) => came,
                 () = host_shutdown.cancelled(), if !is_stop => Some(None),
             };
             let Some(came) = came else { return };
-            self.removed |= came == Some(Outcome::Removed);
+            self.removed |= came == Some(ActionOutcome::Removed);
             outcome = came;
         }
     }
 
     /// Drains and stops a task that runs, and reports it as SHUTDOWN: the managers replace it like a task whose node
     /// is down, whatever its exit code. A task that has not started stays as it is, for the next boot.
-    async fn stop_for_host_shutdown(mut self, Phases { draining, stopping }: Phases) {
+    async fn stop_for_host_shutdown(mut self, ShutdownPhaseTokens { draining, stopping }: ShutdownPhaseTokens) {
         if matches!(self.task.status.state, TaskState::Starting | TaskState::Running) {
             let outcome = self.drain_and_stop(draining).await;
-            let next = step(&Situation {
+            let next = step(&StepInput {
                 status: &self.task.status,
                 desired: TaskState::Shutdown,
                 failures: 0,
@@ -136,7 +136,7 @@ impl TaskLoop {
                 now: now(),
                 outcome: Some(outcome),
             });
-            self.take_status(next.status).await;
+            self.record_and_report_status(next.status).await;
         } else {
             drop(draining);
         }
@@ -145,21 +145,21 @@ impl TaskLoop {
         while self.changed().await.is_some() {}
     }
 
-    async fn drain_and_stop(&mut self, draining: TaskTrackerToken) -> Outcome {
+    async fn drain_and_stop(&mut self, draining: TaskTrackerToken) -> ActionOutcome {
         let seen = self.shared.executor.watch(&self.task, WatchUntil::Exit).now_or_never();
         if let Some(Ok(WatchEvent::Exited { container, cause })) = seen {
             // The container had already exited, and a completed job must not run again.
-            return Outcome::Exited { container, cause };
+            return ActionOutcome::Exited { container, cause };
         }
-        self.take_status(TaskStatus { draining: true, ..self.task.status.clone() }).await;
+        self.record_and_report_status(TaskStatus { draining: true, ..self.task.status.clone() }).await;
         // After the timeout the task is stopped all the same, and `HostShutdown::drain` logs that.
-        let _elapsed = tokio::time::timeout(DRAIN_TIMEOUT, self.leave_balancers()).await;
+        let _elapsed = tokio::time::timeout(DRAIN_TIMEOUT, self.drain_from_balancers()).await;
         drop(draining);
-        self.stop().await.map_or_else(failed, Outcome::Stopped)
+        self.stop().await.map_or_else(failure_outcome, ActionOutcome::Stopped)
     }
 
     /// Records a new status, then reports it.
-    async fn take_status(&mut self, status: TaskStatus) {
+    async fn record_and_report_status(&mut self, status: TaskStatus) {
         if status == self.task.status {
             return;
         }
@@ -169,21 +169,21 @@ impl TaskLoop {
         }
         self.task.status = status;
         if self.task.status.state.is_terminal() {
-            self.shared.network.note_ended(&self.task.id);
+            self.shared.network.remove_ended_task(&self.task.id);
         }
         // If this write fails, the state can be recovered from the container after a restart.
-        self.note(self.shared.db.put_task(&self.task).await);
+        self.log_write_result(self.shared.db.put_task(&self.task).await);
         self.status.send_replace(self.task.status.clone());
         self.shared.reporter.push(&self.task.id, &self.task.status);
     }
 
     async fn forget(&self) {
-        self.note(self.shared.db.remove_task(&self.task.id).await);
+        self.log_write_result(self.shared.db.remove_task(&self.task.id).await);
         self.shared.reporter.forget(&self.task.id);
     }
 
     /// Logs when writing task records starts to fail, and when it recovers.
-    fn note(&self, recorded: Result<()>) {
+    fn log_write_result(&self, recorded: Result<()>) {
         let troubles = &self.shared.troubles;
         match recorded {
             Ok(()) if troubles.worked() => tracing::info!("the records of this node's tasks can be written again"),
@@ -199,7 +199,7 @@ impl TaskLoop {
 
     /// Performs one action. Returns `None` if the worker is gone, which ends the loop and leaves the container as it
     /// is, and `Some(None)` if the action was interrupted or has no outcome.
-    async fn act(&mut self, action: Action) -> Option<Option<Outcome>> {
+    async fn perform_action(&mut self, action: Action) -> Option<Option<ActionOutcome>> {
         match action {
             Action::Again => Some(None),
             Action::Hold => self.changed().await.map(|()| None),
@@ -219,15 +219,15 @@ impl TaskLoop {
                 if self.task.status.state == TaskState::Running {
                     self.shared.network.drain(&self.task).await;
                 }
-                Some(Some(self.stop().await.map_or_else(failed, Outcome::Stopped)))
+                Some(Some(self.stop().await.map_or_else(failure_outcome, ActionOutcome::Stopped)))
             }
             Action::StopUnhealthy => {
-                self.leave_balancers().await?;
-                Some(Some(self.stop().await.map_or_else(failed, Outcome::StoppedUnhealthy)))
+                self.drain_from_balancers().await?;
+                Some(Some(self.stop().await.map_or_else(failure_outcome, ActionOutcome::StoppedUnhealthy)))
             }
             Action::Remove => {
                 let removed = self.shared.executor.remove(&self.task.id).await;
-                Some(Some(removed.map_or_else(failed, |()| Outcome::Removed)))
+                Some(Some(removed.map_or_else(failure_outcome, |()| ActionOutcome::Removed)))
             }
         }
     }
@@ -237,7 +237,7 @@ impl TaskLoop {
     }
 
     /// Waits for the first assignments from a manager. Returns `Some(false)` if the desired state changes first.
-    async fn told(&mut self) -> Option<bool> {
+    async fn wait_for_first_assignments(&mut self) -> Option<bool> {
         let mut told = self.shared.told.subscribe();
         tokio::select! {
             outcome = told.wait_for(|told| *told) => outcome.ok().map(|_| true),
@@ -245,8 +245,8 @@ impl TaskLoop {
         }
     }
 
-    async fn prepare(&mut self) -> Option<Option<Outcome>> {
-        if !self.told().await? {
+    async fn prepare(&mut self) -> Option<Option<ActionOutcome>> {
+        if !self.wait_for_first_assignments().await? {
             return Some(None);
         }
         let cancel = CancellationToken::new();
@@ -260,7 +260,7 @@ impl TaskLoop {
                 done = &mut work => {
                     let outcome = match done {
                         Err(_) if cancel.is_cancelled() => None,
-                        done => Some(done.map_or_else(failed, |()| Outcome::Prepared)),
+                        done => Some(done.map_or_else(failure_outcome, |()| ActionOutcome::Prepared)),
                     };
                     return if worker_is_gone { None } else { Some(outcome) };
                 }
@@ -275,8 +275,8 @@ impl TaskLoop {
     }
 
     /// Starts the container. The start itself is not interrupted: it is short, and a partial start is useless.
-    async fn start(&mut self) -> Option<Option<Outcome>> {
-        if !self.told().await? {
+    async fn start(&mut self) -> Option<Option<ActionOutcome>> {
+        if !self.wait_for_first_assignments().await? {
             return Some(None);
         }
         tokio::select! {
@@ -289,33 +289,33 @@ impl TaskLoop {
             let files = files_of(&self.shared, &self.task)?;
             self.shared.executor.start(&self.task, files).await
         };
-        let named = |error| failed(with_node_of_port(error, &self.shared.executor.node().hostname));
-        Some(Some(started.await.map_or_else(named, Outcome::Started)))
+        let named = |error| failure_outcome(with_node_of_port(error, &self.shared.executor.node().hostname));
+        Some(Some(started.await.map_or_else(named, ActionOutcome::Started)))
     }
 
-    async fn watch(&mut self, until: WatchUntil) -> Option<Option<Outcome>> {
+    async fn watch(&mut self, until: WatchUntil) -> Option<Option<ActionOutcome>> {
         let shared = self.shared.clone();
         let seen = tokio::select! {
             seen = shared.executor.watch(&self.task, until) => seen,
             changed = self.wanted.changed() => return changed.ok().map(|()| None),
         };
         Some(Some(match seen {
-            Ok(WatchEvent::Healthy) => Outcome::Healthy,
-            Ok(WatchEvent::Unhealthy) => Outcome::Unhealthy,
-            Ok(WatchEvent::Exited { container, cause }) => Outcome::Exited { container, cause },
-            Err(error) => failed(error),
+            Ok(WatchEvent::Healthy) => ActionOutcome::Healthy,
+            Ok(WatchEvent::Unhealthy) => ActionOutcome::Unhealthy,
+            Ok(WatchEvent::Exited { container, cause }) => ActionOutcome::Exited { container, cause },
+            Err(error) => failure_outcome(error),
         }))
     }
 
     /// Waits until the managers have seen that the task is draining and the load balancers have dropped it. As with any
     /// stop, the wait is limited in case the managers are unreachable.
-    async fn leave_balancers(&mut self) -> Option<()> {
+    async fn drain_from_balancers(&mut self) -> Option<()> {
         let has_routes = self.task.service_labels.contains_key(skep_model::https::ROUTES_LABEL);
         if self.task.status.state < TaskState::Running || !(takes_connections(&self.task) || has_routes) {
             return Some(());
         }
         let known = self.wanted.wait_for(|wanted| wanted.draining || wanted.desired >= TaskState::Shutdown);
-        match tokio::time::timeout(drain_max(&self.task), known).await {
+        match tokio::time::timeout(drain_timeout(&self.task), known).await {
             Ok(known) => drop(known.ok()?),
             Err(_) => return Some(()),
         }
@@ -328,7 +328,7 @@ impl TaskLoop {
     }
 }
 
-async fn prepare(shared: &Shared, task: &Task, cancel: &CancellationToken) -> Result<()> {
+async fn prepare(shared: &TaskLoopContext, task: &Task, cancel: &CancellationToken) -> Result<()> {
     let needs = async {
         shared.contents.wait_for(task).await;
         shared.network.wait_for_networks(task).await
@@ -344,7 +344,7 @@ async fn prepare(shared: &Shared, task: &Task, cancel: &CancellationToken) -> Re
     shared.executor.prepare(&task, files, cancel).await
 }
 
-fn files_of(shared: &Shared, task: &Task) -> Result<Vec<skep_model::container::InjectedFile>> {
+fn files_of(shared: &TaskLoopContext, task: &Task) -> Result<Vec<skep_model::container::InjectedFile>> {
     let node = shared.executor.node();
     let mut dependencies = shared.dependencies.read().unwrap_or_else(PoisonError::into_inner).clone();
     shared.contents.add_to(&mut dependencies);
@@ -359,6 +359,6 @@ fn with_node_of_port(error: Error, hostname: &str) -> Error {
     error
 }
 
-fn failed(error: Error) -> Outcome {
-    Outcome::Failed { passing: error.kind == ErrorKind::Unavailable, message: error.message }
+fn failure_outcome(error: Error) -> ActionOutcome {
+    ActionOutcome::Failed { passing: error.kind == ErrorKind::Unavailable, message: error.message }
 }

@@ -63,12 +63,12 @@ pub(crate) fn expand_file(
 }
 
 fn render(text: &str, task: &Task, node: &NodeFacts, template_values: Option<TemplateValues>) -> Result<String> {
-    check_closed(text)?;
+    check_actions_closed(text)?;
     check_actions(text)?;
     let with_files = template_values.is_some();
     TEMPLATE_VALUES.set(template_values);
     // Templates are untrusted input, and a task must not crash its node.
-    let rendered = catch_unwind(AssertUnwindSafe(|| evaluate(text, &facts(task, node), with_files)));
+    let rendered = catch_unwind(AssertUnwindSafe(|| evaluate(text, &template_context(task, node), with_files)));
     TEMPLATE_VALUES.set(None);
     let rendered = rendered.unwrap_or_else(|_| Err(Error::invalid("the template cannot be evaluated")))?;
     if rendered.contains(NO_VALUE) && !text.contains(NO_VALUE) {
@@ -78,7 +78,7 @@ fn render(text: &str, task: &Task, node: &NodeFacts, template_values: Option<Tem
 }
 
 /// Rejects unclosed actions, on which gtmpl's parser would loop forever.
-fn check_closed(text: &str) -> Result<()> {
+fn check_actions_closed(text: &str) -> Result<()> {
     let bytes = text.as_bytes();
     let mut rest = 0;
     while let Some(begin) = text[rest..].find("{{") {
@@ -140,7 +140,7 @@ fn evaluate(text: &str, facts: &Context, with_files: bool) -> Result<String> {
     String::from_utf8(output.0).map_err(|_| Error::invalid("the template's result is not text"))
 }
 
-fn facts(task: &Task, node: &NodeFacts) -> Context {
+fn template_context(task: &Task, node: &NodeFacts) -> Context {
     // Tasks of a global service have no slot number, so the node id is used.
     let slot = if task.public_slot() == 0 { task.node_id.to_string() } else { task.public_slot().to_string() };
     let labels = task.service_labels.iter().map(|(key, value)| (key.clone(), Value::from(value.as_str()))).collect();
@@ -192,7 +192,7 @@ thread_local! {
 }
 
 fn env(arguments: &[Value]) -> Result<Value, FuncError> {
-    let name = name_of("env", arguments)?;
+    let name = name_argument("env", arguments)?;
     let found = TEMPLATE_VALUES.with_borrow(|template_values| {
         template_values.as_ref().and_then(|template_values| template_values.env.get(name).cloned())
     });
@@ -200,8 +200,8 @@ fn env(arguments: &[Value]) -> Result<Value, FuncError> {
 }
 
 fn secret(arguments: &[Value]) -> Result<Value, FuncError> {
-    let name = name_of("secret", arguments)?;
-    file(
+    let name = name_argument("secret", arguments)?;
+    file_content_value(
         "secret",
         name,
         TEMPLATE_VALUES.with_borrow(|template_values| template_values.as_ref()?.secrets.get(name).cloned()),
@@ -209,22 +209,22 @@ fn secret(arguments: &[Value]) -> Result<Value, FuncError> {
 }
 
 fn config(arguments: &[Value]) -> Result<Value, FuncError> {
-    let name = name_of("config", arguments)?;
-    file(
+    let name = name_argument("config", arguments)?;
+    file_content_value(
         "config",
         name,
         TEMPLATE_VALUES.with_borrow(|template_values| template_values.as_ref()?.configs.get(name).cloned()),
     )
 }
 
-fn name_of<'a>(function: &str, arguments: &'a [Value]) -> Result<&'a str, FuncError> {
+fn name_argument<'a>(function: &str, arguments: &'a [Value]) -> Result<&'a str, FuncError> {
     match arguments {
         [Value::String(name)] => Ok(name),
         _ => Err(FuncError::ExactlyXArgs(function.to_owned(), 1)),
     }
 }
 
-fn file(kind: &str, name: &str, data: Option<Vec<u8>>) -> Result<Value, FuncError> {
+fn file_content_value(kind: &str, name: &str, data: Option<Vec<u8>>) -> Result<Value, FuncError> {
     let data = data.ok_or_else(|| FuncError::Generic(format!("{kind} target {name} not found")))?;
     let text = String::from_utf8(data).map_err(|_| FuncError::Generic(format!("{kind} target {name} is not text")))?;
     Ok(Value::String(text))

@@ -3,9 +3,9 @@
 use crate::executor::{Executor, WatchEvent, WatchUntil};
 use crate::local_db::LocalDb;
 use crate::network::NetworkReconciler;
-use crate::report::Reporter;
+use crate::status_queue::Reporter;
 use crate::step::Started;
-use crate::task_loop::Shared;
+use crate::task_loop::TaskLoopContext;
 use async_trait::async_trait;
 use skep_model::container::InjectedFile;
 use skep_model::id::TaskId;
@@ -46,7 +46,7 @@ struct FakeMachine {
 pub(crate) struct FakeExecutor {
     machine: Mutex<FakeMachine>,
     changed: watch::Sender<u64>,
-    /// The arguments of all `note_silence` calls so far.
+    /// The arguments of all `set_managers_unreachable` calls so far.
     pub(crate) silences: watch::Sender<Vec<bool>>,
 }
 
@@ -196,15 +196,15 @@ impl Executor for FakeExecutor {
         Ok(())
     }
 
-    async fn note_silence(&self, managers_are_silent: bool) -> Result<()> {
+    async fn set_managers_unreachable(&self, managers_are_silent: bool) -> Result<()> {
         self.silences.send_modify(|silences| silences.push(managers_are_silent));
         Ok(())
     }
 }
 
 /// Builds the task loops' shared state on a fake executor. The network reconciler is not started.
-pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<Shared> {
-    Arc::new(Shared {
+pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskLoopContext> {
+    Arc::new(TaskLoopContext {
         stopping: Default::default(),
         executor,
         db: LocalDb::open(directory).unwrap(),

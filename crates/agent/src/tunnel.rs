@@ -64,7 +64,7 @@ impl Tunnels {
         self.tasks.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                served = tunnel(&*dial, (&*api, &*executor), &address, request, slot) => {
+                served = serve_tunnel(&*dial, (&*api, &*executor), &address, request, slot) => {
                     if let Err(error) = served {
                         tracing::debug!(manager = address, %error, "a tunnel ended early");
                     }
@@ -74,7 +74,7 @@ impl Tunnels {
     }
 }
 
-async fn tunnel(
+async fn serve_tunnel(
     dial: &dyn Dial,
     (api, executor): (&dyn TaskApi, &dyn Executor),
     address: &str,

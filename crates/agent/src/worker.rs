@@ -1,9 +1,9 @@
 //! The worker, which owns the assigned set and runs one loop per task. It starts loops for new assignments and removes
 //! tasks that are no longer assigned.
 
-use crate::assigned::{AssignedSet, AssignmentError};
+use crate::assigned_set::{AssignedSet, AssignmentError};
 use crate::stopping_tasks::StoppingTask;
-use crate::task_loop::{DesiredTask, Shared, TaskLoop};
+use crate::task_loop::{DesiredTask, TaskLoop, TaskLoopContext};
 use skep_model::id::TaskId;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::volume_mounts::SlotMounts;
@@ -30,7 +30,7 @@ struct Running {
 
 /// Runs one loop per assigned task. Dropping it aborts the loops and leaves the containers as they are.
 pub(crate) struct Worker {
-    shared: Arc<Shared>,
+    shared: Arc<TaskLoopContext>,
     assigned: AssignedSet,
     running: BTreeMap<TaskId, Running>,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Worker {
 impl Worker {
     /// Resumes the tasks recorded on this node. Their containers are watched and their statuses queued, with or without
     /// a manager.
-    pub(crate) fn open(shared: Arc<Shared>) -> Result<Self> {
+    pub(crate) fn open(shared: Arc<TaskLoopContext>) -> Result<Self> {
         let mut worker = Self { shared, assigned: AssignedSet::default(), running: BTreeMap::new() };
         for task in worker.shared.db.tasks()? {
             let wanted = DesiredTask::of(&task);
@@ -59,13 +59,13 @@ impl Worker {
             self.shared.network.want(network.clone());
         }
         self.shared.executor.set_proxy_table(&self.assigned.proxy);
-        self.shared.network.note_assigned(self.assigned.generation());
+        self.shared.network.record_assigned_generation(self.assigned.generation());
         self.shared.contents.want(&self.assigned.named);
         let dependencies = self.assigned.dependencies.clone();
         *self.shared.dependencies.write().unwrap_or_else(PoisonError::into_inner) = dependencies;
         self.reconcile();
         if message.kind == Kind::Complete as i32 {
-            self.report_differences();
+            self.resend_lost_statuses();
         }
         // Do this before any task starts, because unknown containers may write to its volumes.
         if first {
@@ -77,7 +77,7 @@ impl Worker {
 
     /// Removes all tasks of this node when it leaves the swarm.
     pub(crate) async fn remove_all(&mut self) -> Result<()> {
-        self.end_loops().await;
+        self.stop_task_loops().await;
         let mut failures = Vec::new();
         for id in self.shared.executor.tasks().await? {
             if let Err(error) = self.shared.executor.remove(&id).await {
@@ -88,7 +88,7 @@ impl Worker {
     }
 
     /// Stops the task loops and leaves the containers as they are. Actions in progress get a limited time to finish.
-    pub(crate) async fn end_loops(&mut self) {
+    pub(crate) async fn stop_task_loops(&mut self) {
         let until = tokio::time::Instant::now() + LOOP_SHUTDOWN_TIMEOUT;
         let loops = std::mem::take(&mut self.running).into_values();
         // Dropping a loop's sender makes it exit at its next wait.
@@ -139,7 +139,7 @@ impl Worker {
     }
 
     /// Reports again the states that the manager has not heard of, because a report was lost with its session.
-    fn report_differences(&self) {
+    fn resend_lost_statuses(&self) {
         for (id, running) in &self.running {
             let status = running.status.borrow().clone();
             let known = self.assigned.tasks.get(id.as_str()).map(|task| task.status.state);

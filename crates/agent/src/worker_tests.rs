@@ -8,7 +8,7 @@ use std::time::Duration;
 struct World {
     directory: tempfile::TempDir,
     executor: Arc<FakeExecutor>,
-    shared: Arc<Shared>,
+    shared: Arc<TaskLoopContext>,
     worker: Worker,
     generation: u64,
 }
@@ -124,9 +124,9 @@ async fn an_unhealthy_task_is_stopped_when_no_balancer_leads_to_it() {
     // The managers know, and then all nodes.
     served.status.draining = true;
     world.change(vec![updated(&served)]).await;
-    assert_eq!(world.shared.network.next_awaited().await, world.generation);
+    assert_eq!(world.shared.network.next_awaited_generation().await, world.generation);
     assert_eq!(world.executor.log(), ["prepare t1", "start t1"]);
-    world.shared.network.note_applied_everywhere(world.generation);
+    world.shared.network.record_applied_everywhere(world.generation);
     world.reaches("t1", Failed).await;
     assert_eq!(world.executor.log()[2..], ["stop t1"]);
 }

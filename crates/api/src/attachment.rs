@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 /// Acquires the swarm network attachments for a new container. Dropping the result releases those that no container
 /// uses.
-pub(crate) async fn acquire_for_new(backend: &Backend, spec: &mut ContainerSpec) -> Result<Vec<Attachment>> {
+pub(crate) async fn acquire_for_new_container(backend: &Backend, spec: &mut ContainerSpec) -> Result<Vec<Attachment>> {
     let mode = spec.host.network_mode.clone();
     let mut names: Vec<String> = spec.networks.keys().cloned().collect();
     if !names.contains(&mode) {
@@ -21,7 +21,7 @@ pub(crate) async fn acquire_for_new(backend: &Backend, spec: &mut ContainerSpec)
     let mut attachments = Vec::new();
     for name in ours {
         let config = spec.networks.entry(name.clone()).or_default();
-        let attachment = acquire(backend, &name, config).await.map_err(|error| match error.kind {
+        let attachment = acquire_attachment(backend, &name, config).await.map_err(|error| match error.kind {
             // Clients treat "not found" as a missing image and would pull it.
             ErrorKind::NotFound => Error::invalid(error.message),
             _ => error,
@@ -48,7 +48,7 @@ pub(crate) async fn connect(
     }
     let info = backend.engine.inspect(container)?;
     // Released on drop unless the container uses it.
-    let attachment = acquire(backend, network, &mut config).await?;
+    let attachment = acquire_attachment(backend, network, &mut config).await?;
     let network = attachment.network.as_str();
     backend.engine.network_connect(network, container, config).await?;
     let inside = info.endpoints.keys().all(|name| backend.is_internal(name));
@@ -70,7 +70,7 @@ fn is_swarm_network(backend: &Backend, name: &str) -> bool {
     !here && backend.swarm.status().state == LocalNodeState::Active
 }
 
-async fn acquire(backend: &Backend, network: &str, config: &mut EndpointConfig) -> Result<Attachment> {
+async fn acquire_attachment(backend: &Backend, network: &str, config: &mut EndpointConfig) -> Result<Attachment> {
     let addresses = config.ipv4_address.into_iter().chain(config.ipv6_address).collect();
     // The container's DNS names are added once it exists.
     let wish = AttachmentRequest { network: network.to_owned(), addresses, names: Vec::new() };

@@ -29,7 +29,7 @@ impl Series {
 
     #[must_use]
     pub fn file_name(&self, at: Timestamp) -> String {
-        format!("{}{}{EXTENSION}", self.prefix(), time_text(at))
+        format!("{}{}{EXTENSION}", self.prefix(), format_time(at))
     }
 
     /// Whether a file is a backup of this series.
@@ -45,8 +45,8 @@ impl Series {
         at: Timestamp,
         keep: usize,
     ) -> BTreeSet<&'a str> {
-        let since = time_text(self.since);
-        let newest = time_text(at);
+        let since = format_time(self.since);
+        let newest = format_time(at);
         let is_rotated = |name: &&str| self.time_of(name).is_some_and(|time| time >= since.as_str() && time != newest);
         let others: BTreeSet<&str> = file_names.into_iter().filter(is_rotated).collect();
         others.into_iter().rev().skip(keep.saturating_sub(1)).collect()
@@ -59,7 +59,7 @@ impl Series {
     }
 }
 
-fn time_text(at: Timestamp) -> String {
+fn format_time(at: Timestamp) -> String {
     at.to_chrono().format("%Y%m%dT%H%M%SZ").to_string()
 }
 

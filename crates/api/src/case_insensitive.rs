@@ -21,7 +21,7 @@ impl<'de> Deserializer<'de> for CaseInsensitive {
                 items.end()?;
                 Ok(value)
             }
-            Value::Object(map) => visitor.visit_map(entries(map)),
+            Value::Object(map) => visitor.visit_map(map_access(map)),
             plain => plain.deserialize_any(visitor),
         }
     }
@@ -41,8 +41,8 @@ impl<'de> Deserializer<'de> for CaseInsensitive {
         visitor: V,
     ) -> Result<V::Value, Error> {
         // Always visit a map: also generating each struct's sequence visitor would double the code size.
-        let map = fields_of(self.0, fields, &visitor)?;
-        visitor.visit_map(entries(map))
+        let map = to_field_map(self.0, fields, &visitor)?;
+        visitor.visit_map(map_access(map))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -68,13 +68,13 @@ impl<'de> IntoDeserializer<'de, Error> for CaseInsensitive {
     }
 }
 
-fn entries<'de>(map: Map<String, Value>) -> impl MapAccess<'de, Error = Error> {
+fn map_access<'de>(map: Map<String, Value>) -> impl MapAccess<'de, Error = Error> {
     MapDeserializer::new(map.into_iter().map(|(key, value)| (key, CaseInsensitive(value))))
 }
 
 /// Converts a value to a map keyed by the struct's field names. An array supplies the fields in order, because PHP and
 /// Lua encode an empty object as `[]`.
-fn fields_of(value: Value, fields: &[&'static str], expected: &dyn Expected) -> Result<Map<String, Value>, Error> {
+fn to_field_map(value: Value, fields: &[&'static str], expected: &dyn Expected) -> Result<Map<String, Value>, Error> {
     let found = match value {
         Value::Object(map) => return Ok(with_field_names(map, fields)),
         Value::Array(list) if list.len() <= fields.len() => {

@@ -20,7 +20,7 @@ impl From<Error> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let status = status_of(self.0.kind);
+        let status = http_status(self.0.kind);
         if status == StatusCode::NOT_MODIFIED {
             return status.into_response();
         }
@@ -32,7 +32,7 @@ impl IntoResponse for ApiError {
 }
 
 /// The HTTP status clients expect for a kind of error.
-pub(crate) fn status_of(kind: ErrorKind) -> StatusCode {
+pub(crate) fn http_status(kind: ErrorKind) -> StatusCode {
     match kind {
         ErrorKind::NotFound => StatusCode::NOT_FOUND,
         ErrorKind::InvalidArgument => StatusCode::BAD_REQUEST,
@@ -76,11 +76,11 @@ mod tests {
 
     #[test]
     fn kinds_have_the_statuses_clients_expect() {
-        assert_eq!(status_of(ErrorKind::NotFound), 404);
-        assert_eq!(status_of(ErrorKind::InvalidArgument), 400);
-        assert_eq!(status_of(ErrorKind::Conflict), 409);
-        assert_eq!(status_of(ErrorKind::Unavailable), 503);
-        assert_eq!(status_of(ErrorKind::NotImplemented), 501);
+        assert_eq!(http_status(ErrorKind::NotFound), 404);
+        assert_eq!(http_status(ErrorKind::InvalidArgument), 400);
+        assert_eq!(http_status(ErrorKind::Conflict), 409);
+        assert_eq!(http_status(ErrorKind::Unavailable), 503);
+        assert_eq!(http_status(ErrorKind::NotImplemented), 501);
     }
 
     #[test]

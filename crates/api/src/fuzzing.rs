@@ -2,13 +2,13 @@
 
 use crate::detach::DetachKeys;
 use crate::filters::Filters;
-use crate::json::feed::feed_all;
+use crate::json::feed::parse_as_all_bodies;
 use crate::request::{Query, parse_time};
 
 /// Feeds `bytes` to the parsers for request bodies, queries, filters, timestamps and detach keys.
 pub fn request(bytes: &[u8]) {
     if let Ok(value) = serde_json::from_slice(bytes) {
-        feed_all(&value);
+        parse_as_all_bodies(&value);
     }
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let _ = Query::parse(text).get("filters");

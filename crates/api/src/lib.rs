@@ -24,7 +24,7 @@ mod request_head;
 mod route;
 mod router;
 mod server;
-mod stale;
+mod stale_warning;
 mod stream;
 mod swarm_events;
 mod task_service;
@@ -33,7 +33,7 @@ mod version;
 
 pub use backend::Backend;
 pub use backup_series::Series;
-pub use json::service_out::replicas;
+pub use json::service_from_model::replicas;
 pub use pin::{PinOutcome, PinTrigger, pin_image, registry_auth};
 pub use reach::ask_node;
 pub use route::node_backups::{NodeBackup, StoredBackup};

@@ -70,7 +70,7 @@ pub async fn pin_image(
     // A build that just finished on this node may not have been reported yet.
     holdings.insert(control.node_id().clone(), engine.images().inventory_of(image));
     let find = |node: &NodeId| control.node(node.as_str()).ok();
-    let Some((node, held)) = best_build(&holdings, spec, find) else { return PinOutcome::Nowhere };
+    let Some((node, held)) = find_best_build(&holdings, spec, find) else { return PinOutcome::Nowhere };
     if held.is_in_registry_of(image) {
         return PinOutcome::Needless;
     }
@@ -79,7 +79,7 @@ pub async fn pin_image(
         |own: &InventoryImage| own.id == held.id || (own.content == held.content && node.role == Role::Manager);
     let mut own = holdings.get(control.node_id()).into_iter().flatten();
     let is_own = node.id == *control.node_id() || own.any(|own| is_same(own) && own.matches_task_image(image, None));
-    let refusal = refusal(&node, spec, occasion).filter(|_| node.id != *control.node_id());
+    let refusal = rejection_reason(&node, spec, occasion).filter(|_| node.id != *control.node_id());
     if !is_own || (refusal.is_some() && node.role == Role::Worker) {
         let asked = engine.images().tag_digest(image, registry_auth(&container.pull_auth));
         if matches!(tokio::time::timeout(REGISTRY_LOOKUP_TIMEOUT, asked).await, Ok(Ok(_))) {
@@ -117,7 +117,7 @@ async fn list_builds(control: &Control, image: &str) -> skep_model::Result<Image
 }
 
 /// Finds the newest build on a manager or followed node, falling back to other workers.
-fn best_build<'a>(
+fn find_best_build<'a>(
     holdings: &'a ImagesByNode,
     spec: &ServiceSpec,
     find: impl Fn(&NodeId) -> Option<Arc<Node>>,
@@ -133,7 +133,7 @@ fn is_trusted(node: &Node, spec: &ServiceSpec) -> bool {
 }
 
 /// Returns the reason why the build on `node` must not be used, or `None` if it may be used.
-fn refusal(node: &Node, spec: &ServiceSpec, occasion: PinTrigger) -> Option<String> {
+fn rejection_reason(node: &Node, spec: &ServiceSpec, occasion: PinTrigger) -> Option<String> {
     let image = &spec.task.container.image;
     let name = &node.description.hostname;
     if node.status.state == NodeState::Down {
@@ -220,8 +220,8 @@ mod tests {
             node.status.state = if id.as_str().ends_with("down") { NodeState::Down } else { NodeState::Ready };
             Some(Arc::new(node))
         };
-        let (node, _) = best_build(&holdings, &spec, find)?;
-        refusal(&node, &spec, occasion).is_none().then(|| node.id.to_string())
+        let (node, _) = find_best_build(&holdings, &spec, find)?;
+        rejection_reason(&node, &spec, occasion).is_none().then(|| node.id.to_string())
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl<S> HeadRewriter<S> {
     }
 }
 
-fn has_line(head: &[u8], name: &[u8]) -> bool {
+fn has_header(head: &[u8], name: &[u8]) -> bool {
     head.windows(name.len()).any(|found| found.eq_ignore_ascii_case(name))
 }
 
@@ -103,7 +103,7 @@ fn needs_escaping(byte: u8) -> bool {
 }
 
 /// Finds the request target in the first line: between the method and the version.
-fn address(request: &[u8]) -> Option<std::ops::Range<usize>> {
+fn find_request_target(request: &[u8]) -> Option<std::ops::Range<usize>> {
     let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();
     let from = line.iter().position(|byte| *byte == b' ')? + 1;
     let to = line.iter().rposition(|byte| *byte == b' ')?;
@@ -112,7 +112,8 @@ fn address(request: &[u8]) -> Option<std::ops::Range<usize>> {
 
 /// Percent-encodes the bytes in the request's URL that strict parsing would reject.
 fn escape_target(request: Vec<u8>) -> Vec<u8> {
-    let Some(address) = address(&request).filter(|found| request[found.clone()].iter().copied().any(needs_escaping))
+    let Some(address) =
+        find_request_target(&request).filter(|found| request[found.clone()].iter().copied().any(needs_escaping))
     else {
         return request;
     };
@@ -127,17 +128,18 @@ fn escape_target(request: Vec<u8>) -> Vec<u8> {
 /// For an attach or exec start request without an `Upgrade` header, returns the offset at which to insert the upgrade
 /// headers.
 fn missing_upgrade_offset(request: &[u8]) -> Option<usize> {
-    let address = &request[address(request).filter(|_| request.starts_with(b"POST "))?];
+    let address = &request[find_request_target(request).filter(|_| request.starts_with(b"POST "))?];
     let path = address.split(|byte| *byte == b'?').next().unwrap_or_default();
-    let talks = path.ends_with(b"/attach") || (path.ends_with(b"/start") && has_line(path, b"/exec/"));
+    let talks = path.ends_with(b"/attach") || (path.ends_with(b"/start") && has_header(path, b"/exec/"));
     let head = request.windows(4).position(|end| end == b"\r\n\r\n")?;
-    (talks && !has_line(&request[..head], b"\nupgrade:")).then_some(head + 2)
+    (talks && !has_header(&request[..head], b"\nupgrade:")).then_some(head + 2)
 }
 
 /// Returns the next state, given the first chunk of a request.
 fn next_state(piece: &[u8]) -> State {
     let line = piece.iter().position(|byte| *byte == b'\n');
-    let is_typed = || address(piece).is_some_and(|address| piece[address].iter().copied().any(needs_escaping));
+    let is_typed =
+        || find_request_target(piece).is_some_and(|address| piece[address].iter().copied().any(needs_escaping));
     if line.map_or(piece.len() >= TYPED_CHUNK_BYTES_MAX, |length| length > LINE_BYTES || is_typed())
         || missing_upgrade_offset(piece).is_some()
     {
@@ -147,7 +149,7 @@ fn next_state(piece: &[u8]) -> State {
     let goes_on = || {
         [&b"\ncontent-length:"[..], b"\ntransfer-encoding:", b"\nupgrade:"]
             .into_iter()
-            .any(|name| has_line(piece, name))
+            .any(|name| has_header(piece, name))
     };
     if is_whole && !goes_on() { State::Start } else { State::Passing }
 }

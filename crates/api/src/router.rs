@@ -7,7 +7,7 @@ use crate::route::{
     nodes_health, orchestrate, plugins, secrets, service_backups, service_logs, services, streams, swarm, swarm_backup,
     swarm_wide, system, volume_copies, volumes,
 };
-use crate::stale::add_stale_warning;
+use crate::stale_warning::add_stale_warning;
 use crate::upload::drain_body_on_drop;
 use crate::version::{VersionMiddleware, page_not_found};
 use axum::extract::DefaultBodyLimit;
@@ -19,15 +19,15 @@ use skep_buildkit::BuildKit;
 /// Builds the router for all endpoints, with or without the `/vX.Y` prefix.
 pub fn router(backend: Backend) -> Router {
     let inner = Router::new()
-        .merge(system_paths())
-        .merge(container_paths())
-        .merge(image_paths())
-        .merge(volume_paths())
+        .merge(system_routes())
+        .merge(container_routes())
+        .merge(image_routes())
+        .merge(volume_routes())
         .merge(volume_copies::paths())
         .merge(
-            network_paths()
-                .merge(swarm_paths())
-                .merge(service_paths())
+            network_routes()
+                .merge(swarm_routes())
+                .merge(service_routes())
                 .route_layer(from_fn_with_state(backend.clone(), add_stale_warning)),
         )
         .fallback(page_not_found)
@@ -40,7 +40,7 @@ pub fn router(backend: Backend) -> Router {
     Router::new().fallback_service(VersionMiddleware::new(reaching)).layer(map_request(drain_body_on_drop))
 }
 
-fn system_paths() -> Router<Backend> {
+fn system_routes() -> Router<Backend> {
     Router::new()
         .route("/_ping", get(system::ping))
         .route("/version", get(system::version))
@@ -56,7 +56,7 @@ fn system_paths() -> Router<Backend> {
         .route("/grpc", post(buildkit::grpc))
 }
 
-fn container_paths() -> Router<Backend> {
+fn container_routes() -> Router<Backend> {
     Router::new()
         .route("/containers/json", get(containers::list))
         .route("/containers/create", post(containers::create))
@@ -78,7 +78,7 @@ fn container_paths() -> Router<Backend> {
         .route("/containers/{name}/attach", post(streams::attach))
         .route("/containers/{name}/wait", post(streams::wait))
         .route("/containers/{name}/archive", get(files::get).head(files::stat).put(files::put))
-        .route("/containers/{name}/events", get(events::of_container))
+        .route("/containers/{name}/events", get(events::container_events))
         .route("/containers/{name}/changes", get(files::changes))
         .route("/containers/{name}/export", get(files::export))
         .route("/containers/{name}/stats", get(files::stats))
@@ -86,17 +86,17 @@ fn container_paths() -> Router<Backend> {
         .route("/exec/{id}/start", post(exec::start))
         .route("/exec/{id}/json", get(exec::inspect))
         .route("/exec/{id}/resize", post(exec::resize))
-        .merge(unsupported_container_paths())
+        .merge(unsupported_container_routes())
 }
 
 /// Routes for known endpoints that the engine does not implement, so that they return 501 instead of 404.
-fn unsupported_container_paths() -> Router<Backend> {
+fn unsupported_container_routes() -> Router<Backend> {
     Router::new()
         .route("/containers/{name}/attach/ws", get(containers::unsupported))
         .route("/containers/{name}/checkpoints", get(containers::unsupported).post(containers::unsupported))
 }
 
-fn image_paths() -> Router<Backend> {
+fn image_routes() -> Router<Backend> {
     Router::new()
         .route("/images/json", get(images::list))
         .route("/images/create", post(images::create))
@@ -105,7 +105,7 @@ fn image_paths() -> Router<Backend> {
         .route("/images/prune", post(images::prune))
         .route("/images/search", get(images::search))
         .route("/images/{*name}", get(images::get).post(images::post).delete(images::remove))
-        .route("/distribution/{*name}", get(images::remote))
+        .route("/distribution/{*name}", get(images::inspect_distribution))
         .route("/commit", post(images::commit))
         .route("/build", post(build::build))
         .route("/build/prune", post(build::prune))
@@ -113,7 +113,7 @@ fn image_paths() -> Router<Backend> {
         .route("/build/check", post(build::check))
 }
 
-fn network_paths() -> Router<Backend> {
+fn network_routes() -> Router<Backend> {
     Router::new()
         .route(networks_trace::PATH, get(networks_trace::trace))
         .route(networks_verify::PATH, get(networks_verify::verify))
@@ -126,7 +126,7 @@ fn network_paths() -> Router<Backend> {
         .route("/networks/{name}/disconnect", post(networks::disconnect))
 }
 
-fn volume_paths() -> Router<Backend> {
+fn volume_routes() -> Router<Backend> {
     Router::new()
         .route("/volumes", get(volumes::list))
         .route("/volumes/create", post(volumes::create))
@@ -134,13 +134,13 @@ fn volume_paths() -> Router<Backend> {
         .route("/volumes/{name}", get(volumes::inspect).delete(volumes::remove).put(volumes::update))
 }
 
-fn swarm_paths() -> Router<Backend> {
+fn swarm_routes() -> Router<Backend> {
     Router::new()
         .route("/swarm", get(swarm::inspect))
         .route("/swarm/init", post(swarm::init))
         .route("/swarm/join", post(swarm::join))
         .route("/swarm/leave", post(swarm::leave))
-        .route("/swarm/address", post(swarm::readdress))
+        .route("/swarm/address", post(swarm::change_addresses))
         .route("/swarm/update", post(swarm::update))
         .route("/swarm/backup", post(swarm_backup::backup))
         .route("/swarm/restore", post(swarm_backup::restore))
@@ -151,20 +151,20 @@ fn swarm_paths() -> Router<Backend> {
         .route("/skep/images", get(swarm_wide::images))
         .route("/skep/images/pin", get(swarm_wide::pin))
         .merge(crate::route::volume_records::paths())
-        .route("/nodes", get(swarm::nodes))
-        .route("/nodes/{name}", get(swarm::node).delete(swarm::remove_node))
+        .route("/nodes", get(swarm::list_nodes))
+        .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
         .route("/nodes/{name}/update", post(swarm::update_node))
         .route("/secrets", get(secrets::secrets))
         .route("/secrets/create", post(secrets::create_secret))
-        .route("/secrets/{name}", get(secrets::secret).delete(secrets::remove_secret))
+        .route("/secrets/{name}", get(secrets::inspect_secret).delete(secrets::remove_secret))
         .route("/secrets/{name}/update", post(secrets::update_secret))
-        .route("/configs", get(secrets::configs))
+        .route("/configs", get(secrets::list_configs))
         .route("/configs/create", post(secrets::create_config))
-        .route("/configs/{name}", get(secrets::config).delete(secrets::remove_config))
+        .route("/configs/{name}", get(secrets::inspect_config).delete(secrets::remove_config))
         .route("/configs/{name}/update", post(secrets::update_config))
 }
 
-fn service_paths() -> Router<Backend> {
+fn service_routes() -> Router<Backend> {
     Router::new()
         .route("/services", get(services::list))
         .route("/services/create", post(services::create))
@@ -174,9 +174,9 @@ fn service_paths() -> Router<Backend> {
         .route("/services/{name}/logs", get(service_logs::of_service))
         .route("/services/{name}/rebalance", post(orchestrate::rebalance))
         .route("/services/{name}/run", post(swarm_wide::run_job))
-        .route("/services/{name}/why", get(orchestrate::why_service))
-        .route("/tasks", get(services::tasks))
-        .route("/tasks/{name}", get(services::task))
-        .route("/tasks/{name}/logs", get(service_logs::of_task))
-        .route("/tasks/{name}/why", get(orchestrate::why_task))
+        .route("/services/{name}/why", get(orchestrate::explain_service))
+        .route("/tasks", get(services::list_tasks))
+        .route("/tasks/{name}", get(services::inspect_task))
+        .route("/tasks/{name}/logs", get(service_logs::task_logs))
+        .route("/tasks/{name}/why", get(orchestrate::explain_task))
 }

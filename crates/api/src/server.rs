@@ -76,7 +76,7 @@ pub async fn serve<F: Future>(backend: Backend, listeners: Vec<Listener>, shutdo
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut tasks = JoinSet::new();
     for listener in listeners {
-        tasks.spawn(accept_all(listener, app.clone(), Arc::clone(&slots), stopped.clone()));
+        tasks.spawn(accept_loop(listener, app.clone(), Arc::clone(&slots), stopped.clone()));
     }
     shutdown.await;
     let _ = stop.send(true);
@@ -84,7 +84,7 @@ pub async fn serve<F: Future>(backend: Backend, listeners: Vec<Listener>, shutdo
     Ok(())
 }
 
-async fn accept_all(listener: Listener, app: axum::Router, slots: Arc<Semaphore>, mut stopped: watch::Receiver<bool>) {
+async fn accept_loop(listener: Listener, app: axum::Router, slots: Arc<Semaphore>, mut stopped: watch::Receiver<bool>) {
     let mut connections = JoinSet::new();
     loop {
         let slot = tokio::select! {

@@ -35,7 +35,7 @@ pub(crate) fn stream_type(tty: bool, version: ApiVersion) -> &'static str {
 }
 
 /// Encodes a frame of Docker's multiplexed stream: stream number, three zero bytes, big-endian length and payload.
-pub(crate) fn frame(stream: OutputStream, data: &[u8]) -> Bytes {
+pub(crate) fn encode_frame(stream: OutputStream, data: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(8 + data.len());
     out.put_u8(match stream {
         OutputStream::Stdout => 1,
@@ -49,7 +49,7 @@ pub(crate) fn frame(stream: OutputStream, data: &[u8]) -> Bytes {
 }
 
 /// Encodes a daemon error as a frame on stream 3, which makes the client fail.
-pub(crate) fn system_error(message: &str) -> Bytes {
+pub(crate) fn encode_error_frame(message: &str) -> Bytes {
     let mut out = BytesMut::with_capacity(8 + message.len());
     out.put_slice(&[3, 0, 0, 0]);
     out.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
@@ -57,8 +57,8 @@ pub(crate) fn system_error(message: &str) -> Bytes {
     out.freeze()
 }
 
-fn encode(chunk: Chunk, tty: bool) -> Bytes {
-    if tty { chunk.data } else { frame(chunk.stream, &chunk.data) }
+fn encode_chunk(chunk: Chunk, tty: bool) -> Bytes {
+    if tty { chunk.data } else { encode_frame(chunk.stream, &chunk.data) }
 }
 
 /// Builds a 200 response with a streaming body.
@@ -82,7 +82,7 @@ pub(crate) struct LogFormat {
 pub(crate) fn log_line(line: &LogLine, details: &str, format: LogFormat) -> Bytes {
     let mut text = Vec::with_capacity(line.data.len() + 64);
     if format.timestamps {
-        text.extend_from_slice(log_time(line.at).as_bytes());
+        text.extend_from_slice(format_log_time(line.at).as_bytes());
         text.push(b' ');
     }
     if format.details {
@@ -90,11 +90,11 @@ pub(crate) fn log_line(line: &LogLine, details: &str, format: LogFormat) -> Byte
         text.push(b' ');
     }
     text.extend_from_slice(&line.data);
-    if format.tty { text.into() } else { frame(line.stream, &text) }
+    if format.tty { text.into() } else { encode_frame(line.stream, &text) }
 }
 
 /// Formats a log timestamp with nine fractional digits, so that columns align.
-fn log_time(at: Timestamp) -> String {
+fn format_log_time(at: Timestamp) -> String {
     at.to_chrono().to_rfc3339_opts(chrono::SecondsFormat::Nanos, true)
 }
 
@@ -130,7 +130,7 @@ pub(crate) async fn serve_attach_stream(
         Some(upgrade) if wants_upgrade(request.headers()) => {
             tokio::spawn(async move {
                 match upgrade.await {
-                    Ok(upgraded) => pump(TokioIo::new(upgraded), process.await, conversation.keys).await,
+                    Ok(upgraded) => copy_attach_streams(TokioIo::new(upgraded), process.await, conversation.keys).await,
                     Err(error) => tracing::debug!(%error, "client left before the upgrade"),
                 }
             });
@@ -168,7 +168,7 @@ fn attach_without_upgrade(request: Request, attached: Attached, content_type: &'
         });
     }
     let tty = attached.tty;
-    streaming_response(content_type, ReceiverStream::new(attached.output).map(move |chunk| encode(chunk, tty)))
+    streaming_response(content_type, ReceiverStream::new(attached.output).map(move |chunk| encode_chunk(chunk, tty)))
 }
 
 /// How long to keep reading client input after the output has ended.
@@ -176,13 +176,13 @@ pub(crate) const LINGER: std::time::Duration = std::time::Duration::from_millis(
 
 /// Copies bytes in both directions until the output ends, the client detaches or a write fails. EOF from the client
 /// only closes the process's stdin.
-async fn pump(stream: impl AsyncRead + AsyncWrite, attached: Attached, keys: DetachKeys) {
+async fn copy_attach_streams(stream: impl AsyncRead + AsyncWrite, attached: Attached, keys: DetachKeys) {
     let Attached { tty, mut output, input } = attached;
     let (mut reader, mut writer) = tokio::io::split(stream);
     let keys = tty.then_some(keys);
     let outward = async {
         while let Some(chunk) = output.recv().await {
-            if writer.write_all(&encode(chunk, tty)).await.is_err() || writer.flush().await.is_err() {
+            if writer.write_all(&encode_chunk(chunk, tty)).await.is_err() || writer.flush().await.is_err() {
                 return;
             }
         }
@@ -251,7 +251,7 @@ pub(crate) fn progress_line(progress: &Progress) -> Bytes {
         Progress::Pushed { tag, digest, size } => {
             serde_json::json!({ "progressDetail": {}, "aux": { "Tag": tag, "Digest": digest, "Size": size } })
         }
-        Progress::Build(event) => crate::json::build_event::line(event),
+        Progress::Build(event) => crate::json::build_event::to_json_line(event),
     };
     json_line(&value)
 }
@@ -275,13 +275,13 @@ fn status_line(id: Option<&str>, status: &str, current: u64, total: u64) -> serd
 /// Renders the progress bar that old clients print verbatim: `[==>    ]  12.3MB/45MB`.
 fn progress_bar(current: u64, total: u64) -> String {
     if total == 0 {
-        return format!("{:>8}", size::precise(current as f64));
+        return format!("{:>8}", size::format_precise(current as f64));
     }
     let shown = current.min(total);
     let filled = usize::try_from(u128::from(shown) * 50 / u128::from(total)).unwrap_or(50);
     let bar = "=".repeat(filled);
     let gap = " ".repeat(50 - filled);
-    format!("[{bar}>{gap}] {:>8}/{}", size::precise(shown as f64), size::precise(total as f64))
+    format!("[{bar}>{gap}] {:>8}/{}", size::format_precise(shown as f64), size::format_precise(total as f64))
 }
 
 /// Encodes an error as a stream line with `errorDetail` and `error`, for failures after the 200 status was sent.

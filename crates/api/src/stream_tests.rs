@@ -7,8 +7,8 @@ fn text(bytes: &Bytes) -> String {
 
 #[test]
 fn frames_have_a_stream_number_and_a_length() {
-    assert_eq!(&frame(OutputStream::Stdout, b"hi")[..], b"\x01\0\0\0\0\0\0\x02hi");
-    assert_eq!(&frame(OutputStream::Stderr, b"")[..], b"\x02\0\0\0\0\0\0\0");
+    assert_eq!(&encode_frame(OutputStream::Stdout, b"hi")[..], b"\x01\0\0\0\0\0\0\x02hi");
+    assert_eq!(&encode_frame(OutputStream::Stderr, b"")[..], b"\x02\0\0\0\0\0\0\0");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn process(tty: bool) -> (Process, Attached) {
 async fn a_half_closed_client_still_gets_the_output() {
     let (mut process, attached) = process(false);
     let (mut client, ours) = tokio::io::duplex(1024);
-    let pumping = tokio::spawn(pump(ours, attached, DetachKeys::parse("").unwrap()));
+    let pumping = tokio::spawn(copy_attach_streams(ours, attached, DetachKeys::parse("").unwrap()));
     client.write_all(b"input").await.unwrap();
     assert_eq!(process.input.recv().await.unwrap(), "input");
     client.shutdown().await.unwrap();
@@ -90,7 +90,7 @@ async fn a_half_closed_client_still_gets_the_output() {
 async fn detach_keys_close_the_connection_and_leave_the_process() {
     let (mut process, attached) = process(true);
     let (mut client, ours) = tokio::io::duplex(1024);
-    let pumping = tokio::spawn(pump(ours, attached, DetachKeys::parse("").unwrap()));
+    let pumping = tokio::spawn(copy_attach_streams(ours, attached, DetachKeys::parse("").unwrap()));
     client.write_all(b"a\x10\x11b").await.unwrap();
     assert_eq!(process.input.recv().await.unwrap(), "a");
     pumping.await.unwrap();

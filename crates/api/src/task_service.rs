@@ -5,7 +5,7 @@
 use crate::backend::{Backend, InitRequest, JoinRequest, NodeNetwork, Swarm, SwarmStatus, SystemInfo};
 use crate::connection::connection_builder;
 use crate::error::ApiError;
-use crate::reach::call::Call;
+use crate::reach::call::ForwardableCall;
 use crate::reach::is_task;
 use crate::route::{
     build, containers, events, exec, files, images, live, networks, networks_trace, networks_verify, node_backups,
@@ -41,13 +41,13 @@ impl TaskService {
         let (_, system) = watch::channel(SystemInfo::default());
         let backend = Backend { engine, swarm: Arc::new(NoSwarm), network, system };
         let inner = Router::new()
-            .route(live::LOAD_PATH, get(live::load_here))
-            .route(networks_trace::PATH, get(networks_trace::trace_here))
-            .route(networks_verify::PATH, get(networks_verify::verify_here))
+            .route(live::LOAD_PATH, get(live::local_resource_usage))
+            .route(networks_trace::PATH, get(networks_trace::trace_local))
+            .route(networks_verify::PATH, get(networks_verify::verify_local))
             .route("/containers/{name}/json", get(containers::inspect))
             .route("/containers/{name}/logs", get(streams::logs))
             .route("/containers/{name}/log-lines", get(crate::reach::lines::serve))
-            .route("/containers/{name}/events", get(events::of_container))
+            .route("/containers/{name}/events", get(events::container_events))
             .route("/containers/{name}/top", get(containers::top))
             .route("/containers/{name}/stats", get(files::stats))
             .route("/containers/{name}/changes", get(files::changes))
@@ -68,12 +68,12 @@ impl TaskService {
             .route("/build/prune", post(build::prune))
             .route("/skep/volumes/{name}/stale", post(volumes::mark_stale))
             .merge(volume_copies::paths())
-            .merge(volume_copies::leader_paths())
+            .merge(volume_copies::leader_routes())
             .merge(node_backups::paths())
             .fallback(page_not_found)
             .method_not_allowed_fallback(page_not_found)
             .layer(DefaultBodyLimit::disable())
-            .layer(from_fn_with_state(backend.clone(), only_tasks))
+            .layer(from_fn_with_state(backend.clone(), restrict_to_tasks))
             .with_state(backend);
         Self {
             app: Router::new().fallback_service(VersionMiddleware::new(inner)).layer(map_request(drain_body_on_drop)),
@@ -91,8 +91,8 @@ impl TaskService {
 }
 
 /// Middleware that only allows requests for task containers and for maintenance.
-async fn only_tasks(State(backend): State<Backend>, request: Request, next: Next) -> Response {
-    let checked = check(&backend.engine, request.method(), request.uri().path());
+async fn restrict_to_tasks(State(backend): State<Backend>, request: Request, next: Next) -> Response {
+    let checked = check_request_allowed(&backend.engine, request.method(), request.uri().path());
     match checked {
         Ok(true) => next.run(request).await,
         Ok(false) => page_not_found().await,
@@ -100,7 +100,7 @@ async fn only_tasks(State(backend): State<Backend>, request: Request, next: Next
     }
 }
 
-fn check(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
+fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
     let is_prune = path.ends_with("/prune") && path.matches('/').count() == 2;
     let is_removal = method == Method::DELETE && ["/images/", "/volumes/"].iter().any(|kind| path.starts_with(kind));
     if is_prune
@@ -112,9 +112,9 @@ fn check(engine: &Engine, method: &Method, path: &str) -> Result<bool> {
         return Ok(true);
     }
     let log_lines = path.strip_prefix("/containers/").and_then(|rest| rest.strip_suffix("/log-lines"));
-    let container = match (log_lines, Call::parse(method, path)) {
-        (Some(name), _) | (None, Some(Call::Container { name, .. })) => name.to_owned(),
-        (None, Some(Call::Exec { id, .. })) => engine.exec_inspect(id)?.container_id.to_string(),
+    let container = match (log_lines, ForwardableCall::parse(method, path)) {
+        (Some(name), _) | (None, Some(ForwardableCall::Container { name, .. })) => name.to_owned(),
+        (None, Some(ForwardableCall::Exec { id, .. })) => engine.exec_inspect(id)?.container_id.to_string(),
         (None, None) => return Ok(false),
     };
     let info = engine.inspect(&container)?;

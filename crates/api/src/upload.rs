@@ -29,7 +29,7 @@ pub(crate) async fn drain_body_on_drop(request: Request) -> Request {
 }
 
 /// Adapts a request body to an async reader.
-pub(crate) fn reader(body: Body) -> impl AsyncBufRead + Send + Unpin + 'static {
+pub(crate) fn body_reader(body: Body) -> impl AsyncBufRead + Send + Unpin + 'static {
     StreamReader::new(body.into_data_stream().map_err(std::io::Error::other))
 }
 
@@ -81,7 +81,7 @@ mod tests {
             let request = drain_body_on_drop(Request::new(body)).await;
             if reads {
                 let mut first = [0; 3];
-                reader(request.into_body()).read_exact(&mut first).await.unwrap();
+                body_reader(request.into_body()).read_exact(&mut first).await.unwrap();
             } else {
                 drop(request);
             }
@@ -95,7 +95,7 @@ mod tests {
     async fn a_whole_body_is_read() {
         let (body, _) = counted(3);
         let mut text = String::new();
-        reader(body).read_to_string(&mut text).await.unwrap();
+        body_reader(body).read_to_string(&mut text).await.unwrap();
         assert_eq!(text, "piecepiecepiece");
     }
 }

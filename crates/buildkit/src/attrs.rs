@@ -1,7 +1,7 @@
 //! Build requests, parsed from the attributes of BuildKit's Dockerfile frontend. Pure.
 
 use serde::Deserialize;
-use skep_engine::build::{BuildOptions, Rules, Style};
+use skep_engine::build::{BuildOptions, BuilderRules, Style};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ impl Request {
     pub fn new(session: &str, options: BuildOptions) -> Self {
         Self {
             session: session.to_owned(),
-            options: BuildOptions { style: Style::Events, rules: Rules::BuildKit, ..options },
+            options: BuildOptions { style: Style::Events, rules: BuilderRules::BuildKit, ..options },
             context_folder: "context".to_owned(),
             dockerfile_folder: "dockerfile".to_owned(),
             has_own_dockerfile: false,
@@ -106,12 +106,12 @@ impl Request {
     ) -> Result<Self> {
         let mut request = Self::new(session, BuildOptions::default());
         for (name, value) in attributes {
-            request.set(name, value)?;
+            request.set_attribute(name, value)?;
         }
         Ok(request)
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<()> {
+    fn set_attribute(&mut self, name: &str, value: &str) -> Result<()> {
         let options = &mut self.options;
         if let Some(argument) = name.strip_prefix("build-arg:") {
             options.build_args.insert(argument.to_owned(), Some(value.to_owned()));
@@ -141,14 +141,14 @@ impl Request {
             "image-resolve-mode" => options.pull = value == "pull",
             "platform" => value.clone_into(&mut options.platform),
             "force-network-mode" => value.clone_into(&mut options.network_mode),
-            "add-hosts" => options.extra_hosts = hosts(value),
+            "add-hosts" => options.extra_hosts = parse_extra_hosts(value),
             "shm-size" => {
                 options.shm_size = value.parse().map_err(|_| Error::invalid(format!("invalid shm-size {value}")))?;
             }
             "cache-from" => {
                 options.cache_from = value.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
             }
-            "cache-imports" => self.cache_imports(value)?,
+            "cache-imports" => self.parse_cache_imports(value)?,
             "contextkey" => value.clone_into(&mut self.context_folder),
             "dockerfilekey" => {
                 value.clone_into(&mut self.dockerfile_folder);
@@ -168,7 +168,7 @@ impl Request {
         Ok(())
     }
 
-    fn cache_imports(&mut self, value: &str) -> Result<()> {
+    fn parse_cache_imports(&mut self, value: &str) -> Result<()> {
         let imports: Vec<CacheImport> =
             serde_json::from_str(value).map_err(|error| Error::invalid(format!("cache-imports: {error}")))?;
         for import in imports {
@@ -218,7 +218,7 @@ impl Request {
 }
 
 /// Converts `name=ip,name=ip` to a list of `name:ip`.
-fn hosts(text: &str) -> Vec<String> {
+fn parse_extra_hosts(text: &str) -> Vec<String> {
     text.split(',').filter(|entry| !entry.is_empty()).map(|entry| entry.replacen('=', ":", 1)).collect()
 }
 

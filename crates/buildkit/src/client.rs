@@ -45,13 +45,16 @@ const UPLOAD_KEY: &str = "urlpath";
 ///
 /// # Errors
 /// The client does not offer this upload.
-pub(crate) async fn upload(session: &Session, path: &str) -> Result<impl AsyncRead + Send + Unpin + 'static> {
+pub(crate) async fn stream_client_stdin(
+    session: &Session,
+    path: &str,
+) -> Result<impl AsyncRead + Send + Unpin + 'static> {
     let (ask, asked) = mpsc::channel(1);
     let mut request = Request::new(ReceiverStream::new(asked));
     let path = AsciiMetadataValue::try_from(path).map_err(|_| Error::invalid("a bad name of an upload"))?;
     request.metadata_mut().insert(UPLOAD_KEY, path);
     let answer = UploadClient::new(session.channel.clone()).pull(request).await;
-    let answers = answer.map_err(|status| failed("the client's input", &status))?.into_inner();
+    let answers = answer.map_err(|status| client_call_error("the client's input", &status))?.into_inner();
     let pieces = answers.map(move |piece| {
         // Keep the request stream open: the client stops sending when it closes.
         let _asking = &ask;
@@ -66,24 +69,24 @@ pub(crate) struct SessionClient(pub(crate) Session);
 #[async_trait]
 impl BuildClient for SessionClient {
     async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>> {
-        if !self.0.serves(SECRET_METHOD) {
+        if !self.0.supports_method(SECRET_METHOD) {
             return Ok(None);
         }
         let mut client = SecretsClient::new(self.0.channel.clone()).max_decoding_message_size(SECRET_MESSAGE_MAX);
         match client.get_secret(GetSecretRequest { id: id.to_owned() }).await {
             Ok(answer) => Ok(Some(answer.into_inner().data)),
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => Ok(None),
-            Err(status) => Err(failed(&format!("secret {id}"), &status)),
+            Err(status) => Err(client_call_error(&format!("secret {id}"), &status)),
         }
     }
 
     async fn has_agent(&self, id: &str) -> Result<bool> {
-        if !self.0.serves(AGENT_METHOD) {
+        if !self.0.supports_method(AGENT_METHOD) {
             return Ok(false);
         }
         match SshClient::new(self.0.channel.clone()).check_agent(CheckAgentRequest { id: id.to_owned() }).await {
             Ok(_) => Ok(true),
-            Err(status) if status.code() == Code::Unavailable => Err(failed("the SSH agent", &status)),
+            Err(status) if status.code() == Code::Unavailable => Err(client_call_error("the SSH agent", &status)),
             Err(_) => Ok(false),
         }
     }
@@ -94,7 +97,7 @@ impl BuildClient for SessionClient {
         let id = AsciiMetadataValue::try_from(id).map_err(|_| Error::invalid("a bad name of an SSH agent"))?;
         request.metadata_mut().insert(AGENT_KEY, id);
         let answer = SshClient::new(self.0.channel.clone()).forward_agent(request).await;
-        let mut answers = answer.map_err(|status| failed("the SSH agent", &status))?.into_inner();
+        let mut answers = answer.map_err(|status| client_call_error("the SSH agent", &status))?.into_inner();
         let (ours, theirs) = tokio::io::duplex(AGENT_BYTES);
         let (mut read, mut write) = tokio::io::split(theirs);
         tokio::spawn(async move {
@@ -123,14 +126,14 @@ impl BuildClient for SessionClient {
             "docker.io" => return Ok(None),
             other => other,
         };
-        if !self.0.serves(CREDENTIALS_METHOD) {
+        if !self.0.supports_method(CREDENTIALS_METHOD) {
             return Ok(None);
         }
         let request = CredentialsRequest { host: host.to_owned() };
         let answer = match AuthClient::new(self.0.channel.clone()).credentials(request).await {
             Ok(answer) => answer.into_inner(),
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => return Ok(None),
-            Err(status) => return Err(failed(&format!("credentials for {registry}"), &status)),
+            Err(status) => return Err(client_call_error(&format!("credentials for {registry}"), &status)),
         };
         Ok(match (answer.username.is_empty(), answer.secret.is_empty()) {
             (_, true) => None,
@@ -143,6 +146,6 @@ impl BuildClient for SessionClient {
     }
 }
 
-fn failed(what: &str, status: &Status) -> Error {
+fn client_call_error(what: &str, status: &Status) -> Error {
     Error::invalid(format!("{what}: {}", status.message()))
 }

@@ -10,7 +10,7 @@ use crate::proto::control::{
 };
 use crate::services::BuildKit;
 use crate::status::StatusLog;
-use crate::trace::{Tracer, to_proto_timestamp};
+use crate::trace::{StatusEncoder, to_proto_timestamp};
 use crate::tunnel;
 use futures_util::{Stream, stream};
 use skep_engine::build::{Built, CacheRecord, PruneOptions};
@@ -30,18 +30,19 @@ const WORKER_ID: &str = "skep";
 /// Serves the `Control` gRPC calls of one connection.
 pub(crate) struct ControlService(pub(crate) BuildKit);
 
-type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl Control for ControlService {
-    type PruneStream = Streamed<UsageRecord>;
-    type SessionStream = Streamed<BytesMessage>;
-    type StatusStream = Streamed<StatusResponse>;
+    type PruneStream = ResponseStream<UsageRecord>;
+    type SessionStream = ResponseStream<BytesMessage>;
+    type StatusStream = ResponseStream<StatusResponse>;
 
     async fn solve(&self, request: Request<SolveRequest>) -> Result<Response<SolveResponse>, Status> {
         let request = request.into_inner();
-        let exporter = exporter(&request).map_err(status)?;
-        let status_log = self.0.0.status_logs.begin(&request.ref_name()).ok_or_else(|| status(too_many_builds()))?;
+        let exporter = single_exporter(&request).map_err(status)?;
+        let status_log =
+            self.0.0.status_logs.begin(&request.ref_name()).ok_or_else(|| status(too_many_builds_error()))?;
         // Notifies status listeners when the build ends, on every exit path.
         let _over = FinishGuard { buildkit: self.0.clone(), name: request.ref_name() };
         let mut wish = BuildRequest::default();
@@ -56,7 +57,7 @@ impl Control for ControlService {
                 if build.question.is_some() {
                     return Err(Status::unimplemented("questions are answered to clients that steer their builds"));
                 }
-                cache_imports(&mut build, &request);
+                add_cache_imports(&mut build, &request);
                 self.0.build_with_status(build, &request.ref_name(), &status_log).await
             }
             "" => Err(Error::not_implemented("only Dockerfiles are built, not graphs")),
@@ -80,7 +81,7 @@ impl Control for ControlService {
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<Self::StatusStream>, Status> {
         let name = request.into_inner().r#ref;
-        let status_log = self.0.0.status_logs.entry(&name).ok_or_else(|| status(too_many_builds()))?;
+        let status_log = self.0.0.status_logs.entry(&name).ok_or_else(|| status(too_many_builds_error()))?;
         let buildkit = self.0.clone();
         let messages = stream::unfold((status_log, 0), move |(status_log, from)| {
             let buildkit = buildkit.clone();
@@ -122,7 +123,10 @@ impl Control for ControlService {
         let record = WorkerRecord {
             id: WORKER_ID.to_owned(),
             labels: labels.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
-            platforms: std::iter::once(host_architecture()).chain(emulators::emulated()).map(platform).collect(),
+            platforms: std::iter::once(host_architecture())
+                .chain(emulators::emulated_architectures())
+                .map(to_proto_platform)
+                .collect(),
             buildkit_version: Some(version()),
         };
         Ok(Response::new(ListWorkersResponse { record: vec![record] }))
@@ -130,7 +134,7 @@ impl Control for ControlService {
 
     async fn disk_usage(&self, _: Request<DiskUsageRequest>) -> Result<Response<DiskUsageResponse>, Status> {
         let records = self.0.0.engine.builds().list().await.map_err(status)?;
-        Ok(Response::new(DiskUsageResponse { record: records.iter().map(usage).collect() }))
+        Ok(Response::new(DiskUsageResponse { record: records.iter().map(to_usage_record).collect() }))
     }
 
     async fn prune(&self, request: Request<PruneRequest>) -> Result<Response<Self::PruneStream>, Status> {
@@ -154,7 +158,7 @@ impl Control for ControlService {
             .ids
             .into_iter()
             .map(|id| match before.iter().find(|record| record.id == id) {
-                Some(record) => Ok(usage(record)),
+                Some(record) => Ok(to_usage_record(record)),
                 // Cached steps share their layers, so their total size is reported on the first record.
                 None => Ok(UsageRecord {
                     id,
@@ -177,7 +181,7 @@ impl BuildKit {
         status_log: &StatusLog,
     ) -> skep_model::Result<Built> {
         let (progress, mut events) = mpsc::channel(EVENTS_MAX);
-        let mut tracer = Tracer::new(name);
+        let mut tracer = StatusEncoder::new(name);
         let tell = async {
             while let Some(progress) = events.recv().await {
                 if let Progress::Build(event) = progress {
@@ -209,7 +213,7 @@ impl Drop for FinishGuard {
 }
 
 /// Returns the request's only exporter, from either the deprecated or the current field.
-fn exporter(request: &SolveRequest) -> skep_model::Result<Exporter> {
+fn single_exporter(request: &SolveRequest) -> skep_model::Result<Exporter> {
     match request.exporters.as_slice() {
         [] => Ok(Exporter { r#type: request.exporter.clone(), attrs: request.exporter_attrs.clone() }),
         [only] => Ok(only.clone()),
@@ -217,7 +221,7 @@ fn exporter(request: &SolveRequest) -> skep_model::Result<Exporter> {
     }
 }
 
-fn cache_imports(build: &mut BuildRequest, request: &SolveRequest) {
+fn add_cache_imports(build: &mut BuildRequest, request: &SolveRequest) {
     for import in request.cache.iter().flat_map(|cache| &cache.imports) {
         build.import_cache(&import.r#type, import.attrs.get("ref"));
     }
@@ -229,7 +233,7 @@ fn cache_imports(build: &mut BuildRequest, request: &SolveRequest) {
     }
 }
 
-fn usage(record: &CacheRecord) -> UsageRecord {
+fn to_usage_record(record: &CacheRecord) -> UsageRecord {
     UsageRecord {
         id: record.id.clone(),
         mutable: true,
@@ -244,7 +248,7 @@ fn usage(record: &CacheRecord) -> UsageRecord {
     }
 }
 
-fn platform(architecture: &str) -> Platform {
+fn to_proto_platform(architecture: &str) -> Platform {
     Platform { architecture: architecture.to_owned(), os: "linux".to_owned(), variant: String::new() }
 }
 
@@ -256,6 +260,6 @@ fn version() -> BuildkitVersion {
     }
 }
 
-fn too_many_builds() -> Error {
+fn too_many_builds_error() -> Error {
     Error::unavailable("too many builds are under way")
 }

@@ -53,21 +53,21 @@ pub(crate) struct FileSelection {
 }
 
 /// Streams a client directory as a tar archive. Transfer failures surface as read errors.
-pub(crate) async fn tar(session: &Session, wanted: FileSelection) -> Result<TarReader> {
-    let (ask, packets) = open(session, wanted).await?;
+pub(crate) async fn download_as_tar(session: &Session, wanted: FileSelection) -> Result<TarReader> {
+    let (ask, packets) = open_transfer(session, wanted).await?;
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let (entries, to_write) = mpsc::channel(ENTRIES_MAX);
     let (failed, failure) = mpsc::channel(1);
     let receiving = failed.clone();
     tokio::spawn(async move {
-        if let Err(error) = receive(ask, packets, entries).await {
+        if let Err(error) = receive_files(ask, packets, entries).await {
             // Only the first error is reported to the reader.
             let _ = receiving.try_send(error);
         }
     });
     let bridge = SyncIoBridge::new(writer);
-    skep_engine::own_thread::start("build-context", move || {
-        if let Err(error) = write(bridge, to_write) {
+    skep_engine::dedicated_thread::start("build-context", move || {
+        if let Err(error) = write_tar(bridge, to_write) {
             let _ = failed.try_send(Error::from(error));
         }
     })?;
@@ -80,17 +80,17 @@ pub(crate) async fn read_small_dir(
     wanted: FileSelection,
     bytes_max: u64,
 ) -> Result<HashMap<String, Vec<u8>>> {
-    let (ask, mut packets) = open(session, wanted).await?;
-    let stats = list(&mut packets).await?;
+    let (ask, mut packets) = open_transfer(session, wanted).await?;
+    let stats = receive_file_list(&mut packets).await?;
     let mut files = HashMap::new();
     let mut left = bytes_max;
     for (number, stat) in stats.iter().enumerate().filter(|(_, stat)| is_regular_file(stat)) {
         let mut content = Vec::new();
         if stat.size > 0 {
             let id = u32::try_from(number).unwrap_or(u32::MAX);
-            send(&ask, Type::Req, id).await?;
+            send_packet(&ask, Type::Req, id).await?;
             loop {
-                let packet = next(&mut packets).await?;
+                let packet = next_packet(&mut packets).await?;
                 if packet.data.is_empty() {
                     break;
                 }
@@ -102,29 +102,29 @@ pub(crate) async fn read_small_dir(
         }
         files.insert(stat.path.clone(), content);
     }
-    finish(&ask, &mut packets).await?;
+    finish_transfer(&ask, &mut packets).await?;
     Ok(files)
 }
 
 type RequestSender = mpsc::Sender<Packet>;
 
-async fn open(session: &Session, wanted: FileSelection) -> Result<(RequestSender, Streaming<Packet>)> {
-    if !session.serves(METHOD) {
+async fn open_transfer(session: &Session, wanted: FileSelection) -> Result<(RequestSender, Streaming<Packet>)> {
+    if !session.supports_method(METHOD) {
         return Err(Error::invalid("the client's session offers no files"));
     }
     let (ask, asked) = mpsc::channel(ENTRIES_MAX);
     let mut request = Request::new(ReceiverStream::new(asked));
     let metadata = request.metadata_mut();
-    put(metadata, "dir-name", &[wanted.folder])?;
-    put(metadata, "include-patterns", &wanted.include)?;
-    put(metadata, "exclude-patterns", &wanted.exclude)?;
+    append_metadata(metadata, "dir-name", &[wanted.folder])?;
+    append_metadata(metadata, "include-patterns", &wanted.include)?;
+    append_metadata(metadata, "exclude-patterns", &wanted.exclude)?;
     let mut client = FileSyncClient::new(session.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let packets = client.diff_copy(request).await.map_err(refused)?.into_inner();
+    let packets = client.diff_copy(request).await.map_err(transfer_error)?.into_inner();
     Ok((ask, packets))
 }
 
 /// Appends `values` to gRPC metadata under `key`. If any is not ASCII, all are URL-encoded and `KEY-encoded` is set.
-fn put(metadata: &mut MetadataMap, key: &str, values: &[String]) -> Result<()> {
+fn append_metadata(metadata: &mut MetadataMap, key: &str, values: &[String]) -> Result<()> {
     let is_encoded = values.iter().any(|value| !value.is_ascii());
     let key_of =
         |name: String| AsciiMetadataKey::from_bytes(name.as_bytes()).map_err(|_| Error::internal("a bad metadata key"));
@@ -143,10 +143,10 @@ fn put(metadata: &mut MetadataMap, key: &str, values: &[String]) -> Result<()> {
     Ok(())
 }
 
-async fn list(packets: &mut Streaming<Packet>) -> Result<Vec<Stat>> {
+async fn receive_file_list(packets: &mut Streaming<Packet>) -> Result<Vec<Stat>> {
     let mut stats = Vec::new();
     loop {
-        let packet = next(packets).await?;
+        let packet = next_packet(packets).await?;
         match (packet.r#type(), packet.stat) {
             (Type::Stat, Some(stat)) if stats.len() < FILES_MAX => stats.push(stat),
             (Type::Stat, Some(_)) => return Err(Error::invalid(format!("more than {FILES_MAX} files"))),
@@ -156,8 +156,8 @@ async fn list(packets: &mut Streaming<Packet>) -> Result<Vec<Stat>> {
     }
 }
 
-async fn next(packets: &mut Streaming<Packet>) -> Result<Packet> {
-    let packet = packets.message().await.map_err(refused)?;
+async fn next_packet(packets: &mut Streaming<Packet>) -> Result<Packet> {
+    let packet = packets.message().await.map_err(transfer_error)?;
     let packet = packet.ok_or_else(|| Error::invalid("the client stopped sending files"))?;
     if packet.r#type() == Type::Err {
         return Err(Error::invalid(format!("error from sender: {}", String::from_utf8_lossy(&packet.data))));
@@ -165,15 +165,15 @@ async fn next(packets: &mut Streaming<Packet>) -> Result<Packet> {
     Ok(packet)
 }
 
-async fn send(ask: &RequestSender, kind: Type, id: u32) -> Result<()> {
+async fn send_packet(ask: &RequestSender, kind: Type, id: u32) -> Result<()> {
     let packet = Packet { r#type: kind.into(), id, ..Packet::default() };
     ask.send(packet).await.map_err(|_| Error::invalid("the client's session is closed"))
 }
 
 /// Sends `Fin` to end the transfer and waits for the client's `Fin`.
-async fn finish(ask: &RequestSender, packets: &mut Streaming<Packet>) -> Result<()> {
-    send(ask, Type::Fin, 0).await?;
-    while let Some(packet) = packets.message().await.map_err(refused)? {
+async fn finish_transfer(ask: &RequestSender, packets: &mut Streaming<Packet>) -> Result<()> {
+    send_packet(ask, Type::Fin, 0).await?;
+    while let Some(packet) = packets.message().await.map_err(transfer_error)? {
         if packet.r#type() == Type::Fin {
             break;
         }
@@ -181,26 +181,30 @@ async fn finish(ask: &RequestSender, packets: &mut Streaming<Packet>) -> Result<
     Ok(())
 }
 
-fn refused(status: tonic::Status) -> Error {
+fn transfer_error(status: tonic::Status) -> Error {
     Error::invalid(format!("the client's files: {}", status.message()))
 }
 
 /// An entry for the tar writer.
-enum Item {
+enum TarItem {
     Plain { header: Box<tar::Header>, path: String, link: String },
     File { header: Box<tar::Header>, path: String, pieces: mpsc::Receiver<Bytes> },
 }
 
-async fn receive(ask: RequestSender, mut packets: Streaming<Packet>, entries: mpsc::Sender<Item>) -> Result<()> {
-    let stats = list(&mut packets).await?;
+async fn receive_files(
+    ask: RequestSender,
+    mut packets: Streaming<Packet>,
+    entries: mpsc::Sender<TarItem>,
+) -> Result<()> {
+    let stats = receive_file_list(&mut packets).await?;
     let mut arrivals = ContentReceiver { ask, packets, asked: VecDeque::new(), waiting: HashMap::new(), ahead: 0 };
     let mut to_ask = 0;
     for (number, stat) in stats.iter().enumerate() {
-        let item = match (is_regular_file(stat), kind_of(stat)) {
+        let item = match (is_regular_file(stat), tar_entry_type(stat)) {
             (true, _) => {
                 let (pieces, to_write) = mpsc::channel(CHUNKS_MAX);
-                let header = Box::new(header(stat, tar::EntryType::Regular));
-                let item = Item::File { header, path: stat.path.clone(), pieces: to_write };
+                let header = Box::new(tar_header(stat, tar::EntryType::Regular));
+                let item = TarItem::File { header, path: stat.path.clone(), pieces: to_write };
                 if entries.send(item).await.is_err() {
                     return Ok(());
                 }
@@ -208,8 +212,8 @@ async fn receive(ask: RequestSender, mut packets: Streaming<Packet>, entries: mp
                 arrivals.forward_file(number, stat, &pieces).await?;
                 continue;
             }
-            (false, Some(kind)) => Item::Plain {
-                header: Box::new(header(stat, kind)),
+            (false, Some(kind)) => TarItem::Plain {
+                header: Box::new(tar_header(stat, kind)),
                 path: stat.path.clone(),
                 link: stat.linkname.clone(),
             },
@@ -220,7 +224,7 @@ async fn receive(ask: RequestSender, mut packets: Streaming<Packet>, entries: mp
             return Ok(());
         }
     }
-    finish(&arrivals.ask, &mut arrivals.packets).await
+    finish_transfer(&arrivals.ask, &mut arrivals.packets).await
 }
 
 /// Requests file contents ahead of the tar writer and reorders the interleaved chunks.
@@ -245,7 +249,7 @@ impl ContentReceiver {
                     break;
                 }
                 let id = u32::try_from(number).map_err(|_| Error::invalid("too many files"))?;
-                send(&self.ask, Type::Req, id).await?;
+                send_packet(&self.ask, Type::Req, id).await?;
                 self.asked.push_back((number, size));
                 self.ahead += size;
             }
@@ -268,7 +272,7 @@ impl ContentReceiver {
             let _ = pieces.send(piece).await;
         }
         while !is_complete {
-            let packet = next(&mut self.packets).await?;
+            let packet = next_packet(&mut self.packets).await?;
             let id = packet.id as usize;
             if packet.r#type() != Type::Data || !self.asked.iter().any(|(asked, _)| *asked == id) {
                 return Err(Error::invalid("the client sent content it was not asked for"));
@@ -279,7 +283,7 @@ impl ContentReceiver {
                 received += packet.data.len() as u64;
                 let _ = pieces.send(packet.data.into()).await;
             } else {
-                self.keep(id, packet.data)?;
+                self.buffer_chunk(id, packet.data)?;
             }
             if received > size {
                 break;
@@ -294,7 +298,7 @@ impl ContentReceiver {
     }
 
     /// Buffers a chunk that arrived early. Fails if the file exceeds its announced size.
-    fn keep(&mut self, id: usize, data: Vec<u8>) -> Result<()> {
+    fn buffer_chunk(&mut self, id: usize, data: Vec<u8>) -> Result<()> {
         let (kept, is_complete) = self.waiting.entry(id).or_default();
         if data.is_empty() {
             *is_complete = true;
@@ -315,7 +319,7 @@ fn is_regular_file(stat: &Stat) -> bool {
     stat.mode & kinds == 0 && stat.linkname.is_empty()
 }
 
-fn kind_of(stat: &Stat) -> Option<tar::EntryType> {
+fn tar_entry_type(stat: &Stat) -> Option<tar::EntryType> {
     let is = |bit: u32| stat.mode & bit != 0;
     if is(GO_DIRECTORY) {
         Some(tar::EntryType::Directory)
@@ -330,7 +334,7 @@ fn kind_of(stat: &Stat) -> Option<tar::EntryType> {
     }
 }
 
-fn header(stat: &Stat, kind: tar::EntryType) -> tar::Header {
+fn tar_header(stat: &Stat, kind: tar::EntryType) -> tar::Header {
     let mut header = tar::Header::new_gnu();
     let mut mode = stat.mode & 0o777;
     for (go, unix) in [(GO_SETUID, 0o4000), (GO_SETGID, 0o2000), (GO_STICKY, 0o1000)] {
@@ -349,15 +353,15 @@ fn header(stat: &Stat, kind: tar::EntryType) -> tar::Header {
     header
 }
 
-fn write(bridge: SyncIoBridge<DuplexStream>, mut entries: mpsc::Receiver<Item>) -> io::Result<()> {
+fn write_tar(bridge: SyncIoBridge<DuplexStream>, mut entries: mpsc::Receiver<TarItem>) -> io::Result<()> {
     let mut archive = tar::Builder::new(bridge);
     while let Some(item) = entries.blocking_recv() {
         match item {
-            Item::Plain { mut header, path, link } if link.is_empty() => {
+            TarItem::Plain { mut header, path, link } if link.is_empty() => {
                 archive.append_data(&mut header, &path, io::empty())?;
             }
-            Item::Plain { mut header, path, link } => archive.append_link(&mut header, &path, &link)?,
-            Item::File { mut header, path, pieces } => {
+            TarItem::Plain { mut header, path, link } => archive.append_link(&mut header, &path, &link)?,
+            TarItem::File { mut header, path, pieces } => {
                 let expected = header.size()?;
                 let mut content = ChunkReader { pieces, current: Bytes::new(), read: 0 };
                 archive.append_data(&mut header, &path, (&mut content).take(expected))?;
@@ -436,23 +440,23 @@ mod tests {
     #[test]
     fn gos_kinds_of_files_become_tars() {
         assert!(is_regular_file(&stat(0o644, "")) && !is_regular_file(&stat(0o644, "other")));
-        assert_eq!(kind_of(&stat(GO_DIRECTORY | 0o755, "")), Some(tar::EntryType::Directory));
-        assert_eq!(kind_of(&stat(GO_LINK | 0o777, "x")), Some(tar::EntryType::Symlink));
-        assert_eq!(kind_of(&stat(0o644, "x")), Some(tar::EntryType::Link));
-        assert_eq!(kind_of(&stat(GO_SOCKET, "")), None);
-        let header = header(&stat(GO_SETUID | GO_STICKY | 0o755, ""), tar::EntryType::Regular);
+        assert_eq!(tar_entry_type(&stat(GO_DIRECTORY | 0o755, "")), Some(tar::EntryType::Directory));
+        assert_eq!(tar_entry_type(&stat(GO_LINK | 0o777, "x")), Some(tar::EntryType::Symlink));
+        assert_eq!(tar_entry_type(&stat(0o644, "x")), Some(tar::EntryType::Link));
+        assert_eq!(tar_entry_type(&stat(GO_SOCKET, "")), None);
+        let header = tar_header(&stat(GO_SETUID | GO_STICKY | 0o755, ""), tar::EntryType::Regular);
         assert_eq!((header.mode().unwrap(), header.size().unwrap()), (0o5755, 5));
     }
 
     #[test]
     fn patterns_travel_in_headers_whatever_is_in_them() {
         let mut metadata = MetadataMap::new();
-        put(&mut metadata, "exclude-patterns", &["a b".to_owned(), "!c".to_owned()]).unwrap();
+        append_metadata(&mut metadata, "exclude-patterns", &["a b".to_owned(), "!c".to_owned()]).unwrap();
         assert_eq!(metadata.get_all("exclude-patterns").iter().count(), 2);
         assert!(metadata.get("exclude-patterns-encoded").is_none());
-        put(&mut metadata, "include-patterns", &["é".to_owned()]).unwrap();
+        append_metadata(&mut metadata, "include-patterns", &["é".to_owned()]).unwrap();
         assert_eq!(metadata.get("include-patterns").unwrap(), "%C3%A9");
         assert!(metadata.get("include-patterns-encoded").is_some());
-        assert!(put(&mut metadata, "dir-name", &["a\nb".to_owned()]).is_err());
+        assert!(append_metadata(&mut metadata, "dir-name", &["a\nb".to_owned()]).is_err());
     }
 }

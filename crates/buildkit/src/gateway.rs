@@ -62,7 +62,7 @@ impl BuildKit {
         }
     }
 
-    async fn gateway(&self, metadata: &MetadataMap) -> std::result::Result<(String, Arc<Gateway>), Status> {
+    async fn find_gateway(&self, metadata: &MetadataMap) -> std::result::Result<(String, Arc<Gateway>), Status> {
         let name = metadata.get(BUILD_KEY).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
         let mut changes = self.0.gateways.changes.subscribe();
         let found = async {
@@ -83,29 +83,29 @@ impl BuildKit {
 }
 
 /// Serves the gateway (`LlbBridge`) gRPC calls of one connection.
-pub(crate) struct Bridge(pub(crate) BuildKit);
+pub(crate) struct GatewayService(pub(crate) BuildKit);
 
 #[tonic::async_trait]
-impl LlbBridge for Bridge {
+impl LlbBridge for GatewayService {
     async fn ping(&self, request: Request<PingRequest>) -> std::result::Result<Response<PongResponse>, Status> {
-        self.0.gateway(request.metadata()).await?;
+        self.0.find_gateway(request.metadata()).await?;
         let capability = |id: &&str| Capability { id: (*id).to_owned(), enabled: true };
         let frontend_api_caps = CAPABILITIES.iter().map(capability).collect();
         Ok(Response::new(PongResponse { frontend_api_caps, llb_caps: Vec::new() }))
     }
 
     async fn solve(&self, request: Request<BridgeRequest>) -> std::result::Result<Response<BridgeResponse>, Status> {
-        let (name, gateway) = self.0.gateway(request.metadata()).await?;
+        let (name, gateway) = self.0.find_gateway(request.metadata()).await?;
         let request = request.into_inner();
         match (request.frontend.as_str(), request.definition.as_ref().is_none_or(Vec::is_empty)) {
             (DOCKERFILE_FRONTEND, _) => {}
-            ("", true) => return Ok(Response::new(answer(String::new()))),
+            ("", true) => return Ok(Response::new(result_response(String::new()))),
             ("", false) => return Err(Status::unimplemented("only Dockerfiles are built, not graphs")),
             (other, _) => return Err(Status::unimplemented(format!("the frontend {other} is not supported"))),
         }
         let mut build = BuildRequest::from_attributes(&gateway.session, &request.frontend_opt).map_err(status)?;
         if let Some(question) = build.question {
-            let metadata = self.0.answer(question, &build).await.map_err(status)?;
+            let metadata = self.0.serve_subrequest(question, &build).await.map_err(status)?;
             let result = BuildResult { result: None, metadata };
             return Ok(Response::new(BridgeResponse { r#ref: String::new(), result: Some(result) }));
         }
@@ -119,11 +119,11 @@ impl LlbBridge for Bridge {
             return Err(Status::resource_exhausted("too many results of one build"));
         }
         results.insert(id.clone(), built);
-        Ok(Response::new(answer(id)))
+        Ok(Response::new(result_response(id)))
     }
 
     async fn r#return(&self, request: Request<ReturnRequest>) -> std::result::Result<Response<ReturnResponse>, Status> {
-        let (_, gateway) = self.0.gateway(request.metadata()).await?;
+        let (_, gateway) = self.0.find_gateway(request.metadata()).await?;
         let request = request.into_inner();
         let outcome = match request.error {
             Some(error) => Err(Error::invalid(error.message)),
@@ -137,7 +137,7 @@ impl LlbBridge for Bridge {
     }
 }
 
-fn answer(id: String) -> BridgeResponse {
+fn result_response(id: String) -> BridgeResponse {
     let result = BuildResult { result: Some(Reference::Ref(Ref { id })), metadata: HashMap::new() };
     BridgeResponse { r#ref: String::new(), result: Some(result) }
 }

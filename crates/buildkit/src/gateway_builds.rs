@@ -36,8 +36,8 @@ impl Gateway {
             None => return Ok(Built::default()),
             Some(Reference::RefDeprecated(id)) => id,
             Some(Reference::Ref(reference)) => reference.id,
-            Some(Reference::Refs(map)) => only(map.refs.into_values().map(|reference| reference.id))?,
-            Some(Reference::RefsDeprecated(map)) => only(map.refs.into_values())?,
+            Some(Reference::Refs(map)) => single_result_id(map.refs.into_values().map(|reference| reference.id))?,
+            Some(Reference::RefsDeprecated(map)) => single_result_id(map.refs.into_values())?,
         };
         if id.is_empty() {
             return Ok(Built::default());
@@ -47,7 +47,7 @@ impl Gateway {
     }
 }
 
-fn only(mut ids: impl Iterator<Item = String>) -> Result<String> {
+fn single_result_id(mut ids: impl Iterator<Item = String>) -> Result<String> {
     let first = ids.next().unwrap_or_default();
     match ids.next() {
         None => Ok(first),

@@ -27,7 +27,7 @@ mod tunnel;
 mod uploads;
 
 pub use attrs::Request;
-pub use services::{BuildKit, Running};
+pub use services::{BuildKit, RunningBuild};
 pub use subrequest::lint;
 pub use uploads::Upload;
 

@@ -47,7 +47,7 @@ impl BuildKit {
     ) -> Result<Option<String>> {
         let names = &wish.options.tags;
         if wish.output != Output::Image {
-            return self.deliver(&request.session, built, wish.output, names).await.map(|()| None);
+            return self.send_result(&request.session, built, wish.output, names).await.map(|()| None);
         }
         for name in names {
             self.0.engine.image_tag(&built.image, name)?;
@@ -60,7 +60,7 @@ impl BuildKit {
     ///
     /// # Errors
     /// The client does not accept files, or aborts the transfer.
-    async fn deliver(&self, session: &str, built: &Built, output: Output, names: &[String]) -> Result<()> {
+    async fn send_result(&self, session: &str, built: &Built, output: Output, names: &[String]) -> Result<()> {
         let images = self.0.engine.images();
         let archive = match output {
             Output::Image => return Ok(()),
@@ -79,12 +79,12 @@ impl BuildKit {
     }
 }
 
-async fn call<T, U>(session: &Session, messages: mpsc::Receiver<T>) -> Result<Streaming<U>>
+async fn open_export_stream<T, U>(session: &Session, messages: mpsc::Receiver<T>) -> Result<Streaming<U>>
 where
     T: prost::Message + Send + Sync + 'static,
     U: prost::Message + Default + Send + Sync + 'static,
 {
-    if !session.serves(METHOD) {
+    if !session.supports_method(METHOD) {
         return Err(Error::invalid("the client's session takes no files"));
     }
     let mut client = tonic::client::Grpc::new(session.channel.clone());
@@ -92,14 +92,14 @@ where
     let codec: ProstCodec<T, U> = ProstCodec::default();
     let request = Request::new(ReceiverStream::new(messages));
     let answer = client.streaming(request, PathAndQuery::from_static(METHOD), codec).await;
-    Ok(answer.map_err(|status| refused(&status))?.into_inner())
+    Ok(answer.map_err(|status| export_error(&status))?.into_inner())
 }
 
-fn refused(status: &Status) -> Error {
+fn export_error(status: &Status) -> Error {
     Error::invalid(format!("the client did not take the result: {}", status.message()))
 }
 
-fn transfer_aborted<T>(_: T) -> Error {
+fn transfer_aborted_error<T>(_: T) -> Error {
     Error::invalid("the client stopped taking the result")
 }
 
@@ -119,8 +119,8 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
         }
     };
     let taking = async {
-        let mut answers: Streaming<BytesMessage> = call(session, messages).await?;
-        while answers.message().await.map_err(|status| refused(&status))?.is_some() {}
+        let mut answers: Streaming<BytesMessage> = open_export_stream(session, messages).await?;
+        while answers.message().await.map_err(|status| export_error(&status))?.is_some() {}
         Ok(())
     };
     let (sent, taken): (Result<()>, Result<()>) = tokio::join!(sending, taking);
@@ -129,7 +129,7 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
 
 async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
     let roots: Vec<(String, PathBuf)> = files.roots().map(|(folder, path)| (folder.to_owned(), path)).collect();
-    let list = move || roots.iter().map(|(folder, root)| list(folder, root)).collect::<Result<Vec<_>>>();
+    let list = move || roots.iter().map(|(folder, root)| list_tree(folder, root)).collect::<Result<Vec<_>>>();
     let listed = tokio::task::spawn_blocking(list).await.map_err(|e| Error::internal(e.to_string()))??;
     let (stats, paths): (Vec<Stat>, Vec<PathBuf>) = listed.into_iter().flatten().unzip();
     let (sender, messages) = mpsc::channel(MESSAGES_MAX);
@@ -137,21 +137,21 @@ async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
     let listing = async move {
         for stat in stats {
             let packet = Packet { r#type: Type::Stat.into(), stat: Some(stat), ..Packet::default() };
-            listed.send(packet).await.map_err(transfer_aborted)?;
+            listed.send(packet).await.map_err(transfer_aborted_error)?;
         }
-        listed.send(packet(Type::Stat, 0, Vec::new())).await.map_err(transfer_aborted)
+        listed.send(new_packet(Type::Stat, 0, Vec::new())).await.map_err(transfer_aborted_error)
     };
     let answering = async {
-        let mut asked: Streaming<Packet> = call(session, messages).await?;
-        while let Some(wish) = asked.message().await.map_err(|status| refused(&status))? {
+        let mut asked: Streaming<Packet> = open_export_stream(session, messages).await?;
+        while let Some(wish) = asked.message().await.map_err(|status| export_error(&status))? {
             match wish.r#type() {
                 Type::Req => {
-                    let path = paths.get(wish.id as usize).ok_or_else(|| transfer_aborted(()))?;
+                    let path = paths.get(wish.id as usize).ok_or_else(|| transfer_aborted_error(()))?;
                     send_content(path, wish.id, &sender).await?;
                 }
                 Type::Fin => {
                     // The client may have disconnected already.
-                    let _ = sender.send(packet(Type::Fin, 0, Vec::new())).await;
+                    let _ = sender.send(new_packet(Type::Fin, 0, Vec::new())).await;
                     return Ok(());
                 }
                 Type::Err => {
@@ -163,14 +163,14 @@ async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
                 Type::Stat | Type::Data => {}
             }
         }
-        Err(transfer_aborted(()))
+        Err(transfer_aborted_error(()))
     };
     let (listed, answered): (Result<()>, Result<()>) = tokio::join!(listing, answering);
     drop(files);
     answered.and(listed)
 }
 
-fn packet(kind: Type, id: u32, data: Vec<u8>) -> Packet {
+fn new_packet(kind: Type, id: u32, data: Vec<u8>) -> Packet {
     Packet { r#type: kind.into(), id, data, ..Packet::default() }
 }
 
@@ -181,7 +181,7 @@ async fn send_content(path: &Path, id: u32, sender: &mpsc::Sender<Packet>) -> Re
     loop {
         let count = file.read(&mut buffer).await?;
         // An empty chunk marks the end of the file.
-        sender.send(packet(Type::Data, id, buffer[..count].to_vec())).await.map_err(transfer_aborted)?;
+        sender.send(new_packet(Type::Data, id, buffer[..count].to_vec())).await.map_err(transfer_aborted_error)?;
         if count == 0 {
             return Ok(());
         }
@@ -190,7 +190,7 @@ async fn send_content(path: &Path, id: u32, sender: &mpsc::Sender<Packet>) -> Re
 
 /// Lists everything below `root`: each entry's metadata, with its path placed under `folder`, and its local path.
 /// Parents precede their children and siblings are sorted by name, as the client requires.
-fn list(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
+fn list_tree(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
     let mut stats = Vec::new();
     let mut links: HashMap<(u64, u64), String> = HashMap::new();
     // If `folder` is not empty, the root itself is listed under that name.
@@ -201,7 +201,7 @@ fn list(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
         let path = if entry.depth() == 0 { PathBuf::from(folder) } else { Path::new(folder).join(below) };
         let path =
             path.to_str().ok_or_else(|| Error::invalid(format!("{} is no text: use -o type=tar", path.display())))?;
-        let Some(kind) = kind_of(metadata.file_type()) else { continue };
+        let Some(kind) = go_file_type_bits(metadata.file_type()) else { continue };
         let mut stat = Stat {
             path: path.to_owned(),
             mode: kind | go_mode(metadata.mode()),
@@ -231,7 +231,7 @@ fn list(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
 }
 
 /// Returns Go's `fs.FileMode` bits for a file type: 0 for a regular file, `None` for a socket.
-fn kind_of(kind: std::fs::FileType) -> Option<u32> {
+fn go_file_type_bits(kind: std::fs::FileType) -> Option<u32> {
     Some(match kind {
         kind if kind.is_dir() => GO_DIRECTORY,
         kind if kind.is_symlink() => GO_LINK,

@@ -3,7 +3,7 @@
 use crate::client::SessionClient;
 use crate::services::BuildKit;
 use crate::status::StatusLog;
-use crate::trace::Tracer;
+use crate::trace::StatusEncoder;
 use skep_engine::build::{BuildClient, BuildEvent, Built};
 use skep_engine::image::RegistryAuth;
 use skep_engine::progress::Progress;
@@ -36,7 +36,7 @@ impl BuildKit {
         let images = if built.images.len() > 1 { built.images.as_slice() } else { &[] };
         let mut digest = None;
         let client = SessionClient(self.0.sessions.wait(session).await?);
-        let mut tracer = Tracer::new(build);
+        let mut tracer = StatusEncoder::new(build);
         for (step, name) in (FIRST_STEP..).zip(names) {
             status_log.push(tracer.message(&BuildEvent::Started { step, name: format!("pushing {name}"), at: now() }));
             let pushed = self.push_one(&client, (name, images), step, &mut tracer, status_log).await;
@@ -52,7 +52,7 @@ impl BuildKit {
         client: &SessionClient,
         (name, images): (&str, &[String]),
         step: u32,
-        tracer: &mut Tracer,
+        tracer: &mut StatusEncoder,
         status_log: &StatusLog,
     ) -> Result<Option<String>> {
         let auth = credentials(client, &Reference::parse(name)?.registry).await?;

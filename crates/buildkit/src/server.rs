@@ -1,7 +1,7 @@
 //! The gRPC server behind `/grpc`.
 
 use crate::control::ControlService;
-use crate::gateway::Bridge;
+use crate::gateway::GatewayService;
 use crate::proto::control::control_server::ControlServer;
 use crate::proto::gateway::llb_bridge_server::LlbBridgeServer;
 use crate::services::BuildKit;
@@ -19,7 +19,7 @@ impl BuildKit {
     /// Serves gRPC calls on a connection until it closes.
     pub async fn serve_calls(&self, connection: impl Connection) {
         let routes = tonic::service::Routes::new(ControlServer::new(ControlService(self.clone())))
-            .add_service(LlbBridgeServer::new(Bridge(self.clone())));
+            .add_service(LlbBridgeServer::new(GatewayService(self.clone())));
         let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE).max_concurrent_streams(CALLS_MAX);
         if let Err(error) = builder.serve_connection(connection, TowerToHyperService::new(routes)).await {

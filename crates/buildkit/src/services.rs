@@ -61,12 +61,12 @@ impl BuildKit {
 
     /// Registers a build so that [`BuildKit::cancel`] can cancel it by name.
     #[must_use]
-    pub fn begin(&self, build: &str) -> Running {
+    pub fn begin(&self, build: &str) -> RunningBuild {
         let token = CancellationToken::new();
         if !build.is_empty() {
             self.running().insert(build.to_owned(), token.clone());
         }
-        Running { buildkit: self.clone(), name: build.to_owned(), token }
+        RunningBuild { buildkit: self.clone(), name: build.to_owned(), token }
     }
 
     /// Cancels the named build. Does nothing if it has already finished.
@@ -83,20 +83,20 @@ impl BuildKit {
 
 /// Guard that keeps a build cancellable by name until it is dropped.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningBuild {
     buildkit: BuildKit,
     name: String,
     token: CancellationToken,
 }
 
-impl Running {
+impl RunningBuild {
     /// Resolves when the build was cancelled.
     pub async fn cancelled(&self) {
         self.token.cancelled().await;
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningBuild {
     fn drop(&mut self) {
         self.buildkit.running().remove(&self.name);
         self.buildkit.0.uploads.forget(&self.name);

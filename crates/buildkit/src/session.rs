@@ -67,7 +67,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn serves(&self, method: &str) -> bool {
+    pub(crate) fn supports_method(&self, method: &str) -> bool {
         self.methods.contains(method)
     }
 }

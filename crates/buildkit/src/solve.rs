@@ -26,7 +26,7 @@ impl BuildKit {
         let session = self.0.sessions.wait(&request.session).await?;
         let closed = session.closed.clone();
         let work = async {
-            let input = self.input(&request, &session, &progress).await?;
+            let input = self.fetch_build_input(&request, &session, &progress).await?;
             build(&self.0.engine, input, request.options, progress.clone()).await
         };
         tokio::select! {
@@ -36,7 +36,7 @@ impl BuildKit {
         }
     }
 
-    /// Builds from a context supplied through [`BuildKit::upload`].
+    /// Builds from a context supplied through [`BuildKit::stream_client_stdin`].
     ///
     /// # Errors
     /// The engine's `build` fails, or the context does not arrive in time.
@@ -59,7 +59,12 @@ impl BuildKit {
     }
 
     /// Fetches the build input from the client: the Dockerfile and the context without its ignored files.
-    async fn input(&self, request: &Request, session: &Session, progress: &ProgressSender) -> Result<BuildInput> {
+    async fn fetch_build_input(
+        &self,
+        request: &Request,
+        session: &Session,
+        progress: &ProgressSender,
+    ) -> Result<BuildInput> {
         let of_context = self.session_for_dir(request, &request.context_folder, session).await?;
         let of_dockerfile = self.session_for_dir(request, &request.dockerfile_folder, session).await?;
         let name = request.dockerfile();
@@ -72,7 +77,7 @@ impl BuildKit {
         let mut named = BTreeMap::new();
         for (name, value) in &request.named {
             let number = steps.begin(&format!("[context {name}] load {value}")).await?;
-            let found = self.named(request, session, value).await;
+            let found = self.resolve_named_context(request, session, value).await;
             named.insert(name.clone(), steps.end(number, found).await?);
         }
         if !request.address.is_empty() && !request.has_own_dockerfile {
@@ -80,25 +85,25 @@ impl BuildKit {
             return Ok(BuildInput { context, dockerfile: None, named, client });
         }
         let number = steps.begin(&format!("[internal] load build definition from {name}")).await?;
-        let found = dockerfile(&of_dockerfile, &request.dockerfile_folder, name).await;
+        let found = fetch_dockerfile(&of_dockerfile, &request.dockerfile_folder, name).await;
         let (text, own_ignore) = steps.end(number, found).await?;
         if !request.address.is_empty() {
             let context = remote_context(session, &request.address).await?;
             return Ok(BuildInput { context, dockerfile: Some(text), named, client });
         }
         let number = steps.begin("[internal] load .dockerignore").await?;
-        let found = ignore(&of_context, &request.context_folder, own_ignore).await;
+        let found = fetch_ignore_patterns(&of_context, &request.context_folder, own_ignore).await;
         let exclude = steps.end(number, found).await?;
         let number = steps.begin("[internal] load build context").await?;
         let wanted = FileSelection { folder: request.context_folder.clone(), exclude, ..FileSelection::default() };
         // The context streams in while it is unpacked, so later transfer errors fail the build itself.
-        let context = files::tar(&of_context, wanted).await;
+        let context = files::download_as_tar(&of_context, wanted).await;
         let context = Context::Tar(Box::new(steps.end(number, context).await?));
         Ok(BuildInput { context, dockerfile: Some(text), named, client })
     }
 
     /// Resolves a named context: `docker-image://NAME`, `local:FOLDER` or a URL.
-    async fn named(&self, request: &Request, session: &Session, value: &str) -> Result<NamedContext> {
+    async fn resolve_named_context(&self, request: &Request, session: &Session, value: &str) -> Result<NamedContext> {
         if let Some(image) = value.strip_prefix("docker-image://") {
             return Ok(NamedContext::Image(image.to_owned()));
         }
@@ -106,16 +111,16 @@ impl BuildKit {
             return Ok(NamedContext::Files(remote_context(session, value).await?));
         };
         let session_for_dir = self.session_for_dir(request, folder, session).await?;
-        let exclude = ignore(&session_for_dir, folder, None).await?;
+        let exclude = fetch_ignore_patterns(&session_for_dir, folder, None).await?;
         let wanted = FileSelection { folder: folder.to_owned(), exclude, ..FileSelection::default() };
-        Ok(NamedContext::Files(Context::Tar(Box::new(files::tar(&session_for_dir, wanted).await?))))
+        Ok(NamedContext::Files(Context::Tar(Box::new(files::download_as_tar(&session_for_dir, wanted).await?))))
     }
 }
 
 /// Opens a context that is not a client directory: the client's standard input or a remote URL.
 async fn remote_context(session: &Session, address: &str) -> Result<Context> {
     match address.strip_prefix(client::UPLOAD_ADDRESS) {
-        Some(path) => Ok(Context::Tar(Box::new(client::upload(session, path).await?))),
+        Some(path) => Ok(Context::Tar(Box::new(client::stream_client_stdin(session, path).await?))),
         None if address.contains("://") && !address.starts_with("http") && !address.starts_with("git") => {
             Err(Error::not_implemented(format!("building from {address} is not supported")))
         }
@@ -124,7 +129,7 @@ async fn remote_context(session: &Session, address: &str) -> Result<Context> {
 }
 
 /// Fetches the Dockerfile and, if present, its own `NAME.dockerignore` file.
-pub(crate) async fn dockerfile(session: &Session, folder: &str, name: &str) -> Result<(String, Option<String>)> {
+pub(crate) async fn fetch_dockerfile(session: &Session, folder: &str, name: &str) -> Result<(String, Option<String>)> {
     let own = format!("{name}.dockerignore");
     let include = vec![name.to_owned(), own.clone()];
     let wanted = FileSelection { folder: folder.to_owned(), include, ..FileSelection::default() };
@@ -132,12 +137,12 @@ pub(crate) async fn dockerfile(session: &Session, folder: &str, name: &str) -> R
     let content = files
         .remove(name)
         .ok_or_else(|| Error::invalid(format!("failed to read dockerfile: open {name}: no such file or directory")))?;
-    let own = files.remove(&own).map(|content| text(&content));
-    Ok((text(&content), own))
+    let own = files.remove(&own).map(|content| decode_utf8_lossy(&content));
+    Ok((decode_utf8_lossy(&content), own))
 }
 
 /// Returns the exclude patterns from `own` or, without it, from the directory's `.dockerignore`.
-async fn ignore(session: &Session, folder: &str, own: Option<String>) -> Result<Vec<String>> {
+async fn fetch_ignore_patterns(session: &Session, folder: &str, own: Option<String>) -> Result<Vec<String>> {
     const NAME: &str = ".dockerignore";
     let rules = match own {
         Some(own) => Some(own),
@@ -145,14 +150,14 @@ async fn ignore(session: &Session, folder: &str, own: Option<String>) -> Result<
             let wanted =
                 FileSelection { folder: folder.to_owned(), include: vec![NAME.to_owned()], ..FileSelection::default() };
             let mut files = files::read_small_dir(session, wanted, DOCKERFILE_BYTES_MAX).await?;
-            files.remove(NAME).map(|content| text(&content))
+            files.remove(NAME).map(|content| decode_utf8_lossy(&content))
         }
     };
     rules.map_or(Ok(Vec::new()), |rules| ignore_patterns(&rules))
 }
 
 /// Decodes UTF-8 lossily, because a comment or label may use a legacy encoding.
-fn text(content: &[u8]) -> String {
+fn decode_utf8_lossy(content: &[u8]) -> String {
     String::from_utf8_lossy(content).into_owned()
 }
 
@@ -165,17 +170,17 @@ struct InternalSteps<'a> {
 impl InternalSteps<'_> {
     async fn begin(&mut self, name: &str) -> Result<u32> {
         self.number += 1;
-        self.tell(BuildEvent::Started { step: self.number, name: name.to_owned(), at: now() }).await?;
+        self.send_event(BuildEvent::Started { step: self.number, name: name.to_owned(), at: now() }).await?;
         Ok(self.number)
     }
 
     async fn end<T>(&self, step: u32, result: Result<T>) -> Result<T> {
         let error = result.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
-        self.tell(BuildEvent::Finished { step, cached: false, error, at: now() }).await?;
+        self.send_event(BuildEvent::Finished { step, cached: false, error, at: now() }).await?;
         result
     }
 
-    async fn tell(&self, event: BuildEvent) -> Result<()> {
+    async fn send_event(&self, event: BuildEvent) -> Result<()> {
         self.progress.send(Progress::Build(event)).await.map_err(|_| Error::internal("Build cancelled"))
     }
 }

@@ -51,10 +51,10 @@ impl StatusLog {
 /// The status logs of all builds, by client-chosen name. Clients request a build and its status concurrently, so the
 /// status call may arrive first, or after a short build has finished.
 #[derive(Debug, Default)]
-pub(crate) struct StatusLogs(Mutex<Builds>);
+pub(crate) struct StatusLogs(Mutex<LogsByBuild>);
 
 #[derive(Debug, Default)]
-struct Builds {
+struct LogsByBuild {
     by_name: HashMap<String, Arc<StatusLog>>,
     /// Names of finished builds, oldest first. Some may have been read since.
     over: VecDeque<String>,
@@ -105,7 +105,7 @@ impl StatusLogs {
         builds.over.retain(|over| over != name);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Builds> {
+    fn lock(&self) -> MutexGuard<'_, LogsByBuild> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::attrs::{Request, Subrequest};
 use crate::services::BuildKit;
-use crate::solve::dockerfile;
+use crate::solve::fetch_dockerfile;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -19,17 +19,21 @@ impl BuildKit {
     ///
     /// # Errors
     /// The Dockerfile is missing or is not on the client.
-    pub(crate) async fn answer(&self, question: Subrequest, request: &Request) -> Result<HashMap<String, Vec<u8>>> {
+    pub(crate) async fn serve_subrequest(
+        &self,
+        question: Subrequest,
+        request: &Request,
+    ) -> Result<HashMap<String, Vec<u8>>> {
         if !request.address.is_empty() && !request.has_own_dockerfile {
             return Err(Error::not_implemented("only a Dockerfile of this machine can be looked at without a build"));
         }
         let session = self.0.sessions.wait(&request.session).await?;
         let session_for_dir = self.session_for_dir(request, &request.dockerfile_folder, &session).await?;
         let name = request.dockerfile();
-        let (text, _) = dockerfile(&session_for_dir, &request.dockerfile_folder, name).await?;
+        let (text, _) = fetch_dockerfile(&session_for_dir, &request.dockerfile_folder, name).await?;
         let answer = match question {
             Subrequest::Lint => lint(self.0.engine.images(), &text, name, &request.options.build_args),
-            Subrequest::Targets => list(&targets(&text)?, &text),
+            Subrequest::Targets => targets_json(&targets(&text)?, &text),
         };
         // The client exits with this status code.
         let has_findings = answer["warnings"].as_array().is_some_and(|found| !found.is_empty());
@@ -58,31 +62,31 @@ pub fn lint(images: &ImageStore, text: &str, name: &str, arguments: &BTreeMap<St
                 "description": warning.description,
                 "url": warning.url(),
                 "detail": warning.detail,
-                "location": location(warning.line),
+                "location": location_json(warning.line),
             })
         })
         .collect();
     let source = json!({"filename": name, "language": "Dockerfile", "data": STANDARD.encode(text)});
     let mut found = json!({"warnings": warnings, "sources": [source]});
     if let Some((message, line)) = error {
-        found["buildError"] = json!({"message": message, "location": location(line)});
+        found["buildError"] = json!({"message": message, "location": location_json(line)});
     }
     found
 }
 
-fn list(targets: &[Target], text: &str) -> Value {
+fn targets_json(targets: &[Target], text: &str) -> Value {
     let shown = |target: &Target| {
         json!({
             "name": target.name,
             "default": target.is_default,
             "base": target.base,
             "platform": target.platform,
-            "location": location(target.line),
+            "location": location_json(target.line),
         })
     };
     json!({"targets": targets.iter().map(shown).collect::<Vec<_>>(), "sources": [STANDARD.encode(text)]})
 }
 
-fn location(line: usize) -> Value {
+fn location_json(line: usize) -> Value {
     json!({"ranges": [{"start": {"line": line}, "end": {"line": line}}]})
 }

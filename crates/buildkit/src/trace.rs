@@ -14,14 +14,14 @@ const LAYER_DONE_STATUSES: [&str; 4] = ["Pull complete", "Already exists", "Push
 /// Converts build events to status messages. Tracks started steps, because every message about a step repeats its start
 /// data.
 #[derive(Debug)]
-pub struct Tracer {
+pub struct StatusEncoder {
     /// The build's name, hashed into step digests to make them unique across builds.
     build: String,
     steps: BTreeMap<u32, Vertex>,
     transfers: BTreeMap<(u32, String), WireTimestamp>,
 }
 
-impl Tracer {
+impl StatusEncoder {
     /// Creates a tracer for the named build.
     #[must_use]
     pub fn new(build: &str) -> Self {
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_finished_step_repeats_how_it_began() {
-        let mut tracer = Tracer::new("b");
+        let mut tracer = StatusEncoder::new("b");
         let started = BuildEvent::Started { step: 1, name: "[1/1] FROM x".into(), at: Timestamp(1_500_000_000) };
         let first = tracer.message(&started).vertexes.remove(0);
         assert_eq!(first.started, Some(WireTimestamp { seconds: 1, nanos: 500_000_000 }));
@@ -109,8 +109,8 @@ mod tests {
     #[test]
     fn steps_of_two_builds_have_different_names() {
         let log = BuildEvent::Log { step: 1, is_error: true, data: b"x".to_vec(), at: Timestamp(1) };
-        let one = Tracer::new("a").message(&log);
-        let two = Tracer::new("b").message(&log);
+        let one = StatusEncoder::new("a").message(&log);
+        let two = StatusEncoder::new("b").message(&log);
         assert_ne!(one.logs[0].vertex, two.logs[0].vertex);
         assert_eq!(one.logs[0].stream, 2);
     }

@@ -15,10 +15,10 @@ pub type Upload = Box<dyn AsyncRead + Send + Unpin>;
 
 /// Contexts that wait for their builds, by the build's name.
 #[derive(Default)]
-pub(crate) struct Uploads(Mutex<HashMap<String, Slot>>);
+pub(crate) struct Uploads(Mutex<HashMap<String, UploadSlot>>);
 
 /// Rendezvous between a build and its context, filled by whichever arrives first.
-enum Slot {
+enum UploadSlot {
     Context(Upload),
     Build(oneshot::Sender<Upload>),
 }
@@ -28,12 +28,12 @@ impl Uploads {
     pub(crate) fn give(&self, build: &str, context: Upload) -> Result<()> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match slots.remove(build) {
-            Some(Slot::Build(waiting)) => {
+            Some(UploadSlot::Build(waiting)) => {
                 waiting.send(context).map_err(|_| Error::invalid("the build waits for its context no more"))
             }
-            Some(Slot::Context(_)) => Err(Error::conflict("the build has a context already")),
+            Some(UploadSlot::Context(_)) => Err(Error::conflict("the build has a context already")),
             None => {
-                slots.insert(build.to_owned(), Slot::Context(context));
+                slots.insert(build.to_owned(), UploadSlot::Context(context));
                 Ok(())
             }
         }
@@ -47,11 +47,11 @@ impl Uploads {
     pub(crate) async fn take(&self, build: &str) -> Result<Upload> {
         let receiver = {
             let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(Slot::Context(context)) = slots.remove(build) {
+            if let Some(UploadSlot::Context(context)) = slots.remove(build) {
                 return Ok(context);
             }
             let (sender, receiver) = oneshot::channel();
-            slots.insert(build.to_owned(), Slot::Build(sender));
+            slots.insert(build.to_owned(), UploadSlot::Build(sender));
             receiver
         };
         match tokio::time::timeout(UPLOAD_WAIT_MAX, receiver).await {

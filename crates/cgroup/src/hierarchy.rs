@@ -1,6 +1,6 @@
 //! The mounted cgroup hierarchies.
 
-use crate::{ROOT, below_root};
+use crate::{ROOT, relative_to_root};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -77,7 +77,7 @@ impl Hierarchy {
     /// Returns the directory of an OCI spec's cgroup `path`, or `None` if the path is not safely below the root.
     #[must_use]
     pub fn group(&self, path: &Path) -> Option<PathBuf> {
-        Some(self.point.join(below_root(path)?))
+        Some(self.point.join(relative_to_root(path)?))
     }
 
     /// Returns the last component of the mount point, such as `cpu,cpuacct`.

@@ -2,19 +2,20 @@
 //! v2.
 //!
 //! * At start: creates a cgroup in each hierarchy that libcontainer skips ([`TemporaryMembership`]).
-//! * At exit: detects OOM kills, kills leftover processes and removes the cgroups ([`Groups`]). The container's shim
+//! * At exit: detects OOM kills, kills leftover processes and removes the cgroups ([`CgroupDirs`]). The container's
+//!   shim
 //!   does this, or the engine if the shim was killed.
-//! * Lists the CPUs available to containers ([`Processors`]).
+//! * Lists the CPUs available to containers ([`ProcessorSet`]).
 
+mod cpu_set;
 mod hierarchy;
 mod membership;
 mod out_of_memory;
-mod processors;
 
+pub use cpu_set::{ProcessorSet, reset_affinity};
 pub use hierarchy::Hierarchy;
 pub use membership::TemporaryMembership;
 pub use out_of_memory::OomWatcher;
-pub use processors::{Processors, reset_affinity};
 
 use nix::unistd::Pid;
 use std::fs;
@@ -60,21 +61,21 @@ pub fn warm_up_migration_lock() {
     // One concurrent warm-up serves all callers.
     let Ok(_turn) = TURN.try_lock() else { return };
     // Move this process into the cgroup it is already in.
-    if let Some(members) = Groups::of_process(std::process::id()).member_files().next() {
+    if let Some(members) = CgroupDirs::of_process(std::process::id()).member_files().next() {
         let _ = fs::write(members, "0");
     }
 }
 
 /// The directories of one cgroup: a single one on cgroup v2, one per hierarchy on v1.
 #[derive(Debug)]
-pub struct Groups {
+pub struct CgroupDirs {
     dirs: Vec<PathBuf>,
 }
 
-impl Groups {
+impl CgroupDirs {
     /// Finds the directories of the cgroup `path` (absolute within the hierarchies, from the OCI spec).
     pub fn of_path(path: &Path) -> Self {
-        let Some(relative) = below_root(path) else { return Self { dirs: Vec::new() } };
+        let Some(relative) = relative_to_root(path) else { return Self { dirs: Vec::new() } };
         let dirs = hierarchies().into_iter().map(|root| root.join(relative)).filter(|dir| dir.is_dir()).collect();
         Self { dirs }
     }
@@ -107,7 +108,7 @@ impl Groups {
         let counters = self.dirs.iter().flat_map(|dir| {
             ["memory.oom_control", "memory.events"].map(|name| fs::read_to_string(dir.join(name)).unwrap_or_default())
         });
-        counters.filter_map(|text| field(&text, "oom_kill")).max().unwrap_or(0)
+        counters.filter_map(|text| parse_counter(&text, "oom_kill")).max().unwrap_or(0)
     }
 
     /// Kills every process left in the cgroup, including frozen ones.
@@ -186,13 +187,13 @@ fn hierarchies() -> Vec<PathBuf> {
 
 /// Returns `path` relative to a hierarchy's root. Returns `None` for the root itself or a path with `..`, which would
 /// name other software's cgroups.
-fn below_root(path: &Path) -> Option<&Path> {
+fn relative_to_root(path: &Path) -> Option<&Path> {
     let relative = path.strip_prefix("/").unwrap_or(path);
     let is_safe = relative.components().all(|part| matches!(part, std::path::Component::Normal(_)));
     (is_safe && !relative.as_os_str().is_empty()).then_some(relative)
 }
 
-fn field(text: &str, name: &str) -> Option<u64> {
+fn parse_counter(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
@@ -203,13 +204,13 @@ mod tests {
     #[test]
     fn only_paths_below_the_root_name_a_group() {
         for bad in ["/", "", "/../x", "/a/../../b"] {
-            assert!(Groups::of_path(Path::new(bad)).dirs.is_empty(), "{bad}");
+            assert!(CgroupDirs::of_path(Path::new(bad)).dirs.is_empty(), "{bad}");
         }
     }
 
     #[test]
     fn counters_are_read_by_their_whole_name() {
         let text = "oom_kill_disable 0\nunder_oom 0\noom_kill 3\n";
-        assert_eq!(field(text, "oom_kill"), Some(3));
+        assert_eq!(parse_counter(text, "oom_kill"), Some(3));
     }
 }

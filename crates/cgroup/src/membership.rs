@@ -31,7 +31,7 @@ impl TemporaryMembership {
                 made => made.map_err(|error| with_cgroup_context(&group, &error))?,
             }
             let origin = here.lines().find_map(|line| hierarchy.directory_of_line(line));
-            enter(&group)?;
+            join_cgroup(&group)?;
             visit.origin.extend(origin);
         }
         Ok(visit)
@@ -42,7 +42,7 @@ impl TemporaryMembership {
     /// # Errors
     /// A cgroup cannot be joined.
     pub fn end(self) -> Result<()> {
-        self.origin.iter().try_for_each(|group| enter(group))
+        self.origin.iter().try_for_each(|group| join_cgroup(group))
     }
 }
 
@@ -59,7 +59,7 @@ fn create_unified_parent(hierarchies: &[Hierarchy], path: &Path) -> Result<()> {
     }
 }
 
-fn enter(group: &Path) -> Result<()> {
+fn join_cgroup(group: &Path) -> Result<()> {
     // `0` means the writing process.
     fs::write(crate::Entry::of(group).file, "0").map_err(|error| with_cgroup_context(group, &error))
 }

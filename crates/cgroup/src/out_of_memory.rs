@@ -1,6 +1,6 @@
 //! Notifications of OOM kills in a cgroup.
 
-use crate::Groups;
+use crate::CgroupDirs;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use std::fs::{self, File};
@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 /// Watches one cgroup for OOM kills.
 #[derive(Debug)]
 pub struct OomWatcher {
-    groups: Groups,
+    groups: CgroupDirs,
     /// The number of kills already reported. `None` on cgroup v1, which needs no counter.
     known: Option<u64>,
     directory: PathBuf,
 }
 
-impl Groups {
+impl CgroupDirs {
     /// Starts watching for OOM kills. The returned descriptor becomes readable when [`OomWatcher::take_oom_kill`]
     /// should be checked; the data read from it is meaningless.
     ///

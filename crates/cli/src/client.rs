@@ -146,11 +146,11 @@ impl Client {
         let body: Body = match payload {
             Payload::Empty => {
                 request = request.header("Content-Length", "0");
-                full(Bytes::new())
+                full_body(Bytes::new())
             }
             Payload::Json(value) => {
                 request = request.header("Content-Type", "application/json");
-                full(serde_json::to_vec(&value)?.into())
+                full_body(serde_json::to_vec(&value)?.into())
             }
             Payload::Stream { reader, content_type } => {
                 request = request.header("Content-Type", content_type);
@@ -161,7 +161,7 @@ impl Client {
         };
         let request = request.body(body).map_err(anyhow::Error::from)?;
         let response = sender.send_request(request).await.with_context(|| self.address.closed_message())?;
-        if let Some(text) = response.headers().get(WARNING).and_then(|value| warning(value.as_bytes()))
+        if let Some(text) = response.headers().get(WARNING).and_then(|value| parse_warning_header(value.as_bytes()))
             && !self.has_warned.swap(true, Ordering::Relaxed)
         {
             eprintln!("WARNING: {text}");
@@ -180,7 +180,7 @@ impl Client {
 
     /// Replaces object IDs in an error message with the objects' names, where those can be looked up.
     async fn replace_ids_with_names(&self, mut message: String, typed: &str) -> String {
-        for (id, path) in error_hints::ids(&message, typed) {
+        for (id, path) in error_hints::find_object_ids(&message, typed) {
             let Ok(object) = self.get(&path).await else { continue };
             let names = [&object["Spec"]["Name"], &object["Name"], &object["Description"]["Hostname"]];
             if let Some(name) = names.into_iter().find_map(|name| name.as_str().filter(|name| !name.is_empty())) {
@@ -250,7 +250,7 @@ impl Client {
 }
 
 /// Extracts the text of a `Warning` header (RFC 9111) of the form `110 - "text"`, optionally followed by a date.
-fn warning(header: &[u8]) -> Option<String> {
+fn parse_warning_header(header: &[u8]) -> Option<String> {
     let header = String::from_utf8_lossy(header);
     let (_, quoted) = header.split_once('"')?;
     let mut text = String::new();
@@ -264,7 +264,7 @@ fn warning(header: &[u8]) -> Option<String> {
     }
 }
 
-fn full(bytes: Bytes) -> Body {
+fn full_body(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 
@@ -291,7 +291,7 @@ pub(crate) fn add_parameter(query: &mut String, key: &str, value: &str) {
 ///
 /// # Errors
 /// A filter has no `=`.
-pub(crate) fn filters(given: &[String]) -> anyhow::Result<String> {
+pub(crate) fn encode_filters(given: &[String]) -> anyhow::Result<String> {
     if given.is_empty() {
         return Ok(String::new());
     }
@@ -311,7 +311,7 @@ pub(crate) fn filters(given: &[String]) -> anyhow::Result<String> {
 }
 
 /// Percent-encodes one path segment.
-pub(crate) fn segment(text: &str) -> String {
+pub(crate) fn encode_segment(text: &str) -> String {
     // Form encoding turns a space into `+`, which is a literal plus in a path.
     url::form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
@@ -323,14 +323,14 @@ mod tests {
     #[test]
     fn filters_become_a_map_of_lists() {
         let given = ["name=a".to_owned(), "name=b".into(), "label=x=y".into()];
-        assert_eq!(filters(&given).unwrap(), r#"{"label":["x=y"],"name":["a","b"]}"#);
-        assert!(filters(&["name".to_owned()]).is_err());
-        assert_eq!(filters(&[]).unwrap(), "");
+        assert_eq!(encode_filters(&given).unwrap(), r#"{"label":["x=y"],"name":["a","b"]}"#);
+        assert!(encode_filters(&["name".to_owned()]).is_err());
+        assert_eq!(encode_filters(&[]).unwrap(), "");
     }
 
     #[tokio::test]
     async fn a_command_tells_of_a_warning_once() {
-        let (client, _) = crate::fake::daemon(|_| (200, "Warning: 110 - \"old\"\r\n", "{}".to_owned()));
+        let (client, _) = crate::fake_daemon::daemon(|_| (200, "Warning: 110 - \"old\"\r\n", "{}".to_owned()));
         assert!(!client.has_warned.load(Ordering::Relaxed));
         client.get("/nodes").await.unwrap();
         assert!(client.clone().has_warned.load(Ordering::Relaxed));
@@ -338,7 +338,8 @@ mod tests {
 
     #[test]
     fn a_warnings_text_is_what_is_quoted() {
-        let check = |header: &str, expect: Option<&str>| assert_eq!(warning(header.as_bytes()).as_deref(), expect);
+        let check =
+            |header: &str, expect: Option<&str>| assert_eq!(parse_warning_header(header.as_bytes()).as_deref(), expect);
         check(r#"110 - "no leader for 9 s""#, Some("no leader for 9 s"));
         check(r#"110 node1 "it is \"old\"" "Thu, 17 Dec 2026 21:00:00 GMT""#, Some(r#"it is "old""#));
         check("110 - stale", None);
@@ -353,6 +354,6 @@ mod tests {
         add_parameter(&mut more, "b", "x&y");
         add_parameter(&mut more, "c", "");
         assert_eq!(more, "?a=1&b=x%26y");
-        assert_eq!(segment("a/b c"), "a%2Fb%20c");
+        assert_eq!(encode_segment("a/b c"), "a%2Fb%20c");
     }
 }

@@ -16,10 +16,10 @@ impl DetachKeys {
     /// # Errors
     /// `typed` is not a valid key sequence.
     pub(crate) fn of(typed: &str) -> Result<Self> {
-        let own = || DockerConfig::read().ok()?.setting("detachKeys").and_then(|keys| parse(&keys).ok());
+        let own = || DockerConfig::read().ok()?.setting("detachKeys").and_then(|keys| parse_key_sequence(&keys).ok());
         let keys = match typed {
             "" => own().unwrap_or_else(|| vec![0x10, 0x11]),
-            typed => parse(typed)?,
+            typed => parse_key_sequence(typed)?,
         };
         Ok(Self { keys, seen: 0 })
     }
@@ -53,7 +53,7 @@ pub(crate) struct FilteredInput {
 }
 
 /// Parses a key sequence such as `ctrl-p,ctrl-q`, `ctrl-\\` or `a,b`.
-fn parse(text: &str) -> Result<Vec<u8>> {
+fn parse_key_sequence(text: &str) -> Result<Vec<u8>> {
     let key = |name: &str| match (name.as_bytes(), name.strip_prefix("ctrl-").map(str::as_bytes)) {
         ([letter], _) => Ok(*letter),
         (_, Some([letter @ (b'a'..=b'z' | b'@' | b'['..=b'_')])) => Ok(letter & 0x1f),
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     fn check(typed: &[&[u8]], expect: &[u8], is_complete: bool) {
-        let mut keys = DetachKeys { keys: parse("ctrl-p,ctrl-q").unwrap(), seen: 0 };
+        let mut keys = DetachKeys { keys: parse_key_sequence("ctrl-p,ctrl-q").unwrap(), seen: 0 };
         let mut passed = Vec::new();
         let last = typed.iter().map(|piece| keys.filter(piece)).inspect(|piece| passed.extend(&piece.passed)).last();
         assert_eq!((passed.as_slice(), last.unwrap().is_complete), (expect, is_complete), "{typed:?}");
@@ -84,7 +84,12 @@ mod tests {
 
     #[test]
     fn keys_have_names() {
-        assert_eq!(parse("ctrl-a,b,ctrl-@,ctrl-\\").unwrap(), [1, b'b', 0, 0x1c]);
-        assert!(parse("ctrl-").is_err() && parse("ctrl-P").is_err() && parse("").is_err() && parse("a,,b").is_err());
+        assert_eq!(parse_key_sequence("ctrl-a,b,ctrl-@,ctrl-\\").unwrap(), [1, b'b', 0, 0x1c]);
+        assert!(
+            parse_key_sequence("ctrl-").is_err()
+                && parse_key_sequence("ctrl-P").is_err()
+                && parse_key_sequence("").is_err()
+                && parse_key_sequence("a,,b").is_err()
+        );
     }
 }

@@ -18,7 +18,7 @@ pub(crate) const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A function that runs a credential helper with its name, command and stdin, and returns its stdout.
-type Helper = dyn Fn(&str, &str, &str) -> anyhow::Result<String>;
+type CredentialHelper = dyn Fn(&str, &str, &str) -> anyhow::Result<String>;
 
 /// The content of `config.json`.
 pub(crate) struct DockerConfig {
@@ -50,7 +50,7 @@ impl DockerConfig {
     /// # Errors
     /// The file cannot be read or is not a JSON object.
     pub(crate) fn read() -> anyhow::Result<Self> {
-        let path = path()?;
+        let path = config_path()?;
         let bytes = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             other => other.with_context(|| path.display().to_string())?,
@@ -77,7 +77,7 @@ impl DockerConfig {
 
     /// Returns a string setting, such as `psFormat`.
     pub(crate) fn setting(&self, name: &str) -> Option<String> {
-        Some(field(&self.content, name)?.as_str()?.to_owned())
+        Some(find_field(&self.content, name)?.as_str()?.to_owned())
     }
 
     /// Returns the stored credentials for `registry`.
@@ -87,19 +87,20 @@ impl DockerConfig {
 
     /// Returns the stored credentials of every registry in the config.
     pub(crate) fn all_credentials(&self) -> Map<String, Value> {
-        let named = ["auths", "credHelpers"].into_iter().filter_map(|name| field(&self.content, name)?.as_object());
+        let named =
+            ["auths", "credHelpers"].into_iter().filter_map(|name| find_field(&self.content, name)?.as_object());
         let registries: BTreeSet<String> = named.flat_map(Map::keys).map(|address| registry_key(address)).collect();
         registries.into_iter().filter_map(|registry| Some((registry.clone(), self.credentials(&registry)?))).collect()
     }
 
-    fn credentials_with(&self, registry: &str, run: &Helper) -> Option<Value> {
+    fn credentials_with(&self, registry: &str, run: &CredentialHelper) -> Option<Value> {
         let registry = registry_key(registry);
-        let own = self.entries(&registry).into_iter().find_map(|(_, entry)| login_of(entry));
+        let own = self.entries(&registry).into_iter().find_map(|(_, entry)| parse_auth_entry(entry));
         own.or_else(|| {
             let program = self.helper(&registry)?;
             let said = run(&program, "get", &registry).and_then(|said| Ok(serde_json::from_str::<Value>(&said)?));
             match said {
-                Ok(answer) => helper_login(&answer),
+                Ok(answer) => parse_helper_credentials(&answer),
                 Err(error) if error.to_string().contains("credentials not found") => None,
                 Err(error) => {
                     eprintln!("WARNING: no credentials for {registry}: {program}: {error:#}");
@@ -124,7 +125,7 @@ impl DockerConfig {
         registry: &str,
         username: &str,
         password: &str,
-        run: &Helper,
+        run: &CredentialHelper,
     ) -> anyhow::Result<LoginStorage> {
         let registry = registry_key(registry);
         let helper = self.helper(&registry);
@@ -139,7 +140,7 @@ impl DockerConfig {
         };
         let name = ["auths", "Auths"].into_iter().find(|name| self.content.get(name).is_some()).unwrap_or("auths");
         self.content[name][registry] = entry;
-        if helper.is_some() { Ok(LoginStorage::WithHelper) } else { Ok(LoginStorage::InFile(path()?)) }
+        if helper.is_some() { Ok(LoginStorage::WithHelper) } else { Ok(LoginStorage::InFile(config_path()?)) }
     }
 
     /// Removes a login. Returns `false` if there was none.
@@ -165,7 +166,7 @@ impl DockerConfig {
 
     /// Returns the `auths` entries for a registry, under any form of its address.
     fn entries(&self, registry: &str) -> Vec<(&String, &Value)> {
-        let entries = field(&self.content, "auths").and_then(Value::as_object);
+        let entries = find_field(&self.content, "auths").and_then(Value::as_object);
         let mut found: Vec<_> =
             entries.into_iter().flatten().filter(|(address, _)| registry_key(address) == registry).collect();
         found.sort_by_key(|(address, _)| *address != registry);
@@ -174,22 +175,24 @@ impl DockerConfig {
 
     fn remove_entries(&mut self, registry: &str) -> bool {
         let addresses: Vec<String> = self.entries(registry).into_iter().map(|(address, _)| address.clone()).collect();
-        let Some(entries) = field_mut(&mut self.content, "auths").and_then(Value::as_object_mut) else { return false };
+        let Some(entries) = find_field_mut(&mut self.content, "auths").and_then(Value::as_object_mut) else {
+            return false;
+        };
         addresses.iter().filter(|address| entries.remove(*address).is_some()).count() > 0
     }
 
     /// Returns the name of the credential helper for a registry, if one is configured.
     fn helper(&self, registry: &str) -> Option<String> {
-        let own = field(&self.content, "credHelpers")
+        let own = find_field(&self.content, "credHelpers")
             .and_then(Value::as_object)
             .and_then(|helpers| helpers.iter().find(|(address, _)| registry_key(address) == registry)?.1.as_str());
-        let name = own.or_else(|| field(&self.content, "credsStore")?.as_str()).filter(|name| !name.is_empty())?;
+        let name = own.or_else(|| find_field(&self.content, "credsStore")?.as_str()).filter(|name| !name.is_empty())?;
         Some(format!("docker-credential-{name}"))
     }
 
     /// Writes the config atomically and readable only by the user, following a symlink.
     fn write(&self) -> anyhow::Result<()> {
-        let named = path()?;
+        let named = config_path()?;
         let path = std::fs::canonicalize(&named).unwrap_or(named);
         let directory = path.parent().context("the client's configuration has no folder")?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
@@ -208,15 +211,15 @@ pub(crate) fn set_config_dir(folder: PathBuf) {
     let _ = CONFIG_DIR.set(folder);
 }
 
-fn path() -> anyhow::Result<PathBuf> {
-    Ok(folder()?.join("config.json"))
+fn config_path() -> anyhow::Result<PathBuf> {
+    Ok(config_dir()?.join("config.json"))
 }
 
 /// Returns the Docker client configuration directory.
 ///
 /// # Errors
 /// Neither `DOCKER_CONFIG` nor `HOME` is set.
-pub(crate) fn folder() -> anyhow::Result<PathBuf> {
+pub(crate) fn config_dir() -> anyhow::Result<PathBuf> {
     if let Some(folder) = CONFIG_DIR.get() {
         return Ok(folder.clone());
     }
@@ -226,18 +229,18 @@ pub(crate) fn folder() -> anyhow::Result<PathBuf> {
 }
 
 /// Looks up a JSON field case-insensitively, as Docker clients do.
-fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+fn find_field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     object.get(name).or_else(|| Some(object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1))
 }
 
-fn field_mut<'a>(object: &'a mut Value, name: &str) -> Option<&'a mut Value> {
+fn find_field_mut<'a>(object: &'a mut Value, name: &str) -> Option<&'a mut Value> {
     let key = object.as_object()?.keys().find(|key| key.eq_ignore_ascii_case(name))?.clone();
     object.get_mut(&key)
 }
 
 /// Extracts the credentials from an `auths` entry: an identity token, base64 `auth`, or a plain username and password.
-fn login_of(entry: &Value) -> Option<Value> {
-    let text = |name: &str| field(entry, name)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+fn parse_auth_entry(entry: &Value) -> Option<Value> {
+    let text = |name: &str| find_field(entry, name)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     if let Some(token) = text("identitytoken") {
         return Some(json!({"identitytoken": token}));
     }
@@ -251,7 +254,7 @@ fn login_of(entry: &Value) -> Option<Value> {
     Some(json!({"username": username, "password": password}))
 }
 
-fn helper_login(answer: &Value) -> Option<Value> {
+fn parse_helper_credentials(answer: &Value) -> Option<Value> {
     match answer["Username"].as_str()? {
         "" => None,
         // In the helper protocol, this username marks the secret as an identity token.
@@ -327,7 +330,7 @@ mod tests {
         check(text, "b", json!({"username": "docker-credential-own get", "password": "b"}));
         check(text, "c", json!({"username": "docker-credential-all get", "password": "c"}));
         let token = json!({"Username": "<token>", "Secret": "s"});
-        assert_eq!(helper_login(&token), Some(json!({"identitytoken": "s"})));
+        assert_eq!(parse_helper_credentials(&token), Some(json!({"identitytoken": "s"})));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::cell::text;
 use crate::docker_config::DockerConfig;
-use crate::raw::Formats;
+use crate::raw_format::Formats;
 use crate::template::Format;
 use crate::{Failure, Outcome};
 use anyhow::Context;
@@ -34,7 +34,7 @@ impl Listing<'_> {
         match format.as_str() {
             "" | "table" if quiet => self.rows.iter().for_each(|row| println!("{}", text(&row[self.id]))),
             "" | "table" => print!("{}", self.table()),
-            "json" | "{{json .}}" => self.rows.iter().for_each(|row| println!("{}", json_of(row))),
+            "json" | "{{json .}}" => self.rows.iter().for_each(|row| println!("{}", row_to_json(row))),
             "raw" => self.print_rows(self.formats.raw(quiet))?,
             template => match template.strip_prefix("table") {
                 Some(template) => self.print_table(template.trim_matches(' '))?,
@@ -70,7 +70,7 @@ impl Listing<'_> {
     fn print_table(&self, template: &str) -> Outcome {
         let template = Format::of_list(template)?;
         let split = |line: String| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
-        let headers = split(template.render_titles(self.columns, header_of)?);
+        let headers = split(template.render_titles(self.columns, column_header)?);
         let cells = self.rows.iter().map(|row| template.render_row(row).map(split)).collect::<Result<Vec<_>, _>>()?;
         print!("{}", table(&headers, &cells));
         Ok(())
@@ -87,14 +87,14 @@ pub(crate) fn effective_format(typed: &str, formats: &Formats, quiet: bool) -> S
 }
 
 /// Serializes a row as JSON, without the `Label` map that exists only for templates.
-fn json_of(row: &Value) -> String {
+fn row_to_json(row: &Value) -> String {
     let mut row = row.clone();
     row.as_object_mut().map(|fields| fields.remove("Label"));
     row.to_string()
 }
 
 /// Converts a field name to a column header, such as `CurrentState` to `CURRENT STATE`.
-fn header_of(field: &str) -> String {
+fn column_header(field: &str) -> String {
     const OTHERS: [(&str, &str); 5] = [
         ("VirtualSize", "SIZE"),
         ("Self", ""),
@@ -152,7 +152,7 @@ pub(crate) fn table_with_min_width(headers: &[String], rows: &[Vec<String>], wid
 /// The template or the JSON is malformed, or the template uses a field that an object lacks.
 pub(crate) fn inspect(objects: &[(&str, bytes::Bytes)], format: &str) -> Outcome {
     if !format.is_empty() && format != "json" {
-        let template = Format::parse(format).map_err(malformed)?;
+        let template = Format::parse(format).map_err(template_failure)?;
         let mut outcome = Ok(());
         let mut shown = String::new();
         for (kind, bytes) in objects {
@@ -174,7 +174,7 @@ pub(crate) fn inspect(objects: &[(&str, bytes::Bytes)], format: &str) -> Outcome
 }
 
 /// Prints a template error and returns the dedicated exit code for it.
-pub(crate) fn malformed(error: anyhow::Error) -> Failure {
+pub(crate) fn template_failure(error: anyhow::Error) -> Failure {
     const EXIT_CODE: i32 = 64;
     eprintln!("{error}");
     Failure::Code(EXIT_CODE)
@@ -211,7 +211,7 @@ pub(crate) fn indent_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> 
 }
 
 /// Formats a JSON map as `key=value` strings in order. A key with an empty value is shown alone.
-pub(crate) fn pairs(map: &Value) -> Vec<String> {
+pub(crate) fn format_pairs(map: &Value) -> Vec<String> {
     let pair = |(key, value): (&String, &Value)| match text(value) {
         value if value.is_empty() => key.clone(),
         value => format!("{key}={value}"),
@@ -220,7 +220,7 @@ pub(crate) fn pairs(map: &Value) -> Vec<String> {
 }
 
 /// Formats labels for lists, such as `a=b,c=`.
-pub(crate) fn joined_labels(labels: &Value) -> String {
+pub(crate) fn format_labels(labels: &Value) -> String {
     let pair = |(key, value): (&String, &Value)| format!("{key}={}", text(value));
     let mut pairs: Vec<String> = labels.as_object().into_iter().flatten().map(pair).collect();
     pairs.sort();
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn headers_split_words() {
-        assert_eq!(header_of("CurrentState"), "CURRENT STATE");
-        assert_eq!(header_of("ID"), "ID");
+        assert_eq!(column_header("CurrentState"), "CURRENT STATE");
+        assert_eq!(column_header("ID"), "ID");
     }
 }

@@ -13,18 +13,18 @@ mod detach;
 mod docker_config;
 mod doctor;
 #[cfg(test)]
-mod fake;
+mod fake_daemon;
 mod flags;
 mod format;
 #[cfg(fuzzing)]
 pub mod fuzzing;
-mod human;
+mod humanize;
 mod long_query;
 mod manifest;
 mod output_file;
 mod pack;
 mod parse;
-mod raw;
+mod raw_format;
 mod stream;
 mod template;
 mod terminal;

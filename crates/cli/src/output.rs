@@ -89,12 +89,12 @@ pub(crate) fn write_stderr(text: Arguments<'_>, end: &str) {
 ///
 /// # Errors
 /// The output is closed or full.
-pub(crate) fn emit(stream: u8, bytes: &[u8]) -> Outcome {
+pub(crate) fn write_stream(stream: u8, bytes: &[u8]) -> Outcome {
     if stream != 1 {
         return Ok(io::stderr().lock().write_all(bytes)?);
     }
     let mut out = io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| failure(&error))
+    out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| write_failure(&error))
 }
 
 /// Flushes stdout explicitly, because errors of the flush at process exit are ignored.
@@ -102,16 +102,16 @@ pub(crate) fn emit(stream: u8, bytes: &[u8]) -> Outcome {
 /// # Errors
 /// Standard output is closed or full.
 pub(crate) fn flush() -> Outcome {
-    io::stdout().flush().map_err(|error| failure(&error))
+    io::stdout().flush().map_err(|error| write_failure(&error))
 }
 
 #[expect(clippy::exit, reason = "hundreds of places print, and none has anything left to do without a reader")]
 fn exit_on_write_error(outcome: io::Result<()>) {
     let Err(error) = outcome else { return };
-    std::process::exit(crate::exit_code(Err(failure(&error))));
+    std::process::exit(crate::exit_code(Err(write_failure(&error))));
 }
 
-fn failure(error: &io::Error) -> Failure {
+fn write_failure(error: &io::Error) -> Failure {
     match error.kind() {
         ErrorKind::BrokenPipe => Failure::Code(SIGPIPE_EXIT_CODE),
         _ => anyhow::anyhow!("cannot write to standard output: {error}").into(),

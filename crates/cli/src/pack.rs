@@ -123,13 +123,13 @@ impl AsyncRead for PackStream {
 fn write(pack: &Pack, out: impl Write) -> io::Result<()> {
     let mut archive = tar::Builder::new(out);
     for pack in std::iter::once(pack).chain(&pack.also) {
-        archive = add(pack, archive)?;
+        archive = append_files(pack, archive)?;
     }
     archive.finish()
 }
 
-fn add<W: Write>(pack: &Pack, archive: tar::Builder<W>) -> io::Result<tar::Builder<W>> {
-    let mut walk = Walk { archive, pack, links: HashMap::new() };
+fn append_files<W: Write>(pack: &Pack, archive: tar::Builder<W>) -> io::Result<tar::Builder<W>> {
+    let mut walk = DirectoryWalker { archive, pack, links: HashMap::new() };
     for (name, text) in &pack.texts {
         let mut header = tar::Header::new_gnu();
         header.set_mode(0o644);
@@ -147,14 +147,14 @@ fn add<W: Write>(pack: &Pack, archive: tar::Builder<W>) -> io::Result<tar::Build
     Ok(walk.archive)
 }
 
-struct Walk<'a, W: Write> {
+struct DirectoryWalker<'a, W: Write> {
     archive: tar::Builder<W>,
     pack: &'a Pack,
     /// Maps the device and inode of each hard-linked file to its first path in the archive.
     links: HashMap<(u64, u64), PathBuf>,
 }
 
-impl<W: Write> Walk<'_, W> {
+impl<W: Write> DirectoryWalker<'_, W> {
     /// Adds a directory's entries. `relative` is its path within the source, which the ignore rules match against.
     fn children(&mut self, directory: &Path, name: &Path, relative: &str) -> io::Result<()> {
         let listed = std::fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
@@ -194,7 +194,7 @@ impl<W: Write> Walk<'_, W> {
         if kind.is_socket() {
             return Ok(());
         }
-        let mut header = header(&seen)?;
+        let mut header = tar_header(&seen)?;
         if kind.is_symlink() {
             let target = std::fs::read_link(path).map_err(|error| self.failed(path, &error))?;
             return self.archive.append_link(&mut header, name, target);
@@ -244,7 +244,7 @@ impl<W: Write> Walk<'_, W> {
     }
 }
 
-fn header(seen: &Metadata) -> io::Result<tar::Header> {
+fn tar_header(seen: &Metadata) -> io::Result<tar::Header> {
     let mut header = tar::Header::new_gnu();
     header.set_metadata_in_mode(seen, tar::HeaderMode::Complete);
     header.set_size(0);

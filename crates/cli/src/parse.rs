@@ -6,10 +6,10 @@ mod mount;
 mod pairs;
 mod path;
 
-pub(crate) use constraint::constraint;
-pub(crate) use modes::{modes, search_domains};
+pub(crate) use constraint::check_constraint;
+pub(crate) use modes::{check_namespace_modes, search_domains};
 pub(crate) use mount::mount;
-pub(crate) use pairs::{environment, labels, options, with_files};
+pub(crate) use pairs::{environment, labels, merge_with_files, options};
 pub(crate) use path::mount_source;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -87,7 +87,7 @@ pub(crate) fn mac_address(text: &str) -> Result<()> {
 
 /// One port mapping from the `-p` flag of `run`.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Published {
+pub(crate) struct PortMapping {
     pub(crate) host_ip: String,
     /// The host port, or empty to let the daemon choose. May be a range if the container side is a single port.
     pub(crate) host_port: String,
@@ -96,9 +96,9 @@ pub(crate) struct Published {
 }
 
 /// Parses `[[ip:]host:]container[/protocol]`, expanding port ranges.
-pub(crate) fn publish(text: &str) -> Result<Vec<Published>> {
+pub(crate) fn publish(text: &str) -> Result<Vec<PortMapping>> {
     if text.contains('=') {
-        return long_publish(text);
+        return parse_long_publish(text);
     }
     let bad = || {
         anyhow!("invalid publish opts format (should be name=value but got '{text}')")
@@ -111,9 +111,12 @@ pub(crate) fn publish(text: &str) -> Result<Vec<Published>> {
         None if head.contains('.') => (head, ""),
         None => ("", head),
     };
-    let (first, last) = range(container).with_context(|| format!("Invalid containerPort: {container}"))?;
-    let host_range =
-        if host.is_empty() { None } else { Some(range(host).with_context(|| format!("Invalid hostPort: {host}"))?) };
+    let (first, last) = parse_port_range(container).with_context(|| format!("Invalid containerPort: {container}"))?;
+    let host_range = if host.is_empty() {
+        None
+    } else {
+        Some(parse_port_range(host).with_context(|| format!("Invalid hostPort: {host}"))?)
+    };
     if let Some((from, to)) = host_range
         && to - from != last - first
         && first != last
@@ -123,7 +126,7 @@ pub(crate) fn publish(text: &str) -> Result<Vec<Published>> {
     if !matches!(protocol.to_ascii_lowercase().as_str(), "tcp" | "udp" | "sctp") {
         return Err(bad().context(format!("Invalid proto: {protocol}")));
     }
-    let entry = |offset: u16| Published {
+    let entry = |offset: u16| PortMapping {
         host_ip: host_ip.to_owned(),
         host_port: match host_range {
             None => String::new(),
@@ -136,8 +139,8 @@ pub(crate) fn publish(text: &str) -> Result<Vec<Published>> {
 }
 
 /// Parses the long form that services use, such as `published=8080,target=80`.
-fn long_publish(text: &str) -> Result<Vec<Published>> {
-    let port = |port: &Value| Published {
+fn parse_long_publish(text: &str) -> Result<Vec<PortMapping>> {
+    let port = |port: &Value| PortMapping {
         host_ip: String::new(),
         host_port: port["PublishedPort"]
             .as_u64()
@@ -149,7 +152,7 @@ fn long_publish(text: &str) -> Result<Vec<Published>> {
     Ok(service_publish(text)?.iter().map(port).collect())
 }
 
-fn range(text: &str) -> Result<(u16, u16)> {
+fn parse_port_range(text: &str) -> Result<(u16, u16)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let port = |text: &str| text.parse::<u16>().map_err(|_| anyhow!("{text} is not a port"));
     let first = port(first)?;
@@ -172,7 +175,7 @@ pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
             let (port, protocol) = p.container.split_once('/').context("publish always gives a protocol")?;
             let target: u16 = port.parse()?;
             // A range of published ports may map to one target port.
-            let (first, last) = if p.host_port.is_empty() { (0, 0) } else { range(&p.host_port)? };
+            let (first, last) = if p.host_port.is_empty() { (0, 0) } else { parse_port_range(&p.host_port)? };
             ports.extend((first..=last).map(|published| {
                 json!({"Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": "ingress"})
             }));
@@ -183,7 +186,7 @@ pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
     let mut published = 0_u16;
     let mut protocol = "tcp".to_owned();
     let mut mode = "ingress".to_owned();
-    for (key, value) in fields(text)? {
+    for (key, value) in key_value_fields(text)? {
         match key.as_str() {
             "target" => target = Some(value.parse::<u16>().map_err(|_| anyhow!("invalid target port ({value})"))?),
             "published" => published = value.parse().map_err(|_| anyhow!("invalid published port ({value})"))?,
@@ -199,7 +202,7 @@ pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
 }
 
 /// Splits `a=b,c,d=e` into key-value pairs. Values that contain commas must be quoted.
-pub(crate) fn fields(text: &str) -> Result<Vec<(String, String)>> {
+pub(crate) fn key_value_fields(text: &str) -> Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     let mut field = String::new();
     let mut quoted = false;

@@ -3,7 +3,7 @@
 use crate::Outcome;
 use crate::client::{ApiError, Client, query};
 use crate::detach::DetachKeys;
-use crate::output::emit;
+use crate::output::write_stream;
 use crate::terminal;
 use anyhow::Context;
 use http_body_util::BodyExt;
@@ -68,7 +68,7 @@ where
 
 /// Forwards stdin to the process. Returns only when the detach keys are typed.
 async fn send_input(mut writer: impl AsyncWrite + Unpin, mut keys: Option<DetachKeys>) {
-    let mut pieces = standard_input();
+    let mut pieces = spawn_stdin_reader();
     while let Some(piece) = pieces.recv().await {
         let (piece, is_complete) = match &mut keys {
             None => (piece, false),
@@ -91,7 +91,7 @@ async fn send_input(mut writer: impl AsyncWrite + Unpin, mut keys: Option<Detach
 }
 
 /// Reads stdin on a dedicated thread, because terminal reads block.
-fn standard_input() -> mpsc::Receiver<Vec<u8>> {
+fn spawn_stdin_reader() -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel(INPUT_QUEUE);
     std::thread::spawn(move || {
         let mut buffer = vec![0; CHUNK_BYTES];
@@ -115,7 +115,7 @@ pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed:
         loop {
             match reader.read(&mut buffer).await {
                 Ok(0) | Err(_) => return Ok(()),
-                Ok(count) => emit(1, &buffer[..count])?,
+                Ok(count) => write_stream(1, &buffer[..count])?,
             }
         }
     }
@@ -132,7 +132,7 @@ pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed:
             if count == 0 {
                 return Err(anyhow::anyhow!("the output broke off").into());
             }
-            emit(header[0], &buffer[..count])?;
+            write_stream(header[0], &buffer[..count])?;
             left -= count;
         }
     }
@@ -140,11 +140,11 @@ pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed:
 }
 
 /// Reads Docker's multiplexed stream frame by frame.
-pub(crate) struct Frames<R> {
+pub(crate) struct FrameReader<R> {
     reader: R,
 }
 
-impl<R: AsyncRead + Unpin> Frames<R> {
+impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(crate) fn new(reader: R) -> Self {
         Self { reader }
     }
@@ -179,7 +179,10 @@ pub(crate) fn body_reader(response: Response<Incoming>) -> impl AsyncBufRead + S
 ///
 /// # Errors
 /// The error of `each`, or a malformed line.
-pub(crate) async fn json_lines(response: Response<Incoming>, mut each: impl FnMut(Value) -> Outcome) -> Outcome {
+pub(crate) async fn for_each_json_line(
+    response: Response<Incoming>,
+    mut each: impl FnMut(Value) -> Outcome,
+) -> Outcome {
     let mut body = response.into_body();
     let mut pending = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -202,7 +205,7 @@ pub(crate) async fn json_lines(response: Response<Incoming>, mut each: impl FnMu
 }
 
 /// Returns an error if a progress message has an `error` field.
-pub(crate) fn progress_error(line: &Value) -> Outcome {
+pub(crate) fn check_progress_error(line: &Value) -> Outcome {
     match line["errorDetail"]["message"].as_str().or_else(|| line["error"].as_str()) {
         Some(message) => Err(ProgressError(message.to_owned()).into()),
         None => Ok(()),
@@ -274,7 +277,7 @@ pub(crate) async fn print_body(response: Response<Incoming>) -> Outcome {
     let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(anyhow::Error::from)?;
-        frame.data_ref().map_or(Ok(()), |data| emit(1, data))?;
+        frame.data_ref().map_or(Ok(()), |data| write_stream(1, data))?;
     }
     Ok(())
 }

@@ -40,7 +40,7 @@ impl Format {
     /// # Errors
     /// The template uses a field that exists in neither.
     pub(crate) fn render(&self, kind: &str, object: &Value) -> Result<String> {
-        let typed = self.template.render(&types::typed(kind, object));
+        let typed = self.template.render(&types::to_typed_value(kind, object));
         typed
             .or_else(|_| self.template.render_strictly(&object.into()))
             .map_err(|error| anyhow!("template parsing error: {error}"))

@@ -1,13 +1,13 @@
 //! Maps API objects to the Docker client's Go types, for templates.
 
 use serde_json::Value as Json;
-use skep_gotemplate::{Shapes, Value};
+use skep_gotemplate::{StructTypes, Value};
 use std::sync::{Arc, LazyLock};
 
-static SHAPES: LazyLock<Shapes> = LazyLock::new(|| Shapes::read(include_str!("types.txt")));
+static SHAPES: LazyLock<StructTypes> = LazyLock::new(|| StructTypes::read(include_str!("types.txt")));
 
 /// Converts an API object to a template value of the named Go type, such as `container.InspectResponse`.
-pub(crate) fn typed(name: &str, json: &Json) -> Value {
+pub(crate) fn to_typed_value(name: &str, json: &Json) -> Value {
     SHAPES.fill(name, json)
 }
 
@@ -25,15 +25,15 @@ pub(crate) fn row(json: &Json) -> Value {
 }
 
 fn label_method(labels: serde_json::Map<String, Json>) -> Value {
-    method(move |name| labels.get(name).map(crate::cell::text).unwrap_or_default())
+    template_method(move |name| labels.get(name).map(crate::cell::text).unwrap_or_default())
 }
 
 /// Returns the `Label` method for header rows, which titles a column with the last part of the label's name.
 pub(crate) fn label_title() -> Value {
-    method(|name| name.rsplit('.').next().unwrap_or(name).replace(['-', '_'], " "))
+    template_method(|name| name.rsplit('.').next().unwrap_or(name).replace(['-', '_'], " "))
 }
 
-fn method(of: impl Fn(&str) -> String + Send + Sync + 'static) -> Value {
+fn template_method(of: impl Fn(&str) -> String + Send + Sync + 'static) -> Value {
     Value::Method(Arc::new(move |arguments| match arguments {
         [Value::Text(name)] => Ok(Value::from(of(name))),
         _ => Err(format!("wrong number of args for Label: want 1 got {}", arguments.len())),
@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn objects_have_fields_that_the_daemon_leaves_out() {
         let container = json!({"Id": "1", "State": {"Status": "running"}, "Config": {"Env": null}});
-        let container = typed("container.InspectResponse", &container);
+        let container = to_typed_value("container.InspectResponse", &container);
         let template = skep_gotemplate::Template::parse(
             "{{.ID}} {{.State}} {{.Config.Env}} {{.Config.Labels}} {{json .State}} {{len .Mounts}}",
             skep_gotemplate::Functions::of_docker(),

@@ -3,7 +3,7 @@
 mod task_lists;
 
 use crate::overlay::{Family, is_overlay};
-use crate::store::{Holder, Store};
+use crate::store::{AddressOwner, Store};
 use ipnet::IpNet;
 use ring::hmac;
 use skep_model::cluster::SecretBytes;
@@ -54,7 +54,7 @@ pub fn assignments(store: &Store, node: &NodeId) -> Assignments {
         }
         if task.is_wanted() {
             assignments.tasks.insert(task.id.0.clone(), Arc::clone(task));
-            add_files(store, task, &mut assignments);
+            add_secrets_and_configs(store, task, &mut assignments);
         } else {
             assignments.tasks.insert(task.id.0.clone(), without_credentials(task));
         }
@@ -77,7 +77,7 @@ fn without_credentials(task: &Arc<Task>) -> Arc<Task> {
     Arc::new(bare)
 }
 
-fn add_files(store: &Store, task: &Task, assignments: &mut Assignments) {
+fn add_secrets_and_configs(store: &Store, task: &Task, assignments: &mut Assignments) {
     for reference in &task.spec.container.secrets {
         if let Some(secret) = store.secret(reference.secret_id.as_str()) {
             assignments.secrets.insert(secret.id.0.clone(), Arc::clone(secret));
@@ -107,7 +107,7 @@ fn network_state(store: &Store, node: &Node) -> ClusterNetState {
         load_balancer_addresses_ipv6: own_addresses(&node.attachments_ipv6),
         node_addresses: node_addresses(store, node, &serving),
         services: services.flat_map(|network| services_on(store, network)).collect(),
-        ingress: ingress(store, node),
+        ingress: ingress_ports(store, node),
         networks: networks.iter().map(|network| desired_network(network, port)).collect(),
         keys: PeerKeys::new(),
     };
@@ -194,8 +194,8 @@ fn remotes(
     let mut remotes: BTreeMap<NetworkId, Vec<RemoteEndpoint>> = BTreeMap::new();
     for network in networks {
         let holders = match network.spec.ingress && !knows_all {
-            true => balancers(store, network, serving),
-            false => holders(store, network),
+            true => balancers_on_network(store, network, serving),
+            false => address_owners(store, network),
         };
         let others = holders.into_iter().filter(|(node, _)| node.id != own.id);
         let endpoints = others.filter_map(|(node, addresses)| {
@@ -212,31 +212,35 @@ type NodeAddresses<'a> = (&'a Arc<Node>, Vec<IpAddr>);
 
 /// Returns the load balancer addresses of `nodes` on a network, in time proportional to `nodes` rather than to the
 /// network's size.
-fn balancers<'a>(store: &'a Store, network: &ClusterNetwork, nodes: &BTreeSet<&NodeId>) -> Vec<NodeAddresses<'a>> {
+fn balancers_on_network<'a>(
+    store: &'a Store,
+    network: &ClusterNetwork,
+    nodes: &BTreeSet<&NodeId>,
+) -> Vec<NodeAddresses<'a>> {
     let nodes = nodes.iter().filter_map(|id| store.node(id.as_str()));
     nodes.map(|node| (node, balancer_addresses(node, network))).collect()
 }
 
 /// Returns all load balancers, tasks and containers that have addresses on a network, each with its node.
-fn holders<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<NodeAddresses<'a>> {
+fn address_owners<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<NodeAddresses<'a>> {
     let used = store.addresses(network.id.as_str()).into_iter().flatten();
     let holders = used.filter_map(|(address, holder)| {
         let (node, addresses) = match holder {
-            Holder::Node(id) => {
+            AddressOwner::Node(id) => {
                 let node = store.node(id)?;
                 (node, balancer_addresses(node, network))
             }
-            Holder::Task(id) => {
+            AddressOwner::Task(id) => {
                 let task = store.task(id).filter(|task| may_have_endpoints(task))?;
                 let legs = task.attachments.iter().filter(|leg| leg.network == network.id);
                 let addresses = legs.flat_map(|leg| leg.addresses.iter().map(IpNet::addr)).collect();
                 (store.node(task.node_id.as_str())?, addresses)
             }
-            Holder::Container { node, attachment } => {
+            AddressOwner::Container { node, attachment } => {
                 let (node, leg) = find_container_attachment(store, node, attachment)?;
                 (node, leg.addresses.iter().map(IpNet::addr).collect())
             }
-            Holder::Service(_) => return None,
+            AddressOwner::Service(_) => return None,
         };
         // A holder appears once per address; keep only its first entry.
         (addresses.first() == Some(address)).then_some((node, addresses))
@@ -281,7 +285,7 @@ pub fn networks_of_interest(store: &Store, node: &NodeId) -> BTreeSet<NetworkId>
     let Some(node) = store.node(node.as_str()) else { return BTreeSet::new() };
     let mut ids: BTreeSet<NetworkId> = networks_in_use(store, node).into_iter().cloned().collect();
     let mut tasks = store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal());
-    let publishes = |task: &Arc<Task>| store.service(task.service_id.as_str()).is_some_and(|s| is_published(s));
+    let publishes = |task: &Arc<Task>| store.service(task.service_id.as_str()).is_some_and(|s| has_ingress_port(s));
     if tasks.any(publishes) {
         ids.extend(store.ingress_network().map(|mesh| mesh.id.clone()));
     }
@@ -289,7 +293,7 @@ pub fn networks_of_interest(store: &Store, node: &NodeId) -> BTreeSet<NetworkId>
 }
 
 /// Whether a service has an allocated ingress port.
-pub(crate) fn is_published(service: &Service) -> bool {
+pub(crate) fn has_ingress_port(service: &Service) -> bool {
     let mut ports = service.endpoint.ports.iter();
     ports.any(|port| port.publish_mode == PublishMode::Ingress && port.published_port != 0)
 }
@@ -308,7 +312,7 @@ fn services_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
         if config.is_none() && !owners.contains(service.id.as_str()) {
             continue;
         }
-        let backends = backends(store, service, &network.id);
+        let backends = service_backends(store, service, &network.id);
         let has_vip = service.endpoint.spec.mode == EndpointMode::Vip;
         let vip = |family| {
             let vips = service.endpoint.virtual_ips.iter().filter(|vip| has_vip && vip.network == network.id);
@@ -338,8 +342,8 @@ fn services_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
 fn containers_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
     let holders = store.addresses(network.id.as_str()).into_iter().flat_map(BTreeMap::values);
     let ids = holders.filter_map(|holder| match holder {
-        Holder::Container { node, attachment } => Some((&**node, &**attachment)),
-        Holder::Task(_) | Holder::Node(_) | Holder::Service(_) => None,
+        AddressOwner::Container { node, attachment } => Some((&**node, &**attachment)),
+        AddressOwner::Task(_) | AddressOwner::Node(_) | AddressOwner::Service(_) => None,
     });
     // A container appears once per address, so deduplicate.
     let ids: BTreeSet<(&str, &str)> = ids.collect();
@@ -371,13 +375,13 @@ fn containers_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService>
 fn services_with_tasks_on<'a>(store: &'a Store, network: &ClusterNetwork) -> BTreeSet<&'a str> {
     let holders = store.addresses(network.id.as_str()).into_iter().flat_map(BTreeMap::values);
     let tasks = holders.filter_map(|holder| match holder {
-        Holder::Task(id) => store.task(id),
-        Holder::Node(_) | Holder::Service(_) | Holder::Container { .. } => None,
+        AddressOwner::Task(id) => store.task(id),
+        AddressOwner::Node(_) | AddressOwner::Service(_) | AddressOwner::Container { .. } => None,
     });
     tasks.map(|task| task.service_id.as_str()).collect()
 }
 
-fn backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<Backend> {
+fn service_backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<Backend> {
     let mut backends = Vec::new();
     let has_balancer = service.endpoint.spec.mode == EndpointMode::Vip;
     let has_names = |task: &&Arc<Task>| is_serving(store, task) || (is_starting(task) && is_on_live_node(store, task));
@@ -428,7 +432,7 @@ pub(crate) fn takes_new_connections(task: &Task) -> bool {
 }
 
 /// Lists all ingress ports with their backends. Every such port is open on every node.
-fn ingress(store: &Store, node: &Node) -> Vec<DesiredIngress> {
+fn ingress_ports(store: &Store, node: &Node) -> Vec<DesiredIngress> {
     let mut ingress = Vec::new();
     for service in store.publishing_services() {
         let ports = service.endpoint.ports.iter();

@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::network::NetworkSpec;
 use skep_model::secret::SecretSpec;
 use skep_model::service::{NetworkAttachmentConfig, PortConfig, SecretReference};
@@ -7,7 +7,7 @@ use skep_model::task::{TaskContainerStatus, TaskStatus};
 
 #[test]
 fn every_node_opens_the_port_and_only_users_know_the_network() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let net = NetworkSpec { name: "net".into(), ..NetworkSpec::default() };
     let (_, writes) = crate::edit::create_network(&world.store, net, world.now, &mut world.ids).unwrap();
     world.apply(writes).unwrap();
@@ -48,14 +48,14 @@ fn every_node_opens_the_port_and_only_users_know_the_network() {
 
 #[test]
 fn in_an_update_each_task_is_asked_on_the_port_that_it_was_made_for() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let port = |published_port, target_port| PortConfig { published_port, target_port, ..PortConfig::default() };
     let mut web = spec("web", 2);
     web.endpoint.ports = vec![port(8080, 80)];
     let id = world.create(web);
     world.work();
     world.update(&id, |web| web.endpoint.ports = vec![port(8080, 8000), port(9090, 90)]);
-    let targets = |world: &World| {
+    let targets = |world: &TestCluster| {
         let ingress = assignments(&world.store, &"n1".into()).network.ingress;
         let of = |port: &DesiredIngress| {
             let targets = port.backends.iter().map(|backend| match backend {
@@ -70,7 +70,7 @@ fn in_an_update_each_task_is_asked_on_the_port_that_it_was_made_for() {
     };
     world.settle();
     assert_eq!(targets(&world), [(8080, vec![80, 80]), (9090, vec![])]);
-    let first = |world: &World| world.steps().into_iter().next();
+    let first = |world: &TestCluster| world.steps().into_iter().next();
     while let Some((task, state)) = first(&world).filter(|_| targets(&world)[1].1.is_empty()) {
         world.report(&task, state);
         world.settle();
@@ -82,7 +82,7 @@ fn in_an_update_each_task_is_asked_on_the_port_that_it_was_made_for() {
 
 #[test]
 fn a_node_knows_the_remote_endpoints_of_its_own_networks_only() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     for name in ["one", "two"] {
         let net = NetworkSpec { name: name.into(), ..NetworkSpec::default() };
         let (_, writes) = crate::edit::create_network(&world.store, net, world.now, &mut world.ids).unwrap();
@@ -97,7 +97,7 @@ fn a_node_knows_the_remote_endpoints_of_its_own_networks_only() {
     let alone = world.create(service("two", 1));
     world.work();
     let lonely = world.running(&alone)[0].clone();
-    let state = |world: &World, node: &NodeId| assignments(&world.store, node).network;
+    let state = |world: &TestCluster, node: &NodeId| assignments(&world.store, node).network;
     for task in world.running(&everywhere) {
         let network = &task.attachments[0].network;
         let state = state(&world, &task.node_id);
@@ -117,7 +117,7 @@ fn a_node_knows_the_remote_endpoints_of_its_own_networks_only() {
     let first = world.running(&everywhere)[0].clone();
     let gone = world.running(&everywhere)[1].clone();
     let address = gone.attachments[0].addresses[0].addr();
-    let knows = |world: &World| {
+    let knows = |world: &TestCluster| {
         let state = state(world, &first.node_id);
         state.remotes[&first.attachments[0].network].iter().any(|remote| remote.addresses.contains(&address))
     };
@@ -129,7 +129,7 @@ fn a_node_knows_the_remote_endpoints_of_its_own_networks_only() {
 
 #[test]
 fn on_a_network_with_ipv6_everybody_has_an_address_of_each_family() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let net = NetworkSpec { name: "net".into(), enable_ipv6: true, ..NetworkSpec::default() };
     let (id, writes) = crate::edit::create_network(&world.store, net, world.now, &mut world.ids).unwrap();
     world.apply(writes).unwrap();
@@ -164,13 +164,13 @@ fn on_a_network_with_ipv6_everybody_has_an_address_of_each_family() {
 
 #[test]
 fn on_the_mesh_a_node_knows_who_serves_and_who_serves_knows_all() {
-    let mut world = World::with_nodes(4);
+    let mut world = TestCluster::with_nodes(4);
     let mut web = spec("web", 1);
     web.endpoint.ports.push(PortConfig { target_port: 80, ..PortConfig::default() });
     let id = world.create(web);
     world.work();
     let mesh = world.store.ingress_network().unwrap().id.clone();
-    let known = |world: &World, node: &NodeId| {
+    let known = |world: &TestCluster, node: &NodeId| {
         let remotes = assignments(&world.store, node).network.remotes;
         remotes.get(&mesh).map_or(0, Vec::len)
     };
@@ -190,14 +190,14 @@ fn on_the_mesh_a_node_knows_who_serves_and_who_serves_knows_all() {
 
 #[test]
 fn only_nodes_of_tasks_that_are_to_run_get_credentials() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let mut web = spec("web", 1);
     web.task.container.pull_auth = PullAuth { username: "u".into(), password: "p".into(), ..PullAuth::default() };
     let id = world.create(web);
     world.work();
     let task = world.running(&id)[0].clone();
     let other = if task.node_id.as_str() == "n1" { "n2" } else { "n1" };
-    let password = |world: &World, node: &str| {
+    let password = |world: &TestCluster, node: &str| {
         let set = assignments(&world.store, &node.into());
         set.tasks.values().map(|task| task.spec.container.pull_auth.password.clone()).collect::<Vec<_>>()
     };
@@ -209,7 +209,7 @@ fn only_nodes_of_tasks_that_are_to_run_get_credentials() {
 }
 
 /// Returns the number of addresses that netd has for a name without a VIP, and the weights behind the VIP of `web`.
-fn listed_and_balanced(world: &World, name: &str) -> (usize, Vec<u16>) {
+fn listed_and_balanced(world: &TestCluster, name: &str) -> (usize, Vec<u16>) {
     let services = assignments(&world.store, &"n1".into()).network.services;
     let called =
         services.iter().filter(|service| service.name == name || service.aliases.iter().any(|own| own == name));
@@ -220,7 +220,7 @@ fn listed_and_balanced(world: &World, name: &str) -> (usize, Vec<u16>) {
 
 #[test]
 fn a_task_that_waits_for_its_port_has_names_but_is_in_no_balancer() {
-    let mut world = World::current(1);
+    let mut world = TestCluster::current(1);
     let net = NetworkSpec { name: "net".into(), ..NetworkSpec::default() };
     let (_, writes) = crate::edit::create_network(&world.store, net, world.now, &mut world.ids).unwrap();
     world.apply(writes).unwrap();
@@ -236,7 +236,7 @@ fn a_task_that_waits_for_its_port_has_names_but_is_in_no_balancer() {
     let id = world.create(on_net("web"));
     world.settle();
     let task = world.tasks(&id)[0].clone();
-    let report = |world: &mut World, state, awaits_ports| {
+    let report = |world: &mut TestCluster, state, awaits_ports| {
         let container = Some(TaskContainerStatus { awaits_ports, ..TaskContainerStatus::default() });
         let status = TaskStatus { state, container, ..TaskStatus::default() };
         let writes = crate::edit::task_status(&world.store, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();
@@ -255,7 +255,7 @@ fn a_task_that_waits_for_its_port_has_names_but_is_in_no_balancer() {
 
 #[test]
 fn a_node_gets_only_the_secrets_of_its_own_tasks() {
-    let mut world = World::current(2);
+    let mut world = TestCluster::current(2);
     let mut secret = |name: &str| {
         let spec = SecretSpec { name: name.into(), data: b"value".to_vec(), ..SecretSpec::default() };
         let (id, writes) = crate::edit::create_secret(&world.store, spec, &mut world.ids).unwrap();

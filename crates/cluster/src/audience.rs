@@ -1,7 +1,7 @@
 //! Determines which nodes a command affects, so that only their assignment streams are woken. Must account for every
 //! input of [`crate::assign`].
 
-use crate::assign::{container_aliases, is_published, is_starting, may_have_endpoints, takes_new_connections};
+use crate::assign::{container_aliases, has_ingress_port, is_starting, may_have_endpoints, takes_new_connections};
 use crate::command::{Command, Key, Kind};
 use crate::https::has_routes;
 use crate::store::Store;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// The nodes whose assignments or session messages may have changed. May include too many nodes, but never too few.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Audience {
+pub struct AffectedNodes {
     /// Whether the assignments of all nodes may have changed.
     pub everyone: bool,
     /// Nodes whose assignments may have changed.
@@ -63,8 +63,8 @@ impl PreviousObjects {
     }
 
     /// Compares with the store after the command was applied, and returns the affected nodes.
-    pub fn audience(&self, after: &Store) -> Audience {
-        let mut audience = Audience::default();
+    pub fn audience(&self, after: &Store) -> AffectedNodes {
+        let mut audience = AffectedNodes::default();
         for (key, known) in &self.0 {
             match known {
                 PreviousObject::Volume => {}
@@ -95,7 +95,7 @@ impl PreviousObjects {
     }
 }
 
-impl Audience {
+impl AffectedNodes {
     /// Returns an audience of all nodes, for when it is unknown what changed.
     pub fn all() -> Self {
         Self { everyone: true, all_sessions: true, ..Self::default() }
@@ -140,7 +140,7 @@ impl Audience {
         self.networks.extend(task.attachments.iter().map(|leg| leg.network.clone()));
         let service = after.service(task.service_id.as_str());
         self.everyone |= !task.endpoint.ports.is_empty()
-            || service.is_some_and(|service| is_published(service) || has_routes(service));
+            || service.is_some_and(|service| has_ingress_port(service) || has_routes(service));
     }
 
     fn add_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
@@ -157,7 +157,7 @@ impl Audience {
             let targets = service.spec.task.networks.iter().map(|network| NetworkId(network.target.clone()));
             self.networks.extend(targets);
             self.networks.extend(service.endpoint.virtual_ips.iter().map(|vip| vip.network.clone()));
-            self.everyone |= is_published(service);
+            self.everyone |= has_ingress_port(service);
         }
     }
 
@@ -206,7 +206,7 @@ fn visible_task_fields(task: &Task) -> impl PartialEq + use<'_> {
 mod tests {
     use super::*;
     use crate::assign::{assignments, networks_of_interest};
-    use crate::testing::{World, spec};
+    use crate::testing::{TestCluster, spec};
     use skep_model::network::NetworkSpec;
     use skep_model::node::Availability;
     use skep_model::secret::SecretSpec;
@@ -217,13 +217,13 @@ mod tests {
     /// A test world that recomputes all assignments after each step, to check that nodes outside the audience are
     /// unchanged.
     struct Watched {
-        world: World,
+        world: TestCluster,
         /// Number of node notifications over all steps.
         told: usize,
     }
 
     impl Watched {
-        fn step(&mut self, change: impl FnOnce(&mut World)) {
+        fn step(&mut self, change: impl FnOnce(&mut TestCluster)) {
             let before = self.world.store.clone();
             change(&mut self.world);
             let after = &self.world.store;
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn whoever_is_not_named_has_nothing_new_to_hear() {
-        let mut watched = Watched { world: World::with_nodes(NODES), told: 0 };
+        let mut watched = Watched { world: TestCluster::with_nodes(NODES), told: 0 };
         for name in ["one", "two"] {
             let net = NetworkSpec { name: name.into(), attachable: true, ..NetworkSpec::default() };
             watched.step(|world| {
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_task_without_ports_and_networks_concerns_its_own_node_alone() {
-        let mut watched = Watched { world: World::with_nodes(NODES), told: 0 };
+        let mut watched = Watched { world: TestCluster::with_nodes(NODES), told: 0 };
         watched.step(|world| drop(world.create(spec("plain", 5))));
         work(&mut watched);
         // Assigned to five nodes at once; then two reports each.
@@ -356,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_new_secret_concerns_nobody_and_a_changed_one_all() {
-        let mut world = World::with_nodes(2);
+        let mut world = TestCluster::with_nodes(2);
         let secret = SecretSpec { name: "key".into(), data: b"x".to_vec(), ..SecretSpec::default() };
         let (id, writes) = crate::edit::create_secret(&world.store, secret.clone(), &mut world.ids).unwrap();
         let command = Command { writes, ..Command::default() };

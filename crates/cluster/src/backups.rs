@@ -47,22 +47,22 @@ impl BackupPlan {
         rest.split_once('/').unwrap_or((rest, ""))
     }
 
-    fn names_bucket(&self) -> bool {
+    fn has_bucket_name(&self) -> bool {
         let (authority, path) = self.authority_and_path();
         !authority.is_empty() && (!path.trim_matches('/').is_empty() || self.host_names_bucket())
     }
 }
 
-fn plan_of(spec: &ServiceSpec) -> Option<BackupPlan> {
+fn backup_plan_of(spec: &ServiceSpec) -> Option<BackupPlan> {
     labels::backup(&spec.labels).ok().flatten()
 }
 
 /// Rejects a backup plan that can never work. A destination that `before` already has is accepted, so that such a
 /// service can still be updated.
-pub(crate) fn check_new(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<()> {
-    let Some(plan) = plan_of(spec) else { return Ok(()) };
-    let before = before.and_then(plan_of);
-    if !plan.is_to_directory() && !plan.names_bucket() && before.is_none_or(|before| before.to != plan.to) {
+pub(crate) fn check_new_backup_plan(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<()> {
+    let Some(plan) = backup_plan_of(spec) else { return Ok(()) };
+    let before = before.and_then(backup_plan_of);
+    if !plan.is_to_directory() && !plan.has_bucket_name() && before.is_none_or(|before| before.to != plan.to) {
         return Err(Error::invalid(
             "label skep.backup-to: the URL names no bucket: give https://HOST/BUCKET[/DIRECTORY] or \
              https://BUCKET.HOST/DIRECTORY",
@@ -72,14 +72,14 @@ pub(crate) fn check_new(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Res
 }
 
 /// Creates, updates or clears a service's backup status to match its backup plan.
-pub(crate) fn follow_plan(service: &mut Service, before: Option<&ServiceSpec>, now: Timestamp) {
-    let Some(plan) = plan_of(&service.spec) else {
+pub(crate) fn sync_backup_status(service: &mut Service, before: Option<&ServiceSpec>, now: Timestamp) {
+    let Some(plan) = backup_plan_of(&service.spec) else {
         service.backup = None;
         return;
     };
     let status = service.backup.get_or_insert_with(|| BackupStatus { tried_at: now, ..BackupStatus::default() });
     // The change may have fixed the problem, so retry a failed backup after the shortest delay.
-    if before.and_then(plan_of).is_none_or(|before| !before.is_equivalent_to(&plan)) {
+    if before.and_then(backup_plan_of).is_none_or(|before| !before.is_equivalent_to(&plan)) {
         status.failures = status.failures.min(1);
     }
 }
@@ -101,8 +101,10 @@ pub fn likely_nodes(store: &Store, spec: &ServiceSpec) -> Vec<NodeId> {
             && meets_constraints(&spec.task.placement, node)
     };
     let names = SlotMounts { spec: &spec.task, service_id: "", service_name: &spec.name, public_slot: 1 }.names();
-    let (holders, others): (Vec<_>, Vec<_>) =
-        store.nodes().filter(is_eligible).partition(|node| names.iter().any(|name| volumes::holds(node, name)));
+    let (holders, others): (Vec<_>, Vec<_>) = store
+        .nodes()
+        .filter(is_eligible)
+        .partition(|node| names.iter().any(|name| volumes::node_has_volume(node, name)));
     let nodes = if holders.is_empty() { others } else { holders };
     nodes.into_iter().map(|node| node.id.clone()).collect()
 }
@@ -127,9 +129,9 @@ mod tests {
             (spec("@daily", "https://fsn1.your-objectstorage.com/?x=/y"), "names no bucket"),
             (spec("@daily", "https:///bucket"), "names no bucket"),
         ] {
-            assert!(check_new(&bad, None).unwrap_err().message.contains(reason));
-            assert!(check_new(&bad, Some(&good)).is_err());
-            check_new(&bad, Some(&bad)).unwrap();
+            assert!(check_new_backup_plan(&bad, None).unwrap_err().message.contains(reason));
+            assert!(check_new_backup_plan(&bad, Some(&good)).is_err());
+            check_new_backup_plan(&bad, Some(&bad)).unwrap();
         }
     }
 
@@ -146,7 +148,7 @@ mod tests {
             ("bucket.vpce-1a.s3.us-east-1.vpce.amazonaws.com", false),
             ("s3.example.com:9000", false),
         ] {
-            let checked = check_new(&spec("@daily", &format!("https://{host}")), None);
+            let checked = check_new_backup_plan(&spec("@daily", &format!("https://{host}")), None);
             assert_eq!(checked.is_ok(), names_bucket, "{host}");
         }
     }
@@ -155,9 +157,9 @@ mod tests {
     fn a_new_destination_shortens_the_delay_of_a_retry() {
         let backup = Some(BackupStatus { failures: 9, ..BackupStatus::default() });
         let mut service = Service { spec: spec("@daily", "/mnt"), backup, ..Service::default() };
-        follow_plan(&mut service, Some(&spec("@hourly", "/mnt")), NOW);
+        sync_backup_status(&mut service, Some(&spec("@hourly", "/mnt")), NOW);
         assert_eq!(service.backup.as_ref().unwrap().failures, 9);
-        follow_plan(&mut service, Some(&spec("@daily", "/typo")), NOW);
+        sync_backup_status(&mut service, Some(&spec("@daily", "/typo")), NOW);
         assert_eq!(service.backup.unwrap().failures, 1);
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn table(store: &Store, node: &Node, takes_requests: impl Fn(&Task) -
         let given = &service.spec.labels;
         let Ok((body_bytes_max, timeout)) = labels::https_limits(given) else { continue };
         let tasks = store.tasks_of_service(service.id.as_str()).filter(|task| takes_requests(task));
-        let tasks: Vec<SiteTask> = tasks.filter_map(|task| site_task(store, node, task)).collect();
+        let tasks: Vec<SiteTask> = tasks.filter_map(|task| proxy_backend(store, node, task)).collect();
         let own = labels::get(given, SECRET_LABEL).and_then(|name| labels::secret(store, given, name));
         for route in routes(service) {
             let by_acme = store.secret_by_name(&certificate_secret(&route.host)).map(|secret| &**secret);
@@ -59,7 +59,7 @@ pub(crate) fn table(store: &Store, node: &Node, takes_requests: impl Fn(&Task) -
     table
 }
 
-fn site_task(store: &Store, own: &Node, task: &Task) -> Option<SiteTask> {
+fn proxy_backend(store: &Store, own: &Node, task: &Task) -> Option<SiteTask> {
     let mut entry = SiteTask { task: task.id.clone(), ..SiteTask::default() };
     if task.node_id == own.id {
         entry.container = Some(task.status.container.as_ref()?.container_id.clone());

@@ -65,28 +65,33 @@ pub(crate) fn get<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
 }
 
 /// Reads a label with `parse`; `expected` describes the values that it takes.
-fn read<T>(labels: &Labels, key: &str, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, String> {
+fn parse_label<T>(
+    labels: &Labels,
+    key: &str,
+    expected: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, String> {
     let wrong = |value: &str| format!("label {key}: {value:?} is not {expected}");
     get(labels, key).map(|value| parse(value).ok_or_else(|| wrong(value))).transpose()
 }
 
-fn one_of<T: Copy>(labels: &Labels, key: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
+fn parse_choice_label<T: Copy>(labels: &Labels, key: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
     let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
     let find = |value: &str| choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(value)).map(|(_, it)| *it);
-    read(labels, key, &words.join(" or "), find)
+    parse_label(labels, key, &words.join(" or "), find)
 }
 
-fn bytes(labels: &Labels, key: &str) -> Result<u64, String> {
+fn parse_size_label(labels: &Labels, key: &str) -> Result<u64, String> {
     let parse = |value: &str| skep_units::size::parse(value).and_then(|bytes| u64::try_from(bytes).ok());
-    Ok(read(labels, key, "a size such as 256m", parse)?.unwrap_or(0))
+    Ok(parse_label(labels, key, "a size such as 256m", parse)?.unwrap_or(0))
 }
 
-fn list<'a>(labels: &'a Labels, key: &str) -> impl Iterator<Item = &'a str> {
+fn split_list_label<'a>(labels: &'a Labels, key: &str) -> impl Iterator<Item = &'a str> {
     get(labels, key).into_iter().flat_map(|value| value.split(',')).map(str::trim).filter(|part| !part.is_empty())
 }
 
 /// Returns the first label that needs level 0.3.
-pub(crate) fn first_used(labels: &Labels) -> Option<&'static str> {
+pub(crate) fn first_extension_label(labels: &Labels) -> Option<&'static str> {
     GROUPS.into_iter().map(|(key, _)| key).find(|key| get(labels, key).is_some())
 }
 
@@ -113,22 +118,22 @@ pub(crate) fn host_access(labels: &Labels) -> Result<HostAccess, String> {
     let count = |value: &str| if value == "all" { Some(-1) } else { value.parse().ok().filter(|count| *count >= 0) };
     let mode = |key, choices: &[&'static str]| {
         let choices: Vec<_> = choices.iter().map(|word| (*word, *word)).collect();
-        one_of(labels, key, &choices).map(|mode| mode.unwrap_or_default().to_owned())
+        parse_choice_label(labels, key, &choices).map(|mode| mode.unwrap_or_default().to_owned())
     };
     Ok(HostAccess {
-        privileged: one_of(labels, PRIVILEGED, &[("true", true), ("false", false)])?.unwrap_or(false),
-        devices: list(labels, DEVICES).map(device).collect::<Result<_, _>>()?,
-        gpus: read(labels, GPUS, "a number or all", count)?.unwrap_or(0),
-        shm_size: bytes(labels, SHM_SIZE)?,
+        privileged: parse_choice_label(labels, PRIVILEGED, &[("true", true), ("false", false)])?.unwrap_or(false),
+        devices: split_list_label(labels, DEVICES).map(parse_device).collect::<Result<_, _>>()?,
+        gpus: parse_label(labels, GPUS, "a number or all", count)?.unwrap_or(0),
+        shm_size: parse_size_label(labels, SHM_SIZE)?,
         ipc_mode: mode(IPC, &["host", "private", "shareable", "none"])?,
         pid_mode: mode(PID, &["host"])?,
-        security_opt: list(labels, SECURITY_OPT).map(security_option).collect::<Result<_, _>>()?,
+        security_opt: split_list_label(labels, SECURITY_OPT).map(parse_security_option).collect::<Result<_, _>>()?,
         unknown: Unknown::NONE,
     })
 }
 
 /// Parses a device as `HOST[:CONTAINER][:rwm]` or a CDI name.
-fn device(text: &str) -> Result<DeviceMapping, String> {
+fn parse_device(text: &str) -> Result<DeviceMapping, String> {
     let is_access = |word: &str| !word.is_empty() && word.chars().all(|letter| "rwm".contains(letter));
     let is_cdi = !text.starts_with('/') && text.split_once('=').is_some_and(|(kind, _)| kind.contains('/'));
     let (host, inside, access) = match text.split(':').collect::<Vec<_>>()[..] {
@@ -148,7 +153,7 @@ fn device(text: &str) -> Result<DeviceMapping, String> {
     Ok(DeviceMapping { path_on_host, path_in_container, cgroup_permissions: access.to_owned(), unknown: Unknown::NONE })
 }
 
-fn security_option(text: &str) -> Result<String, String> {
+fn parse_security_option(text: &str) -> Result<String, String> {
     match text.split_once(['=', ':']).unwrap_or((text, "true")) {
         ("no-new-privileges", "true") => Ok("no-new-privileges".to_owned()),
         (key @ ("apparmor" | "label"), value) if value != "true" => Ok(format!("{key}={value}")),
@@ -160,14 +165,14 @@ fn security_option(text: &str) -> Result<String, String> {
 }
 
 /// Returns the settings of a job's schedule, without times and runs.
-pub(crate) fn schedule(labels: &Labels) -> Result<Option<Schedule>, String> {
+pub(crate) fn parse_schedule(labels: &Labels) -> Result<Option<Schedule>, String> {
     let Some(pattern) = get(labels, SCHEDULE) else { return Ok(None) };
     let overlaps = [("skip", Overlap::Skip), ("queue", Overlap::Queue), ("replace", Overlap::Replace)];
     Ok(Some(Schedule {
         pattern: pattern.to_owned(),
         zone: get(labels, ZONE).unwrap_or_default().to_owned(),
-        skips_missed: one_of(labels, MISSED, &[("run", false), ("skip", true)])?.unwrap_or(false),
-        overlap: one_of(labels, OVERLAP, &overlaps)?.unwrap_or_default(),
+        skips_missed: parse_choice_label(labels, MISSED, &[("run", false), ("skip", true)])?.unwrap_or(false),
+        overlap: parse_choice_label(labels, OVERLAP, &overlaps)?.unwrap_or_default(),
         ..Schedule::default()
     }))
 }
@@ -191,7 +196,10 @@ pub(crate) fn cronjob(labels: &Labels) -> (Schedule, u64) {
 /// Returns the maximum request body size (0 for unlimited) and the timeout for a response to begin.
 pub(crate) fn https_limits(labels: &Labels) -> Result<(u64, Duration), String> {
     let span = |value: &str| skep_units::duration::parse(value).filter(|span| !span.is_zero());
-    Ok((bytes(labels, BODY_MAX)?, read(labels, TIMEOUT, "a time such as 90s", span)?.unwrap_or(TIMEOUT_DEFAULT)))
+    Ok((
+        parse_size_label(labels, BODY_MAX)?,
+        parse_label(labels, TIMEOUT, "a time such as 90s", span)?.unwrap_or(TIMEOUT_DEFAULT),
+    ))
 }
 
 /// Returns how often the image's tag is looked up.
@@ -200,7 +208,7 @@ pub(crate) fn https_limits(labels: &Labels) -> Result<(u64, Duration), String> {
 /// The label is malformed.
 pub fn follow_period(labels: &Labels) -> Result<Option<Duration>, String> {
     let span = |value: &str| skep_units::duration::parse(value).filter(|span| *span >= FOLLOW_PERIOD_MIN);
-    read(labels, FOLLOW_TAG, "a time such as 5m", span)
+    parse_label(labels, FOLLOW_TAG, "a time such as 5m", span)
 }
 
 /// Resolves [`ServiceSpec::followed_nodes`] from the labels. Names already in `before` keep their node.
@@ -223,7 +231,7 @@ pub fn followed_nodes(
             _ => Err(format!("label {FOLLOW_TAG_NODES}: several nodes have the host name {name}: give the node's id")),
         }
     };
-    let names = list(labels, FOLLOW_TAG_NODES).filter(|_| get(labels, FOLLOW_TAG).is_some());
+    let names = split_list_label(labels, FOLLOW_TAG_NODES).filter(|_| get(labels, FOLLOW_TAG).is_some());
     names.map(|name| Ok((name.to_owned(), find(name)?))).collect()
 }
 
@@ -237,7 +245,7 @@ pub(crate) struct VolumePolicy {
 }
 
 pub(crate) fn volume_policy(labels: &Labels) -> Result<VolumePolicy, String> {
-    let mut words: Vec<String> = list(labels, VOLUMES).map(str::to_ascii_lowercase).collect();
+    let mut words: Vec<String> = split_list_label(labels, VOLUMES).map(str::to_ascii_lowercase).collect();
     words.sort();
     let (runs_anywhere, is_shared) = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => (false, None),
@@ -290,13 +298,14 @@ pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
     if is_url && secret.is_empty() {
         return Err(format!("label {BACKUP_SECRET}: name the secret with the keys of the bucket"));
     }
-    let keep = read(labels, BACKUP_KEEP, "a number above 0", |value| value.parse().ok().filter(|count| *count > 0))?;
+    let keep =
+        parse_label(labels, BACKUP_KEEP, "a number above 0", |value| value.parse().ok().filter(|count| *count > 0))?;
     let keep = keep.unwrap_or(BACKUPS_KEPT_DEFAULT);
     Ok(Some(BackupPlan { schedule: pattern.to_owned(), timetable, to, keep, command: text(BACKUP_COMMAND), secret }))
 }
 
 /// Lists the secret names that appear in the labels, unresolved.
-pub(crate) fn secrets(labels: &Labels) -> impl Iterator<Item = &str> {
+pub(crate) fn secret_names(labels: &Labels) -> impl Iterator<Item = &str> {
     let used = [(ROUTES_LABEL, SECRET_LABEL), (BACKUP, BACKUP_SECRET)].into_iter();
     used.filter_map(|(feature, key)| get(labels, feature).and_then(|_| get(labels, key)))
 }

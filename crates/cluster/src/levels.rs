@@ -22,7 +22,7 @@ fn newest_feature(service: &Service) -> Option<(String, Level)> {
     if let Some(pattern) = patterns.find(|pattern| Timetable::level(pattern) > Level::INVENTORIES) {
         return Some((format!("the notation of the schedule {pattern:?}"), Timetable::level(pattern)));
     }
-    if let Some(label) = labels::first_used(&service.spec.labels) {
+    if let Some(label) = labels::first_extension_label(&service.spec.labels) {
         return Some((format!("the label {label}"), Level(0, 3)));
     }
     if service.schedule.is_some() {
@@ -46,12 +46,12 @@ fn in_use(store: &Store) -> Level {
 ///
 /// # Errors
 /// Some nodes do not have that level.
-pub(crate) fn stamp(store: &Store, service: &mut Service) -> Result<Option<Write>, String> {
+pub(crate) fn set_required_level(store: &Store, service: &mut Service) -> Result<Option<Write>, String> {
     let Some((name, since)) = newest_feature(service) else { return Ok(None) };
     // The level never decreases, since the previous spec and old tasks still use the feature.
     service.level = service.level.max(since);
     let Some(cluster) = store.cluster().filter(|cluster| cluster.level_in_use < since) else { return Ok(None) };
-    if let Some(old) = nodes_below(store, since) {
+    if let Some(old) = format_nodes_below(store, since) {
         return Err(format!(
             "service {}: {name} needs skep {since} on every node: upgrade or remove {old}",
             service.spec.name
@@ -60,7 +60,7 @@ pub(crate) fn stamp(store: &Store, service: &mut Service) -> Result<Option<Write
     Ok(Some(Write::put(Object::Cluster(Arc::new(Cluster { level_in_use: since, ..Cluster::clone(cluster) })))))
 }
 
-fn nodes_below(store: &Store, level: Level) -> Option<String> {
+fn format_nodes_below(store: &Store, level: Level) -> Option<String> {
     let named = |node: &Arc<Node>| {
         node.level().filter(|own| *own < level).map(|own| format!("{} ({own})", node.description.hostname))
     };
@@ -79,17 +79,17 @@ pub fn incompatibility(store: &Store, level: Level, oldest_peer: Level) -> Optio
     if level < needed {
         return Some(format!("skep {level} is too old for this swarm, which needs {needed}: upgrade the node"));
     }
-    let old = (oldest_peer > Level::FIRST).then(|| nodes_below(store, oldest_peer))??;
+    let old = (oldest_peer > Level::FIRST).then(|| format_nodes_below(store, oldest_peer))??;
     Some(format!("skep {level} is too new for this swarm: first upgrade {old} to {oldest_peer}"))
 }
 
 /// Like [`incompatibility`], for the level that a node has reported.
-pub(crate) fn incompatibility_of(store: &Store, node: &Node) -> Option<String> {
+pub(crate) fn node_incompatibility(store: &Store, node: &Node) -> Option<String> {
     incompatibility(store, node.level()?, node.description.oldest_peer)
 }
 
 /// If the service has settings from a newer version, explains why this manager must not plan or change it.
-pub(crate) fn too_new(service: &Service) -> Option<String> {
+pub(crate) fn too_new_reason(service: &Service) -> Option<String> {
     (service.level > Level::OWN || service.unknown_variant().is_some()).then(|| {
         format!(
             "service {}: it has settings of a newer skep than this manager's {}: upgrade the manager",
@@ -102,14 +102,14 @@ pub(crate) fn too_new(service: &Service) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{World, spec};
+    use crate::testing::{TestCluster, spec};
     use crate::{edit, plan};
     use skep_model::container::Mount;
     use skep_model::node::{NodeDescription, NodeSpec, Role};
     use skep_model::service::ServiceMode;
     use skep_model::service::ServiceSpec;
 
-    fn runs(world: &mut World, name: &str, version: &str) -> Arc<Node> {
+    fn runs(world: &mut TestCluster, name: &str, version: &str) -> Arc<Node> {
         let known = world.store.node(name).unwrap().description.clone();
         let description = NodeDescription { engine_version: format!("28.2.2+skep-{version}"), ..known };
         world.apply(edit::node_ready(&world.store, &name.into(), description, "", "").unwrap()).unwrap();
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_feature_waits_for_the_last_node_and_then_keeps_old_ones_out() {
-        let mut world = World::with_nodes(2);
+        let mut world = TestCluster::with_nodes(2);
         runs(&mut world, "n1", "0.2.0");
         assert_eq!(runs(&mut world, "n2", "0.1.0").status.message, "");
         assert_eq!(of_swarm(&world.store), Level(0, 1));
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_node_too_new_while_another_is_below_its_oldest_peer() {
-        let mut world = World::with_nodes(1);
+        let mut world = TestCluster::with_nodes(1);
         runs(&mut world, "n1", "0.2.0");
         assert_eq!(incompatibility(&world.store, Level(1, 0), Level(0, 2)), None);
         let told = incompatibility(&world.store, Level(1, 0), Level(0, 5)).unwrap();
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_service_of_a_newer_level_keeps_its_tasks_and_can_only_be_removed() {
-        let mut world = World::with_nodes(1);
+        let mut world = TestCluster::with_nodes(1);
         let id = world.create(spec("web", 3));
         world.work();
         let mut newer = Service { level: Level(9, 0), ..Service::clone(world.store.service(id.as_str()).unwrap()) };

@@ -11,13 +11,13 @@ pub mod command;
 pub mod edit;
 pub mod https;
 pub mod ids;
+mod job_runs;
 pub mod labels;
 pub mod levels;
 mod object;
 mod overlay;
 pub mod plan;
 mod previous_versions;
-mod runs;
 pub mod store;
 
 #[cfg(test)]

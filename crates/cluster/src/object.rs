@@ -152,7 +152,7 @@ impl<'de> Visitor<'de> for ObjectVisitor {
 
 /// Identifies a stored object by kind and id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(from = "WrittenKey", into = "WrittenKey")]
+#[serde(from = "SerializedKey", into = "SerializedKey")]
 pub struct Key {
     pub kind: Kind,
     /// The object's id, or `kind/id` for an unknown kind.
@@ -171,13 +171,13 @@ impl Key {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct WrittenKey {
+struct SerializedKey {
     kind: String,
     id: String,
 }
 
-impl From<WrittenKey> for Key {
-    fn from(WrittenKey { kind, id }: WrittenKey) -> Self {
+impl From<SerializedKey> for Key {
+    fn from(SerializedKey { kind, id }: SerializedKey) -> Self {
         match Kind::named(&kind) {
             Some(kind) => Self { kind, id },
             None => Self::unknown(&kind, &id),
@@ -185,7 +185,7 @@ impl From<WrittenKey> for Key {
     }
 }
 
-impl From<Key> for WrittenKey {
+impl From<Key> for SerializedKey {
     fn from(Key { kind, id }: Key) -> Self {
         match id.split_once('/').filter(|_| kind == Kind::Unknown) {
             Some((kind, id)) => Self { kind: kind.into(), id: id.into() },

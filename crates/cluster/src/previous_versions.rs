@@ -13,14 +13,14 @@ use std::sync::Arc;
 
 /// Selects between secrets and configs, which services refer to in the same way.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum File {
+pub(crate) enum FileKind {
     Secret,
     Config,
 }
 
-const FILES: [File; 2] = [File::Secret, File::Config];
+const FILES: [FileKind; 2] = [FileKind::Secret, FileKind::Config];
 
-impl File {
+impl FileKind {
     /// Returns the ids of the secrets or configs that a container refers to.
     pub(crate) fn ids(self, container: &TaskContainer) -> Vec<&str> {
         match self {
@@ -31,11 +31,13 @@ impl File {
 
     /// Whether a container refers to `id` or to a previous version of it.
     pub(crate) fn is_used(self, store: &Store, container: &TaskContainer, id: &str) -> bool {
-        self.ids(container).into_iter().any(|found| found == id || self.original(store, found).as_deref() == Some(id))
+        self.ids(container)
+            .into_iter()
+            .any(|found| found == id || self.original_id(store, found).as_deref() == Some(id))
     }
 
     /// Rewrites the ids that a container refers to.
-    fn repoint(self, container: &mut TaskContainer, id: impl Fn(&str) -> Option<String>) {
+    fn rewrite_ids(self, container: &mut TaskContainer, id: impl Fn(&str) -> Option<String>) {
         match self {
             Self::Secret => container.secrets.iter_mut().for_each(|reference| {
                 reference.secret_id =
@@ -49,7 +51,7 @@ impl File {
     }
 
     /// If `id` is a previous version, returns the id of the secret or config it belongs to.
-    fn original(self, store: &Store, id: &str) -> Option<String> {
+    fn original_id(self, store: &Store, id: &str) -> Option<String> {
         match self {
             Self::Secret => store.secret(id)?.former_of.as_ref().map(ToString::to_string),
             Self::Config => store.config(id)?.former_of.as_ref().map(ToString::to_string),
@@ -109,10 +111,10 @@ pub(crate) fn removed_config(present: &Config) -> Config {
 
 /// Forces a rolling update of the services that use `id`, and points their previous specs at the previous version
 /// `former`. Jobs are not rerun; their next run gets the new content.
-pub(crate) fn update_dependent_services(store: &Store, file: File, id: &str, former: &str) -> Vec<Write> {
-    let is_it = |found: &str| found == id || file.original(store, found).as_deref() == Some(id);
+pub(crate) fn update_dependent_services(store: &Store, file: FileKind, id: &str, former: &str) -> Vec<Write> {
+    let is_it = |found: &str| found == id || file.original_id(store, found).as_deref() == Some(id);
     let to_former = |spec: &mut ServiceSpec| {
-        file.repoint(&mut spec.task.container, |found| (found == id).then(|| former.to_owned()));
+        file.rewrite_ids(&mut spec.task.container, |found| (found == id).then(|| former.to_owned()));
     };
     let renewed = |service: &Arc<Service>| {
         let mut changed = (**service).clone();
@@ -123,7 +125,7 @@ pub(crate) fn update_dependent_services(store: &Store, file: File, id: &str, for
             let mut before = service.spec.clone();
             to_former(&mut before);
             changed.previous_spec = Some(Box::new(previous_spec(store, &changed, before)));
-            file.repoint(&mut changed.spec.task.container, |found| is_it(found).then(|| id.to_owned()));
+            file.rewrite_ids(&mut changed.spec.task.container, |found| is_it(found).then(|| id.to_owned()));
             changed.spec.task.force_update += 1;
             changed.update_status = None;
             changed.restarts.clear();
@@ -134,7 +136,7 @@ pub(crate) fn update_dependent_services(store: &Store, file: File, id: &str, for
 }
 
 /// Whether a service refers to `id`, or may be rolled back to a spec that does.
-pub(crate) fn is_needed_for_rollback(store: &Store, file: File, id: &str) -> bool {
+pub(crate) fn is_needed_for_rollback(store: &Store, file: FileKind, id: &str) -> bool {
     let refers = |spec: &ServiceSpec| file.ids(&spec.task.container).contains(&id);
     let services = store.services().filter(|service| !service.pending_delete);
     services.into_iter().any(|service| refers(&service.spec) || service.previous_spec.as_deref().is_some_and(refers))
@@ -156,13 +158,13 @@ fn differs_in_content_only(store: &Store, previous: &ServiceSpec, present: &Serv
         let mut spec = spec.clone();
         spec.task.force_update = 0;
         for file in FILES {
-            file.repoint(&mut spec.task.container, |id| file.original(store, id));
+            file.rewrite_ids(&mut spec.task.container, |id| file.original_id(store, id));
         }
         spec
     };
-    let has_former = |file: File| {
+    let has_former = |file: FileKind| {
         let ids = file.ids(&previous.task.container);
-        ids.into_iter().any(|id| file.original(store, id).is_some())
+        ids.into_iter().any(|id| file.original_id(store, id).is_some())
     };
     FILES.into_iter().any(has_former) && with_originals(previous) == with_originals(present)
 }
@@ -172,9 +174,9 @@ fn differs_in_content_only(store: &Store, previous: &ServiceSpec, present: &Serv
 pub(crate) fn has_content(store: &Store, wanted: &TaskContainer, task: &Task) -> bool {
     let mut own = task.spec.container.clone();
     for file in FILES {
-        file.repoint(&mut own, |id| {
+        file.rewrite_ids(&mut own, |id| {
             let mut wanted = file.ids(wanted).into_iter();
-            let former = wanted.find(|former| file.original(store, former).as_deref() == Some(id))?;
+            let former = wanted.find(|former| file.original_id(store, former).as_deref() == Some(id))?;
             let ran_before = task.running_at.is_set() && task.running_at <= file.replaced_at(store, former);
             ran_before.then(|| former.to_owned())
         });
@@ -185,10 +187,10 @@ pub(crate) fn has_content(store: &Store, wanted: &TaskContainer, task: &Task) ->
 /// Lists the previous versions that no service can be rolled back to any more.
 pub(crate) fn unused_previous_versions(store: &Store) -> Vec<Key> {
     let secrets = store.secrets().filter(|secret| secret.former_of.is_some());
-    let secrets = secrets.map(|secret| (File::Secret, Key::new(Kind::Secret, secret.id.as_str())));
+    let secrets = secrets.map(|secret| (FileKind::Secret, Key::new(Kind::Secret, secret.id.as_str())));
     let configs = store.configs().filter(|config| config.former_of.is_some());
-    let configs = configs.map(|config| (File::Config, Key::new(Kind::Config, config.id.as_str())));
-    let formers: Vec<(File, Key)> = secrets.chain(configs).collect();
+    let configs = configs.map(|config| (FileKind::Config, Key::new(Kind::Config, config.id.as_str())));
+    let formers: Vec<(FileKind, Key)> = secrets.chain(configs).collect();
     if formers.is_empty() {
         return Vec::new();
     }

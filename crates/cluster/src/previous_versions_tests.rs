@@ -1,5 +1,5 @@
 use crate::edit::{create_config, remove_config, update_config, update_service};
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::id::{ConfigId, ServiceId};
 use skep_model::secret::ConfigSpec;
 use skep_model::service::{ConfigReference, FailureAction, FileTarget, UpdateConfig, UpdateOrder, UpdateState};
@@ -11,8 +11,8 @@ fn content(text: &str) -> ConfigSpec {
 }
 
 /// A service of two tasks that read a config, with rollback on update failure.
-fn world() -> (World, ConfigId, ServiceId) {
-    let mut world = World::with_nodes(1);
+fn world() -> (TestCluster, ConfigId, ServiceId) {
+    let mut world = TestCluster::with_nodes(1);
     let (config, writes) = create_config(&world.store, content("good"), &mut world.ids).unwrap();
     world.apply(writes).unwrap();
     let mut web = spec("web", 2);
@@ -29,20 +29,20 @@ fn world() -> (World, ConfigId, ServiceId) {
     (world, config, service)
 }
 
-fn renew(world: &mut World, config: &ConfigId, text: &str) {
+fn renew(world: &mut TestCluster, config: &ConfigId, text: &str) {
     let version = world.store.config(config.as_str()).unwrap().meta.version;
     let writes = update_config(&world.store, config, version, content(text)).unwrap();
     world.apply(writes).unwrap();
 }
 
 /// Returns the config content that a task started now would read.
-fn read_by(world: &World, service: &ServiceId) -> String {
+fn read_by(world: &TestCluster, service: &ServiceId) -> String {
     let spec = &world.store.service(service.as_str()).unwrap().spec;
     let id = spec.task.container.configs[0].config_id.as_str();
     String::from_utf8(world.store.config(id).unwrap().spec.data.clone()).unwrap()
 }
 
-fn contents(world: &World) -> usize {
+fn contents(world: &TestCluster) -> usize {
     world.store.configs().count()
 }
 
@@ -50,7 +50,7 @@ fn ids(tasks: &[Arc<Task>]) -> Vec<String> {
     tasks.iter().map(|task| task.id.0.clone()).collect()
 }
 
-fn fail_new_tasks(world: &mut World, service: &ServiceId, old: &[String]) {
+fn fail_new_tasks(world: &mut TestCluster, service: &ServiceId, old: &[String]) {
     world.settle();
     let new = |task: &&Arc<Task>| task.is_wanted() && !old.contains(&task.id.0);
     let task = world.tasks(service).iter().find(new).unwrap().clone();

@@ -16,29 +16,29 @@ use std::time::Duration;
 
 /// A deterministic id source whose ids are scattered like random ones.
 #[derive(Default)]
-pub(crate) struct Counter(u64);
+pub(crate) struct SeededIds(u64);
 
-impl IdSource for Counter {
+impl IdSource for SeededIds {
     fn next(&mut self) -> u128 {
         self.0 += 1;
         u128::from(self.0).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub(crate) store: Store,
     pub(crate) now: Timestamp,
-    pub(crate) ids: Counter,
+    pub(crate) ids: SeededIds,
     commands: u64,
 }
 
-impl World {
+impl TestCluster {
     /// A swarm of ready nodes `n1`, `n2`, ...; the first is its manager.
     pub(crate) fn with_nodes(count: usize) -> Self {
         let mut world = Self {
             store: Store::default(),
             now: Timestamp(1_800_000_000_000_000_000),
-            ids: Counter::default(),
+            ids: SeededIds::default(),
             commands: 0,
         };
         let facts = edit::Bootstrap { cluster: Default::default(), node: node("n1", Role::Manager) };

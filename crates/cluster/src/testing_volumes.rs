@@ -1,7 +1,7 @@
 //! Simulated node disks for the volume tests: tasks create their volumes, and moves copy them.
 
 use crate::edit;
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use crate::volumes::{self, CopyStatus};
 use skep_model::Timestamp;
 use skep_model::container::{Mount, MountKind};
@@ -27,26 +27,26 @@ pub(crate) fn with_volumes(name: &str, replicas: u64, volumes: &[&str]) -> Servi
     spec
 }
 
-pub(crate) fn labelled(mut spec: ServiceSpec, key: &str, value: &str) -> ServiceSpec {
+pub(crate) fn with_label(mut spec: ServiceSpec, key: &str, value: &str) -> ServiceSpec {
     spec.labels.insert(key.into(), value.into());
     spec
 }
 
-pub(crate) fn only_on(mut spec: ServiceSpec, node: &str) -> ServiceSpec {
+pub(crate) fn constrained_to_node(mut spec: ServiceSpec, node: &str) -> ServiceSpec {
     spec.task.placement.constraints = vec![format!("node.hostname=={node}")];
     spec
 }
 
 /// Runs `db` on n2 of three nodes, with the volumes `data` and `wal`.
-pub(crate) fn database() -> (World, ServiceId) {
-    let mut world = World::current(3);
+pub(crate) fn cluster_with_database() -> (TestCluster, ServiceId) {
+    let mut world = TestCluster::current(3);
     world.create_volumes("n2", &["data", "wal"]);
     let id = world.create(with_volumes("db", 1, &["data", "wal"]));
     assert_eq!(world.places(&id), ["n2"]);
     (world, id)
 }
 
-impl World {
+impl TestCluster {
     /// Lets a node report its last inventory with a change.
     pub(crate) fn change_disk(&mut self, node: &str, change: impl FnOnce(&mut Inventory)) {
         let known = self.store.node(node).unwrap();
@@ -74,7 +74,7 @@ impl World {
         self.change_disk(node, |disk| disk.copies.retain(|name, _| !names.contains(&name.as_str())));
     }
 
-    /// As [`World::work`], with tasks that create their volumes and nodes that mark stale copies.
+    /// As [`TestCluster::work`], with tasks that create their volumes and nodes that mark stale copies.
     pub(crate) fn work_with_volumes(&mut self) {
         for _ in 0..100 {
             self.settle();
@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Returns the reason of the service's waiting task, and checks that none runs.
-    pub(crate) fn waits_with(&mut self, id: &ServiceId) -> String {
+    pub(crate) fn waiting_reason(&mut self, id: &ServiceId) -> String {
         assert_eq!(self.places(id), [""; 0]);
         self.tasks(id).iter().find(|task| task.is_wanted()).unwrap().status.err.clone()
     }
@@ -153,7 +153,7 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn lose(&mut self, node: &str) {
+    pub(crate) fn lose_node(&mut self, node: &str) {
         self.node_state(node, NodeState::Down);
         self.work_with_volumes();
         self.pass(61);

@@ -1,6 +1,6 @@
 //! Cron schedules with time zones.
 
-mod notation;
+mod cron_syntax;
 
 use croner::Cron;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Maximum pattern length, enough to list every minute of the hour.
 const PATTERN_LENGTH_MAX: usize = 1024;
 
-/// The first level that accepts the spellings that [`notation::rewrite`] normalises.
+/// The first level that accepts the spellings that [`cron_syntax::rewrite_to_plain_cron`] normalises.
 const EXTENDED_SYNTAX_LEVEL: Level = Level(0, 4);
 
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
@@ -22,10 +22,10 @@ static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundl
 /// When daylight saving skips a fixed time, its run comes right after the gap; when it repeats one, the run comes once.
 /// Patterns with `*` for the hour follow elapsed time through both.
 #[derive(Debug, Clone)]
-pub struct Timetable(Times);
+pub struct Timetable(TimetableKind);
 
 #[derive(Debug, Clone)]
-enum Times {
+enum TimetableKind {
     Cron(Box<Cron>, TimeZone),
     /// A fixed interval in seconds, aligned to the Unix epoch.
     Every(i64),
@@ -43,7 +43,8 @@ impl Timetable {
             return Err(format!("a schedule has at most {PATTERN_LENGTH_MAX} characters"));
         }
         // Stored patterns keep their meaning, because only those that were not readable are rewritten.
-        Self::parse_plain(pattern, zone).or_else(|_| Self::parse_plain(&notation::rewrite(pattern), zone))
+        Self::parse_plain(pattern, zone)
+            .or_else(|_| Self::parse_plain(&cron_syntax::rewrite_to_plain_cron(pattern), zone))
     }
 
     /// Validates a new pattern. Stored patterns may violate these rules and keep running.
@@ -52,7 +53,7 @@ impl Timetable {
     /// The pattern is malformed or would not do what it says.
     pub(crate) fn check(pattern: &str, zone: &str) -> Result<(), String> {
         let timetable = Self::parse(pattern, zone)?;
-        notation::check_meaning(pattern)?;
+        cron_syntax::check_not_misleading(pattern)?;
         match timetable.after(Timestamp(0)) {
             Some(_) => Ok(()),
             None => Err(format!("{pattern:?} names no time that will come: check its day and month")),
@@ -77,21 +78,21 @@ impl Timetable {
         if let Some(span) = pattern.strip_prefix("@every ") {
             let seconds = skep_units::duration::parse(span.trim()).and_then(|span| i64::try_from(span.as_secs()).ok());
             let seconds = seconds.filter(|seconds| *seconds > 0);
-            return seconds.map(|seconds| Self(Times::Every(seconds))).ok_or_else(|| {
+            return seconds.map(|seconds| Self(TimetableKind::Every(seconds))).ok_or_else(|| {
                 format!("{span:?} is not a duration of 1s or more: write one such as 90s, 1h30m or 1d")
             });
         }
         let advice = "write minute, hour, day, month and weekday, as in \"0 3 * * *\"";
         let unreadable = |reason: String| format!("{pattern:?}: {}; {advice}", reason.trim_end_matches('.'));
         let cron = pattern.parse::<Cron>().map_err(|error| unreadable(error.to_string()))?;
-        Ok(Self(Times::Cron(Box::new(cron), zone)))
+        Ok(Self(TimetableKind::Cron(Box::new(cron), zone)))
     }
 
     /// Returns the first scheduled time after `at`, or `None` if there is none, as for February 30.
     pub fn after(&self, at: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
-            Times::Every(period) => (at.as_secs() / period + 1).checked_mul(*period)?,
-            Times::Cron(cron, zone) => {
+            TimetableKind::Every(period) => (at.as_secs() / period + 1).checked_mul(*period)?,
+            TimetableKind::Cron(cron, zone) => {
                 let from = jiff::Timestamp::from_second(at.as_secs()).ok()?.to_zoned_datetime(zone.clone());
                 cron.find_next_occurrence(&from, false).ok()?.timestamp().as_second()
             }

@@ -25,14 +25,14 @@ type Result<T> = std::result::Result<T, (usize, String)>;
 /// # Errors
 /// Returns the line number and a message.
 pub fn variables(text: &str, outside: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
-    variables_with_fallback(text, outside, &BTreeMap::new())
+    parse_with_fallback(text, outside, &BTreeMap::new())
 }
 
 /// Like [`variables`], but references also fall back to `below`, the variables of earlier files.
 ///
 /// # Errors
 /// Returns the line number and a message.
-pub(crate) fn variables_with_fallback(
+pub(crate) fn parse_with_fallback(
     text: &str,
     outside: &BTreeMap<String, String>,
     below: &BTreeMap<String, String>,
@@ -61,7 +61,7 @@ pub(crate) fn variables_with_fallback(
             continue;
         }
         // A quoted value may span several lines.
-        let (value, after) = value(&statement[end + 1..], &known).map_err(|message| at(rest, message))?;
+        let (value, after) = parse_value(&statement[end + 1..], &known).map_err(|message| at(rest, message))?;
         if !outside.contains_key(name) {
             known.insert(name.to_owned(), value.clone());
         }
@@ -89,7 +89,7 @@ fn check_name(name: &str) -> std::result::Result<(), String> {
 }
 
 /// Parses the value at the start of `text`, and returns it with the remaining text.
-fn value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::result::Result<(String, &'t str), String> {
+fn parse_value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::result::Result<(String, &'t str), String> {
     let text = text.trim_start_matches([' ', '\t']);
     let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''));
     let Some(quote) = quote else {
@@ -107,7 +107,7 @@ fn value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::result::Re
                 None => return Err("a quote is opened and never closed".into()),
                 Some(c) if c == quote => value.push(c),
                 Some('$') if quote == '"' => value.push_str("$$"),
-                Some('0') if quote == '"' => octal(&mut letters, &mut value),
+                Some('0') if quote == '"' => parse_octal_escape(&mut letters, &mut value),
                 Some(c) => match ESCAPES.iter().find(|(letter, _)| *letter == c && quote == '"') {
                     Some((_, meant)) => value.push(*meant),
                     // Before any other character, the backslash is literal.
@@ -124,7 +124,7 @@ fn value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::result::Re
 }
 
 /// Parses three octal digits after `\0`. With fewer digits, the escape is kept literally.
-fn octal(letters: &mut std::str::Chars<'_>, value: &mut String) {
+fn parse_octal_escape(letters: &mut std::str::Chars<'_>, value: &mut String) {
     let digits = letters.as_str().get(..3).filter(|digits| digits.bytes().all(|digit| matches!(digit, b'0'..=b'7')));
     match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
         Some(code) => {
@@ -139,9 +139,9 @@ fn octal(letters: &mut std::str::Chars<'_>, value: &mut String) {
 ///
 /// # Errors
 /// Returns the line number and a message.
-pub(crate) fn literal(text: &str) -> Result<BTreeMap<String, Option<String>>> {
+pub(crate) fn parse_literal(text: &str) -> Result<BTreeMap<String, Option<String>>> {
     let mut found = BTreeMap::new();
-    for (number, line) in lines(text) {
+    for (number, line) in content_lines(text) {
         let (name, value) = match line.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (line.trim_end(), None),
@@ -158,7 +158,7 @@ pub(crate) fn literal(text: &str) -> Result<BTreeMap<String, Option<String>>> {
 }
 
 /// Yields the non-blank, non-comment lines without indentation, with 1-based line numbers.
-fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let text = text.trim_start_matches('\u{feff}');
     let numbered = text.lines().enumerate().map(|(index, line)| (index + 1, line.trim_start()));
     numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
@@ -197,8 +197,8 @@ mod tests {
         check("V='a' # b\nW=c", "a");
         assert_eq!(variables("OUT\nNOWHERE", &outside).unwrap(), outside, "a name alone has the value from outside");
         let below = BTreeMap::from([("A".to_owned(), "below".to_owned())]);
-        assert_eq!(variables_with_fallback("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["V"], "below");
-        assert_eq!(variables_with_fallback("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["W"], "own");
+        assert_eq!(parse_with_fallback("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["V"], "below");
+        assert_eq!(parse_with_fallback("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["W"], "own");
         assert!(variables("hello world", &outside).unwrap_err().1.starts_with("key cannot contain a space"));
         let said = variables("KEY=-----BEGIN\nc2VjcmV0/x==\n", &outside).unwrap_err();
         assert_eq!(said, (2, "unexpected character \"/\" in variable name".to_owned()), "the key itself is not shown");
@@ -209,9 +209,9 @@ mod tests {
 
     #[test]
     fn literal_lines_keep_quotes() {
-        let found = literal("A=\"1\"\nB\n #c\nC= x\n").unwrap();
+        let found = parse_literal("A=\"1\"\nB\n #c\nC= x\n").unwrap();
         assert_eq!(found["A"].as_deref(), Some("\"1\""));
         assert_eq!((found["B"].as_deref(), found["C"].as_deref()), (None, Some(" x")));
-        assert!(literal("A B=1").is_err() && literal("=1").is_err());
+        assert!(parse_literal("A B=1").is_err() && parse_literal("=1").is_err());
     }
 }

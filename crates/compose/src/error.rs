@@ -24,7 +24,7 @@ impl fmt::Display for Position {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     // Not marked as `source`, or error chains would print the cause twice.
-    #[error("open {path}: {}", reason(cause))]
+    #[error("open {path}: {}", describe_io_error(cause))]
     Read { path: String, cause: std::io::Error },
     #[error("{path}: the file is larger than {limit} bytes")]
     TooLarge { path: String, limit: usize },
@@ -55,7 +55,7 @@ impl Error {
 }
 
 /// Describes an I/O error without Rust's `(os error N)` suffix.
-fn reason(error: &std::io::Error) -> String {
+fn describe_io_error(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => "no such file or directory".into(),
         std::io::ErrorKind::PermissionDenied => "permission denied".into(),

@@ -41,12 +41,12 @@ pub(crate) fn read_text(files: &dyn Files, path: &Path, limit: usize) -> Result<
     let letters = match bytes.get(..2) {
         Some([0xff, 0xfe]) => wide(u16::from_le_bytes),
         Some([0xfe, 0xff]) => wide(u16::from_be_bytes),
-        _ => return utf8(bytes, path),
+        _ => return decode_utf8(bytes, path),
     };
     String::from_utf16(&letters).map_err(|_| Error::Whole(format!("{}: not a text in UTF-16", path.display())))
 }
 
-fn utf8(bytes: Vec<u8>, path: &Path) -> Result<String> {
+fn decode_utf8(bytes: Vec<u8>, path: &Path) -> Result<String> {
     let text = match String::from_utf8(bytes) {
         Ok(text) => return Ok(text),
         Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),

@@ -51,7 +51,7 @@ pub(crate) enum Mode {
 ///
 /// # Errors
 /// A reference is malformed, or a required variable is missing. The error has its position.
-pub(crate) fn apply(
+pub(crate) fn interpolate_tree(
     node: &mut Node,
     variables: &BTreeMap<String, String>,
     findings: &mut VariableUsage,
@@ -59,8 +59,8 @@ pub(crate) fn apply(
 ) -> Result<()> {
     match &mut node.value {
         Value::Text(text) if text.contains('$') => {
-            let mut scope = Scope::new(variables, mode == Mode::ReplaceStrictly);
-            let found = scope.whole(text);
+            let mut scope = Interpolator::new(variables, mode == Mode::ReplaceStrictly);
+            let found = scope.expand_all(text);
             findings.used.append(&mut scope.used);
             if mode == Mode::Find {
                 return Ok(());
@@ -75,12 +75,12 @@ pub(crate) fn apply(
         }
         Value::List(items) => {
             for item in items {
-                apply(item, variables, findings, mode)?;
+                interpolate_tree(item, variables, findings, mode)?;
             }
         }
         Value::Map(map) => {
             for entry in map.values_mut() {
-                apply(&mut entry.node, variables, findings, mode)?;
+                interpolate_tree(&mut entry.node, variables, findings, mode)?;
             }
         }
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => {}
@@ -93,10 +93,10 @@ pub(crate) fn apply(
 /// # Errors
 /// Returns a human-readable message.
 pub(crate) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> std::result::Result<String, String> {
-    Scope::new(variables, false).whole(text)
+    Interpolator::new(variables, false).expand_all(text)
 }
 
-struct Scope<'a> {
+struct Interpolator<'a> {
     variables: &'a BTreeMap<String, String>,
     /// Whether a `$` that does not start a reference is an error.
     strict: bool,
@@ -107,12 +107,12 @@ struct Scope<'a> {
     used: BTreeSet<Variable>,
 }
 
-impl<'a> Scope<'a> {
+impl<'a> Interpolator<'a> {
     fn new(variables: &'a BTreeMap<String, String>, strict: bool) -> Self {
         Self { variables, strict, unused: 0, unset: BTreeSet::new(), used: BTreeSet::new() }
     }
 
-    fn whole(&mut self, text: &str) -> std::result::Result<String, String> {
+    fn expand_all(&mut self, text: &str) -> std::result::Result<String, String> {
         let (result, rest) = self.run(text, false, 0)?;
         debug_assert!(rest.is_empty(), "outside braces all is read");
         Ok(result)
@@ -148,11 +148,11 @@ impl<'a> Scope<'a> {
             return Ok(("$".to_owned(), rest));
         }
         if let Some(inside) = text.strip_prefix('{') {
-            return self.braces(inside, depth);
+            return self.expand_braces(inside, depth);
         }
         let (name, rest) = split_name(text);
         if name.is_empty() && self.strict {
-            return Err(malformed(text.get(..1).unwrap_or_default()));
+            return Err(malformed_reference_error(text.get(..1).unwrap_or_default()));
         }
         if name.is_empty() {
             return Ok(("$".to_owned(), text));
@@ -161,9 +161,10 @@ impl<'a> Scope<'a> {
         Ok((self.value(name), rest))
     }
 
-    fn braces<'t>(&mut self, text: &'t str, depth: usize) -> std::result::Result<(String, &'t str), String> {
+    fn expand_braces<'t>(&mut self, text: &'t str, depth: usize) -> std::result::Result<(String, &'t str), String> {
         let (name, rest) = split_name(text);
-        let whole = || malformed(&format!("{{{}", &text[..text.find('}').map_or(text.len(), |end| end + 1)]));
+        let whole =
+            || malformed_reference_error(&format!("{{{}", &text[..text.find('}').map_or(text.len(), |end| end + 1)]));
         if name.is_empty() {
             return Err(whole());
         }
@@ -218,7 +219,7 @@ impl<'a> Scope<'a> {
 
 /// Builds the error for a malformed reference. It shows only the reference, because the surrounding text may be a
 /// password.
-fn malformed(behind_dollar: &str) -> String {
+fn malformed_reference_error(behind_dollar: &str) -> String {
     let mut shown: String = behind_dollar.chars().take(SHOWN_CHARS_MAX).collect();
     if shown.len() < behind_dollar.len() {
         shown.push('…');
@@ -236,13 +237,13 @@ fn split_name(text: &str) -> (&str, &str) {
 mod tests {
     use super::*;
 
-    fn scope<T>(strict: bool, test: impl FnOnce(&mut Scope<'_>) -> T) -> T {
+    fn scope<T>(strict: bool, test: impl FnOnce(&mut Interpolator<'_>) -> T) -> T {
         let variables = [("FULL", "f"), ("EMPTY", ""), ("_x1", "y")].map(|(k, v)| (k.to_owned(), v.to_owned())).into();
-        test(&mut Scope::new(&variables, strict))
+        test(&mut Interpolator::new(&variables, strict))
     }
 
     fn run(text: &str) -> std::result::Result<String, String> {
-        scope(false, |scope| scope.whole(text))
+        scope(false, |scope| scope.expand_all(text))
     }
 
     fn check(text: &str, expect: &str) {
@@ -271,7 +272,7 @@ mod tests {
     fn a_dollar_that_begins_no_variable_is_itself() {
         for text in ["pa$", "a$ b", "$5,00", "100$.", "grep 'x$' f; echo $1 $(date)", "$-$?$!"] {
             check(text, text);
-            let said = scope(true, |scope| scope.whole(text)).unwrap_err();
+            let said = scope(true, |scope| scope.expand_all(text)).unwrap_err();
             assert!(said.contains("escape any $") && !said.contains("pa"), "{text}: {said}");
         }
         check("$$$FULL$$$", "$f$$");
@@ -291,7 +292,7 @@ mod tests {
     #[test]
     fn unset_variables_are_noted_where_they_count() {
         scope(false, |scope| {
-            scope.whole("$A ${B} ${C-} ${FULL+$D} ${FULL-$E}").unwrap();
+            scope.expand_all("$A ${B} ${C-} ${FULL+$D} ${FULL-$E}").unwrap();
             assert_eq!(scope.unset.iter().collect::<Vec<_>>(), ["A", "B", "D"]);
         });
     }
@@ -299,7 +300,7 @@ mod tests {
     #[test]
     fn variables_are_listed_with_what_stands_for_them() {
         scope(false, |scope| {
-            scope.whole("${A:-x$B} ${C:?why} ${D+y}").unwrap_err();
+            scope.expand_all("${A:-x$B} ${C:?why} ${D+y}").unwrap_err();
             let all: Vec<_> =
                 scope.used.iter().map(|v| (v.name.as_str(), v.required, &*v.default, &*v.alternate)).collect();
             assert_eq!(all, [("A", false, "x$B", ""), ("B", false, "", ""), ("C", true, "", "")]);

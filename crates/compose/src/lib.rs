@@ -12,12 +12,11 @@
 //! ```
 
 mod canonical;
+mod coerce;
 mod convert;
 mod dotenv;
-mod emit;
 mod error;
 mod files;
-mod fill;
 mod interpolate;
 mod load;
 mod merge;
@@ -26,13 +25,14 @@ mod order;
 mod project;
 mod schema;
 mod schema_keys;
+mod service_env;
 mod shape;
-mod short;
+mod short_syntax;
 mod tree;
-mod typed;
 mod units;
 mod words;
 mod yaml;
+mod yaml_writer;
 
 pub use convert::{
     Action, Build, FileObject, Hook, IMAGE_LABEL, Local, LocalNetwork, LocalService, LocalVolume, NAMESPACE_LABEL,

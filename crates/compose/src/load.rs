@@ -2,16 +2,16 @@
 
 mod extends;
 
-use crate::canonical::{Base, below, check_service, fill_contexts, rewrite};
+use crate::canonical::{RewriteContext, check_service, resolve_path, rewrite, set_default_build_contexts};
 use crate::error::{Error, Result};
 use crate::files::{Files, Input, read_text};
 use crate::interpolate::{self, Mode, VariableUsage};
 use crate::merge::{merge, remove_resets};
 use crate::project::{LocalContext, Project};
-use crate::shape::Purpose;
+use crate::shape::DeploymentKind;
 use crate::tree::Node;
 use crate::yaml::{self, FILE_BYTES_MAX};
-use crate::{dotenv, fill, naming, order, schema};
+use crate::{dotenv, naming, order, schema, service_env};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -57,7 +57,7 @@ pub struct LocalRequest {
 /// # Errors
 /// The first problem found, with its file position if it has one.
 pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
-    let purpose = if request.local.is_some() { Purpose::Local } else { Purpose::Stack };
+    let purpose = if request.local.is_some() { DeploymentKind::Local } else { DeploymentKind::Stack };
     let mut loader = Loader {
         files,
         purpose,
@@ -84,12 +84,13 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
     }
     let mut name = String::new();
     if let Some(local) = &request.local {
-        name = naming::choose(local.name.as_deref(), &request.inputs, &texts, &environment, &request.folder)?;
+        name =
+            naming::choose_project_name(local.name.as_deref(), &request.inputs, &texts, &environment, &request.folder)?;
         environment.insert(naming::VARIABLE.into(), name.clone());
     }
     let mut root: Option<Node> = None;
     for (input, text) in request.inputs.iter().zip(&texts) {
-        let scope = Scope { folder: &request.folder, environment: &environment };
+        let scope = LoadScope { folder: &request.folder, environment: &environment };
         let node = loader.file(&input.path, text, &scope, &mut Vec::new())?;
         root = Some(match root {
             Some(base) => merge(base, node)?,
@@ -99,13 +100,13 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
     let mut root = root.ok_or_else(|| Error::Whole("no compose file was given".into()))?;
     remove_resets(&mut root);
     let mut project = Project::new(root, environment, loader.ignored, loader.findings);
-    complete(&mut project, name, request, files)?;
+    finalize_project(&mut project, name, request, files)?;
     Ok(project)
 }
 
 /// Selects services by profile, fills in their labels and environment from external files and variables, and validates
 /// the project.
-fn complete(project: &mut Project, name: String, request: &Request, files: &dyn Files) -> Result<()> {
+fn finalize_project(project: &mut Project, name: String, request: &Request, files: &dyn Files) -> Result<()> {
     if let Some(local) = &request.local {
         project.make_local(LocalContext {
             name,
@@ -116,7 +117,7 @@ fn complete(project: &mut Project, name: String, request: &Request, files: &dyn 
         project.choose_profiles(&project.profiles_with(&request.profiles, &local.enabled));
         project.for_services(|service| check_service(service, request.interpolate))?;
         if request.interpolate {
-            project.for_services(|service| fill::labels(service, files))?;
+            project.for_services(|service| service_env::merge_label_files(service, files))?;
         }
     } else {
         let listed = project.variable("COMPOSE_PROFILES").map(String::as_str).unwrap_or_default();
@@ -129,20 +130,20 @@ fn complete(project: &mut Project, name: String, request: &Request, files: &dyn 
     if request.interpolate || request.local.is_none() {
         let outside = project.environment().clone();
         let taken = request.local.as_ref().map(|local| !local.keep_env_files);
-        project.for_services(|service| fill::environment(service, files, &outside, taken))?;
+        project.for_services(|service| service_env::resolve_environment(service, files, &outside, taken))?;
     }
     project.check()?;
     order::check(project)
 }
 
-struct Scope<'a> {
+struct LoadScope<'a> {
     folder: &'a Path,
     environment: &'a BTreeMap<String, String>,
 }
 
 pub(crate) struct Loader<'a> {
     files: &'a dyn Files,
-    purpose: Purpose,
+    purpose: DeploymentKind,
     interpolate: bool,
     keep_paths: bool,
     home: Option<String>,
@@ -158,7 +159,7 @@ pub(crate) struct Loader<'a> {
 
 impl Loader<'_> {
     /// Loads one file and resolves its `include` and `extends` references.
-    fn file(&mut self, path: &Path, text: &str, scope: &Scope<'_>, chain: &mut Vec<String>) -> Result<Node> {
+    fn file(&mut self, path: &Path, text: &str, scope: &LoadScope<'_>, chain: &mut Vec<String>) -> Result<Node> {
         let shown = path.to_string_lossy().into_owned();
         if chain.contains(&shown) {
             chain.push(shown);
@@ -187,10 +188,10 @@ impl Loader<'_> {
     }
 
     /// Parses a file, substitutes its variables, validates it and converts it to canonical form.
-    fn document(&mut self, path: &Path, text: &str, scope: &Scope<'_>) -> Result<Node> {
+    fn document(&mut self, path: &Path, text: &str, scope: &LoadScope<'_>) -> Result<Node> {
         let shown = path.to_string_lossy();
         let home = self.home.clone();
-        let mut around = Base::new(scope.folder, home.as_deref(), self.purpose);
+        let mut around = RewriteContext::new(scope.folder, home.as_deref(), self.purpose);
         around.ports = self.ports.into();
         around.interpolated = self.interpolate;
         around.keep_paths = self.keep_paths;
@@ -198,10 +199,10 @@ impl Loader<'_> {
         for mut node in yaml::parse(&shown, text)?.into_iter().filter(|node| !node.is_null()) {
             let mode = match self.purpose {
                 _ if !self.interpolate => Mode::Find,
-                Purpose::Stack => Mode::ReplaceStrictly,
-                Purpose::Local => Mode::Replace,
+                DeploymentKind::Stack => Mode::ReplaceStrictly,
+                DeploymentKind::Local => Mode::Replace,
             };
-            interpolate::apply(&mut node, scope.environment, &mut self.findings, mode)?;
+            interpolate::interpolate_tree(&mut node, scope.environment, &mut self.findings, mode)?;
             schema::check(&node, self.purpose, &mut self.ignored)?;
             rewrite(&mut node, &around)?;
             whole = Some(match whole {
@@ -220,13 +221,13 @@ impl Loader<'_> {
         }
         let text = self.read(path, FILE_BYTES_MAX)?;
         let folder = path.parent().unwrap_or_else(|| Path::new("/"));
-        let node = self.document(path, &text, &Scope { folder, environment })?;
+        let node = self.document(path, &text, &LoadScope { folder, environment })?;
         self.documents.insert(path.to_owned(), node.clone());
         Ok(node)
     }
 
     /// Loads the definitions of an included project.
-    fn include(&mut self, item: &Node, scope: &Scope<'_>, chain: &mut Vec<String>) -> Result<Node> {
+    fn include(&mut self, item: &Node, scope: &LoadScope<'_>, chain: &mut Vec<String>) -> Result<Node> {
         let words = |key: &str| match item.get(key) {
             Some(node) if node.is_scalar() => vec![node.as_text().unwrap_or_default()],
             Some(node) => node.items().iter().filter_map(Node::as_text).collect(),
@@ -234,21 +235,21 @@ impl Loader<'_> {
         };
         let paths = if item.is_scalar() { vec![item.as_text().unwrap_or_default()] } else { words("path") };
         let home = self.home.clone();
-        let base = Base::new(scope.folder, home.as_deref(), self.purpose);
-        let absolute = |path: &String| PathBuf::from(below(&base, path));
+        let base = RewriteContext::new(scope.folder, home.as_deref(), self.purpose);
+        let absolute = |path: &String| PathBuf::from(resolve_path(&base, path));
         let paths: Vec<PathBuf> = paths.iter().map(absolute).collect();
         let Some(first) = paths.first().filter(|path| !path.as_os_str().is_empty()) else {
             return Err(item.error_here("include needs a path"));
         };
         let folder = match item.text_of("project_directory").as_str() {
             "" => first.parent().unwrap_or_else(|| Path::new("/")).to_owned(),
-            given => below(&base, given).into(),
+            given => resolve_path(&base, given).into(),
         };
         let named: Vec<PathBuf> = words("env_file").iter().map(absolute).collect();
         let required = !named.is_empty();
         let variables = if required { named } else { vec![folder.join(".env")] };
         let environment = self.load_environment(scope.environment, &variables, required)?;
-        let scope = Scope { folder: &folder, environment: &environment };
+        let scope = LoadScope { folder: &folder, environment: &environment };
         let mut whole: Option<Node> = None;
         for path in &paths {
             let text = self.read(path, FILE_BYTES_MAX)?;
@@ -260,7 +261,7 @@ impl Loader<'_> {
         }
         let mut included = whole.ok_or_else(|| item.error_here("include needs a path"))?;
         remove_resets(&mut included);
-        fill_contexts(&mut included, &folder)?;
+        set_default_build_contexts(&mut included, &folder)?;
         if let Some(map) = included.map_mut() {
             map.retain(|section, _| !section.starts_with("x-") && !matches!(section.as_str(), "version" | "name"));
         }
@@ -281,7 +282,7 @@ impl Loader<'_> {
                 Err(Error::Read { cause, .. }) if !required && cause.kind() == io::ErrorKind::NotFound => continue,
                 other => other?,
             };
-            let found = dotenv::variables_with_fallback(&text, outside, &all)
+            let found = dotenv::parse_with_fallback(&text, outside, &all)
                 .map_err(|(line, message)| Error::Whole(format!("{}:{line}: {message}", path.display())))?;
             all.extend(found);
         }

@@ -39,15 +39,17 @@ fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
     }
     let at = over.at.clone();
     let value = match (base.value, over.value) {
-        (Value::Map(below), Value::Map(above)) if is_logging(path) && drivers_differ(&below, &above) => {
+        (Value::Map(below), Value::Map(above)) if is_logging_path(path) && drivers_differ(&below, &above) => {
             Value::Map(above)
         }
-        (Value::Map(below), Value::Map(above)) => Value::Map(maps(below, above, path)?),
-        (_, above) if is_replaced(path) => above,
-        (Value::List(below), Value::List(above)) if is_subnets(path) => Value::List(subnets(&below, above, path)?),
-        (Value::List(below), Value::List(above)) => Value::List(lists(below, above, path)),
+        (Value::Map(below), Value::Map(above)) => Value::Map(merge_maps(below, above, path)?),
+        (_, above) if is_command_path(path) => above,
+        (Value::List(below), Value::List(above)) if is_subnets_path(path) => {
+            Value::List(merge_subnets(&below, above, path)?)
+        }
+        (Value::List(below), Value::List(above)) => Value::List(merge_lists(below, above, path)),
         (Value::Null, above) => above,
-        (below, above) if kind(&below) != kind(&above) => {
+        (below, above) if value_kind(&below) != value_kind(&above) => {
             return Err(Error::at(&at, format!("cannot override {}: the kinds of the values differ", path.join("."))));
         }
         (_, above) => above,
@@ -55,7 +57,7 @@ fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
     Ok(Node { at, value, merge: Merge::Together })
 }
 
-fn kind(value: &Value) -> u8 {
+fn value_kind(value: &Value) -> u8 {
     match value {
         Value::List(_) => 1,
         Value::Map(_) => 2,
@@ -63,7 +65,7 @@ fn kind(value: &Value) -> u8 {
     }
 }
 
-fn maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map> {
+fn merge_maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map> {
     for (key, mut entry) in above {
         if entry.node.merge == Merge::Reset {
             below.remove(&key);
@@ -71,7 +73,7 @@ fn maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map> {
         }
         match below.remove(&key) {
             // An `x-` extension may have a different kind of value in each file.
-            Some(old) if !key.starts_with("x-") || kind(&old.node.value) == kind(&entry.node.value) => {
+            Some(old) if !key.starts_with("x-") || value_kind(&old.node.value) == value_kind(&entry.node.value) => {
                 path.push(key.clone());
                 entry.node = merge_at(old.node, entry.node, path)?;
                 path.pop();
@@ -84,7 +86,7 @@ fn maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map> {
 }
 
 /// Merges two lists; a later entry replaces an earlier one with the same identity.
-fn lists(below: Vec<Node>, above: Vec<Node>, path: &[String]) -> Vec<Node> {
+fn merge_lists(below: Vec<Node>, above: Vec<Node>, path: &[String]) -> Vec<Node> {
     let within =
         if path.first().is_some_and(|first| first == "services") { path.get(2..).unwrap_or(&[]) } else { path };
     let within: Vec<&str> = within.iter().map(String::as_str).collect();
@@ -107,8 +109,8 @@ fn lists(below: Vec<Node>, above: Vec<Node>, path: &[String]) -> Vec<Node> {
 }
 
 /// Removes duplicates from the service list `key`. The last entry with a given identity wins.
-pub(crate) fn once(key: &str, items: Vec<Node>) -> Vec<Node> {
-    lists(Vec::new(), items, &[key.to_owned()])
+pub(crate) fn deduplicate(key: &str, items: Vec<Node>) -> Vec<Node> {
+    merge_lists(Vec::new(), items, &[key.to_owned()])
 }
 
 /// Returns the first entry of the service list `key` that has the same identity as an earlier entry.
@@ -121,11 +123,11 @@ pub(crate) fn first_duplicate<'n>(key: &str, items: &'n [Node]) -> Option<&'n No
 /// Returns the function that identifies the entries of a service's list.
 fn identity(key: &str) -> fn(&Node) -> String {
     match key {
-        "ports" => |node| identity_or_value(node, port),
-        "volumes" => |node| identity_or_value(node, |node| clean(&node.text_of("target"))),
+        "ports" => |node| identity_or_value(node, port_identity),
+        "volumes" => |node| identity_or_value(node, |node| normalize_path(&node.text_of("target"))),
         "devices" => |node| identity_or_value(node, |node| node.text_of("target")),
-        "secrets" => |node| identity_or_value(node, |node| file(node, "/run/secrets")),
-        "configs" => |node| identity_or_value(node, |node| file(node, "")),
+        "secrets" => |node| identity_or_value(node, |node| file_identity(node, "/run/secrets")),
+        "configs" => |node| identity_or_value(node, |node| file_identity(node, "")),
         "env_file" => |node| identity_or_value(node, |node| node.text_of("path")),
         _ => whole,
     }
@@ -142,7 +144,7 @@ fn identity_or_value(node: &Node, identity: fn(&Node) -> String) -> String {
     if node.is_scalar() { whole(node) } else { identity(node) }
 }
 
-fn port(node: &Node) -> String {
+fn port_identity(node: &Node) -> String {
     let part =
         |key: &str, default: &str| Some(node.text_of(key)).filter(|t| !t.is_empty()).unwrap_or_else(|| default.into());
     let address = part("host_ip", "0.0.0.0");
@@ -151,30 +153,30 @@ fn port(node: &Node) -> String {
 }
 
 /// Returns the mount path of a secret or config. A relative name is resolved against `folder`.
-fn file(node: &Node, folder: &str) -> String {
+fn file_identity(node: &Node, folder: &str) -> String {
     let target = node.text_of("target");
     let name = if target.is_empty() { node.text_of("source") } else { target };
-    clean(&if name.starts_with('/') { name } else { format!("{folder}/{name}") })
+    normalize_path(&if name.starts_with('/') { name } else { format!("{folder}/{name}") })
 }
 
-fn clean(path: &str) -> String {
+fn normalize_path(path: &str) -> String {
     let trimmed = path.trim_end_matches('/');
     if trimmed.is_empty() { path.to_owned() } else { trimmed.to_owned() }
 }
 
 /// Returns whether the value at `path` is a command, which is replaced rather than merged.
-fn is_replaced(path: &[String]) -> bool {
+fn is_command_path(path: &[String]) -> bool {
     let within: Vec<&str> = path.iter().skip(2).map(String::as_str).collect();
     matches!(within.as_slice(), ["command" | "entrypoint"] | ["healthcheck", "test"])
 }
 
-fn is_subnets(path: &[String]) -> bool {
+fn is_subnets_path(path: &[String]) -> bool {
     path.len() == 4 && path[0] == "networks" && path[2] == "ipam" && path[3] == "config"
 }
 
 /// Merges IPAM subnet lists. The later file determines the set of subnets, and each subnet inherits its settings from
 /// the earlier file.
-fn subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Result<Vec<Node>> {
+fn merge_subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Result<Vec<Node>> {
     let mut known: BTreeMap<String, &Node> = below.iter().map(|node| (node.text_of("subnet"), node)).collect();
     let one = |node: Node| match known.remove(&node.text_of("subnet")) {
         Some(old) => merge_at(old.clone(), node, path),
@@ -184,7 +186,7 @@ fn subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Result<V
 }
 
 /// Returns whether `path` is a `logging` section. Its options are not merged across different log drivers.
-fn is_logging(path: &[String]) -> bool {
+fn is_logging_path(path: &[String]) -> bool {
     path.len() == 3 && path[2] == "logging"
 }
 
@@ -204,14 +206,18 @@ fn null_overrides(path: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::canonical::{Base, rewrite};
+    use crate::canonical::{RewriteContext, rewrite};
     use serde_json::Value as Json;
     use serde_json::json;
 
     fn merged(base: &str, over: &str) -> std::result::Result<Json, String> {
         let load = |text: &str| {
             let mut node = crate::yaml::parse("f.yml", text).unwrap().remove(0);
-            rewrite(&mut node, &Base::new(std::path::Path::new("/p"), None, crate::shape::Purpose::Stack)).unwrap();
+            rewrite(
+                &mut node,
+                &RewriteContext::new(std::path::Path::new("/p"), None, crate::shape::DeploymentKind::Stack),
+            )
+            .unwrap();
             node
         };
         let mut node = merge(load(base), load(over)).map_err(|error| error.to_string())?;

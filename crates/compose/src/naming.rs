@@ -15,7 +15,7 @@ pub(crate) const VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 ///
 /// # Errors
 /// The name from `given` or the environment contains invalid characters, or the result is empty.
-pub(crate) fn choose(
+pub(crate) fn choose_project_name(
     given: Option<&str>,
     inputs: &[Input],
     texts: &[String],
@@ -38,7 +38,7 @@ pub(crate) fn choose(
     }
     let folder = folder.file_name().unwrap_or_default().to_string_lossy();
     // Names from a file or a directory are normalized instead of rejected.
-    let name = normalize(if named.is_empty() { &folder } else { &named });
+    let name = normalize_name(if named.is_empty() { &folder } else { &named });
     if name.is_empty() {
         return Err(Error::Whole("project name must not be empty: name it with -p".into()));
     }
@@ -46,14 +46,14 @@ pub(crate) fn choose(
 }
 
 fn validate_name(name: &str) -> Result<String> {
-    if normalize(name) == name {
+    if normalize_name(name) == name {
         return Ok(name.to_owned());
     }
     let rule = "must consist only of lowercase alphanumeric characters, hyphens, and underscores as well as start with a letter or number";
     Err(Error::Whole(format!("invalid project name \"{name}\": {rule}")))
 }
 
-fn normalize(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     let lower = name.to_lowercase();
     let kept = lower.chars().filter(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-".contains(*c));
     kept.collect::<String>().trim_start_matches(['_', '-']).to_owned()
@@ -66,7 +66,7 @@ mod tests {
     fn check(given: Option<&str>, text: &str, environment: &[(&str, &str)], expect: std::result::Result<&str, &str>) {
         let inputs = [Input { path: "f.yml".into(), text: None }];
         let environment = environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        let chosen = choose(given, &inputs, &[text.to_owned()], &environment, Path::new("/srv/-My App.2"));
+        let chosen = choose_project_name(given, &inputs, &[text.to_owned()], &environment, Path::new("/srv/-My App.2"));
         match (chosen, expect) {
             (Ok(name), Ok(expect)) => assert_eq!(name, expect),
             (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),

@@ -22,10 +22,10 @@ pub(crate) fn names(project: &Project) -> Result<Vec<String>> {
         let needs = project.valid_dependencies(name).into_iter().map(|dependency| dependency.service).collect();
         waiting.insert(name.clone(), needs);
     }
-    sort(waiting)
+    topological_sort(waiting)
 }
 
-fn sort(mut waiting: BTreeMap<String, BTreeSet<String>>) -> Result<Vec<String>> {
+fn topological_sort(mut waiting: BTreeMap<String, BTreeSet<String>>) -> Result<Vec<String>> {
     let mut wanted_by: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, needs) in &waiting {
         for need in needs {
@@ -73,7 +73,8 @@ mod tests {
 
     fn run(edges: &[(&str, &[&str])]) -> std::result::Result<Vec<String>, String> {
         let set = |needs: &[&str]| needs.iter().map(|need| (*need).to_owned()).collect();
-        sort(edges.iter().map(|(name, needs)| ((*name).to_owned(), set(needs))).collect()).map_err(|e| e.to_string())
+        topological_sort(edges.iter().map(|(name, needs)| ((*name).to_owned(), set(needs))).collect())
+            .map_err(|e| e.to_string())
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! A loaded compose project: merged, interpolated and in canonical form.
 
-use crate::emit;
 use crate::error::{Error, Result};
 use crate::interpolate::{Variable, VariableUsage};
 use crate::tree::{Map, Node};
+use crate::yaml_writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -160,7 +160,7 @@ impl Project {
     /// The merged project as a compose file.
     #[must_use]
     pub fn to_yaml(&self) -> String {
-        emit::yaml(&self.root)
+        yaml_writer::yaml(&self.root)
     }
 
     pub(crate) fn section(&self, name: &str) -> impl Iterator<Item = (&String, &Node)> {
@@ -268,7 +268,7 @@ impl Project {
         let mut named = BTreeSet::new();
         for (service, node) in node.get("depends_on").into_iter().flat_map(Node::entries) {
             named.insert(service.clone());
-            match dependency(service, node) {
+            match parse_dependency(service, node) {
                 Ok(wish) if self.object("services", service).is_none() => {
                     if wish.required && self.is_local() && !self.is_unchecked() {
                         all.push(Err(undefined(node, service)));
@@ -295,7 +295,7 @@ impl Project {
     }
 }
 
-fn dependency(service: &str, node: &Node) -> Result<Dependency> {
+fn parse_dependency(service: &str, node: &Node) -> Result<Dependency> {
     let condition = match node.text_of("condition").as_str() {
         "service_started" => Condition::Started,
         "service_healthy" => Condition::Healthy,

@@ -3,7 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::schema_keys::ROOT;
-use crate::shape::{Key, Purpose, Shape, Use};
+use crate::shape::{DeploymentKind, Key, KeySupport, Shape};
 use crate::tree::{Node, Value};
 use std::collections::BTreeSet;
 
@@ -18,20 +18,20 @@ const SUGGESTION_KEY_BYTES_MAX: usize = 64;
 ///
 /// # Errors
 /// The first unknown key or value of the wrong type.
-pub(crate) fn check(root: &Node, purpose: Purpose, ignored: &mut BTreeSet<String>) -> Result<()> {
+pub(crate) fn check(root: &Node, purpose: DeploymentKind, ignored: &mut BTreeSet<String>) -> Result<()> {
     if root.map().is_none() {
         return Err(Error::at(&root.at, format!("top-level object must be a mapping, not {}", root.kind())));
     }
-    walk(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
+    check_node(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
 }
 
 /// Collects the ignored keys.
 struct IgnoredKeys<'a> {
-    purpose: Purpose,
+    purpose: DeploymentKind,
     ignored: &'a mut BTreeSet<String>,
 }
 
-fn walk(node: &Node, shape: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
+fn check_node(node: &Node, shape: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
     if node.is_null() {
         return Ok(());
     }
@@ -39,49 +39,57 @@ fn walk(node: &Node, shape: &Shape, path: &mut Vec<String>, ignored: &mut Ignore
         Shape::Any => Ok(()),
         Shape::Scalar | Shape::Typed(_) if node.is_scalar() => Ok(()),
         Shape::Words if node.is_scalar() => Ok(()),
-        Shape::Words => each(node, &Shape::Scalar, path, ignored, shape),
-        Shape::List(of) => each(node, of, path, ignored, shape),
-        Shape::Pairs if node.map().is_some() => names(node, &Shape::Scalar, path, ignored),
-        Shape::Pairs => each(node, &Shape::Scalar, path, ignored, shape),
-        Shape::Table(keys) if node.map().is_some() => table(node, keys, path, ignored),
-        Shape::Names(of) if node.map().is_some() => names(node, of, path, ignored),
-        Shape::Either(shapes) => match shapes.iter().find(|shape| fits(node, shape)) {
-            Some(shape) => walk(node, shape, path, ignored),
-            None => Err(mismatch(node, shape, path)),
+        Shape::Words => check_items(node, &Shape::Scalar, path, ignored, shape),
+        Shape::List(of) => check_items(node, of, path, ignored, shape),
+        Shape::Pairs if node.map().is_some() => check_named_entries(node, &Shape::Scalar, path, ignored),
+        Shape::Pairs => check_items(node, &Shape::Scalar, path, ignored, shape),
+        Shape::Table(keys) if node.map().is_some() => check_mapping(node, keys, path, ignored),
+        Shape::Names(of) if node.map().is_some() => check_named_entries(node, of, path, ignored),
+        Shape::Either(shapes) => match shapes.iter().find(|shape| matches_shape(node, shape)) {
+            Some(shape) => check_node(node, shape, path, ignored),
+            None => Err(type_mismatch_error(node, shape, path)),
         },
-        Shape::Scalar | Shape::Typed(_) | Shape::Table(_) | Shape::Names(_) => Err(mismatch(node, shape, path)),
+        Shape::Scalar | Shape::Typed(_) | Shape::Table(_) | Shape::Names(_) => {
+            Err(type_mismatch_error(node, shape, path))
+        }
     }
 }
 
-fn each(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>, shape: &Shape) -> Result<()> {
-    let Value::List(items) = &node.value else { return Err(mismatch(node, shape, path)) };
-    items.iter().try_for_each(|item| walk(item, of, path, ignored))
+fn check_items(
+    node: &Node,
+    of: &Shape,
+    path: &mut Vec<String>,
+    ignored: &mut IgnoredKeys<'_>,
+    shape: &Shape,
+) -> Result<()> {
+    let Value::List(items) = &node.value else { return Err(type_mismatch_error(node, shape, path)) };
+    items.iter().try_for_each(|item| check_node(item, of, path, ignored))
 }
 
-fn names(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
+fn check_named_entries(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
     for (key, child) in node.entries() {
         path.push(key.clone());
-        walk(child, of, path, ignored)?;
+        check_node(child, of, path, ignored)?;
         path.pop();
     }
     Ok(())
 }
 
-fn table(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut IgnoredKeys<'_>) -> Result<()> {
+fn check_mapping(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut IgnoredKeys<'_>) -> Result<()> {
     for (key, entry) in node.map().into_iter().flatten().filter(|(key, _)| !key.starts_with("x-")) {
         let Some(known) = keys.iter().find(|known| known.name == key) else {
-            return Err(Error::at(&entry.key_at, unknown(key, keys, path)));
+            return Err(Error::at(&entry.key_at, unknown_key_message(key, keys, path)));
         };
         path.push(key.clone());
         if known.used.ignored_by(found.purpose) && !entry.node.is_null() {
             found.ignored.insert(display_path(path));
-            if known.used != Use::Unread {
+            if known.used != KeySupport::Unread {
                 // Keys nested under an ignored key are not reported separately.
                 let mut below = IgnoredKeys { purpose: found.purpose, ignored: &mut BTreeSet::new() };
-                walk(&entry.node, &known.shape, path, &mut below)?;
+                check_node(&entry.node, &known.shape, path, &mut below)?;
             }
         } else {
-            walk(&entry.node, &known.shape, path, found)?;
+            check_node(&entry.node, &known.shape, path, found)?;
         }
         path.pop();
     }
@@ -94,7 +102,7 @@ fn display_path(path: &[String]) -> String {
     path.get(from..).unwrap_or_default().join(".")
 }
 
-fn unknown(key: &str, keys: &[Key], path: &[String]) -> String {
+fn unknown_key_message(key: &str, keys: &[Key], path: &[String]) -> String {
     let within = if path.is_empty() { "(root)".to_owned() } else { path.join(".") };
     let likeness = |name: &str| strsim::jaro_winkler(&key.to_ascii_lowercase(), name);
     let guessable: &[Key] = if key.len() <= SUGGESTION_KEY_BYTES_MAX { keys } else { &[] };
@@ -105,7 +113,7 @@ fn unknown(key: &str, keys: &[Key], path: &[String]) -> String {
     }
 }
 
-pub(crate) fn fits(node: &Node, shape: &Shape) -> bool {
+pub(crate) fn matches_shape(node: &Node, shape: &Shape) -> bool {
     match shape {
         Shape::Any => true,
         Shape::Scalar | Shape::Typed(_) => node.is_scalar(),
@@ -113,16 +121,16 @@ pub(crate) fn fits(node: &Node, shape: &Shape) -> bool {
         Shape::List(_) => matches!(node.value, Value::List(_)),
         Shape::Pairs => !node.is_scalar(),
         Shape::Table(_) | Shape::Names(_) => node.map().is_some(),
-        Shape::Either(shapes) => shapes.iter().any(|shape| fits(node, shape)),
+        Shape::Either(shapes) => shapes.iter().any(|shape| matches_shape(node, shape)),
     }
 }
 
-fn mismatch(node: &Node, shape: &Shape, path: &[String]) -> Error {
+fn type_mismatch_error(node: &Node, shape: &Shape, path: &[String]) -> Error {
     let place = if path.is_empty() { "the file".to_owned() } else { path.join(".") };
-    Error::at(&node.at, format!("{place} must be {}, not {}", expected(shape), node.kind()))
+    Error::at(&node.at, format!("{place} must be {}, not {}", describe_shape(shape), node.kind()))
 }
 
-fn expected(shape: &Shape) -> String {
+fn describe_shape(shape: &Shape) -> String {
     match shape {
         Shape::Any => "anything".into(),
         Shape::Scalar | Shape::Typed(_) => "a text or a number".into(),
@@ -130,7 +138,7 @@ fn expected(shape: &Shape) -> String {
         Shape::List(_) => "a list".into(),
         Shape::Pairs => "a mapping or a list of key=value".into(),
         Shape::Table(_) | Shape::Names(_) => "a mapping".into(),
-        Shape::Either(shapes) => shapes.iter().map(expected).collect::<Vec<_>>().join(" or "),
+        Shape::Either(shapes) => shapes.iter().map(describe_shape).collect::<Vec<_>>().join(" or "),
     }
 }
 
@@ -141,7 +149,7 @@ mod tests {
     fn run(text: &str) -> std::result::Result<Vec<String>, String> {
         let document = crate::yaml::parse("f.yml", text).unwrap().remove(0);
         let mut ignored = BTreeSet::new();
-        check(&document, Purpose::Stack, &mut ignored).map_err(|error| error.to_string())?;
+        check(&document, DeploymentKind::Stack, &mut ignored).map_err(|error| error.to_string())?;
         Ok(ignored.into_iter().collect())
     }
 
@@ -174,7 +182,7 @@ mod tests {
         let document =
             crate::yaml::parse("f.yml", "services: {a: {build: {sbom: true}, tty: true, models: [m]}}").unwrap();
         let mut ignored = BTreeSet::new();
-        check(&document[0], Purpose::Local, &mut ignored).unwrap();
+        check(&document[0], DeploymentKind::Local, &mut ignored).unwrap();
         assert_eq!(ignored.into_iter().collect::<Vec<_>>(), ["build.sbom", "models"]);
     }
 }

@@ -36,7 +36,7 @@ pub(crate) enum Type {
 
 /// The kinds of deployment that support a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Use {
+pub(crate) enum KeySupport {
     Both,
     /// Only local projects, which run on one host without a swarm.
     Local,
@@ -47,16 +47,16 @@ pub(crate) enum Use {
 
 /// The kind of deployment that a file is read for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Purpose {
+pub(crate) enum DeploymentKind {
     Stack,
     Local,
 }
 
-impl Use {
-    pub(crate) fn ignored_by(self, purpose: Purpose) -> bool {
+impl KeySupport {
+    pub(crate) fn ignored_by(self, purpose: DeploymentKind) -> bool {
         match self {
             Self::Both => false,
-            Self::Local | Self::Unread => purpose == Purpose::Stack,
+            Self::Local | Self::Unread => purpose == DeploymentKind::Stack,
             Self::Nobody => true,
         }
     }
@@ -65,5 +65,5 @@ impl Use {
 pub(crate) struct Key {
     pub(crate) name: &'static str,
     pub(crate) shape: Shape,
-    pub(crate) used: Use,
+    pub(crate) used: KeySupport,
 }

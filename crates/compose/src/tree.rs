@@ -110,7 +110,7 @@ impl Node {
         match &self.value {
             Value::Bool(flag) => Some(flag.to_string()),
             Value::Int(number) => Some(number.to_string()),
-            Value::Float(number) => Some(float_text(*number)),
+            Value::Float(number) => Some(format_float(*number)),
             Value::Text(text) => Some(text.clone()),
             Value::Null | Value::List(_) | Value::Map(_) => None,
         }
@@ -128,7 +128,7 @@ impl Node {
     pub(crate) fn as_int(&self) -> Result<i64> {
         match &self.value {
             Value::Int(number) => Ok(*number),
-            Value::Text(text) => match plain(text.trim()) {
+            Value::Text(text) => match parse_plain_scalar(text.trim()) {
                 Value::Int(number) => Ok(number),
                 _ => Err(self.error_here(&format!("\"{text}\" is not a whole number"))),
             },
@@ -207,7 +207,7 @@ impl Node {
 }
 
 /// Formats a float as Go does, so that a file gives the same result as with Docker.
-fn float_text(number: f64) -> String {
+fn format_float(number: f64) -> String {
     let size = number.abs();
     if size != 0.0 && !(1e-4..1e21).contains(&size) {
         let text = format!("{number:e}");
@@ -219,7 +219,7 @@ fn float_text(number: f64) -> String {
 }
 
 /// Parses an unquoted scalar. A leading zero means octal, as in file modes (`0440`). `yes` and `no` stay strings.
-pub(crate) fn plain(text: &str) -> Value {
+pub(crate) fn parse_plain_scalar(text: &str) -> Value {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Null,
         "true" | "True" | "TRUE" => return Value::Bool(true),
@@ -229,7 +229,7 @@ pub(crate) fn plain(text: &str) -> Value {
     if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '-' | '+' | '.')) {
         return Value::Text(text.to_owned());
     }
-    if let Some(number) = integer(text) {
+    if let Some(number) = parse_integer(text) {
         return Value::Int(number);
     }
     // A float would lose the last digits of a long number.
@@ -245,7 +245,7 @@ pub(crate) fn plain(text: &str) -> Value {
     }
 }
 
-fn integer(text: &str) -> Option<i64> {
+fn parse_integer(text: &str) -> Option<i64> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
         None => (1, text.strip_prefix('+').unwrap_or(text)),
@@ -270,7 +270,7 @@ mod tests {
     #[test]
     fn floats_read_as_go_prints_them() {
         for (number, text) in [(1.5, "1.5"), (1e21, "1e+21"), (0.00001, "1e-05"), (3.0, "3"), (0.0, "0")] {
-            assert_eq!(float_text(number), text);
+            assert_eq!(format_float(number), text);
         }
     }
 }

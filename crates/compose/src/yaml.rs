@@ -2,7 +2,7 @@
 //! cannot expand into a huge one.
 
 use crate::error::{Error, Position, Result};
-use crate::tree::{Entry, Map, Merge, Node, Value, plain};
+use crate::tree::{Entry, Map, Merge, Node, Value, parse_plain_scalar};
 use granit_parser::{ErrorKind, Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>> {
     let mut text = Cow::Borrowed(text.trim_start_matches('\u{feff}'));
     let mut read = 0;
     loop {
-        let mut builder = Builder { file: file.into(), ..Builder::default() };
+        let mut builder = TreeBuilder { file: file.into(), ..TreeBuilder::default() };
         let Err((error, at)) = builder.read(&text) else { return Ok(builder.documents) };
         read += text.len();
         match at.filter(|_| read < READ_BYTES_MAX).and_then(|at| without_tabs(&text, at.line())) {
@@ -82,9 +82,9 @@ struct Size {
 }
 
 #[derive(Default)]
-struct Builder {
+struct TreeBuilder {
     file: Arc<str>,
-    open: Vec<Open>,
+    open: Vec<OpenCollection>,
     anchors: BTreeMap<usize, (Node, Size)>,
     documents: Vec<Node>,
     values: usize,
@@ -92,7 +92,7 @@ struct Builder {
 }
 
 /// A list or mapping that is still being parsed.
-struct Open {
+struct OpenCollection {
     at: Position,
     anchor: usize,
     merge: Merge,
@@ -105,13 +105,13 @@ enum Content {
     Map { map: Map, key: Option<(String, Position)>, merged: Vec<Node> },
 }
 
-impl Builder {
+impl TreeBuilder {
     /// Parses a whole text. If a tab in the indentation caused the error, its position is returned too.
     fn read(&mut self, text: &str) -> std::result::Result<(), (Error, Option<Marker>)> {
         for event in Parser::new_from_str(text) {
             let (event, span) = event.map_err(|error| {
                 let is_tab = matches!(error.kind(), ErrorKind::TabInBlockIndentation);
-                (self.syntax(&error, text), is_tab.then(|| *error.marker()))
+                (self.syntax_error(&error, text), is_tab.then(|| *error.marker()))
             })?;
             self.take(event, span.start).map_err(|error| (error, None))?;
         }
@@ -123,7 +123,7 @@ impl Builder {
         match event {
             Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let bytes = text.len();
-                let (value, merge) = scalar(&text, style, tag.as_deref(), &at)?;
+                let (value, merge) = parse_scalar(&text, style, tag.as_deref(), &at)?;
                 let size = Size { values: 1, bytes, depth: 0 };
                 self.finish(Node { at, value, merge }, size, anchor, true)
             }
@@ -162,9 +162,9 @@ impl Builder {
         let merge = match tag {
             None => Merge::Together,
             Some(tag) if matches!(tag.core_suffix(), Some("map" | "seq")) => Merge::Together,
-            Some(tag) => merge_tag(tag, &at)?,
+            Some(tag) => parse_merge_tag(tag, &at)?,
         };
-        self.open.push(Open { at, anchor, merge, size: Size { values: 1, bytes: 0, depth: 1 }, content });
+        self.open.push(OpenCollection { at, anchor, merge, size: Size { values: 1, bytes: 0, depth: 1 }, content });
         Ok(())
     }
 
@@ -211,9 +211,9 @@ impl Builder {
         match &mut open.content {
             Content::List(items) => items.push(node),
             Content::Map { map, key, merged } => match key.take() {
-                None => *key = Some(key_of(&node)?),
+                None => *key = Some(mapping_key(&node)?),
                 Some((name, _)) if name == "<<" => merged.extend(merge_sources(node)?),
-                Some((name, key_at)) => insert(map, name, key_at, node)?,
+                Some((name, key_at)) => insert_entry(map, name, key_at, node)?,
             },
         }
         Ok(())
@@ -238,7 +238,7 @@ impl Builder {
         Position { file: self.file.clone(), line: marker.line(), column: marker.col() + 1 }
     }
 
-    fn syntax(&self, error: &ScanError, text: &str) -> Error {
+    fn syntax_error(&self, error: &ScanError, text: &str) -> Error {
         let position = self.position(error.marker());
         // The scanner may report a tab one line late or one line early.
         let near = || text.lines().enumerate().skip(position.line.saturating_sub(2)).take(3);
@@ -257,14 +257,14 @@ impl Builder {
     }
 }
 
-fn key_of(node: &Node) -> Result<(String, Position)> {
+fn mapping_key(node: &Node) -> Result<(String, Position)> {
     match node.as_text() {
         Some(text) => Ok((text, node.at.clone())),
         None => Err(Error::at(&node.at, format!("a key must be a text, not {}", node.kind()))),
     }
 }
 
-fn insert(map: &mut Map, name: String, key_at: Position, node: Node) -> Result<()> {
+fn insert_entry(map: &mut Map, name: String, key_at: Position, node: Node) -> Result<()> {
     if let Some(first) = map.get(&name) {
         let line = first.key_at.line;
         return Err(Error::at(&key_at, format!("key \"{name}\" was given before, in line {line}")));
@@ -287,7 +287,7 @@ fn merge_sources(node: Node) -> Result<Vec<Node>> {
 }
 
 /// Returns the merge mode for a tag. Unknown tags are ignored unless they look like a typo of `!reset` or `!override`.
-fn merge_tag(tag: &Tag, at: &Position) -> Result<Merge> {
+fn parse_merge_tag(tag: &Tag, at: &Position) -> Result<Merge> {
     let resembles = |known: &str| strsim::jaro_winkler(&tag.suffix().to_ascii_lowercase(), known) >= TAG_SIMILARITY_MIN;
     match (tag.handle(), tag.suffix()) {
         ("!", "reset") => Ok(Merge::Reset),
@@ -299,22 +299,22 @@ fn merge_tag(tag: &Tag, at: &Position) -> Result<Merge> {
     }
 }
 
-fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, at: &Position) -> Result<(Value, Merge)> {
+fn parse_scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, at: &Position) -> Result<(Value, Merge)> {
     let plain_style = matches!(style, ScalarStyle::Plain { .. });
     match tag {
-        None if plain_style => Ok((plain(text), Merge::Together)),
+        None if plain_style => Ok((parse_plain_scalar(text), Merge::Together)),
         None => Ok((Value::Text(text.to_owned()), Merge::Together)),
         Some(tag) if tag.is_yaml_core_schema() => {
             let value = match tag.suffix() {
                 "str" => Value::Text(text.to_owned()),
                 "null" => Value::Null,
-                _ => plain(text),
+                _ => parse_plain_scalar(text),
             };
             Ok((value, Merge::Together))
         }
         Some(tag) => {
-            let merge = merge_tag(tag, at)?;
-            let value = if plain_style { plain(text) } else { Value::Text(text.to_owned()) };
+            let merge = parse_merge_tag(tag, at)?;
+            let value = if plain_style { parse_plain_scalar(text) } else { Value::Text(text.to_owned()) };
             Ok((value, merge))
         }
     }

@@ -1,6 +1,6 @@
 //! Runs the few CLI commands whose logic lives in the client rather than the API, so the console behaves like the CLI.
 
-use crate::response::{HttpError, Reply, refuse};
+use crate::response::{HttpError, Reply, http_error};
 use crate::users::Role;
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -43,13 +43,16 @@ impl Program {
     /// browser disconnects.
     pub(crate) async fn run(&self, verb: &str, given: &Value, role: Role) -> Reply<Value> {
         let Some((cli_args, needed)) = cli_args(verb, given) else {
-            return refuse(StatusCode::NOT_FOUND, "no such command");
+            return http_error(StatusCode::NOT_FOUND, "no such command");
         };
         if needed == Role::Change && role != Role::Change {
-            return refuse(StatusCode::FORBIDDEN, "the role look changes nothing");
+            return http_error(StatusCode::FORBIDDEN, "the role look changes nothing");
         }
         let Ok(place) = RUNNING.try_acquire() else {
-            return refuse(StatusCode::TOO_MANY_REQUESTS, "four commands are running: try again when one has ended");
+            return http_error(
+                StatusCode::TOO_MANY_REQUESTS,
+                "four commands are running: try again when one has ended",
+            );
         };
         // Prefer a tmpfs, because the file may contain passwords.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(HttpError::gateway)?;

@@ -1,6 +1,6 @@
 //! Requests to the daemon's API.
 
-use crate::response::{self, Body, HttpError, Reply, full};
+use crate::response::{self, Body, HttpError, Reply, full_body};
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
@@ -71,7 +71,7 @@ impl Daemon {
     }
 
     pub(crate) async fn post(&self, path: &str, body: &Value) -> Reply<Value> {
-        json(self.send(Method::POST, path, full(body.to_string()), false).await?).await
+        json(self.send(Method::POST, path, full_body(body.to_string()), false).await?).await
     }
 }
 
@@ -83,7 +83,7 @@ pub(crate) async fn json(answer: Response<Incoming>) -> Reply<Value> {
     if status.is_success() {
         Ok(value)
     } else {
-        response::refuse(status, value["message"].as_str().unwrap_or("the daemon refuses"))
+        response::http_error(status, value["message"].as_str().unwrap_or("the daemon refuses"))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The console's static files, embedded in the binary.
 
-use crate::response::{HttpResponse, full, typed};
+use crate::response::{HttpResponse, full_body, response_with_type};
 use crate::sessions::random_token;
 use http::{HeaderValue, header};
 
@@ -10,7 +10,7 @@ const INDEX: &str = include_str!("../web/index.html");
 
 pub(crate) fn find(path: &str) -> Option<HttpResponse> {
     if path == "/" {
-        return index();
+        return index_page();
     }
     let (_, bytes) = FILES.iter().find(|(name, _)| *name == path)?;
     let kind = match path.rsplit('.').next()? {
@@ -19,20 +19,20 @@ pub(crate) fn find(path: &str) -> Option<HttpResponse> {
         "svg" => "image/svg+xml",
         _ => "text/plain; charset=utf-8",
     };
-    let mut answer = typed(kind, full(*bytes));
+    let mut answer = response_with_type(kind, full_body(*bytes));
     answer.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     Some(answer)
 }
 
 /// Returns the index page with its content security policy. The nonce allows the style sheets that the terminal
 /// generates, and Trusted Types prevent text from being used as markup.
-fn index() -> Option<HttpResponse> {
+fn index_page() -> Option<HttpResponse> {
     let nonce = random_token();
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-{nonce}'; img-src 'self'; connect-src 'self'; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
     );
-    let mut answer = typed("text/html; charset=utf-8", full(INDEX.replace("NONCE", &nonce)));
+    let mut answer = response_with_type("text/html; charset=utf-8", full_body(INDEX.replace("NONCE", &nonce)));
     answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_str(&policy).ok()?);
     Some(answer)
 }

@@ -2,7 +2,7 @@
 
 use crate::commands::Program;
 use crate::daemon::{Daemon, Dial, Stream};
-use crate::routes::Site;
+use crate::routes::ConsoleServer;
 use crate::sessions::{digest, random_token};
 use crate::users;
 use anyhow::{Context, Result};
@@ -39,7 +39,7 @@ pub enum Access {
 
 pub struct Console {
     listener: TcpListener,
-    site: Arc<Site>,
+    site: Arc<ConsoleServer>,
     certificate: Option<Certificate>,
     /// The URL at which users open the console.
     pub url: String,
@@ -97,8 +97,15 @@ impl Console {
         let url = key.as_ref().map_or_else(|| format!("https://{own}/"), |key| format!("http://{own}/#key={key}"));
         let daemon = Daemon::new(dial);
         let key = Mutex::new(key.as_deref().map(digest));
-        let site =
-            Site { daemon, program, users, key, sessions: Mutex::default(), terminals: Default::default(), log_line };
+        let site = ConsoleServer {
+            daemon,
+            program,
+            users,
+            key,
+            sessions: Mutex::default(),
+            terminals: Default::default(),
+            log_line,
+        };
         Ok(Self { listener, site: Arc::new(site), certificate, url })
     }
 
@@ -142,7 +149,12 @@ impl Console {
     }
 }
 
-async fn serve_client(site: Arc<Site>, stream: TcpStream, from: IpAddr, tls: Option<TlsAcceptor>) -> Option<()> {
+async fn serve_client(
+    site: Arc<ConsoleServer>,
+    stream: TcpStream,
+    from: IpAddr,
+    tls: Option<TlsAcceptor>,
+) -> Option<()> {
     let is_known = Arc::new(AtomicBool::new(false));
     let served = async {
         stream.set_nodelay(true).ok()?;

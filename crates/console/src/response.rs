@@ -20,7 +20,7 @@ pub(crate) type Reply<T = HttpResponse> = Result<T, HttpError>;
 #[derive(Debug)]
 pub(crate) struct HttpError(pub(crate) StatusCode, pub(crate) String);
 
-pub(crate) fn refuse<T>(status: StatusCode, message: &str) -> Reply<T> {
+pub(crate) fn http_error<T>(status: StatusCode, message: &str) -> Reply<T> {
     Err(HttpError(status, message.to_owned()))
 }
 
@@ -31,17 +31,17 @@ impl HttpError {
     }
 
     pub(crate) fn answer(self) -> HttpResponse {
-        let mut answer = value(&json!({"message": self.1}));
+        let mut answer = json_response(&json!({"message": self.1}));
         *answer.status_mut() = self.0;
         answer
     }
 }
 
-pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-pub(crate) fn streamed(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Body {
+pub(crate) fn streaming_body(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Body {
     StreamBody::new(chunks.map(|piece| piece.map(Frame::data))).boxed_unsync()
 }
 
@@ -49,21 +49,22 @@ pub(crate) fn chunks(body: Incoming) -> impl Stream<Item = io::Result<Bytes>> {
     body.map_err(io::Error::other).into_data_stream()
 }
 
-pub(crate) fn typed(kind: &'static str, body: Body) -> HttpResponse {
+pub(crate) fn response_with_type(kind: &'static str, body: Body) -> HttpResponse {
     let mut answer = Response::new(body);
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     answer
 }
 
-pub(crate) fn value(value: &Value) -> HttpResponse {
-    typed("application/json", full(value.to_string()))
+pub(crate) fn json_response(value: &Value) -> HttpResponse {
+    response_with_type("application/json", full_body(value.to_string()))
 }
 
 pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Reply<Bytes> {
     match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
         Ok(Ok(whole)) => Ok(whole.to_bytes()),
-        _ => {
-            refuse(StatusCode::PAYLOAD_TOO_LARGE, &format!("the content broke off, or has more than {bytes_max} bytes"))
-        }
+        _ => http_error(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            &format!("the content broke off, or has more than {bytes_max} bytes"),
+        ),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::commands::Program;
 use crate::daemon::{self, Daemon};
-use crate::response::{self, HttpError, HttpResponse, Reply, chunks, full, refuse, streamed};
+use crate::response::{self, HttpError, HttpResponse, Reply, chunks, full_body, http_error, streaming_body};
 use crate::sessions::{Session, Sessions, digest};
 use crate::terminals::Terminals;
 use crate::users::{self, Role};
@@ -32,7 +32,7 @@ const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
-pub(crate) struct Site {
+pub(crate) struct ConsoleServer {
     pub(crate) daemon: Daemon,
     pub(crate) program: Program,
     /// The path of the users file. `None` in loopback mode.
@@ -45,7 +45,7 @@ pub(crate) struct Site {
     pub(crate) log_line: fn(&str),
 }
 
-impl Site {
+impl ConsoleServer {
     pub(crate) fn sessions(&self) -> MutexGuard<'_, Sessions> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -70,7 +70,7 @@ impl Site {
             request.uri().authority().map(|host| host.as_str()).or_else(|| text(header::HOST)).unwrap_or_default();
         if policy::is_cross_site(request.headers(), host, &path) || (self.users.is_none() && !policy::is_loopback(host))
         {
-            return refuse(StatusCode::FORBIDDEN, "requests from other sites are refused");
+            return http_error(StatusCode::FORBIDDEN, "requests from other sites are refused");
         }
         if let Some(file) = files::find(&path).filter(|_| method == Method::GET) {
             return Ok(file);
@@ -79,14 +79,18 @@ impl Site {
         let (verb, rest) =
             path.trim_start_matches('/').split_once('/').unwrap_or_else(|| (path.trim_start_matches('/'), ""));
         let session = match (&method, verb, session) {
-            (&Method::POST, "session", _) => return self.log_in(from, &json_of(request, LOGIN_BYTES_MAX).await?).await,
+            (&Method::POST, "session", _) => {
+                return self.log_in(from, &read_json_body(request, LOGIN_BYTES_MAX).await?).await;
+            }
             (&Method::GET, "session", session) => {
                 let name = session.as_ref().and_then(|session| Some(session.user.as_ref()?.name.as_str()));
                 let role = session.as_ref().map(|session| session.role().word());
-                return Ok(response::value(&json!({"role": role, "user": name, "hasUsers": self.users.is_some()})));
+                return Ok(response::json_response(
+                    &json!({"role": role, "user": name, "hasUsers": self.users.is_some()}),
+                ));
             }
             (_, _, Some(session)) => session,
-            (_, _, None) => return refuse(StatusCode::UNAUTHORIZED, "log in first"),
+            (_, _, None) => return http_error(StatusCode::UNAUTHORIZED, "log in first"),
         };
         let looks = verb == "api" && policy::is_read_only(&method, rest);
         if let Some(user) = session.user.as_ref().filter(|_| !looks && verb != "keys" && rest != "doctor") {
@@ -95,11 +99,11 @@ impl Site {
         match (&method, verb) {
             (&Method::DELETE, "session") => session.ended.cancel(),
             (&Method::POST, "run") => {
-                let given = json_of(request, BODY_BYTES_MAX).await?;
-                return Ok(response::value(&self.program.run(rest, &given, session.role()).await?));
+                let given = read_json_body(request, BODY_BYTES_MAX).await?;
+                return Ok(response::json_response(&self.program.run(rest, &given, session.role()).await?));
             }
             _ if !looks && session.role() != Role::Change => {
-                return refuse(StatusCode::FORBIDDEN, "the role look may not do this");
+                return http_error(StatusCode::FORBIDDEN, "the role look may not do this");
             }
             (_, "api") => return self.proxy_to_daemon(&session, rest, request).await,
             (&Method::POST, "terminal") => return self.terminals.open(&self.daemon, rest, &session.ended).await,
@@ -107,9 +111,9 @@ impl Site {
                 self.terminals.send_input(rest, response::read(request.into_body(), BODY_BYTES_MAX).await?).await?
             }
             (&Method::PUT, "upload") => self.upload(rest, request).await?,
-            _ => return refuse(StatusCode::NOT_FOUND, "page not found"),
+            _ => return http_error(StatusCode::NOT_FOUND, "page not found"),
         }
-        Ok(response::value(&Value::Null))
+        Ok(response::json_response(&Value::Null))
     }
 
     async fn log_in(&self, from: IpAddr, given: &Value) -> Reply {
@@ -119,40 +123,44 @@ impl Site {
             None => {
                 let mut unused = self.key.lock().unwrap_or_else(PoisonError::into_inner);
                 if unused.take_if(|wanted| *wanted == digest(&key)).is_none() {
-                    return refuse(StatusCode::FORBIDDEN, "this link was used already: run skep console again");
+                    return http_error(StatusCode::FORBIDDEN, "this link was used already: run skep console again");
                 }
                 None
             }
             Some(path) => {
                 if !self.sessions().allow_login_attempt(from, Instant::now()) {
-                    return refuse(StatusCode::TOO_MANY_REQUESTS, "too many wrong passwords: wait five minutes");
+                    return http_error(StatusCode::TOO_MANY_REQUESTS, "too many wrong passwords: wait five minutes");
                 }
                 let turn = HASHING.acquire().await;
-                let verify = move || (users::verify(users::read(&path).unwrap_or_default(), &name, &password), turn).0;
+                let verify =
+                    move || (users::authenticate(users::read(&path).unwrap_or_default(), &name, &password), turn).0;
                 // An unknown user name may be a password typed in the wrong field, so it is not logged.
                 let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(HttpError::gateway)? else {
                     (self.log_line)(&format!("a login from {from} failed"));
-                    return refuse(StatusCode::FORBIDDEN, "the name or the password is wrong");
+                    return http_error(StatusCode::FORBIDDEN, "the name or the password is wrong");
                 };
                 (self.log_line)(&format!("{} from {from}: logged in", user.name));
                 Some(user)
             }
         };
-        Ok(response::value(&json!({"token": self.sessions().begin(user, from, Instant::now())})))
+        Ok(response::json_response(&json!({"token": self.sessions().begin(user, from, Instant::now())})))
     }
 
     async fn proxy_to_daemon(&self, session: &Session, path: &str, request: Request<Incoming>) -> Reply {
         let (head, body) = request.into_parts();
         let target = format!("/{path}?{}", head.uri.query().unwrap_or_default());
-        let answer =
-            self.daemon.send(head.method, &target, full(response::read(body, BODY_BYTES_MAX).await?), false).await?;
+        let answer = self
+            .daemon
+            .send(head.method, &target, full_body(response::read(body, BODY_BYTES_MAX).await?), false)
+            .await?;
         if (session.role() == Role::Look || head.headers.contains_key("skep-hide")) && !policy::is_stream(path) {
             let mut value = daemon::json(answer).await?;
             policy::redact(&mut value);
-            return Ok(response::value(&value));
+            return Ok(response::json_response(&value));
         }
         let (theirs, body) = answer.into_parts();
-        let mut answer = Response::new(streamed(chunks(body).take_until(session.ended.clone().cancelled_owned())));
+        let mut answer =
+            Response::new(streaming_body(chunks(body).take_until(session.ended.clone().cancelled_owned())));
         *answer.status_mut() = daemon::console_status(theirs.status);
         answer
             .headers_mut()
@@ -165,7 +173,7 @@ impl Site {
         let query = request.uri().query().unwrap_or_default().to_owned();
         let name = url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "name").unwrap_or_default().1;
         let Some(size) = request.body().size_hint().exact().filter(|_| !name.contains('/')) else {
-            return refuse(StatusCode::BAD_REQUEST, "an upload needs a plain name and a length");
+            return http_error(StatusCode::BAD_REQUEST, "an upload needs a plain name and a length");
         };
         let mut header = tar::Header::new_gnu();
         let mut start = tar::Builder::new(Vec::new());
@@ -178,13 +186,13 @@ impl Site {
         start.append_data(&mut header, &*name, std::io::empty()).map_err(HttpError::gateway)?;
         let end = vec![0; (size.next_multiple_of(TAR_BLOCK) - size + 2 * TAR_BLOCK) as usize];
         let [start, end] = [start.get_ref().clone(), end].map(|bytes| stream::iter([Ok(bytes.into())]));
-        let tar = streamed(start.chain(chunks(request.into_body())).chain(end));
+        let tar = streaming_body(start.chain(chunks(request.into_body())).chain(end));
         let target = format!("/containers/{container}/archive?noOverwriteDirNonDir=1&{query}");
         daemon::json(self.daemon.send(Method::PUT, &target, tar, false).await?).await.map(drop)
     }
 }
 
-async fn json_of(request: Request<Incoming>, bytes_max: usize) -> Reply<Value> {
+async fn read_json_body(request: Request<Incoming>, bytes_max: usize) -> Reply<Value> {
     let bytes = response::read(request.into_body(), bytes_max).await?;
-    serde_json::from_slice(&bytes).or_else(|_| refuse(StatusCode::BAD_REQUEST, "the request is not JSON"))
+    serde_json::from_slice(&bytes).or_else(|_| http_error(StatusCode::BAD_REQUEST, "the request is not JSON"))
 }

@@ -46,7 +46,7 @@ pub(crate) struct Sessions {
 }
 
 /// Returns the rate-limiting key for an address. An IPv6 client controls a whole /64, so the prefix is the key.
-fn client(address: IpAddr) -> IpAddr {
+fn rate_limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         four @ IpAddr::V4(_) => four,
@@ -56,7 +56,7 @@ fn client(address: IpAddr) -> IpAddr {
 impl Sessions {
     /// Returns whether a login attempt is allowed. The attempt counts as a failure until [`Sessions::begin`] is called.
     pub(crate) fn allow_login_attempt(&mut self, from: IpAddr, now: Instant) -> bool {
-        let (tries, _) = self.failures.entry(client(from)).or_insert((0, now));
+        let (tries, _) = self.failures.entry(rate_limit_key(from)).or_insert((0, now));
         *tries = tries.saturating_add(1);
         *tries <= FAILURES_MAX
     }
@@ -64,7 +64,7 @@ impl Sessions {
     /// Starts a session and returns its token.
     pub(crate) fn begin(&mut self, user: Option<User>, from: IpAddr, now: Instant) -> String {
         // Refund only this attempt, so that a valid login does not earn more guesses at another user's password.
-        self.failures.entry(client(from)).and_modify(|(tries, _)| *tries = tries.saturating_sub(1));
+        self.failures.entry(rate_limit_key(from)).and_modify(|(tries, _)| *tries = tries.saturating_sub(1));
         if self.open.len() >= SESSIONS_MAX {
             let oldest = self.open.values().map(|session| session.began).min();
             self.keep(|session| Some(session.began) != oldest);

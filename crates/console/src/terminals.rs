@@ -2,7 +2,7 @@
 //! keystrokes.
 
 use crate::daemon::{self, Daemon};
-use crate::response::{HttpError, HttpResponse, Reply, full, refuse, streamed, typed};
+use crate::response::{HttpError, HttpResponse, Reply, full_body, http_error, response_with_type, streaming_body};
 use crate::sessions::random_token;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -40,10 +40,11 @@ impl Terminals {
         });
         let created = daemon.post(&format!("/containers/{container}/exec"), &wish).await?;
         let exec = created["Id"].as_str().unwrap_or_default();
-        let started = daemon.send(Method::POST, &format!("/exec/{exec}/start"), full(r#"{"Tty": true}"#), true).await?;
+        let started =
+            daemon.send(Method::POST, &format!("/exec/{exec}/start"), full_body(r#"{"Tty": true}"#), true).await?;
         if started.status() != StatusCode::SWITCHING_PROTOCOLS {
             daemon::json(started).await?;
-            return refuse(StatusCode::BAD_GATEWAY, "the daemon opens no terminal");
+            return http_error(StatusCode::BAD_GATEWAY, "the daemon opens no terminal");
         }
         let (screen, mut input) =
             tokio::io::split(TokioIo::new(hyper::upgrade::on(started).await.map_err(HttpError::gateway)?));
@@ -69,7 +70,8 @@ impl Terminals {
         });
         let guard = closed.clone().drop_guard();
         let until = async move { (closed.cancelled().await, guard) };
-        let mut answer = typed("application/octet-stream", streamed(ReaderStream::new(screen).take_until(until)));
+        let mut answer =
+            response_with_type("application/octet-stream", streaming_body(ReaderStream::new(screen).take_until(until)));
         for (name, value) in [("skep-keyboard", key.as_str()), ("skep-exec", exec)] {
             answer.headers_mut().insert(name, HeaderValue::from_str(value).map_err(HttpError::gateway)?);
         }
@@ -80,7 +82,7 @@ impl Terminals {
         let keyboard = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned();
         match keyboard {
             Some(keyboard) if keyboard.send(typed).await.is_ok() => Ok(()),
-            _ => refuse(StatusCode::GONE, "the terminal is closed"),
+            _ => http_error(StatusCode::GONE, "the terminal is closed"),
         }
     }
 }

@@ -51,19 +51,19 @@ impl User {
             password.chars().count() >= PASSWORD_LENGTH_MIN,
             "a password has at least {PASSWORD_LENGTH_MIN} characters"
         );
-        Ok(Self { name: name.to_owned(), role, hash: hash(password)? })
+        Ok(Self { name: name.to_owned(), role, hash: hash_password(password)? })
     }
 }
 
-fn hash(password: &str) -> Result<String> {
+fn hash_password(password: &str) -> Result<String> {
     let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).map_err(|error| anyhow!("{error}"))?;
     Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(|error| anyhow!("{error}"))?.to_string())
 }
 
 /// Returns the user if the name and password match. An unknown name takes as long to check as a wrong password.
-pub(crate) fn verify(users: Vec<User>, name: &str, password: &str) -> Option<User> {
+pub(crate) fn authenticate(users: Vec<User>, name: &str, password: &str) -> Option<User> {
     let Some(user) = users.into_iter().find(|user| user.name == name) else {
-        drop(std::hint::black_box(hash(password)));
+        drop(std::hint::black_box(hash_password(password)));
         return None;
     };
     Argon2::default().verify_password(password.as_bytes(), &PasswordHash::new(&user.hash).ok()?).ok()?;
@@ -117,9 +117,10 @@ mod tests {
         let user = User::new("ops", Role::Look, "twelve chars").unwrap();
         assert!(user.hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"));
         let users = parse(&format!("\u{feff}# ours\r\n\r\nops : look : {} \r\n", user.hash)).unwrap();
-        assert!(verify(users.clone(), "ops", "twelve chars") == Some(user));
+        assert!(authenticate(users.clone(), "ops", "twelve chars") == Some(user));
         assert!(
-            verify(users.clone(), "ops", "twelve charS").is_none() && verify(users, "other", "twelve chars").is_none()
+            authenticate(users.clone(), "ops", "twelve charS").is_none()
+                && authenticate(users, "other", "twelve chars").is_none()
         );
         assert!(format!("{:#}", parse("\nops:look:clear").err().unwrap()).starts_with("line 2: it is not NAME"));
         assert!(

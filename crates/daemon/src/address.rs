@@ -95,11 +95,11 @@ pub(crate) fn node_addresses() -> BTreeSet<IpAddr> {
 pub(crate) fn node_subnets() -> BTreeSet<IpNet> {
     let own = |name: &str| CONTAINER_LINK_PREFIXES.iter().any(|own| name.starts_with(own));
     let entries = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|entry| !own(&entry.interface_name));
-    entries.filter_map(|entry| net_of(&entry)).filter(|net| !is_local(net)).take(ADDRESSES_MAX).collect()
+    entries.filter_map(|entry| interface_subnet(&entry)).filter(|net| !is_local(net)).take(ADDRESSES_MAX).collect()
 }
 
 /// Returns the subnet of an interface address.
-fn net_of(entry: &nix::ifaddrs::InterfaceAddress) -> Option<IpNet> {
+fn interface_subnet(entry: &nix::ifaddrs::InterfaceAddress) -> Option<IpNet> {
     let address = entry.address.as_ref()?;
     let mask = entry.netmask.as_ref()?;
     let v4 = || Some((address.as_sockaddr_in()?.ip().into(), mask.as_sockaddr_in()?.ip().into()));
@@ -121,7 +121,7 @@ fn external_addresses(interfaces: &[Interface]) -> BTreeSet<IpAddr> {
 }
 
 /// Parses a listen address `host[:port]`, where the host is an IP address or an interface name.
-pub(crate) fn listen(text: &str, interfaces: &[Interface]) -> Result<Endpoint> {
+pub(crate) fn parse_listen_address(text: &str, interfaces: &[Interface]) -> Result<Endpoint> {
     let text = if text.is_empty() { "0.0.0.0" } else { text };
     let (host, port) = split_port(text, DEFAULT_PORT)?;
     let ip = match interface_address(host, interfaces)? {
@@ -161,7 +161,7 @@ pub(crate) fn advertise(
 
 /// Checks that the node has a local address to listen on. If the advertised address is not local, the listen address
 /// must be explicit or the host must have exactly one usable address.
-pub(crate) fn check_local(
+pub(crate) fn check_local_address(
     listen: Endpoint,
     advertise: Endpoint,
     interfaces: &[Interface],
@@ -175,7 +175,7 @@ pub(crate) fn check_local(
 }
 
 /// Parses the data path address. An empty string returns `None`, which means the advertised address.
-pub(crate) fn data_path(text: &str, interfaces: &[Interface]) -> Result<Option<IpAddr>> {
+pub(crate) fn parse_data_path_address(text: &str, interfaces: &[Interface]) -> Result<Option<IpAddr>> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -183,7 +183,7 @@ pub(crate) fn data_path(text: &str, interfaces: &[Interface]) -> Result<Option<I
 }
 
 /// Normalizes a manager's address to `host:port`, adding the default swarm port if none is given.
-pub(crate) fn remote(text: &str) -> Result<String> {
+pub(crate) fn normalize_manager_address(text: &str) -> Result<String> {
     let text = text.strip_prefix("tcp://").unwrap_or(text);
     if text.is_empty() {
         return Err(Error::invalid(format!("invalid remoteAddr \"{text}\": invalid empty address")));
@@ -343,7 +343,7 @@ mod tests {
     }
 
     fn check(text: &str, interfaces: &[Interface], expect: Result<&str, &str>) {
-        let listen = listen("", interfaces).unwrap();
+        let listen = parse_listen_address("", interfaces).unwrap();
         let got = advertise(text, "", listen, interfaces, &ours());
         match (got, expect) {
             (Ok(endpoint), Ok(expect)) => assert_eq!(endpoint.to_string(), expect),
@@ -386,12 +386,12 @@ mod tests {
     #[test]
     fn an_address_that_is_not_ours_needs_one_to_listen_at() {
         let none = [interface("lo", &["127.0.0.1"])];
-        let everywhere = listen("", &none).unwrap();
+        let everywhere = parse_listen_address("", &none).unwrap();
         let foreign = advertise("1.2.3.4", "", everywhere, &none, &[]).unwrap();
-        let error = check_local(everywhere, foreign, &none, &[]).unwrap_err();
+        let error = check_local_address(everywhere, foreign, &none, &[]).unwrap_err();
         assert!(error.message.starts_with("must specify a listening address"));
-        check_local(listen("127.0.0.1:1", &none).unwrap(), foreign, &none, &[]).unwrap();
-        check_local(everywhere, foreign, &one(), &ours()).unwrap();
+        check_local_address(parse_listen_address("127.0.0.1:1", &none).unwrap(), foreign, &none, &[]).unwrap();
+        check_local_address(everywhere, foreign, &one(), &ours()).unwrap();
     }
 
     #[test]
@@ -399,10 +399,10 @@ mod tests {
         for (text, expect) in
             [("h", "h:2377"), ("1.2.3.4:5", "1.2.3.4:5"), ("fd00::1", "[fd00::1]:2377"), ("tcp://h:1", "h:1")]
         {
-            assert_eq!(remote(text).unwrap(), expect);
+            assert_eq!(normalize_manager_address(text).unwrap(), expect);
         }
-        assert!(remote("").is_err());
-        assert!(remote("h:port").is_err());
+        assert!(normalize_manager_address("").is_err());
+        assert!(normalize_manager_address("h:port").is_err());
     }
 
     #[test]

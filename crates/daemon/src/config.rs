@@ -4,11 +4,11 @@ mod defaults;
 mod hosts;
 mod upkeep;
 
-use crate::options::{self, OPTIONS, Support, Values};
+use crate::options::{self, OPTIONS, OptionValues, SupportLevel};
 use anyhow::{Context, Result, anyhow, bail};
 pub(crate) use hosts::{Host, Tls};
 use ipnet::IpNet;
-use skep_engine::{Defaults, Transfers};
+use skep_engine::{Defaults, TransferLimits};
 use skep_netd::BalancerChoice;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -48,7 +48,7 @@ pub(crate) struct Config {
     pub(crate) log_format: LogFormat,
     pub(crate) insecure_registries: Vec<String>,
     pub(crate) registry_mirrors: Vec<String>,
-    pub(crate) transfers: Transfers,
+    pub(crate) transfers: TransferLimits,
     /// Environment variables that configure the proxy for HTTP clients.
     pub(crate) proxies: Vec<(String, String)>,
     pub(crate) oom_score_adj: Option<i32>,
@@ -95,9 +95,9 @@ pub(crate) fn load(args: Vec<OsString>) -> Result<Config> {
         None if Path::new(CONFIG_FILE).exists() => {
             read_file(Path::new(CONFIG_FILE)).with_context(|| format!("configuration file {CONFIG_FILE}"))?
         }
-        None => Values::new(),
+        None => OptionValues::new(),
     };
-    let config = build(merge(flags, file)?)?;
+    let config = build_config(merge_options(flags, file)?)?;
     if config.validate {
         // A normal start would log these warnings.
         let mut output = std::io::stderr().lock();
@@ -106,16 +106,16 @@ pub(crate) fn load(args: Vec<OsString>) -> Result<Config> {
     Ok(config)
 }
 
-fn read_file(path: &Path) -> Result<Values> {
-    let text = decode(&std::fs::read(path)?)?;
+fn read_file(path: &Path) -> Result<OptionValues> {
+    let text = decode_text(&std::fs::read(path)?)?;
     if text.trim().is_empty() {
-        return Ok(Values::new());
+        return Ok(OptionValues::new());
     }
     options::from_json(&text).map_err(|e| anyhow!(e))
 }
 
 /// Decodes a text file as UTF-8 or UTF-16 according to its byte-order mark, which Windows editors write.
-pub(crate) fn decode(file: &[u8]) -> Result<String> {
+pub(crate) fn decode_text(file: &[u8]) -> Result<String> {
     let units = |bytes: &[u8], read: fn([u8; 2]) -> u16| -> Vec<u16> {
         bytes.chunks_exact(2).map(|pair| read([pair[0], pair[1]])).collect()
     };
@@ -128,7 +128,7 @@ pub(crate) fn decode(file: &[u8]) -> Result<String> {
 }
 
 /// Merges the options from the flags and the file. As in dockerd, setting an option in both is an error.
-fn merge(mut flags: Values, file: Values) -> Result<Values> {
+fn merge_options(mut flags: OptionValues, file: OptionValues) -> Result<OptionValues> {
     let twice: Vec<String> = file
         .iter()
         .filter_map(|(name, value)| {
@@ -145,7 +145,7 @@ fn merge(mut flags: Values, file: Values) -> Result<Values> {
     Ok(flags)
 }
 
-fn build(values: Values) -> Result<Config> {
+fn build_config(values: OptionValues) -> Result<Config> {
     let mut warnings = check_support(&values)?;
     let defaults = defaults::read(&values, &mut warnings)?;
     let text = |name: &str| values.get(name).and_then(|given| given.last()).map(String::as_str);
@@ -176,12 +176,12 @@ fn build(values: Values) -> Result<Config> {
         oom_score_adj: text("oom-score-adjust").map(parse_score).transpose()?,
         counted_resources: resources.0,
         named_resources: resources.1,
-        allowed: upkeep::allowed(&list("allow-service"))?,
-        prune_images_at: text("prune-images-at").map(upkeep::percentage).transpose()?,
+        allowed: upkeep::parse_allowed_grants(&list("allow-service"))?,
+        prune_images_at: text("prune-images-at").map(upkeep::parse_percentage).transpose()?,
         metrics_addr: text("metrics-addr").filter(|text| !text.is_empty()).map(str::to_owned),
         console: text("console").filter(|text| !text.is_empty()).map(str::to_owned),
         console_cert: text("console-cert").map(PathBuf::from),
-        acme: upkeep::acme(text)?,
+        acme: upkeep::parse_acme_settings(text)?,
         labels: parse_labels(&list("label"))?,
         swarm_default_advertise_addr: text("swarm-default-advertise-addr").unwrap_or_default().to_owned(),
         bridge_address: text("bip")
@@ -203,14 +203,14 @@ fn build(values: Values) -> Result<Config> {
     Ok(config)
 }
 
-fn read_transfers<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<Transfers> {
-    let usual = Transfers::default();
+fn read_transfers<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<TransferLimits> {
+    let usual = TransferLimits::default();
     let number = |name: &str, usual: usize| match text(name).map(str::parse) {
         None => Ok(usual),
         Some(Ok(number)) if number > 0 => Ok(number),
         Some(_) => bail!("invalid {name}: want a number above 0"),
     };
-    Ok(Transfers {
+    Ok(TransferLimits {
         downloads_max: number("max-concurrent-downloads", usual.downloads_max)?,
         uploads_max: number("max-concurrent-uploads", usual.uploads_max)?,
         attempts_max: u32::try_from(number("max-download-attempts", 5)?).unwrap_or(u32::MAX),
@@ -233,23 +233,23 @@ fn parse_score(text: &str) -> Result<i32> {
 }
 
 /// Returns warnings for unsupported options, or an error if ignoring one would be unsafe.
-fn check_support(values: &Values) -> Result<Vec<String>> {
+fn check_support(values: &OptionValues) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     for option in OPTIONS.iter().filter(|option| values.contains_key(option.name)) {
         let is_off = values[option.name].iter().all(|value| value == "false");
         match option.support {
-            Support::Full => {}
-            Support::Given(known) if values[option.name].iter().all(|value| known.contains(&value.as_str())) => {}
+            SupportLevel::Full => {}
+            SupportLevel::Given(known) if values[option.name].iter().all(|value| known.contains(&value.as_str())) => {}
             // Disabling a feature that is never enabled is harmless.
-            Support::Refused if is_off => {}
-            Support::Refused => {
+            SupportLevel::Refused if is_off => {}
+            SupportLevel::Refused => {
                 bail!("--{} is not supported yet, and starting without it would be unsafe", option.name)
             }
-            Support::Given(_) => {
+            SupportLevel::Given(_) => {
                 let value = values[option.name].join(", ");
                 warnings.push(format!("--{} {value} is not supported yet and has no effect", option.name));
             }
-            Support::None => warnings.push(format!("--{} is not supported yet and has no effect", option.name)),
+            SupportLevel::None => warnings.push(format!("--{} is not supported yet and has no effect", option.name)),
         }
     }
     let of_file = options::FILE_KEYS.iter().filter(|key| values.contains_key(*key));
@@ -334,7 +334,7 @@ mod tests {
 
     fn parse(line: &str) -> Result<Config> {
         let matches = options::command().try_get_matches_from(line.split_whitespace())?;
-        build(options::from_matches(&matches))
+        build_config(options::from_matches(&matches))
     }
 
     fn refused(line: &str, expect: &str) {
@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn transfers_and_proxies_are_read() {
         let config = parse("--max-concurrent-downloads 9 --http-proxy http://p:1 --oom-score-adjust -500").unwrap();
-        assert_eq!(config.transfers, Transfers { downloads_max: 9, ..Transfers::default() });
+        assert_eq!(config.transfers, TransferLimits { downloads_max: 9, ..TransferLimits::default() });
         let variables = ["HTTP_PROXY", "http_proxy"].map(|name| (name.to_owned(), "http://p:1".to_owned()));
         assert_eq!(config.proxies, variables);
         assert_eq!(config.oom_score_adj, Some(-500));
@@ -410,18 +410,18 @@ mod tests {
             utf16(0xfeff, u16::to_le_bytes),
             utf16(0xfeff, u16::to_be_bytes),
         ] {
-            assert_eq!(decode(&file).unwrap(), text);
+            assert_eq!(decode_text(&file).unwrap(), text);
         }
-        assert!(decode(b"\xfc").is_err());
+        assert!(decode_text(b"\xfc").is_err());
     }
 
     #[test]
     fn an_option_is_given_in_one_place() {
         let file = options::from_json(r#"{"debug": true, "labels": ["a=b"]}"#).unwrap();
-        let merged = merge(Values::new(), file.clone()).unwrap();
-        assert!(build(merged).unwrap().debug);
-        let flags = Values::from([("debug", vec!["true".to_owned()])]);
-        let error = merge(flags, file).unwrap_err().to_string();
+        let merged = merge_options(OptionValues::new(), file.clone()).unwrap();
+        assert!(build_config(merged).unwrap().debug);
+        let flags = OptionValues::from([("debug", vec!["true".to_owned()])]);
+        let error = merge_options(flags, file).unwrap_err().to_string();
         assert!(error.contains("both as a flag and in the configuration file: debug"), "{error}");
     }
 }

@@ -10,7 +10,7 @@ const FILE: &str = "format";
 const FORMAT: u32 = 1;
 
 /// Rejects a data root with a newer format version. Call this read-only check before anything writes to the data root.
-pub(crate) fn check(data_root: &Path) -> Result<()> {
+pub(crate) fn check_version(data_root: &Path) -> Result<()> {
     match read(data_root)? {
         Some(format) if format > FORMAT => bail!(
             "data root {} has format {format}, and skep {} reads up to format {FORMAT}; nothing was changed: \
@@ -23,7 +23,7 @@ pub(crate) fn check(data_root: &Path) -> Result<()> {
 }
 
 /// Writes the format version if it is missing or unreadable, as in a new data root or one from the first release.
-pub(crate) fn stamp(data_root: &Path) -> Result<()> {
+pub(crate) fn write_version(data_root: &Path) -> Result<()> {
     if read(data_root)?.is_none() {
         AtomicFile::new(&data_root.join(FILE)).write(format!("{FORMAT}\n").as_bytes())?;
     }
@@ -37,5 +37,5 @@ fn read(data_root: &Path) -> Result<Option<u32>> {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         other => other.with_context(|| path.display().to_string())?,
     };
-    Ok(crate::config::decode(&bytes).ok().and_then(|text| text.split_whitespace().next()?.parse().ok()))
+    Ok(crate::config::decode_text(&bytes).ok().and_then(|text| text.split_whitespace().next()?.parse().ok()))
 }

@@ -15,7 +15,7 @@ const CRATE_PREFIX: &str = "skep";
 /// second, and names managers by IDs that no command shows. `skep_manager::event_log` reports the same events readably.
 const RAFT: &str = "openraft";
 
-/// Library log lines below this level are compiled out (`Cargo.toml`), so [`filter`] cannot enable them.
+/// Library log lines below this level are compiled out (`Cargo.toml`), so [`log_filter`] cannot enable them.
 const _: () = assert!(matches!(log::STATIC_MAX_LEVEL, log::LevelFilter::Warn));
 
 /// Callback that changes the level of the installed log filter.
@@ -28,14 +28,14 @@ pub(crate) fn start(config: &Config) {
 
 /// Initializes logging with an explicit level and format, for the roles that have no configuration file.
 pub(crate) fn start_at(level: Level, format: LogFormat) {
-    let (filter, handle) = reload::Layer::new(filter(level));
+    let (filter, handle) = reload::Layer::new(log_filter(level));
     let layer = match format {
         LogFormat::Json => fmt::layer().json().with_writer(std::io::stderr).boxed(),
         LogFormat::Text => fmt::layer().with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).boxed(),
     };
     // A second call in the same process fails, which leaves the first setup in place.
     let _ = tracing_subscriber::registry().with(layer.with_filter(filter)).try_init();
-    let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(self::filter(level)))));
+    let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(self::log_filter(level)))));
 }
 
 /// Changes the log level at run time.
@@ -45,7 +45,7 @@ pub(crate) fn set_level(level: Level) {
     }
 }
 
-fn filter(level: Level) -> Targets {
+fn log_filter(level: Level) -> Targets {
     let raft = if level >= Level::DEBUG { LevelFilter::WARN } else { LevelFilter::OFF };
     Targets::new().with_default(Level::WARN.min(level)).with_target(CRATE_PREFIX, level).with_target(RAFT, raft)
 }
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn libraries_warn_and_raft_only_for_those_who_look_for_faults() {
         let check = |level: Level, target: &str, of: Level, expect: bool| {
-            assert_eq!(filter(level).would_enable(target, &of), expect, "{target} {of} at {level}");
+            assert_eq!(log_filter(level).would_enable(target, &of), expect, "{target} {of} at {level}");
         };
         check(Level::INFO, "skep_manager::event_log", Level::INFO, true);
         check(Level::INFO, "skep_manager::event_log", Level::DEBUG, false);

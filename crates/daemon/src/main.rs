@@ -1,15 +1,13 @@
 //! The `skep` binary, which acts as CLI, daemon, network daemon, HTTPS proxy or shim. This is the only crate that wires
 //! the others together.
 //!
-//! [`wire`] starts the daemon's components in order and stops them in reverse, [`role`] manages this node's swarm
+//! [`startup`] starts the daemon's components in order and stops them in reverse, [`role`] manages this node's swarm
 //! membership, and [`netd_process`] supervises the network daemon.
 
-mod activation;
 mod address;
 mod config;
-mod extras;
-mod facts;
 mod format;
+mod host_info;
 mod host_shutdown;
 #[cfg(test)]
 mod identity_tests;
@@ -18,28 +16,30 @@ mod logging;
 mod manager_supervisor;
 mod netd_adapter;
 mod netd_process;
+mod optional_components;
 mod options;
 mod raft_dump;
 mod role;
 mod role_api;
 mod signals;
+mod socket_activation;
+mod startup;
 mod swarm_settings;
 #[cfg(test)]
 mod swarm_tests;
 mod threads;
 mod users;
 mod watchdog;
-mod wire;
 
 use anyhow::{Context, Result};
 use clap::{Arg, Command};
 use skep_netd::{BalancerChoice, NetdConfig};
+use startup::StartReason;
 use std::ffi::OsString;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use wire::Purpose;
 
 /// The daemon's umask: files are world-readable unless they are created with a stricter mode.
 const UMASK: u32 = 0o022;
@@ -48,13 +48,13 @@ fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
     match args.get(1).and_then(|role| role.to_str()) {
         // The shim forks, so it must run before any thread is started.
-        Some("shim") => shim(&args[2..]),
-        Some("netd") => finish(netd(args[2..].to_vec())),
-        Some("proxy") => finish(proxy(args[2..].to_vec())),
-        Some("daemon") => finish(daemon(args[2..].to_vec(), Purpose::Serve)),
-        Some("host-shutdown") => finish(host_shutdown(args[2..].to_vec())),
-        Some("raft") => finish(raft_dump::run(args[2..].to_vec())),
-        _ => cli(args),
+        Some("shim") => run_shim(&args[2..]),
+        Some("netd") => report_outcome(run_netd(args[2..].to_vec())),
+        Some("proxy") => report_outcome(run_proxy(args[2..].to_vec())),
+        Some("daemon") => report_outcome(run_daemon(args[2..].to_vec(), StartReason::Serve)),
+        Some("host-shutdown") => report_outcome(run_host_shutdown(args[2..].to_vec())),
+        Some("raft") => report_outcome(raft_dump::run(args[2..].to_vec())),
+        _ => run_cli(args),
     }
 }
 
@@ -68,7 +68,7 @@ fn abort_on_panic() {
     }));
 }
 
-fn shim(args: &[OsString]) -> ExitCode {
+fn run_shim(args: &[OsString]) -> ExitCode {
     abort_on_panic();
     let [run_dir] = args else {
         print_error("usage: skep shim RUN_DIRECTORY");
@@ -77,7 +77,7 @@ fn shim(args: &[OsString]) -> ExitCode {
     skep_shim::main(Path::new(run_dir)).into()
 }
 
-fn netd(args: Vec<OsString>) -> Result<()> {
+fn run_netd(args: Vec<OsString>) -> Result<()> {
     abort_on_panic();
     let option = |name: &'static str| Arg::new(name).long(name).num_args(1);
     let matches = Command::new("skep netd")
@@ -97,7 +97,7 @@ fn netd(args: Vec<OsString>) -> Result<()> {
     Ok(skep_netd::main(NetdConfig { socket: path("socket"), state: path("state"), balancer })?)
 }
 
-fn proxy(args: Vec<OsString>) -> Result<()> {
+fn run_proxy(args: Vec<OsString>) -> Result<()> {
     let option = |name: &'static str| Arg::new(name).long(name).num_args(1);
     let matches = Command::new("skep proxy")
         .bin_name("skep proxy")
@@ -113,7 +113,7 @@ fn proxy(args: Vec<OsString>) -> Result<()> {
     Ok(skep_proxy::main(Path::new(text("socket")), matches.get_flag("replace"))?)
 }
 
-fn host_shutdown(args: Vec<OsString>) -> Result<()> {
+fn run_host_shutdown(args: Vec<OsString>) -> Result<()> {
     let directory = Arg::new("exec-root").long("exec-root").value_name("DIRECTORY").default_value("/run/skep");
     let matches = Command::new("skep host-shutdown")
         .bin_name("skep host-shutdown")
@@ -136,10 +136,11 @@ fn host_shutdown(args: Vec<OsString>) -> Result<()> {
         return Ok(());
     };
     std::env::set_current_dir(&directory).with_context(|| directory.display().to_string())?;
-    daemon(args, Purpose::StopContainers).context("cannot stop the containers (the daemon must have ended first)")
+    run_daemon(args, StartReason::StopContainers)
+        .context("cannot stop the containers (the daemon must have ended first)")
 }
 
-fn daemon(args: Vec<OsString>, purpose: Purpose) -> Result<()> {
+fn run_daemon(args: Vec<OsString>, purpose: StartReason) -> Result<()> {
     // The inherited umask must not affect the permissions of the files that the daemon creates.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(UMASK));
     let config = config::load(args.clone())?;
@@ -150,8 +151,8 @@ fn daemon(args: Vec<OsString>, purpose: Purpose) -> Result<()> {
     reexec_with_proxies(&config.proxies)?;
     logging::start(&config);
     let runtimes = threads::Runtimes::start()?;
-    let others = wire::Runtimes { api: runtimes.api.handle().clone(), manager: runtimes.manager.handle().clone() };
-    let outcome = runtimes.containers.block_on(wire::run(config, others, args, purpose));
+    let others = startup::Runtimes { api: runtimes.api.handle().clone(), manager: runtimes.manager.handle().clone() };
+    let outcome = runtimes.containers.block_on(startup::run(config, others, args, purpose));
     runtimes.end();
     outcome
 }
@@ -168,13 +169,13 @@ fn reexec_with_proxies(proxies: &[(String, String)]) -> Result<()> {
     Err(error).context("cannot start anew with the proxies of the configuration")
 }
 
-fn cli(args: Vec<OsString>) -> ExitCode {
+fn run_cli(args: Vec<OsString>) -> ExitCode {
     exit_code(skep_cli::main(args))
 }
 
 /// Reports an error and returns the exit code. clap prints its own messages, including help; other errors go to
 /// standard error.
-fn finish(outcome: Result<()>) -> ExitCode {
+fn report_outcome(outcome: Result<()>) -> ExitCode {
     let Err(error) = outcome else { return ExitCode::SUCCESS };
     if let Some(usage) = error.downcast_ref::<clap::Error>() {
         // A write error cannot be reported if the terminal is closed.

@@ -92,7 +92,7 @@ async fn supervise(
         renewed.borrow_and_update();
         let error = if params.identity.role() == Role::Worker {
             state.send_replace(ManagerState::default());
-            match retire(&params, manager.take()).await {
+            match remove_demoted_manager(&params, manager.take()).await {
                 Ok(()) => {
                     tokio::select! {
                         changed = renewed.changed() => if changed.is_err() { return },
@@ -183,7 +183,7 @@ async fn run(
 }
 
 /// Stops the manager of a node that is now a worker and deletes its obsolete Raft state.
-async fn retire(params: &ManagerParams, manager: Option<Manager>) -> Result<()> {
+async fn remove_demoted_manager(params: &ManagerParams, manager: Option<Manager>) -> Result<()> {
     if let Some(manager) = manager {
         manager.shutdown().await;
     }

@@ -55,11 +55,11 @@ pub(crate) struct NetdProcess {
     stop: CancellationToken,
     /// Notified each time netd has been restarted.
     restarted: Arc<Notify>,
-    supervisor: JoinHandle<Running>,
+    supervisor: JoinHandle<NetdHandle>,
 }
 
 /// A netd process, either spawned by this daemon or adopted from a previous one.
-enum Running {
+enum NetdHandle {
     Child(Child),
     Adopted(OwnedFd),
 }
@@ -170,7 +170,7 @@ impl NetdProcess {
             Some(running) => running,
             None => launch(&client, &command).await?,
         };
-        let started_here = matches!(running, Running::Child(_));
+        let started_here = matches!(running, NetdHandle::Child(_));
         let stop = CancellationToken::new();
         let restarted = Arc::new(Notify::new());
         let supervisor = tokio::spawn(supervise(running, client.clone(), command, restarted.clone(), stop.clone()));
@@ -178,7 +178,7 @@ impl NetdProcess {
     }
 
     /// Waits until netd has been restarted. A restart since the previous call counts.
-    pub(crate) async fn restarted(&self) {
+    pub(crate) async fn wait_for_restart(&self) {
         self.restarted.notified().await;
     }
 
@@ -193,7 +193,7 @@ impl NetdProcess {
     /// Stops supervising netd but leaves it running. Containers need its DNS server, and the next daemon adopts it.
     pub(crate) async fn release(self) {
         self.stop.cancel();
-        if let Ok(Running::Child(child)) = self.supervisor.await {
+        if let Ok(NetdHandle::Child(child)) = self.supervisor.await {
             // Dropping a child neither kills nor waits for it.
             drop(child);
         }
@@ -211,13 +211,13 @@ impl NetdProcess {
 
 /// Adopts a running netd if it uses the same binary as this daemon. An outdated netd is stopped, and its replacement
 /// takes over the existing kernel state.
-async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<Running> {
+async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle> {
     if !command.is_listening().await {
         return None;
     }
     let status = client.status().await.ok()?;
     let pid = Pid::from_raw(i32::try_from(status.pid).ok()?)?;
-    let mut adopted = Running::Adopted(pidfd_open(pid, PidfdFlags::empty()).ok()?);
+    let mut adopted = NetdHandle::Adopted(pidfd_open(pid, PidfdFlags::empty()).ok()?);
     if is_same_program(status.pid) && command.balancer.is_met_by(&status.balancer) {
         tracing::info!(pid = status.pid, "taking up the running network daemon");
         return Some(adopted);
@@ -237,7 +237,7 @@ fn is_same_program(pid: u32) -> bool {
     theirs.is_some() && theirs == file(Path::new("/proc/self/exe"))
 }
 
-async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<Running> {
+async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<NetdHandle> {
     let mut child = command.spawn()?;
     let ready = async {
         while client.status().await.is_err() {
@@ -245,8 +245,8 @@ async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<Running> {
         }
     };
     tokio::select! {
-        () = ready => Ok(Running::Child(child)),
-        ended = child.wait() => Err(anyhow!("netd ended at its start ({}): {}", describe(ended), command.last_log_line())),
+        () = ready => Ok(NetdHandle::Child(child)),
+        ended = child.wait() => Err(anyhow!("netd ended at its start ({}): {}", describe_exit(ended), command.last_log_line())),
         () = tokio::time::sleep(READY_TIMEOUT) => {
             // Kill it, or it would hold the socket during the next attempt.
             let _ = child.kill().await;
@@ -255,25 +255,25 @@ async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<Running> {
     }
 }
 
-fn describe(ended: std::io::Result<std::process::ExitStatus>) -> String {
+fn describe_exit(ended: std::io::Result<std::process::ExitStatus>) -> String {
     ended.map_or_else(|e| e.to_string(), |status| status.to_string())
 }
 
 /// Restarts netd whenever it exits or stops responding, until `stop` is cancelled.
 async fn supervise(
-    mut running: Running,
+    mut running: NetdHandle,
     client: NetdClient,
     command: NetdCommand,
     restarted: Arc<Notify>,
     stop: CancellationToken,
-) -> Running {
+) -> NetdHandle {
     let mut backoff = RESTART_BACKOFF;
     loop {
         let since = tokio::time::Instant::now();
         let how = tokio::select! {
             () = stop.cancelled() => return running,
-            how = ended(&mut running) => how,
-            () = until_unresponsive(&client) => {
+            how = wait_for_exit(&mut running) => how,
+            () = wait_until_unresponsive(&client) => {
                 tracing::error!("the network daemon does not answer");
                 end(&mut running).await.map_or_else(|error| format!("cannot be ended: {error:#}"), |()| "ended by force".into())
             }
@@ -300,7 +300,7 @@ async fn supervise(
 }
 
 /// Returns once netd has failed `FAILED_CHECKS_MAX` health checks in a row.
-async fn until_unresponsive(client: &NetdClient) {
+async fn wait_until_unresponsive(client: &NetdClient) {
     let mut silences = 0;
     while silences < FAILED_CHECKS_MAX {
         tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
@@ -308,10 +308,10 @@ async fn until_unresponsive(client: &NetdClient) {
     }
 }
 
-async fn ended(running: &mut Running) -> String {
+async fn wait_for_exit(running: &mut NetdHandle) -> String {
     match running {
-        Running::Child(child) => describe(child.wait().await),
-        Running::Adopted(pidfd) => {
+        NetdHandle::Child(child) => describe_exit(child.wait().await),
+        NetdHandle::Adopted(pidfd) => {
             while !has_exited(pidfd) {
                 tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
@@ -327,11 +327,11 @@ fn has_exited(pidfd: &OwnedFd) -> bool {
 }
 
 /// Stops netd with SIGTERM, then with SIGKILL after a timeout.
-async fn end(running: &mut Running) -> Result<()> {
+async fn end(running: &mut NetdHandle) -> Result<()> {
     let opened;
     let pidfd = match &*running {
-        Running::Adopted(pidfd) => pidfd,
-        Running::Child(child) => {
+        NetdHandle::Adopted(pidfd) => pidfd,
+        NetdHandle::Child(child) => {
             let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
             // A child without a PID has already exited and been reaped.
             let Some(pid) = pid else { return Ok(()) };
@@ -341,9 +341,9 @@ async fn end(running: &mut Running) -> Result<()> {
     };
     pidfd_send_signal(pidfd, Signal::TERM)?;
     let pidfd = pidfd.try_clone()?;
-    if tokio::time::timeout(STOP_TIMEOUT, ended(running)).await.is_err() {
+    if tokio::time::timeout(STOP_TIMEOUT, wait_for_exit(running)).await.is_err() {
         pidfd_send_signal(&pidfd, Signal::KILL)?;
-        ended(running).await;
+        wait_for_exit(running).await;
     }
     Ok(())
 }

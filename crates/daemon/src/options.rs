@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The type of an option's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum ValueType {
     /// A boolean flag. Also accepts `=true` and `=false`.
     Flag,
     Text,
@@ -17,7 +17,7 @@ pub(crate) enum Shape {
 
 /// The extent to which skep supports an option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Support {
+pub(crate) enum SupportLevel {
     Full,
     /// The listed values match skep's fixed behavior. Other values have no effect.
     Given(&'static [&'static str]),
@@ -32,29 +32,29 @@ pub(crate) struct OptionSpec {
     pub(crate) short: Option<char>,
     /// The key in the configuration file, if it differs from the option's name.
     key: Option<&'static str>,
-    pub(crate) shape: Shape,
-    pub(crate) support: Support,
+    pub(crate) shape: ValueType,
+    pub(crate) support: SupportLevel,
     help: &'static str,
 }
 
-const fn full(name: &'static str, shape: Shape, help: &'static str) -> OptionSpec {
-    OptionSpec { name, short: None, key: None, shape, support: Support::Full, help }
+const fn supported_option(name: &'static str, shape: ValueType, help: &'static str) -> OptionSpec {
+    OptionSpec { name, short: None, key: None, shape, support: SupportLevel::Full, help }
 }
 
-const fn none(name: &'static str, shape: Shape) -> OptionSpec {
-    OptionSpec { name, short: None, key: None, shape, support: Support::None, help: "" }
+const fn unsupported_option(name: &'static str, shape: ValueType) -> OptionSpec {
+    OptionSpec { name, short: None, key: None, shape, support: SupportLevel::None, help: "" }
 }
 
-const fn given(name: &'static str, shape: Shape, values: &'static [&'static str]) -> OptionSpec {
-    OptionSpec { support: Support::Given(values), ..none(name, shape) }
+const fn option_with_values(name: &'static str, shape: ValueType, values: &'static [&'static str]) -> OptionSpec {
+    OptionSpec { support: SupportLevel::Given(values), ..unsupported_option(name, shape) }
 }
 
-const fn refused(name: &'static str, shape: Shape) -> OptionSpec {
-    OptionSpec { support: Support::Refused, ..none(name, shape) }
+const fn rejected_option(name: &'static str, shape: ValueType) -> OptionSpec {
+    OptionSpec { support: SupportLevel::Refused, ..unsupported_option(name, shape) }
 }
 
 impl OptionSpec {
-    const fn keyed(self, key: &'static str) -> Self {
+    const fn with_file_key(self, key: &'static str) -> Self {
         Self { key: Some(key), ..self }
     }
 
@@ -68,145 +68,208 @@ impl OptionSpec {
 }
 
 pub(crate) const OPTIONS: &[OptionSpec] = &[
-    full("config-file", Shape::Text, "Daemon configuration file (default /etc/skep/daemon.json, if there)"),
-    full("data-root", Shape::Text, "Root directory of persistent state (default /var/lib/skep)"),
-    full("exec-root", Shape::Text, "Root directory of run-time state (default /run/skep)"),
-    full("pidfile", Shape::Text, "Path of the PID file (default /run/skep/skep.pid)").short('p'),
-    full(
+    supported_option(
+        "config-file",
+        ValueType::Text,
+        "Daemon configuration file (default /etc/skep/daemon.json, if there)",
+    ),
+    supported_option("data-root", ValueType::Text, "Root directory of persistent state (default /var/lib/skep)"),
+    supported_option("exec-root", ValueType::Text, "Root directory of run-time state (default /run/skep)"),
+    supported_option("pidfile", ValueType::Text, "Path of the PID file (default /run/skep/skep.pid)").short('p'),
+    supported_option(
         "host",
-        Shape::List,
+        ValueType::List,
         "Socket to serve: unix://PATH, tcp://ADDRESS:PORT or systemd's fd:// (default unix:///run/skep/skep.sock)",
     )
-    .keyed("hosts")
+    .with_file_key("hosts")
     .short('H'),
-    full("tls", Shape::Flag, "TLS for tcp:// sockets"),
-    full("tlsverify", Shape::Flag, "Use TLS and require a client certificate (default with TLS)"),
-    full("tlscacert", Shape::Text, "CA certificates for verifying clients (default ~/.docker/ca.pem)"),
-    full("tlscert", Shape::Text, "Certificate of the API (default ~/.docker/cert.pem)"),
-    full("tlskey", Shape::Text, "Private key of the API (default ~/.docker/key.pem)"),
-    full("group", Shape::Text, "Group that owns the unix socket (default docker, if there)").short('G'),
-    full("debug", Shape::Flag, "Debug logging").short('D'),
-    full("log-level", Shape::Text, "debug, info, warn, error or fatal (default info)").short('l'),
-    full("log-format", Shape::Text, "text or json (default text)"),
-    full("insecure-registry", Shape::List, "Registry to reach over HTTP or without verified certificates")
-        .keyed("insecure-registries"),
-    full("registry-mirror", Shape::List, "Registry to try before docker.io").keyed("registry-mirrors"),
-    full("node-generic-resource", Shape::List, "Resource that tasks may reserve (kind=count, or kind=name for each)")
-        .keyed("node-generic-resources"),
-    full(
+    supported_option("tls", ValueType::Flag, "TLS for tcp:// sockets"),
+    supported_option("tlsverify", ValueType::Flag, "Use TLS and require a client certificate (default with TLS)"),
+    supported_option("tlscacert", ValueType::Text, "CA certificates for verifying clients (default ~/.docker/ca.pem)"),
+    supported_option("tlscert", ValueType::Text, "Certificate of the API (default ~/.docker/cert.pem)"),
+    supported_option("tlskey", ValueType::Text, "Private key of the API (default ~/.docker/key.pem)"),
+    supported_option("group", ValueType::Text, "Group that owns the unix socket (default docker, if there)").short('G'),
+    supported_option("debug", ValueType::Flag, "Debug logging").short('D'),
+    supported_option("log-level", ValueType::Text, "debug, info, warn, error or fatal (default info)").short('l'),
+    supported_option("log-format", ValueType::Text, "text or json (default text)"),
+    supported_option(
+        "insecure-registry",
+        ValueType::List,
+        "Registry to reach over HTTP or without verified certificates",
+    )
+    .with_file_key("insecure-registries"),
+    supported_option("registry-mirror", ValueType::List, "Registry to try before docker.io")
+        .with_file_key("registry-mirrors"),
+    supported_option(
+        "node-generic-resource",
+        ValueType::List,
+        "Resource that tasks may reserve (kind=count, or kind=name for each)",
+    )
+    .with_file_key("node-generic-resources"),
+    supported_option(
         "allow-service",
-        Shape::List,
+        ValueType::List,
         "Access that services may have here: privileged, ipc, pid, security-opt, gpus, or a device",
     )
-    .keyed("allow-services"),
-    full(
+    .with_file_key("allow-services"),
+    supported_option(
         "prune-images-at",
-        Shape::Text,
+        ValueType::Text,
         "Disk usage in percent above which unused images are removed (default: never)",
     ),
-    full("metrics-addr", Shape::Text, "Address and port of the metrics for Prometheus (default: none)"),
-    full("console", Shape::Text, "Address and port of the web console (default: none)"),
-    full(
+    supported_option("metrics-addr", ValueType::Text, "Address and port of the metrics for Prometheus (default: none)"),
+    supported_option("console", ValueType::Text, "Address and port of the web console (default: none)"),
+    supported_option(
         "console-cert",
-        Shape::Text,
+        ValueType::Text,
         "Certificate chain and key of the console, as one PEM file (default: self-signed)",
     ),
-    full("acme-directory", Shape::Text, "Directory URL of the ACME CA for HTTPS routes (default: Let's Encrypt)"),
-    full("acme-email", Shape::Text, "Contact address of the ACME account"),
-    full("acme-ca", Shape::Text, "Additional CA certificates to trust for the ACME directory, as a PEM file"),
-    full("label", Shape::List, "key=value label of this engine").keyed("labels"),
-    full("swarm-default-advertise-addr", Shape::Text, "Address or interface to advertise to a swarm by default"),
-    full("bip", Shape::Text, "Address and prefix length of the default bridge"),
-    full("dns", Shape::List, "DNS server for containers"),
-    full("dns-opt", Shape::List, "Resolver option of containers").keyed("dns-opts"),
-    full("dns-search", Shape::List, "Search domain of containers"),
-    full("cgroup-parent", Shape::Text, "cgroup of all containers (default /skep)"),
-    full("default-address-pool", Shape::List, "Address pool for the subnets of networks (base=10.200.0.0/16,size=24)")
-        .keyed("default-address-pools"),
-    full("default-network-opt", Shape::List, "Option of new networks (bridge=KEY=VALUE)").keyed("default-network-opts"),
-    full("default-shm-size", Shape::Text, "Size of /dev/shm in containers (default 64M)"),
-    full("default-ulimit", Shape::List, "Default ulimit for containers (nofile=1024:2048)").keyed("default-ulimits"),
-    full("init", Shape::Flag, "Run an init in containers that forwards signals and reaps processes"),
-    full("no-new-privileges", Shape::Flag, "Stop processes in new containers from gaining privileges"),
-    full("log-driver", Shape::Text, "Log driver of containers (default json-file)"),
-    full("log-opt", Shape::List, "Default log driver option (max-size=10m)").keyed("log-opts"),
-    full("bridge", Shape::Text, "Existing bridge to use as the default bridge, or none").short('b'),
-    full("icc", Shape::Flag, "Allow traffic between containers on the default bridge (default true)"),
-    full("ip", Shape::Text, "Address at which the default bridge publishes ports (default 0.0.0.0)"),
-    full("ip-masq", Shape::Flag, "Masquerade (NAT) traffic that leaves the default bridge (default true)"),
-    full(
+    supported_option(
+        "acme-directory",
+        ValueType::Text,
+        "Directory URL of the ACME CA for HTTPS routes (default: Let's Encrypt)",
+    ),
+    supported_option("acme-email", ValueType::Text, "Contact address of the ACME account"),
+    supported_option(
+        "acme-ca",
+        ValueType::Text,
+        "Additional CA certificates to trust for the ACME directory, as a PEM file",
+    ),
+    supported_option("label", ValueType::List, "key=value label of this engine").with_file_key("labels"),
+    supported_option(
+        "swarm-default-advertise-addr",
+        ValueType::Text,
+        "Address or interface to advertise to a swarm by default",
+    ),
+    supported_option("bip", ValueType::Text, "Address and prefix length of the default bridge"),
+    supported_option("dns", ValueType::List, "DNS server for containers"),
+    supported_option("dns-opt", ValueType::List, "Resolver option of containers").with_file_key("dns-opts"),
+    supported_option("dns-search", ValueType::List, "Search domain of containers"),
+    supported_option("cgroup-parent", ValueType::Text, "cgroup of all containers (default /skep)"),
+    supported_option(
+        "default-address-pool",
+        ValueType::List,
+        "Address pool for the subnets of networks (base=10.200.0.0/16,size=24)",
+    )
+    .with_file_key("default-address-pools"),
+    supported_option("default-network-opt", ValueType::List, "Option of new networks (bridge=KEY=VALUE)")
+        .with_file_key("default-network-opts"),
+    supported_option("default-shm-size", ValueType::Text, "Size of /dev/shm in containers (default 64M)"),
+    supported_option("default-ulimit", ValueType::List, "Default ulimit for containers (nofile=1024:2048)")
+        .with_file_key("default-ulimits"),
+    supported_option("init", ValueType::Flag, "Run an init in containers that forwards signals and reaps processes"),
+    supported_option("no-new-privileges", ValueType::Flag, "Stop processes in new containers from gaining privileges"),
+    supported_option("log-driver", ValueType::Text, "Log driver of containers (default json-file)"),
+    supported_option("log-opt", ValueType::List, "Default log driver option (max-size=10m)").with_file_key("log-opts"),
+    supported_option("bridge", ValueType::Text, "Existing bridge to use as the default bridge, or none").short('b'),
+    supported_option("icc", ValueType::Flag, "Allow traffic between containers on the default bridge (default true)"),
+    supported_option("ip", ValueType::Text, "Address at which the default bridge publishes ports (default 0.0.0.0)"),
+    supported_option(
+        "ip-masq",
+        ValueType::Flag,
+        "Masquerade (NAT) traffic that leaves the default bridge (default true)",
+    ),
+    supported_option(
         "iptables",
-        Shape::Flag,
+        ValueType::Flag,
         "Add firewall rules for published ports; if false, the host's own rules decide (default true)",
     ),
-    full("ip6tables", Shape::Flag, "Like --iptables; setting either to false disables both"),
-    full("ip-forward", Shape::Flag, "Enable IP forwarding, which containers need (default true)"),
-    full(
+    supported_option("ip6tables", ValueType::Flag, "Like --iptables; setting either to false disables both"),
+    supported_option("ip-forward", ValueType::Flag, "Enable IP forwarding, which containers need (default true)"),
+    supported_option(
         "ip-forward-no-drop",
-        Shape::Flag,
+        ValueType::Flag,
         "Also forward between the host's other interfaces, for example for virtual machines",
     ),
-    full("mtu", Shape::Text, "MTU of the default bridge (default 1500)"),
-    full("fixed-cidr", Shape::Text, "Part of the default bridge's subnet from which container addresses are allocated"),
-    full("ipv6", Shape::Flag, "IPv6 on the default bridge"),
-    full("bip6", Shape::Text, "IPv6 address and prefix length of the default bridge"),
-    full("fixed-cidr-v6", Shape::Text, "IPv6 subnet of the default bridge"),
-    full(
+    supported_option("mtu", ValueType::Text, "MTU of the default bridge (default 1500)"),
+    supported_option(
+        "fixed-cidr",
+        ValueType::Text,
+        "Part of the default bridge's subnet from which container addresses are allocated",
+    ),
+    supported_option("ipv6", ValueType::Flag, "IPv6 on the default bridge"),
+    supported_option("bip6", ValueType::Text, "IPv6 address and prefix length of the default bridge"),
+    supported_option("fixed-cidr-v6", ValueType::Text, "IPv6 subnet of the default bridge"),
+    supported_option(
         "host-gateway-ip",
-        Shape::List,
+        ValueType::List,
         "Address that host-gateway resolves to (default the address of the default bridge)",
     )
-    .keyed("host-gateway-ips"),
-    full("default-cgroupns-mode", Shape::Text, "cgroup namespace of containers: host or private"),
-    full("default-ipc-mode", Shape::Text, "IPC namespace of containers: private or shareable"),
-    full("seccomp-profile", Shape::Text, "Default seccomp profile: builtin, unconfined or a file"),
-    full("cdi-spec-dir", Shape::List, "Directory of CDI device specs (default /etc/cdi and /var/run/cdi)")
-        .keyed("cdi-spec-dirs"),
-    full("userns-remap", Shape::Text, "User whose subordinate id ranges are used for containers: NAME, UID or default"),
-    full("http-proxy", Shape::Text, "Proxy for the daemon's HTTP requests"),
-    full("https-proxy", Shape::Text, "Proxy for the daemon's HTTPS requests"),
-    full("no-proxy", Shape::Text, "Comma-separated hosts that are reached without a proxy"),
-    full("max-concurrent-downloads", Shape::Text, "Layers of an image that are downloaded in parallel (default 3)"),
-    full("max-concurrent-uploads", Shape::Text, "Layers of an image that are uploaded in parallel (default 3)"),
-    full("max-download-attempts", Shape::Text, "Download attempts for each layer (default 5)"),
-    full("oom-score-adjust", Shape::Text, "oom_score_adj of the daemon, -1000 to 1000"),
-    full("balancer", Shape::Text, "Load balancer of services: auto, ipvs or nftables (default auto)"),
-    full("live-restore", Shape::Flag, "Keep containers running while the daemon is down (always on)"),
-    full("shutdown-timeout", Shape::Text, "Seconds that each part of the daemon may take to stop (default 15)"),
-    full("validate", Shape::Flag, "Check the configuration and exit"),
-    given("storage-driver", Shape::Text, &["overlay", "overlay2", "overlayfs"]).short('s'),
-    given("default-runtime", Shape::Text, &["runc", "io.containerd.runc.v2", "skep"]),
-    given("exec-opt", Shape::List, &["native.cgroupdriver=cgroupfs"]).keyed("exec-opts"),
-    given("userland-proxy", Shape::Flag, &["true", "false"]),
-    given("cri-containerd", Shape::Flag, &["false"]),
-    given("experimental", Shape::Flag, &["true", "false"]),
-    given("raw-logs", Shape::Flag, &["true", "false"]),
-    given("feature", Shape::List, &["buildkit=true", "containerd-snapshotter=true", "containerd-snapshotter=false"])
-        .keyed("features"),
-    refused("rootless", Shape::Flag),
-    refused("authorization-plugin", Shape::List).keyed("authorization-plugins"),
-    refused("selinux-enabled", Shape::Flag),
-    none("init-path", Shape::Text),
-    none("add-runtime", Shape::List).keyed("runtimes"),
-    none("allow-direct-routing", Shape::Flag),
-    none("allow-nondistributable-artifacts", Shape::List),
-    none("api-cors-header", Shape::Text),
-    none("bridge-accept-fwmark", Shape::Text),
-    none("containerd", Shape::Text),
-    none("containerd-namespace", Shape::Text),
-    none("containerd-plugins-namespace", Shape::Text),
-    none("cpu-rt-period", Shape::Text),
-    none("cpu-rt-runtime", Shape::Text),
-    none("default-gateway", Shape::Text),
-    none("default-gateway-v6", Shape::Text),
-    none("firewall-backend", Shape::Text),
-    none("min-api-version", Shape::Text),
-    none("network-control-plane-mtu", Shape::Text),
-    none("network-diagnostic-port", Shape::Text),
-    none("nri-opts", Shape::List),
-    none("restart", Shape::Flag).short('r'),
-    none("storage-opt", Shape::List).keyed("storage-opts"),
-    none("userland-proxy-path", Shape::Text),
+    .with_file_key("host-gateway-ips"),
+    supported_option("default-cgroupns-mode", ValueType::Text, "cgroup namespace of containers: host or private"),
+    supported_option("default-ipc-mode", ValueType::Text, "IPC namespace of containers: private or shareable"),
+    supported_option("seccomp-profile", ValueType::Text, "Default seccomp profile: builtin, unconfined or a file"),
+    supported_option(
+        "cdi-spec-dir",
+        ValueType::List,
+        "Directory of CDI device specs (default /etc/cdi and /var/run/cdi)",
+    )
+    .with_file_key("cdi-spec-dirs"),
+    supported_option(
+        "userns-remap",
+        ValueType::Text,
+        "User whose subordinate id ranges are used for containers: NAME, UID or default",
+    ),
+    supported_option("http-proxy", ValueType::Text, "Proxy for the daemon's HTTP requests"),
+    supported_option("https-proxy", ValueType::Text, "Proxy for the daemon's HTTPS requests"),
+    supported_option("no-proxy", ValueType::Text, "Comma-separated hosts that are reached without a proxy"),
+    supported_option(
+        "max-concurrent-downloads",
+        ValueType::Text,
+        "Layers of an image that are downloaded in parallel (default 3)",
+    ),
+    supported_option(
+        "max-concurrent-uploads",
+        ValueType::Text,
+        "Layers of an image that are uploaded in parallel (default 3)",
+    ),
+    supported_option("max-download-attempts", ValueType::Text, "Download attempts for each layer (default 5)"),
+    supported_option("oom-score-adjust", ValueType::Text, "oom_score_adj of the daemon, -1000 to 1000"),
+    supported_option("balancer", ValueType::Text, "Load balancer of services: auto, ipvs or nftables (default auto)"),
+    supported_option("live-restore", ValueType::Flag, "Keep containers running while the daemon is down (always on)"),
+    supported_option(
+        "shutdown-timeout",
+        ValueType::Text,
+        "Seconds that each part of the daemon may take to stop (default 15)",
+    ),
+    supported_option("validate", ValueType::Flag, "Check the configuration and exit"),
+    option_with_values("storage-driver", ValueType::Text, &["overlay", "overlay2", "overlayfs"]).short('s'),
+    option_with_values("default-runtime", ValueType::Text, &["runc", "io.containerd.runc.v2", "skep"]),
+    option_with_values("exec-opt", ValueType::List, &["native.cgroupdriver=cgroupfs"]).with_file_key("exec-opts"),
+    option_with_values("userland-proxy", ValueType::Flag, &["true", "false"]),
+    option_with_values("cri-containerd", ValueType::Flag, &["false"]),
+    option_with_values("experimental", ValueType::Flag, &["true", "false"]),
+    option_with_values("raw-logs", ValueType::Flag, &["true", "false"]),
+    option_with_values(
+        "feature",
+        ValueType::List,
+        &["buildkit=true", "containerd-snapshotter=true", "containerd-snapshotter=false"],
+    )
+    .with_file_key("features"),
+    rejected_option("rootless", ValueType::Flag),
+    rejected_option("authorization-plugin", ValueType::List).with_file_key("authorization-plugins"),
+    rejected_option("selinux-enabled", ValueType::Flag),
+    unsupported_option("init-path", ValueType::Text),
+    unsupported_option("add-runtime", ValueType::List).with_file_key("runtimes"),
+    unsupported_option("allow-direct-routing", ValueType::Flag),
+    unsupported_option("allow-nondistributable-artifacts", ValueType::List),
+    unsupported_option("api-cors-header", ValueType::Text),
+    unsupported_option("bridge-accept-fwmark", ValueType::Text),
+    unsupported_option("containerd", ValueType::Text),
+    unsupported_option("containerd-namespace", ValueType::Text),
+    unsupported_option("containerd-plugins-namespace", ValueType::Text),
+    unsupported_option("cpu-rt-period", ValueType::Text),
+    unsupported_option("cpu-rt-runtime", ValueType::Text),
+    unsupported_option("default-gateway", ValueType::Text),
+    unsupported_option("default-gateway-v6", ValueType::Text),
+    unsupported_option("firewall-backend", ValueType::Text),
+    unsupported_option("min-api-version", ValueType::Text),
+    unsupported_option("network-control-plane-mtu", ValueType::Text),
+    unsupported_option("network-diagnostic-port", ValueType::Text),
+    unsupported_option("nri-opts", ValueType::List),
+    unsupported_option("restart", ValueType::Flag).short('r'),
+    unsupported_option("storage-opt", ValueType::List).with_file_key("storage-opts"),
+    unsupported_option("userland-proxy-path", ValueType::Text),
 ];
 
 /// Configuration file keys that have no corresponding flag and no effect in skep.
@@ -217,7 +280,7 @@ const GROUP_KEY: &str = "proxies";
 const LEGACY_KEYS: [(&str, &str); 1] = [("host-gateway-ip", "host-gateway-ips")];
 
 /// The values of each option, by option name. A flag's value is `true` or `false`.
-pub(crate) type Values = BTreeMap<&'static str, Vec<String>>;
+pub(crate) type OptionValues = BTreeMap<&'static str, Vec<String>>;
 
 /// Builds the clap command for `skep daemon`.
 pub(crate) fn command() -> Command {
@@ -225,26 +288,28 @@ pub(crate) fn command() -> Command {
         .bin_name("skep daemon")
         .no_binary_name(true)
         .about("Runs the container engine and this node's part of the swarm");
-    OPTIONS.iter().fold(command, |command, option| command.arg(arg(option)))
+    OPTIONS.iter().fold(command, |command, option| command.arg(clap_arg(option)))
 }
 
-fn arg(option: &'static OptionSpec) -> Arg {
-    let arg = Arg::new(option.name).long(option.name).help(option.help).hide(option.support != Support::Full);
+fn clap_arg(option: &'static OptionSpec) -> Arg {
+    let arg = Arg::new(option.name).long(option.name).help(option.help).hide(option.support != SupportLevel::Full);
     let arg = match option.short {
         Some(short) => arg.short(short),
         None => arg,
     };
     match option.shape {
-        Shape::Flag => {
+        ValueType::Flag => {
             arg.num_args(0..=1).require_equals(true).default_missing_value("true").value_parser(["true", "false"])
         }
-        Shape::Text => arg.num_args(1).action(ArgAction::Set).overrides_with(option.name).allow_negative_numbers(true),
-        Shape::List => arg.num_args(1).action(ArgAction::Append),
+        ValueType::Text => {
+            arg.num_args(1).action(ArgAction::Set).overrides_with(option.name).allow_negative_numbers(true)
+        }
+        ValueType::List => arg.num_args(1).action(ArgAction::Append),
     }
 }
 
 /// Collects the options given on the command line.
-pub(crate) fn from_matches(matches: &ArgMatches) -> Values {
+pub(crate) fn from_matches(matches: &ArgMatches) -> OptionValues {
     let given = OPTIONS.iter().filter(|option| matches.value_source(option.name) == Some(ValueSource::CommandLine));
     given
         .map(|option| {
@@ -258,9 +323,9 @@ pub(crate) fn from_matches(matches: &ArgMatches) -> Values {
 ///
 /// # Errors
 /// The file is not a JSON object, has unknown keys, or has a value of the wrong type.
-pub(crate) fn from_json(text: &str) -> Result<Values, String> {
+pub(crate) fn from_json(text: &str) -> Result<OptionValues, String> {
     let root: Option<serde_json::Value> = serde_json::from_str(text).map_err(|e| e.to_string())?;
-    let Some(root) = root else { return Ok(Values::new()) };
+    let Some(root) = root else { return Ok(OptionValues::new()) };
     let mut object = root.as_object().ok_or("it is not a JSON object")?.clone();
     // Treat null, which templates often produce, as an absent key.
     object.retain(|_, value| !value.is_null());
@@ -280,11 +345,11 @@ pub(crate) fn from_json(text: &str) -> Result<Values, String> {
     if !unknown.is_empty() {
         return Err(format!("the following directives don't match any configuration option: {}", unknown.join(", ")));
     }
-    let mut values = Values::new();
+    let mut values = OptionValues::new();
     for option in OPTIONS {
         if let Some(value) = object.get(option.file_key()) {
-            let texts =
-                texts(value, option.shape).ok_or_else(|| format!("{}: wrong kind of value", option.file_key()))?;
+            let texts = json_to_strings(value, option.shape)
+                .ok_or_else(|| format!("{}: wrong kind of value", option.file_key()))?;
             values.insert(option.name, texts);
         }
     }
@@ -293,7 +358,7 @@ pub(crate) fn from_json(text: &str) -> Result<Values, String> {
     Ok(values)
 }
 
-fn texts(value: &serde_json::Value, shape: Shape) -> Option<Vec<String>> {
+fn json_to_strings(value: &serde_json::Value, shape: ValueType) -> Option<Vec<String>> {
     use serde_json::Value;
     let scalar = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),
@@ -303,15 +368,15 @@ fn texts(value: &serde_json::Value, shape: Shape) -> Option<Vec<String>> {
     };
     let text = |value: &Value| scalar(value).unwrap_or_else(|| value.to_string());
     match (shape, value) {
-        (Shape::Flag, Value::Bool(flag)) => Some(vec![flag.to_string()]),
-        (Shape::Flag, _) => None,
-        (Shape::Text, value) => scalar(value).map(|text| vec![text]),
+        (ValueType::Flag, Value::Bool(flag)) => Some(vec![flag.to_string()]),
+        (ValueType::Flag, _) => None,
+        (ValueType::Text, value) => scalar(value).map(|text| vec![text]),
         // Objects are kept as JSON text.
-        (Shape::List, Value::Array(items)) => Some(items.iter().map(text).collect()),
-        (Shape::List, Value::Object(map)) => {
+        (ValueType::List, Value::Array(items)) => Some(items.iter().map(text).collect()),
+        (ValueType::List, Value::Object(map)) => {
             Some(map.iter().map(|(key, value)| format!("{key}={}", text(value))).collect())
         }
-        (Shape::List, _) => None,
+        (ValueType::List, _) => None,
     }
 }
 
@@ -322,7 +387,7 @@ mod tests {
     #[test]
     fn the_manual_lists_every_option() {
         let rows = include_str!("../../../docs/settings.md").lines().filter(|line| line.starts_with("| `--"));
-        let options: Vec<_> = OPTIONS.iter().filter(|option| option.support == Support::Full).collect();
+        let options: Vec<_> = OPTIONS.iter().filter(|option| option.support == SupportLevel::Full).collect();
         assert_eq!(rows.clone().count(), options.len());
         for (row, option) in rows.zip(options) {
             assert!(row.starts_with(&format!("| `--{}` ", option.name)) && row.contains(option.file_key()), "{row}");

@@ -15,7 +15,7 @@ pub(crate) fn run(args: Vec<OsString>) -> Result<()> {
     let Some(("dump", dump)) = matches.subcommand() else { bail!("a verb is needed: skep raft dump") };
     let path = |name: &str| dump.get_one::<PathBuf>(name).cloned();
     let data_root = path("data-root").unwrap_or_default();
-    crate::format::check(&data_root)?;
+    crate::format::check_version(&data_root)?;
     let state_dir = data_root.join("swarm");
     let vault = ManagerConfig::vault_of(&state_dir);
     if let Some(file) = path("unlock-key-file") {

@@ -1,20 +1,20 @@
 //! This node's swarm membership: creating, joining and leaving a swarm, and resuming the node's roles after a restart.
 //! Implements the API's `swarm` calls.
 
+mod address_change;
+mod address_notices;
 mod init;
 mod join;
-mod moved;
-mod notices;
-pub(crate) mod rules;
+pub(crate) mod preconditions;
 mod unlock;
 
 use crate::address::local_manager_address;
-use crate::facts;
+use crate::host_info;
 use crate::manager_supervisor::{ManagerParams, ManagerState, ManagerSupervisor, run_alongside_manager};
 use crate::netd_adapter::NetdAdapter;
 use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, unreadable_file_error};
 use ipnet::IpNet;
-use rules::check_may_leave;
+use preconditions::check_may_leave;
 use skep_agent::{
     Agent, AgentConfig, Attachments, EngineExecutor, Executor, HostShutdown, NodeFacts, ProxyCommand, SwarmView,
 };
@@ -37,8 +37,8 @@ use tokio::sync::{Mutex, watch};
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before retrying a failed resume. The cause, such as a full disk, may be gone by then.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
-/// Time that a host shutdown waits for the roles to start. It then waits up to `ANNOUNCE_TIMEOUT` for a manager to confirm
-/// the shutdown.
+/// Time that a host shutdown waits for the roles to start. It then waits up to `ANNOUNCE_TIMEOUT` for a manager to
+/// confirm the shutdown.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(20);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -65,10 +65,10 @@ pub(crate) struct RoleContext {
 /// Handle to this node's swarm roles (agent and manager). Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Roles {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<RolesInner>,
 }
 
-pub(crate) struct Shared {
+pub(crate) struct RolesInner {
     pub(crate) deps: RoleContext,
     /// Holds the key of this node's manager, and the unlock key once it is provided.
     pub(crate) vault: Vault,
@@ -128,7 +128,7 @@ impl RunningRoles {
 impl Roles {
     pub(crate) fn new(deps: RoleContext) -> Self {
         let vault = ManagerConfig::vault_of(deps.store.directory());
-        let shared = Shared { deps, vault, changing: Mutex::new(()), state: watch::Sender::new(State::Outside) };
+        let shared = RolesInner { deps, vault, changing: Mutex::new(()), state: watch::Sender::new(State::Outside) };
         Self { shared: Arc::new(shared) }
     }
 
@@ -185,24 +185,24 @@ impl Roles {
     }
 
     /// Runs a membership change to completion even if the requesting client disconnects.
-    pub(crate) async fn detached<T, F>(&self, change: impl FnOnce(Arc<Shared>) -> F) -> Result<T>
+    pub(crate) async fn run_detached<T, F>(&self, change: impl FnOnce(Arc<RolesInner>) -> F) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        on_runtime(&self.shared.deps.agent_runtime, change(self.shared.clone())).await
+        run_on_runtime(&self.shared.deps.agent_runtime, change(self.shared.clone())).await
     }
 }
 
 /// Runs `work` to completion on `runtime`, even if the caller is cancelled.
-async fn on_runtime<T: Send + 'static>(
+async fn run_on_runtime<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     runtime.spawn(work).await.map_err(|e| Error::internal(format!("the change died: {e}")))?
 }
 
-impl Shared {
+impl RolesInner {
     pub(crate) fn state(&self) -> State {
         self.state.borrow().clone()
     }
@@ -298,7 +298,7 @@ impl Shared {
         check_may_leave(&state, present.is_some_and(|present| Manager::exists(&self.manager_config(present))), force)?;
         let participant = if let State::Participant(participant) = state { Some(participant) } else { None };
         if let Some(participant) = participant.as_ref().filter(|participant| participant.is_manager()) {
-            retire(participant).await;
+            leave_raft(participant).await;
         }
         if let Some(settings) = settings {
             self.deps.store.save(&SwarmSettings { leaving: true, ..settings })?;
@@ -354,7 +354,7 @@ impl Shared {
             // Tasks that need the network try to create it again.
             tracing::warn!(%error, "cannot make the gateway network");
         }
-        let description = facts::described(self.deps.system.clone(), self.deps.engine.clone()).await;
+        let description = host_info::watch_node_description(self.deps.system.clone(), self.deps.engine.clone()).await;
         let executor = self.executor(identity.node_id()).in_swarm(
             identity.clone(),
             settings.listen_addr.ip(),
@@ -369,7 +369,7 @@ impl Shared {
             description,
             data_path_address: settings.data_path_addr.clone(),
             executor: Arc::new(executor),
-            task_api: Arc::new(TunnelEnd(self.task_service())),
+            task_api: Arc::new(TunnelHandler(self.task_service())),
         })
         .await;
         let agent = match started {
@@ -390,7 +390,7 @@ impl Shared {
         };
         let supervisor = ManagerSupervisor::start(params, manager, &self.deps.manager_runtime);
         tokio::spawn(run_alongside_manager(self.deps.engine.clone(), self.deps.acme.clone(), supervisor.state()));
-        tokio::spawn(notices::send(settings.clone(), identity.clone(), supervisor.state()));
+        tokio::spawn(address_notices::send(settings.clone(), identity.clone(), supervisor.state()));
         Ok(Arc::new(Participant {
             node_id,
             view: agent.watch(),
@@ -413,7 +413,7 @@ impl Shared {
         let node = NodeFacts {
             id: node_id,
             hostname: self.deps.system.borrow().hostname.clone(),
-            platform: facts::platform(),
+            platform: host_info::platform(),
         };
         EngineExecutor::new(self.deps.engine.clone(), self.deps.netd.clone(), node, self.deps.proxy.clone())
     }
@@ -457,7 +457,7 @@ async fn wait_for_demotion(participant: &Participant) {
 
 /// Asks the other managers to remove this one from Raft before it leaves for good. If that fails, they see it as
 /// unreachable.
-async fn retire(participant: &Participant) {
+async fn leave_raft(participant: &Participant) {
     let Some(control) = participant.control() else { return };
     let retired = tokio::time::timeout(RETIRE_TIMEOUT, control.retire()).await;
     match retired.unwrap_or_else(|_| Err(Error::unavailable("no answer in time"))) {
@@ -467,10 +467,10 @@ async fn retire(participant: &Participant) {
 }
 
 /// Serves managers' requests about this node's tasks with the API's own handlers.
-struct TunnelEnd(skep_api::TaskService);
+struct TunnelHandler(skep_api::TaskService);
 
 #[async_trait::async_trait]
-impl skep_agent::TaskApi for TunnelEnd {
+impl skep_agent::TaskApi for TunnelHandler {
     async fn serve(&self, connection: tokio::io::DuplexStream) {
         self.0.serve(connection).await;
     }

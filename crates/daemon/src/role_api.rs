@@ -1,7 +1,7 @@
 //! Implements the API's `Swarm` trait for this node's roles.
 
 use crate::address::host_of;
-use crate::role::rules::{LOCKED, not_in_swarm_error, not_ready, worker};
+use crate::role::preconditions::{LOCKED, not_in_swarm_error, not_manager_error, not_ready_error};
 use crate::role::{Participant, Roles, State};
 use async_trait::async_trait;
 use skep_api::backend::{
@@ -15,7 +15,7 @@ use skep_model::{Error, Result};
 #[async_trait]
 impl Swarm for Roles {
     async fn init(&self, request: InitRequest) -> Result<NodeId> {
-        self.detached(|shared| async move {
+        self.run_detached(|shared| async move {
             let _changing = shared.changing.lock().await;
             shared.init_swarm(request).await
         })
@@ -23,7 +23,7 @@ impl Swarm for Roles {
     }
 
     async fn join(&self, request: JoinRequest) -> Result<()> {
-        self.detached(|shared| async move {
+        self.run_detached(|shared| async move {
             let _changing = shared.changing.lock().await;
             shared.join(request).await
         })
@@ -31,7 +31,7 @@ impl Swarm for Roles {
     }
 
     async fn leave(&self, force: bool) -> Result<()> {
-        self.detached(|shared| async move {
+        self.run_detached(|shared| async move {
             let _changing = shared.changing.lock().await;
             shared.leave(force).await
         })
@@ -39,7 +39,7 @@ impl Swarm for Roles {
     }
 
     async fn readdress(&self, request: AddressRequest) -> Result<()> {
-        self.detached(|shared| async move {
+        self.run_detached(|shared| async move {
             let _changing = shared.changing.lock().await;
             shared.readdress(&request).await
         })
@@ -47,7 +47,7 @@ impl Swarm for Roles {
     }
 
     async fn unlock(&self, key: String) -> Result<()> {
-        self.detached(|shared| async move {
+        self.run_detached(|shared| async move {
             let _changing = shared.changing.lock().await;
             shared.unlock(&key).await
         })
@@ -57,7 +57,7 @@ impl Swarm for Roles {
     async fn request_attachment(&self, wish: AttachmentRequest) -> Result<Attachment> {
         let participant = match self.shared.state() {
             State::Participant(participant) => participant,
-            State::Outside | State::Locked(_) | State::Pending | State::Broken(_) => return Err(not_ready()),
+            State::Outside | State::Locked(_) | State::Pending | State::Broken(_) => return Err(not_ready_error()),
         };
         let given = participant.attachments.request(wish).await?;
         let id = given.id.clone();
@@ -76,12 +76,12 @@ impl Swarm for Roles {
             State::Participant(participant) => participant,
             State::Outside => return Err(not_in_swarm_error()),
             State::Locked(_) => return Err(Error::unavailable(LOCKED)),
-            State::Pending | State::Broken(_) => return Err(not_ready()),
+            State::Pending | State::Broken(_) => return Err(not_ready_error()),
         };
         if !participant.is_manager() {
-            return Err(worker());
+            return Err(not_manager_error());
         }
-        participant.control().ok_or_else(not_ready)
+        participant.control().ok_or_else(not_ready_error)
     }
 
     fn status(&self) -> SwarmStatus {

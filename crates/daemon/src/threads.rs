@@ -34,10 +34,10 @@ impl Runtimes {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let preferred = cpus.clamp(*PREFERRED_WORKERS.start(), *PREFERRED_WORKERS.end());
         Ok(Self {
-            containers: build("skep", WORKERS, 0)?,
+            containers: build_runtime("skep", WORKERS, 0)?,
             // Only the workers get high priority. The blocking threads compress images.
-            api: build("skep-api", preferred, preferred)?,
-            manager: build("skep-manager", preferred, usize::MAX)?,
+            api: build_runtime("skep-api", preferred, preferred)?,
+            manager: build_runtime("skep-manager", preferred, usize::MAX)?,
         })
     }
 
@@ -51,7 +51,7 @@ impl Runtimes {
 
 /// Builds a runtime whose first `preferred` threads have high priority. The workers are started first and never exit;
 /// later threads are for blocking work.
-fn build(name: &'static str, workers: usize, preferred: usize) -> Result<Runtime> {
+fn build_runtime(name: &'static str, workers: usize, preferred: usize) -> Result<Runtime> {
     let given = getpriority_process(None).unwrap_or(0);
     let started = AtomicUsize::new(0);
     let begin = move || {

@@ -22,10 +22,10 @@ const RANGE_START_MIN: u32 = 100_000;
 /// # Errors
 /// The host has no range for the user.
 pub(crate) fn range(wanted: &str) -> Result<UserRange> {
-    range_in(wanted, SUBID_FILES.map(Path::new))
+    range_from_files(wanted, SUBID_FILES.map(Path::new))
 }
 
-fn range_in(wanted: &str, files: [&Path; 2]) -> Result<UserRange> {
+fn range_from_files(wanted: &str, files: [&Path; 2]) -> Result<UserRange> {
     let (user, group) = wanted.split_once(':').unwrap_or((wanted, wanted));
     let is_default = wanted == "default";
     let [user, group] = if is_default { [DEFAULT_NAME; 2] } else { [user, group] };
@@ -36,8 +36,9 @@ fn range_in(wanted: &str, files: [&Path; 2]) -> Result<UserRange> {
     let [users, groups] = texts;
     let users = users?;
     let groups = groups?;
-    if is_default && find(&users, DEFAULT_NAME).is_none() && find(&groups, DEFAULT_NAME).is_none() {
-        let first = ranges(&users).chain(ranges(&groups)).map(|(_, range)| range.outside(range.count));
+    if is_default && find_user_range(&users, DEFAULT_NAME).is_none() && find_user_range(&groups, DEFAULT_NAME).is_none()
+    {
+        let first = parse_ranges(&users).chain(parse_ranges(&groups)).map(|(_, range)| range.outside(range.count));
         let range = UserRange { first: first.max().unwrap_or(RANGE_START_MIN).max(RANGE_START_MIN), count: RANGE_SIZE };
         for file in files {
             let mut file = OpenOptions::new().append(true).create(true).open(file)?;
@@ -49,8 +50,8 @@ fn range_in(wanted: &str, files: [&Path; 2]) -> Result<UserRange> {
         let next = "add a line NAME:100000:65536 with numbers that no other line has";
         format!("--userns-remap {wanted}: {} has no range for {name}: {next}", file.display())
     };
-    let range = find(&users, user).with_context(|| missing(user, files[0]))?;
-    let of_group = find(&groups, group).with_context(|| missing(group, files[1]))?;
+    let range = find_user_range(&users, user).with_context(|| missing(user, files[0]))?;
+    let of_group = find_user_range(&groups, group).with_context(|| missing(group, files[1]))?;
     ensure!(
         range == of_group,
         "--userns-remap {wanted}: the ranges in {} and {} differ; make them the same",
@@ -61,16 +62,16 @@ fn range_in(wanted: &str, files: [&Path; 2]) -> Result<UserRange> {
 }
 
 /// Finds a user's first range in a subuid or subgid file, which may list the user by name or by ID.
-fn find(text: &str, name: &str) -> Option<UserRange> {
+fn find_user_range(text: &str, name: &str) -> Option<UserRange> {
     let by_number = name.parse().ok().and_then(|id| User::from_uid(Uid::from_raw(id)).ok().flatten());
     let other = match by_number {
         Some(user) => Some(user.name),
         None => User::from_name(name).ok().flatten().map(|user| user.uid.to_string()),
     };
-    ranges(text).find(|(owner, _)| *owner == name || Some(*owner) == other.as_deref()).map(|(_, range)| range)
+    parse_ranges(text).find(|(owner, _)| *owner == name || Some(*owner) == other.as_deref()).map(|(_, range)| range)
 }
 
-fn ranges(text: &str) -> impl Iterator<Item = (&str, UserRange)> {
+fn parse_ranges(text: &str) -> impl Iterator<Item = (&str, UserRange)> {
     text.lines().filter_map(|line| {
         let mut fields = line.trim().split(':');
         let owner = fields.next()?;
@@ -88,7 +89,8 @@ mod tests {
     fn ranges_are_those_of_the_machine() {
         let folder = tempfile::tempdir().unwrap();
         let files = ["subuid", "subgid"].map(|name| folder.path().join(name));
-        let range = |wanted: &str| range_in(wanted, [&files[0], &files[1]]).map(|range| (range.first, range.count));
+        let range =
+            |wanted: &str| range_from_files(wanted, [&files[0], &files[1]]).map(|range| (range.first, range.count));
         assert!(range("ann").unwrap_err().to_string().contains("has no range for ann"));
         assert_eq!(range("default").unwrap(), (100_000, 65_536));
         assert_eq!(range("default").unwrap(), (100_000, 65_536), "it is kept");

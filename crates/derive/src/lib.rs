@@ -9,8 +9,8 @@ use syn::{Data, DeriveInput, Error, Fields, Ident};
 pub fn stored(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let DeriveInput { ident, data, .. } = syn::parse_macro_input!(input);
     let code = match data {
-        Data::Struct(data) => fields(&data.fields).map(|fields| for_struct(&ident, &fields)),
-        Data::Enum(_) => Ok(for_enum(&ident)),
+        Data::Struct(data) => fields(&data.fields).map(|fields| derive_for_struct(&ident, &fields)),
+        Data::Enum(_) => Ok(derive_for_enum(&ident)),
         Data::Union(_) => Err(Error::new(ident.span(), "a union cannot be stored")),
     };
     code.unwrap_or_else(Error::into_compile_error).into()
@@ -38,7 +38,7 @@ fn fields(all: &Fields) -> syn::Result<Vec<Field>> {
     Ok(found)
 }
 
-fn for_enum(name: &Ident) -> TokenStream {
+fn derive_for_enum(name: &Ident) -> TokenStream {
     quote! {
         impl ::skep_model::stored::Stored for #name {
             const HAS_VARIANTS: bool = true;
@@ -46,7 +46,7 @@ fn for_enum(name: &Ident) -> TokenStream {
     }
 }
 
-fn for_struct(name: &Ident, fields: &[Field]) -> TokenStream {
+fn derive_for_struct(name: &Ident, fields: &[Field]) -> TokenStream {
     let idents: Vec<&Ident> = fields.iter().map(|field| &field.name).collect();
     let names: Vec<String> = idents.iter().map(ToString::to_string).collect();
     let indices: Vec<usize> = (0..fields.len()).collect();

@@ -22,7 +22,7 @@ pub struct EngineConfig {
     pub insecure_registries: Vec<String>,
     /// URLs of mirrors to try before docker.io.
     pub registry_mirrors: Vec<String>,
-    pub transfers: Transfers,
+    pub transfers: TransferLimits,
     /// The directory that holds one subdirectory of certificates per registry.
     pub registry_certificates: PathBuf,
     /// The parent cgroup of containers. Docker uses `/docker`; skep uses `/skep`.
@@ -38,7 +38,7 @@ pub struct EngineConfig {
 
 /// Concurrency and retry limits for pulls and pushes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Transfers {
+pub struct TransferLimits {
     /// Maximum number of concurrent layer downloads per image.
     pub downloads_max: usize,
     pub uploads_max: usize,
@@ -46,7 +46,7 @@ pub struct Transfers {
     pub attempts_max: u32,
 }
 
-impl Default for Transfers {
+impl Default for TransferLimits {
     fn default() -> Self {
         Self { downloads_max: 3, uploads_max: 3, attempts_max: 5 }
     }

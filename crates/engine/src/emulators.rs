@@ -25,10 +25,10 @@ const ELF_ARCHITECTURES: [(u8, u8, u16, &str); 10] = [
 
 /// Returns the architectures that have an emulator usable inside containers.
 #[must_use]
-pub fn emulated() -> Vec<&'static str> {
+pub fn emulated_architectures() -> Vec<&'static str> {
     let entries = std::fs::read_dir(Path::new(BINFMT_MISC_DIR)).into_iter().flatten().flatten();
     let texts = entries.filter_map(|entry| std::fs::read_to_string(entry.path()).ok());
-    let mut found: Vec<_> = texts.filter_map(|text| architecture(&text)).collect();
+    let mut found: Vec<_> = texts.filter_map(|text| parse_binfmt_entry(&text)).collect();
     found.sort_unstable();
     found.dedup();
     found
@@ -36,16 +36,16 @@ pub fn emulated() -> Vec<&'static str> {
 
 /// Whether binaries of this architecture run on this host, natively or emulated.
 #[must_use]
-pub fn runs(architecture: &str) -> bool {
+pub fn can_run(architecture: &str) -> bool {
     let own = host_architecture();
     // 64-bit CPUs run their 32-bit counterparts natively.
     let narrow = matches!((own, architecture), ("amd64", "386") | ("arm64", "arm"));
-    architecture.is_empty() || architecture == own || narrow || emulated().contains(&architecture)
+    architecture.is_empty() || architecture == own || narrow || emulated_architectures().contains(&architecture)
 }
 
 /// Returns a `binfmt_misc` entry's architecture if it is enabled and has the `F` flag, which makes the emulator work
 /// inside containers.
-fn architecture(entry: &str) -> Option<&'static str> {
+fn parse_binfmt_entry(entry: &str) -> Option<&'static str> {
     let value = |name: &str| entry.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let is_usable = entry.starts_with("enabled") && value("flags:")?.contains('F');
     let magic = hex::decode(value("magic ")?).ok()?;
@@ -67,7 +67,7 @@ mod tests {
         let check = |state: &str, flags: &str, magic: &str, expect: Option<&str>| {
             let entry =
                 format!("{state}\ninterpreter /usr/bin/qemu\nflags: {flags}\noffset 0\nmagic {magic}\nmask ffff\n");
-            assert_eq!(architecture(&entry), expect, "{entry}");
+            assert_eq!(parse_binfmt_entry(&entry), expect, "{entry}");
         };
         let arm64 = "7f454c460201010000000000000000000200b700";
         check("enabled", "OCF", arm64, Some("arm64"));
@@ -77,6 +77,6 @@ mod tests {
         check("enabled", "OC", arm64, None);
         check("disabled", "F", arm64, None);
         check("enabled", "F", "cafebabe", None);
-        assert!(runs(host_architecture()) && !runs("vax"));
+        assert!(can_run(host_architecture()) && !can_run("vax"));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::container::Registry;
 use crate::events::Events;
-use crate::image::{ImageStore, InUse, Removed};
+use crate::image::{ImageStore, ImageUsersLookup, Removed};
 use crate::shared::Shared;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
@@ -40,7 +40,7 @@ impl Images {
     /// Runs `remove` with a lookup of the containers that use each image, then emits events for the result.
     pub(crate) fn remove_with(
         &self,
-        remove: impl FnOnce(&ImageStore, InUse<'_>) -> Result<Vec<Removed>>,
+        remove: impl FnOnce(&ImageStore, ImageUsersLookup<'_>) -> Result<Vec<Removed>>,
     ) -> Result<Vec<Removed>> {
         let all = self.registry.infos();
         let mounts = |info: &ContainerInfo, image_id: &str| {
@@ -76,6 +76,9 @@ impl Images {
 }
 
 /// Wraps `in_use` so that the `needed` images appear to be used by a running container.
-pub(crate) fn protecting<'a>(needed: &'a BTreeSet<String>, in_use: InUse<'a>) -> impl Fn(&str) -> Vec<(String, bool)> {
+pub(crate) fn treat_needed_as_in_use<'a>(
+    needed: &'a BTreeSet<String>,
+    in_use: ImageUsersLookup<'a>,
+) -> impl Fn(&str) -> Vec<(String, bool)> {
     move |id| if needed.contains(id) { vec![(String::new(), true)] } else { in_use(id) }
 }

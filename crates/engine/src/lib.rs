@@ -14,11 +14,13 @@
 //! 4. [`image`] and [`rootfs`], [`network`], [`volume`]. They learn of containers only from their arguments (`InUse`,
 //!    `FindContainer`, `VolumeUsers`).
 //! 5. [`plugin`]: the protocol and the records of installed plugins, which is all that volumes need.
-//! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `timeout_stream`, `state_file`, `directories` and [`sys`].
+//! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `timeout_stream`, `state_file`, `directories` and
+//!    [`sys`].
 
 pub mod build;
 pub mod config;
 pub mod container;
+pub mod dedicated_thread;
 mod directories;
 pub mod emulators;
 mod engine;
@@ -31,13 +33,12 @@ mod image_usage;
 mod mutex;
 pub mod netd;
 pub mod network;
-pub mod own_thread;
 mod paths;
 pub mod plugin;
 mod plugin_manager;
 pub mod progress;
+mod root_dirs;
 pub mod rootfs;
-mod roots;
 mod shared;
 mod state_file;
 pub mod sys;
@@ -45,6 +46,6 @@ mod tasks;
 mod timeout_stream;
 pub mod volume;
 
-pub use config::{AddressPool, DefaultBridge, Defaults, EngineConfig, Transfers};
+pub use config::{AddressPool, DefaultBridge, Defaults, EngineConfig, TransferLimits};
 pub use engine::{BackupRequest, Engine, ImageGuard, VolumeWatcher};
 pub use netd::Netd;

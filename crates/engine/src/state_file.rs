@@ -67,9 +67,9 @@ pub(crate) fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>, Unreadable> {
 }
 
 /// Recovers the fields of a damaged JSON object, up to the first broken one.
-pub(crate) fn fields(bytes: &[u8]) -> Map<String, Value> {
-    struct Fields<'a>(&'a mut Map<String, Value>);
-    impl<'de> Visitor<'de> for Fields<'_> {
+pub(crate) fn recover_fields(bytes: &[u8]) -> Map<String, Value> {
+    struct FieldsVisitor<'a>(&'a mut Map<String, Value>);
+    impl<'de> Visitor<'de> for FieldsVisitor<'_> {
         type Value = ();
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -85,14 +85,14 @@ pub(crate) fn fields(bytes: &[u8]) -> Map<String, Value> {
     }
     let mut found = Map::new();
     // The file is known to be damaged, so ignore the error.
-    let _ = serde_json::Deserializer::from_slice(bytes).deserialize_map(Fields(&mut found));
+    let _ = serde_json::Deserializer::from_slice(bytes).deserialize_map(FieldsVisitor(&mut found));
     found
 }
 
 /// Recovers the parsable items of a damaged JSON array, up to the first broken one.
-pub(crate) fn items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
-    struct Items<'a>(&'a mut Vec<Value>);
-    impl<'de> Visitor<'de> for Items<'_> {
+pub(crate) fn recover_items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
+    struct ItemsVisitor<'a>(&'a mut Vec<Value>);
+    impl<'de> Visitor<'de> for ItemsVisitor<'_> {
         type Value = ();
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -107,11 +107,11 @@ pub(crate) fn items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
         }
     }
     let mut found = Vec::new();
-    let _ = serde_json::Deserializer::from_slice(bytes).deserialize_seq(Items(&mut found));
+    let _ = serde_json::Deserializer::from_slice(bytes).deserialize_seq(ItemsVisitor(&mut found));
     found.into_iter().filter_map(|item| serde_json::from_value(item).ok()).collect()
 }
 
-/// Removes a field from the result of [`fields`]. Returns the default if it is missing or invalid.
+/// Removes a field from the result of [`recover_fields`]. Returns the default if it is missing or invalid.
 pub(crate) fn take<T: DeserializeOwned + Default>(fields: &mut Map<String, Value>, name: &str) -> T {
     fields.remove(name).and_then(|value| serde_json::from_value(value).ok()).unwrap_or_default()
 }
@@ -120,9 +120,9 @@ pub(crate) fn take<T: DeserializeOwned + Default>(fields: &mut Map<String, Value
 ///
 /// # Errors
 /// The rename fails.
-pub(crate) fn put_aside(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn quarantine(path: &Path) -> io::Result<PathBuf> {
     for number in 1..ASIDE_MAX {
-        let aside = aside(path, number);
+        let aside = damaged_copy_path(path, number);
         match rustix::fs::renameat_with(
             rustix::fs::CWD,
             path,
@@ -139,11 +139,11 @@ pub(crate) fn put_aside(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Returns the path of this file's renamed-aside copy, if one still exists.
-pub(crate) fn was_put_aside(path: &Path) -> Option<PathBuf> {
-    Some(aside(path, 1)).filter(|aside| aside.exists())
+pub(crate) fn find_quarantined(path: &Path) -> Option<PathBuf> {
+    Some(damaged_copy_path(path, 1)).filter(|aside| aside.exists())
 }
 
-fn aside(path: &Path, number: u32) -> PathBuf {
+fn damaged_copy_path(path: &Path, number: u32) -> PathBuf {
     let mut name: OsString = path.as_os_str().to_owned();
     name.push(format!(".{ASIDE}"));
     if number > 1 {
@@ -217,25 +217,29 @@ mod tests {
     #[test]
     fn what_is_whole_of_a_damaged_file_is_found() {
         let text = br#"{"name":"db","list":[1,2],"cut":{"in":"ha"#;
-        let mut found = fields(text);
+        let mut found = recover_fields(text);
         assert_eq!(take::<String>(&mut found, "name"), "db");
         assert_eq!(take::<Vec<u8>>(&mut found, "list"), [1, 2]);
         assert_eq!((take::<u8>(&mut found, "cut"), found.len()), (0, 0));
-        assert_eq!(items::<u8>(br#"[1,"unknown",3,4"#), [1, 3, 4]);
-        assert!(fields(b"").is_empty() && fields(b"\xff\x00").is_empty() && items::<u8>(b"{}").is_empty());
+        assert_eq!(recover_items::<u8>(br#"[1,"unknown",3,4"#), [1, 3, 4]);
+        assert!(
+            recover_fields(b"").is_empty()
+                && recover_fields(b"\xff\x00").is_empty()
+                && recover_items::<u8>(b"{}").is_empty()
+        );
     }
 
     #[test]
     fn files_put_aside_never_replace_each_other() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.json");
-        assert_eq!(was_put_aside(&path), None);
+        assert_eq!(find_quarantined(&path), None);
         for (number, name) in ["a.json.damaged", "a.json.damaged-2"].iter().enumerate() {
             std::fs::write(&path, number.to_string()).unwrap();
-            assert_eq!(put_aside(&path).unwrap(), folder.path().join(name));
+            assert_eq!(quarantine(&path).unwrap(), folder.path().join(name));
             assert_eq!(std::fs::read_to_string(folder.path().join(name)).unwrap(), number.to_string());
         }
-        assert!(!path.exists() && was_put_aside(&path).is_some());
+        assert!(!path.exists() && find_quarantined(&path).is_some());
     }
 
     #[test]

@@ -5,34 +5,34 @@ use std::collections::BTreeSet;
 
 /// Returns the first name of every field path that may refer to the data, and `.` if the template uses the data as a
 /// whole.
-pub(crate) fn named(tree: &Tree) -> BTreeSet<&str> {
+pub(crate) fn referenced_fields(tree: &Tree) -> BTreeSet<&str> {
     let mut found = BTreeSet::new();
     for nodes in std::iter::once(&tree.main).chain(tree.named.values()) {
-        of_nodes(nodes, &mut found);
+        collect_from_nodes(nodes, &mut found);
     }
     found
 }
 
-fn of_nodes<'a>(nodes: &'a [Node], found: &mut BTreeSet<&'a str>) {
+fn collect_from_nodes<'a>(nodes: &'a [Node], found: &mut BTreeSet<&'a str>) {
     for node in nodes {
         match node {
             Node::Text(_) | Node::Break | Node::Continue => {}
-            Node::Action(pipe) => of_pipe(pipe, found),
+            Node::Action(pipe) => collect_from_pipe(pipe, found),
             Node::If(branch) | Node::With(branch) | Node::Range(branch) => {
-                of_pipe(&branch.pipe, found);
-                of_nodes(&branch.then, found);
-                of_nodes(&branch.otherwise, found);
+                collect_from_pipe(&branch.pipe, found);
+                collect_from_nodes(&branch.then, found);
+                collect_from_nodes(&branch.otherwise, found);
             }
-            Node::Template { data, .. } => data.iter().for_each(|pipe| of_pipe(pipe, found)),
+            Node::Template { data, .. } => data.iter().for_each(|pipe| collect_from_pipe(pipe, found)),
         }
     }
 }
 
-fn of_pipe<'a>(pipe: &'a Pipe, found: &mut BTreeSet<&'a str>) {
-    pipe.commands.iter().flatten().for_each(|term| of_term(term, found));
+fn collect_from_pipe<'a>(pipe: &'a Pipe, found: &mut BTreeSet<&'a str>) {
+    pipe.commands.iter().flatten().for_each(|term| collect_from_term(term, found));
 }
 
-fn of_term<'a>(term: &'a Term, found: &mut BTreeSet<&'a str>) {
+fn collect_from_term<'a>(term: &'a Term, found: &mut BTreeSet<&'a str>) {
     match &term.kind {
         TermKind::Fields(fields) => found.extend(fields.first().map(String::as_str)),
         TermKind::Variable(name, fields) if name == "$" => {
@@ -41,7 +41,7 @@ fn of_term<'a>(term: &'a Term, found: &mut BTreeSet<&'a str>) {
         TermKind::Dot => {
             found.insert(".");
         }
-        TermKind::Inner(pipe, _) => of_pipe(pipe, found),
+        TermKind::Inner(pipe, _) => collect_from_pipe(pipe, found),
         TermKind::Variable(..) | TermKind::Constant(_) | TermKind::Nil | TermKind::Function(_) => {}
     }
 }

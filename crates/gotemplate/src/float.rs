@@ -1,19 +1,19 @@
 //! Floating-point numbers as Go's `strconv` prints them.
 
 /// Formats a number as Go's JSON encoder does.
-pub(crate) fn json_number(number: f64) -> String {
-    shortest(number, 21)
+pub(crate) fn format_json_number(number: f64) -> String {
+    format_shortest(number, 21)
 }
 
 /// Formats a number with the fewest digits that round-trip. Uses an exponent below 0.0001 and from 10^`limit` on.
-pub(crate) fn shortest(number: f64, limit: i32) -> String {
+pub(crate) fn format_shortest(number: f64, limit: i32) -> String {
     let scientific = format!("{number:e}");
     let power: i32 = scientific.split_once('e').and_then(|(_, power)| power.parse().ok()).unwrap_or(0);
-    if (-4..limit).contains(&power) { number.to_string() } else { exponent(&scientific) }
+    if (-4..limit).contains(&power) { number.to_string() } else { to_go_exponent(&scientific) }
 }
 
 /// Formats a number with `digits` significant digits, like `%.3g`.
-pub(crate) fn significant(number: f64, digits: usize) -> String {
+pub(crate) fn format_significant(number: f64, digits: usize) -> String {
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, power) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let power: i32 = power.parse().unwrap_or(0);
@@ -24,12 +24,12 @@ pub(crate) fn significant(number: f64, digits: usize) -> String {
     let places = i32::try_from(digits).unwrap_or(i32::MAX) - 1 - power;
     match usize::try_from(places) {
         Ok(places) if power >= -4 => trimmed(&format!("{number:.places$}")),
-        _ => exponent(&format!("{}e{power}", trimmed(mantissa))),
+        _ => to_go_exponent(&format!("{}e{power}", trimmed(mantissa))),
     }
 }
 
 /// Converts an exponent to Go's notation: `1e21` becomes `1e+21`.
-pub(crate) fn exponent(text: &str) -> String {
+pub(crate) fn to_go_exponent(text: &str) -> String {
     let Some((mantissa, power)) = text.split_once('e') else { return text.to_owned() };
     let (sign, digits) = power.strip_prefix('-').map_or(('+', power), |digits| ('-', digits));
     format!("{mantissa}e{sign}{digits:0>2}")

@@ -47,28 +47,28 @@ impl Functions {
     }
 }
 
-type Plain = fn(&[Value]) -> CallResult;
+type BuiltinFunction = fn(&[Value]) -> CallResult;
 
 /// Go's built-in functions. `and` and `or` are placeholders; the evaluator short-circuits them itself.
-const GO: [(&str, Plain); 18] = [
+const GO: [(&str, BuiltinFunction); 18] = [
     ("and", |_| Ok(Value::Nil)),
     ("or", |_| Ok(Value::Nil)),
-    ("not", |arguments| one("not", arguments).map(|value| Value::Bool(!value.is_true()))),
+    ("not", |arguments| single_argument("not", arguments).map(|value| Value::Bool(!value.is_true()))),
     ("len", len),
     ("index", index),
     ("slice", slice),
-    ("print", |arguments| Ok(Value::from(words(arguments)))),
+    ("print", |arguments| Ok(Value::from(concat_values(arguments)))),
     ("printf", printf),
     ("println", |arguments| Ok(Value::from(arguments.iter().map(plain).collect::<Vec<_>>().join(" ") + "\n"))),
-    ("html", |arguments| Ok(Value::from(html(&words(arguments))))),
-    ("js", |arguments| Ok(Value::from(js_escape(&words(arguments))))),
+    ("html", |arguments| Ok(Value::from(html_escape(&concat_values(arguments))))),
+    ("js", |arguments| Ok(Value::from(js_escape(&concat_values(arguments))))),
     ("urlquery", |arguments| {
-        Ok(Value::from(utf8_percent_encode(&words(arguments), QUERY).to_string().replace("%20", "+")))
+        Ok(Value::from(utf8_percent_encode(&concat_values(arguments), QUERY).to_string().replace("%20", "+")))
     }),
     ("eq", equal),
     ("ne", |arguments| match arguments {
         [_, _] => equal(arguments).map(|same| Value::Bool(!same.is_true())),
-        _ => Err(count("ne", "2", arguments)),
+        _ => Err(argument_count_message("ne", "2", arguments)),
     }),
     ("lt", |arguments| compare_with("lt", arguments, Ordering::is_lt)),
     ("le", |arguments| compare_with("le", arguments, Ordering::is_le)),
@@ -76,48 +76,48 @@ const GO: [(&str, Plain); 18] = [
     ("ge", |arguments| compare_with("ge", arguments, Ordering::is_ge)),
 ];
 
-const DOCKER: [(&str, Plain); 8] = [
-    ("json", |arguments| one("json", arguments).map(|value| Value::from(value.to_json()))),
+const DOCKER: [(&str, BuiltinFunction); 8] = [
+    ("json", |arguments| single_argument("json", arguments).map(|value| Value::from(value.to_json()))),
     ("join", join),
     ("split", |arguments| match arguments {
         [Value::Text(text), Value::Text(separator)] => Ok(split(text, separator)),
-        _ => Err(wrong_arguments("split", "a text and a separator", arguments)),
+        _ => Err(wrong_arguments_message("split", "a text and a separator", arguments)),
     }),
     ("lower", |arguments| text("lower", arguments).map(|text| Value::from(text.to_lowercase()))),
     ("upper", |arguments| text("upper", arguments).map(|text| Value::from(text.to_uppercase()))),
     ("title", |arguments| text("title", arguments).map(|text| Value::from(title(text)))),
     ("pad", pad),
     ("truncate", |arguments| match arguments {
-        [Value::Text(text), Value::Int(length)] => Ok(Value::from(truncated(text, *length))),
-        _ => Err(wrong_arguments("truncate", "a text and a length", arguments)),
+        [Value::Text(text), Value::Int(length)] => Ok(Value::from(truncate_text(text, *length))),
+        _ => Err(wrong_arguments_message("truncate", "a text and a length", arguments)),
     }),
 ];
 
-fn count(name: &str, wanted: &str, arguments: &[Value]) -> String {
+fn argument_count_message(name: &str, wanted: &str, arguments: &[Value]) -> String {
     format!("wrong number of args for {name}: want {wanted} got {}", arguments.len())
 }
 
-fn wrong_arguments(name: &str, wanted: &str, arguments: &[Value]) -> String {
+fn wrong_arguments_message(name: &str, wanted: &str, arguments: &[Value]) -> String {
     let given: Vec<String> = arguments.iter().map(Value::type_name).collect();
     format!("{name} wants {wanted}; got {}", given.join(", "))
 }
 
-fn one<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a Value, String> {
+fn single_argument<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a Value, String> {
     match arguments {
         [value] => Ok(value),
-        _ => Err(count(name, "1", arguments)),
+        _ => Err(argument_count_message(name, "1", arguments)),
     }
 }
 
 fn text<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a str, String> {
-    match one(name, arguments)? {
+    match single_argument(name, arguments)? {
         Value::Text(text) => Ok(text),
         other => Err(format!("wrong type for value; expected string; got {}", other.type_name())),
     }
 }
 
 /// Concatenates values like Go's `Sprint`, with spaces only between operands that are not strings.
-fn words(arguments: &[Value]) -> String {
+fn concat_values(arguments: &[Value]) -> String {
     let mut out = String::new();
     let mut after_text = true;
     for (number, value) in arguments.iter().enumerate() {
@@ -132,13 +132,13 @@ fn words(arguments: &[Value]) -> String {
 fn printf(arguments: &[Value]) -> CallResult {
     match arguments {
         [Value::Text(pattern), rest @ ..] => Ok(Value::from(format(pattern, rest))),
-        [] => Err(count("printf", "at least 1", arguments)),
+        [] => Err(argument_count_message("printf", "at least 1", arguments)),
         [other, ..] => Err(format!("wrong type for value; expected string; got {}", other.type_name())),
     }
 }
 
 fn len(arguments: &[Value]) -> CallResult {
-    let length = match one("len", arguments)? {
+    let length = match single_argument("len", arguments)? {
         Value::Text(text) => text.len(),
         Value::Bytes(bytes) => bytes.len(),
         Value::List(list) => list.len(),
@@ -147,15 +147,15 @@ fn len(arguments: &[Value]) -> CallResult {
         Value::Nil | Value::NilPointer(_) => return Err("len of nil pointer".into()),
         other => return Err(format!("len of type {}", other.type_name())),
     };
-    Ok(number(length))
+    Ok(integer_value(length))
 }
 
-fn number(number: usize) -> Value {
+fn integer_value(number: usize) -> Value {
     Value::Int(i128::try_from(number).unwrap_or(i128::MAX))
 }
 
 fn index(arguments: &[Value]) -> CallResult {
-    let [first, keys @ ..] = arguments else { return Err(count("index", "at least 1", arguments)) };
+    let [first, keys @ ..] = arguments else { return Err(argument_count_message("index", "at least 1", arguments)) };
     keys.iter().try_fold(first.clone(), |value, key| {
         let place = |length: usize| match key.plain() {
             Value::Int(at) => {
@@ -180,7 +180,7 @@ fn index(arguments: &[Value]) -> CallResult {
 }
 
 fn slice(arguments: &[Value]) -> CallResult {
-    let [value, ends @ ..] = arguments else { return Err(count("slice", "at least 1", arguments)) };
+    let [value, ends @ ..] = arguments else { return Err(argument_count_message("slice", "at least 1", arguments)) };
     let length = match value {
         Value::Text(text) => text.len(),
         Value::Bytes(bytes) => bytes.len(),
@@ -209,7 +209,7 @@ fn slice(arguments: &[Value]) -> CallResult {
 }
 
 /// Compares two values of the same type.
-fn order(a: &Value, b: &Value) -> Result<Option<Ordering>, String> {
+fn compare_values(a: &Value, b: &Value) -> Result<Option<Ordering>, String> {
     match (a.plain(), b.plain()) {
         (Value::Int(a), Value::Int(b)) => Ok(Some(a.cmp(b))),
         (Value::Float(a), Value::Float(b)) => Ok(a.partial_cmp(b)),
@@ -221,7 +221,7 @@ fn order(a: &Value, b: &Value) -> Result<Option<Ordering>, String> {
 
 /// Implements `eq`: whether the first argument equals any of the others.
 fn equal(arguments: &[Value]) -> CallResult {
-    let [first, others @ ..] = arguments else { return Err(count("eq", "at least 1", arguments)) };
+    let [first, others @ ..] = arguments else { return Err(argument_count_message("eq", "at least 1", arguments)) };
     if others.is_empty() {
         return Err("missing argument for comparison".into());
     }
@@ -230,7 +230,7 @@ fn equal(arguments: &[Value]) -> CallResult {
         let same = match (is_nil(first), is_nil(other)) {
             (true, true) => true,
             (true, false) | (false, true) => false,
-            _ => order(first, other)? == Some(Ordering::Equal),
+            _ => compare_values(first, other)? == Some(Ordering::Equal),
         };
         if same {
             return Ok(Value::Bool(true));
@@ -242,12 +242,12 @@ fn equal(arguments: &[Value]) -> CallResult {
 fn compare_with(name: &str, arguments: &[Value], holds: fn(Ordering) -> bool) -> CallResult {
     match arguments {
         [Value::Bool(_), Value::Bool(_)] => Err("invalid type for comparison".into()),
-        [a, b] => order(a, b).map(|order| Value::Bool(order.is_some_and(holds))),
-        _ => Err(count(name, "2", arguments)),
+        [a, b] => compare_values(a, b).map(|order| Value::Bool(order.is_some_and(holds))),
+        _ => Err(argument_count_message(name, "2", arguments)),
     }
 }
 
-fn html(text: &str) -> String {
+fn html_escape(text: &str) -> String {
     let mut out = String::new();
     for c in text.chars() {
         match c {
@@ -278,7 +278,7 @@ fn join(arguments: &[Value]) -> CallResult {
     let (Some(list), Some(Value::Text(separator)), 2) =
         (arguments.first().and_then(Value::items), arguments.get(1), arguments.len())
     else {
-        return Err(wrong_arguments("join", "a list and a separator", arguments));
+        return Err(wrong_arguments_message("join", "a list and a separator", arguments));
     };
     let words: Vec<String> = list.iter().map(plain).collect();
     if words.len().saturating_mul(separator.len()) > TEXT_BYTES_MAX {
@@ -311,7 +311,7 @@ fn title(text: &str) -> String {
 
 fn pad(arguments: &[Value]) -> CallResult {
     let [Value::Text(text), Value::Int(before), Value::Int(after)] = arguments else {
-        return Err(wrong_arguments("pad", "a text and the blanks before and after it", arguments));
+        return Err(wrong_arguments_message("pad", "a text and the blanks before and after it", arguments));
     };
     let blanks = |count: &i128| {
         let count = usize::try_from(*count).map_err(|_| "a negative number of blanks".to_owned())?;
@@ -324,7 +324,7 @@ fn pad(arguments: &[Value]) -> CallResult {
 }
 
 /// Truncates text to at most `length` bytes, at a character boundary.
-fn truncated(text: &str, length: i128) -> String {
+fn truncate_text(text: &str, length: i128) -> String {
     let length = usize::try_from(length).unwrap_or(0).min(text.len());
     text[..text.floor_char_boundary(length)].to_owned()
 }

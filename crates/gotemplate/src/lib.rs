@@ -9,12 +9,12 @@ mod parse;
 mod print;
 mod run;
 mod scan;
-mod shapes;
+mod struct_types;
 mod time;
 mod value;
 
 pub use functions::Functions;
-pub use shapes::Shapes;
+pub use struct_types::StructTypes;
 pub use time::{duration, go_time};
 pub use value::{Field, Function, Map, Shown, Struct, Value};
 
@@ -58,14 +58,14 @@ impl Template {
     /// The template has a syntax error; the first is reported.
     pub fn parse(text: &str, functions: Functions) -> Result<Self, Error> {
         let fault = |(at, why): (usize, String)| Error::Parse { line: line_and_column(text, at).0, why };
-        let tokens = scan::tokens(text).map_err(fault)?;
+        let tokens = scan::tokenize(text).map_err(fault)?;
         let tree = parse::parse(&tokens, text.len(), &|name| functions.get(name).is_some()).map_err(fault)?;
         Ok(Self { text: text.to_owned(), tree, functions })
     }
 
     /// Returns the top-level data fields that the template refers to, and `.` if it uses the data as a whole.
     pub fn fields(&self) -> BTreeSet<&str> {
-        fields::named(&self.tree)
+        fields::referenced_fields(&self.tree)
     }
 
     /// Renders the template.
@@ -82,7 +82,7 @@ impl Template {
     /// As [`Self::render`].
     pub fn render_strictly(&self, data: &Value) -> Result<String, Error> {
         let run = run::Evaluator::new(&self.text, &self.tree, &self.functions, Limits::default(), true);
-        run.fill(data).map_err(|fault| self.locate_error(&fault))
+        run.render_template(data).map_err(|fault| self.locate_error(&fault))
     }
 
     /// Renders the template with custom limits.
@@ -91,7 +91,7 @@ impl Template {
     /// As [`Self::render`], or a limit is exceeded.
     pub fn render_within(&self, data: &Value, limits: Limits) -> Result<String, Error> {
         let run = run::Evaluator::new(&self.text, &self.tree, &self.functions, limits, false);
-        run.fill(data).map_err(|fault| self.locate_error(&fault))
+        run.render_template(data).map_err(|fault| self.locate_error(&fault))
     }
 
     /// Renders the template as a table's header row. Each field of `titles` holds its column title.
@@ -101,10 +101,10 @@ impl Template {
     pub fn render_headers(&self, titles: &Value) -> Result<String, Error> {
         let functions = functions::header_functions();
         let run = run::Evaluator::new(&self.text, &self.tree, &functions, Limits::default(), false);
-        run.fill(titles).map_err(|fault| self.locate_error(&fault))
+        run.render_template(titles).map_err(|fault| self.locate_error(&fault))
     }
 
-    fn locate_error(&self, fault: &run::Fault) -> Error {
+    fn locate_error(&self, fault: &run::EvalError) -> Error {
         /// The length to which Go truncates a term in error messages.
         const TERM_LENGTH_MAX: usize = 20;
         let (line, column) = line_and_column(&self.text, fault.at);

@@ -1,7 +1,7 @@
 //! Parses template tokens into a syntax tree.
 
 use crate::Value;
-use crate::scan::{Fault, Kind, Token, number_value};
+use crate::scan::{SyntaxError, Token, TokenKind, number_value};
 use std::collections::BTreeMap;
 
 /// Maximum nesting of blocks and parentheses, which bounds the recursion of the parser and evaluator.
@@ -68,7 +68,7 @@ pub(crate) enum TermKind {
 }
 
 /// The token that ends a list of nodes.
-enum Stop {
+enum BlockEnd {
     Text,
     End,
     Else(Option<&'static str>),
@@ -85,58 +85,58 @@ pub(crate) struct Parser<'a> {
     loops: usize,
 }
 
-type Parsed<T> = Result<T, Fault>;
+type ParseResult<T> = Result<T, SyntaxError>;
 
 /// Parses the tokens of a template of `length` bytes.
 ///
 /// # Errors
 /// The first syntax error, with its position.
-pub(crate) fn parse(tokens: &[Token], length: usize, is_function: &dyn Fn(&str) -> bool) -> Parsed<Tree> {
+pub(crate) fn parse(tokens: &[Token], length: usize, is_function: &dyn Fn(&str) -> bool) -> ParseResult<Tree> {
     let variables = vec!["$".to_owned()];
     let mut parser =
         Parser { tokens, next: 0, length, is_function, variables, named: BTreeMap::new(), nesting: 0, loops: 0 };
-    let (main, end) = parser.nodes()?;
+    let (main, end) = parser.parse_nodes()?;
     match end {
-        Stop::Text => Ok(Tree { main, named: parser.named }),
-        Stop::End => Err((parser.at(), "unexpected {{end}}".into())),
-        Stop::Else(_) => Err((parser.at(), "unexpected {{else}}".into())),
+        BlockEnd::Text => Ok(Tree { main, named: parser.named }),
+        BlockEnd::End => Err((parser.next_offset(), "unexpected {{end}}".into())),
+        BlockEnd::Else(_) => Err((parser.next_offset(), "unexpected {{else}}".into())),
     }
 }
 
 impl Parser<'_> {
-    fn peek(&self) -> Option<&Kind> {
+    fn peek(&self) -> Option<&TokenKind> {
         self.tokens.get(self.next).map(|token| &token.kind)
     }
 
     /// Returns the offset of the next token.
-    fn at(&self) -> usize {
+    fn next_offset(&self) -> usize {
         self.tokens.get(self.next).map_or(self.length, |token| token.at)
     }
 
-    fn take(&mut self) -> Option<Kind> {
+    fn take(&mut self) -> Option<TokenKind> {
         let kind = self.peek().cloned();
         self.next += 1;
         kind
     }
 
     fn skip_space(&mut self) {
-        while self.peek() == Some(&Kind::Space) {
+        while self.peek() == Some(&TokenKind::Space) {
             self.next += 1;
         }
     }
 
-    fn fault<T>(&self, why: impl Into<String>) -> Parsed<T> {
-        Err((self.at(), why.into()))
+    fn syntax_error<T>(&self, why: impl Into<String>) -> ParseResult<T> {
+        Err((self.next_offset(), why.into()))
     }
 
-    fn unexpected<T>(&self, place: &str) -> Parsed<T> {
-        let what = self.peek().map_or_else(|| "EOF".to_owned(), describe);
-        self.fault(format!("unexpected {what} in {place}"))
+    fn unexpected_token_error<T>(&self, place: &str) -> ParseResult<T> {
+        let what = self.peek().map_or_else(|| "EOF".to_owned(), describe_token);
+        self.syntax_error(format!("unexpected {what} in {place}"))
     }
 
-    fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
+    fn parse_nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
         if self.nesting == NESTING_MAX {
-            return self.fault(format!("more than {NESTING_MAX} blocks and parentheses within one another"));
+            return self.syntax_error(format!("more than {NESTING_MAX} blocks and parentheses within one another"));
         }
         self.nesting += 1;
         let parsed = parse(self);
@@ -145,15 +145,15 @@ impl Parser<'_> {
     }
 
     /// Reads nodes up to `{{end}}`, `{{else}}` or the end of the text.
-    fn nodes(&mut self) -> Parsed<(Vec<Node>, Stop)> {
+    fn parse_nodes(&mut self) -> ParseResult<(Vec<Node>, BlockEnd)> {
         let mut nodes = Vec::new();
         loop {
             match self.take() {
-                None => return Ok((nodes, Stop::Text)),
-                Some(Kind::Text(text)) => nodes.push(Node::Text(text)),
+                None => return Ok((nodes, BlockEnd::Text)),
+                Some(TokenKind::Text(text)) => nodes.push(Node::Text(text)),
                 Some(_) => {
                     self.skip_space();
-                    if let Some(end) = self.action(&mut nodes)? {
+                    if let Some(end) = self.parse_action(&mut nodes)? {
                         return Ok((nodes, end));
                     }
                 }
@@ -161,12 +161,12 @@ impl Parser<'_> {
         }
     }
 
-    fn action(&mut self, nodes: &mut Vec<Node>) -> Parsed<Option<Stop>> {
+    fn parse_action(&mut self, nodes: &mut Vec<Node>) -> ParseResult<Option<BlockEnd>> {
         let word = match self.peek() {
-            Some(Kind::Word(word)) => word.clone(),
+            Some(TokenKind::Word(word)) => word.clone(),
             _ => String::new(),
         };
-        let at = self.at();
+        let at = self.next_offset();
         if matches!(
             &*word,
             "if" | "with" | "range" | "define" | "block" | "template" | "end" | "else" | "break" | "continue"
@@ -175,80 +175,80 @@ impl Parser<'_> {
             self.skip_space();
         }
         match &*word {
-            "if" => nodes.push(Node::If(self.branch("if")?)),
-            "with" => nodes.push(Node::With(self.branch("with")?)),
-            "range" => nodes.push(Node::Range(self.branch("range")?)),
-            "define" => self.definition()?,
-            "block" => nodes.push(self.block()?),
-            "template" => nodes.push(self.template()?),
+            "if" => nodes.push(Node::If(self.parse_branch("if")?)),
+            "with" => nodes.push(Node::With(self.parse_branch("with")?)),
+            "range" => nodes.push(Node::Range(self.parse_branch("range")?)),
+            "define" => self.parse_define()?,
+            "block" => nodes.push(self.parse_block()?),
+            "template" => nodes.push(self.parse_template_call()?),
             "end" => {
-                self.close("end")?;
-                return Ok(Some(Stop::End));
+                self.expect_close("end")?;
+                return Ok(Some(BlockEnd::End));
             }
-            "else" => return self.otherwise().map(Some),
+            "else" => return self.parse_else().map(Some),
             "break" | "continue" => {
-                self.close(&word)?;
+                self.expect_close(&word)?;
                 if self.loops == 0 {
                     return Err((at, format!("{{{{{word}}}}} outside {{{{range}}}}")));
                 }
                 nodes.push(if word == "break" { Node::Break } else { Node::Continue });
             }
             _ => {
-                let pipe = self.pipe("command", &Kind::Close)?;
+                let pipe = self.parse_pipeline("command", &TokenKind::Close)?;
                 nodes.push(Node::Action(pipe));
             }
         }
         Ok(None)
     }
 
-    fn close(&mut self, place: &str) -> Parsed<()> {
+    fn expect_close(&mut self, place: &str) -> ParseResult<()> {
         self.skip_space();
         match self.peek() {
-            Some(Kind::Close) => {
+            Some(TokenKind::Close) => {
                 self.next += 1;
                 Ok(())
             }
-            _ => self.unexpected(place),
+            _ => self.unexpected_token_error(place),
         }
     }
 
-    fn otherwise(&mut self) -> Parsed<Stop> {
+    fn parse_else(&mut self) -> ParseResult<BlockEnd> {
         let next = match self.peek() {
-            Some(Kind::Word(word)) if word == "if" => "if",
-            Some(Kind::Word(word)) if word == "with" => "with",
+            Some(TokenKind::Word(word)) if word == "if" => "if",
+            Some(TokenKind::Word(word)) if word == "with" => "with",
             _ => {
-                self.close("else")?;
-                return Ok(Stop::Else(None));
+                self.expect_close("else")?;
+                return Ok(BlockEnd::Else(None));
             }
         };
         self.next += 1;
         self.skip_space();
-        Ok(Stop::Else(Some(next)))
+        Ok(BlockEnd::Else(Some(next)))
     }
 
     /// Parses an `if`, `with` or `range` block up to its `{{end}}`.
-    fn branch(&mut self, keyword: &'static str) -> Parsed<Branch> {
+    fn parse_branch(&mut self, keyword: &'static str) -> ParseResult<Branch> {
         let variables = self.variables.len();
-        let branch = self.nested(|parser| {
-            let pipe = parser.pipe(keyword, &Kind::Close)?;
+        let branch = self.parse_nested(|parser| {
+            let pipe = parser.parse_pipeline(keyword, &TokenKind::Close)?;
             let is_loop = usize::from(keyword == "range");
             parser.loops += is_loop;
-            let then = parser.nodes();
+            let then = parser.parse_nodes();
             parser.loops -= is_loop;
             let (then, end) = then?;
             let otherwise = match end {
-                Stop::End => Vec::new(),
-                Stop::Else(None) => match parser.nodes()? {
-                    (nodes, Stop::End) => nodes,
-                    (_, Stop::Else(_)) => return parser.fault("expected end; found {{else}}"),
-                    (_, Stop::Text) => return parser.fault("unexpected EOF"),
+                BlockEnd::End => Vec::new(),
+                BlockEnd::Else(None) => match parser.parse_nodes()? {
+                    (nodes, BlockEnd::End) => nodes,
+                    (_, BlockEnd::Else(_)) => return parser.syntax_error("expected end; found {{else}}"),
+                    (_, BlockEnd::Text) => return parser.syntax_error("unexpected EOF"),
                 },
-                Stop::Else(Some(next)) if next == keyword => {
-                    let inner = parser.branch(next)?;
+                BlockEnd::Else(Some(next)) if next == keyword => {
+                    let inner = parser.parse_branch(next)?;
                     vec![if next == "if" { Node::If(inner) } else { Node::With(inner) }]
                 }
-                Stop::Else(Some(next)) => return parser.fault(format!("unexpected <{next}> in else")),
-                Stop::Text => return parser.fault("unexpected EOF"),
+                BlockEnd::Else(Some(next)) => return parser.syntax_error(format!("unexpected <{next}> in else")),
+                BlockEnd::Text => return parser.syntax_error("unexpected EOF"),
             };
             Ok(Branch { pipe, then, otherwise })
         })?;
@@ -256,63 +256,63 @@ impl Parser<'_> {
         Ok(branch)
     }
 
-    fn name(&mut self, place: &str) -> Parsed<String> {
+    fn parse_template_name(&mut self, place: &str) -> ParseResult<String> {
         match self.peek() {
-            Some(Kind::Quoted(name)) => {
+            Some(TokenKind::Quoted(name)) => {
                 let name = name.clone();
                 self.next += 1;
                 self.skip_space();
                 Ok(name)
             }
-            _ => self.unexpected(place),
+            _ => self.unexpected_token_error(place),
         }
     }
 
     /// Parses the body of a named template, which sees no variables except its own `$`.
-    fn body(&mut self, name: &str) -> Parsed<()> {
+    fn parse_template_body(&mut self, name: &str) -> ParseResult<()> {
         let variables = std::mem::replace(&mut self.variables, vec!["$".to_owned()]);
         let loops = std::mem::take(&mut self.loops);
-        let (nodes, end) = self.nested(Self::nodes)?;
+        let (nodes, end) = self.parse_nested(Self::parse_nodes)?;
         self.variables = variables;
         self.loops = loops;
         match end {
-            Stop::End => {
+            BlockEnd::End => {
                 self.named.insert(name.to_owned(), nodes);
                 Ok(())
             }
-            Stop::Else(_) => self.fault("unexpected {{else}} in define clause"),
-            Stop::Text => self.fault("unexpected EOF"),
+            BlockEnd::Else(_) => self.syntax_error("unexpected {{else}} in define clause"),
+            BlockEnd::Text => self.syntax_error("unexpected EOF"),
         }
     }
 
-    fn definition(&mut self) -> Parsed<()> {
+    fn parse_define(&mut self) -> ParseResult<()> {
         if self.nesting > 0 {
-            return self.fault("unexpected {{define}}");
+            return self.syntax_error("unexpected {{define}}");
         }
-        let name = self.name("define clause")?;
-        self.close("define clause")?;
-        self.body(&name)
+        let name = self.parse_template_name("define clause")?;
+        self.expect_close("define clause")?;
+        self.parse_template_body(&name)
     }
 
-    fn block(&mut self) -> Parsed<Node> {
-        let at = self.at();
-        let name = self.name("block clause")?;
-        let data = Some(self.pipe("block clause", &Kind::Close)?);
-        self.body(&name)?;
+    fn parse_block(&mut self) -> ParseResult<Node> {
+        let at = self.next_offset();
+        let name = self.parse_template_name("block clause")?;
+        let data = Some(self.parse_pipeline("block clause", &TokenKind::Close)?);
+        self.parse_template_body(&name)?;
         Ok(Node::Template { span: (at, at, at), name, data })
     }
 
-    fn template(&mut self) -> Parsed<Node> {
-        let at = self.at();
-        let open = self.tokens[..self.next].iter().rfind(|token| token.kind == Kind::Open);
+    fn parse_template_call(&mut self) -> ParseResult<Node> {
+        let at = self.next_offset();
+        let open = self.tokens[..self.next].iter().rfind(|token| token.kind == TokenKind::Open);
         let begin = open.map_or(at, |open| open.at);
-        let name = self.name("template clause")?;
+        let name = self.parse_template_name("template clause")?;
         let data = match self.peek() {
-            Some(Kind::Close) => {
+            Some(TokenKind::Close) => {
                 self.next += 1;
                 None
             }
-            _ => Some(self.pipe("template clause", &Kind::Close)?),
+            _ => Some(self.parse_pipeline("template clause", &TokenKind::Close)?),
         };
         // The closing braces were already consumed.
         let end = self.tokens[self.next - 1].at + 2;
@@ -320,15 +320,15 @@ impl Parser<'_> {
     }
 
     /// Parses commands separated by `|`, consuming the closing `}}` or `)`.
-    fn pipe(&mut self, place: &str, close: &Kind) -> Parsed<Pipe> {
+    fn parse_pipeline(&mut self, place: &str, close: &TokenKind) -> ParseResult<Pipe> {
         let mut pipe = Pipe::default();
         self.skip_space();
-        self.declarations(place, &mut pipe)?;
+        self.parse_declarations(place, &mut pipe)?;
         loop {
-            let command = self.command(place)?;
+            let command = self.parse_command(place)?;
             if command.is_empty() {
                 let why = if pipe.commands.is_empty() { "missing value for" } else { "missing command in" };
-                return self.fault(format!("{why} {place}"));
+                return self.syntax_error(format!("{why} {place}"));
             }
             let begin = command[0].begin;
             let callable = !matches!(command[0].kind, TermKind::Dot | TermKind::Constant(_) | TermKind::Nil);
@@ -337,36 +337,36 @@ impl Parser<'_> {
             }
             pipe.commands.push(command);
             match self.peek() {
-                Some(Kind::Pipe) => self.next += 1,
+                Some(TokenKind::Pipe) => self.next += 1,
                 Some(kind) if kind == close => {
                     self.next += 1;
                     return Ok(pipe);
                 }
-                _ => return self.unexpected(place),
+                _ => return self.unexpected_token_error(place),
             }
         }
     }
 
     /// Parses `$x :=`, `$x =`, or in a `range`, `$i, $x :=`.
-    fn declarations(&mut self, place: &str, pipe: &mut Pipe) -> Parsed<()> {
+    fn parse_declarations(&mut self, place: &str, pipe: &mut Pipe) -> ParseResult<()> {
         let begin = self.next;
         let mut names = Vec::new();
-        while let Some(Kind::Variable(name)) = self.peek() {
+        while let Some(TokenKind::Variable(name)) = self.peek() {
             names.push(name.clone());
             self.next += 1;
             self.skip_space();
             match self.peek() {
-                Some(Kind::Comma) if place == "range" && names.len() < 2 => {
+                Some(TokenKind::Comma) if place == "range" && names.len() < 2 => {
                     self.next += 1;
                     self.skip_space();
                 }
-                Some(Kind::Comma) => return self.fault(format!("too many declarations in {place}")),
-                Some(kind @ (Kind::Declare | Kind::Assign)) => {
-                    pipe.assigns = *kind == Kind::Assign;
+                Some(TokenKind::Comma) => return self.syntax_error(format!("too many declarations in {place}")),
+                Some(kind @ (TokenKind::Declare | TokenKind::Assign)) => {
+                    pipe.assigns = *kind == TokenKind::Assign;
                     self.next += 1;
                     self.skip_space();
                     if pipe.assigns {
-                        names.iter().try_for_each(|name| self.known(name))?;
+                        names.iter().try_for_each(|name| self.check_variable_declared(name))?;
                     } else {
                         self.variables.extend(names.iter().cloned());
                     }
@@ -380,55 +380,59 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn known(&self, name: &str) -> Parsed<()> {
+    fn check_variable_declared(&self, name: &str) -> ParseResult<()> {
         match self.variables.iter().any(|known| known == name) {
             true => Ok(()),
-            false => self.fault(format!("undefined variable {}", crate::print::quote(name))),
+            false => self.syntax_error(format!("undefined variable {}", crate::print::quote(name))),
         }
     }
 
-    fn command(&mut self, place: &str) -> Parsed<Vec<Term>> {
+    fn parse_command(&mut self, place: &str) -> ParseResult<Vec<Term>> {
         let mut terms = Vec::new();
         loop {
             self.skip_space();
-            let begin = self.at();
-            let Some(kind) = self.term(place)? else { return Ok(terms) };
+            let begin = self.next_offset();
+            let Some(kind) = self.parse_term(place)? else { return Ok(terms) };
             let at = match (&kind, self.peek()) {
-                (TermKind::Fields(_) | TermKind::Variable(..), Some(Kind::Field(_))) => self.at(),
+                (TermKind::Fields(_) | TermKind::Variable(..), Some(TokenKind::Field(_))) => self.next_offset(),
                 _ => begin,
             };
-            let kind = self.fields_after(kind)?;
-            terms.push(Term { begin, end: self.at(), at, kind });
-            if !matches!(self.peek(), Some(Kind::Space | Kind::Pipe | Kind::Close | Kind::RightParen)) {
-                return self.unexpected("operand");
+            let kind = self.parse_field_chain(kind)?;
+            terms.push(Term { begin, end: self.next_offset(), at, kind });
+            if !matches!(
+                self.peek(),
+                Some(TokenKind::Space | TokenKind::Pipe | TokenKind::Close | TokenKind::RightParen)
+            ) {
+                return self.unexpected_token_error("operand");
             }
         }
     }
 
-    fn term(&mut self, place: &str) -> Parsed<Option<TermKind>> {
-        let Some(kind) = self.peek().cloned() else { return self.unexpected(place) };
+    fn parse_term(&mut self, place: &str) -> ParseResult<Option<TermKind>> {
+        let Some(kind) = self.peek().cloned() else { return self.unexpected_token_error(place) };
         let term = match kind {
-            Kind::Dot => TermKind::Dot,
-            Kind::Field(name) => TermKind::Fields(vec![name]),
-            Kind::Variable(name) => {
-                self.known(&name)?;
+            TokenKind::Dot => TermKind::Dot,
+            TokenKind::Field(name) => TermKind::Fields(vec![name]),
+            TokenKind::Variable(name) => {
+                self.check_variable_declared(&name)?;
                 TermKind::Variable(name, Vec::new())
             }
-            Kind::Number(digits) => TermKind::Constant(number_value(&digits).unwrap_or(Value::Int(0))),
-            Kind::Character(letter) => TermKind::Constant(Value::Int(u32::from(letter).into())),
-            Kind::Quoted(text) => TermKind::Constant(Value::text(text)),
-            Kind::Word(word) => match &*word {
+            TokenKind::Number(digits) => TermKind::Constant(number_value(&digits).unwrap_or(Value::Int(0))),
+            TokenKind::Character(letter) => TermKind::Constant(Value::Int(u32::from(letter).into())),
+            TokenKind::Quoted(text) => TermKind::Constant(Value::text(text)),
+            TokenKind::Word(word) => match &*word {
                 "true" | "false" => TermKind::Constant(Value::Bool(word == "true")),
                 "nil" => TermKind::Nil,
                 _ if (self.is_function)(&word) => TermKind::Function(word),
-                _ => return self.fault(format!("function {} not defined", crate::print::quote(&word))),
+                _ => return self.syntax_error(format!("function {} not defined", crate::print::quote(&word))),
             },
-            Kind::LeftParen => {
+            TokenKind::LeftParen => {
                 self.next += 1;
-                let pipe = self.nested(|parser| parser.pipe("parenthesized pipeline", &Kind::RightParen))?;
+                let pipe = self
+                    .parse_nested(|parser| parser.parse_pipeline("parenthesized pipeline", &TokenKind::RightParen))?;
                 return Ok(Some(TermKind::Inner(Box::new(pipe), Vec::new())));
             }
-            Kind::Other(_) => return self.unexpected(place),
+            TokenKind::Other(_) => return self.unexpected_token_error(place),
             _ => return Ok(None),
         };
         self.next += 1;
@@ -436,9 +440,9 @@ impl Parser<'_> {
     }
 
     /// Parses the fields that directly follow a term.
-    fn fields_after(&mut self, term: TermKind) -> Parsed<TermKind> {
+    fn parse_field_chain(&mut self, term: TermKind) -> ParseResult<TermKind> {
         let mut more = Vec::new();
-        while let Some(Kind::Field(name)) = self.peek() {
+        while let Some(TokenKind::Field(name)) = self.peek() {
             more.push(name.clone());
             self.next += 1;
         }
@@ -450,38 +454,38 @@ impl Parser<'_> {
             TermKind::Variable(name, _) => TermKind::Variable(name, more),
             TermKind::Inner(pipe, _) => TermKind::Inner(pipe, more),
             TermKind::Function(name) => {
-                let end = self.at();
+                let end = self.next_offset();
                 let function = Term { begin: end, end, at: end, kind: TermKind::Function(name) };
                 let pipe = Pipe { commands: vec![vec![function]], ..Pipe::default() };
                 TermKind::Inner(Box::new(pipe), more)
             }
             TermKind::Dot | TermKind::Constant(_) | TermKind::Nil => {
-                return self.fault(format!("unexpected . after term {}", crate::print::quote(&more[0])));
+                return self.syntax_error(format!("unexpected . after term {}", crate::print::quote(&more[0])));
             }
         })
     }
 }
 
-fn describe(kind: &Kind) -> String {
+fn describe_token(kind: &TokenKind) -> String {
     let named = |what: &str, text: &str| format!("{what} {}", crate::print::quote(text));
     match kind {
-        Kind::Text(text) => named("text", text),
-        Kind::Open => "\"{{\"".into(),
-        Kind::Close => "\"}}\"".into(),
-        Kind::Space => "blank".into(),
-        Kind::Pipe => "\"|\"".into(),
-        Kind::Comma => "\",\"".into(),
-        Kind::Declare => "\":=\"".into(),
-        Kind::Assign => "\"=\"".into(),
-        Kind::LeftParen => "\"(\"".into(),
-        Kind::RightParen => "\")\"".into(),
-        Kind::Dot => "<.>".into(),
-        Kind::Field(name) => format!("<.{name}>"),
-        Kind::Variable(name) => named("variable", name),
-        Kind::Word(word) => format!("<{word}>"),
-        Kind::Number(digits) => named("number", digits),
-        Kind::Character(letter) => named("character", &letter.to_string()),
-        Kind::Quoted(text) => named("string", text),
-        Kind::Other(letter) => crate::print::quote(&letter.to_string()),
+        TokenKind::Text(text) => named("text", text),
+        TokenKind::Open => "\"{{\"".into(),
+        TokenKind::Close => "\"}}\"".into(),
+        TokenKind::Space => "blank".into(),
+        TokenKind::Pipe => "\"|\"".into(),
+        TokenKind::Comma => "\",\"".into(),
+        TokenKind::Declare => "\":=\"".into(),
+        TokenKind::Assign => "\"=\"".into(),
+        TokenKind::LeftParen => "\"(\"".into(),
+        TokenKind::RightParen => "\")\"".into(),
+        TokenKind::Dot => "<.>".into(),
+        TokenKind::Field(name) => format!("<.{name}>"),
+        TokenKind::Variable(name) => named("variable", name),
+        TokenKind::Word(word) => format!("<{word}>"),
+        TokenKind::Number(digits) => named("number", digits),
+        TokenKind::Character(letter) => named("character", &letter.to_string()),
+        TokenKind::Quoted(text) => named("string", text),
+        TokenKind::Other(letter) => crate::print::quote(&letter.to_string()),
     }
 }

@@ -1,6 +1,6 @@
 //! Formats values like Go's `fmt` package, with `%v` and all other verbs.
 
-use crate::float::{exponent, shortest, significant};
+use crate::float::{format_shortest, format_significant, to_go_exponent};
 use crate::value::{Struct, Value};
 use std::fmt::Write as _;
 
@@ -32,8 +32,8 @@ pub(crate) fn plain(value: &Value) -> String {
 /// Prints one value with one verb.
 pub(crate) fn write(out: &mut String, value: &Value, verb: char, flags: Flags) {
     match (value, verb) {
-        (_, 'T') => pad(out, &value.type_name(), flags),
-        (Value::Nil | Value::NilPointer(_), 'v') => pad(out, "<nil>", flags),
+        (_, 'T') => write_padded(out, &value.type_name(), flags),
+        (Value::Nil | Value::NilPointer(_), 'v') => write_padded(out, "<nil>", flags),
         (Value::Nil | Value::NilPointer(_), _) => {
             let _ = write!(out, "%!{verb}(<nil>)");
         }
@@ -41,32 +41,32 @@ pub(crate) fn write(out: &mut String, value: &Value, verb: char, flags: Flags) {
             write(out, &Value::text(&shown.text), if verb == 'v' { 's' } else { verb }, flags);
         }
         (Value::Shown(shown), _) => write(out, &shown.plain, verb, flags),
-        (Value::Bool(flag), 'v' | 't') => pad(out, if *flag { "true" } else { "false" }, flags),
-        (Value::Int(number), _) => integer(out, *number, verb, flags),
-        (Value::Float(number), _) => real(out, *number, verb, flags),
-        (Value::Text(text), _) => string(out, text, verb, flags),
-        (Value::Bytes(bytes), 's' | 'q' | 'x' | 'X') => bytes_as_text(out, bytes, verb, flags),
+        (Value::Bool(flag), 'v' | 't') => write_padded(out, if *flag { "true" } else { "false" }, flags),
+        (Value::Int(number), _) => write_integer(out, *number, verb, flags),
+        (Value::Float(number), _) => write_float(out, *number, verb, flags),
+        (Value::Text(text), _) => write_string(out, text, verb, flags),
+        (Value::Bytes(bytes), 's' | 'q' | 'x' | 'X') => write_bytes_as_text(out, bytes, verb, flags),
         (Value::Bytes(bytes), _) => {
-            list(out, bytes.iter().map(|byte| Value::Int((*byte).into())), verb, flags);
+            write_list(out, bytes.iter().map(|byte| Value::Int((*byte).into())), verb, flags);
         }
-        (Value::List(items), _) => list(out, items.iter().cloned(), verb, flags),
+        (Value::List(items), _) => write_list(out, items.iter().cloned(), verb, flags),
         (Value::NilList, _) => out.push_str("[]"),
         (Value::Map(map), _) => {
             out.push_str("map[");
             for (number, (key, item)) in map.entries.iter().enumerate() {
                 out.push_str(if number > 0 { " " } else { "" });
-                string(out, key, verb, flags);
+                write_string(out, key, verb, flags);
                 out.push(':');
                 write(out, item, verb, flags);
             }
             out.push(']');
         }
-        (Value::Struct(body), _) => fields(out, body, verb, flags),
-        (Value::Bool(_) | Value::Method(_), _) => bad_verb(out, value, verb),
+        (Value::Struct(body), _) => write_fields(out, body, verb, flags),
+        (Value::Bool(_) | Value::Method(_), _) => write_bad_verb(out, value, verb),
     }
 }
 
-fn list(out: &mut String, items: impl Iterator<Item = Value>, verb: char, flags: Flags) {
+fn write_list(out: &mut String, items: impl Iterator<Item = Value>, verb: char, flags: Flags) {
     out.push('[');
     for (number, item) in items.enumerate() {
         out.push_str(if number > 0 { " " } else { "" });
@@ -75,7 +75,7 @@ fn list(out: &mut String, items: impl Iterator<Item = Value>, verb: char, flags:
     out.push(']');
 }
 
-fn fields(out: &mut String, body: &Struct, verb: char, flags: Flags) {
+fn write_fields(out: &mut String, body: &Struct, verb: char, flags: Flags) {
     out.push('{');
     let shown = body.fields.iter().filter(|field| !matches!(field.value, Value::Method(_)));
     for (number, field) in shown.enumerate() {
@@ -89,11 +89,11 @@ fn fields(out: &mut String, body: &Struct, verb: char, flags: Flags) {
 }
 
 /// Writes Go's message for a verb that does not fit the value, such as `%!d(string=web)`.
-fn bad_verb(out: &mut String, value: &Value, verb: char) {
+fn write_bad_verb(out: &mut String, value: &Value, verb: char) {
     let _ = write!(out, "%!{verb}({}={})", value.type_name(), plain(value));
 }
 
-fn pad(out: &mut String, text: &str, flags: Flags) {
+fn write_padded(out: &mut String, text: &str, flags: Flags) {
     let missing = flags.width.unwrap_or(0).min(WIDTH_MAX).saturating_sub(text.chars().count());
     if flags.minus {
         out.push_str(text);
@@ -104,34 +104,34 @@ fn pad(out: &mut String, text: &str, flags: Flags) {
     }
 }
 
-fn string(out: &mut String, text: &str, verb: char, flags: Flags) {
+fn write_string(out: &mut String, text: &str, verb: char, flags: Flags) {
     let cut: String = match flags.precision {
         Some(count) if verb != 'x' && verb != 'X' => text.chars().take(count).collect(),
         _ => text.to_owned(),
     };
     match verb {
-        'v' if flags.sharp => pad(out, &quote(&cut), flags),
-        'v' | 's' => pad(out, &cut, flags),
-        'q' if flags.sharp && !cut.contains('`') => pad(out, &format!("`{cut}`"), flags),
-        'q' => pad(out, &quote(&cut), flags),
-        'x' | 'X' => bytes_as_text(out, text.as_bytes(), verb, flags),
-        _ => bad_verb(out, &Value::text(text), verb),
+        'v' if flags.sharp => write_padded(out, &quote(&cut), flags),
+        'v' | 's' => write_padded(out, &cut, flags),
+        'q' if flags.sharp && !cut.contains('`') => write_padded(out, &format!("`{cut}`"), flags),
+        'q' => write_padded(out, &quote(&cut), flags),
+        'x' | 'X' => write_bytes_as_text(out, text.as_bytes(), verb, flags),
+        _ => write_bad_verb(out, &Value::text(text), verb),
     }
 }
 
-fn bytes_as_text(out: &mut String, bytes: &[u8], verb: char, flags: Flags) {
+fn write_bytes_as_text(out: &mut String, bytes: &[u8], verb: char, flags: Flags) {
     if !matches!(verb, 'x' | 'X') {
-        return string(out, &String::from_utf8_lossy(bytes), verb, flags);
+        return write_string(out, &String::from_utf8_lossy(bytes), verb, flags);
     }
     let shown = &bytes[..bytes.len().min(flags.precision.unwrap_or(usize::MAX))];
     let prefix = if flags.sharp && !shown.is_empty() { "0x" } else { "" };
     let between = if flags.space { " " } else { "" };
     let digits: Vec<String> = shown.iter().map(|byte| format!("{byte:02x}")).collect();
     let text = format!("{prefix}{}", digits.join(between));
-    pad(out, &if verb == 'X' { text.to_uppercase() } else { text }, flags);
+    write_padded(out, &if verb == 'X' { text.to_uppercase() } else { text }, flags);
 }
 
-fn integer(out: &mut String, number: i128, verb: char, flags: Flags) {
+fn write_integer(out: &mut String, number: i128, verb: char, flags: Flags) {
     let size = number.unsigned_abs();
     let (prefix, digits) = match verb {
         'v' | 'd' => ("", size.to_string()),
@@ -147,9 +147,9 @@ fn integer(out: &mut String, number: i128, verb: char, flags: Flags) {
                 'q' => format!("'{}'", if letter == '\'' { "\\'".to_owned() } else { escape(letter) }),
                 _ => format!("U+{number:04X}"),
             };
-            return pad(out, &text, Flags { zero: false, ..flags });
+            return write_padded(out, &text, Flags { zero: false, ..flags });
         }
-        _ => return bad_verb(out, &Value::Int(number), verb),
+        _ => return write_bad_verb(out, &Value::Int(number), verb),
     };
     let sign = match number {
         ..0 => "-",
@@ -163,17 +163,17 @@ fn integer(out: &mut String, number: i128, verb: char, flags: Flags) {
         _ => 0,
     };
     let zeros = "0".repeat(wanted.saturating_sub(digits.len()));
-    pad(out, &format!("{sign}{prefix}{zeros}{digits}"), Flags { zero: false, ..flags });
+    write_padded(out, &format!("{sign}{prefix}{zeros}{digits}"), Flags { zero: false, ..flags });
 }
 
-fn real(out: &mut String, number: f64, verb: char, flags: Flags) {
+fn write_float(out: &mut String, number: f64, verb: char, flags: Flags) {
     let size = number.abs();
     let digits = match (verb, flags.precision) {
         ('f' | 'F', precision) => format!("{size:.*}", precision.unwrap_or(6).min(WIDTH_MAX)),
-        ('e' | 'E', precision) => exponent(&format!("{size:.*e}", precision.unwrap_or(6).min(WIDTH_MAX))),
-        ('v' | 'g' | 'G', None) => shortest(size, 6),
-        ('v' | 'g' | 'G', Some(precision)) => significant(size, precision.clamp(1, 400)),
-        _ => return bad_verb(out, &Value::Float(number), verb),
+        ('e' | 'E', precision) => to_go_exponent(&format!("{size:.*e}", precision.unwrap_or(6).min(WIDTH_MAX))),
+        ('v' | 'g' | 'G', None) => format_shortest(size, 6),
+        ('v' | 'g' | 'G', Some(precision)) => format_significant(size, precision.clamp(1, 400)),
+        _ => return write_bad_verb(out, &Value::Float(number), verb),
     };
     let digits = if matches!(verb, 'E' | 'G') { digits.to_uppercase() } else { digits };
     let sign = match number {
@@ -184,7 +184,7 @@ fn real(out: &mut String, number: f64, verb: char, flags: Flags) {
     };
     let width = flags.width.unwrap_or(0).min(WIDTH_MAX);
     let zeros = if flags.zero && !flags.minus { width.saturating_sub(sign.len() + digits.len()) } else { 0 };
-    pad(out, &format!("{sign}{}{digits}", "0".repeat(zeros)), Flags { zero: false, ..flags });
+    write_padded(out, &format!("{sign}{}{digits}", "0".repeat(zeros)), Flags { zero: false, ..flags });
 }
 
 /// Quotes text as a Go string literal.
@@ -236,13 +236,13 @@ pub(crate) fn format(format: &str, arguments: &[Value]) -> String {
                 _ => flags.zero = true,
             }
         }
-        index(&mut letters, &mut next, &mut chosen);
-        flags.width = number(&mut letters, arguments, &mut next, &mut flags.minus);
+        parse_argument_index(&mut letters, &mut next, &mut chosen);
+        flags.width = parse_width(&mut letters, arguments, &mut next, &mut flags.minus);
         if letters.next_if_eq(&'.').is_some() {
-            index(&mut letters, &mut next, &mut chosen);
-            flags.precision = Some(number(&mut letters, arguments, &mut next, &mut false).unwrap_or(0));
+            parse_argument_index(&mut letters, &mut next, &mut chosen);
+            flags.precision = Some(parse_width(&mut letters, arguments, &mut next, &mut false).unwrap_or(0));
         }
-        index(&mut letters, &mut next, &mut chosen);
+        parse_argument_index(&mut letters, &mut next, &mut chosen);
         flags.zero &= !flags.minus;
         match (letters.next(), arguments.get(next)) {
             (None, _) => out.push_str("%!(NOVERB)"),
@@ -273,7 +273,7 @@ pub(crate) fn format(format: &str, arguments: &[Value]) -> String {
 type CharIter<'a> = std::iter::Peekable<std::str::Chars<'a>>;
 
 /// Parses an explicit argument index such as `[2]`.
-fn index(letters: &mut CharIter<'_>, next: &mut usize, chosen: &mut bool) {
+fn parse_argument_index(letters: &mut CharIter<'_>, next: &mut usize, chosen: &mut bool) {
     if letters.next_if_eq(&'[').is_none() {
         return;
     }
@@ -284,7 +284,7 @@ fn index(letters: &mut CharIter<'_>, next: &mut usize, chosen: &mut bool) {
 }
 
 /// Parses a width or precision: digits, or `*` to take it from an argument. A negative one aligns left.
-fn number(letters: &mut CharIter<'_>, arguments: &[Value], next: &mut usize, minus: &mut bool) -> Option<usize> {
+fn parse_width(letters: &mut CharIter<'_>, arguments: &[Value], next: &mut usize, minus: &mut bool) -> Option<usize> {
     if letters.next_if_eq(&'*').is_some() {
         let given = match arguments.get(*next).map(Value::plain) {
             Some(Value::Int(number)) => *number,

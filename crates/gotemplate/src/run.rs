@@ -10,7 +10,7 @@ use std::sync::Arc;
 const DEPTH_MAX: usize = 150;
 
 /// An execution error, with its position in the template.
-pub(crate) struct Fault {
+pub(crate) struct EvalError {
     pub(crate) at: usize,
     /// The start of the failing operand or command in the source.
     pub(crate) begin: usize,
@@ -18,7 +18,7 @@ pub(crate) struct Fault {
     pub(crate) why: String,
 }
 
-type EvalResult<T = ()> = Result<T, Fault>;
+type EvalResult<T = ()> = Result<T, EvalError>;
 
 /// Loop control flow: `Break(true)` is `break` and `Break(false)` is `continue`.
 type Flow = ControlFlow<bool>;
@@ -48,33 +48,33 @@ impl<'a> Evaluator<'a> {
         Self { text, tree, functions, limits, missing_key_is_error, out, variables, steps: 0, depth: 0 }
     }
 
-    pub(crate) fn fill(mut self, data: &Value) -> EvalResult<String> {
+    pub(crate) fn render_template(mut self, data: &Value) -> EvalResult<String> {
         self.variables.push(("$".into(), data.clone()));
         let tree = self.tree;
-        let _ended = self.nodes(&tree.main, data)?;
+        let _ended = self.eval_nodes(&tree.main, data)?;
         Ok(self.out)
     }
 
-    fn nodes(&mut self, nodes: &[Node], dot: &Value) -> EvalResult<Flow> {
+    fn eval_nodes(&mut self, nodes: &[Node], dot: &Value) -> EvalResult<Flow> {
         for node in nodes {
-            self.step(0, 0)?;
+            self.count_step(0, 0)?;
             let flow = match node {
                 Node::Text(text) => {
                     self.print(text)?;
                     Flow::Continue(())
                 }
                 Node::Action(pipe) => {
-                    let value = self.pipe(pipe, dot)?;
+                    let value = self.eval_pipeline(pipe, dot)?;
                     if pipe.variables.is_empty() {
                         self.print(&shown(&value))?;
                     }
                     Flow::Continue(())
                 }
-                Node::If(branch) => self.branch(branch, dot, false)?,
-                Node::With(branch) => self.branch(branch, dot, true)?,
-                Node::Range(branch) => self.range(branch, dot)?,
+                Node::If(branch) => self.eval_branch(branch, dot, false)?,
+                Node::With(branch) => self.eval_branch(branch, dot, true)?,
+                Node::Range(branch) => self.eval_range(branch, dot)?,
                 Node::Template { span, name, data } => {
-                    self.template(*span, name, data.as_ref(), dot)?;
+                    self.eval_template(*span, name, data.as_ref(), dot)?;
                     Flow::Continue(())
                 }
                 Node::Break => Flow::Break(true),
@@ -88,10 +88,10 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Counts one evaluation step and enforces the step limit, so that nested loops terminate.
-    fn step(&mut self, begin: usize, end: usize) -> EvalResult {
+    fn count_step(&mut self, begin: usize, end: usize) -> EvalResult {
         self.steps += 1;
         match self.steps > self.limits.steps {
-            true => Err(Fault { at: begin, begin, end, why: format!("more than {} steps", self.limits.steps) }),
+            true => Err(EvalError { at: begin, begin, end, why: format!("more than {} steps", self.limits.steps) }),
             false => Ok(()),
         }
     }
@@ -99,15 +99,15 @@ impl<'a> Evaluator<'a> {
     fn print(&mut self, text: &str) -> EvalResult {
         if self.out.len() + text.len() > self.limits.output_bytes {
             let why = format!("the result is larger than {} bytes", self.limits.output_bytes);
-            return Err(Fault { at: 0, begin: 0, end: 0, why });
+            return Err(EvalError { at: 0, begin: 0, end: 0, why });
         }
         self.out.push_str(text);
         Ok(())
     }
 
-    fn nested<T>(&mut self, at: usize, run: impl FnOnce(&mut Self) -> EvalResult<T>) -> EvalResult<T> {
+    fn eval_nested<T>(&mut self, at: usize, run: impl FnOnce(&mut Self) -> EvalResult<T>) -> EvalResult<T> {
         if self.depth == DEPTH_MAX {
-            return Err(Fault { at, begin: at, end: at, why: "exceeded maximum template depth".into() });
+            return Err(EvalError { at, begin: at, end: at, why: "exceeded maximum template depth".into() });
         }
         self.depth += 1;
         let variables = self.variables.len();
@@ -117,19 +117,19 @@ impl<'a> Evaluator<'a> {
         done
     }
 
-    fn branch(&mut self, branch: &Branch, dot: &Value, is_with: bool) -> EvalResult<Flow> {
-        self.nested(0, |run| {
-            let value = run.pipe(&branch.pipe, dot)?;
+    fn eval_branch(&mut self, branch: &Branch, dot: &Value, is_with: bool) -> EvalResult<Flow> {
+        self.eval_nested(0, |run| {
+            let value = run.eval_pipeline(&branch.pipe, dot)?;
             match value.is_true() {
-                true => run.nodes(&branch.then, if is_with { &value } else { dot }),
-                false => run.nodes(&branch.otherwise, dot),
+                true => run.eval_nodes(&branch.then, if is_with { &value } else { dot }),
+                false => run.eval_nodes(&branch.otherwise, dot),
             }
         })
     }
 
-    fn range(&mut self, branch: &Branch, dot: &Value) -> EvalResult<Flow> {
-        self.nested(0, |run| {
-            let value = run.pipe(&branch.pipe, dot)?;
+    fn eval_range(&mut self, branch: &Branch, dot: &Value) -> EvalResult<Flow> {
+        self.eval_nested(0, |run| {
+            let value = run.eval_pipeline(&branch.pipe, dot)?;
             let count = |number: usize| Value::Int(i128::try_from(number).unwrap_or(i128::MAX));
             let mut items: Box<dyn Iterator<Item = (Value, Value)>> = match value.plain() {
                 Value::Nil | Value::NilList => Box::new(std::iter::empty()),
@@ -144,12 +144,12 @@ impl<'a> Evaluator<'a> {
                     return Err(pipeline_error(&branch.pipe, why));
                 }
             };
-            let Some(first) = items.next() else { return run.nodes(&branch.otherwise, dot) };
+            let Some(first) = items.next() else { return run.eval_nodes(&branch.otherwise, dot) };
             let variables = run.variables.len();
             for (key, item) in std::iter::once(first).chain(items) {
-                run.step(0, 0)?;
+                run.count_step(0, 0)?;
                 run.set_loop_variables(&branch.pipe, &key, &item);
-                let flow = run.nodes(&branch.then, &item)?;
+                let flow = run.eval_nodes(&branch.then, &item)?;
                 run.variables.truncate(variables);
                 if flow == Flow::Break(true) {
                     break;
@@ -165,11 +165,11 @@ impl<'a> Evaluator<'a> {
             _ => vec![item],
         };
         for (name, value) in pipe.variables.iter().zip(values) {
-            self.set(name, value.clone(), pipe.assigns);
+            self.set_variable(name, value.clone(), pipe.assigns);
         }
     }
 
-    fn template(
+    fn eval_template(
         &mut self,
         (at, begin, end): (usize, usize, usize),
         name: &str,
@@ -178,57 +178,57 @@ impl<'a> Evaluator<'a> {
     ) -> EvalResult {
         let tree = self.tree;
         let Some(nodes) = tree.named.get(name) else {
-            return Err(Fault { at, begin, end, why: format!("template {} not defined", print::quote(name)) });
+            return Err(EvalError { at, begin, end, why: format!("template {} not defined", print::quote(name)) });
         };
-        let data = data.map_or(Ok(Value::Nil), |pipe| self.pipe(pipe, dot))?;
-        self.nested(at, |run| {
+        let data = data.map_or(Ok(Value::Nil), |pipe| self.eval_pipeline(pipe, dot))?;
+        self.eval_nested(at, |run| {
             let outer = std::mem::replace(&mut run.variables, vec![("$".into(), data.clone())]);
-            let done = run.nodes(nodes, &data);
+            let done = run.eval_nodes(nodes, &data);
             run.variables = outer;
             done.map(drop)
         })
     }
 
-    fn set(&mut self, name: &str, value: Value, assigns: bool) {
+    fn set_variable(&mut self, name: &str, value: Value, assigns: bool) {
         match self.variables.iter_mut().rev().find(|(known, _)| assigns && known == name) {
             Some((_, known)) => *known = value,
             None => self.variables.push((name.to_owned(), value)),
         }
     }
 
-    fn pipe(&mut self, pipe: &Pipe, dot: &Value) -> EvalResult<Value> {
+    fn eval_pipeline(&mut self, pipe: &Pipe, dot: &Value) -> EvalResult<Value> {
         let mut value = None;
         for command in &pipe.commands {
-            value = Some(self.command(command, dot, value)?);
+            value = Some(self.eval_command(command, dot, value)?);
         }
         let value = value.unwrap_or(Value::Nil);
         for name in &pipe.variables {
-            self.set(name, value.clone(), pipe.assigns);
+            self.set_variable(name, value.clone(), pipe.assigns);
         }
         Ok(value)
     }
 
     /// Evaluates one command of a pipeline. `last` is the previous command's result, passed as the final argument.
-    fn command(&mut self, terms: &[Term], dot: &Value, last: Option<Value>) -> EvalResult<Value> {
+    fn eval_command(&mut self, terms: &[Term], dot: &Value, last: Option<Value>) -> EvalResult<Value> {
         let [first, rest @ ..] = terms else { return Ok(Value::Nil) };
-        self.step(first.begin, first.end)?;
+        self.count_step(first.begin, first.end)?;
         if let TermKind::Function(name) = &first.kind {
-            return self.call(first, name, rest, dot, last);
+            return self.eval_call(first, name, rest, dot, last);
         }
-        let mut arguments = self.values(rest, dot)?;
+        let mut arguments = self.eval_terms(rest, dot)?;
         arguments.extend(last);
         match &first.kind {
-            TermKind::Nil => Err(fault(first, "nil is not a command")),
-            _ => self.value(first, dot, &arguments),
+            TermKind::Nil => Err(term_error(first, "nil is not a command")),
+            _ => self.eval_term(first, dot, &arguments),
         }
     }
 
-    fn values(&mut self, terms: &[Term], dot: &Value) -> EvalResult<Vec<Value>> {
-        terms.iter().map(|term| self.value(term, dot, &[])).collect()
+    fn eval_terms(&mut self, terms: &[Term], dot: &Value) -> EvalResult<Vec<Value>> {
+        terms.iter().map(|term| self.eval_term(term, dot, &[])).collect()
     }
 
     /// Evaluates a term. `arguments` are passed to its last field if that is a method.
-    fn value(&mut self, term: &Term, dot: &Value, arguments: &[Value]) -> EvalResult<Value> {
+    fn eval_term(&mut self, term: &Term, dot: &Value, arguments: &[Value]) -> EvalResult<Value> {
         let (start, fields) = match &term.kind {
             TermKind::Dot => (dot.clone(), &[][..]),
             TermKind::Constant(value) => (value.clone(), &[][..]),
@@ -238,15 +238,17 @@ impl<'a> Evaluator<'a> {
                 let known = self.variables.iter().rev().find(|(known, _)| known == name);
                 (known.map_or(Value::Nil, |(_, value)| value.clone()), &fields[..])
             }
-            TermKind::Inner(pipe, fields) => (self.nested(term.begin, |run| run.pipe(pipe, dot))?, &fields[..]),
-            TermKind::Function(name) => return self.call(term, name, &[], dot, None),
+            TermKind::Inner(pipe, fields) => {
+                (self.eval_nested(term.begin, |run| run.eval_pipeline(pipe, dot))?, &fields[..])
+            }
+            TermKind::Function(name) => return self.eval_call(term, name, &[], dot, None),
         };
         let Some((final_field, path)) = fields.split_last() else {
             return match arguments {
                 [] => Ok(start),
                 _ => {
                     let name = self.text.get(term.begin..term.end).unwrap_or_default().trim();
-                    Err(fault(term, format!("can't give argument to non-function {name}")))
+                    Err(term_error(term, format!("can't give argument to non-function {name}")))
                 }
             };
         };
@@ -260,14 +262,14 @@ impl<'a> Evaluator<'a> {
     fn field(&self, term: &Term, of: &Value, name: &str, arguments: &[Value]) -> EvalResult<Value> {
         let found = match of {
             Value::Nil if self.missing_key_is_error => {
-                return Err(fault(term, format!("nil data; no entry for key {}", print::quote(name))));
+                return Err(term_error(term, format!("nil data; no entry for key {}", print::quote(name))));
             }
             Value::Nil => Some(Value::Nil),
-            Value::NilPointer(kind) => return Err(fault(term, format!("nil pointer evaluating {kind}.{name}"))),
+            Value::NilPointer(kind) => return Err(term_error(term, format!("nil pointer evaluating {kind}.{name}"))),
             Value::Struct(body) => body.field(name).cloned(),
             Value::Map(map) => match map.entries.get(name) {
                 None if self.missing_key_is_error => {
-                    return Err(fault(term, format!("map has no entry for key {}", print::quote(name))));
+                    return Err(term_error(term, format!("map has no entry for key {}", print::quote(name))));
                 }
                 found => Some(found.cloned().unwrap_or(Value::Nil)),
             },
@@ -280,44 +282,59 @@ impl<'a> Evaluator<'a> {
         match found {
             Some(Value::Method(method)) => method(arguments).map_err(|why| call_error(term, term.end, name, why)),
             Some(_) if !arguments.is_empty() => {
-                Err(fault(term, format!("{name} has arguments but cannot be invoked as function")))
+                Err(term_error(term, format!("{name} has arguments but cannot be invoked as function")))
             }
             Some(value) => Ok(value),
-            None => Err(fault(term, format!("can't evaluate field {name} in type {}", of.type_name()))),
+            None => Err(term_error(term, format!("can't evaluate field {name} in type {}", of.type_name()))),
         }
     }
 
-    fn call(&mut self, term: &Term, name: &str, rest: &[Term], dot: &Value, last: Option<Value>) -> EvalResult<Value> {
+    fn eval_call(
+        &mut self,
+        term: &Term,
+        name: &str,
+        rest: &[Term],
+        dot: &Value,
+        last: Option<Value>,
+    ) -> EvalResult<Value> {
         if let "and" | "or" = name {
-            return self.logic(term, name == "and", rest, dot, last);
+            return self.eval_and_or(term, name == "and", rest, dot, last);
         }
-        let mut arguments = self.values(rest, dot)?;
+        let mut arguments = self.eval_terms(rest, dot)?;
         arguments.extend(last);
         let function: Option<Function> = self.functions.get(name).map(Arc::clone);
         let function =
-            function.ok_or_else(|| fault(term, format!("{} is not a defined function", print::quote(name))))?;
+            function.ok_or_else(|| term_error(term, format!("{} is not a defined function", print::quote(name))))?;
         let end = rest.last().map_or(term.end, |last| last.end);
         let value = function(&arguments).map_err(|why| call_error(term, end, name, why))?;
         match &value {
             Value::Text(text) if text.len() > self.limits.output_bytes => {
-                Err(fault(term, format!("the result is larger than {} bytes", self.limits.output_bytes)))
+                Err(term_error(term, format!("the result is larger than {} bytes", self.limits.output_bytes)))
             }
             _ => Ok(value),
         }
     }
 
     /// Evaluates `and` or `or` with short-circuiting.
-    fn logic(&mut self, term: &Term, all: bool, rest: &[Term], dot: &Value, last: Option<Value>) -> EvalResult<Value> {
+    fn eval_and_or(
+        &mut self,
+        term: &Term,
+        all: bool,
+        rest: &[Term],
+        dot: &Value,
+        last: Option<Value>,
+    ) -> EvalResult<Value> {
         let mut value = None;
         for operand in rest {
-            let operand = self.value(operand, dot, &[])?;
+            let operand = self.eval_term(operand, dot, &[])?;
             if operand.is_true() != all {
                 return Ok(operand);
             }
             value = Some(operand);
         }
         let name = if all { "and" } else { "or" };
-        last.or(value).ok_or_else(|| fault(term, format!("wrong number of args for {name}: want at least 1 got 0")))
+        last.or(value)
+            .ok_or_else(|| term_error(term, format!("wrong number of args for {name}: want at least 1 got 0")))
     }
 }
 
@@ -329,21 +346,21 @@ fn shown(value: &Value) -> String {
     }
 }
 
-fn fault(term: &Term, why: impl Into<String>) -> Fault {
-    Fault { at: term.at, begin: term.begin, end: term.end, why: why.into() }
+fn term_error(term: &Term, why: impl Into<String>) -> EvalError {
+    EvalError { at: term.at, begin: term.begin, end: term.end, why: why.into() }
 }
 
 /// Wraps a function's error with the whole call, or with its name alone for a wrong number of arguments.
-fn call_error(term: &Term, end: usize, name: &str, why: String) -> Fault {
+fn call_error(term: &Term, end: usize, name: &str, why: String) -> EvalError {
     match why.starts_with("wrong number of args") {
-        true => fault(term, why),
-        false => Fault { end, ..fault(term, format!("error calling {name}: {why}")) },
+        true => term_error(term, why),
+        false => EvalError { end, ..term_error(term, format!("error calling {name}: {why}")) },
     }
 }
 
-fn pipeline_error(pipe: &Pipe, why: String) -> Fault {
+fn pipeline_error(pipe: &Pipe, why: String) -> EvalError {
     match pipe.commands.first().and_then(|command| command.first()) {
-        Some(term) => fault(term, why),
-        None => Fault { at: 0, begin: 0, end: 0, why },
+        Some(term) => term_error(term, why),
+        None => EvalError { at: 0, begin: 0, end: 0, why },
     }
 }

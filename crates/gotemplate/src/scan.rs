@@ -4,11 +4,11 @@
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Token {
     pub(crate) at: usize,
-    pub(crate) kind: Kind,
+    pub(crate) kind: TokenKind,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Kind {
+pub(crate) enum TokenKind {
     /// Text outside of actions, trimmed if an adjacent action has a trim marker.
     Text(String),
     Open,
@@ -35,7 +35,7 @@ pub(crate) enum Kind {
 }
 
 /// A syntax error: its byte offset and message.
-pub(crate) type Fault = (usize, String);
+pub(crate) type SyntaxError = (usize, String);
 
 /// The whitespace characters that trim markers remove.
 const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
@@ -44,7 +44,7 @@ const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 ///
 /// # Errors
 /// An action, string or comment is unterminated, or a character is invalid.
-pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, Fault> {
+pub(crate) fn tokenize(text: &str) -> Result<Vec<Token>, SyntaxError> {
     let mut tokens = Vec::new();
     let mut at = 0;
     let mut trim_next = false;
@@ -61,22 +61,22 @@ pub(crate) fn tokens(text: &str) -> Result<Vec<Token>, Fault> {
             plain = plain.trim_end_matches(WHITESPACE);
         }
         if !plain.is_empty() {
-            tokens.push(Token { at: begin, kind: Kind::Text(plain.to_owned()) });
+            tokens.push(Token { at: begin, kind: TokenKind::Text(plain.to_owned()) });
         }
         let Some(open) = found else { return Ok(tokens) };
         let inside = open + if trims { 3 } else { 2 };
         (at, trim_next) = match text[inside..].trim_start_matches(if trims { &WHITESPACE[..] } else { &[] }) {
-            rest if rest.starts_with("/*") => comment(text, text.len() - rest.len())?,
+            rest if rest.starts_with("/*") => skip_comment(text, text.len() - rest.len())?,
             _ => {
-                tokens.push(Token { at: open, kind: Kind::Open });
-                Action { text, at: inside }.scan(&mut tokens)?
+                tokens.push(Token { at: open, kind: TokenKind::Open });
+                ActionScanner { text, at: inside }.scan(&mut tokens)?
             }
         };
     }
 }
 
 /// Skips a comment. Returns the offset after it and whether the following text is trimmed.
-fn comment(text: &str, at: usize) -> Result<(usize, bool), Fault> {
+fn skip_comment(text: &str, at: usize) -> Result<(usize, bool), SyntaxError> {
     let end = text[at..].find("*/").ok_or_else(|| (at, "unclosed comment".to_owned()))? + at + 2;
     end_of_action(text, end).ok_or_else(|| (at, "comment ends before closing delimiter".into()))
 }
@@ -91,28 +91,28 @@ fn end_of_action(text: &str, at: usize) -> Option<(usize, bool)> {
 }
 
 /// Scans the text between `{{` and `}}`.
-struct Action<'a> {
+struct ActionScanner<'a> {
     text: &'a str,
     at: usize,
 }
 
-impl Action<'_> {
-    fn scan(mut self, tokens: &mut Vec<Token>) -> Result<(usize, bool), Fault> {
+impl ActionScanner<'_> {
+    fn scan(mut self, tokens: &mut Vec<Token>) -> Result<(usize, bool), SyntaxError> {
         loop {
             let begin = self.at;
             if let Some(end) = end_of_action(self.text, begin) {
-                tokens.push(Token { at: begin, kind: Kind::Close });
+                tokens.push(Token { at: begin, kind: TokenKind::Close });
                 return Ok(end);
             }
             let Some(first) = self.text[begin..].chars().next() else {
                 return Err((begin, "unclosed action".into()));
             };
-            let kind = self.token(first)?;
+            let kind = self.scan_token(first)?;
             tokens.push(Token { at: begin, kind });
         }
     }
 
-    fn token(&mut self, first: char) -> Result<Kind, Fault> {
+    fn scan_token(&mut self, first: char) -> Result<TokenKind, SyntaxError> {
         let begin = self.at;
         self.at += first.len_utf8();
         let next = self.text[self.at..].chars().next();
@@ -121,50 +121,50 @@ impl Action<'_> {
                 while self.text[self.at..].starts_with(WHITESPACE) && end_of_action(self.text, self.at).is_none() {
                     self.at += 1;
                 }
-                Kind::Space
+                TokenKind::Space
             }
-            '|' => Kind::Pipe,
-            ',' => Kind::Comma,
-            '(' => Kind::LeftParen,
-            ')' => Kind::RightParen,
-            '=' => Kind::Assign,
+            '|' => TokenKind::Pipe,
+            ',' => TokenKind::Comma,
+            '(' => TokenKind::LeftParen,
+            ')' => TokenKind::RightParen,
+            '=' => TokenKind::Assign,
             ':' if next == Some('=') => {
                 self.at += 1;
-                Kind::Declare
+                TokenKind::Declare
             }
             ':' => return Err((begin, "expected :=".into())),
-            '"' => self.quoted(begin)?,
-            '\'' => self.character(begin)?,
+            '"' => self.scan_string(begin)?,
+            '\'' => self.scan_character(begin)?,
             '`' => {
                 let end = self.text[self.at..].find('`');
                 let end = end.ok_or_else(|| (begin, "unterminated raw quoted string".to_owned()))? + self.at;
                 let raw = self.text[self.at..end].to_owned();
                 self.at = end + 1;
-                Kind::Quoted(raw)
+                TokenKind::Quoted(raw)
             }
-            '.' if next.is_none_or(|c| !c.is_ascii_digit()) => match self.word() {
-                word if word.is_empty() => Kind::Dot,
-                word => Kind::Field(self.check_name_end(begin, word)?),
+            '.' if next.is_none_or(|c| !c.is_ascii_digit()) => match self.scan_word() {
+                word if word.is_empty() => TokenKind::Dot,
+                word => TokenKind::Field(self.check_name_end(begin, word)?),
             },
             '$' => {
-                let word = self.word();
-                Kind::Variable(self.check_name_end(begin, format!("${word}"))?)
+                let word = self.scan_word();
+                TokenKind::Variable(self.check_name_end(begin, format!("${word}"))?)
             }
             '+' | '-' | '.' | '0'..='9' => {
                 self.at = begin;
-                Kind::Number(self.number(begin)?)
+                TokenKind::Number(self.scan_number(begin)?)
             }
             c if c == '_' || c.is_alphanumeric() => {
                 self.at = begin;
-                let word = self.word();
-                Kind::Word(self.check_name_end(begin, word)?)
+                let word = self.scan_word();
+                TokenKind::Word(self.check_name_end(begin, word)?)
             }
-            c if c.is_ascii_graphic() => Kind::Other(c),
+            c if c.is_ascii_graphic() => TokenKind::Other(c),
             other => return Err((begin, format!("unrecognized character in action: {}", describe_char(other)))),
         })
     }
 
-    fn word(&mut self) -> String {
+    fn scan_word(&mut self) -> String {
         let rest = &self.text[self.at..];
         let end = rest.find(|c: char| c != '_' && !c.is_alphanumeric()).unwrap_or(rest.len());
         self.at += end;
@@ -172,7 +172,7 @@ impl Action<'_> {
     }
 
     /// Checks that a name is followed by a valid delimiter. For example, `.a+b` is not a field.
-    fn check_name_end(&self, begin: usize, word: String) -> Result<String, Fault> {
+    fn check_name_end(&self, begin: usize, word: String) -> Result<String, SyntaxError> {
         let rest = &self.text[self.at..];
         let bad = rest.chars().next().filter(|c| !WHITESPACE.contains(c) && !".,|:()".contains(*c));
         match bad {
@@ -181,7 +181,7 @@ impl Action<'_> {
         }
     }
 
-    fn number(&mut self, begin: usize) -> Result<String, Fault> {
+    fn scan_number(&mut self, begin: usize) -> Result<String, SyntaxError> {
         let rest = &self.text[begin..];
         let mut previous = ' ';
         let part = |c: char| {
@@ -199,23 +199,23 @@ impl Action<'_> {
         Ok(digits.to_owned())
     }
 
-    fn character(&mut self, begin: usize) -> Result<Kind, Fault> {
-        let Kind::Quoted(inner) = self.until('\'', begin, "unterminated character constant")? else {
+    fn scan_character(&mut self, begin: usize) -> Result<TokenKind, SyntaxError> {
+        let TokenKind::Quoted(inner) = self.scan_until_quote('\'', begin, "unterminated character constant")? else {
             return Err((begin, "malformed character constant".into()));
         };
         let mut letters = inner.chars();
         match (letters.next(), letters.next()) {
-            (Some(letter), None) => Ok(Kind::Character(letter)),
+            (Some(letter), None) => Ok(TokenKind::Character(letter)),
             _ => Err((begin, format!("malformed character constant: '{inner}'"))),
         }
     }
 
-    fn quoted(&mut self, begin: usize) -> Result<Kind, Fault> {
-        self.until('"', begin, "unterminated quoted string")
+    fn scan_string(&mut self, begin: usize) -> Result<TokenKind, SyntaxError> {
+        self.scan_until_quote('"', begin, "unterminated quoted string")
     }
 
     /// Reads to a closing quote and resolves escapes.
-    fn until(&mut self, quote: char, begin: usize, unclosed: &str) -> Result<Kind, Fault> {
+    fn scan_until_quote(&mut self, quote: char, begin: usize, unclosed: &str) -> Result<TokenKind, SyntaxError> {
         let mut bytes = Vec::new();
         let mut letters = self.text[self.at..].char_indices();
         while let Some((offset, letter)) = letters.next() {
@@ -223,9 +223,10 @@ impl Action<'_> {
                 '\n' => break,
                 c if c == quote => {
                     self.at += offset + 1;
-                    return Ok(Kind::Quoted(String::from_utf8_lossy(&bytes).into_owned()));
+                    return Ok(TokenKind::Quoted(String::from_utf8_lossy(&bytes).into_owned()));
                 }
-                '\\' => escape(&mut letters, quote, &mut bytes).ok_or_else(|| (begin, "invalid syntax".to_owned()))?,
+                '\\' => decode_escape(&mut letters, quote, &mut bytes)
+                    .ok_or_else(|| (begin, "invalid syntax".to_owned()))?,
                 c => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
@@ -239,7 +240,7 @@ fn describe_char(c: char) -> String {
 }
 
 /// Decodes the escape sequence after a backslash.
-fn escape(letters: &mut std::str::CharIndices<'_>, quote: char, bytes: &mut Vec<u8>) -> Option<()> {
+fn decode_escape(letters: &mut std::str::CharIndices<'_>, quote: char, bytes: &mut Vec<u8>) -> Option<()> {
     let letter = letters.next()?.1;
     let mut digits = |first: Option<char>, count: usize, radix: u32| {
         let more = letters.by_ref().take(count).map(|(_, c)| c);

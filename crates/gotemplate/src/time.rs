@@ -7,10 +7,10 @@ use std::sync::Arc;
 /// Converts RFC 3339 text to a time value that prints as in Go. Other text stays a string.
 pub(crate) fn time(text: &str) -> Value {
     DateTime::parse_from_rfc3339(text)
-        .map_or_else(|_| Value::text(text), |at| shown(go_time(&at), Value::text(text), "time.Time"))
+        .map_or_else(|_| Value::text(text), |at| with_display_text(go_time(&at), Value::text(text), "time.Time"))
 }
 
-fn shown(text: String, plain: Value, kind: &'static str) -> Value {
+fn with_display_text(text: String, plain: Value, kind: &'static str) -> Value {
     Value::Shown(Arc::new(Shown { text, plain, kind }))
 }
 
@@ -48,7 +48,7 @@ fn time_method(at: DateTime<FixedOffset>, name: &str) -> Option<Value> {
         "UTC" => time(&at.to_utc().to_rfc3339_opts(SecondsFormat::AutoSi, true)),
         "Local" => time(&at.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::AutoSi, true)),
         "Format" => Value::Method(Arc::new(move |arguments| match arguments {
-            [Value::Text(layout)] => Ok(Value::from(formatted(&at, layout))),
+            [Value::Text(layout)] => Ok(Value::from(format_with_layout(&at, layout))),
             _ => Err("wrong number of args for Format: want 1, a layout".into()),
         })),
         _ => return None,
@@ -56,7 +56,7 @@ fn time_method(at: DateTime<FixedOffset>, name: &str) -> Option<Value> {
 }
 
 /// Formats a time with a Go layout, which is written as an example of the reference time.
-fn formatted(at: &DateTime<FixedOffset>, layout: &str) -> String {
+fn format_with_layout(at: &DateTime<FixedOffset>, layout: &str) -> String {
     const PARTS: [(&str, &str); 23] = [
         ("January", "%B"),
         ("Jan", "%b"),
@@ -114,7 +114,7 @@ pub fn go_time(at: &DateTime<FixedOffset>) -> String {
 
 /// Creates a duration value from nanoseconds, which prints as `1m30s`.
 pub fn duration(nanoseconds: i64) -> Value {
-    shown(skep_units::duration::text(nanoseconds), Value::Int(nanoseconds.into()), "time.Duration")
+    with_display_text(skep_units::duration::text(nanoseconds), Value::Int(nanoseconds.into()), "time.Duration")
 }
 
 #[cfg(test)]
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn layouts_are_samples() {
         let at = DateTime::parse_from_rfc3339("2026-03-04T15:06:07.5Z").unwrap();
-        assert_eq!(formatted(&at, "2006-01-02T15:04:05Z07:00 Mon Jan _2"), "2026-03-04T15:06:07Z Wed Mar  4");
+        assert_eq!(format_with_layout(&at, "2006-01-02T15:04:05Z07:00 Mon Jan _2"), "2026-03-04T15:06:07Z Wed Mar  4");
         assert_eq!(go_time(&at), "2026-03-04 15:06:07.5 +0000 UTC");
     }
 }

@@ -171,11 +171,11 @@ fn write_json(value: &Value, out: &mut String) {
         Value::Nil | Value::NilPointer(_) | Value::NilList | Value::Method(_) => out.push_str("null"),
         Value::Bool(flag) => out.push_str(if *flag { "true" } else { "false" }),
         Value::Int(number) => out.push_str(&number.to_string()),
-        Value::Float(number) => out.push_str(&crate::float::json_number(*number)),
-        Value::Text(text) => out.push_str(&quoted(text)),
+        Value::Float(number) => out.push_str(&crate::float::format_json_number(*number)),
+        Value::Text(text) => out.push_str(&quote_json(text)),
         Value::Bytes(bytes) => {
             use base64::Engine as _;
-            out.push_str(&quoted(&base64::engine::general_purpose::STANDARD.encode(bytes)));
+            out.push_str(&quote_json(&base64::engine::general_purpose::STANDARD.encode(bytes)));
         }
         Value::List(list) => {
             out.push('[');
@@ -208,7 +208,7 @@ fn write_struct(body: &Struct, out: &mut String) {
                 let mut fields = String::new();
                 write_struct(inner, &mut fields);
                 if !fields.is_empty() {
-                    separate(out);
+                    write_separator(out);
                     out.push_str(&fields);
                 }
             }
@@ -220,21 +220,21 @@ fn write_struct(body: &Struct, out: &mut String) {
 
 fn write_fields<'a>(fields: impl IntoIterator<Item = (&'a str, &'a Value)>, out: &mut String) {
     for (name, value) in fields {
-        separate(out);
-        out.push_str(&quoted(name));
+        write_separator(out);
+        out.push_str(&quote_json(name));
         out.push(':');
         write_json(value, out);
     }
 }
 
 /// Writes a comma, unless an object has just been opened.
-fn separate(out: &mut String) {
+fn write_separator(out: &mut String) {
     if !out.is_empty() && !out.ends_with('{') {
         out.push(',');
     }
 }
 
-fn quoted(text: &str) -> String {
+fn quote_json(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 use serde_json::{Value as Json, json};
-use skep_gotemplate::{Field, Functions, Limits, Shapes, Struct, Template, Value};
+use skep_gotemplate::{Field, Functions, Limits, Struct, StructTypes, Template, Value};
 use std::sync::Arc;
 
 const SHAPES: &str = "
@@ -25,7 +25,7 @@ fn data() -> Value {
         },
         "Data": "aGk=", "Any": {"a": 1, "b": null, "c": [true, "x", null], "d": {"e": 2.5}}, "Sizes": [3, 255],
     });
-    let Value::Struct(body) = Shapes::read(SHAPES).fill("main.Data", &json) else { panic!("no struct") };
+    let Value::Struct(body) = StructTypes::read(SHAPES).fill("main.Data", &json) else { panic!("no struct") };
     let label = Value::Method(Arc::new(|arguments| match arguments {
         [Value::Text(name)] => Ok(Value::text(if &**name == "x" { "y" } else { "" })),
         _ => Err(format!("wrong number of args for Label: want 1 got {}", arguments.len())),

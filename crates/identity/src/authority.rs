@@ -75,7 +75,7 @@ impl CertificateAuthority {
     /// # Errors
     /// Either PEM is malformed, or the key does not match the certificate.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self> {
-        let (key, key_pem) = crate::key::read(key_pem)?;
+        let (key, key_pem) = crate::key::parse_private_key(key_pem)?;
         let der = crate::pem::first_certificate(cert_pem)?;
         crate::peer::check_key_matches(&der, &key)?;
         let issuer = Issuer::from_ca_cert_der(&der, key)?;
@@ -181,7 +181,7 @@ impl fmt::Debug for CertificateAuthority {
 /// # Errors
 /// The PEM is malformed, is not a single CA certificate, or expires within a year.
 pub fn check_root(cert_pem: &str, now: Timestamp) -> Result<()> {
-    if crate::pem::certificates(cert_pem)?.len() != 1 {
+    if crate::pem::parse_certificates(cert_pem)?.len() != 1 {
         return Err(IdentityError::Root("it must be a single certificate".into()));
     }
     crate::peer::check_root(&crate::pem::first_certificate(cert_pem)?, now.plus(USER_ROOT_VALIDITY_MIN))

@@ -3,7 +3,7 @@
 use crate::authority::NodeSubject;
 use crate::csr::parse_request;
 use crate::error::{IdentityError, Result};
-use crate::peer::{Peer, names_of, public_key_of};
+use crate::peer::{Peer, dns_names_of, public_key_of};
 use rcgen::PublicKeyData;
 use serde::{Deserialize, Serialize};
 
@@ -132,7 +132,7 @@ pub fn check_issued(chain_pem: &str, csr_pem: &str, subject: &NodeSubject, root_
     if Peer::from_der(&leaf)? != (Peer { node_id, role, cluster_id }) {
         return refused("its certificate is for another subject");
     }
-    let named = names_of(&leaf)?;
+    let named = dns_names_of(&leaf)?;
     if let Some(missing) = subject.names().iter().find(|name| !named.contains(name)) {
         return refused(&format!("its certificate does not hold for the name {missing}"));
     }

@@ -5,7 +5,7 @@ use crate::error::{IdentityError, Result};
 use crate::issuer::Issuer;
 use crate::peer::{Peer, Validity, certificate_validity};
 use crate::store::StoredIdentity;
-use crate::tls::{self, Keys};
+use crate::tls::{self, TlsKeys};
 use rustls::{ClientConfig, ServerConfig};
 use skep_model::id::{ClusterId, NodeId};
 use skep_model::node::Role;
@@ -36,14 +36,14 @@ struct LiveState {
     root_pem: Arc<str>,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    keys: Arc<Keys>,
+    keys: Arc<TlsKeys>,
 }
 
 impl LiveState {
     fn new(parts: &StoredIdentity) -> Result<(Peer, Self)> {
         let leaf = crate::pem::first_certificate(&parts.chain_pem)?;
         let peer = Peer::from_der(&leaf)?;
-        let keys = Arc::new(Keys::new(&parts.root_pem, &parts.chain_pem, &parts.key_pem)?);
+        let keys = Arc::new(TlsKeys::new(&parts.root_pem, &parts.chain_pem, &parts.key_pem)?);
         let live = Self {
             role: peer.role,
             validity: certificate_validity(&leaf)?,
@@ -75,7 +75,7 @@ impl Identity {
     /// A part is malformed, or the certificate does not match the key, is for another node, or does not validate
     /// against these roots.
     pub fn replace(&self, parts: &StoredIdentity) -> Result<()> {
-        let live = self.checked(parts)?;
+        let live = self.validate_live_state(parts)?;
         *self.shared.live.write().unwrap_or_else(PoisonError::into_inner) = live;
         self.shared.changed.send_modify(|count| *count += 1);
         Ok(())
@@ -86,10 +86,10 @@ impl Identity {
     /// # Errors
     /// As for `replace`.
     pub fn check(&self, parts: &StoredIdentity) -> Result<()> {
-        self.checked(parts).map(drop)
+        self.validate_live_state(parts).map(drop)
     }
 
-    fn checked(&self, parts: &StoredIdentity) -> Result<LiveState> {
+    fn validate_live_state(&self, parts: &StoredIdentity) -> Result<LiveState> {
         let (peer, live) = LiveState::new(parts)?;
         if peer.node_id != self.shared.node_id {
             return Err(IdentityError::OtherNode {
@@ -111,22 +111,22 @@ impl Identity {
 
     /// Returns the role in the current certificate.
     pub fn role(&self) -> Role {
-        self.live().role
+        self.live_state().role
     }
 
     /// Returns the validity period of the current certificate.
     pub fn validity(&self) -> Validity {
-        self.live().validity
+        self.live_state().validity
     }
 
     /// The roots this node trusts.
     pub fn root_pem(&self) -> Arc<str> {
-        self.live().root_pem
+        self.live_state().root_pem
     }
 
     /// Returns the present certificate's issuer; `None` if it is neither in the chain nor a root.
     pub fn issuer(&self) -> Option<Issuer> {
-        self.live().issuer
+        self.live_state().issuer
     }
 
     /// Subscribes to a counter that increases with each renewal or change of roots.
@@ -137,13 +137,13 @@ impl Identity {
     /// Returns the TLS server configuration. Client certificates are optional, for joining nodes, but must be from this
     /// swarm if presented. Call this for each handshake.
     pub fn server_config(&self) -> Arc<ServerConfig> {
-        self.live().server
+        self.live_state().server
     }
 
     /// Returns the TLS client configuration, which verifies servers against the swarm's roots. Call this for each
     /// handshake.
     pub fn client_config(&self) -> Arc<ClientConfig> {
-        self.live().client
+        self.live_state().client
     }
 
     /// Returns an HTTP/1.1 client configuration that presents this node's certificate and trusts the swarm's roots plus
@@ -152,7 +152,7 @@ impl Identity {
     /// # Errors
     /// The roots are malformed.
     pub fn https_config(&self, other_roots_pem: &str) -> Result<ClientConfig> {
-        let live = self.live();
+        let live = self.live_state();
         tls::https_config_with(&format!("{}\n{other_roots_pem}", live.root_pem.trim_end()), Some(live.keys))
     }
 
@@ -174,7 +174,7 @@ impl Identity {
         tls::connect_lazy(address, Box::new(move || identity.client_config()))
     }
 
-    fn live(&self) -> LiveState {
+    fn live_state(&self) -> LiveState {
         self.shared.live.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the signer of a certificate.
 
 use crate::error::{IdentityError, Result};
-use crate::peer::parse;
+use crate::peer::parse_certificate;
 
 /// The signer of the swarm's certificates, as nodes report it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,10 +18,10 @@ impl Issuer {
     /// # Errors
     /// When a part is malformed or the signer is not among them.
     pub fn of_chain(chain_pem: &str, root_pem: &str) -> Result<Self> {
-        let chain = crate::pem::certificates(chain_pem)?;
+        let chain = crate::pem::parse_certificates(chain_pem)?;
         let Some((leaf, rest)) = chain.split_first() else { return Err(IdentityError::Key) };
-        let candidates = [rest, &crate::pem::certificates(root_pem)?].concat();
-        let signer = crate::tls::signer_of(leaf, &candidates)
+        let candidates = [rest, &crate::pem::parse_certificates(root_pem)?].concat();
+        let signer = crate::tls::find_signer(leaf, &candidates)
             .ok_or_else(|| IdentityError::Certificate("nothing here signed it".into()))?;
         Self::of_der(signer)
     }
@@ -35,7 +35,7 @@ impl Issuer {
     }
 
     fn of_der(der: &[u8]) -> Result<Self> {
-        let cert = parse(der)?;
+        let cert = parse_certificate(der)?;
         Ok(Self { subject_der: cert.subject().as_raw().to_vec(), public_key_der: cert.public_key().raw.to_vec() })
     }
 }

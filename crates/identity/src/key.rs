@@ -15,7 +15,7 @@ const ENCRYPTED: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRY
 
 /// Parses PKCS#8, SEC 1 (`openssl ecparam`, `openssl ec`) and PKCS#1 (`openssl genrsa -traditional`). Also returns the
 /// key as PKCS#8, the only format that is stored.
-pub(crate) fn read(pem: &str) -> Result<(KeyPair, Zeroizing<String>)> {
+pub(crate) fn parse_private_key(pem: &str) -> Result<(KeyPair, Zeroizing<String>)> {
     if ENCRYPTED.iter().any(|mark| pem.contains(mark)) {
         return Err(IdentityError::EncryptedKey);
     }
@@ -88,7 +88,7 @@ mod tests {
         ] {
             let pem = openssl(arguments);
             assert!(pem.contains(mark), "{arguments}");
-            let (key, kept) = read(&pem).unwrap_or_else(|error| panic!("{arguments}: {error}"));
+            let (key, kept) = parse_private_key(&pem).unwrap_or_else(|error| panic!("{arguments}: {error}"));
             assert!(kept.starts_with("-----BEGIN PRIVATE KEY-----"), "{arguments}");
             assert_eq!(KeyPair::from_pem(&kept).unwrap().public_key_raw(), key.public_key_raw(), "{arguments}");
         }
@@ -101,7 +101,7 @@ mod tests {
             "genrsa -traditional -aes256 -passout pass:secret 2048",
         ];
         for arguments in keys {
-            let error = read(&openssl(arguments)).err().unwrap().to_string();
+            let error = parse_private_key(&openssl(arguments)).err().unwrap().to_string();
             assert!(error.contains("openssl pkey"), "{arguments}: {error}");
         }
     }
@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn what_is_no_key_is_refused() {
         for pem in ["", "garbage", "-----BEGIN EC PRIVATE KEY-----\nMAA=\n-----END EC PRIVATE KEY-----\n"] {
-            assert!(matches!(read(pem), Err(IdentityError::Key)), "{pem:?}");
+            assert!(matches!(parse_private_key(pem), Err(IdentityError::Key)), "{pem:?}");
         }
     }
 }

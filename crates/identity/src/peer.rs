@@ -35,17 +35,17 @@ impl Peer {
     /// # Errors
     /// The certificate is malformed or lacks a node id or role.
     pub fn from_der(der: &[u8]) -> Result<Self> {
-        let cert = parse(der)?;
+        let cert = parse_certificate(der)?;
         let subject = cert.subject();
-        let unit = text(subject.iter_organizational_unit().next(), "organisational unit")?;
+        let unit = attribute_text(subject.iter_organizational_unit().next(), "organisational unit")?;
         let role = [Role::Worker, Role::Manager]
             .into_iter()
             .find(|role| role.certificate_unit() == unit)
             .ok_or_else(|| IdentityError::Certificate(format!("unknown role {unit:?}")))?;
         Ok(Self {
-            node_id: text(subject.iter_common_name().next(), "common name")?.into(),
+            node_id: attribute_text(subject.iter_common_name().next(), "common name")?.into(),
             role,
-            cluster_id: text(subject.iter_organization().next(), "organisation")?.into(),
+            cluster_id: attribute_text(subject.iter_organization().next(), "organisation")?.into(),
         })
     }
 }
@@ -55,7 +55,7 @@ impl Peer {
 /// # Errors
 /// The certificate is malformed.
 pub fn certificate_validity(der: &[u8]) -> Result<Validity> {
-    let cert = parse(der)?;
+    let cert = parse_certificate(der)?;
     let at = |seconds: i64| Timestamp(seconds.saturating_mul(1_000_000_000));
     Ok(Validity {
         not_before: at(cert.validity().not_before.timestamp()),
@@ -73,7 +73,7 @@ pub fn chain_validity(chain_pem: &str) -> Result<Validity> {
 
 /// Checks that a certificate can be the swarm's root and is valid at least until `until`.
 pub(crate) fn check_root(der: &[u8], until: Timestamp) -> Result<()> {
-    let cert = parse(der)?;
+    let cert = parse_certificate(der)?;
     let is_ca = cert.basic_constraints().ok().flatten().is_some_and(|constraints| constraints.value.ca);
     if !is_ca {
         return Err(IdentityError::Root("it is not a CA certificate".into()));
@@ -88,7 +88,7 @@ pub(crate) fn check_root(der: &[u8], until: Timestamp) -> Result<()> {
 /// Returns a certificate's subject in a form that can be copied byte for byte into another certificate.
 pub(crate) fn subject_of(der: &[u8]) -> Result<DistinguishedName> {
     let unsupported = || IdentityError::Root("its subject has an attribute of an unsupported kind".into());
-    let cert = parse(der)?;
+    let cert = parse_certificate(der)?;
     let mut name = DistinguishedName::new();
     for attribute in cert.subject().iter_attributes() {
         let oid: Vec<u64> = attribute.attr_type().iter().ok_or_else(unsupported)?.collect();
@@ -114,17 +114,17 @@ pub(crate) fn subject_of(der: &[u8]) -> Result<DistinguishedName> {
 /// When the certificate is malformed.
 pub fn public_key_digest(chain_pem: &str) -> Result<String> {
     let der = crate::pem::first_certificate(chain_pem)?;
-    Ok(hex::encode(Sha256::digest(parse(&der)?.public_key().raw)))
+    Ok(hex::encode(Sha256::digest(parse_certificate(&der)?.public_key().raw)))
 }
 
 /// SubjectPublicKeyInfo of a certificate, in DER.
 pub(crate) fn public_key_of(der: &[u8]) -> Result<Vec<u8>> {
-    Ok(parse(der)?.public_key().raw.to_vec())
+    Ok(parse_certificate(der)?.public_key().raw.to_vec())
 }
 
 /// Returns the DNS names that a certificate is valid for.
-pub(crate) fn names_of(der: &[u8]) -> Result<Vec<String>> {
-    let cert = parse(der)?;
+pub(crate) fn dns_names_of(der: &[u8]) -> Result<Vec<String>> {
+    let cert = parse_certificate(der)?;
     let malformed = |e: x509_parser::error::X509Error| IdentityError::Certificate(e.to_string());
     let names = cert.subject_alternative_name().map_err(malformed)?;
     let names = names.into_iter().flat_map(|names| &names.value.general_names);
@@ -137,16 +137,16 @@ pub(crate) fn names_of(der: &[u8]) -> Result<Vec<String>> {
 
 /// Checks that the certificate's public key matches `key`.
 pub(crate) fn check_key_matches(der: &[u8], key: &KeyPair) -> Result<()> {
-    let cert = parse(der)?;
+    let cert = parse_certificate(der)?;
     if cert.public_key().raw == key.subject_public_key_info() { Ok(()) } else { Err(IdentityError::Key) }
 }
 
-pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
+pub(crate) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>> {
     let (_, cert) = x509_parser::parse_x509_certificate(der).map_err(|e| IdentityError::Certificate(e.to_string()))?;
     Ok(cert)
 }
 
-fn text<'a>(attribute: Option<&'a AttributeTypeAndValue<'a>>, what: &str) -> Result<&'a str> {
+fn attribute_text<'a>(attribute: Option<&'a AttributeTypeAndValue<'a>>, what: &str) -> Result<&'a str> {
     let value = attribute.and_then(|a| a.as_str().ok()).filter(|text| !text.is_empty());
     value.ok_or_else(|| IdentityError::Certificate(format!("no {what}")))
 }

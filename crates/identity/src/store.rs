@@ -59,10 +59,10 @@ impl CertStore {
     /// encrypted and the vault has not been unlocked.
     pub fn load(&self) -> Result<Option<StoredIdentity>> {
         let _changing = self.vault.as_ref().map(Vault::hold);
-        self.load_held()
+        self.load_under_lock()
     }
 
-    fn load_held(&self) -> Result<Option<StoredIdentity>> {
+    fn load_under_lock(&self) -> Result<Option<StoredIdentity>> {
         self.recover()?;
         let missing = |name| self.error(name, io::ErrorKind::NotFound.into());
         let (root_pem, chain_pem, key_pem) = match (self.read(ROOT_FILE)?, self.read(CERT_FILE)?, self.read(KEY_FILE)?)
@@ -86,9 +86,9 @@ impl CertStore {
     /// As for `load` and `save`.
     pub fn reseal(&self) -> Result<()> {
         let _changing = self.vault.as_ref().map(Vault::hold);
-        let Some(identity) = self.load_held()? else { return Ok(()) };
+        let Some(identity) = self.load_under_lock()? else { return Ok(()) };
         let present = self.read(KEY_FILE)?.is_some_and(|text| vault::is_sealed(&text));
-        if present == self.is_to_be_sealed(&identity)? { Ok(()) } else { self.save_held(&identity) }
+        if present == self.is_to_be_sealed(&identity)? { Ok(()) } else { self.save_under_lock(&identity) }
     }
 
     fn is_to_be_sealed(&self, identity: &StoredIdentity) -> Result<bool> {
@@ -99,7 +99,7 @@ impl CertStore {
 
     fn decrypt_key(&self, key_pem: String) -> Result<Zeroizing<String>> {
         match &self.vault {
-            Some(vault) if vault::is_sealed(&key_pem) => vault.open_key(&key_pem),
+            Some(vault) if vault::is_sealed(&key_pem) => vault.unseal_key(&key_pem),
             None if vault::is_sealed(&key_pem) => Err(IdentityError::Locked),
             Some(_) | None => Ok(Zeroizing::new(key_pem)),
         }
@@ -118,10 +118,10 @@ impl CertStore {
     /// The certificate and key do not match, or a file cannot be written.
     pub fn save(&self, identity: &StoredIdentity) -> Result<()> {
         let _changing = self.vault.as_ref().map(Vault::hold);
-        self.save_held(identity)
+        self.save_under_lock(identity)
     }
 
-    fn save_held(&self, identity: &StoredIdentity) -> Result<()> {
+    fn save_under_lock(&self, identity: &StoredIdentity) -> Result<()> {
         certified_key(&identity.chain_pem, &identity.key_pem)?;
         let key = self.encrypt_key(identity)?;
         let mut builder = fs::DirBuilder::new();

@@ -5,7 +5,7 @@
 
 use crate::error::{IdentityError, Result};
 use crate::net::TcpStream;
-use crate::pem::{CHAIN_LENGTH_MAX, certificates, first_certificate};
+use crate::pem::{CHAIN_LENGTH_MAX, first_certificate, parse_certificates};
 use crate::token::{JoinToken, RootDigest};
 use futures_util::future::BoxFuture;
 use http::Uri;
@@ -35,13 +35,13 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate and its key, in the forms used by the TLS server and client.
-pub(crate) struct Keys {
+pub(crate) struct TlsKeys {
     /// The server's chain also includes the root, so that a joining node can check it against its token.
     server: Arc<CertifiedKey>,
     client: Arc<CertifiedKey>,
 }
 
-impl Keys {
+impl TlsKeys {
     pub(crate) fn new(root_pem: &str, chain_pem: &str, key_pem: &str) -> Result<Self> {
         let client = certified_key(chain_pem, key_pem)?;
         let mut chain = client.cert.clone();
@@ -51,19 +51,19 @@ impl Keys {
     }
 }
 
-impl fmt::Debug for Keys {
+impl fmt::Debug for TlsKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Keys { .. }")
     }
 }
 
-impl rustls::server::ResolvesServerCert for Keys {
+impl rustls::server::ResolvesServerCert for TlsKeys {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.server.clone())
     }
 }
 
-impl rustls::client::ResolvesClientCert for Keys {
+impl rustls::client::ResolvesClientCert for TlsKeys {
     fn resolve(&self, _roots: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.client.clone())
     }
@@ -73,12 +73,12 @@ impl rustls::client::ResolvesClientCert for Keys {
     }
 }
 
-pub(crate) fn server_config(root_pem: &str, keys: Arc<Keys>) -> Result<Arc<ServerConfig>> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots(root_pem)?, provider())
+pub(crate) fn server_config(root_pem: &str, keys: Arc<TlsKeys>) -> Result<Arc<ServerConfig>> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(parse_root_store(root_pem)?, crypto_provider())
         .allow_unauthenticated()
         .build()
         .map_err(|e| IdentityError::Certificate(e.to_string()))?;
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(keys);
@@ -88,10 +88,10 @@ pub(crate) fn server_config(root_pem: &str, keys: Arc<Keys>) -> Result<Arc<Serve
     Ok(Arc::new(config))
 }
 
-pub(crate) fn client_config(root_pem: &str, keys: Arc<Keys>) -> Result<Arc<ClientConfig>> {
-    let mut config = ClientConfig::builder_with_provider(provider())
+pub(crate) fn client_config(root_pem: &str, keys: Arc<TlsKeys>) -> Result<Arc<ClientConfig>> {
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
-        .with_root_certificates(roots(root_pem)?)
+        .with_root_certificates(parse_root_store(root_pem)?)
         .with_client_cert_resolver(keys);
     config.alpn_protocols = vec![ALPN_H2.to_vec()];
     config.resumption = rustls::client::Resumption::disabled();
@@ -106,10 +106,10 @@ pub fn https_config(root_pem: &str) -> Result<ClientConfig> {
     https_config_with(root_pem, None)
 }
 
-pub(crate) fn https_config_with(root_pem: &str, keys: Option<Arc<Keys>>) -> Result<ClientConfig> {
-    let builder = ClientConfig::builder_with_provider(provider())
+pub(crate) fn https_config_with(root_pem: &str, keys: Option<Arc<TlsKeys>>) -> Result<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
-        .with_root_certificates(roots(root_pem)?);
+        .with_root_certificates(parse_root_store(root_pem)?);
     let mut config = match keys {
         Some(keys) => builder.with_client_cert_resolver(keys),
         None => builder.with_no_client_auth(),
@@ -125,7 +125,7 @@ pub(crate) fn https_config_with(root_pem: &str, keys: Option<Arc<Keys>>) -> Resu
 /// The address is malformed or unreachable, or the manager belongs to another swarm.
 pub async fn connect_for_join(address: &str, token: &JoinToken) -> Result<Channel> {
     let verifier = Arc::new(DigestVerifier { digest: token.digest().clone() });
-    let mut config = ClientConfig::builder_with_provider(provider())
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
@@ -218,7 +218,7 @@ impl ServerCertVerifier for DigestVerifier {
         };
         let mut store = RootCertStore::empty();
         store.add(root.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider())
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(store), crypto_provider())
             .build()
             .map_err(|e| rustls::Error::General(e.to_string()))?;
         verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
@@ -230,7 +230,7 @@ impl ServerCertVerifier for DigestVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls12_signature(message, cert, dss, &crypto_provider().signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -239,23 +239,23 @@ impl ServerCertVerifier for DigestVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
+        rustls::crypto::verify_tls13_signature(message, cert, dss, &crypto_provider().signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
 /// The one crypto provider of the process.
-fn provider() -> Arc<CryptoProvider> {
+fn crypto_provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
 }
 
-fn roots(root_pem: &str) -> Result<Arc<RootCertStore>> {
+fn parse_root_store(root_pem: &str) -> Result<Arc<RootCertStore>> {
     let mut store = RootCertStore::empty();
-    for der in certificates(root_pem)? {
+    for der in parse_certificates(root_pem)? {
         store.add(der)?;
     }
     Ok(Arc::new(store))
@@ -263,14 +263,14 @@ fn roots(root_pem: &str) -> Result<Arc<RootCertStore>> {
 
 /// Checks that a chain validates against the roots, regardless of the current time.
 pub(crate) fn check_trusted(chain_pem: &str, root_pem: &str) -> Result<()> {
-    let chain = certificates(chain_pem)?;
+    let chain = parse_certificates(chain_pem)?;
     let Some((leaf, rest)) = chain.split_first() else { return Err(IdentityError::Key) };
-    verify_client(leaf, rest, roots(root_pem)?)
+    verify_client(leaf, rest, parse_root_store(root_pem)?)
 }
 
 /// Finds the certificate among `candidates` whose key signed `leaf`. Names cannot be used, since all roots of a swarm
 /// may have the same one.
-pub(crate) fn signer_of<'a>(
+pub(crate) fn find_signer<'a>(
     leaf: &CertificateDer<'_>,
     candidates: &'a [CertificateDer<'static>],
 ) -> Option<&'a CertificateDer<'static>> {
@@ -281,7 +281,7 @@ pub(crate) fn signer_of<'a>(
 }
 
 fn verify_client(leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], roots: Arc<RootCertStore>) -> Result<()> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider())
         .build()
         .map_err(|e| IdentityError::Certificate(e.to_string()))?;
     let validity = crate::peer::certificate_validity(leaf)?;
@@ -296,7 +296,7 @@ fn verify_client(leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], roots: 
 /// Builds a rustls `CertifiedKey`, checking that the chain and the key match.
 pub(crate) fn certified_key(chain_pem: &str, key_pem: &str) -> Result<CertifiedKey> {
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| IdentityError::Key)?;
-    Ok(CertifiedKey::from_der(certificates(chain_pem)?, key, &provider())?)
+    Ok(CertifiedKey::from_der(parse_certificates(chain_pem)?, key, &crypto_provider())?)
 }
 
 /// Returns the message of the innermost source error. Connection errors come wrapped in an uninformative "transport

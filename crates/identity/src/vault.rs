@@ -58,7 +58,7 @@ impl Vault {
     /// # Errors
     /// The file cannot be read or is corrupt.
     pub fn is_locked(&self) -> Result<bool> {
-        Ok(matches!(self.read()?, Some(KeyFile { content: Content::Wrapped(_), .. })))
+        Ok(matches!(self.read()?, Some(KeyFile { content: KeyFileContent::Wrapped(_), .. })))
     }
 
     /// Whether an unlock key must be supplied before the data key can be read.
@@ -78,9 +78,9 @@ impl Vault {
     /// # Errors
     /// [`IdentityError::WrongUnlockKey`] if the data key is wrapped with a different key.
     pub fn unlock(&self, key: &UnlockKey) -> Result<()> {
-        if let Some(KeyFile { version, content: Content::Wrapped(sealed) }) = self.read()? {
+        if let Some(KeyFile { version, content: KeyFileContent::Wrapped(sealed) }) = self.read()? {
             unwrap_key(version, &sealed, key)?;
-            *self.known() = Some(key.clone());
+            *self.known_unlock_key() = Some(key.clone());
         }
         Ok(())
     }
@@ -90,15 +90,15 @@ impl Vault {
     /// # Errors
     /// [`IdentityError::Locked`] when it is wrapped and the vault was not unlocked.
     pub fn data_key(&self) -> Result<Option<Key>> {
-        self.read()?.map(|file| self.key_in(file)).transpose()
+        self.read()?.map(|file| self.extract_data_key(file)).transpose()
     }
 
-    fn key_in(&self, file: KeyFile) -> Result<Key> {
+    fn extract_data_key(&self, file: KeyFile) -> Result<Key> {
         let sealed = match file.content {
-            Content::Plain(key) => return Ok(key),
-            Content::Wrapped(sealed) => sealed,
+            KeyFileContent::Plain(key) => return Ok(key),
+            KeyFileContent::Wrapped(sealed) => sealed,
         };
-        let known = self.known().clone();
+        let known = self.known_unlock_key().clone();
         let key = known.as_ref().ok_or(IdentityError::Locked)?;
         // The file may belong to another swarm, if this process has left the one whose key it knows.
         unwrap_key(file.version, &sealed, key).map_err(|_| IdentityError::Locked)
@@ -130,7 +130,7 @@ impl Vault {
         if file.version >= version {
             return Ok(false);
         }
-        let key = self.key_in(file)?;
+        let key = self.extract_data_key(file)?;
         let mut bytes = if wanted.is_some() { WRAPPED } else { PLAIN }.to_vec();
         bytes.extend_from_slice(&version.to_be_bytes());
         match wanted {
@@ -138,7 +138,7 @@ impl Vault {
             None => bytes.extend_from_slice(key.as_ref()),
         }
         self.write(&bytes)?;
-        *self.known() = wanted.cloned();
+        *self.known_unlock_key() = wanted.cloned();
         Ok(true)
     }
 
@@ -160,7 +160,7 @@ impl Vault {
         Ok(Zeroizing::new(text))
     }
 
-    pub(crate) fn open_key(&self, text: &str) -> Result<Zeroizing<String>> {
+    pub(crate) fn unseal_key(&self, text: &str) -> Result<Zeroizing<String>> {
         let data_key = self.data_key()?.ok_or(IdentityError::Locked)?;
         let body = text.trim().strip_prefix(SEALED_BEGIN).and_then(|rest| rest.strip_suffix(SEALED_END));
         let body: String = body.ok_or(IdentityError::Damaged)?.split_whitespace().collect();
@@ -169,13 +169,13 @@ impl Vault {
         String::from_utf8(plain).map(Zeroizing::new).map_err(|_| IdentityError::Damaged)
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<UnlockKey>> {
+    fn known_unlock_key(&self) -> MutexGuard<'_, Option<UnlockKey>> {
         self.shared.unlock_key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn read(&self) -> Result<Option<KeyFile>> {
         match fs::read(&self.shared.path).map(Zeroizing::new) {
-            Ok(bytes) => KeyFile::parse(&bytes).map(Some).ok_or_else(|| self.error(damaged())),
+            Ok(bytes) => KeyFile::parse(&bytes).map(Some).ok_or_else(|| self.error(damaged_key_file_error())),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(self.error(e)),
         }
@@ -208,17 +208,17 @@ pub(crate) fn is_sealed(text: &str) -> bool {
 /// The vault's file, parsed.
 struct KeyFile {
     version: u64,
-    content: Content,
+    content: KeyFileContent,
 }
 
-enum Content {
+enum KeyFileContent {
     Plain(Key),
     Wrapped(Vec<u8>),
 }
 
 impl KeyFile {
     fn parse(bytes: &[u8]) -> Option<Self> {
-        let key = |bytes: &[u8]| Some(Content::Plain(Zeroizing::new(bytes.try_into().ok()?)));
+        let key = |bytes: &[u8]| Some(KeyFileContent::Plain(Zeroizing::new(bytes.try_into().ok()?)));
         if bytes.len() == KEY_BYTES {
             return Some(Self { version: 0, content: key(bytes)? });
         }
@@ -226,7 +226,7 @@ impl KeyFile {
         let (version, content) = rest.split_first_chunk::<8>()?;
         let content = match magic {
             PLAIN => key(content)?,
-            WRAPPED => Content::Wrapped(content.to_vec()),
+            WRAPPED => KeyFileContent::Wrapped(content.to_vec()),
             _ => return None,
         };
         Some(Self { version: u64::from_be_bytes(*version), content })
@@ -276,7 +276,7 @@ fn fill_random(bytes: &mut [u8]) -> Result<()> {
     SystemRandom::new().fill(bytes).map_err(|_| IdentityError::Encrypt)
 }
 
-fn damaged() -> io::Error {
+fn damaged_key_file_error() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("not a {KEY_BYTES} byte key"))
 }
 

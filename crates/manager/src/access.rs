@@ -1,6 +1,6 @@
 //! Authorisation of gRPC calls. One table, checked before any handler sees a request.
 
-use crate::admission::Refusals;
+use crate::admission::RejectionLog;
 use crate::caller::Caller;
 use crate::raft::Replicator;
 use futures_util::future::{Either, Ready, ready};
@@ -111,46 +111,47 @@ pub(crate) fn check(
 /// A tower layer that runs [`check`] before every service.
 #[derive(Clone)]
 pub(crate) struct AccessLayer {
-    guard: Arc<Guard>,
+    guard: Arc<AccessChecker>,
 }
 
-struct Guard {
+struct AccessChecker {
     cluster: ClusterId,
     replicator: Replicator,
-    refusals: Arc<Refusals>,
+    refusals: Arc<RejectionLog>,
 }
 
 impl AccessLayer {
-    pub(crate) fn new(cluster: ClusterId, replicator: Replicator, refusals: Arc<Refusals>) -> Self {
-        Self { guard: Arc::new(Guard { cluster, replicator, refusals }) }
+    pub(crate) fn new(cluster: ClusterId, replicator: Replicator, refusals: Arc<RejectionLog>) -> Self {
+        Self { guard: Arc::new(AccessChecker { cluster, replicator, refusals }) }
     }
 }
 
 impl<S> Layer<S> for AccessLayer {
-    type Service = Access<S>;
+    type Service = AccessService<S>;
 
-    fn layer(&self, inner: S) -> Access<S> {
-        Access { inner, guard: self.guard.clone() }
+    fn layer(&self, inner: S) -> AccessService<S> {
+        AccessService { inner, guard: self.guard.clone() }
     }
 }
 
 #[derive(Clone)]
-pub(crate) struct Access<S> {
+pub(crate) struct AccessService<S> {
     inner: S,
-    guard: Arc<Guard>,
+    guard: Arc<AccessChecker>,
 }
 
-impl Guard {
+impl AccessChecker {
     fn check(&self, method: &str, caller: Option<&Caller>) -> Result<(), Status> {
         let peer = caller.and_then(|caller| caller.peer.as_ref());
-        let checked = check(method, peer, &self.cluster, peer.map(|peer| self.standing(peer)).unwrap_or_default());
+        let checked =
+            check(method, peer, &self.cluster, peer.map(|peer| self.membership_status(peer)).unwrap_or_default());
         if let (Err(status), Some(caller)) = (&checked, caller) {
             self.refusals.note(caller.address.ip(), format_args!("{method}: {}", status.message()));
         }
         checked
     }
 
-    fn standing(&self, peer: &Peer) -> MembershipStatus {
+    fn membership_status(&self, peer: &Peer) -> MembershipStatus {
         let store = self.replicator.store().snapshot();
         let is_worker = store.node(peer.node_id.as_str()).is_some_and(|node| node.role == Role::Worker);
         MembershipStatus {
@@ -160,7 +161,7 @@ impl Guard {
     }
 }
 
-impl<S, B, A> Service<Request<B>> for Access<S>
+impl<S, B, A> Service<Request<B>> for AccessService<S>
 where
     S: Service<Request<B>, Response = Response<A>>,
     A: Default,

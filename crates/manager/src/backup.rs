@@ -18,15 +18,15 @@ const SALT_BYTES: usize = 16;
 /// The source of a backup's key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum SealedWith {
+enum BackupKeySource {
     Passphrase,
     UnlockKey,
 }
 
 /// The backup's header, which is not encrypted but is authenticated as associated data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Header {
-    sealed_with: SealedWith,
+struct BackupHeader {
+    sealed_with: BackupKeySource,
     /// Salt for the passphrase, in hex.
     salt: String,
     cluster_id: ClusterId,
@@ -44,15 +44,15 @@ pub(crate) fn write(store: &Store, passphrase: Option<&str>, now: Timestamp) -> 
         Some(text) if text.chars().count() < PASSPHRASE_CHARS_MIN => {
             return Err(Error::invalid(format!("the passphrase must have at least {PASSPHRASE_CHARS_MIN} characters")));
         }
-        Some(text) => (SealedWith::Passphrase, derive_key_from_passphrase(text, &salt)),
-        None => match crate::lock::unlock_key_of(cluster)? {
-            Some(key) => (SealedWith::UnlockKey, Zeroizing::new(*key.as_bytes())),
+        Some(text) => (BackupKeySource::Passphrase, derive_key_from_passphrase(text, &salt)),
+        None => match crate::autolock::unlock_key_of(cluster)? {
+            Some(key) => (BackupKeySource::UnlockKey, Zeroizing::new(*key.as_bytes())),
             None => return Err(Error::invalid("the swarm has no unlock key: a passphrase is needed")),
         },
     };
     let salt = hex::encode(salt);
     let created_at = now.to_rfc3339();
-    let header = Header { sealed_with, salt, cluster_id: cluster.id.clone(), created_at };
+    let header = BackupHeader { sealed_with, salt, cluster_id: cluster.id.clone(), created_at };
     let header = serde_json::to_vec(&header).map_err(|e| Error::internal(e.to_string()))?;
     let mut file = MAGIC.to_vec();
     file.extend_from_slice(&u32::try_from(header.len()).map_err(|e| Error::internal(e.to_string()))?.to_be_bytes());
@@ -67,16 +67,17 @@ pub(crate) fn write(store: &Store, passphrase: Option<&str>, now: Timestamp) -> 
 /// # Errors
 /// The file is not a backup or is corrupt, or `secret` is wrong.
 pub(crate) fn read(file: &[u8], secret: &str) -> Result<Store> {
-    let (prefix, header, sealed) = split(file).ok_or_else(|| Error::invalid("this is not a backup of a swarm"))?;
+    let (prefix, header, sealed) =
+        split_backup_file(file).ok_or_else(|| Error::invalid("this is not a backup of a swarm"))?;
     let key = match header.sealed_with {
-        SealedWith::Passphrase => {
+        BackupKeySource::Passphrase => {
             let salt = hex::decode(&header.salt).ok().and_then(|salt| salt.try_into().ok());
             derive_key_from_passphrase(secret, &salt.ok_or_else(|| Error::invalid("the backup is damaged"))?)
         }
-        SealedWith::UnlockKey => Zeroizing::new(*secret.parse::<UnlockKey>()?.as_bytes()),
+        BackupKeySource::UnlockKey => Zeroizing::new(*secret.parse::<UnlockKey>()?.as_bytes()),
     };
     let plain = open_sealed(&key, prefix, sealed).map_err(|_| {
-        let what = if header.sealed_with == SealedWith::Passphrase { "passphrase" } else { "unlock key" };
+        let what = if header.sealed_with == BackupKeySource::Passphrase { "passphrase" } else { "unlock key" };
         Error::unauthenticated(format!("the {what} is not the one of this backup, or the backup is damaged"))
     })?;
     let plain = Zeroizing::new(plain);
@@ -84,7 +85,7 @@ pub(crate) fn read(file: &[u8], secret: &str) -> Result<Store> {
 }
 
 /// Splits a backup into associated data, parsed header and ciphertext.
-fn split(file: &[u8]) -> Option<(&[u8], Header, &[u8])> {
+fn split_backup_file(file: &[u8]) -> Option<(&[u8], BackupHeader, &[u8])> {
     let rest = file.strip_prefix(MAGIC)?;
     let (length, rest) = rest.split_first_chunk::<4>()?;
     let length = u32::from_be_bytes(*length) as usize;

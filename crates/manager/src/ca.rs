@@ -1,13 +1,13 @@
 //! Issues node certificates: to joining nodes that present a token, and to members that present their current
 //! certificate.
 
-use crate::admission::Refusals;
+use crate::admission::RejectionLog;
 use crate::caller::Caller;
 use crate::external_ca::ExternalSigner;
 use crate::grpc_status::status_of;
 use crate::ids::RandomIds;
 use crate::raft::{Replicator, edit};
-use crate::root::of_root;
+use crate::root_certificate::of_root;
 use skep_cluster::Store;
 use skep_cluster::command::{Object, Write};
 use skep_cluster::edit::join_node;
@@ -37,12 +37,12 @@ use tonic::{Code, Request, Response, Status};
 #[derive(Clone)]
 pub(crate) struct CaService {
     replicator: Replicator,
-    refusals: Arc<Refusals>,
+    refusals: Arc<RejectionLog>,
     external: ExternalSigner,
 }
 
 impl CaService {
-    pub(crate) fn new(replicator: Replicator, refusals: Arc<Refusals>, external: ExternalSigner) -> Self {
+    pub(crate) fn new(replicator: Replicator, refusals: Arc<RejectionLog>, external: ExternalSigner) -> Self {
         Self { replicator, refusals, external }
     }
 
@@ -56,7 +56,11 @@ impl CaService {
     ///
     /// # Errors
     /// The external CA does not respond, or the certificate cannot be saved.
-    pub(crate) async fn renew_own(&self, identity: &Identity, certificates: &CertStore) -> Result<(), Error> {
+    pub(crate) async fn renew_own_certificate(
+        &self,
+        identity: &Identity,
+        certificates: &CertStore,
+    ) -> Result<(), Error> {
         let failed = |status: Status| Error::unavailable(status.message());
         let cluster = self.cluster().map_err(failed)?;
         let key = CertificateRequest::create()?;
@@ -68,7 +72,7 @@ impl CaService {
             let caller = Caller { peer: Some(peer), address: (Ipv4Addr::LOCALHOST, 0).into() };
             self.renew(&cluster, &request, &caller).await.map_err(failed)?
         } else {
-            issue(&cluster, &self.external, key.pem(), &identity.node_id(), identity.role()).await?
+            issue_certificate(&cluster, &self.external, key.pem(), &identity.node_id(), identity.role()).await?
         };
         let parts = StoredIdentity {
             root_pem: cluster.root_ca.trust_pem(),
@@ -94,7 +98,8 @@ impl CaService {
             return Err(Status::invalid_argument(reason));
         }
         let node_id = NodeId(RandomIds.swarm_id());
-        let issued = issue(cluster, &self.external, &request.csr_pem, &node_id, role).await.map_err(status_of)?;
+        let issued =
+            issue_certificate(cluster, &self.external, &request.csr_pem, &node_id, role).await.map_err(status_of)?;
         let node = Node {
             id: node_id,
             spec: NodeSpec { role, availability, ..NodeSpec::default() },
@@ -105,7 +110,7 @@ impl CaService {
         };
         // Commit the node before its certificate leaves this manager.
         let decide = |store: &Store, now, _: &mut dyn IdSource| {
-            check_unused(store, &node.certificate.key_digest)?;
+            check_key_unused(store, &node.certificate.key_digest)?;
             let meta = Meta { created_at: now, updated_at: now, ..Meta::default() };
             Ok(((), join_node(store, Node { meta, ..node.clone() })?))
         };
@@ -129,7 +134,8 @@ impl CaService {
         };
         let node = member(&self.replicator.store().snapshot()).map_err(status_of)?;
         let role = node.role;
-        let issued = issue(cluster, &self.external, &request.csr_pem, &node.id, role).await.map_err(status_of)?;
+        let issued =
+            issue_certificate(cluster, &self.external, &request.csr_pem, &node.id, role).await.map_err(status_of)?;
         let decide = |store: &Store, _, _: &mut dyn IdSource| {
             let node = member(store)?;
             if node.role != role {
@@ -191,7 +197,7 @@ impl NodeCa for CaService {
 
 /// Issues a certificate from the signing root, which during a rotation is the new root. Uses an external CA if one is
 /// configured for that root, and otherwise signs locally.
-pub(crate) async fn issue(
+pub(crate) async fn issue_certificate(
     cluster: &Cluster,
     external: &ExternalSigner,
     csr_pem: &str,
@@ -226,7 +232,7 @@ fn certificate_facts(chain_pem: &str, issuer: &str) -> Result<NodeCertificate, E
 }
 
 /// Rejects a certificate request whose key already belongs to a node, to prevent replay attacks.
-fn check_unused(store: &Store, key_digest: &str) -> Result<(), Error> {
+fn check_key_unused(store: &Store, key_digest: &str) -> Result<(), Error> {
     let known = store.node_by_key(key_digest).is_some();
     if known { Err(Error::forbidden("this certificate request was used before")) } else { Ok(()) }
 }

@@ -31,7 +31,7 @@ impl ChunkSize {
     }
 
     /// Records that the last chunk was acknowledged after `took`, and adjusts the size.
-    pub(crate) fn arrived(&mut self, took: Duration) {
+    pub(crate) fn record_transfer_time(&mut self, took: Duration) {
         self.quickest = self.quickest.min(took);
         let on_the_line = took.saturating_sub(self.quickest);
         if on_the_line < CHUNK_TIME_MIN {
@@ -55,7 +55,7 @@ mod tests {
         while left > 0 {
             let part = size.bytes().min(left);
             let on_the_line = Duration::from_secs_f64(part as f64 / bytes_per_second);
-            size.arrived(round_trip + on_the_line);
+            size.record_transfer_time(round_trip + on_the_line);
             left -= part;
             total = total + round_trip + on_the_line;
             longest = longest.max(on_the_line);

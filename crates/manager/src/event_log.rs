@@ -1,7 +1,7 @@
 //! Logs the events that operators care about: leader changes, unreachable managers, nodes joining and going down,
 //! failed tasks, and paused or rolled-back updates.
 
-use crate::node_name::{name_of, named};
+use crate::node_name::{node_display_name, node_name_by_id};
 use crate::raft::{Leadership, Members, Replicator};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
@@ -11,7 +11,7 @@ use skep_model::id::{NodeId, ServiceId};
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{Service, UpdateState};
 use skep_model::task::Task;
-use skep_recurring::{Recurring, RecurringEach};
+use skep_recurring::{KeyedLogLimiter, LogLimiter};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use tokio::sync::broadcast;
@@ -50,7 +50,7 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
 #[derive(Default)]
 struct LeaderLog {
     told: Option<NodeId>,
-    missing: Recurring,
+    missing: LogLimiter,
 }
 
 impl LeaderLog {
@@ -58,7 +58,7 @@ impl LeaderLog {
         let Some(leader) = replicator.leader() else { return self.log_missing_quorum(replicator) };
         let is_new = self.told.as_ref() != Some(&leader.node_id);
         if self.missing.worked() || is_new {
-            let name = name_of(&replicator.store().snapshot(), &leader.node_id);
+            let name = node_name_by_id(&replicator.store().snapshot(), &leader.node_id);
             tracing::info!(leader = name, address = leader.address, "a manager leads the swarm");
         }
         self.told = Some(leader.node_id);
@@ -70,7 +70,7 @@ impl LeaderLog {
             Leadership::Us | Leadership::Other(_) => return,
         };
         let members = replicator.members();
-        let answering = replicator.reachable_here().unwrap_or_default();
+        let answering = replicator.reachable_members().unwrap_or_default();
         if since.elapsed() < LOG_DELAY || members.voters.is_empty() {
             return;
         }
@@ -99,18 +99,18 @@ enum ReachabilityChange {
 #[derive(Default)]
 struct ReachabilityLog {
     silent_since: BTreeMap<u64, Instant>,
-    told: RecurringEach<u64>,
+    told: KeyedLogLimiter<u64>,
 }
 
 impl ReachabilityLog {
     fn look(&mut self, replicator: &Replicator) {
         // A follower calls no other manager, so only the leader knows.
-        let Some(reachable) = replicator.reachable_here() else { return *self = Self::default() };
+        let Some(reachable) = replicator.reachable_members() else { return *self = Self::default() };
         let members = replicator.members();
         let failure = |id: u64| replicator.failure_of(id).unwrap_or_else(|| "no answer in time".into());
         for (id, seen) in self.compare(&members, &reachable, failure, Instant::now()) {
             let Some((_, member)) = members.all().find(|(other, _)| **other == id) else { continue };
-            let name = name_of(&replicator.store().snapshot(), &member.node_id);
+            let name = node_name_by_id(&replicator.store().snapshot(), &member.node_id);
             let address = &member.address;
             match seen {
                 ReachabilityChange::Lost(0) => {
@@ -158,7 +158,7 @@ struct LastSeenStates {
     nodes: BTreeMap<NodeId, NodeState>,
     updates: BTreeMap<ServiceId, UpdateState>,
     /// Rate-limits the logging of nodes whose sessions end repeatedly.
-    away: RecurringEach<NodeId>,
+    away: KeyedLogLimiter<NodeId>,
 }
 
 impl LastSeenStates {
@@ -237,7 +237,7 @@ impl LastSeenStates {
         if before == Some(state) || !tells {
             return;
         }
-        let name = named(node);
+        let name = node_display_name(node);
         let address = &node.status.address;
         match (before, state) {
             (_, NodeState::Down) => {
@@ -271,14 +271,14 @@ impl LastSeenStates {
 
 /// Logs failed tasks, rate-limited per service, since a broken service fails repeatedly.
 #[derive(Default)]
-pub(crate) struct Failures(RecurringEach<ServiceId>);
+pub(crate) struct TaskFailureLog(KeyedLogLimiter<ServiceId>);
 
-impl Failures {
-    pub(crate) fn tell(&mut self, store: &Store, task: &Task) {
+impl TaskFailureLog {
+    pub(crate) fn log_failure(&mut self, store: &Store, task: &Task) {
         let Some(left_out) = self.0.failed(&task.service_id, &task.status.err, Instant::now()) else { return };
         let state = task.status.state.as_str();
         let reason = &task.status.err;
-        let node = name_of(store, &task.node_id);
+        let node = node_name_by_id(store, &task.node_id);
         tracing::warn!(task = task.slot_name(), node, state, reason, not_logged = left_out, "a task has ended badly");
     }
 }

@@ -1,7 +1,7 @@
 //! Requests certificates from external CAs over HTTPS, trying each in turn. Their responses are verified as untrusted
 //! input.
 
-use crate::root::{Root, of_root};
+use crate::root_certificate::{Root, of_root};
 use crate::rotation;
 use skep_identity::{
     CA_RESPONSE_BYTES_MAX, CertificateRequest, Identity, NodeSubject, RootDigest, check_issued, cross_sign_request,
@@ -40,7 +40,10 @@ impl ExternalSigner {
         subject: &NodeSubject,
     ) -> Result<String> {
         let body = sign_request(csr_pem, subject);
-        self.ask(externals, root_pem, &body, |chain_pem| Ok(check_issued(chain_pem, csr_pem, subject, root_pem)?)).await
+        self.request_from_each(externals, root_pem, &body, |chain_pem| {
+            Ok(check_issued(chain_pem, csr_pem, subject, root_pem)?)
+        })
+        .await
     }
 
     /// Has the external CAs that hold the current root's key cross-sign the next root. Returns `None` if no rotation is
@@ -56,19 +59,19 @@ impl ExternalSigner {
         if !present.key_pem.is_empty() {
             return Ok(None);
         }
-        let Some(Root::Here(new)) = rotation::wanted(present, spec, key_pem, now)? else { return Ok(None) };
+        let Some(Root::Here(new)) = rotation::requested_root(present, spec, key_pem, now)? else { return Ok(None) };
         let digest = new.digest()?.as_str().to_owned();
         let externals = of_root(&cluster.spec.external_cas, &present.digest, &present.digest);
         let body = cross_sign_request(&new.certificate_request()?);
         let check = |pem: &str| Ok(new.check_cross_signed(pem, &present.cert_pem, now)?);
-        let cross_signed_pem = self.ask(&externals, &present.cert_pem, &body, check).await?;
+        let cross_signed_pem = self.request_from_each(&externals, &present.cert_pem, &body, check).await?;
         let cert_pem = new.cert_pem().to_owned();
         let key_pem = new.key_pem().to_owned();
         Ok(Some(RootRotation { cert_pem, key_pem, digest, cross_signed_pem, unknown: Unknown::NONE }))
     }
 
     /// Sends `body` to each external CA in turn, and returns the first chain that passes `check`.
-    async fn ask(
+    async fn request_from_each(
         &self,
         externals: &[&ExternalCa],
         root_pem: &str,

@@ -9,7 +9,7 @@ use skep_cluster::command::{Key, WRITES_PER_COMMAND_MAX, Write};
 use skep_cluster::plan::{Plan, plan};
 use skep_model::{Error, Timestamp};
 use skep_os::now;
-use skep_recurring::Recurring;
+use skep_recurring::LogLimiter;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -38,17 +38,17 @@ enum Event {
 struct Leader {
     replicator: Replicator,
     leads: bool,
-    dirty: Dirty,
+    dirty: DirtyKeys,
     wake_at: Option<Timestamp>,
     /// How long the last plan took.
     cost: Duration,
     /// Rate-limits the logging of plans that the store rejected, which are retried.
-    refusals: Recurring,
+    refusals: LogLimiter,
 }
 
 /// The objects to plan again.
 #[derive(Debug, PartialEq)]
-enum Dirty {
+enum DirtyKeys {
     Keys(BTreeSet<Key>),
     All,
 }
@@ -59,24 +59,24 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
     let mut leader = Leader {
         replicator,
         leads: false,
-        dirty: Dirty::Keys(BTreeSet::new()),
+        dirty: DirtyKeys::Keys(BTreeSet::new()),
         wake_at: None,
         cost: Duration::ZERO,
-        refusals: Recurring::default(),
+        refusals: LogLimiter::default(),
     };
     loop {
         match leader.next_event(&mut changes, &stop).await? {
             Event::Stop => return Ok(()),
             Event::Leadership(leads) => leader.set_leadership(leads),
             Event::Changed(change) => leader.dirty.mark(&change),
-            Event::Lagged | Event::Due => leader.dirty = Dirty::All,
+            Event::Lagged | Event::Due => leader.dirty = DirtyKeys::All,
         }
         if leader.leads && !leader.dirty.is_clean() {
             if leader.cost > GATHER_MIN {
                 tokio::time::sleep(leader.cost.min(GATHER_MAX)).await;
             }
-            leader.dirty.mark_waiting(&mut changes);
-            leader.round().await?;
+            leader.dirty.mark_pending_changes(&mut changes);
+            leader.plan_and_propose().await?;
         }
     }
 }
@@ -105,11 +105,11 @@ impl Leader {
         self.wake_at = None;
         tracing::debug!(leads, "leadership changed");
         self.leads = leads;
-        self.dirty = if leads { Dirty::All } else { Dirty::Keys(BTreeSet::new()) };
+        self.dirty = if leads { DirtyKeys::All } else { DirtyKeys::Keys(BTreeSet::new()) };
     }
 
     /// Plans once and proposes the writes. Their effects come back as changes.
-    async fn round(&mut self) -> Result<(), Error> {
+    async fn plan_and_propose(&mut self) -> Result<(), Error> {
         let dirty = self.dirty.take();
         let store = self.replicator.store().snapshot();
         let planned_all = dirty.is_empty();
@@ -148,7 +148,7 @@ impl Leader {
                     }
                 }
                 Err(ProposeError::NoLeader) => {
-                    self.dirty = Dirty::All;
+                    self.dirty = DirtyKeys::All;
                     return Ok(());
                 }
                 Err(error @ ProposeError::Stopped(_)) => return Err(error.into()),
@@ -158,7 +158,7 @@ impl Leader {
     }
 }
 
-impl Dirty {
+impl DirtyKeys {
     fn mark(&mut self, changes: &Changes) {
         match (&mut *self, changes) {
             (Self::Keys(keys), Changes::Keys(_, changed, _)) => keys.extend(changed.iter().cloned()),
@@ -168,7 +168,7 @@ impl Dirty {
     }
 
     /// Marks all pending changes as dirty, so that one plan covers them.
-    fn mark_waiting(&mut self, changes: &mut broadcast::Receiver<Changes>) {
+    fn mark_pending_changes(&mut self, changes: &mut broadcast::Receiver<Changes>) {
         loop {
             match changes.try_recv() {
                 Ok(change) => self.mark(&change),
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn changes_gather_and_all_swallows_keys() {
-        let mut dirty = Dirty::Keys(BTreeSet::new());
+        let mut dirty = DirtyKeys::Keys(BTreeSet::new());
         assert!(dirty.is_clean());
         let changes = |keys: &[Key]| Changes::Keys(1, keys.into(), Default::default());
         dirty.mark(&changes(&[key("a")]));

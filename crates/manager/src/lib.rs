@@ -7,12 +7,13 @@
 
 mod access;
 mod admission;
+mod autolock;
 mod backup;
 mod blocking;
 mod ca;
 mod caller;
 mod chunk_size;
-mod clock;
+mod clock_skew;
 mod config;
 pub mod control;
 mod dispatch;
@@ -21,7 +22,6 @@ mod external_ca;
 mod grpc_status;
 mod ids;
 mod leader;
-mod lock;
 mod manager;
 mod member_reconciler;
 #[cfg(test)]
@@ -33,7 +33,7 @@ mod own_certificate;
 mod partition_tests;
 mod raft;
 mod restore;
-mod root;
+mod root_certificate;
 mod rotation;
 #[cfg(skep_simulated)]
 mod sabotage;

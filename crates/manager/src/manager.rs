@@ -1,7 +1,7 @@
 //! The manager's lifecycle: starts its components in order, reports the first loop that dies, and stops them in reverse
 //! order.
 
-use crate::admission::Refusals;
+use crate::admission::RejectionLog;
 use crate::ca::CaService;
 use crate::config::{ManagerConfig, SwarmInit};
 use crate::control::Control;
@@ -10,9 +10,9 @@ use crate::external_ca::ExternalSigner;
 use crate::ids::RandomIds;
 use crate::new_swarm::NewSwarm;
 use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
-use crate::raft::{self, ANY_MEMBER, DumpSummary, Member, Replicator, edit, retired};
+use crate::raft::{self, ANY_MEMBER, DumpSummary, Member, Replicator, edit, retirement};
 use crate::server::{self, Services};
-use crate::{event_log, leader, lock, member_reconciler, own_certificate, rotation};
+use crate::{autolock, event_log, leader, member_reconciler, own_certificate, rotation};
 use futures_util::future::BoxFuture;
 use skep_cluster::edit::{bootstrap, demote_others};
 use skep_cluster::ids::IdSource;
@@ -41,7 +41,7 @@ pub struct Manager {
     advertise_addr: String,
     stop: CancellationToken,
     failure: watch::Receiver<Option<Error>>,
-    locks: watch::Receiver<lock::LockStatus>,
+    locks: watch::Receiver<autolock::LockStatus>,
     supervisor: tokio::task::JoinHandle<()>,
 }
 
@@ -67,7 +67,7 @@ impl Manager {
                 Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
             replicator.initialize(identity.node_id(), advertise_addr.clone()).await?;
             replicator.elect_if_alone().await?;
-            let facts = founded.facts(init, &advertise_addr)?;
+            let facts = founded.to_bootstrap(init, &advertise_addr)?;
             let lock_version = facts.cluster.unlock_key_version;
             let writes = bootstrap(facts, now(), &mut RandomIds);
             let never = CancellationToken::new();
@@ -81,7 +81,7 @@ impl Manager {
             certificates.save(&founded.stored)?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
             // If autolock was requested, the keys must be locked before this returns.
-            match lock::wait_for_lock_version(&manager.locks, lock_version).await {
+            match autolock::wait_for_lock_version(&manager.locks, lock_version).await {
                 Ok(()) => Ok(manager),
                 Err(error) => {
                     manager.shutdown().await;
@@ -111,7 +111,7 @@ impl Manager {
     /// Whether `state_dir` holds the state of a Raft member that can be resumed, so that it should be opened rather
     /// than joined.
     pub fn exists(config: &ManagerConfig) -> bool {
-        config.raft_dir().join(JOINED_FILE).exists() && !retired::is_retired(&config.raft_dir())
+        config.raft_dir().join(JOINED_FILE).exists() && !retirement::is_retired(&config.raft_dir())
     }
 
     /// Restarts the manager in `state_dir` as the swarm's only manager, after quorum was lost permanently. It keeps all
@@ -124,7 +124,7 @@ impl Manager {
             if !config.raft_dir().join(JOINED_FILE).exists() {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
-            retired::forget(&config.raft_dir())
+            retirement::forget(&config.raft_dir())
                 .map_err(|e| Error::internal(format!("cannot go on with the former state: {e}")))?;
             let (listener, address, advertise_addr) = listen(&config).await?;
             let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
@@ -206,7 +206,7 @@ impl Manager {
                 () = stop.cancelled() => Err(Error::unavailable("joining was given up")),
             };
             let settled = || {
-                retired::forget(&config.raft_dir())
+                retirement::forget(&config.raft_dir())
                     .map_err(|e| Error::internal(format!("cannot forget the former state: {e}")))?;
                 mark_joined(&config)
             };
@@ -231,7 +231,7 @@ impl Manager {
         let stop = CancellationToken::new();
         let tunnels = Tunnels::new(replicator.clone(), identity.clone(), stop.clone());
         let inventories = Inventories::new(replicator.clone(), identity.clone(), tunnels.clone(), stop.clone());
-        let refusals = Arc::new(Refusals::default());
+        let refusals = Arc::new(RejectionLog::default());
         let (dispatcher, dispatcher_loop) =
             dispatch::new(replicator.clone(), tunnels, advertise_addr.clone(), refusals.clone(), stop.clone());
         let services = Services {
@@ -243,10 +243,16 @@ impl Manager {
             refusals,
         };
         let ca = services.ca.clone();
-        let (settled, locks) = watch::channel(lock::LockStatus::default());
+        let (settled, locks) = watch::channel(autolock::LockStatus::default());
         let mut loops = JoinSet::new();
         let certificates = config.certificates();
-        loops.spawn(lock::run(replicator.clone(), config.vault.clone(), certificates.clone(), settled, stop.clone()));
+        loops.spawn(autolock::run(
+            replicator.clone(),
+            config.vault.clone(),
+            certificates.clone(),
+            settled,
+            stop.clone(),
+        ));
         loops.spawn(run_until_stopped(
             stop.clone(),
             own_certificate::run(replicator.clone(), ca, identity.clone(), certificates, stop.clone()),
@@ -354,7 +360,7 @@ async fn set_aside_retired_member(
     managers: &[String],
 ) -> Result<Option<u64>> {
     let dir = config.raft_dir();
-    if !retired::is_retired(&dir) {
+    if !retirement::is_retired(&dir) {
         return Ok(None);
     }
     let mut failure = "no other manager is known".to_owned();
@@ -363,7 +369,7 @@ async fn set_aside_retired_member(
             Ok(_) => {
                 let failed =
                     |e| Error::internal(format!("cannot set the former state in {} aside: {e}", dir.display()));
-                return retired::set_aside(&dir).map_err(failed);
+                return retirement::move_retired_files(&dir).map_err(failed);
             }
             Err(error) => failure = format!("{address}: {error}"),
         }
@@ -420,12 +426,12 @@ pub(crate) async fn listen(config: &ManagerConfig) -> Result<(TcpListener, Socke
     let failed = |e: std::io::Error| Error::internal(format!("cannot listen on {}: {e}", config.listen_addr));
     let listener = TcpListener::bind(config.listen_addr).await.map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
-    let advertise_addr = advertised(&config.advertise_addr, address)?;
+    let advertise_addr = resolve_advertise_addr(&config.advertise_addr, address)?;
     Ok((listener, address, advertise_addr))
 }
 
 /// Returns the address to advertise: the configured one, with the listening port if it has none.
-fn advertised(configured: &str, address: SocketAddr) -> Result<String> {
+fn resolve_advertise_addr(configured: &str, address: SocketAddr) -> Result<String> {
     if configured.is_empty() {
         if address.ip().is_unspecified() {
             return Err(Error::invalid(
@@ -467,7 +473,7 @@ mod tests {
     #[test]
     fn the_advertised_address_gets_the_port_listened_on() {
         let check = |configured: &str, listen: &str, expect: Option<&str>| {
-            let got = advertised(configured, listen.parse().unwrap());
+            let got = resolve_advertise_addr(configured, listen.parse().unwrap());
             assert_eq!(got.ok().as_deref(), expect, "{configured}");
         };
         check("", "10.0.0.1:2377", Some("10.0.0.1:2377"));

@@ -1,13 +1,13 @@
 //! Reconciles Raft membership with the store. The leader records which managers lead and are reachable, and removes
 //! demoted managers from Raft. Every manager tracks the others' addresses and announces its own.
 
-use crate::raft::{Member, Members, NotAdmitted, Replicator, manager_status};
+use crate::raft::{Member, Members, MembershipError, Replicator, manager_status};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
 use skep_cluster::edit::has_quorum;
 use skep_model::Error;
 use skep_model::node::Role;
-use skep_recurring::Recurring;
+use skep_recurring::LogLimiter;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -24,9 +24,9 @@ const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
 /// Recurring failures of this loop, by step.
 #[derive(Default)]
 struct FailureLogs {
-    announce: Recurring,
-    record: Recurring,
-    dismiss: Recurring,
+    announce: LogLimiter,
+    record: LogLimiter,
+    dismiss: LogLimiter,
 }
 
 /// Runs until `stop` is cancelled or Raft fails. `own` is this manager's node id and address.
@@ -38,16 +38,16 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
     loop {
         let members = replicator.members();
         if members != followed {
-            replicator.follow_addresses(&members);
+            replicator.update_member_addresses(&members);
             followed = members.clone();
         }
-        let announced = announce(&replicator, &members, &own, &troubles).await;
+        let announced = announce_own_address(&replicator, &members, &own, &troubles).await;
         let leads = replicator.is_leader();
         if leads {
-            manager_status::record(&replicator, &members, &troubles.record).await;
-            dismiss(&replicator, &troubles).await;
+            manager_status::record_manager_status(&replicator, &members, &troubles.record).await;
+            remove_demoted_members(&replicator, &troubles).await;
             if stepped_aside.is_none_or(|at| at.elapsed() > LEADER_TRANSFER_INTERVAL)
-                && let Some(better) = better_leader(&members, &replicator.reachable(), &replicator.heard_by())
+                && let Some(better) = find_better_leader(&members, &replicator.reachable(), &replicator.heard_by())
             {
                 stepped_aside = Some(Instant::now());
                 tracing::info!("a manager cannot be reached from here, but from another one, which is to lead");
@@ -60,16 +60,16 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
         let settled = announced && members.all().count() <= 1 && leads;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = replicator.members_change(&members) => changed?,
+            changed = replicator.wait_for_members_change(&members) => changed?,
             changed = replicator.leadership_change(leads) => changed.map(drop)?,
-            () = role_change(&mut changes), if leads => {}
+            () = wait_for_role_change(&mut changes), if leads => {}
             () = tokio::time::sleep(POLL_INTERVAL), if !settled => {}
         }
     }
 }
 
 /// Waits until a current, future or former manager's node is changed or removed.
-async fn role_change(changes: &mut broadcast::Receiver<Changes>) {
+async fn wait_for_role_change(changes: &mut broadcast::Receiver<Changes>) {
     loop {
         match changes.recv().await {
             Ok(Changes::Keys(_, _, audience)) if !audience.all_sessions => {}
@@ -80,7 +80,12 @@ async fn role_change(changes: &mut broadcast::Receiver<Changes>) {
 }
 
 /// Announces this manager's address if it has changed. Returns whether the Raft membership has the current address.
-async fn announce(replicator: &Replicator, members: &Members, own: &Member, troubles: &FailureLogs) -> bool {
+async fn announce_own_address(
+    replicator: &Replicator,
+    members: &Members,
+    own: &Member,
+    troubles: &FailureLogs,
+) -> bool {
     let known = members.voters.get(&replicator.raft_id());
     if known.is_none_or(|known| known == own) {
         return true;
@@ -107,25 +112,25 @@ async fn announce(replicator: &Replicator, members: &Members, own: &Member, trou
 
 /// The leader's next step to remove a demoted member.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum RemovalStep {
     /// The demoted member is the leader itself, so leadership must be transferred first.
     HandOver,
     Remove(u64),
 }
 
-async fn dismiss(replicator: &Replicator, troubles: &FailureLogs) {
+async fn remove_demoted_members(replicator: &Replicator, troubles: &FailureLogs) {
     let store = replicator.store().snapshot();
     let members = replicator.members();
     let step = next_step(&store, &members, replicator.raft_id(), &replicator.reachable());
     let failed = match step {
-        Some(Step::Remove(id)) => replicator.remove_member(id).await.err().map(text),
-        Some(Step::HandOver) => match replicator.transfer_target() {
+        Some(RemovalStep::Remove(id)) => replicator.remove_member(id).await.err().map(rejection_message),
+        Some(RemovalStep::HandOver) => match replicator.transfer_target() {
             Some(transfer_target) => {
                 replicator.transfer_leadership(transfer_target).await.err().map(|error| error.message)
             }
             None => Some("no other manager can lead".to_owned()),
         },
-        None => replicator.finish_change().await.err().map(text),
+        None => replicator.finish_joint_consensus().await.err().map(rejection_message),
     };
     if let Some(reason) = failed
         && troubles.dismiss.failed(&reason, std::time::Instant::now()).is_some()
@@ -135,26 +140,26 @@ async fn dismiss(replicator: &Replicator, troubles: &FailureLogs) {
 }
 
 /// Returns the voter that hears the most members which this leader cannot reach, if it hears any.
-fn better_leader(members: &Members, reachable: &BTreeSet<u64>, heard_by: &BTreeMap<u64, Vec<u64>>) -> Option<u64> {
+fn find_better_leader(members: &Members, reachable: &BTreeSet<u64>, heard_by: &BTreeMap<u64, Vec<u64>>) -> Option<u64> {
     let is_lost = |id: &&u64| members.voters.contains_key(id) && !reachable.contains(id);
     let others = heard_by.iter().filter(|(id, _)| members.voters.contains_key(id) && reachable.contains(id));
     let gains = others.map(|(id, heard)| (heard.iter().filter(is_lost).count(), *id));
     gains.max().filter(|(gain, _)| *gain > 0).map(|(_, id)| id)
 }
 
-fn text(error: NotAdmitted) -> String {
+fn rejection_message(error: MembershipError) -> String {
     match error {
-        NotAdmitted::NotLeader(_) => "leadership was lost".to_owned(),
-        NotAdmitted::Refused(status) => status.message().to_owned(),
+        MembershipError::NotLeader(_) => "leadership was lost".to_owned(),
+        MembershipError::Refused(status) => status.message().to_owned(),
     }
 }
 
 /// Picks the next member to remove. A voter is removed only if the remaining reachable voters have a quorum.
-fn next_step(store: &Store, members: &Members, own: u64, reachable: &BTreeSet<u64>) -> Option<Step> {
+fn next_step(store: &Store, members: &Members, own: u64, reachable: &BTreeSet<u64>) -> Option<RemovalStep> {
     let is_wanted =
         |member: &Member| store.node(member.node_id.as_str()).is_some_and(|node| node.spec.role == Role::Manager);
     if let Some((id, _)) = members.learners.iter().find(|(_, member)| !is_wanted(member)) {
-        return Some(Step::Remove(*id));
+        return Some(RemovalStep::Remove(*id));
     }
     let others_decide = |leaving: u64| {
         let others = members.voters.keys().filter(|id| **id != leaving);
@@ -162,7 +167,7 @@ fn next_step(store: &Store, members: &Members, own: u64, reachable: &BTreeSet<u6
     };
     let mut leaving = members.voters.iter().filter(|(_, member)| !is_wanted(member));
     let (id, _) = leaving.find(|(id, _)| others_decide(**id))?;
-    Some(if *id == own { Step::HandOver } else { Step::Remove(*id) })
+    Some(if *id == own { RemovalStep::HandOver } else { RemovalStep::Remove(*id) })
 }
 
 #[cfg(test)]
@@ -191,18 +196,18 @@ mod tests {
 
     #[test]
     fn who_is_not_to_be_a_manager_goes_when_the_others_can_do_without() {
-        let check = |managers: &[u64], own: u64, reachable: &[u64], expect: Option<Step>| {
+        let check = |managers: &[u64], own: u64, reachable: &[u64], expect: Option<RemovalStep>| {
             let members = Members { voters: (1..=3).map(member).collect(), ..Members::default() };
             let reachable = reachable.iter().copied().collect();
             let step = next_step(&store(managers), &members, own, &reachable);
             assert_eq!(step, expect, "{managers:?} {own} {reachable:?}");
         };
         check(&[1, 2, 3], 1, &[1, 2, 3], None);
-        check(&[1, 2], 1, &[1, 2, 3], Some(Step::Remove(3)));
-        check(&[1, 2], 1, &[1, 2], Some(Step::Remove(3)));
-        check(&[2, 3], 1, &[1, 2, 3], Some(Step::HandOver));
+        check(&[1, 2], 1, &[1, 2, 3], Some(RemovalStep::Remove(3)));
+        check(&[1, 2], 1, &[1, 2], Some(RemovalStep::Remove(3)));
+        check(&[2, 3], 1, &[1, 2, 3], Some(RemovalStep::HandOver));
         // One at a time; the leader last if another may go.
-        check(&[3], 2, &[1, 2, 3], Some(Step::Remove(1)));
+        check(&[3], 2, &[1, 2, 3], Some(RemovalStep::Remove(1)));
         // Without the second, one of two would be left.
         check(&[1, 3], 1, &[1, 2], None);
     }
@@ -212,7 +217,7 @@ mod tests {
         let check = |reachable: &[u64], heard_by: &[(u64, &[u64])], expect: Option<u64>| {
             let members = Members { voters: (1..=3).map(member).collect(), ..Members::default() };
             let heard_by = heard_by.iter().map(|(id, heard)| (*id, heard.to_vec())).collect();
-            let better = better_leader(&members, &reachable.iter().copied().collect(), &heard_by);
+            let better = find_better_leader(&members, &reachable.iter().copied().collect(), &heard_by);
             assert_eq!(better, expect, "{reachable:?} {heard_by:?}");
         };
         check(&[1, 2], &[(2, &[3])], Some(2));
@@ -226,13 +231,13 @@ mod tests {
     fn a_learner_goes_whoever_answers() {
         let learners = [member(3)].into();
         let members = Members { voters: [member(1), member(2)].into(), learners, leader: Some(1) };
-        assert_eq!(next_step(&store(&[1, 2]), &members, 1, &[1].into()), Some(Step::Remove(3)));
+        assert_eq!(next_step(&store(&[1, 2]), &members, 1, &[1].into()), Some(RemovalStep::Remove(3)));
         assert_eq!(next_step(&store(&[1, 2, 3]), &members, 1, &[1].into()), None);
     }
 
     #[test]
     fn a_member_of_a_node_that_is_gone_goes() {
         let members = Members { voters: [member(1), member(2), member(9)].into(), ..Members::default() };
-        assert_eq!(next_step(&store(&[1, 2]), &members, 1, &[1, 2].into()), Some(Step::Remove(9)));
+        assert_eq!(next_step(&store(&[1, 2]), &members, 1, &[1, 2].into()), Some(RemovalStep::Remove(9)));
     }
 }

@@ -1,12 +1,12 @@
 //! The initial state of a swarm: ids, a root certificate, tokens, and the first manager's certificate.
 
-use crate::ca::issue;
+use crate::autolock;
+use crate::ca::issue_certificate;
 use crate::config::{SwarmInit, host_of};
 use crate::external_ca::ExternalSigner;
 use crate::ids::RandomIds;
-use crate::lock;
 use crate::raft::member_id::FIRST_RAFT_ID;
-use crate::root::{Root, fresh_token, key_without_certificate_error};
+use crate::root_certificate::{Root, key_without_certificate_error, new_join_token};
 use skep_cluster::edit::{Bootstrap, check_spec};
 use skep_cluster::ids::IdSource;
 use skep_identity::{CertificateRequest, IdentityError, StoredIdentity};
@@ -31,14 +31,14 @@ impl NewSwarm {
     /// CA. Removes the key from the settings.
     pub(crate) async fn create(init: &mut SwarmInit) -> Result<Self> {
         check_spec(&init.spec)?;
-        let root = root_of(&mut init.spec)?;
+        let root = load_or_create_root(&mut init.spec)?;
         let root_pem = root.cert_pem().to_owned();
         let cluster = Cluster {
             id: ClusterId(RandomIds.swarm_id()),
             spec: init.spec.clone(),
             root_ca: RootCa {
-                worker_token: fresh_token(&root_pem)?,
-                manager_token: fresh_token(&root_pem)?,
+                worker_token: new_join_token(&root_pem)?,
+                manager_token: new_join_token(&root_pem)?,
                 digest: root.digest()?,
                 cert_pem: root_pem.clone(),
                 key_pem: root.key_pem().to_owned(),
@@ -52,23 +52,23 @@ impl NewSwarm {
         let node_id = NodeId(RandomIds.swarm_id());
         let request = CertificateRequest::create()?;
         let signer = ExternalSigner::without_certificate();
-        let issued = issue(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
+        let issued = issue_certificate(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
         let key_pem = request.key_pem().to_owned().into();
         let stored = StoredIdentity { root_pem, chain_pem: issued.chain_pem, key_pem };
         Ok(Self { cluster, node_id, stored, certificate: issued.certificate })
     }
 
     /// Returns the initial objects of the store.
-    pub(crate) fn facts(&self, init: SwarmInit, advertise_addr: &str) -> Result<Bootstrap> {
+    pub(crate) fn to_bootstrap(&self, init: SwarmInit, advertise_addr: &str) -> Result<Bootstrap> {
         let mut cluster = self.cluster.clone();
-        lock::update_unlock_key(&mut cluster, false)?;
-        let node = own_node(&self.node_id, init, advertise_addr);
+        autolock::update_unlock_key(&mut cluster, false)?;
+        let node = first_manager_node(&self.node_id, init, advertise_addr);
         Ok(Bootstrap { cluster, node: Node { certificate: self.certificate.clone(), ..node } })
     }
 }
 
 /// Builds this node's object as the only manager of its swarm.
-pub(crate) fn own_node(id: &NodeId, init: SwarmInit, advertise_addr: &str) -> Node {
+pub(crate) fn first_manager_node(id: &NodeId, init: SwarmInit, advertise_addr: &str) -> Node {
     let address = host_of(advertise_addr);
     let data_path_address = if init.data_path_address.is_empty() { address.clone() } else { init.data_path_address };
     Node {
@@ -90,7 +90,7 @@ pub(crate) fn own_node(id: &NodeId, init: SwarmInit, advertise_addr: &str) -> No
     }
 }
 
-fn root_of(spec: &mut ClusterSpec) -> Result<Root> {
+fn load_or_create_root(spec: &mut ClusterSpec) -> Result<Root> {
     let key = std::mem::take(&mut spec.signing_ca_key).0;
     let key_pem = Zeroizing::new(String::from_utf8(key).map_err(|_| IdentityError::Key)?);
     let outside = spec.external_cas.iter().map(|external| &external.ca_cert);

@@ -3,12 +3,12 @@
 //! is a wrong local clock, the certificate is kept and becomes valid again once the clock is set.
 
 use crate::ca::CaService;
-use crate::clock::{self, Clock, Verdict};
+use crate::clock_skew::{self, ClockReading, ClockSkewVerdict};
 use crate::raft::{Leadership, Replicator};
 use skep_identity::{CertStore, Identity, Validity};
 use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
-use skep_recurring::RecurringEach;
+use skep_recurring::KeyedLogLimiter;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -26,17 +26,17 @@ pub(crate) async fn run(
     stop: CancellationToken,
 ) -> Result<()> {
     let mut leadership = replicator.leadership();
-    let troubles = RecurringEach::default();
+    let troubles = KeyedLogLimiter::default();
     loop {
         let led = matches!(*leadership.borrow_and_update(), Leadership::Other(_));
         let holds = !time_left(identity.validity(), now()).is_zero();
         let mut pause = POLL_INTERVAL;
         if !led && (!holds || replicator.has_certificate_failure()) {
-            let verdict = clock::compare(&replicator, &identity).await;
+            let verdict = clock_skew::compare_clocks(&replicator, &identity).await;
             log_clock_skew(&verdict, &troubles);
-            if !holds && matches!(verdict, Verdict::Right | Verdict::OthersWrong(_)) {
+            if !holds && matches!(verdict, ClockSkewVerdict::Right | ClockSkewVerdict::OthersWrong(_)) {
                 tracing::warn!("this manager's certificate does not hold now; signing a new one");
-                if let Err(error) = ca.renew_own(&identity, &certificates).await {
+                if let Err(error) = ca.renew_own_certificate(&identity, &certificates).await {
                     tracing::error!(%error, "cannot renew this manager's own certificate");
                 }
             }
@@ -51,15 +51,15 @@ pub(crate) async fn run(
 }
 
 /// Logs clock skew with both times, since only the operator can tell which is wrong.
-fn log_clock_skew(verdict: &Verdict, troubles: &RecurringEach<String>) {
+fn log_clock_skew(verdict: &ClockSkewVerdict, troubles: &KeyedLogLimiter<String>) {
     let day = |at: Timestamp| at.to_chrono().format("%Y-%m-%d %H:%M UTC").to_string();
-    let line = |Clock { manager, says, ours }: &Clock| {
+    let line = |ClockReading { manager, says, ours }: &ClockReading| {
         format!("this machine's clock says {}, {manager}'s says {}", day(*ours), day(*says))
     };
     let (clocks, todo) = match verdict {
-        Verdict::Right | Verdict::Unknown => return,
-        Verdict::Wrong(clock) => (std::slice::from_ref(clock), "set it"),
-        Verdict::OthersWrong(clocks) => (clocks.as_slice(), "set the other one"),
+        ClockSkewVerdict::Right | ClockSkewVerdict::Unknown => return,
+        ClockSkewVerdict::Wrong(clock) => (std::slice::from_ref(clock), "set it"),
+        ClockSkewVerdict::OthersWrong(clocks) => (clocks.as_slice(), "set the other one"),
     };
     for clock in clocks {
         // Use a constant key, so that the advancing time does not count as a new error.

@@ -3,12 +3,12 @@
 
 use crate::backup;
 use crate::blocking::blocking;
-use crate::ca::issue;
+use crate::ca::issue_certificate;
 use crate::config::{ManagerConfig, SwarmInit};
 use crate::external_ca::ExternalSigner;
 use crate::ids::RandomIds;
 use crate::manager::{Manager, listen, mark_joined, remove_dir};
-use crate::new_swarm::own_node;
+use crate::new_swarm::first_manager_node;
 use crate::raft::member_id::FIRST_RAFT_ID;
 use crate::raft::{Member, Replicator, edit};
 use futures_util::future::BoxFuture;
@@ -50,7 +50,7 @@ impl Manager {
             let node_id = NodeId(RandomIds.swarm_id());
             let request = CertificateRequest::create()?;
             let signer = ExternalSigner::without_certificate();
-            let issued = issue(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
+            let issued = issue_certificate(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
             let stored = StoredIdentity {
                 root_pem: cluster.root_ca.trust_pem(),
                 chain_pem: issued.chain_pem,
@@ -63,7 +63,7 @@ impl Manager {
             let replicator =
                 Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
             replicator.elect_if_alone().await?;
-            let node = Node { certificate: issued.certificate, ..own_node(&node_id, init, &advertise_addr) };
+            let node = Node { certificate: issued.certificate, ..first_manager_node(&node_id, init, &advertise_addr) };
             mark_joined(&config)?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
             let changed = async {

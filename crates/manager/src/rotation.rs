@@ -2,7 +2,7 @@
 //! leader asks nodes to renew, a few at a time. When all have, the old root and its join tokens are dropped.
 
 use crate::raft::{Replicator, edit};
-use crate::root::{Root, fresh_token, key_without_certificate_error, of_root};
+use crate::root_certificate::{Root, key_without_certificate_error, new_join_token, of_root};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
 use skep_cluster::command::{Kind, Object, Write};
@@ -11,7 +11,7 @@ use skep_model::cluster::{Cluster, ClusterSpec, RootCa, RootRotation};
 use skep_model::node::{Node, NodeState};
 use skep_model::stored::Unknown;
 use skep_model::{Error, Result, Timestamp};
-use skep_recurring::Recurring;
+use skep_recurring::LogLimiter;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// The user's root is unusable or lacks its key.
-pub(crate) fn begin(
+pub(crate) fn start_rotation(
     cluster: &mut Cluster,
     key_pem: &str,
     vouched: Option<&RootRotation>,
@@ -37,7 +37,7 @@ pub(crate) fn begin(
     let rotation = match vouched {
         Some(vouched) => Some(vouched.clone()),
         None => {
-            let Some(wanted) = wanted(root_ca, spec, key_pem, now)? else { return Ok(()) };
+            let Some(wanted) = requested_root(root_ca, spec, key_pem, now)? else { return Ok(()) };
             let digest = wanted.digest()?;
             // Rotating back to the still-trusted root: nodes that already moved will move back.
             if digest == root_ca.digest { None } else { Some(rotation_to(root_ca, &wanted, digest, now)?) }
@@ -56,7 +56,12 @@ pub(crate) fn begin(
 ///
 /// # Errors
 /// The user's root is unusable or lacks its key.
-pub(crate) fn wanted(root_ca: &RootCa, spec: &ClusterSpec, key_pem: &str, now: Timestamp) -> Result<Option<Root>> {
+pub(crate) fn requested_root(
+    root_ca: &RootCa,
+    spec: &ClusterSpec,
+    key_pem: &str,
+    now: Timestamp,
+) -> Result<Option<Root>> {
     let is_forced = spec.ca_force_rotate != root_ca.last_forced_rotation;
     match digest_of(&spec.signing_ca_cert)? {
         Some(given) if given != root_ca.signing_digest() => {
@@ -97,9 +102,9 @@ fn rotation_to(root_ca: &RootCa, wanted: &Root, digest: String, now: Timestamp) 
 pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Result<()> {
     let mut changes = replicator.store().changes();
     let mut leads = false;
-    let troubles = Recurring::default();
+    let troubles = LogLimiter::default();
     loop {
-        let busy = if leads { drive(&replicator, &troubles).await } else { false };
+        let busy = if leads { advance_rotation(&replicator, &troubles).await } else { false };
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             led = replicator.leadership_change(leads) => leads = led?,
@@ -120,9 +125,9 @@ async fn wait_for_cluster_change(changes: &mut tokio::sync::broadcast::Receiver<
 }
 
 /// Performs one rotation step, and returns whether more steps are needed.
-async fn drive(replicator: &Replicator, troubles: &Recurring) -> bool {
+async fn advance_rotation(replicator: &Replicator, troubles: &LogLimiter) -> bool {
     let decided = edit(replicator, |store, _, _| {
-        let step = step(store)?;
+        let step = plan_rotation_step(store)?;
         Ok((step.busy, step.writes))
     });
     decided.await.unwrap_or_else(|error| {
@@ -134,15 +139,15 @@ async fn drive(replicator: &Replicator, troubles: &Recurring) -> bool {
 }
 
 #[derive(Debug, Default, PartialEq)]
-struct Step {
+struct RotationStep {
     writes: Vec<Write>,
     /// Whether the rotation is still waiting for nodes.
     busy: bool,
 }
 
-fn step(store: &Store) -> Result<Step> {
+fn plan_rotation_step(store: &Store) -> Result<RotationStep> {
     let Some(cluster) = store.cluster().filter(|cluster| !cluster.root_ca.digest.is_empty()) else {
-        return Ok(Step::default());
+        return Ok(RotationStep::default());
     };
     let root_ca = &cluster.root_ca;
     let issuer = Issuer::of_root(root_ca.signing_pem())?;
@@ -151,14 +156,14 @@ fn step(store: &Store) -> Result<Step> {
     let behind: Vec<&Node> = store.nodes().map(AsRef::as_ref).filter(|node| is_behind(node)).collect();
     if behind.is_empty() {
         let writes = match &root_ca.rotation {
-            Some(rotation) => vec![finish(cluster, rotation)?],
+            Some(rotation) => vec![finish_rotation(cluster, rotation)?],
             None => Vec::new(),
         };
-        return Ok(Step { writes, busy: false });
+        return Ok(RotationStep { writes, busy: false });
     }
-    let writes = ask(&behind, root_ca.signing_digest());
+    let writes = request_renewals(&behind, root_ca.signing_digest());
     let busy = root_ca.rotation.is_some() || !writes.is_empty();
-    Ok(Step { writes, busy })
+    Ok(RotationStep { writes, busy })
 }
 
 fn is_certified_by(node: &Node, issuer: &Issuer) -> bool {
@@ -167,7 +172,7 @@ fn is_certified_by(node: &Node, issuer: &Issuer) -> bool {
 }
 
 /// Asks more ready nodes to renew, up to the limit. Nodes that were asked but have not renewed count towards it.
-fn ask(behind: &[&Node], signing_digest: &str) -> Vec<Write> {
+fn request_renewals(behind: &[&Node], signing_digest: &str) -> Vec<Write> {
     let awaited = |node: &&&Node| {
         let is_old = !node.certificate.issuer.is_empty() && node.certificate.issuer != signing_digest;
         is_old && node.status.state == NodeState::Ready
@@ -185,7 +190,7 @@ fn ask(behind: &[&Node], signing_digest: &str) -> Vec<Write> {
 
 /// Completes a rotation: the new root becomes the only one. Join tokens contain the root's digest, so they are replaced
 /// too.
-fn finish(cluster: &Cluster, rotation: &RootRotation) -> Result<Write> {
+fn finish_rotation(cluster: &Cluster, rotation: &RootRotation) -> Result<Write> {
     tracing::info!("every node has a certificate of the new root: the rotation is finished");
     let mut cluster = cluster.clone();
     // An external CA configured without a certificate signs only for the outgoing root.
@@ -195,8 +200,8 @@ fn finish(cluster: &Cluster, rotation: &RootRotation) -> Result<Write> {
     cluster.root_ca = RootCa {
         cert_pem: rotation.cert_pem.clone(),
         key_pem: rotation.key_pem.clone(),
-        worker_token: fresh_token(&rotation.cert_pem)?,
-        manager_token: fresh_token(&rotation.cert_pem)?,
+        worker_token: new_join_token(&rotation.cert_pem)?,
+        manager_token: new_join_token(&rotation.cert_pem)?,
         digest: rotation.digest.clone(),
         rotation: None,
         last_forced_rotation: cluster.root_ca.last_forced_rotation,

@@ -73,19 +73,23 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     let mut store = Store::default();
     put(&mut store, vec![Object::Cluster(cluster.clone().into())]);
     put_nodes(&mut store, (0..40).map(|n| node(&format!("n{n:02}"), &old_pem, &cluster.root_ca)));
-    assert_eq!(step(&store).unwrap(), Step::default(), "nothing to do before");
+    assert_eq!(plan_rotation_step(&store).unwrap(), RotationStep::default(), "nothing to do before");
 
     cluster.spec.ca_force_rotate = 1;
-    begin(&mut cluster, "", None, NOW).unwrap();
+    start_rotation(&mut cluster, "", None, NOW).unwrap();
     let rotation = cluster.root_ca.rotation.clone().unwrap();
     assert!(cluster.root_ca.trust_pem().contains(old_pem.trim()));
     assert!(cluster.root_ca.trust_pem().contains(rotation.cert_pem.trim()));
     put(&mut store, vec![Object::Cluster(cluster.clone().into())]);
-    let first = step(&store).unwrap();
+    let first = plan_rotation_step(&store).unwrap();
     assert!(first.busy);
     apply(&mut store, first.writes);
     assert_eq!(asked(&store), RENEWALS_AT_ONCE);
-    assert_eq!(step(&store).unwrap(), Step { writes: Vec::new(), busy: true }, "the others wait for their turn");
+    assert_eq!(
+        plan_rotation_step(&store).unwrap(),
+        RotationStep { writes: Vec::new(), busy: true },
+        "the others wait for their turn"
+    );
 
     // Ten have renewed: ten more are asked. One that is down is not, and holds up the end.
     let renewed = (0..10).map(|n| node(&format!("n{n:02}"), &rotation.cert_pem, &cluster.root_ca));
@@ -93,20 +97,20 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     let mut down = Node::clone(store.node("n39").unwrap());
     down.status.state = NodeState::Down;
     put_nodes(&mut store, [down.clone()]);
-    let writes = step(&store).unwrap().writes;
+    let writes = plan_rotation_step(&store).unwrap().writes;
     apply(&mut store, writes);
     assert_eq!(asked(&store), 29);
     put_nodes(&mut store, (10..39).map(|n| node(&format!("n{n:02}"), &rotation.cert_pem, &cluster.root_ca)));
-    assert_eq!(step(&store).unwrap(), Step { writes: Vec::new(), busy: true });
+    assert_eq!(plan_rotation_step(&store).unwrap(), RotationStep { writes: Vec::new(), busy: true });
 
     // It comes back, and has a new certificate but does not trust the new root yet.
     let mut last = node("n39", &rotation.cert_pem, &cluster.root_ca);
     last.description.trust_root_pem = old_pem.clone();
     put_nodes(&mut store, [last.clone()]);
-    assert!(step(&store).unwrap().writes.is_empty());
+    assert!(plan_rotation_step(&store).unwrap().writes.is_empty());
     last.description.trust_root_pem = cluster.root_ca.trust_pem();
     put_nodes(&mut store, [last]);
-    let writes = step(&store).unwrap().writes;
+    let writes = plan_rotation_step(&store).unwrap().writes;
     apply(&mut store, writes);
     let after = store.cluster().unwrap().root_ca.clone();
     assert_eq!((after.cert_pem, after.rotation), (rotation.cert_pem.clone(), None));
@@ -115,7 +119,7 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     let externals = &store.cluster().unwrap().spec.external_cas;
     assert_eq!(externals[0].ca_cert, old_pem, "it is not asked to sign for the new root");
     // No node is asked to renew again; the session still tells them to trust both roots.
-    assert_eq!(step(&store).unwrap(), Step::default());
+    assert_eq!(plan_rotation_step(&store).unwrap(), RotationStep::default());
 }
 
 #[test]
@@ -125,23 +129,23 @@ fn the_user_may_bring_a_root_and_go_back() {
     let old_key = cluster.root_ca.key_pem.clone();
     let own = CertificateAuthority::create(NOW).unwrap();
     cluster.spec.signing_ca_cert = own.cert_pem().to_owned();
-    let error = begin(&mut cluster, "", None, NOW).unwrap_err();
+    let error = start_rotation(&mut cluster, "", None, NOW).unwrap_err();
     assert!(error.message.contains("a signing CA key must be given"), "{error}");
-    begin(&mut cluster, own.key_pem(), None, NOW).unwrap();
+    start_rotation(&mut cluster, own.key_pem(), None, NOW).unwrap();
     assert_eq!(cluster.root_ca.rotation.as_ref().unwrap().cert_pem, own.cert_pem());
 
     // The same spec again, as `swarm update` sends it, starts no new rotation.
     let before = cluster.clone();
-    begin(&mut cluster, "", None, NOW).unwrap();
+    start_rotation(&mut cluster, "", None, NOW).unwrap();
     assert_eq!(cluster, before);
 
     // Another one instead; then back to the first, which is still there.
     cluster.spec.ca_force_rotate += 1;
-    begin(&mut cluster, "", None, NOW).unwrap();
+    start_rotation(&mut cluster, "", None, NOW).unwrap();
     assert_ne!(cluster.root_ca.rotation.as_ref().unwrap().cert_pem, own.cert_pem());
     assert!(cluster.spec.signing_ca_cert.is_empty());
     cluster.spec.signing_ca_cert = old_cert.clone();
-    begin(&mut cluster, &old_key, None, NOW).unwrap();
+    start_rotation(&mut cluster, &old_key, None, NOW).unwrap();
     assert!(cluster.root_ca.rotation.is_none());
     assert_eq!(cluster.root_ca.cert_pem, old_cert);
 
@@ -150,7 +154,7 @@ fn the_user_may_bring_a_root_and_go_back() {
     put(&mut store, vec![Object::Cluster(Cluster { root_ca: RootCa::default(), ..cluster.clone() }.into())]);
     put_nodes(&mut store, [node("n", own.cert_pem(), &cluster.root_ca)]);
     put(&mut store, vec![Object::Cluster(cluster.into())]);
-    let step = step(&store).unwrap();
+    let step = plan_rotation_step(&store).unwrap();
     assert!(step.busy && step.writes.len() == 1);
 }
 
@@ -159,7 +163,7 @@ fn bad_roots_are_refused() {
     let check = |cert: &str, key: &str, expect: &str| {
         let mut cluster = cluster();
         cluster.spec.signing_ca_cert = cert.to_owned();
-        let error = begin(&mut cluster, key, None, NOW).unwrap_err();
+        let error = start_rotation(&mut cluster, key, None, NOW).unwrap_err();
         assert!(error.message.contains(expect), "{error}");
         assert!(cluster.root_ca.rotation.is_none());
     };

@@ -41,7 +41,7 @@ impl Sabotage {
     }
 
     /// Whether the bug is enabled and triggers this time.
-    pub(crate) fn strikes(self) -> bool {
+    pub(crate) fn should_trigger(self) -> bool {
         self.is_planted() && rand::random_ratio(1, STRIKES_EVERY)
     }
 

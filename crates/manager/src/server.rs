@@ -1,7 +1,7 @@
 //! The manager's gRPC server, which serves all services on one TLS listener.
 
 use crate::access::AccessLayer;
-use crate::admission::{Acceptor, Refusals};
+use crate::admission::{Acceptor, RejectionLog};
 use crate::ca::CaService;
 use crate::dispatch::{Dispatcher, Inventories};
 use crate::raft::{RAFT_MESSAGE_BYTES_MAX, RaftService, Replicator};
@@ -41,7 +41,7 @@ pub(crate) struct Services {
     pub(crate) ca: CaService,
     pub(crate) raft: RaftService,
     pub(crate) replicator: Replicator,
-    pub(crate) refusals: Arc<Refusals>,
+    pub(crate) refusals: Arc<RejectionLog>,
 }
 
 /// Serves until `stop`, then drains.

@@ -1,6 +1,6 @@
 //! Shared access to the replicated store: cheap snapshots, a version to wait on, and a stream of changes.
 
-use skep_cluster::audience::{Audience, PreviousObjects};
+use skep_cluster::audience::{AffectedNodes, PreviousObjects};
 use skep_cluster::command::{Command, Key};
 use skep_cluster::store::{Applied, Rejection, Store};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -13,7 +13,7 @@ const CHANGES_KEPT_MAX: usize = 256;
 #[derive(Debug, Clone)]
 pub(crate) enum Changes {
     /// The Raft index, the keys that changed at it (possibly none), and the affected nodes.
-    Keys(u64, Arc<[Key]>, Arc<Audience>),
+    Keys(u64, Arc<[Key]>, Arc<AffectedNodes>),
     /// The whole store was replaced.
     All,
 }

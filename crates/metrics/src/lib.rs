@@ -13,7 +13,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use page::Page;
+use page::MetricsPage;
 use skep_api::Backend;
 use skep_recurring::Backoff;
 use std::convert::Infallible;
@@ -53,7 +53,7 @@ pub async fn serve(address: String, backend: Backend) -> Infallible {
         let server = server.clone();
         tokio::spawn(tokio::time::timeout(CONNECTION_TIMEOUT, async move {
             let _place = place;
-            let service = service_fn(|request| async { Ok::<_, Infallible>(server.answer(request).await) });
+            let service = service_fn(|request| async { Ok::<_, Infallible>(server.handle_request(request).await) });
             let mut builder = hyper::server::conn::http1::Builder::new();
             builder.keep_alive(false).timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
             builder.serve_connection(TokioIo::new(stream), service).await
@@ -80,11 +80,13 @@ async fn bind(address: &str) -> TcpListener {
 }
 
 impl Server {
-    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn handle_request(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let (status, kind, body) = match (request.method(), request.uri().path()) {
             (&Method::GET | &Method::HEAD, "/metrics") => (StatusCode::OK, prometheus::TEXT_FORMAT, self.page().await),
             (&Method::GET, "/targets") => match self.backend.swarm.control() {
-                Ok(control) => (StatusCode::OK, "application/json", swarm::targets(&control, self.port).into()),
+                Ok(control) => {
+                    (StatusCode::OK, "application/json", swarm::discovery_targets(&control, self.port).into())
+                }
                 Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", "only a manager knows the nodes\n".into()),
             },
             _ => (StatusCode::NOT_FOUND, "text/plain", "see /metrics\n".into()),
@@ -100,7 +102,7 @@ impl Server {
         if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < PAGE_CACHE_TTL) {
             return text.clone();
         }
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         node::add(&mut page, &self.backend).await;
         if let Ok(control) = self.backend.swarm.control() {
             swarm::add(&mut page, &control);

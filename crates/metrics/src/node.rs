@@ -1,6 +1,6 @@
 //! The metrics that every node exports: host, containers, ports and network.
 
-use crate::page::Page;
+use crate::page::MetricsPage;
 use skep_api::Backend;
 use skep_engine::container::Stats;
 use skep_model::container::{ContainerInfo, ContainerStatus};
@@ -16,21 +16,21 @@ use tokio::time::timeout;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const NANOSECONDS: f64 = 1e9;
 
-pub(crate) async fn add(page: &mut Page, backend: &Backend) {
+pub(crate) async fn add(page: &mut MetricsPage, backend: &Backend) {
     let own = backend.clone();
     let mut filled = std::mem::take(page);
     let of_kernel = tokio::task::spawn_blocking(move || {
-        host_metrics(&mut filled, &own);
-        containers(&mut filled, &own);
-        ports(&mut filled);
+        add_host_metrics(&mut filled, &own);
+        add_all_container_metrics(&mut filled, &own);
+        add_port_metrics(&mut filled);
         filled
     });
     *page = of_kernel.await.unwrap_or_default();
-    network(page, backend).await;
-    https(page, backend).await;
+    add_network_metrics(page, backend).await;
+    add_https_metrics(page, backend).await;
 }
 
-fn host_metrics(page: &mut Page, backend: &Backend) {
+fn add_host_metrics(page: &mut MetricsPage, backend: &Backend) {
     let system = backend.system.borrow().clone();
     let swarm = backend.swarm.status();
     let role = match (swarm.control_available, swarm.node_id.is_empty()) {
@@ -55,7 +55,7 @@ fn host_metrics(page: &mut Page, backend: &Backend) {
     }
 }
 
-fn containers(page: &mut Page, backend: &Backend) {
+fn add_all_container_metrics(page: &mut MetricsPage, backend: &Backend) {
     let mut states = BTreeMap::from([("running", 0), ("paused", 0), ("stopped", 0)]);
     for info in backend.engine.list() {
         let state = match info.state.status {
@@ -67,7 +67,7 @@ fn containers(page: &mut Page, backend: &Backend) {
         if info.state.pid != 0
             && let Ok(stats) = Handle::current().block_on(backend.engine.stats(info.id.as_str()))
         {
-            container(page, &info, &stats);
+            add_container_metrics(page, &info, &stats);
         }
     }
     for (state, count) in states {
@@ -75,7 +75,7 @@ fn containers(page: &mut Page, backend: &Backend) {
     }
 }
 
-fn container(page: &mut Page, info: &ContainerInfo, stats: &Stats) {
+fn add_container_metrics(page: &mut MetricsPage, info: &ContainerInfo, stats: &Stats) {
     let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
     // Strip the task ID, so that a slot's time series continues across its tasks.
     let slot = label("com.docker.swarm.task.name").rsplit_once('.').map_or("", |(slot, _)| slot);
@@ -96,7 +96,7 @@ fn container(page: &mut Page, info: &ContainerInfo, stats: &Stats) {
     page.count("skep_container_disk_bytes_total", &towards("written"), stats.block.write_bytes);
 }
 
-fn ports(page: &mut Page) {
+fn add_port_metrics(page: &mut MetricsPage) {
     let mut counts = BTreeMap::<_, [u64; 2]>::new();
     // A kernel without connection tracking has no published ports either.
     for flow in conntrack::to_published_ports().unwrap_or_default() {
@@ -118,7 +118,7 @@ fn ports(page: &mut Page) {
     }
 }
 
-async fn network(page: &mut Page, backend: &Backend) {
+async fn add_network_metrics(page: &mut MetricsPage, backend: &Backend) {
     let status = timeout(QUERY_TIMEOUT, backend.network.status()).await.ok().and_then(Result::ok);
     page.flag("skep_network_up", &[], status.is_some());
     let Some(status) = status else { return };
@@ -128,7 +128,7 @@ async fn network(page: &mut Page, backend: &Backend) {
     page.count("skep_dns_dropped_total", &[], status.counters.dns_dropped);
 }
 
-async fn https(page: &mut Page, backend: &Backend) {
+async fn add_https_metrics(page: &mut MetricsPage, backend: &Backend) {
     for (service, counts) in &backend.network.requests().await {
         for (class, count) in (1..).zip(counts.answers) {
             page.count("skep_https_requests_total", &[("service", service), ("status", &format!("{class}xx"))], count);

@@ -10,18 +10,18 @@ const MANUAL: &str = include_str!("../../../docs/metrics.md");
 pub(crate) type Labels<'a> = [(&'a str, &'a str)];
 
 #[derive(Default)]
-pub(crate) struct Page(BTreeMap<&'static str, Vec<Metric>>);
+pub(crate) struct MetricsPage(BTreeMap<&'static str, Vec<Metric>>);
 
 fn is_counter(name: &str) -> bool {
     name.ends_with("_total")
 }
 
-fn help(name: &str) -> Option<String> {
+fn help_text(name: &str) -> Option<String> {
     let row = MANUAL.lines().find_map(|line| line.strip_prefix("| `")?.strip_prefix(name)?.strip_prefix("` |"))?;
     Some(row.split('|').nth(1)?.trim().replace('`', ""))
 }
 
-impl Page {
+impl MetricsPage {
     pub(crate) fn put(&mut self, name: &'static str, labels: &Labels<'_>, value: f64) {
         let pair = |(name, value): &(&str, &str)| {
             let mut pair = LabelPair::default();
@@ -54,7 +54,7 @@ impl Page {
         let family = |(name, metrics): (&str, Vec<Metric>)| {
             let mut family = MetricFamily::default();
             family.set_name(name.to_owned());
-            family.set_help(help(name).unwrap_or_default());
+            family.set_help(help_text(name).unwrap_or_default());
             family.set_field_type(if is_counter(name) { MetricType::COUNTER } else { MetricType::GAUGE });
             family.set_metric(metrics);
             family
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_name_stays_text_and_the_manual_gives_the_help() {
-        let mut page = Page::default();
+        let mut page = MetricsPage::default();
         page.count("skep_dns_queries_total", &[("name", "a\"} 1\nb\\"), ("stack", "")], 2);
         let expected = "# HELP skep_dns_queries_total containers' queries\n# TYPE skep_dns_queries_total counter\n\
                         skep_dns_queries_total{name=\"a\\\"} 1\\nb\\\\\"} 2\n";

@@ -1,6 +1,6 @@
 //! The metrics that managers export. Only the leader exports cluster state, so that sums do not count it twice.
 
-use crate::page::Page;
+use crate::page::MetricsPage;
 use serde_json::json;
 use skep_identity::chain_validity;
 use skep_manager::{Control, routes, timings};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 const DAY_S: f64 = 86_400.0;
 
-pub(crate) fn add(page: &mut Page, control: &Control) {
+pub(crate) fn add(page: &mut MetricsPage, control: &Control) {
     let raft = control.raft_state();
     page.flag("skep_raft_has_leader", &[], control.leader().is_some());
     page.flag("skep_raft_is_leader", &[], control.is_leader());
@@ -30,14 +30,14 @@ pub(crate) fn add(page: &mut Page, control: &Control) {
         page.put(time_name, &[], time.as_secs_f64());
     }
     if control.is_leader() {
-        nodes(page, control);
-        control.services().iter().for_each(|one| service(page, control, one));
-        certificates(page, control);
+        add_node_metrics(page, control);
+        control.services().iter().for_each(|one| add_service_metrics(page, control, one));
+        add_certificate_metrics(page, control);
     }
 }
 
 /// Lists the nodes for Prometheus HTTP service discovery.
-pub(crate) fn targets(control: &Control, port: u16) -> String {
+pub(crate) fn discovery_targets(control: &Control, port: u16) -> String {
     let target = |(name, node): (String, Arc<Node>)| {
         let address = SocketAddr::new(node.status.address.parse().ok()?, port);
         Some(json!({"targets": [address.to_string()], "labels": {"instance": name}}))
@@ -58,12 +58,12 @@ fn named_nodes(control: &Control) -> Vec<(String, Arc<Node>)> {
     nodes.into_iter().map(|node| (name(&node), node)).collect()
 }
 
-fn days_left(page: &mut Page, kind: &str, name: &str, end: Timestamp) {
+fn add_expiry_metric(page: &mut MetricsPage, kind: &str, name: &str, end: Timestamp) {
     let left_s = end.as_secs() - skep_os::now().as_secs();
     page.put("skep_certificate_days_left", &[("kind", kind), ("name", name)], left_s as f64 / DAY_S);
 }
 
-fn nodes(page: &mut Page, control: &Control) {
+fn add_node_metrics(page: &mut MetricsPage, control: &Control) {
     let lags = control.raft_lags();
     for (name, node) in named_nodes(control) {
         let member = ("member", name.as_str());
@@ -71,7 +71,7 @@ fn nodes(page: &mut Page, control: &Control) {
             [member, ("role", node.spec.role.as_str()), ("availability", &variant_name(json!(node.spec.availability)))];
         page.flag("skep_node_ready", &labels, node.status.state == NodeState::Ready);
         if node.certificate.not_after.is_set() {
-            days_left(page, "node", &name, node.certificate.not_after);
+            add_expiry_metric(page, "node", &name, node.certificate.not_after);
         }
         let Some(manager) = &node.manager_status else { continue };
         if !manager.learner {
@@ -86,7 +86,7 @@ fn variant_name(variant: serde_json::Value) -> String {
     serde_json::from_value::<String>(variant).unwrap_or_default().to_lowercase()
 }
 
-fn service(page: &mut Page, control: &Control, service: &Service) {
+fn add_service_metrics(page: &mut MetricsPage, control: &Control, service: &Service) {
     let own = ("service", service.spec.name.as_str());
     let (running, desired) =
         skep_api::replicas(service, control.tasks_of_service(&service.id).iter().map(|task| &**task));
@@ -114,10 +114,10 @@ fn service(page: &mut Page, control: &Control, service: &Service) {
     }
 }
 
-fn certificates(page: &mut Page, control: &Control) {
+fn add_certificate_metrics(page: &mut MetricsPage, control: &Control) {
     let end = |pem: &[u8]| Some(chain_validity(&String::from_utf8_lossy(pem)).ok()?.not_after);
     if let Some(end) = control.cluster().ok().and_then(|cluster| end(cluster.root_ca.cert_pem.as_bytes())) {
-        days_left(page, "root", "", end);
+        add_expiry_metric(page, "root", "", end);
     }
     let mut hosts = BTreeMap::new();
     for service in control.services() {
@@ -130,5 +130,5 @@ fn certificates(page: &mut Page, control: &Control) {
             hosts.extend(secret.and_then(|secret| end(&secret.spec.data)).map(|end| (route.host, end)));
         }
     }
-    hosts.into_iter().for_each(|(host, end)| days_left(page, "https", &host, end));
+    hosts.into_iter().for_each(|(host, end)| add_expiry_metric(page, "https", &host, end));
 }

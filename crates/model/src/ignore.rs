@@ -73,7 +73,7 @@ impl Ignore {
         for rule in &self.rules {
             // A rule only matters if it would flip the current result.
             let may_turn = rule.exception == excluded && rule.pattern.may_match(path);
-            if may_turn && with_parents(path).any(|prefix| rule.pattern.matches(prefix)) {
+            if may_turn && path_and_ancestors(path).any(|prefix| rule.pattern.matches(prefix)) {
                 excluded = !rule.exception;
             }
         }
@@ -96,7 +96,7 @@ impl Ignore {
 }
 
 /// Iterates over the path's ancestors, outermost first, and then the path itself.
-fn with_parents(path: &str) -> impl Iterator<Item = &str> {
+fn path_and_ancestors(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(|(at, _)| &path[..at]).chain(std::iter::once(path))
 }
 

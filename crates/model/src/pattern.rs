@@ -50,7 +50,7 @@ impl Pattern {
                     at += 1;
                 }
                 '[' => {
-                    let (class, end) = class(&characters, at)?;
+                    let (class, end) = parse_class(&characters, at)?;
                     tokens.push(class);
                     at = end;
                 }
@@ -118,7 +118,7 @@ impl Token {
 }
 
 /// Parses the character class that starts at `at`, and returns it with its end position.
-fn class(characters: &[char], mut at: usize) -> Option<(Token, usize)> {
+fn parse_class(characters: &[char], mut at: usize) -> Option<(Token, usize)> {
     let negated = characters.get(at) == Some(&'^');
     if negated {
         at += 1;
@@ -128,17 +128,17 @@ fn class(characters: &[char], mut at: usize) -> Option<(Token, usize)> {
         if characters.get(at)? == &']' && !ranges.is_empty() {
             return Some((Token::Class { negated, ranges }, at + 1));
         }
-        let (low, after) = class_character(characters, at)?;
+        let (low, after) = parse_class_character(characters, at)?;
         at = after;
         let mut high = low;
         if characters.get(at) == Some(&'-') {
-            (high, at) = class_character(characters, at + 1)?;
+            (high, at) = parse_class_character(characters, at + 1)?;
         }
         ranges.push((low, high));
     }
 }
 
-fn class_character(characters: &[char], at: usize) -> Option<(char, usize)> {
+fn parse_class_character(characters: &[char], at: usize) -> Option<(char, usize)> {
     match characters.get(at)? {
         '-' | ']' => None,
         '\\' => Some((*characters.get(at + 1)?, at + 2)),

@@ -38,19 +38,19 @@ impl<'a> SlotMounts<'a> {
     /// Lists all named volumes. Templates for the slot and the service are expanded; others stay in the name,
     /// because they give each task or node a volume of its own.
     pub fn names(self) -> BTreeSet<String> {
-        self.names_where(|_| true)
+        self.volume_names_where(|_| true)
     }
 
     /// Lists the volumes that a node creates in its own data root if it does not have them.
     pub fn plain_names(self) -> BTreeSet<String> {
-        let mut names = self.names_where(|mount| has_local_driver(mount) && mount.volume_options.is_empty());
+        let mut names = self.volume_names_where(|mount| has_local_driver(mount) && mount.volume_options.is_empty());
         names.retain(|name| !name.contains("{{"));
         names
     }
 
     /// Lists the node-local volumes that are mounted read-write, and that another task can mount too.
     pub fn written_names(self) -> BTreeSet<String> {
-        let mut names = self.names_where(|mount| !mount.readonly && is_node_local(mount));
+        let mut names = self.volume_names_where(|mount| !mount.readonly && is_node_local(mount));
         names.retain(|name| !name.contains(".Task.ID") && !name.contains(".Task.Name"));
         names
     }
@@ -64,7 +64,7 @@ impl<'a> SlotMounts<'a> {
         other.names().into_iter().find(|name| written.contains(name))
     }
 
-    fn names_where(self, is_chosen: impl Fn(&Mount) -> bool) -> BTreeSet<String> {
+    fn volume_names_where(self, is_chosen: impl Fn(&Mount) -> bool) -> BTreeSet<String> {
         let mounts = self.spec.container.mounts.iter();
         mounts.filter(|mount| is_named_volume(mount) && is_chosen(mount)).map(|mount| self.expand(mount)).collect()
     }

@@ -1,6 +1,6 @@
 //! One connection to `shim.sock`: a request, followed by a reply or a stream.
 
-use crate::inherited::Inherited;
+use crate::inherited::InheritedFd;
 use crate::stdio::OutputStream;
 use serde::{Deserialize, Serialize};
 use skep_model::shim::ShimReply;
@@ -34,7 +34,7 @@ pub(crate) enum Role {
 /// A connected client.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Client {
-    socket: Inherited<UnixStream>,
+    socket: InheritedFd<UnixStream>,
     pub(crate) role: Role,
     request: Vec<u8>,
     output: VecDeque<u8>,
@@ -53,7 +53,7 @@ impl Client {
     pub(crate) fn new(socket: UnixStream) -> std::io::Result<Self> {
         socket.set_nonblocking(true)?;
         Ok(Self {
-            socket: Inherited(socket),
+            socket: InheritedFd(socket),
             role: Role::Requesting,
             request: Vec::new(),
             output: VecDeque::new(),
@@ -78,7 +78,7 @@ impl Client {
         }
     }
 
-    pub(crate) fn gives_input(&self) -> bool {
+    pub(crate) fn sends_input(&self) -> bool {
         matches!(self.role, Role::Stream { stdin: true, .. })
     }
 

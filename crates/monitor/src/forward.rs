@@ -2,7 +2,7 @@
 //! the log file has them all.
 
 use crate::error::ShimError;
-use crate::inherited::Inherited;
+use crate::inherited::InheritedFd;
 use crate::stdio::OutputStream;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
@@ -25,8 +25,8 @@ pub struct Forwarder {
 
 #[derive(Serialize, Deserialize)]
 enum Socket {
-    Unix(Inherited<UnixDatagram>, PathBuf),
-    Udp(Inherited<UdpSocket>, SocketAddr),
+    Unix(InheritedFd<UnixDatagram>, PathBuf),
+    Udp(InheritedFd<UdpSocket>, SocketAddr),
 }
 
 impl Forwarder {
@@ -40,7 +40,7 @@ impl Forwarder {
             LogForward::Journal { socket: path, .. } | LogForward::Syslog { to: LogAddress::Unix(path), .. } => {
                 let socket = UnixDatagram::unbound().map_err(at("make a socket for the log"))?;
                 socket.set_nonblocking(true).map_err(at("make the log's socket not wait"))?;
-                Socket::Unix(Inherited(socket), path.clone())
+                Socket::Unix(InheritedFd(socket), path.clone())
             }
             LogForward::Syslog { to: LogAddress::Udp(address), .. } => {
                 let any: IpAddr = match address {
@@ -49,7 +49,7 @@ impl Forwarder {
                 };
                 let socket = UdpSocket::bind((any, 0)).map_err(at("make a socket for the log"))?;
                 socket.set_nonblocking(true).map_err(at("make the log's socket not wait"))?;
-                Socket::Udp(Inherited(socket), *address)
+                Socket::Udp(InheritedFd(socket), *address)
             }
         };
         Ok(Self { socket, wish: wish.clone() })
@@ -76,10 +76,10 @@ fn encode(wish: &LogForward, stream: OutputStream, line: &[u8], at: Timestamp) -
         }
         LogForward::Journal { fields, .. } => {
             let mut message = Vec::new();
-            field(&mut message, "PRIORITY", severity.to_string().as_bytes());
-            field(&mut message, "MESSAGE", line);
+            append_journal_field(&mut message, "PRIORITY", severity.to_string().as_bytes());
+            append_journal_field(&mut message, "MESSAGE", line);
             for (name, value) in fields {
-                field(&mut message, name, value.as_bytes());
+                append_journal_field(&mut message, name, value.as_bytes());
             }
             message
         }
@@ -87,7 +87,7 @@ fn encode(wish: &LogForward, stream: OutputStream, line: &[u8], at: Timestamp) -
 }
 
 /// Appends a field in journald's native format. A value with a newline is length-prefixed.
-fn field(message: &mut Vec<u8>, name: &str, value: &[u8]) {
+fn append_journal_field(message: &mut Vec<u8>, name: &str, value: &[u8]) {
     message.extend_from_slice(name.as_bytes());
     if value.contains(&b'\n') {
         message.push(b'\n');

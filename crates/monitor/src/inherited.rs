@@ -8,29 +8,29 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 /// A descriptor that serializes as its number and then stays open across `execve`. The next program deserializes it
 /// once and takes ownership.
-pub(crate) struct Inherited<T = OwnedFd>(pub(crate) T);
+pub(crate) struct InheritedFd<T = OwnedFd>(pub(crate) T);
 
-impl<T: AsFd> Serialize for Inherited<T> {
+impl<T: AsFd> Serialize for InheritedFd<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         fcntl(self, FcntlArg::F_SETFD(FdFlag::empty())).map_err(ser::Error::custom)?;
         serializer.serialize_i32(self.as_fd().as_raw_fd())
     }
 }
 
-impl<'de, T: From<OwnedFd>> Deserialize<'de> for Inherited<T> {
+impl<'de, T: From<OwnedFd>> Deserialize<'de> for InheritedFd<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let fd = sys::own_inherited(RawFd::deserialize(deserializer)?).map_err(de::Error::custom)?;
         Ok(Self(fd.into()))
     }
 }
 
-impl<T: AsFd> AsFd for Inherited<T> {
+impl<T: AsFd> AsFd for InheritedFd<T> {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 }
 
-impl<T> Deref for Inherited<T> {
+impl<T> Deref for InheritedFd<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -38,7 +38,7 @@ impl<T> Deref for Inherited<T> {
     }
 }
 
-impl<T> DerefMut for Inherited<T> {
+impl<T> DerefMut for InheritedFd<T> {
     fn deref_mut(&mut self) -> &mut T {
         &mut self.0
     }
@@ -51,8 +51,8 @@ mod tests {
 
     #[test]
     fn a_descriptor_is_taken_once_and_only_if_it_was_handed_over() {
-        let take = |text: &str| serde_json::from_str::<Inherited<File>>(text);
-        let file = Inherited(File::open("/dev/null").unwrap());
+        let take = |text: &str| serde_json::from_str::<InheritedFd<File>>(text);
+        let file = InheritedFd(File::open("/dev/null").unwrap());
         let number = file.as_raw_fd().to_string();
         assert!(take(&number).is_err());
         assert_eq!(serde_json::to_string(&file).unwrap(), number);

@@ -2,7 +2,7 @@
 
 use crate::error::{ShimError, log_error};
 use crate::forward::Forwarder;
-use crate::inherited::Inherited;
+use crate::inherited::InheritedFd;
 use crate::stdio::OutputStream;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
@@ -18,7 +18,7 @@ const LINE_LENGTH_MAX: usize = 16 * 1024;
 /// An open log file, with the buffered incomplete line of each stream.
 #[derive(Serialize, Deserialize)]
 pub struct LogFile {
-    file: Inherited<File>,
+    file: InheritedFd<File>,
     path: PathBuf,
     max_size_bytes: u64,
     max_files: u32,
@@ -63,7 +63,7 @@ impl LogFile {
 
     /// Appends a chunk of output to the log. A full disk loses log lines but never stops the container.
     pub(crate) fn append(&mut self, stream: OutputStream, mut bytes: &[u8], at: Timestamp) {
-        let mut partial = std::mem::take(self.partial(stream));
+        let mut partial = std::mem::take(self.partial_line(stream));
         let mut out = Vec::new();
         while !bytes.is_empty() {
             let room = LINE_LENGTH_MAX - partial.len();
@@ -77,14 +77,14 @@ impl LogFile {
                 partial.clear();
             }
         }
-        *self.partial(stream) = partial;
+        *self.partial_line(stream) = partial;
         self.write(&out);
     }
 
     /// Writes out any incomplete last lines.
     pub(crate) fn finish(&mut self, at: Timestamp) {
         for stream in [OutputStream::Stdout, OutputStream::Stderr] {
-            let partial = std::mem::take(self.partial(stream));
+            let partial = std::mem::take(self.partial_line(stream));
             if !partial.is_empty() {
                 let mut out = Vec::new();
                 self.encode_entry(&mut out, stream, &partial, at);
@@ -111,7 +111,7 @@ impl LogFile {
         }
     }
 
-    fn partial(&mut self, stream: OutputStream) -> &mut Vec<u8> {
+    fn partial_line(&mut self, stream: OutputStream) -> &mut Vec<u8> {
         match stream {
             OutputStream::Stdout => &mut self.partial_stdout,
             OutputStream::Stderr => &mut self.partial_stderr,
@@ -143,12 +143,12 @@ impl LogFile {
             self.file.set_len(0)?;
         } else {
             for number in (1..self.max_files - 1).rev() {
-                match std::fs::rename(numbered(&self.path, number), numbered(&self.path, number + 1)) {
+                match std::fs::rename(rotated_path(&self.path, number), rotated_path(&self.path, number + 1)) {
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     renamed => renamed?,
                 }
             }
-            std::fs::rename(&self.path, numbered(&self.path, 1))?;
+            std::fs::rename(&self.path, rotated_path(&self.path, 1))?;
             self.file = open_for_append(&self.path)?;
         }
         self.size_bytes = 0;
@@ -178,11 +178,11 @@ fn write_entries(file: &mut impl Write, entries: &[u8], is_torn: &mut bool, size
     Ok(())
 }
 
-fn open_for_append(path: &Path) -> io::Result<Inherited<File>> {
-    OpenOptions::new().append(true).create(true).mode(0o640).open(path).map(Inherited)
+fn open_for_append(path: &Path) -> io::Result<InheritedFd<File>> {
+    OpenOptions::new().append(true).create(true).mode(0o640).open(path).map(InheritedFd)
 }
 
-fn numbered(path: &Path, number: u32) -> PathBuf {
+fn rotated_path(path: &Path, number: u32) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{number}"));
     name.into()

@@ -6,7 +6,7 @@ use crate::serve::Server;
 use nix::fcntl::AtFlags;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use serde::{Deserialize, Serialize};
-use skep_cgroup::Groups;
+use skep_cgroup::CgroupDirs;
 use skep_model::shim::ExitRecord;
 use std::convert::Infallible;
 use std::ffi::CString;
@@ -39,7 +39,7 @@ pub struct CleanUp {
 impl Monitor {
     /// Executes the monitor `program`, keeping this process's PID, arguments, children and descriptors. Returns only if
     /// the host forbids that; [`Monitor::run`] then does the same work in this process.
-    pub fn hand_over(&self, program: OwnedFd) {
+    pub fn exec_monitor(&self, program: OwnedFd) {
         let Err(error) = self.execute(program);
         log_error(&format!("cannot execute the monitor, and so keeps more memory: {error}"));
     }
@@ -52,7 +52,7 @@ impl Monitor {
         Ok(nix::unistd::execveat(program, c"", &args, zone.as_slice(), AtFlags::AT_EMPTY_PATH)?)
     }
 
-    /// Reads the state that [`Monitor::hand_over`] passed on standard input.
+    /// Reads the state that [`Monitor::exec_monitor`] passed on standard input.
     ///
     /// # Errors
     /// This program was not started by a shim.
@@ -85,7 +85,7 @@ impl Monitor {
 impl CleanUp {
     /// Removes the container's cgroups and state. Returns whether it was OOM-killed.
     fn run(self) -> bool {
-        let groups = Groups::of_path(&self.groups);
+        let groups = CgroupDirs::of_path(&self.groups);
         let oom_killed = groups.oom_kills() > 0;
         if self.kill_rest {
             groups.kill_all(reap_all);

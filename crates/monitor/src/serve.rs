@@ -3,7 +3,7 @@
 
 use crate::clients::{Client, Role};
 use crate::error::ShimError;
-use crate::inherited::Inherited;
+use crate::inherited::InheritedFd;
 use crate::log::LogFile;
 use crate::stdio::{OutputStream, ShimEnds};
 use crate::sys;
@@ -37,7 +37,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The state of the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Process {
+enum ProcessState {
     NotStarted,
     Running(libc::pid_t),
     /// The process has exited. Never serialized: only [`Server::run_to_exit`] reaps, and no handover happens after
@@ -53,13 +53,13 @@ enum Process {
 /// The complete state of a shim's event loop.
 #[derive(Serialize, Deserialize)]
 pub struct Server {
-    listener: Inherited<UnixListener>,
+    listener: InheritedFd<UnixListener>,
     /// A signalfd(2) for SIGCHLD. The signal stays blocked and pending across `execve`.
-    signals: Inherited,
+    signals: InheritedFd,
     clients: Vec<Client>,
-    stdout: Option<Inherited>,
-    stderr: Option<Inherited>,
-    stdin: Option<Inherited>,
+    stdout: Option<InheritedFd>,
+    stderr: Option<InheritedFd>,
+    stdin: Option<InheritedFd>,
     /// Input queued for the process, including input received before it started.
     input: VecDeque<u8>,
     /// Close stdin once `input` is written.
@@ -67,7 +67,7 @@ pub struct Server {
     terminal: bool,
     stdin_once: bool,
     log: Option<LogFile>,
-    process: Process,
+    process: ProcessState,
     record: Option<ExitRecord>,
 }
 
@@ -94,8 +94,8 @@ impl Server {
             .map_err(ShimError::at("make signal descriptor"))?;
         listener.set_nonblocking(true).map_err(ShimError::at("set up socket"))?;
         Ok(Self {
-            listener: Inherited(listener),
-            signals: Inherited(signals.into()),
+            listener: InheritedFd(listener),
+            signals: InheritedFd(signals.into()),
             clients: Vec::new(),
             stdout: None,
             stderr: None,
@@ -105,7 +105,7 @@ impl Server {
             terminal,
             stdin_once,
             log,
-            process: Process::NotStarted,
+            process: ProcessState::NotStarted,
             record: None,
         })
     }
@@ -121,10 +121,10 @@ impl Server {
 
     /// Records that the process has started, and takes over the shim's ends of its standard streams.
     pub fn started(&mut self, pid: Pid, ends: ShimEnds) {
-        self.process = Process::Running(pid.as_raw());
-        self.stdin = ends.stdin.map(Inherited);
-        self.stdout = ends.stdout.map(Inherited);
-        self.stderr = ends.stderr.map(Inherited);
+        self.process = ProcessState::Running(pid.as_raw());
+        self.stdin = ends.stdin.map(InheritedFd);
+        self.stdout = ends.stdout.map(InheritedFd);
+        self.stderr = ends.stderr.map(InheritedFd);
         if self.stdin.is_none() {
             self.input = VecDeque::new();
         }
@@ -135,7 +135,7 @@ impl Server {
         loop {
             self.step(None)?;
             self.reap();
-            if let Process::Ended { exit_code, at, seen } = self.process {
+            if let ProcessState::Ended { exit_code, at, seen } = self.process {
                 let drained = self.stdout.is_none() && self.stderr.is_none();
                 if drained || seen.elapsed() >= DRAIN_TIMEOUT {
                     if let Some(log) = &mut self.log {
@@ -199,10 +199,10 @@ impl Server {
         Ok(ready.extra)
     }
 
-    fn wait<'a>(&'a self, extra: Option<BorrowedFd<'a>>) -> Result<Ready, ShimError> {
+    fn wait<'a>(&'a self, extra: Option<BorrowedFd<'a>>) -> Result<ReadyDescriptors, ShimError> {
         // Once the process has exited, drain the pipes immediately, so that a client that does not read cannot delay
         // the exit notification.
-        let has_ended = matches!(self.process, Process::Ended { .. });
+        let has_ended = matches!(self.process, ProcessState::Ended { .. });
         let blocked = self.clients.iter().any(|client| if has_ended { client.is_overfull() } else { client.is_full() });
         let room_for_input = self.input.len() < INPUT_QUEUE_MAX;
         let mut polled = Vec::with_capacity(self.clients.len() + 6);
@@ -210,7 +210,7 @@ impl Server {
             polled.push(PollFd::new(fd?, flags));
             Some(polled.len() - 1)
         };
-        let output = |fd: &'a Option<Inherited>| fd.as_ref().filter(|_| !blocked).map(AsFd::as_fd);
+        let output = |fd: &'a Option<InheritedFd>| fd.as_ref().filter(|_| !blocked).map(AsFd::as_fd);
         let signal = add(Some(self.signals.as_fd()), PollFlags::POLLIN);
         let listener = add(Some(self.listener.as_fd()), PollFlags::POLLIN);
         let extra = add(extra, PollFlags::POLLIN);
@@ -222,7 +222,7 @@ impl Server {
         for client in &self.clients {
             let mut flags = PollFlags::empty();
             let reads = client.role != Role::Answered && !client.input_ended && !client.closing;
-            if reads && (room_for_input || !client.gives_input()) {
+            if reads && (room_for_input || !client.sends_input()) {
                 flags |= PollFlags::POLLIN;
             }
             if client.has_output() {
@@ -238,7 +238,7 @@ impl Server {
             |index: Option<usize>| index.and_then(|index| polled[index].revents()).unwrap_or_else(PollFlags::empty);
         let any = |index| !events(index).is_empty();
         let readable = PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR;
-        Ok(Ready {
+        Ok(ReadyDescriptors {
             signal: any(signal),
             listener: any(listener),
             extra: any(extra),
@@ -265,8 +265,10 @@ impl Server {
             .map(|client| STALL_TIMEOUT.saturating_sub(client.last_progress.elapsed()))
             .min();
         let drain = match self.process {
-            Process::Ended { seen, .. } if self.record.is_none() => Some(DRAIN_TIMEOUT.saturating_sub(seen.elapsed())),
-            Process::NotStarted | Process::Running(_) | Process::Ended { .. } => None,
+            ProcessState::Ended { seen, .. } if self.record.is_none() => {
+                Some(DRAIN_TIMEOUT.saturating_sub(seen.elapsed()))
+            }
+            ProcessState::NotStarted | ProcessState::Running(_) | ProcessState::Ended { .. } => None,
         };
         match stall.into_iter().chain(drain).min() {
             // Add a millisecond so that the deadline has passed when the timeout fires.
@@ -291,7 +293,7 @@ impl Server {
             Role::Requesting => {
                 if let Some((line, rest)) = self.clients[index].read_request() {
                     self.handle_request(index, &line);
-                    if self.clients[index].gives_input() {
+                    if self.clients[index].sends_input() {
                         self.take_input(&rest);
                     }
                 }
@@ -324,7 +326,7 @@ impl Server {
             }
         };
         match request {
-            ShimRequest::Attach { .. } if self.streams() >= STREAMS_MAX => {
+            ShimRequest::Attach { .. } if self.stream_count() >= STREAMS_MAX => {
                 let message = format!("{STREAMS_MAX} clients are attached already");
                 self.reply_and_close(index, &ShimReply::Error { message });
             }
@@ -352,7 +354,7 @@ impl Server {
         }
     }
 
-    fn streams(&self) -> usize {
+    fn stream_count(&self) -> usize {
         self.clients.iter().filter(|client| matches!(client.role, Role::Stream { .. })).count()
     }
 
@@ -374,7 +376,7 @@ impl Server {
 
     /// Sends a signal to the process. Only the shim can reap the process, so its pid cannot have been reused.
     fn signal(&self, number: i32) -> ShimReply {
-        let Process::Running(pid) = self.process else {
+        let ProcessState::Running(pid) = self.process else {
             return ShimReply::Error { message: "the process is not running".into() };
         };
         match sys::send_signal(Pid::from_raw(pid), number) {
@@ -384,7 +386,7 @@ impl Server {
     }
 
     fn take_input(&mut self, bytes: &[u8]) {
-        let open = self.stdin.is_some() || self.process == Process::NotStarted;
+        let open = self.stdin.is_some() || self.process == ProcessState::NotStarted;
         if open && !self.input_ended {
             self.input.extend(bytes);
             self.write_input();
@@ -395,7 +397,7 @@ impl Server {
     fn client_input_ended(&mut self, index: usize) {
         let client = &mut self.clients[index];
         client.input_ended = true;
-        if client.gives_input() && self.stdin_once && !self.terminal {
+        if client.sends_input() && self.stdin_once && !self.terminal {
             self.input_ended = true;
             self.write_input();
         }
@@ -462,15 +464,15 @@ impl Server {
                 Ok(WaitStatus::StillAlive) | Err(_) => return,
                 Ok(_) => continue,
             };
-            if self.process == Process::Running(ended.0.as_raw()) {
-                self.process = Process::Ended { exit_code: ended.1, at: now(), seen: Instant::now() };
+            if self.process == ProcessState::Running(ended.0.as_raw()) {
+                self.process = ProcessState::Ended { exit_code: ended.1, at: now(), seen: Instant::now() };
             }
         }
     }
 }
 
 /// The descriptors that `poll` found ready.
-struct Ready {
+struct ReadyDescriptors {
     signal: bool,
     listener: bool,
     extra: bool,

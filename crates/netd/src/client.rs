@@ -110,7 +110,7 @@ impl NetdClient {
     /// state.
     pub async fn set_cluster(&self, mut state: ClusterNetState) -> Result<()> {
         state.sort();
-        let known = self.known_cluster().take();
+        let known = self.last_sent_cluster_state().take();
         let change = known.filter(|known| known.generation < state.generation);
         let change = change.map(|known| codec::encode(&ClusterNetChange::between(&known, &state)));
         let changed = match change {
@@ -121,11 +121,11 @@ impl NetdClient {
             Err(error) if error.kind == ErrorKind::Conflict => self.replace_cluster(&state).await?,
             changed => changed?,
         }
-        *self.known_cluster() = Some(state);
+        *self.last_sent_cluster_state() = Some(state);
         Ok(())
     }
 
-    fn known_cluster(&self) -> MutexGuard<'_, Option<ClusterNetState>> {
+    fn last_sent_cluster_state(&self) -> MutexGuard<'_, Option<ClusterNetState>> {
         self.inner.cluster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -147,7 +147,7 @@ impl NetdClient {
     }
 
     pub async fn clear_cluster(&self) -> Result<()> {
-        self.known_cluster().take();
+        self.last_sent_cluster_state().take();
         self.call(|mut rpc| async move { rpc.clear_cluster(Empty {}).await.map(|_| ()) }).await
     }
 
@@ -196,7 +196,7 @@ impl NetdClient {
                 Err(_) => return Err(Error::unavailable("the network daemon did not answer in time")),
             };
             if !is_connection_loss(&status) {
-                return Err(error_of(&status));
+                return Err(status_to_error(&status));
             }
             if Instant::now() >= give_up {
                 return Err(Error::unavailable(format!("cannot reach the network daemon: {}", status.message())));
@@ -224,7 +224,7 @@ fn is_connection_loss(status: &Status) -> bool {
     status.source().is_some() && matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
 }
 
-fn error_of(status: &Status) -> Error {
+fn status_to_error(status: &Status) -> Error {
     let kind = match status.code() {
         Code::NotFound => ErrorKind::NotFound,
         Code::InvalidArgument => ErrorKind::InvalidArgument,
@@ -239,8 +239,8 @@ fn error_of(status: &Status) -> Error {
     Error::new(kind, status.message())
 }
 
-/// Converts an error to a gRPC status; the inverse of [`error_of`].
-pub(crate) fn status_of(error: &Error) -> Status {
+/// Converts an error to a gRPC status; the inverse of [`status_to_error`].
+pub(crate) fn error_to_status(error: &Error) -> Status {
     let code = match error.kind {
         ErrorKind::NotFound => Code::NotFound,
         ErrorKind::InvalidArgument => Code::InvalidArgument,

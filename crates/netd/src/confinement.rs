@@ -3,20 +3,20 @@
 //! Such a container keeps its endpoint on the gateway bridge, because the routing mesh and the HTTPS proxy reach
 //! tasks through it. The endpoint is *confined*: it may reply, but cannot open a connection to the host or beyond.
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use skep_model::id::{ContainerId, EndpointId};
 use skep_model::netstate::{DesiredEndpoint, GATEWAY_NETWORK, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A confined endpoint and its bridge.
 #[derive(Debug, Clone, Copy)]
-pub struct Confined<'a> {
+pub struct ConfinedEndpoint<'a> {
     pub endpoint: &'a DesiredEndpoint,
     pub bridge: &'a str,
 }
 
 /// Returns all confined endpoints.
-pub fn confined(desired: &Desired) -> Vec<Confined<'_>> {
+pub fn confined_endpoints(desired: &DesiredState) -> Vec<ConfinedEndpoint<'_>> {
     let gateway = desired.local.networks.iter().find_map(|network| match &network.kind {
         NetworkKind::Bridge { bridge, .. } if network.name == GATEWAY_NETWORK => Some((&network.id, bridge.as_str())),
         _ => None,
@@ -31,15 +31,15 @@ pub fn confined(desired: &Desired) -> Vec<Confined<'_>> {
     }
     let on_gateway = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == *gateway);
     let confined = on_gateway.filter(|endpoint| is_internal.get(&endpoint.container) == Some(&true));
-    confined.map(|endpoint| Confined { endpoint, bridge }).collect()
+    confined.map(|endpoint| ConfinedEndpoint { endpoint, bridge }).collect()
 }
 
 /// Returns the confined endpoints that get no default route. The others belong to services with a port in the routing
 /// mesh, and need the route to reply to its clients.
-pub fn without_default_route(desired: &Desired) -> BTreeSet<EndpointId> {
+pub fn without_default_route(desired: &DesiredState) -> BTreeSet<EndpointId> {
     let is_published = |endpoint: &DesiredEndpoint| {
         desired.cluster.ingress.iter().any(|port| Some(&port.service) == endpoint.service.as_ref())
     };
-    let endpoints = confined(desired).into_iter().map(|confined| confined.endpoint);
+    let endpoints = confined_endpoints(desired).into_iter().map(|confined| confined.endpoint);
     endpoints.filter(|endpoint| !is_published(endpoint)).map(|endpoint| endpoint.id.clone()).collect()
 }

@@ -25,7 +25,7 @@ const ENDPOINTS_MAX: usize = 10_000;
 /// The network state requested by the engine and the agent, plus the ports that the resolvers use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Desired {
+pub struct DesiredState {
     pub local: LocalNetState,
     /// The cluster section, which is stored in a separate file.
     #[serde(skip_serializing)]
@@ -51,7 +51,7 @@ pub struct Desired {
     pub internal_networks: BTreeSet<NetworkId>,
 }
 
-impl Desired {
+impl DesiredState {
     /// Finds a network in the local or cluster section.
     pub fn network(&self, id: &NetworkId) -> Option<&DesiredNetwork> {
         self.networks().find(|network| network.id == *id)
@@ -90,7 +90,7 @@ impl Desired {
         self.network(id).map_or_else(|| self.internal_networks.contains(id), |network| network.internal)
     }
 
-    fn note_internal_networks(&mut self) {
+    fn record_internal_networks(&mut self) {
         let in_use: BTreeSet<&NetworkId> = self.local.endpoints.iter().map(|endpoint| &endpoint.network).collect();
         self.internal_networks = in_use.into_iter().filter(|id| self.is_internal(id)).cloned().collect();
     }
@@ -198,7 +198,7 @@ impl Desired {
         }
         state.networks.iter().try_for_each(check_network)?;
         state.sort();
-        self.note_internal_networks();
+        self.record_internal_networks();
         self.keys = Some(std::mem::take(&mut state.keys));
         self.cluster = state;
         self.count_tunnels();
@@ -219,7 +219,7 @@ impl Desired {
             touched.map(|remote| remote.tunnel).collect()
         };
         if change.frame.is_some() {
-            self.note_internal_networks();
+            self.record_internal_networks();
         }
         let before = present(&self.cluster);
         self.cluster.change(change)?;
@@ -236,7 +236,7 @@ impl Desired {
 
     /// Clears the cluster section.
     pub fn clear_cluster(&mut self) {
-        self.note_internal_networks();
+        self.record_internal_networks();
         self.cluster = ClusterNetState::default();
         self.keys = None;
         self.managers_are_silent = false;
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn an_older_generation_is_refused_and_an_equal_one_taken() {
-        let mut desired = Desired::default();
+        let mut desired = DesiredState::default();
         let state = |generation| ClusterNetState { generation, ..ClusterNetState::default() };
         assert!(desired.set_cluster(state(5)).is_ok());
         assert!(desired.set_cluster(state(4)).is_err());
@@ -322,7 +322,7 @@ mod tests {
             vec![remote(3, 3)],
             vec![],
         ];
-        let mut desired = Desired::default();
+        let mut desired = DesiredState::default();
         for (generation, remotes) in (1..).zip(walk) {
             let next = state(generation, remotes.clone());
             let change = ClusterNetChange::between(&desired.cluster, &next);

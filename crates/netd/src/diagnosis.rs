@@ -1,13 +1,13 @@
 //! Finds conflicts between the host's own network setup and skep's, for `skep doctor`. Does no IO.
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::firewall::packet::{LinkId, Packet};
-use crate::firewall::probe::{self, Refusal, Ruleset};
+use crate::firewall::probe::{self, DroppingRule, Ruleset};
 use crate::mesh::{Mesh, hop};
 use crate::nft::expression::{CT_ESTABLISHED, CT_NEW, CT_UNTRACKED, Family, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, HOOK_PREROUTING, RECENT_MINUTES};
 use crate::plan::{MESH_TUNNEL, ObservedNamespace};
-use crate::rules::{protocol_number, routed};
+use crate::rules::{forwarding_guard, protocol_number};
 use crate::wanted::{self, HostProperties};
 use skep_model::netstate::{GATEWAY_NETWORK, HostFinding, NetworkKind, Severity};
 use std::collections::BTreeSet;
@@ -17,25 +17,25 @@ const PROBES_MAX: usize = 32;
 /// Maximum number of interface pairs listed in one finding.
 const PAIRS_MAX: usize = 8;
 
-pub(crate) fn findings(
-    desired: &Desired,
+pub(crate) fn diagnose_host_network(
+    desired: &DesiredState,
     circumstances: &HostProperties<'_>,
     host: &ObservedNamespace,
     ruleset: &Ruleset,
 ) -> Vec<HostFinding> {
     let mut found = Vec::new();
-    found.extend(closed_tunnel_port(desired, circumstances, host, ruleset));
+    found.extend(check_tunnel_port(desired, circumstances, host, ruleset));
     let mut families =
         [Family::V4, Family::V6].into_iter().filter(|family| *family == Family::V4 || circumstances.has_ipv6);
     // A rule that drops both families is reported once.
-    found.extend(families.find_map(|family| broken_mesh(desired, family, host, ruleset)));
-    found.extend(taken_vnis(desired, circumstances));
-    found.extend(blocked_links(desired, host));
+    found.extend(families.find_map(|family| check_mesh_traffic(desired, family, host, ruleset)));
+    found.extend(find_vni_conflicts(desired, circumstances));
+    found.extend(check_blocked_links(desired, host));
     found
 }
 
-fn closed_tunnel_port(
-    desired: &Desired,
+fn check_tunnel_port(
+    desired: &DesiredState,
     circumstances: &HostProperties<'_>,
     host: &ObservedNamespace,
     ruleset: &Ruleset,
@@ -62,17 +62,19 @@ fn closed_tunnel_port(
             Packet { input: LinkId::default(), output: link, source: Some(own), destination: Some(*peer), ..incoming };
         let probes =
             [(HOOK_PREROUTING, incoming, "from"), (HOOK_INPUT, incoming, "from"), (HOOK_OUTPUT, outgoing, "to")];
-        probes.iter().find_map(|(hook, packet, way)| Some((probe::refusal(ruleset, *hook, packet)?, *way, peer)))
+        probes
+            .iter()
+            .find_map(|(hook, packet, way)| Some((probe::find_dropping_rule(ruleset, *hook, packet)?, *way, peer)))
     })?;
     let remedy = if refusal.table.name == "firewalld" {
         format!("firewall-cmd --permanent --add-port={port}/udp && firewall-cmd --reload")
     } else {
-        format!("accept {port}/udp {way} all nodes, in any connection state; {}", listing(&refusal))
+        format!("accept {port}/udp {way} all nodes, in any connection state; {}", rule_list_command(&refusal))
     };
     Some(HostFinding {
         subject: format!("port {port}/udp"),
         severity: Severity::Problem,
-        found: format!("{} drops packets {way} node {peer}", place(&refusal)),
+        found: format!("{} drops packets {way} node {peer}", format_rule_location(&refusal)),
         cost: "overlay networks and published ports do not work between the nodes".into(),
         remedy,
     })
@@ -80,7 +82,12 @@ fn closed_tunnel_port(
 
 /// Checks whether the host's rules drop routing mesh traffic: a client's packet relayed by another node, or the reply
 /// from another node.
-fn broken_mesh(desired: &Desired, family: Family, host: &ObservedNamespace, ruleset: &Ruleset) -> Option<HostFinding> {
+fn check_mesh_traffic(
+    desired: &DesiredState,
+    family: Family,
+    host: &ObservedNamespace,
+    ruleset: &Ruleset,
+) -> Option<HostFinding> {
     let mesh = Mesh::of(desired)?;
     let request = Packet {
         family,
@@ -107,14 +114,15 @@ fn broken_mesh(desired: &Desired, family: Family, host: &ObservedNamespace, rule
         .map(|output| (HOOK_FORWARD, Packet { output, destination: None, is_translated: true, ..request }));
     let mut probes = requests.chain([request, reply]).map(|packet| (HOOK_PREROUTING, packet)).chain(forwarded);
     let (hook, packet, refusal) =
-        probes.find_map(|(hook, packet)| Some((hook, packet, probe::refusal(ruleset, hook, &packet)?)))?;
-    let is_reverse_path_filter =
-        probe::refusal(ruleset, hook, &Packet { has_reverse_path: true, ..packet }).as_ref() != Some(&refusal);
+        probes.find_map(|(hook, packet)| Some((hook, packet, probe::find_dropping_rule(ruleset, hook, &packet)?)))?;
+    let is_reverse_path_filter = probe::find_dropping_rule(ruleset, hook, &Packet { has_reverse_path: true, ..packet })
+        .as_ref()
+        != Some(&refusal);
     let kind = if is_reverse_path_filter { ", a reverse-path filter (fib saddr . iif, or rpfilter)," } else { "" };
     let remedy = if refusal.table.name == "firewalld" && is_reverse_path_filter {
         "set IPv6_rpfilter=loose (before firewalld 2.2: no) in /etc/firewalld/firewalld.conf, and reload".to_owned()
     } else {
-        format!("exempt the link from it: iifname != \"{MESH_TUNNEL}\"; {}", listing(&refusal))
+        format!("exempt the link from it: iifname != \"{MESH_TUNNEL}\"; {}", rule_list_command(&refusal))
     };
     let (severity, packets) = match family {
         Family::V4 => (Severity::Problem, "packets"),
@@ -123,13 +131,13 @@ fn broken_mesh(desired: &Desired, family: Family, host: &ObservedNamespace, rule
     Some(HostFinding {
         subject: "routing mesh".into(),
         severity,
-        found: format!("{}{kind} stops {packets} from {MESH_TUNNEL}", place(&refusal)),
+        found: format!("{}{kind} stops {packets} from {MESH_TUNNEL}", format_rule_location(&refusal)),
         cost: "a published port fails when the client and the task are at different nodes".into(),
         remedy,
     })
 }
 
-fn taken_vnis(desired: &Desired, circumstances: &HostProperties<'_>) -> Vec<HostFinding> {
+fn find_vni_conflicts(desired: &DesiredState, circumstances: &HostProperties<'_>) -> Vec<HostFinding> {
     let conflicts = desired.cluster.networks.iter().filter_map(|network| {
         let id = wanted::tunnel_of(network)?;
         let (link, _) = circumstances.foreign_tunnels.iter().find(|(_, foreign)| **foreign == id)?;
@@ -146,7 +154,7 @@ fn taken_vnis(desired: &Desired, circumstances: &HostProperties<'_>) -> Vec<Host
 }
 
 /// Reports the interfaces between which skep drops packets to keep the host from becoming a router.
-fn blocked_links(desired: &Desired, host: &ObservedNamespace) -> Option<HostFinding> {
+fn check_blocked_links(desired: &DesiredState, host: &ObservedNamespace) -> Option<HostFinding> {
     let is_ours = |name: &str| {
         let is_it = |kind: &NetworkKind| matches!(kind, NetworkKind::Bridge { bridge, .. } if bridge == name);
         name == MESH_TUNNEL || desired.networks().any(|network| is_it(&network.kind))
@@ -157,7 +165,7 @@ fn blocked_links(desired: &Desired, host: &ObservedNamespace) -> Option<HostFind
         name != "lo" && !is_local && !is_ours(name) && is_guarded(name, Family::of(address.addr()))
     });
     let links: BTreeSet<&str> = addresses.map(|(name, _)| name.as_str()).collect();
-    let pairs = host.table.as_ref().map(routed::blocked).unwrap_or_default();
+    let pairs = host.table.as_ref().map(forwarding_guard::blocked_link_pairs).unwrap_or_default();
     let (is_likely_needed, found) = if !pairs.is_empty() {
         let pairs: Vec<String> =
             pairs.iter().take(PAIRS_MAX).map(|(from, to)| format!("from {from} to {to}")).collect();
@@ -178,7 +186,7 @@ fn blocked_links(desired: &Desired, host: &ObservedNamespace) -> Option<HostFind
     })
 }
 
-fn gateway_bridge(desired: &Desired) -> Option<&str> {
+fn gateway_bridge(desired: &DesiredState) -> Option<&str> {
     match &desired.local.networks.iter().find(|network| network.name == GATEWAY_NETWORK)?.kind {
         NetworkKind::Bridge { bridge, .. } => Some(bridge),
         NetworkKind::Overlay { .. } | NetworkKind::Direct { .. } | NetworkKind::Mesh { .. } => None,
@@ -189,12 +197,12 @@ fn link<'a>(host: &'a ObservedNamespace, name: &str) -> Option<LinkId<'a>> {
     host.links.get_key_value(name).map(|(name, link)| LinkId { name, index: link.index })
 }
 
-fn place(refusal: &Refusal) -> String {
+fn format_rule_location(refusal: &DroppingRule) -> String {
     let rule =
         refusal.handle.map_or_else(|| "the policy".to_owned(), |handle| format!("the rule with handle {handle}"));
     format!("{rule} of chain {} in table {}", refusal.chain, refusal.table)
 }
 
-fn listing(refusal: &Refusal) -> String {
+fn rule_list_command(refusal: &DroppingRule) -> String {
     format!("see nft -a list chain {} {}", refusal.table, refusal.chain)
 }

@@ -168,17 +168,17 @@ impl fmt::Display for Op {
 /// their links are gone too.
 pub fn difference(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     let mut ops = Vec::new();
-    removals(wanted, seen, &mut ops);
+    push_removal_ops(wanted, seen, &mut ops);
     let missing = ObservedNamespace::default();
     for (place, want) in &wanted.places {
         match (place, seen.places.get(place)) {
-            (_, Some(have)) => namespace_difference(place, want, have, seen, &mut ops),
+            (_, Some(have)) => diff_namespace(place, want, have, seen, &mut ops),
             (NamespaceId::Container(_), None) => {}
             (NamespaceId::Overlay(network), None) => {
                 ops.push(Op::CreateNamespace(network.clone()));
-                namespace_difference(place, want, &missing, seen, &mut ops);
+                diff_namespace(place, want, &missing, seen, &mut ops);
             }
-            (NamespaceId::Host, None) => namespace_difference(place, want, &missing, seen, &mut ops),
+            (NamespaceId::Host, None) => diff_namespace(place, want, &missing, seen, &mut ops),
         }
     }
     ops
@@ -192,11 +192,11 @@ pub fn change(before: &WantedState, after: &WantedState) -> Vec<Op> {
 
 /// Returns the operations that connect containers: veth ports for missing interfaces, and everything inside the
 /// containers. The namespaces on the ports' side need not have been observed.
-pub fn connection(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
+pub fn container_connect_ops(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     let mut ops = Vec::new();
     for (place, want) in &wanted.places {
         if let (NamespaceId::Container(_), Some(have)) = (place, seen.places.get(place)) {
-            namespace_difference(place, want, have, seen, &mut ops);
+            diff_namespace(place, want, have, seen, &mut ops);
             continue;
         }
         for (name, link) in &want.links {
@@ -210,7 +210,7 @@ pub fn connection(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     ops
 }
 
-fn removals(wanted: &WantedState, seen: &ObservedState, ops: &mut Vec<Op>) {
+fn push_removal_ops(wanted: &WantedState, seen: &ObservedState, ops: &mut Vec<Op>) {
     let nothing = WantedNamespace::default();
     for (place, have) in &seen.places {
         match (place, wanted.places.get(place)) {
@@ -218,16 +218,16 @@ fn removals(wanted: &WantedState, seen: &ObservedState, ops: &mut Vec<Op>) {
             (NamespaceId::Overlay(network), None) => ops.push(Op::RemoveNamespace(network.clone())),
             (_, want) => {
                 let want = want.unwrap_or(&nothing);
-                let extra = have.links.iter().filter(|(name, link)| is_leftover(place, name, link, want));
+                let extra = have.links.iter().filter(|(name, link)| is_leftover_link(place, name, link, want));
                 ops.extend(extra.map(|(name, _)| Op::DeleteLink { place: place.clone(), name: name.clone() }));
-                stale_routing(place, want, have, ops);
+                remove_stale_routing(place, want, have, ops);
                 if !wanted.places.contains_key(place) {
                     let tables = [(TableFamily::Inet, &have.table), (TableFamily::Bridge, &have.guard)];
                     for (family, _) in tables.into_iter().filter(|(_, table)| table.is_some()) {
                         ops.push(Op::Rules { place: place.clone(), family, changes: vec![Change::DeleteTable] });
                     }
-                    balance(place, want, have, ops, |_| true);
-                    encrypt(want, have, ops);
+                    diff_ipvs(place, want, have, ops, |_| true);
+                    diff_ipsec(want, have, ops);
                 }
             }
         }
@@ -238,7 +238,7 @@ fn removals(wanted: &WantedState, seen: &ObservedState, ops: &mut Vec<Op>) {
     }
 }
 
-fn stale_routing(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
+fn remove_stale_routing(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
     // The kernel identifies rules by their content, so remove a stale one before adding a new one.
     for rule in have.policy_rules.difference(&want.policy_rules) {
         ops.push(Op::RemovePolicyRule { place: place.clone(), rule: rule.clone() });
@@ -255,7 +255,7 @@ fn stale_routing(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNam
 }
 
 /// Whether a link is no longer wanted and is netd's to delete: marked as ours, or attached to an overlay's bridge.
-fn is_leftover(place: &NamespaceId, name: &str, link: &ObservedLink, want: &WantedNamespace) -> bool {
+fn is_leftover_link(place: &NamespaceId, name: &str, link: &ObservedLink, want: &WantedNamespace) -> bool {
     if want.links.contains_key(name) {
         return false;
     }
@@ -283,7 +283,7 @@ fn broken_links(want: &WantedNamespace, have: &ObservedNamespace, seen: &Observe
     want.links.iter().filter(|(name, link)| is_broken(name, link)).map(|(name, _)| name.clone()).collect()
 }
 
-fn namespace_difference(
+fn diff_namespace(
     place: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
@@ -296,8 +296,8 @@ fn namespace_difference(
     if !changes.is_empty() {
         ops.push(Op::Rules { place: place.clone(), family: TableFamily::Bridge, changes });
     }
-    links(place, want, have, seen, &broken, ops);
-    addresses(place, want, have, &broken, ops);
+    diff_links(place, want, have, seen, &broken, ops);
+    diff_addresses(place, want, have, &broken, ops);
     let is_new = have.links.is_empty();
     for (key, value) in want.sysctls.iter().filter(|(key, value)| have.sysctls.get(*key) != Some(value)) {
         ops.push(Op::SetSysctl { place: place.clone(), key: key.clone(), value: value.clone(), optional: false });
@@ -315,7 +315,7 @@ fn namespace_difference(
     for route in want.routes.difference(&have.routes) {
         ops.push(Op::SetDefaultRoute { place: place.clone(), route: route.clone() });
     }
-    forwarding(place, want, have, &broken, ops);
+    diff_forwarding(place, want, have, &broken, ops);
     let is_new = |link: &str| broken.iter().any(|name| name == link) || !have.links.contains_key(link);
     for route in want.table_routes.iter().filter(|route| is_new(&route.interface) || !have.table_routes.contains(route))
     {
@@ -327,17 +327,17 @@ fn namespace_difference(
     for rule in want.policy_rules.difference(&have.policy_rules) {
         ops.push(Op::AddPolicyRule { place: place.clone(), rule: rule.clone() });
     }
-    encrypt(want, have, ops);
+    diff_ipsec(want, have, ops);
     // Marked packets must find their IPVS service, so add services before the marking rules and delete them after.
-    balance(place, want, have, ops, |change| !matches!(change, ipvs::Change::DeleteService(_)));
+    diff_ipvs(place, want, have, ops, |change| !matches!(change, ipvs::Change::DeleteService(_)));
     let changes = table::difference(want.table.as_ref(), have.table.as_ref());
     if !changes.is_empty() {
         ops.push(Op::Rules { place: place.clone(), family: TableFamily::Inet, changes });
     }
-    balance(place, want, have, ops, |change| matches!(change, ipvs::Change::DeleteService(_)));
+    diff_ipvs(place, want, have, ops, |change| matches!(change, ipvs::Change::DeleteService(_)));
 }
 
-fn encrypt(want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
+fn diff_ipsec(want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
     let changes = encryption::difference(&want.encryption, &have.encryption);
     if !changes.is_empty() {
         ops.push(Op::Encrypt(changes));
@@ -345,15 +345,15 @@ fn encrypt(want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) 
 }
 
 /// Returns the ops for IPVS alone.
-pub fn balancing(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace) -> Vec<Op> {
+pub fn ipvs_ops(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace) -> Vec<Op> {
     let mut ops = Vec::new();
-    balance(place, want, have, &mut ops, |_| true);
+    diff_ipvs(place, want, have, &mut ops, |_| true);
     ops
 }
 
 /// Adds the IPVS changes selected by `take`. On the host, only skep's own services are removed, since other software
 /// may use IPVS too.
-fn balance(
+fn diff_ipvs(
     place: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
@@ -372,7 +372,7 @@ fn balance(
 
 /// Adds the operations for static forwarding entries. All static entries on a tunnel are netd's, and a new link has
 /// none.
-fn forwarding(
+fn diff_forwarding(
     place: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
@@ -392,7 +392,7 @@ fn forwarding(
     }
 }
 
-fn addresses(
+fn diff_addresses(
     place: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
@@ -421,7 +421,7 @@ fn addresses(
     }
 }
 
-fn links(
+fn diff_links(
     place: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
@@ -451,14 +451,14 @@ fn links(
                 Op::UpdateLink { place: place.clone(), name: name.clone(), link: link.clone() }
             }
             (_, None) => Op::CreateLink { place: place.clone(), name: name.clone(), link: link.clone() },
-            (_, Some(present)) if is_as_wanted(link, present) => continue,
+            (_, Some(present)) if link_matches(link, present) => continue,
             (_, Some(_)) => Op::UpdateLink { place: place.clone(), name: name.clone(), link: link.clone() },
         };
         ops.push(op);
     }
 }
 
-fn is_as_wanted(link: &Link, present: &ObservedLink) -> bool {
+fn link_matches(link: &Link, present: &ObservedLink) -> bool {
     let mac_fits = match link.kind {
         LinkKind::VethPeer { mac } => present.mac == mac,
         LinkKind::Direct { mode, mac, .. } => !mode.has_own_mac() || present.mac == mac,

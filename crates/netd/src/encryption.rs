@@ -31,7 +31,7 @@ pub fn inner_mtu(mtu: u32) -> u32 {
 
 /// An IPsec security association: one direction between two nodes, under one of the swarm's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Association {
+pub struct SecurityAssociation {
     pub source: IpAddr,
     pub destination: IpAddr,
     /// The security parameter index, by which the receiver finds the association.
@@ -42,7 +42,7 @@ pub struct Association {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Policy {
     /// Encrypts tunnel packets to a peer with this association.
-    Encrypt { by: Association, port: u16 },
+    Encrypt { by: SecurityAssociation, port: u16 },
     /// Drops all other marked packets.
     Drop { ipv6: bool },
 }
@@ -59,7 +59,7 @@ impl Policy {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Encryption {
-    pub associations: BTreeMap<Association, SecretBytes>,
+    pub associations: BTreeMap<SecurityAssociation, SecretBytes>,
     pub policies: BTreeSet<Policy>,
 }
 
@@ -77,23 +77,23 @@ pub enum DesiredEncryption {
 /// skep's IPsec associations and policies as observed in the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObservedEncryption {
-    pub associations: BTreeSet<Association>,
+    pub associations: BTreeSet<SecurityAssociation>,
     pub policies: BTreeSet<Policy>,
 }
 
 /// One change to the IPsec state. Keys are never displayed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    AddAssociation(Association, SecretBytes),
+    AddAssociation(SecurityAssociation, SecretBytes),
     /// Adds a policy, replacing any with the same selector.
     SetPolicy(Policy),
     RemovePolicy(Policy),
-    RemoveAssociation(Association),
+    RemoveAssociation(SecurityAssociation),
 }
 
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let pair = |by: &Association| format!("{} to {}", by.source, by.destination);
+        let pair = |by: &SecurityAssociation| format!("{} to {}", by.source, by.destination);
         match self {
             Self::AddAssociation(by, _) => write!(f, "key {:#x} from {} is missing", by.spi, pair(by)),
             Self::RemoveAssociation(by) => write!(f, "key {:#x} from {} is not wanted", by.spi, pair(by)),
@@ -110,8 +110,8 @@ impl fmt::Display for Change {
 ///
 /// `own` is the address that other nodes know this node by, and `local` is the source address of its packets. They
 /// differ behind NAT.
-pub fn between(own: IpAddr, local: IpAddr, port: u16, keys: &PeerKeys) -> Encryption {
-    let mut encryption = Encryption { policies: drops(), ..Encryption::default() };
+pub fn ipsec_state_for_peers(own: IpAddr, local: IpAddr, port: u16, keys: &PeerKeys) -> Encryption {
+    let mut encryption = Encryption { policies: drop_policies(), ..Encryption::default() };
     for (peer, keys) in keys.iter().filter(|(peer, _)| peer.is_ipv4() == own.is_ipv4()) {
         let sending = keys.len().saturating_sub(2);
         for (number, key) in keys.iter().enumerate() {
@@ -129,16 +129,16 @@ pub fn between(own: IpAddr, local: IpAddr, port: u16, keys: &PeerKeys) -> Encryp
 }
 
 /// Returns the policies that drop marked packets to peers without a key.
-pub fn drops() -> BTreeSet<Policy> {
+pub fn drop_policies() -> BTreeSet<Policy> {
     [false, true].map(|ipv6| Policy::Drop { ipv6 }).into()
 }
 
-fn derive(key: &SecretBytes, source: IpAddr, destination: IpAddr) -> (Association, SecretBytes) {
+fn derive(key: &SecretBytes, source: IpAddr, destination: IpAddr) -> (SecurityAssociation, SecretBytes) {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &key.0);
     let tag = hmac::sign(&key, format!("skep overlay from {source} to {destination}").as_bytes());
     let (key, rest) = tag.as_ref().split_at(KEY_BYTES);
     let spi = rest.first_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes)).max(SPI_MIN);
-    (Association { source, destination, spi }, SecretBytes(key.to_vec()))
+    (SecurityAssociation { source, destination, spi }, SecretBytes(key.to_vec()))
 }
 
 /// Returns the changes from `have` to `want`, ordered so that no packet leaves unencrypted or needs a missing
@@ -148,7 +148,7 @@ pub fn difference(want: &DesiredEncryption, have: &ObservedEncryption) -> Vec<Ch
     let want = match want {
         DesiredEncryption::Nothing => &nothing,
         DesiredEncryption::Unchanged => {
-            return drops().difference(&have.policies).copied().map(Change::SetPolicy).collect();
+            return drop_policies().difference(&have.policies).copied().map(Change::SetPolicy).collect();
         }
         DesiredEncryption::This(want) => want,
     };
@@ -173,7 +173,7 @@ mod tests {
 
     fn of(own: u8, peer: u8, ids: &[u8]) -> Encryption {
         let keys = ids.iter().map(|id| SecretBytes(vec![*id; 32])).collect();
-        between(address(own), address(own), 4789, &[(address(peer), keys)].into())
+        ipsec_state_for_peers(address(own), address(own), 4789, &[(address(peer), keys)].into())
     }
 
     fn sends_by(encryption: &Encryption) -> u32 {
@@ -208,12 +208,12 @@ mod tests {
     #[test]
     fn a_translated_address_changes_no_key() {
         let keys = [(address(2), vec![SecretBytes(vec![7; 32])])].into();
-        let behind = between(address(1), address(99), 4789, &keys);
+        let behind = ipsec_state_for_peers(address(1), address(99), 4789, &keys);
         let before = of(1, 2, &[7]);
         let keys = |of: &Encryption| of.associations.values().map(|key| key.0.clone()).collect::<BTreeSet<_>>();
         assert!(keys(&behind) == keys(&before));
         assert_eq!(sends_by(&behind), sends_by(&before));
-        let ends = |one: &Association| [one.source, one.destination].contains(&address(99));
+        let ends = |one: &SecurityAssociation| [one.source, one.destination].contains(&address(99));
         assert!(behind.associations.keys().all(ends));
     }
 

@@ -2,18 +2,18 @@
 //! so accept rules must be added to that filter's table. They are few, in separate chains that the host's chains jump
 //! to, and everything else stays untouched. skep's own table still decides whether a packet may pass.
 
-mod extensions;
+mod iptables_matches;
 pub mod packet;
 pub mod probe;
-mod reading;
+mod rule_classifier;
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::ingress_port::{MARK, MARK_MASK};
 use crate::nft::compare::covers;
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, Hook};
 use crate::plan::MESH_TUNNEL;
-use reading::{FilterVerdict, Scope};
+use rule_classifier::{FilterVerdict, MatchScope};
 use skep_model::netstate::{DesiredNetwork, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,15 +22,15 @@ use std::fmt;
 const USER_RULES: &str = "DOCKER-USER";
 /// skep's chains for the forward and input hooks. Their rules use only names that iptables accepts, so that its
 /// listings keep working.
-const GATES: [Gate; 2] = [
-    Gate { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
-    Gate { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
+const GATES: [HookChains; 2] = [
+    HookChains { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
+    HookChains { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
 ];
 /// The kernel's maximum jump depth.
 const JUMPS_MAX: usize = 16;
 
 /// Our chains for one hook.
-struct Gate {
+struct HookChains {
     hook: u32,
     /// Name of the chain that sends skep's packets to [`USER_RULES`].
     user: &'static str,
@@ -49,7 +49,7 @@ pub struct RequiredTraffic {
 impl RequiredTraffic {
     /// Returns the traffic that the networks need to pass. `None` if there are no such networks, or if the host's
     /// filters are left to the administrator.
-    pub fn of(desired: &Desired, balances_mesh: bool) -> Option<Self> {
+    pub fn of(desired: &DesiredState, balances_mesh: bool) -> Option<Self> {
         let link = |network: &DesiredNetwork| match &network.kind {
             NetworkKind::Bridge { bridge, .. } => Some(bridge.clone()),
             NetworkKind::Mesh { .. } => Some(MESH_TUNNEL.to_owned()),
@@ -116,12 +116,12 @@ pub enum Change {
 }
 
 /// Whether a chain is skep's, or may filter skep's packets.
-pub fn is_of_interest(name: &str, hook: Option<&Hook>) -> bool {
+pub fn is_relevant_chain(name: &str, hook: Option<&Hook>) -> bool {
     let is_filter = |hook: &Hook| hook.chain_type == "filter" && GATES.iter().any(|gate| gate.hook == hook.hook);
-    is_ours(name) || hook.is_some_and(is_filter)
+    is_skep_chain(name) || hook.is_some_and(is_filter)
 }
 
-fn is_ours(chain: &str) -> bool {
+fn is_skep_chain(chain: &str) -> bool {
     GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
 }
 
@@ -130,7 +130,7 @@ pub fn difference(passage: Option<&RequiredTraffic>, table: &ObservedTable) -> V
     let mut wanted: BTreeMap<&str, Vec<Rule>> = BTreeMap::new();
     let mut jumps = Vec::new();
     for (name, chain) in table {
-        let Some(hook) = chain.hook.as_ref().filter(|hook| is_of_interest(name, Some(hook))) else { continue };
+        let Some(hook) = chain.hook.as_ref().filter(|hook| is_relevant_chain(name, Some(hook))) else { continue };
         let gate = GATES.iter().find(|gate| gate.hook == hook.hook);
         let ours = gate.zip(passage).map(|(gate, passage)| gate.jumps(passage, chain, table)).unwrap_or_default();
         jumps.extend(replace_jumps(name, chain, &ours));
@@ -140,19 +140,19 @@ pub fn difference(passage: Option<&RequiredTraffic>, table: &ObservedTable) -> V
     for (name, rules) in &wanted {
         match table.get(*name) {
             None => changes.push(Change::AddChain((*name).to_owned())),
-            Some(present) if is_same(rules, present) => continue,
+            Some(present) if has_same_rules(rules, present) => continue,
             Some(_) => changes.push(Change::FlushChain((*name).to_owned())),
         }
         changes.extend(rules.iter().map(|rule| Change::AddRule { chain: (*name).to_owned(), rule: rule.clone() }));
     }
     changes.extend(jumps);
-    for name in table.keys().filter(|name| is_ours(name) && !wanted.contains_key(name.as_str())) {
+    for name in table.keys().filter(|name| is_skep_chain(name) && !wanted.contains_key(name.as_str())) {
         changes.extend([Change::FlushChain(name.clone()), Change::DeleteChain(name.clone())]);
     }
     changes
 }
 
-fn is_same(rules: &[Rule], present: &ObservedChain) -> bool {
+fn has_same_rules(rules: &[Rule], present: &ObservedChain) -> bool {
     rules.len() == present.rules.len()
         && rules.iter().zip(&present.rules).all(|(ours, (_, theirs))| covers(&ours.0, &theirs.0))
 }
@@ -166,18 +166,19 @@ struct Jump {
     rules: Vec<Rule>,
 }
 
-impl Gate {
+impl HookChains {
     fn jumps(&self, passage: &RequiredTraffic, chain: &ObservedChain, table: &ObservedTable) -> Vec<Jump> {
-        let packets = self.packets(passage);
+        let packets = self.match_rules(passage);
         if packets.is_empty() {
             return Vec::new();
         }
         let to = |verdict: &Verdict| packets.iter().map(|rule| rule.clone().verdict(verdict)).collect();
-        let rules: Vec<&Rule> = others(chain).map(|(_, rule)| rule).collect();
-        let filter = Filter(table);
+        let rules: Vec<&Rule> = foreign_rules(chain).map(|(_, rule)| rule).collect();
+        let filter = FilterTable(table);
         let user_rules = Rule::new().verdict(&Verdict::Jump(USER_RULES.into()));
-        let is_called = rules.iter().any(|rule| reading::read(rule).1 == FilterVerdict::Jump(USER_RULES.into()));
-        let user = (!is_called && filter.decides(&user_rules, 0)).then(|| Jump {
+        let is_called =
+            rules.iter().any(|rule| rule_classifier::classify_rule(rule).1 == FilterVerdict::Jump(USER_RULES.into()));
+        let user = (!is_called && filter.has_specific_verdict(&user_rules, 0)).then(|| Jump {
             position: 0,
             target: self.user,
             rules: to(&Verdict::Goto(USER_RULES.into())),
@@ -191,7 +192,7 @@ impl Gate {
     }
 
     /// Returns the rules that match skep's packets at this hook.
-    fn packets(&self, passage: &RequiredTraffic) -> Vec<Rule> {
+    fn match_rules(&self, passage: &RequiredTraffic) -> Vec<Rule> {
         if self.hook == HOOK_INPUT {
             return passage.marked.then(|| Rule::new().mark_is(MARK, MARK_MASK)).into_iter().collect();
         }
@@ -200,14 +201,14 @@ impl Gate {
 }
 
 /// Iterates over a chain's rules except skep's jumps.
-fn others(chain: &ObservedChain) -> impl Iterator<Item = (u64, &Rule)> {
+fn foreign_rules(chain: &ObservedChain) -> impl Iterator<Item = (u64, &Rule)> {
     let rules = chain.rules.iter().map(|(handle, rule)| (*handle, rule));
-    rules.filter(|(_, rule)| own_target(rule).is_none())
+    rules.filter(|(_, rule)| skep_jump_target(rule).is_none())
 }
 
-fn own_target(rule: &Rule) -> Option<String> {
-    match reading::read(rule) {
-        (_, FilterVerdict::Jump(target)) if is_ours(&target) => Some(target),
+fn skep_jump_target(rule: &Rule) -> Option<String> {
+    match rule_classifier::classify_rule(rule) {
+        (_, FilterVerdict::Jump(target)) if is_skep_chain(&target) => Some(target),
         _ => None,
     }
 }
@@ -216,7 +217,7 @@ fn replace_jumps(name: &str, chain: &ObservedChain, wanted: &[Jump]) -> Vec<Chan
     let mut before = 0;
     let mut present = Vec::new();
     for (handle, rule) in &chain.rules {
-        match own_target(rule) {
+        match skep_jump_target(rule) {
             Some(target) => present.push((*handle, before, target)),
             None => before += 1,
         }
@@ -225,7 +226,7 @@ fn replace_jumps(name: &str, chain: &ObservedChain, wanted: &[Jump]) -> Vec<Chan
     if is_so.eq(wanted.iter().map(|jump| (jump.position, jump.target))) {
         return Vec::new();
     }
-    let handles: Vec<u64> = others(chain).map(|(handle, _)| handle).collect();
+    let handles: Vec<u64> = foreign_rules(chain).map(|(handle, _)| handle).collect();
     let delete = present.iter().map(|(handle, ..)| Change::DeleteRule { chain: name.to_owned(), handle: *handle });
     let insert = wanted.iter().map(|jump| Change::InsertRule {
         chain: name.to_owned(),
@@ -236,24 +237,24 @@ fn replace_jumps(name: &str, chain: &ObservedChain, wanted: &[Jump]) -> Vec<Chan
 }
 
 /// A table's chains, for analysing rules across jumps.
-struct Filter<'a>(&'a ObservedTable);
+struct FilterTable<'a>(&'a ObservedTable);
 
-impl Filter<'_> {
+impl FilterTable<'_> {
     /// Returns the position in a chain at which skep's packets must be accepted, because everything after it is
     /// rejected. `None` if the chain does not reject them. The operator's specific rules stay before that position, and
     /// logging of rejected packets after it.
     fn refusal(&self, rules: &[&Rule], drops: bool) -> Option<usize> {
         let refuses = |rule: &&Rule| {
-            let (scope, act) = reading::read(rule);
-            scope == Scope::All && self.refuses_all(&act, 0)
+            let (scope, act) = rule_classifier::classify_rule(rule);
+            scope == MatchScope::All && self.rejects_all_packets(&act, 0)
         };
         let end = rules.iter().position(refuses).or_else(|| drops.then_some(rules.len()))?;
-        let idle = rules[..end].iter().rev().take_while(|rule| !self.decides(rule, 0)).count();
+        let idle = rules[..end].iter().rev().take_while(|rule| !self.has_specific_verdict(rule, 0)).count();
         Some(end - idle)
     }
 
     /// Whether the action `act` rejects every packet, following jumps.
-    fn refuses_all(&self, act: &FilterVerdict, depth: usize) -> bool {
+    fn rejects_all_packets(&self, act: &FilterVerdict, depth: usize) -> bool {
         let (FilterVerdict::Jump(target) | FilterVerdict::Goto(target)) = act else {
             return *act == FilterVerdict::Refuse;
         };
@@ -261,25 +262,27 @@ impl Filter<'_> {
             return false;
         }
         for (_, rule) in self.0.get(target).into_iter().flat_map(|chain| &chain.rules) {
-            match reading::read(rule) {
-                (Scope::Protocol | Scope::Some, _) | (_, FilterVerdict::Nothing) => {}
-                (Scope::All, FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other) => return false,
-                (Scope::All, act) if self.refuses_all(&act, depth + 1) => return true,
-                (Scope::All, FilterVerdict::Goto(_)) => return false,
-                (Scope::All, _) => {}
+            match rule_classifier::classify_rule(rule) {
+                (MatchScope::Protocol | MatchScope::Some, _) | (_, FilterVerdict::Nothing) => {}
+                (MatchScope::All, FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other) => {
+                    return false;
+                }
+                (MatchScope::All, act) if self.rejects_all_packets(&act, depth + 1) => return true,
+                (MatchScope::All, FilterVerdict::Goto(_)) => return false,
+                (MatchScope::All, _) => {}
             }
         }
         false
     }
 
     /// Whether a rule gives a verdict on specific packets, other than rejecting a whole protocol.
-    fn decides(&self, rule: &Rule, depth: usize) -> bool {
-        match reading::read(rule) {
-            (_, FilterVerdict::Nothing) | (Scope::Protocol, FilterVerdict::Refuse) => false,
+    fn has_specific_verdict(&self, rule: &Rule, depth: usize) -> bool {
+        match rule_classifier::classify_rule(rule) {
+            (_, FilterVerdict::Nothing) | (MatchScope::Protocol, FilterVerdict::Refuse) => false,
             (_, FilterVerdict::Return) => depth == 0,
             (_, FilterVerdict::Jump(target) | FilterVerdict::Goto(target)) => {
                 let rules = self.0.get(&target).into_iter().flat_map(|chain| &chain.rules);
-                depth < JUMPS_MAX && rules.into_iter().any(|(_, rule)| self.decides(rule, depth + 1))
+                depth < JUMPS_MAX && rules.into_iter().any(|(_, rule)| self.has_specific_verdict(rule, depth + 1))
             }
             (_, FilterVerdict::Accept | FilterVerdict::Refuse | FilterVerdict::Other) => true,
         }

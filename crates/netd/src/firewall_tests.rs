@@ -47,7 +47,7 @@ fn changed(mut table: ObservedTable, changes: &[Change]) -> ObservedTable {
 fn check(table: &ObservedTable, expect: &[(usize, &str)]) {
     let after = changed(table.clone(), &difference(Some(&passage()), table));
     let rules = after["FORWARD"].rules.iter().enumerate();
-    let ours: Vec<_> = rules.filter_map(|(at, (_, rule))| Some((at, own_target(rule)?))).collect();
+    let ours: Vec<_> = rules.filter_map(|(at, (_, rule))| Some((at, skep_jump_target(rule)?))).collect();
     assert_eq!(ours, expect.iter().map(|(at, name)| (*at, (*name).to_owned())).collect::<Vec<_>>());
     assert_eq!(difference(Some(&passage()), &after), []);
     assert_eq!(changed(after.clone(), &difference(None, &after)), *table);

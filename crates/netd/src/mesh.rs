@@ -1,6 +1,6 @@
 //! This node's view of the routing mesh: its peers, their hop addresses and their marks.
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::nft::expression::Family;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_model::netstate::{DesiredNetwork, NetworkKind};
@@ -53,7 +53,7 @@ pub struct Mesh<'a> {
 
 impl<'a> Mesh<'a> {
     /// Builds the mesh from the desired state. Returns `None` until this node has an address on the ingress network.
-    pub fn of(desired: &'a Desired) -> Option<Self> {
+    pub fn of(desired: &'a DesiredState) -> Option<Self> {
         let networks = &desired.cluster.networks;
         let (network, vni, port) = networks.iter().find_map(|network| match network.kind {
             NetworkKind::Mesh { vni, vxlan_port } => Some((network, vni, vxlan_port)),
@@ -62,12 +62,12 @@ impl<'a> Mesh<'a> {
         let own = desired.cluster.load_balancer_addresses.get(&network.id)?.addr();
         let remotes = desired.cluster.remotes.get(&network.id).into_iter().flatten();
         let peers = remotes.filter_map(|remote| {
-            let number = number_of(network, *remote.addresses.first()?)?;
+            let number = node_number(network, *remote.addresses.first()?)?;
             Some(Peer { number, mac: remote.mac, node: remote.tunnel })
         });
         let peers: BTreeSet<Peer> = peers.collect();
         let node_addresses = peers.iter().map(|peer| peer.node).chain(desired.cluster.node_addresses.clone()).collect();
-        Some(Self { network, vni, port, own, number: number_of(network, own)?, peers, node_addresses })
+        Some(Self { network, vni, port, own, number: node_number(network, own)?, peers, node_addresses })
     }
 
     /// The hop addresses of all other nodes.
@@ -77,19 +77,19 @@ impl<'a> Mesh<'a> {
 
     /// Returns the hop address of the peer with this ingress network address, or `None` if the peer is unknown.
     pub fn hop_of(&self, node_address: IpAddr, family: Family) -> Option<IpAddr> {
-        let number = number_of(self.network, node_address)?;
+        let number = node_number(self.network, node_address)?;
         self.peers.iter().any(|peer| peer.number == number).then(|| hop(family, number))
     }
 
     /// Returns the tunnel endpoint of the peer with this ingress network address.
     pub fn node_of(&self, node_address: IpAddr) -> Option<IpAddr> {
-        let number = number_of(self.network, node_address)?;
+        let number = node_number(self.network, node_address)?;
         self.peers.iter().find(|peer| peer.number == number).map(|peer| peer.node)
     }
 }
 
 /// Returns a node's number, which is the host part of its address on the network.
-fn number_of(network: &DesiredNetwork, address: IpAddr) -> Option<u16> {
+fn node_number(network: &DesiredNetwork, address: IpAddr) -> Option<u16> {
     let subnet = network.subnets.iter().find(|subnet| subnet.net.contains(&address))?.net;
     let (IpAddr::V4(address), IpNet::V4(subnet)) = (address, subnet) else { return None };
     let [_, _, high, low] = (u32::from(address) - u32::from(subnet.network())).to_be_bytes();
@@ -103,12 +103,12 @@ pub(crate) fn hop(family: Family, number: u16) -> IpAddr {
     }
 }
 
-pub(crate) fn is_hop(address: IpAddr) -> bool {
-    own_hops(0, &FAMILIES).any(|hops| hops.contains(&address))
+pub(crate) fn is_hop_address(address: IpAddr) -> bool {
+    own_hop_addresses(0, &FAMILIES).any(|hops| hops.contains(&address))
 }
 
 /// Returns this node's hop addresses, which are assigned to the tunnel interface.
-pub(crate) fn own_hops(number: u16, families: &[Family]) -> impl Iterator<Item = IpNet> {
+pub(crate) fn own_hop_addresses(number: u16, families: &[Family]) -> impl Iterator<Item = IpNet> {
     let net = move |family: &Family| match hop(*family, number) {
         IpAddr::V4(hop) => Ipv4Net::new(hop, HOPS_PREFIX).ok().map(IpNet::V4),
         IpAddr::V6(hop) => Ipv6Net::new(hop, HOPS_PREFIX_IPV6).ok().map(IpNet::V6),

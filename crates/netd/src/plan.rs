@@ -1,7 +1,7 @@
 //! The contents of a network namespace as plain data. Desired and observed state share these types, so that a pure
 //! function can compare them.
 
-use crate::encryption::{DesiredEncryption, Encryption, ObservedEncryption, drops};
+use crate::encryption::{DesiredEncryption, Encryption, ObservedEncryption, drop_policies};
 use crate::ipvs::table::{ObservedIpvs, Services, Timeouts};
 use crate::nft::expression::Family;
 use crate::nft::table::Table;
@@ -330,7 +330,7 @@ impl ObservedNamespace {
                     policies: policies.clone(),
                 },
                 DesiredEncryption::Unchanged => {
-                    ObservedEncryption { policies: drops(), ..ObservedEncryption::default() }
+                    ObservedEncryption { policies: drop_policies(), ..ObservedEncryption::default() }
                 }
                 DesiredEncryption::Nothing => ObservedEncryption::default(),
             },

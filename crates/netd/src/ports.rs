@@ -1,11 +1,11 @@
 //! Reserves published host ports by binding a socket to each. Another program then gets "address in use" instead of
 //! silently losing its traffic to a container, and netd detects when another program bound the port first.
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::kernel::listeners::is_served;
 use crate::nft::expression::Family;
 use crate::relay::Relay;
-use crate::rules::address_of;
+use crate::rules::first_address_in_family;
 use crate::sockets::{self, any};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, ServiceId};
@@ -32,7 +32,7 @@ pub type PortNumber = (Protocol, u16);
 
 /// The owner of a host port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Holder {
+pub enum PortOwner {
     Endpoint(EndpointId),
     /// An endpoint's port whose traffic netd proxies in user space to the given target.
     Relay(EndpointId, SocketAddr),
@@ -42,7 +42,7 @@ pub enum Holder {
     Ingress(ServiceId),
 }
 
-impl Holder {
+impl PortOwner {
     /// Returns the endpoint that owns the port, if any.
     pub fn endpoint(&self) -> Option<&EndpointId> {
         match self {
@@ -54,7 +54,7 @@ impl Holder {
 
 /// The means by which a port is reserved.
 #[derive(Debug)]
-enum Reservation {
+enum PortReservation {
     /// Reserved only in netd's own table, for a protocol that netd cannot open a socket for.
     Name,
     Socket {
@@ -67,14 +67,14 @@ enum Reservation {
 
 /// The set of host ports that netd has reserved.
 #[derive(Debug)]
-pub struct Ports {
-    held: BTreeMap<HostPort, (Holder, Reservation)>,
+pub struct ReservedPorts {
+    held: BTreeMap<HostPort, (PortOwner, PortReservation)>,
     foreign: BTreeSet<PortNumber>,
     /// The runtime that the user-space proxies run on.
     runtime: Handle,
 }
 
-impl Ports {
+impl ReservedPorts {
     pub fn new(runtime: Handle) -> Self {
         Self { held: BTreeMap::new(), foreign: BTreeSet::new(), runtime }
     }
@@ -83,10 +83,10 @@ impl Ports {
     ///
     /// # Errors
     /// `Conflict`, with Docker's message, if a port is in use.
-    pub fn take(&mut self, wanted: &[(HostPort, Holder)]) -> Result<()> {
+    pub fn take(&mut self, wanted: &[(HostPort, PortOwner)]) -> Result<()> {
         let mut taken: Vec<HostPort> = Vec::new();
         for (port, holder) in wanted {
-            match self.take_one(port, holder) {
+            match self.reserve_port(port, holder) {
                 Ok(true) => taken.push(port.clone()),
                 Ok(false) => {}
                 Err(error) => {
@@ -102,14 +102,16 @@ impl Ports {
 
     /// Reserves the wanted ports and releases all others. Returns the ports that could not be reserved, with the
     /// reason.
-    pub fn converge(&mut self, wanted: &[(HostPort, Holder)]) -> BTreeMap<HostPort, String> {
+    pub fn converge(&mut self, wanted: &[(HostPort, PortOwner)]) -> BTreeMap<HostPort, String> {
         self.held.retain(|port, (holder, _)| wanted.iter().any(|(other, owner)| other == port && owner == holder));
         let failed: BTreeMap<HostPort, String> = wanted
             .iter()
-            .filter_map(|(port, holder)| self.take_one(port, holder).err().map(|error| (port.clone(), error.message)))
+            .filter_map(|(port, holder)| {
+                self.reserve_port(port, holder).err().map(|error| (port.clone(), error.message))
+            })
             .collect();
         let numbers = failed.keys().map(|port| (port.protocol, port.address.port()));
-        self.foreign = numbers.filter(|port| self.is_foreign(*port)).collect();
+        self.foreign = numbers.filter(|port| self.is_used_by_other_program(*port)).collect();
         failed
     }
 
@@ -120,19 +122,19 @@ impl Ports {
 
     /// Returns whether another program listens on the port. A failed bind does not prove that, because an outgoing
     /// connection may be using it as an ephemeral port.
-    fn is_foreign(&self, (protocol, number): PortNumber) -> bool {
+    fn is_used_by_other_program(&self, (protocol, number): PortNumber) -> bool {
         [Family::V4, Family::V6].into_iter().any(|family| {
             let port = HostPort { protocol, address: SocketAddr::new(any(family), number) };
             self.conflicting_port(&port).is_none() && is_served(std::process::id(), protocol, family, number)
         })
     }
 
-    pub fn release(&mut self, gone: impl Fn(&Holder) -> bool) {
+    pub fn release(&mut self, gone: impl Fn(&PortOwner) -> bool) {
         self.held.retain(|_, (holder, _)| !gone(holder));
     }
 
     /// Returns the already reserved port that conflicts with `port`, if any.
-    fn conflicting_port(&self, port: &HostPort) -> Option<(&HostPort, &Holder)> {
+    fn conflicting_port(&self, port: &HostPort) -> Option<(&HostPort, &PortOwner)> {
         let ip = port.address.ip();
         let overlaps = |other: &HostPort| {
             let theirs = other.address.ip();
@@ -145,9 +147,9 @@ impl Ports {
     }
 
     /// Reserves one port and returns whether it was newly reserved.
-    fn take_one(&mut self, port: &HostPort, holder: &Holder) -> Result<bool> {
-        match self.try_take(port, holder) {
-            Err(error) if matches!(holder, Holder::BestEffortRelay(..)) => {
+    fn reserve_port(&mut self, port: &HostPort, holder: &PortOwner) -> Result<bool> {
+        match self.try_reserve_port(port, holder) {
+            Err(error) if matches!(holder, PortOwner::BestEffortRelay(..)) => {
                 tracing::debug!(%error, "a published port does not answer at all addresses");
                 Ok(false)
             }
@@ -155,7 +157,7 @@ impl Ports {
         }
     }
 
-    fn try_take(&mut self, port: &HostPort, holder: &Holder) -> Result<bool> {
+    fn try_reserve_port(&mut self, port: &HostPort, holder: &PortOwner) -> Result<bool> {
         match self.conflicting_port(port) {
             Some((other, owner)) if other == port && owner == holder => return Ok(false),
             Some(_) => {
@@ -165,19 +167,19 @@ impl Ports {
         }
         // An ingress port without a backend must refuse connections, so its socket does not listen.
         let backlog = match holder {
-            Holder::Endpoint(_) => Some(1),
-            Holder::Relay(..) | Holder::BestEffortRelay(..) => Some(RELAY_BACKLOG),
-            Holder::Ingress(_) => None,
+            PortOwner::Endpoint(_) => Some(1),
+            PortOwner::Relay(..) | PortOwner::BestEffortRelay(..) => Some(RELAY_BACKLOG),
+            PortOwner::Ingress(_) => None,
         };
         let backlog = backlog.filter(|_| port.protocol == Protocol::Tcp);
-        let hold = match (sockets::bound(port.protocol, port.address, backlog), holder) {
-            (Ok(socket), Holder::Relay(_, target) | Holder::BestEffortRelay(_, target)) => {
+        let hold = match (sockets::bind_exclusive(port.protocol, port.address, backlog), holder) {
+            (Ok(socket), PortOwner::Relay(_, target) | PortOwner::BestEffortRelay(_, target)) => {
                 Relay::start(&self.runtime, port.protocol, socket, *target)
-                    .map(|relay| Reservation::Relay { _relay: relay })
+                    .map(|relay| PortReservation::Relay { _relay: relay })
                     .map_err(|error| bind_error(port, &error))?
             }
-            (Ok(socket), _) => Reservation::Socket { _socket: socket },
-            (Err(error), _) if error.kind() == io::ErrorKind::Unsupported => Reservation::Name,
+            (Ok(socket), _) => PortReservation::Socket { _socket: socket },
+            (Err(error), _) if error.kind() == io::ErrorKind::Unsupported => PortReservation::Name,
             (Err(error), _) => return Err(bind_error(port, &error)),
         };
         self.held.insert(port.clone(), (holder.clone(), hold));
@@ -200,14 +202,16 @@ fn bind_error(port: &HostPort, error: &io::Error) -> Error {
 
 /// Returns the host ports of one endpoint. Traffic of an address family that the container lacks is proxied to its
 /// address in the other family.
-pub fn of_endpoint(endpoint: &DesiredEndpoint) -> Vec<(HostPort, Holder)> {
+pub fn endpoint_host_ports(endpoint: &DesiredEndpoint) -> Vec<(HostPort, PortOwner)> {
     let other = |family| if family == Family::V4 { Family::V6 } else { Family::V4 };
     let mut ports = Vec::new();
     for port in &endpoint.ports {
         for family in [Family::V4, Family::V6] {
             let ip = port.host_ip.unwrap_or_else(|| any(family));
-            let own = address_of(&endpoint.addresses, family);
-            let Some(container) = own.or_else(|| address_of(&endpoint.addresses, other(family))) else { continue };
+            let own = first_address_in_family(&endpoint.addresses, family);
+            let Some(container) = own.or_else(|| first_address_in_family(&endpoint.addresses, other(family))) else {
+                continue;
+            };
             if Family::of(ip) != family {
                 continue;
             }
@@ -216,9 +220,9 @@ pub fn of_endpoint(endpoint: &DesiredEndpoint) -> Vec<(HostPort, Holder)> {
             let holder = match (own, port.host_ip) {
                 // IPv6 ports are always proxied, because NAT rules cannot always handle this host's own connections to
                 // `::1`.
-                (Some(_), _) if !port.relayed && family == Family::V4 => Holder::Endpoint(id),
-                (None, None) => Holder::BestEffortRelay(id, target),
-                _ => Holder::Relay(id, target),
+                (Some(_), _) if !port.relayed && family == Family::V4 => PortOwner::Endpoint(id),
+                (None, None) => PortOwner::BestEffortRelay(id, target),
+                _ => PortOwner::Relay(id, target),
             };
             let address = SocketAddr::new(ip, port.host_port);
             ports.push((HostPort { protocol: port.protocol, address }, holder));
@@ -228,15 +232,15 @@ pub fn of_endpoint(endpoint: &DesiredEndpoint) -> Vec<(HostPort, Holder)> {
 }
 
 /// Returns all host ports that the desired state needs.
-pub fn wanted(desired: &Desired, has_ipv6: bool) -> Vec<(HostPort, Holder)> {
+pub fn wanted(desired: &DesiredState, has_ipv6: bool) -> Vec<(HostPort, PortOwner)> {
     let families = if has_ipv6 { &[Family::V4, Family::V6][..] } else { &[Family::V4] };
     let ingress = desired.cluster.ingress.iter().flat_map(|port| {
         families.iter().map(|family| {
             let address = SocketAddr::new(any(*family), port.published_port);
-            (HostPort { protocol: port.protocol, address }, Holder::Ingress(port.service.clone()))
+            (HostPort { protocol: port.protocol, address }, PortOwner::Ingress(port.service.clone()))
         })
     });
-    desired.local.endpoints.iter().flat_map(of_endpoint).chain(ingress).collect()
+    desired.local.endpoints.iter().flat_map(endpoint_host_ports).chain(ingress).collect()
 }
 
 #[cfg(test)]
@@ -249,13 +253,13 @@ mod tests {
         HostPort { protocol: Protocol::Tcp, address: text.parse().unwrap() }
     }
 
-    fn holder(name: &str) -> Holder {
-        Holder::Endpoint(EndpointId(name.into()))
+    fn holder(name: &str) -> PortOwner {
+        PortOwner::Endpoint(EndpointId(name.into()))
     }
 
     #[test]
     fn each_family_leads_to_the_address_that_there_is() {
-        let check = |host_ip: Option<&str>, addresses: &[&str], expect: &[(&str, Holder)]| {
+        let check = |host_ip: Option<&str>, addresses: &[&str], expect: &[(&str, PortOwner)]| {
             let port = DesiredPort {
                 host_ip: host_ip.map(|ip| ip.parse().unwrap()),
                 host_port: 8080,
@@ -278,25 +282,25 @@ mod tests {
                 sysctls: BTreeMap::new(),
             };
             let expect: Vec<_> = expect.iter().map(|(address, holder)| (self::port(address), holder.clone())).collect();
-            assert_eq!(of_endpoint(&endpoint), expect, "{host_ip:?} {addresses:?}");
+            assert_eq!(endpoint_host_ports(&endpoint), expect, "{host_ip:?} {addresses:?}");
         };
-        let own = Holder::Endpoint(EndpointId("e".into()));
+        let own = PortOwner::Endpoint(EndpointId("e".into()));
         let id = EndpointId("e".into());
         let target = "10.1.0.2:80".parse().unwrap();
-        let to_ipv6 = Holder::Relay(id.clone(), "[fd00::2]:80".parse().unwrap());
+        let to_ipv6 = PortOwner::Relay(id.clone(), "[fd00::2]:80".parse().unwrap());
         check(None, &["10.1.0.2/16", "fd00::2/64"], &[("0.0.0.0:8080", own.clone()), ("[::]:8080", to_ipv6)]);
-        let courtesy = Holder::BestEffortRelay(id.clone(), target);
+        let courtesy = PortOwner::BestEffortRelay(id.clone(), target);
         check(None, &["10.1.0.2/16"], &[("0.0.0.0:8080", own.clone()), ("[::]:8080", courtesy)]);
         check(Some("127.0.0.1"), &["10.1.0.2/16"], &[("127.0.0.1:8080", own)]);
-        check(Some("::1"), &["10.1.0.2/16"], &[("[::1]:8080", Holder::Relay(id, target))]);
+        check(Some("::1"), &["10.1.0.2/16"], &[("[::1]:8080", PortOwner::Relay(id, target))]);
     }
 
     #[tokio::test]
     async fn a_courtesy_gives_way_to_other_programs() {
         let program = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = port(&program.local_addr().unwrap().to_string());
-        let courtesy = Holder::BestEffortRelay(EndpointId("e".into()), "127.0.0.1:1".parse().unwrap());
-        let mut ports = Ports::new(Handle::current());
+        let courtesy = PortOwner::BestEffortRelay(EndpointId("e".into()), "127.0.0.1:1".parse().unwrap());
+        let mut ports = ReservedPorts::new(Handle::current());
         ports.take(&[(taken.clone(), courtesy.clone())]).unwrap();
         assert!(ports.held.is_empty() && ports.converge(&[(taken, courtesy)]).is_empty());
     }
@@ -305,8 +309,8 @@ mod tests {
     async fn a_port_is_foreign_while_another_program_serves_it() {
         let program = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let number = program.local_addr().unwrap().port();
-        let wanted = [(port(&format!("0.0.0.0:{number}")), Holder::Ingress(ServiceId("s".into())))];
-        let mut ports = Ports::new(Handle::current());
+        let wanted = [(port(&format!("0.0.0.0:{number}")), PortOwner::Ingress(ServiceId("s".into())))];
+        let mut ports = ReservedPorts::new(Handle::current());
         assert_eq!(ports.converge(&wanted).len(), 1);
         assert_eq!(*ports.foreign(), [(Protocol::Tcp, number)].into());
         // Only the client end of a connection remains, and it is not a listener.
@@ -314,7 +318,7 @@ mod tests {
         let _partner = program.accept().unwrap();
         drop(program);
         let chance = client.local_addr().unwrap().port();
-        let wanted = [(port(&format!("0.0.0.0:{chance}")), Holder::Ingress(ServiceId("s".into())))];
+        let wanted = [(port(&format!("0.0.0.0:{chance}")), PortOwner::Ingress(ServiceId("s".into())))];
         assert_eq!(ports.converge(&wanted).len(), 1);
         assert!(ports.foreign().is_empty());
     }
@@ -323,7 +327,7 @@ mod tests {
     async fn ports_conflict_with_ours_and_with_other_programs() {
         let foreign = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let taken = foreign.local_addr().unwrap();
-        let mut ports = Ports::new(Handle::current());
+        let mut ports = ReservedPorts::new(Handle::current());
         let error = ports.take(&[(port(&taken.to_string()), holder("a"))]).unwrap_err();
         assert_eq!(
             error.message,

@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn connections_pass_both_ways_until_it_is_dropped() {
         let server = TcpListener::bind(local()).await.unwrap();
-        let socket = sockets::bound(Protocol::Tcp, local(), Some(5)).unwrap();
+        let socket = sockets::bind_exclusive(Protocol::Tcp, local(), Some(5)).unwrap();
         let listener = std::net::TcpListener::from(socket);
         let address = listener.local_addr().unwrap();
         let relay =
@@ -209,7 +209,7 @@ mod tests {
     #[tokio::test]
     async fn answers_find_the_client_that_asked() {
         let server = UdpSocket::bind(local()).await.unwrap();
-        let socket = std::net::UdpSocket::from(sockets::bound(Protocol::Udp, local(), None).unwrap());
+        let socket = std::net::UdpSocket::from(sockets::bind_exclusive(Protocol::Udp, local(), None).unwrap());
         let address = socket.local_addr().unwrap();
         let _relay =
             Relay::start(&Handle::current(), Protocol::Udp, socket.into(), server.local_addr().unwrap()).unwrap();
@@ -233,7 +233,7 @@ mod tests {
     #[tokio::test]
     async fn more_clients_than_there_is_room_for_are_answered() {
         let server = UdpSocket::bind(local()).await.unwrap();
-        let socket = std::net::UdpSocket::from(sockets::bound(Protocol::Udp, local(), None).unwrap());
+        let socket = std::net::UdpSocket::from(sockets::bind_exclusive(Protocol::Udp, local(), None).unwrap());
         let address = socket.local_addr().unwrap();
         let _relay =
             Relay::start(&Handle::current(), Protocol::Udp, socket.into(), server.local_addr().unwrap()).unwrap();

@@ -1,6 +1,6 @@
 //! The gRPC server on netd's Unix socket. It decodes requests, passes them to the worker and waits for the response.
 
-use crate::client::{MESSAGE_BYTES_MAX, status_of};
+use crate::client::{MESSAGE_BYTES_MAX, error_to_status};
 use crate::command::{Command, Input};
 use crate::worker::Worker;
 use crate::{NetdConfig, kernel};
@@ -82,7 +82,7 @@ fn listen(path: &Path) -> Result<UnixListener> {
 
 /// Starts a thread that notifies the worker of kernel changes. At most one notification is pending at a time.
 fn watch_kernel(inputs: mpsc::Sender<Input>, changed: Arc<AtomicBool>) -> Result<()> {
-    let watch = kernel::events::Watch::open()?;
+    let watch = kernel::events::NetlinkWatcher::open()?;
     let run = move || {
         loop {
             if let Err(error) = watch.wait() {
@@ -103,11 +103,11 @@ struct Service {
 }
 
 impl Service {
-    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<Result<T>>) -> Command) -> Result<T, Status> {
+    async fn send_command<T>(&self, command: impl FnOnce(oneshot::Sender<Result<T>>) -> Command) -> Result<T, Status> {
         let (sender, receiver) = oneshot::channel();
-        let gone = || status_of(&Error::unavailable("the network daemon is stopping"));
+        let gone = || error_to_status(&Error::unavailable("the network daemon is stopping"));
         self.inputs.send(Input::Command(Box::new(command(sender)))).await.map_err(|_| gone())?;
-        receiver.await.map_err(|_| gone())?.map_err(|error| status_of(&error))
+        receiver.await.map_err(|_| gone())?.map_err(|error| error_to_status(&error))
     }
 }
 
@@ -115,72 +115,72 @@ impl Service {
 impl Netd for Service {
     async fn sync_local(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let state = codec::decode(&request.into_inner().body)?;
-        self.ask(|reply| Command::SyncLocal(state, reply)).await.map(ack)
+        self.send_command(|reply| Command::SyncLocal(state, reply)).await.map(ack)
     }
 
     async fn put_network(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let network = codec::decode(&request.into_inner().body)?;
-        self.ask(|reply| Command::PutNetwork(network, reply)).await.map(ack)
+        self.send_command(|reply| Command::PutNetwork(network, reply)).await.map(ack)
     }
 
     async fn remove_network(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.ask(|reply| Command::RemoveNetwork(id, reply)).await.map(ack)
+        self.send_command(|reply| Command::RemoveNetwork(id, reply)).await.map(ack)
     }
 
     async fn attach(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let wish = codec::decode(&request.into_inner().body)?;
-        self.ask(|reply| Command::Connect(wish, reply)).await.map(ack)
+        self.send_command(|reply| Command::Connect(wish, reply)).await.map(ack)
     }
 
     async fn detach(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.ask(|reply| Command::Disconnect(id, reply)).await.map(ack)
+        self.send_command(|reply| Command::Disconnect(id, reply)).await.map(ack)
     }
 
     async fn detach_endpoint(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.ask(|reply| Command::DisconnectEndpoint(id, reply)).await.map(ack)
+        self.send_command(|reply| Command::DisconnectEndpoint(id, reply)).await.map(ack)
     }
 
     async fn rename_endpoints(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let names = codec::decode(&request.into_inner().body)?;
-        self.ask(|reply| Command::RenameEndpoints(names, reply)).await.map(ack)
+        self.send_command(|reply| Command::RenameEndpoints(names, reply)).await.map(ack)
     }
 
     async fn set_cluster(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let state = codec::decode(&request.into_inner().body)?;
-        self.ask(|reply| Command::SetCluster(state, reply)).await.map(ack)
+        self.send_command(|reply| Command::SetCluster(state, reply)).await.map(ack)
     }
 
     async fn change_cluster(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let change = codec::decode(&request.into_inner().body)?;
-        self.ask(|reply| Command::ChangeCluster(change, reply)).await.map(ack)
+        self.send_command(|reply| Command::ChangeCluster(change, reply)).await.map(ack)
     }
 
     async fn clear_cluster(&self, _: Request<Empty>) -> Result<Response<Ack>, Status> {
-        self.ask(Command::ClearCluster).await.map(ack)
+        self.send_command(Command::ClearCluster).await.map(ack)
     }
 
     async fn set_silence(&self, request: Request<Silence>) -> Result<Response<Ack>, Status> {
         let is_silent = request.into_inner().managers_are_silent;
-        self.ask(|reply| Command::SetSilence(is_silent, reply)).await.map(ack)
+        self.send_command(|reply| Command::SetSilence(is_silent, reply)).await.map(ack)
     }
 
     async fn status(&self, request: Request<Caller>) -> Result<Response<State>, Status> {
         let is_for_old_daemon = request.into_inner().version.is_empty();
-        let status = self.ask(|reply| Command::Status { is_for_old_daemon, reply }).await?;
+        let status = self.send_command(|reply| Command::Status { is_for_old_daemon, reply }).await?;
         Ok(Response::new(State { body: codec::encode(&status) }))
     }
 
     async fn verify(&self, _: Request<Empty>) -> Result<Response<Differences>, Status> {
-        let lines = self.ask(Command::Verify).await?;
+        let lines = self.send_command(Command::Verify).await?;
         Ok(Response::new(Differences { lines }))
     }
 
     async fn trace(&self, request: Request<ObjectId>) -> Result<Response<State>, Status> {
         let service = request.into_inner().id;
-        let trace = self.ask(|reply| Command::Trace(service, reply)).await?;
+        let trace = self.send_command(|reply| Command::Trace(service, reply)).await?;
         Ok(Response::new(State { body: codec::encode(&trace) }))
     }
 }

@@ -18,7 +18,7 @@ const KEEP_ALIVE_S: u32 = 30;
 ///
 /// # Errors
 /// The socket cannot be bound, notably with `AddrInUse`.
-pub fn bound(protocol: Protocol, address: SocketAddr, backlog: Option<i32>) -> io::Result<OwnedFd> {
+pub fn bind_exclusive(protocol: Protocol, address: SocketAddr, backlog: Option<i32>) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let (kind, number) = match protocol {
         Protocol::Tcp => (SockType::Stream, Some(SockProtocol::Tcp)),

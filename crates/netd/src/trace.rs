@@ -1,14 +1,14 @@
 //! Traces the path of a service's packets, to help debug packet loss. Pure functions of the desired state, the observed
 //! state and the kernel's counters.
 
-use crate::desired::Desired;
-use crate::kernel::apply::Traffic;
+use crate::desired::DesiredState;
+use crate::kernel::apply::NamespaceTraffic;
 use crate::mesh::Mesh;
-use crate::names;
+use crate::namespace_names;
 use crate::plan::port_name;
 use crate::plan::{Forwarding, MESH_TUNNEL, NamespaceId, OVERLAY_TUNNEL, ObservedState, WantedState};
 use crate::ports::HostPort;
-use crate::rules::{address_of, guard, protocol_number};
+use crate::rules::{anti_spoofing, first_address_in_family, protocol_number};
 use crate::wanted::OVERLAY_BRIDGE;
 use crate::{diff, nft::expression::Family};
 use skep_model::id::ServiceId;
@@ -20,19 +20,19 @@ use std::net::{IpAddr, SocketAddr};
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
 /// The inputs of a service trace.
-pub struct Facts<'a> {
-    pub desired: &'a Desired,
+pub struct TraceInputs<'a> {
+    pub desired: &'a DesiredState,
     /// The target state, excluding container namespaces.
     pub wanted: &'a WantedState,
     pub seen: &'a ObservedState,
-    pub traffic: &'a BTreeMap<NamespaceId, Traffic>,
+    pub traffic: &'a BTreeMap<NamespaceId, NamespaceTraffic>,
     pub balancer: &'static str,
     /// Host ports that could not be reserved, with the reason.
     pub taken_ports: &'a BTreeMap<HostPort, String>,
 }
 
 /// Looks up a service by ID or name, and returns both.
-pub fn find(desired: &Desired, service: &str) -> Option<(ServiceId, String)> {
+pub fn find_service(desired: &DesiredState, service: &str) -> Option<(ServiceId, String)> {
     let services = &desired.cluster.services;
     let named = services.iter().find(|known| known.id.as_str() == service || known.name == service);
     let published = || desired.cluster.ingress.iter().find(|port| port.service.as_str() == service);
@@ -41,7 +41,7 @@ pub fn find(desired: &Desired, service: &str) -> Option<(ServiceId, String)> {
 }
 
 /// Builds the trace of a service across all its networks and published ports.
-pub fn trace(facts: &Facts<'_>, id: &ServiceId, name: String) -> ServiceTrace {
+pub fn trace(facts: &TraceInputs<'_>, id: &ServiceId, name: String) -> ServiceTrace {
     let cluster = &facts.desired.cluster;
     let networks = cluster.services.iter().filter(|service| service.id == *id);
     let ports = cluster.ingress.iter().filter(|port| port.service == *id);
@@ -49,29 +49,34 @@ pub fn trace(facts: &Facts<'_>, id: &ServiceId, name: String) -> ServiceTrace {
         id: id.clone(),
         name,
         balancer: facts.balancer.to_owned(),
-        networks: networks.map(|service| network(facts, service)).collect(),
+        networks: networks.map(|service| trace_network(facts, service)).collect(),
         ports: ports.map(|port| published(facts, port)).collect(),
     }
 }
 
-fn network(facts: &Facts<'_>, service: &DesiredService) -> NetworkTrace {
+fn trace_network(facts: &TraceInputs<'_>, service: &DesiredService) -> NetworkTrace {
     let place = NamespaceId::Overlay(service.network.clone());
     let name = facts.desired.network(&service.network).map(|network| network.name.clone()).unwrap_or_default();
     let seen = facts.seen.places.get(&place);
     NetworkTrace {
         network: service.network.clone(),
         name,
-        namespace: names::balancer(service.network.as_str()),
+        namespace: namespace_names::balancer_namespace_name(service.network.as_str()),
         vip: service.vip,
         balancer_address: facts.desired.cluster.load_balancer_addresses.get(&service.network).map(ipnet::IpNet::addr),
-        links: links(facts, &place, &[OVERLAY_BRIDGE, OVERLAY_TUNNEL]),
-        forged_frames: seen.and_then(|seen| seen.guard.as_ref()).map(guard::dropped).unwrap_or_default(),
-        backends: service.backends.iter().map(|backend| task(facts, &place, service, backend)).collect(),
-        problems: problems(facts, &place),
+        links: counters_by_link(facts, &place, &[OVERLAY_BRIDGE, OVERLAY_TUNNEL]),
+        forged_frames: seen.and_then(|seen| seen.guard.as_ref()).map(anti_spoofing::dropped).unwrap_or_default(),
+        backends: service.backends.iter().map(|backend| trace_backend(facts, &place, service, backend)).collect(),
+        problems: namespace_problems(facts, &place),
     }
 }
 
-fn task(facts: &Facts<'_>, place: &NamespaceId, service: &DesiredService, backend: &Backend) -> BackendTrace {
+fn trace_backend(
+    facts: &TraceInputs<'_>,
+    place: &NamespaceId,
+    service: &DesiredService,
+    backend: &Backend,
+) -> BackendTrace {
     let matches_task_image = |asked: SocketAddr, answers: SocketAddr| {
         answers.ip() == backend.address && service.vips().any(|vip| vip == asked.ip())
     };
@@ -80,17 +85,17 @@ fn task(facts: &Facts<'_>, place: &NamespaceId, service: &DesiredService, backen
         name: backend.name.clone(),
         target: SocketAddr::new(backend.address, 0),
         draining: backend.weight == 0,
-        way: way_on_overlay(facts, place, service, backend.address),
-        connections: count(facts, place, None, matches_task_image),
+        way: overlay_path(facts, place, service, backend.address),
+        connections: count_connections(facts, place, None, matches_task_image),
     }
 }
 
-fn way_on_overlay(facts: &Facts<'_>, place: &NamespaceId, service: &DesiredService, address: IpAddr) -> Way {
+fn overlay_path(facts: &TraceInputs<'_>, place: &NamespaceId, service: &DesiredService, address: IpAddr) -> Way {
     let has_it = |endpoint: &&DesiredEndpoint| {
         endpoint.network == service.network && endpoint.addresses.iter().any(|net| net.addr() == address)
     };
     if let Some(endpoint) = facts.desired.local.endpoints.iter().find(has_it) {
-        return here(facts, place, endpoint);
+        return local_path(facts, place, endpoint);
     }
     // Use the kernel's entries, because a missing or wrong entry is what the trace should reveal.
     let entries = || facts.seen.places.get(place).into_iter().flat_map(|seen| &seen.forwarding);
@@ -106,36 +111,36 @@ fn way_on_overlay(facts: &Facts<'_>, place: &NamespaceId, service: &DesiredServi
 }
 
 /// Returns the path to a local container's bridge port, with the counters of the bridge side.
-fn here(facts: &Facts<'_>, place: &NamespaceId, endpoint: &DesiredEndpoint) -> Way {
+fn local_path(facts: &TraceInputs<'_>, place: &NamespaceId, endpoint: &DesiredEndpoint) -> Way {
     let link = port_name(endpoint);
     let is_there = facts.seen.places.get(place).is_some_and(|seen| seen.links.contains_key(&link));
     if !is_there {
         return Way::Nowhere;
     }
-    let counters = counters(facts, place, &link);
+    let counters = link_counters(facts, place, &link);
     Way::Here { link, counters }
 }
 
-fn published(facts: &Facts<'_>, port: &DesiredIngress) -> PortTrace {
+fn published(facts: &TraceInputs<'_>, port: &DesiredIngress) -> PortTrace {
     PortTrace {
         published_port: port.published_port,
         target_port: port.target_port,
         protocol: port.protocol,
-        links: links(facts, &NamespaceId::Host, &[MESH_TUNNEL]),
+        links: counters_by_link(facts, &NamespaceId::Host, &[MESH_TUNNEL]),
         backends: port.backends.iter().map(|backend| ingress_backend_trace(facts, port, backend)).collect(),
         problems: port_problems(facts, port),
     }
 }
 
 /// Returns the host namespace's problems, plus any conflict with another program that bound the port first.
-fn port_problems(facts: &Facts<'_>, port: &DesiredIngress) -> Vec<String> {
-    let mut problems = problems(facts, &NamespaceId::Host);
+fn port_problems(facts: &TraceInputs<'_>, port: &DesiredIngress) -> Vec<String> {
+    let mut problems = namespace_problems(facts, &NamespaceId::Host);
     let is_it = |taken: &HostPort| taken.protocol == port.protocol && taken.address.port() == port.published_port;
     problems.extend(facts.taken_ports.iter().filter(|(taken, _)| is_it(taken)).map(|(_, why)| why.clone()));
     problems
 }
 
-fn ingress_backend_trace(facts: &Facts<'_>, port: &DesiredIngress, backend: &IngressBackend) -> BackendTrace {
+fn ingress_backend_trace(facts: &TraceInputs<'_>, port: &DesiredIngress, backend: &IngressBackend) -> BackendTrace {
     let (task, draining, found) = match backend {
         IngressBackend::Local { task, container, draining, target_port } => {
             let on_bridge = |endpoint: &&DesiredEndpoint| {
@@ -145,10 +150,11 @@ fn ingress_backend_trace(facts: &Facts<'_>, port: &DesiredIngress, backend: &Ing
             };
             let endpoint = facts.desired.local.endpoints.iter().find(on_bridge);
             let found = endpoint.map(|endpoint| {
-                let addresses = FAMILIES.into_iter().filter_map(|family| address_of(&endpoint.addresses, family));
+                let addresses =
+                    FAMILIES.into_iter().filter_map(|family| first_address_in_family(&endpoint.addresses, family));
                 let target_port = target_port.unwrap_or(port.target_port);
                 let targets = addresses.map(|address| SocketAddr::new(address, target_port)).collect();
-                (targets, here(facts, &NamespaceId::Host, endpoint))
+                (targets, local_path(facts, &NamespaceId::Host, endpoint))
             });
             (task, *draining, found)
         }
@@ -167,18 +173,19 @@ fn ingress_backend_trace(facts: &Facts<'_>, port: &DesiredIngress, backend: &Ing
     let target = targets.first().copied().unwrap_or(nowhere);
     let matches_task_image =
         |asked: SocketAddr, answers: SocketAddr| targets.contains(&answers) && asked.port() == port.published_port;
-    let connections = count(facts, &NamespaceId::Host, Some(protocol_number(port.protocol)), matches_task_image);
-    BackendTrace { task: task.clone(), name: name_of(facts, task), target, draining, way, connections }
+    let connections =
+        count_connections(facts, &NamespaceId::Host, Some(protocol_number(port.protocol)), matches_task_image);
+    BackendTrace { task: task.clone(), name: task_name(facts, task), target, draining, way, connections }
 }
 
 /// Returns a task's name from any network that it is a backend on.
-fn name_of(facts: &Facts<'_>, task: &skep_model::id::TaskId) -> String {
+fn task_name(facts: &TraceInputs<'_>, task: &skep_model::id::TaskId) -> String {
     let mut backends = facts.desired.cluster.services.iter().flat_map(|service| &service.backends);
     backends.find(|backend| backend.task == *task).map(|backend| backend.name.clone()).unwrap_or_default()
 }
 
-fn count(
-    facts: &Facts<'_>,
+fn count_connections(
+    facts: &TraceInputs<'_>,
     place: &NamespaceId,
     protocol: Option<u8>,
     matches_task_image: impl Fn(SocketAddr, SocketAddr) -> bool,
@@ -188,17 +195,17 @@ fn count(
     of_protocol.filter(|flow| matches_task_image(flow.asked, flow.answers)).count() as u64
 }
 
-fn counters(facts: &Facts<'_>, place: &NamespaceId, link: &str) -> LinkCounters {
+fn link_counters(facts: &TraceInputs<'_>, place: &NamespaceId, link: &str) -> LinkCounters {
     facts.traffic.get(place).and_then(|traffic| traffic.links.get(link)).copied().unwrap_or_default()
 }
 
-fn links(facts: &Facts<'_>, place: &NamespaceId, names: &[&str]) -> BTreeMap<String, LinkCounters> {
+fn counters_by_link(facts: &TraceInputs<'_>, place: &NamespaceId, names: &[&str]) -> BTreeMap<String, LinkCounters> {
     let seen = facts.seen.places.get(place);
     let there = names.iter().filter(|name| seen.is_some_and(|seen| seen.links.contains_key(**name)));
-    there.map(|name| ((*name).to_owned(), counters(facts, place, name))).collect()
+    there.map(|name| ((*name).to_owned(), link_counters(facts, place, name))).collect()
 }
 
-fn problems(facts: &Facts<'_>, place: &NamespaceId) -> Vec<String> {
+fn namespace_problems(facts: &TraceInputs<'_>, place: &NamespaceId) -> Vec<String> {
     let ops = diff::difference(facts.wanted, facts.seen);
     ops.iter().filter(|op| op.place() == Some(place)).map(ToString::to_string).collect()
 }

@@ -2,7 +2,7 @@
 
 use crate::balance::Balancer;
 use crate::confinement;
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::encryption::{self, DesiredEncryption};
 use crate::ingress_port::{IngressPort, Target};
 use crate::ipvs::table::Services;
@@ -16,7 +16,7 @@ use crate::plan::{
 use crate::ports::{self, PortNumber};
 use crate::rules::encrypted::TunnelId;
 use crate::rules::tunnel::Tunnels;
-use crate::rules::{self, address_of};
+use crate::rules::{self, first_address_in_family};
 use crate::sockets::any;
 use ipnet::IpNet;
 use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, NetworkKind};
@@ -25,10 +25,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+pub mod incremental;
 mod ingress;
 pub mod mesh;
 mod overlay;
-pub mod part;
 mod reply_path;
 
 const BRIDGE_MTU: u32 = 1500;
@@ -86,7 +86,7 @@ impl Underlay {
     }
 
     /// Returns an error message if the network's MTU does not fit this link.
-    pub fn refuses(self, network: &DesiredNetwork) -> Option<String> {
+    pub fn mtu_error(self, network: &DesiredNetwork) -> Option<String> {
         let room = self.max_mtu_for(network);
         let is_overlay = matches!(network.kind, NetworkKind::Overlay { .. });
         (is_overlay && network.mtu > room).then(|| {
@@ -96,7 +96,7 @@ impl Underlay {
 }
 
 /// Computes the target state of all network namespaces on this node.
-pub fn wanted(desired: &Desired, circumstances: &HostProperties<'_>) -> WantedState {
+pub fn wanted(desired: &DesiredState, circumstances: &HostProperties<'_>) -> WantedState {
     let mut wanted = WantedState::default();
     for network in desired.networks() {
         match &network.kind {
@@ -105,9 +105,9 @@ pub fn wanted(desired: &Desired, circumstances: &HostProperties<'_>) -> WantedSt
                 overlay::add(desired, network, (*vni, *vxlan_port), circumstances, &mut wanted)
             }
             NetworkKind::Direct { parent, .. } => {
-                let Some((below, id)) = vlan_of(parent) else { continue };
+                let Some((below, id)) = parse_vlan_name(parent) else { continue };
                 let kind = LinkKind::Vlan { parent: below.to_owned(), id };
-                let link = Link { kind, mtu: 0, alias: alias("network", network.id.as_str()), port: None };
+                let link = Link { kind, mtu: 0, alias: link_alias("network", network.id.as_str()), port: None };
                 wanted.places.entry(NamespaceId::Host).or_default().links.insert(parent.clone(), link);
             }
             // Handled below; there is at most one mesh.
@@ -131,7 +131,7 @@ pub fn wanted(desired: &Desired, circumstances: &HostProperties<'_>) -> WantedSt
     if let Some(mesh) = &mesh {
         mesh::add(mesh, circumstances, &mut wanted);
     }
-    let ingress = ingress::ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut wanted.impossible);
+    let ingress = ingress::ingress_ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut wanted.impossible);
     let live = |port: &'_ IngressPort| {
         let is_live = |target: &&Target| !port.draining.contains(target) && !port.fresh.contains(target);
         let targets = port.everywhere.iter().chain(&port.here).filter(is_live);
@@ -140,7 +140,7 @@ pub fn wanted(desired: &Desired, circumstances: &HostProperties<'_>) -> WantedSt
     wanted.backends.extend(ingress.iter().flat_map(live));
     let published = published(desired).flat_map(|endpoint| endpoint.addresses.iter().map(IpNet::addr));
     wanted.backends.extend(published.map(|address| (NamespaceId::Host, address, None)));
-    encrypt(desired, circumstances, &mut wanted);
+    add_ipsec_state(desired, circumstances, &mut wanted);
     let HostRules { table, guard, balanced, udp_destinations } =
         host_table(desired, mesh.as_ref(), &ingress, circumstances);
     wanted.udp_destinations.extend(udp_destinations);
@@ -158,7 +158,7 @@ pub fn wanted(desired: &Desired, circumstances: &HostProperties<'_>) -> WantedSt
 }
 
 /// Adds the IPsec state between tunnel endpoints, shared by all encrypted networks.
-fn encrypt(desired: &Desired, circumstances: &HostProperties<'_>, wanted: &mut WantedState) {
+fn add_ipsec_state(desired: &DesiredState, circumstances: &HostProperties<'_>, wanted: &mut WantedState) {
     let mut encrypted = desired.cluster.networks.iter().filter(|network| network.encrypted);
     let port = encrypted.find_map(|network| match network.kind {
         NetworkKind::Overlay { vxlan_port, .. } => Some(vxlan_port),
@@ -167,7 +167,9 @@ fn encrypt(desired: &Desired, circumstances: &HostProperties<'_>, wanted: &mut W
     let Some(port) = port.filter(|_| circumstances.encrypts) else { return };
     let host = wanted.places.entry(NamespaceId::Host).or_default();
     host.encryption = match (desired.cluster.data_path_address, circumstances.source, &desired.keys) {
-        (Some(own), Some(source), Some(keys)) => DesiredEncryption::This(encryption::between(own, source, port, keys)),
+        (Some(own), Some(source), Some(keys)) => {
+            DesiredEncryption::This(encryption::ipsec_state_for_peers(own, source, port, keys))
+        }
         _ => DesiredEncryption::Unchanged,
     };
 }
@@ -184,14 +186,14 @@ pub struct HostRules {
 }
 
 /// Computes only the host's rules, without the rest of the target state.
-pub fn host_rules(desired: &Desired, circumstances: &HostProperties<'_>) -> HostRules {
+pub fn host_rules(desired: &DesiredState, circumstances: &HostProperties<'_>) -> HostRules {
     let mesh = Mesh::of(desired);
-    let ingress = ingress::ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut Vec::new());
+    let ingress = ingress::ingress_ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut Vec::new());
     host_table(desired, mesh.as_ref(), &ingress, circumstances)
 }
 
 fn host_table(
-    desired: &Desired,
+    desired: &DesiredState,
     mesh: Option<&Mesh<'_>>,
     ingress: &[IngressPort],
     circumstances: &HostProperties<'_>,
@@ -200,7 +202,7 @@ fn host_table(
     // Without a published port, netd leaves the host's IPVS alone for other programs.
     let balanced =
         if ingress.is_empty() { None } else { circumstances.balancer.mesh(ingress, &hops, circumstances.families()) };
-    let confined = confinement::confined(desired);
+    let confined = confinement::confined_endpoints(desired);
     let facts = rules::host::HostTableInputs {
         ingress,
         mesh,
@@ -223,8 +225,8 @@ fn host_table(
 }
 
 /// Returns the host's UDP ports that are forwarded to containers.
-fn udp_ports(desired: &Desired, ingress: &[IngressPort]) -> Flows {
-    let own = published(desired).flat_map(ports::of_endpoint).map(|(port, _)| port);
+fn udp_ports(desired: &DesiredState, ingress: &[IngressPort]) -> Flows {
+    let own = published(desired).flat_map(ports::endpoint_host_ports).map(|(port, _)| port);
     let own = own.filter(|port| port.protocol == Protocol::Udp).map(|port| port.address);
     let of_mesh = ingress.iter().filter(|port| port.protocol == Protocol::Udp).flat_map(|port| {
         port.everywhere.iter().map(|target| SocketAddr::new(any(Family::of(target.address)), port.published_port))
@@ -233,7 +235,7 @@ fn udp_ports(desired: &Desired, ingress: &[IngressPort]) -> Flows {
 }
 
 /// Returns this node's tunnel endpoint, or `None` if there are no tunnels or its address is not known yet.
-pub(crate) fn tunnels(desired: &Desired, circumstances: &HostProperties<'_>) -> Option<Tunnels> {
+pub(crate) fn tunnels(desired: &DesiredState, circumstances: &HostProperties<'_>) -> Option<Tunnels> {
     let ids: Vec<TunnelId> = desired.cluster.networks.iter().filter_map(tunnel_of).collect();
     let address = circumstances.source.or(desired.cluster.data_path_address)?;
     // If another VXLAN link on the host uses the same VNI, the kernel rejects skep's link, and the other link must keep
@@ -267,14 +269,14 @@ fn encrypted_tunnel(network: &DesiredNetwork) -> Option<TunnelId> {
     }
 }
 
-fn published(desired: &Desired) -> impl Iterator<Item = &DesiredEndpoint> {
+fn published(desired: &DesiredState) -> impl Iterator<Item = &DesiredEndpoint> {
     desired.local.endpoints.iter().filter(|endpoint| !endpoint.ports.is_empty())
 }
 
 /// Computes the target state of only the endpoints in `namespaces`: their bridge ports and the complete container
 /// namespaces. The rules of other namespaces are not included.
-pub fn containers(
-    desired: &Desired,
+pub fn wanted_for_containers(
+    desired: &DesiredState,
     circumstances: &HostProperties<'_>,
     namespaces: &BTreeSet<PathBuf>,
 ) -> WantedState {
@@ -289,7 +291,7 @@ pub fn containers(
 }
 
 /// Removes the default route of confined containers, so that their connections fail immediately instead of timing out.
-fn remove_confined_routes(desired: &Desired, wanted: &mut WantedState) {
+fn remove_confined_routes(desired: &DesiredState, wanted: &mut WantedState) {
     let ids = confinement::without_default_route(desired);
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| ids.contains(&endpoint.id)) {
         if let Some(container) = wanted.places.get_mut(&NamespaceId::Container(endpoint.netns.clone())) {
@@ -348,13 +350,13 @@ fn bridge_link(network: &DesiredNetwork, circumstances: &HostProperties<'_>) -> 
     let mac = gateway.map_or([0x02, 0x42, 0, 0, 0, 1], mac_of);
     Link {
         kind: LinkKind::Bridge { mac },
-        mtu: mtu(network, circumstances),
-        alias: alias("network", network.id.as_str()),
+        mtu: network_mtu(network, circumstances),
+        alias: link_alias("network", network.id.as_str()),
         port: None,
     }
 }
 
-fn mtu(network: &DesiredNetwork, circumstances: &HostProperties<'_>) -> u32 {
+fn network_mtu(network: &DesiredNetwork, circumstances: &HostProperties<'_>) -> u32 {
     match (network.mtu, &network.kind) {
         (0, NetworkKind::Bridge { .. }) => BRIDGE_MTU,
         // Inherit the parent link's MTU.
@@ -369,13 +371,13 @@ fn mtu(network: &DesiredNetwork, circumstances: &HostProperties<'_>) -> u32 {
 }
 
 /// Splits a VLAN link name into its parent and VLAN ID: `eth0.50` is VLAN 50 on `eth0`.
-pub fn vlan_of(link: &str) -> Option<(&str, u16)> {
+pub fn parse_vlan_name(link: &str) -> Option<(&str, u16)> {
     let (parent, id) = link.rsplit_once('.')?;
     let id = id.parse().ok().filter(|id| (1..=4094).contains(id))?;
     (!parent.is_empty()).then_some((parent, id))
 }
 
-fn alias(kind: &str, id: &str) -> String {
+fn link_alias(kind: &str, id: &str) -> String {
     format!("{ALIAS_PREFIX}{kind} {id}")
 }
 
@@ -388,7 +390,7 @@ fn existing_link() -> Link {
 }
 
 fn add_endpoint(
-    desired: &Desired,
+    desired: &DesiredState,
     endpoint: &DesiredEndpoint,
     network: &DesiredNetwork,
     circumstances: &HostProperties<'_>,
@@ -416,8 +418,8 @@ fn add_endpoint(
     let port = Port { namespace: endpoint.netns.clone(), interface: endpoint.interface.clone(), mac: endpoint.mac };
     let link = Link {
         kind: LinkKind::Port(port),
-        mtu: mtu(network, circumstances),
-        alias: alias("endpoint", endpoint.id.as_str()),
+        mtu: network_mtu(network, circumstances),
+        alias: link_alias("endpoint", endpoint.id.as_str()),
         // Hairpin mode, because a published port may lead a container back to itself.
         port: Some(BridgePort { bridge, hairpin: true, isolated, learning: true }),
     };
@@ -427,7 +429,7 @@ fn add_endpoint(
 }
 
 fn add_container_link(
-    desired: &Desired,
+    desired: &DesiredState,
     endpoint: &DesiredEndpoint,
     network: &DesiredNetwork,
     kind: LinkKind,
@@ -435,10 +437,10 @@ fn add_container_link(
     container: &mut WantedNamespace,
 ) {
     container.links.insert(LOOPBACK.into(), existing_link());
-    let leg = Link { kind, mtu: mtu(network, circumstances), alias: String::new(), port: None };
+    let leg = Link { kind, mtu: network_mtu(network, circumstances), alias: String::new(), port: None };
     container.links.insert(endpoint.interface.clone(), leg);
     container.addresses.extend(endpoint.addresses.iter().map(|address| (endpoint.interface.clone(), *address)));
-    if address_of(&endpoint.addresses, Family::V6).is_some() {
+    if first_address_in_family(&endpoint.addresses, Family::V6).is_some() {
         add_link_settings_ipv6(&endpoint.interface, container);
     } else {
         // Otherwise any neighbour could give the container an IPv6 address and a default route.
@@ -448,7 +450,7 @@ fn add_container_link(
     container.sysctls.extend(endpoint.sysctls.clone());
     if endpoint.default_route && !network.internal {
         for gateway in network.subnets.iter().filter_map(|subnet| subnet.gateway) {
-            if address_of(&endpoint.addresses, Family::of(gateway)).is_some() {
+            if first_address_in_family(&endpoint.addresses, Family::of(gateway)).is_some() {
                 container.routes.insert(DefaultRoute { interface: endpoint.interface.clone(), gateway });
             }
         }

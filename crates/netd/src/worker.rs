@@ -3,19 +3,19 @@
 
 use crate::balance::Balancer;
 use crate::command::{Command, Input};
-use crate::desired::Desired;
-use crate::desired::file::Files;
+use crate::desired::DesiredState;
+use crate::desired::file::StateFiles;
 use crate::diff::{self, Op};
 use crate::dns::Resolvers;
-use crate::failing::Failures;
+use crate::failures::ReconcileFailures;
 use crate::kernel::apply::Kernel;
 use crate::kernel::{sysctl, xfrm};
 use crate::nft::table::{Table, TableFamily};
 use crate::plan::{Flows, NamespaceId, ObservedState, WantedState};
-use crate::ports::{self, Ports};
+use crate::ports::{self, ReservedPorts};
 use crate::rules::encrypted::TunnelId;
 use crate::wanted::{HostProperties, Underlay};
-use crate::{NetdConfig, confinement, names};
+use crate::{NetdConfig, confinement, namespace_names};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
 use skep_model::netstate::{DesiredNetwork, HostFinding, LocalNetState, NetworkKind};
@@ -42,7 +42,7 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// Which network namespaces a reconciliation covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Scope {
+enum ReconcileScope {
     /// The host and overlay namespaces, but not the containers'.
     Networks,
     Everything,
@@ -50,7 +50,7 @@ enum Scope {
 
 /// The reason for a reconciliation, which determines whether differences are logged and counted as repairs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cause {
+enum ReconcileCause {
     /// The desired state was just edited.
     Edit,
     /// The desired state did not change, so any difference was caused externally.
@@ -67,13 +67,13 @@ mod sysctls;
 mod underlay;
 
 pub struct Worker {
-    files: Files,
+    files: StateFiles,
     names_directory: PathBuf,
     overlay_directory: PathBuf,
     /// The desired state. Only the worker writes it; the DNS resolvers read it.
-    desired: Arc<RwLock<Desired>>,
+    desired: Arc<RwLock<DesiredState>>,
     kernel: Kernel,
-    ports: Ports,
+    ports: ReservedPorts,
     resolvers: Resolvers,
     balancer: Box<dyn Balancer>,
     /// The link that carries the tunnels, as of the last reconciliation.
@@ -101,7 +101,7 @@ pub struct Worker {
     /// Number of spoofed frames dropped per network, as of the last check.
     forged_frames: BTreeMap<NetworkId, u64>,
     foreign_tunnel_packets: u64,
-    failing: Failures,
+    failing: ReconcileFailures,
     next_check: Option<Instant>,
     check_deadline: Option<Instant>,
     last_check: Instant,
@@ -118,7 +118,7 @@ impl Worker {
             std::fs::create_dir_all(directory)?;
         }
         let balancer = balancer::choose(config.balancer)?;
-        let (files, mut desired) = Files::open(&config.state)?;
+        let (files, mut desired) = StateFiles::open(&config.state)?;
         recovery::drop_dead_endpoints(&mut desired);
         let desired = Arc::new(RwLock::new(desired));
         let mut worker = Self {
@@ -126,7 +126,7 @@ impl Worker {
             names_directory: config.names_directory(),
             overlay_directory: config.overlay_directory(),
             kernel: Kernel::open(config.overlay_directory())?,
-            ports: Ports::new(runtime.clone()),
+            ports: ReservedPorts::new(runtime.clone()),
             resolvers: Resolvers::new(runtime.clone(), desired.clone()),
             desired,
             balancer,
@@ -144,15 +144,15 @@ impl Worker {
             repairs: 0,
             forged_frames: BTreeMap::new(),
             foreign_tunnel_packets: 0,
-            failing: Failures::default(),
+            failing: ReconcileFailures::default(),
             next_check: None,
             check_deadline: None,
             last_check: Instant::now(),
             last_check_took: Duration::ZERO,
         };
         // The previous netd already had DNAT rules for these destinations.
-        worker.udp_destinations = worker.wanted_now().udp_destinations;
-        worker.converge(Scope::Everything, Cause::Drift);
+        worker.udp_destinations = worker.current_wanted_state().udp_destinations;
+        worker.converge(ReconcileScope::Everything, ReconcileCause::Drift);
         Ok(worker)
     }
 
@@ -168,12 +168,12 @@ impl Worker {
                         self.postpone_check();
                     }
                 }
-                Ok(Some(Input::KernelChanged)) => self.note_kernel_change(),
+                Ok(Some(Input::KernelChanged)) => self.record_kernel_change(),
                 Ok(None) => return,
                 Err(_) => {}
             }
             if Instant::now() >= self.next_wake() {
-                self.converge(Scope::Everything, Cause::Drift);
+                self.converge(ReconcileScope::Everything, ReconcileCause::Drift);
             }
         }
     }
@@ -184,7 +184,7 @@ impl Worker {
         self.next_check.map_or(regular, |check| check.min(regular))
     }
 
-    fn note_kernel_change(&mut self) {
+    fn record_kernel_change(&mut self) {
         self.kernel_changed.store(false, Ordering::Release);
         let earliest = (Instant::now() + DEBOUNCE).max(self.last_check + self.check_pause());
         self.next_check = self.next_check.or(Some(earliest));
@@ -225,7 +225,7 @@ impl Worker {
             Command::Status { is_for_old_daemon, reply } => {
                 // A daemon asks for the status just before it replaces a netd of another version.
                 if std::mem::replace(&mut self.prepares_downgrade, is_for_old_daemon) != is_for_old_daemon {
-                    self.converge(Scope::Networks, Cause::Edit);
+                    self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
                 }
                 drop(reply.send(Ok(self.status())));
                 return false;
@@ -252,7 +252,7 @@ impl Worker {
             }
         }
         // Failures are retried later instead of returned, because the daemon must be able to start.
-        self.converge(Scope::Everything, Cause::Edit);
+        self.converge(ReconcileScope::Everything, ReconcileCause::Edit);
         self.save()
     }
 
@@ -261,7 +261,8 @@ impl Worker {
         let place = match &network.kind {
             NetworkKind::Direct { parent, .. } => {
                 if self.kernel.check_link(parent).is_err() {
-                    self.kernel.check_link(crate::wanted::vlan_of(parent).map_or(parent, |(below, _)| below))?;
+                    self.kernel
+                        .check_link(crate::wanted::parse_vlan_name(parent).map_or(parent, |(below, _)| below))?;
                 }
                 NamespaceId::Host
             }
@@ -269,14 +270,14 @@ impl Worker {
             NetworkKind::Overlay { .. } => NamespaceId::Overlay(network.id.clone()),
         };
         self.edit(|desired| desired.put_network(network))?;
-        let failures = self.converge(Scope::Networks, Cause::Edit);
+        let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
         if let Some((op, reason)) = failures.iter().find(|(op, _)| op.place() == Some(&place)) {
             let error = Error::internal(format!("{op}: {reason}"));
             self.edit(|desired| {
                 desired.local.networks = before;
                 Ok(())
             })?;
-            self.converge(Scope::Networks, Cause::Edit);
+            self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
             return Err(error);
         }
         self.save()
@@ -285,20 +286,20 @@ impl Worker {
     fn remove_network(&mut self, id: &NetworkId) -> Result<()> {
         self.edit(|desired| desired.remove_network(id))?;
         self.save()?;
-        self.converge(Scope::Networks, Cause::Edit);
+        self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
         Ok(())
     }
 
     /// Reads the kernel state, compares it with the desired state and applies the difference. Returns the operations
     /// that newly failed.
-    fn converge(&mut self, scope: Scope, cause: Cause) -> Vec<(Op, String)> {
+    fn converge(&mut self, scope: ReconcileScope, cause: ReconcileCause) -> Vec<(Op, String)> {
         let started = Instant::now();
         self.converge_resolvers();
         self.detect_underlay();
         let wanted_ports = self.read(|desired| ports::wanted(desired, has_ipv6()));
         self.failing.ports = self.ports.converge(&wanted_ports);
         let was_held = self.failing.hold.is_some();
-        self.failing.hold = self.hold();
+        self.failing.hold = self.pause_reason();
         if let Some(reason) = self.failing.hold {
             if !was_held {
                 tracing::warn!("{reason}");
@@ -308,23 +309,23 @@ impl Worker {
             self.check_deadline = None;
             return Vec::new();
         }
-        let needs_route = self.update_routeless();
-        let scope = if was_held || needs_route { Scope::Everything } else { scope };
-        let mut wanted = self.wanted_now();
+        let needs_route = self.update_confined_routes();
+        let scope = if was_held || needs_route { ReconcileScope::Everything } else { scope };
+        let mut wanted = self.current_wanted_state();
         if self.save_and_restore_sysctls(&wanted) {
-            wanted = self.wanted_now();
+            wanted = self.current_wanted_state();
         }
         self.failing.impossible = std::mem::take(&mut wanted.impossible);
-        if scope == Scope::Networks {
+        if scope == ReconcileScope::Networks {
             wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
         }
         let new_failures = match self.kernel.observe_all(&wanted) {
             // The rules depend on the host's other VXLAN links, so start over.
-            Ok(seen) if self.note_foreign_tunnels(&seen) => return self.converge(scope, cause),
+            Ok(seen) if self.record_foreign_tunnels(&seen) => return self.converge(scope, cause),
             Ok(seen) => {
                 self.failing.unreadable.clone_from(&seen.unreadable);
                 self.update_drop_counters(&seen);
-                self.act(&wanted, &seen, cause)
+                self.apply_difference(&wanted, &seen, cause)
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot read the kernel's network state");
@@ -333,12 +334,12 @@ impl Worker {
             }
         };
         self.reconcile_host_filters();
-        let names = self.read(|desired| names::wanted(desired, &self.overlay_directory));
-        if let Err(error) = names::converge(&self.names_directory, &names) {
+        let names = self.read(|desired| namespace_names::wanted(desired, &self.overlay_directory));
+        if let Err(error) = namespace_names::converge(&self.names_directory, &names) {
             tracing::warn!(%error, "cannot name the networks' namespaces");
         }
         self.last_check = Instant::now();
-        if scope == Scope::Everything {
+        if scope == ReconcileScope::Everything {
             self.last_check_took = started.elapsed();
             self.next_check = None;
             self.check_deadline = None;
@@ -347,19 +348,24 @@ impl Worker {
     }
 
     /// Returns whether a confined endpoint that had no default route needs one now.
-    fn update_routeless(&mut self) -> bool {
+    fn update_confined_routes(&mut self) -> bool {
         let now = self.read(confinement::without_default_route);
         let before = std::mem::replace(&mut self.routeless, now);
         let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
         self.read(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))
     }
 
-    fn act(&mut self, wanted: &WantedState, seen: &ObservedState, cause: Cause) -> Vec<(Op, String)> {
+    fn apply_difference(
+        &mut self,
+        wanted: &WantedState,
+        seen: &ObservedState,
+        cause: ReconcileCause,
+    ) -> Vec<(Op, String)> {
         // If container namespaces were not observed, the diff neither creates nor removes their ports.
         let ops = diff::difference(wanted, seen);
         let failed = self.kernel.apply(&ops);
         let failed_ops: BTreeSet<String> = failed.iter().map(|(op, _)| op.to_string()).collect();
-        for op in ops.iter().filter(|op| cause == Cause::Drift && !failed_ops.contains(&op.to_string())) {
+        for op in ops.iter().filter(|op| cause == ReconcileCause::Drift && !failed_ops.contains(&op.to_string())) {
             self.repairs += 1;
             tracing::warn!(repaired = %op, "the kernel's network state was different");
         }
@@ -435,14 +441,14 @@ impl Worker {
         Ok(())
     }
 
-    fn circumstances(&self) -> HostProperties<'_> {
+    fn host_properties(&self) -> HostProperties<'_> {
         HostProperties {
             balancer: self.balancer.as_ref(),
             bridges_are_filtered: bridges_are_filtered(),
             underlay: self.underlay,
             source: self.source,
             has_ipv6: has_ipv6(),
-            encrypts: self.encrypts(),
+            encrypts: self.uses_encryption(),
             foreign_ports: self.ports.foreign(),
             foreign_tunnels: &self.foreign_tunnels,
             prepares_downgrade: self.prepares_downgrade,
@@ -450,30 +456,30 @@ impl Worker {
     }
 
     /// Returns whether an encrypted overlay is requested and the kernel supports it.
-    fn encrypts(&self) -> bool {
+    fn uses_encryption(&self) -> bool {
         let is_wanted = self.read(|desired| desired.cluster.networks.iter().any(|network| network.encrypted));
         is_wanted && *self.encrypts.get_or_init(xfrm::is_usable)
     }
 
     /// Saves the desired state, except for the swarm section.
     fn save(&self) -> Result<()> {
-        self.read(|desired| self.files.save_local(desired)).map_err(|error| cannot_save(&error))
+        self.read(|desired| self.files.save_local(desired)).map_err(|error| save_error(&error))
     }
 
-    fn read<T>(&self, look: impl FnOnce(&Desired) -> T) -> T {
+    fn read<T>(&self, look: impl FnOnce(&DesiredState) -> T) -> T {
         look(&self.desired.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn write<T>(&self, change: impl FnOnce(&mut Desired) -> T) -> T {
+    fn write<T>(&self, change: impl FnOnce(&mut DesiredState) -> T) -> T {
         change(&mut self.desired.write().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn edit<T>(&self, change: impl FnOnce(&mut Desired) -> Result<T>) -> Result<T> {
+    fn edit<T>(&self, change: impl FnOnce(&mut DesiredState) -> Result<T>) -> Result<T> {
         self.write(change)
     }
 }
 
-fn cannot_save(error: &std::io::Error) -> Error {
+fn save_error(error: &std::io::Error) -> Error {
     Error::internal(format!("cannot save the network state: {error}"))
 }
 

@@ -10,7 +10,7 @@ use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, end
 use skep_model::netstate::{ClusterNetState, HostFinding, LocalNetState, NetworkKind, Severity, Subnet};
 use skep_model::network::Protocol;
 use skep_netd::balance::{Balancer, ipvs::Ipvs, nftables::Nftables};
-use skep_netd::desired::Desired;
+use skep_netd::desired::DesiredState;
 use skep_netd::kernel::{netlink::Socket, nft};
 use skep_netd::nft::table::{TableFamily, difference};
 use skep_netd::wanted::{HostProperties, host_rules};
@@ -50,8 +50,8 @@ fn load(host: &Namespace, ruleset: &str) {
 }
 
 /// A state with every kind of rule that the host's tables can have.
-fn everything() -> Desired {
-    let mut desired = Desired::default();
+fn everything() -> DesiredState {
+    let mut desired = DesiredState::default();
     let mut gateway = gateway_bridge();
     gateway.subnets.push(Subnet { net: "fd30::/64".parse().unwrap(), gateway: Some("fd30::1".parse().unwrap()) });
     desired.put_network(gateway).unwrap();

@@ -57,8 +57,8 @@ impl<'a> AtomicFile<'a> {
     /// # Errors
     /// A filesystem operation fails. The temporary file is removed.
     pub fn write(self, bytes: &[u8]) -> io::Result<()> {
-        let temporary = self.temporary();
-        if let Err(error) = self.fill(&temporary, bytes).and_then(|()| fs::rename(&temporary, self.path)) {
+        let temporary = self.temporary_path();
+        if let Err(error) = self.write_temporary(&temporary, bytes).and_then(|()| fs::rename(&temporary, self.path)) {
             let _ = fs::remove_file(temporary);
             return Err(error);
         }
@@ -68,13 +68,13 @@ impl<'a> AtomicFile<'a> {
         Ok(())
     }
 
-    fn temporary(&self) -> PathBuf {
+    fn temporary_path(&self) -> PathBuf {
         let mut name = OsString::from(".");
         name.extend([self.path.file_name().unwrap_or_default(), self.suffix.as_ref()]);
         self.path.with_file_name(name)
     }
 
-    fn fill(&self, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
+    fn write_temporary(&self, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
         // Never reuse a leftover file: it would keep its mode, or could be a symlink.
         let create = || OpenOptions::new().write(true).create_new(true).mode(self.mode).open(temporary);
         let mut file = match create() {

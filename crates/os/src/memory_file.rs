@@ -16,7 +16,7 @@ const EXECUTABLE: MFdFlags = MFdFlags::from_bits_retain(nix::libc::MFD_EXEC);
 /// # Errors
 /// A system call fails.
 pub fn memory_file(name: &CStr, bytes: &[u8]) -> io::Result<File> {
-    fill(memfd_create(name, SEALABLE)?.into(), bytes)
+    write_and_seal(memfd_create(name, SEALABLE)?.into(), bytes)
 }
 
 /// Creates a sealed, executable in-memory file. A container that obtains the file cannot write to it.
@@ -26,11 +26,11 @@ pub fn memory_file(name: &CStr, bytes: &[u8]) -> io::Result<File> {
 pub fn memory_program(name: &CStr, bytes: &[u8]) -> io::Result<File> {
     match memfd_create(name, SEALABLE | EXECUTABLE) {
         Err(Errno::EINVAL) => memory_file(name, bytes),
-        made => fill(made?.into(), bytes),
+        made => write_and_seal(made?.into(), bytes),
     }
 }
 
-fn fill(mut file: File, bytes: &[u8]) -> io::Result<File> {
+fn write_and_seal(mut file: File, bytes: &[u8]) -> io::Result<File> {
     file.write_all(bytes)?;
     let seals = SealFlag::F_SEAL_WRITE | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_SEAL;
     fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;

@@ -1,7 +1,7 @@
 //! A proxy backend and its connection pool. A backend is a task on this node or the proxy of another node.
 
-use crate::body::Upload;
-use crate::process::Process;
+use crate::body::RequestBody;
+use crate::process::ProcessWatch;
 use crate::workers;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -36,7 +36,7 @@ const PROBES: u32 = 3;
 const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
 
 /// Number of live [`Backend`]s for each task. A backend lives while a routing table or a request holds it.
-pub(crate) type InUse = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
+pub(crate) type BackendUseCounts = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Upstream {
@@ -46,10 +46,10 @@ pub(crate) enum Upstream {
 
 pub(crate) struct Backend {
     pub(crate) place: Upstream,
-    pub(crate) process: Process,
+    pub(crate) process: ProcessWatch,
     /// TLS client configurations for HTTP/1.1 and HTTP/2 connections to a node.
     tls: [Arc<ClientConfig>; 2],
-    in_use: InUse,
+    in_use: BackendUseCounts,
     /// One connection pool per worker thread.
     pools: Vec<Mutex<Pool>>,
     failed_at: RwLock<Option<Instant>>,
@@ -58,26 +58,26 @@ pub(crate) struct Backend {
 #[derive(Default)]
 struct Pool {
     /// Idle connections with the time at which their last response ended, newest last.
-    idle: Vec<(http1::SendRequest<Upload>, Instant)>,
-    shared: Option<http2::SendRequest<Upload>>,
+    idle: Vec<(http1::SendRequest<RequestBody>, Instant)>,
+    shared: Option<http2::SendRequest<RequestBody>>,
 }
 
 /// Describes a request that got no response.
-pub(crate) struct Failure {
+pub(crate) struct SendFailure {
     /// The request, if none of it was sent.
-    pub(crate) unsent: Option<Request<Upload>>,
+    pub(crate) unsent: Option<Request<RequestBody>>,
     /// Whether the connection was reused, in which case the backend may just have closed it as idle.
     pub(crate) was_reused: bool,
     pub(crate) reason: String,
 }
 
 /// Keeps a backend marked as in use, and returns its connection to the pool once the response has been forwarded.
-pub(crate) struct Lease {
+pub(crate) struct BackendLease {
     backend: Arc<Backend>,
-    connection: Option<http1::SendRequest<Upload>>,
+    connection: Option<http1::SendRequest<RequestBody>>,
 }
 
-impl Drop for Lease {
+impl Drop for BackendLease {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take().filter(|connection| !connection.is_closed()) else { return };
         let mut pool = self.backend.pool();
@@ -92,7 +92,12 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Backend {
-    pub(crate) fn new(place: Upstream, process: Process, tls: [Arc<ClientConfig>; 2], in_use: InUse) -> Self {
+    pub(crate) fn new(
+        place: Upstream,
+        process: ProcessWatch,
+        tls: [Arc<ClientConfig>; 2],
+        in_use: BackendUseCounts,
+    ) -> Self {
         if let Upstream::Task(task, _) = &place {
             in_use.send_modify(|in_use| *in_use.entry(task.clone()).or_default() += 1);
         }
@@ -107,7 +112,7 @@ impl Backend {
     }
 
     fn pool(&self) -> MutexGuard<'_, Pool> {
-        self.pools[workers::number()].lock().unwrap_or_else(PoisonError::into_inner)
+        self.pools[workers::current_index()].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn has_failed(&self) -> bool {
@@ -117,12 +122,12 @@ impl Backend {
     /// Sends a request over HTTP/1.1, or over HTTP/2 if `is_grpc` is set.
     pub(crate) async fn send(
         self: Arc<Self>,
-        request: Request<Upload>,
+        request: Request<RequestBody>,
         is_grpc: bool,
-    ) -> Result<(Response<Incoming>, Lease), Box<Failure>> {
+    ) -> Result<(Response<Incoming>, BackendLease), Box<SendFailure>> {
         let unreached = |request, error: io::Error| {
             *self.failed_at.write().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-            Box::new(Failure { unsent: Some(request), was_reused: false, reason: error.to_string() })
+            Box::new(SendFailure { unsent: Some(request), was_reused: false, reason: error.to_string() })
         };
         let (answer, connection, was_reused) = if is_grpc {
             let known = self.pool().shared.clone().filter(|shared| !shared.is_closed());
@@ -148,8 +153,8 @@ impl Backend {
             (connection.try_send_request(request).await, Some(connection), was_reused)
         };
         match answer {
-            Ok(response) => Ok((response, Lease { backend: self, connection })),
-            Err(mut error) => Err(Box::new(Failure {
+            Ok(response) => Ok((response, BackendLease { backend: self, connection })),
+            Err(mut error) => Err(Box::new(SendFailure {
                 unsent: error.take_message(),
                 was_reused,
                 reason: error.into_error().to_string(),
@@ -157,7 +162,7 @@ impl Backend {
         }
     }
 
-    fn take_idle(&self) -> Option<http1::SendRequest<Upload>> {
+    fn take_idle(&self) -> Option<http1::SendRequest<RequestBody>> {
         let idle = &mut self.pool().idle;
         let stale = idle.partition_point(|(_, since)| since.elapsed() >= POOL_IDLE_TIMEOUT);
         idle.drain(..stale);
@@ -166,14 +171,14 @@ impl Backend {
         Some(idle.remove(at).0)
     }
 
-    async fn connect_http1(&self) -> io::Result<http1::SendRequest<Upload>> {
+    async fn connect_http1(&self) -> io::Result<http1::SendRequest<RequestBody>> {
         let (sender, connection) = http1::handshake(self.connect(false).await?).await.map_err(io::Error::other)?;
         // A connection error is reported through the request that it affects.
         tokio::spawn(connection.with_upgrades());
         Ok(sender)
     }
 
-    async fn connect_http2(&self) -> io::Result<http2::SendRequest<Upload>> {
+    async fn connect_http2(&self) -> io::Result<http2::SendRequest<RequestBody>> {
         let (sender, connection) =
             http2::handshake(TokioExecutor::new(), self.connect(true).await?).await.map_err(io::Error::other)?;
         tokio::spawn(connection);

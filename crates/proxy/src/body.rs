@@ -13,46 +13,46 @@ use std::time::Duration;
 /// response.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
-type Polled<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
+type FramePoll<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
 /// A request body. The default is an empty body.
 #[derive(Default)]
-pub(crate) struct Upload(Option<(Incoming, Arc<Meter>)>);
+pub(crate) struct RequestBody(Option<(Incoming, Arc<ByteCounter>)>);
 
 /// Counts the forwarded bytes of a request body against a limit.
 #[derive(Default)]
-pub(crate) struct Meter {
+pub(crate) struct ByteCounter {
     passed: AtomicU64,
     /// The size limit. 0 means unlimited.
     bytes_max: u64,
 }
 
-impl Meter {
-    pub(crate) fn passed(&self) -> u64 {
+impl ByteCounter {
+    pub(crate) fn bytes_forwarded(&self) -> u64 {
         self.passed.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.bytes_max > 0 && self.passed() > self.bytes_max
+    pub(crate) fn exceeds_limit(&self) -> bool {
+        self.bytes_max > 0 && self.bytes_forwarded() > self.bytes_max
     }
 }
 
-impl Upload {
+impl RequestBody {
     pub(crate) fn new(body: Incoming) -> Self {
         Self((!body.is_end_stream()).then(|| (body, Arc::default())))
     }
 
     /// Sets the size limit and returns the byte counter, or `None` if there is no body.
-    pub(crate) fn limit(&mut self, bytes_max: u64) -> Option<Arc<Meter>> {
+    pub(crate) fn limit(&mut self, bytes_max: u64) -> Option<Arc<ByteCounter>> {
         let (_, meter) = self.0.as_mut()?;
-        *meter = Arc::new(Meter { passed: AtomicU64::new(0), bytes_max });
+        *meter = Arc::new(ByteCounter { passed: AtomicU64::new(0), bytes_max });
         Some(meter.clone())
     }
 }
 
 /// Drains the rest of a body after an early response. Otherwise the stream or connection is reset, and clients report
 /// the reset instead of the response.
-impl Drop for Upload {
+impl Drop for RequestBody {
     fn drop(&mut self) {
         if let Some((mut body, _)) = self.0.take().filter(|(body, _)| !body.is_end_stream()) {
             let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
@@ -61,16 +61,16 @@ impl Drop for Upload {
     }
 }
 
-impl Body for Upload {
+impl Body for RequestBody {
     type Data = Bytes;
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled<Self::Error> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll<Self::Error> {
         let Some((body, meter)) = &mut self.0 else { return Poll::Ready(None) };
         let frame = ready!(Pin::new(body).poll_frame(context)).transpose()?;
         let bytes = frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
         meter.passed.fetch_add(bytes as u64, Ordering::Relaxed);
-        Poll::Ready(if meter.is_over() { Some(Err("the body is too large".into())) } else { frame.map(Ok) })
+        Poll::Ready(if meter.exceeds_limit() { Some(Err("the body is too large".into())) } else { frame.map(Ok) })
     }
 
     fn is_end_stream(&self) -> bool {
@@ -83,16 +83,16 @@ impl Body for Upload {
 }
 
 /// A response body, together with a value that must live as long as the body.
-pub(crate) struct Download<T> {
+pub(crate) struct ResponseBody<T> {
     pub(crate) body: Incoming,
     pub(crate) _held: T,
 }
 
-impl<T: Unpin> Body for Download<T> {
+impl<T: Unpin> Body for ResponseBody<T> {
     type Data = Bytes;
     type Error = hyper::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled<hyper::Error> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> FramePoll<hyper::Error> {
         Pin::new(&mut self.body).poll_frame(context)
     }
 

@@ -1,10 +1,10 @@
 //! Handles one request. Port 80 is answered directly, and port 443 is forwarded to a backend.
 
-use crate::backend::{Backend, Lease, Upstream};
-use crate::body::{Download, Meter, Upload};
-use crate::counts::Counts;
-use crate::headers::{self, Caller, HOPS, RequestInfo};
+use crate::backend::{Backend, BackendLease, Upstream};
+use crate::body::{ByteCounter, RequestBody, ResponseBody};
+use crate::headers::{self, HOPS, RemotePeer, RequestInfo};
 use crate::path::RouteError;
+use crate::request_counters::RequestCounters;
 use crate::state::State;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
@@ -25,7 +25,7 @@ const TASK_WAIT_MAX: Duration = Duration::from_secs(5);
 const ATTEMPTS_MAX: usize = 4;
 const TOKEN_LENGTH_MAX: usize = 256;
 
-pub(crate) type ProxyResponse = Response<Either<Download<Lease>, Full<Bytes>>>;
+pub(crate) type ProxyResponse = Response<Either<ResponseBody<BackendLease>, Full<Bytes>>>;
 
 /// An error response that the proxy generates itself: a status and an explanation.
 type ProxyError = (StatusCode, &'static str);
@@ -39,15 +39,15 @@ const NO_TASK: ProxyError = (StatusCode::SERVICE_UNAVAILABLE, "no task of this s
 const NO_ANSWER: ProxyError = (StatusCode::BAD_GATEWAY, "the service gave no answer");
 const TOO_SLOW: ProxyError = (StatusCode::GATEWAY_TIMEOUT, "the service did not answer in time");
 
-fn text(status: StatusCode, text: String) -> ProxyResponse {
+fn text_response(status: StatusCode, text: String) -> ProxyResponse {
     let mut answer = Response::new(Either::Right(Full::from(text)));
     *answer.status_mut() = status;
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     answer
 }
 
-fn refuse((status, reason): ProxyError) -> ProxyResponse {
-    text(status, format!("{status}: {reason}\n"))
+fn error_response((status, reason): ProxyError) -> ProxyResponse {
+    text_response(status, format!("{status}: {reason}\n"))
 }
 
 fn routing_error(miss: RouteError) -> ProxyError {
@@ -61,9 +61,9 @@ fn routing_error(miss: RouteError) -> ProxyError {
 pub(crate) fn handle_http(state: &State, request: Request<Incoming>) -> ProxyResponse {
     let (head, _) = request.into_parts();
     let Some(host) = headers::authority(&head).map(|authority| headers::host_name(authority.host())) else {
-        return refuse(MALFORMED);
+        return error_response(MALFORMED);
     };
-    let Some(table) = state.table().filter(|table| table.has_host(&host)) else { return refuse(NO_ROUTE) };
+    let Some(table) = state.table().filter(|table| table.has_host(&host)) else { return error_response(NO_ROUTE) };
     let is_token = |token: &&str| {
         (1..=TOKEN_LENGTH_MAX).contains(&token.len())
             && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -72,19 +72,21 @@ pub(crate) fn handle_http(state: &State, request: Request<Incoming>) -> ProxyRes
     if let Some(token) =
         head.uri.path().strip_prefix(CHALLENGE_PATH).filter(is_token).filter(|_| !table.thumbprint.is_empty())
     {
-        return text(StatusCode::OK, format!("{token}.{}", table.thumbprint));
+        return text_response(StatusCode::OK, format!("{token}.{}", table.thumbprint));
     }
     let path = head.uri.path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/')).unwrap_or("/");
-    let Ok(location) = HeaderValue::from_str(&format!("https://{host}{path}")) else { return refuse(MALFORMED) };
-    let mut answer = text(StatusCode::PERMANENT_REDIRECT, String::new());
+    let Ok(location) = HeaderValue::from_str(&format!("https://{host}{path}")) else {
+        return error_response(MALFORMED);
+    };
+    let mut answer = text_response(StatusCode::PERMANENT_REDIRECT, String::new());
     answer.headers_mut().insert(header::LOCATION, location);
     answer
 }
 
-pub(crate) async fn handle_https(state: &State, caller: Caller, request: Request<Incoming>) -> ProxyResponse {
+pub(crate) async fn handle_https(state: &State, caller: RemotePeer, request: Request<Incoming>) -> ProxyResponse {
     let began = Instant::now();
     let mut counts = None;
-    let answer = forward(state, caller, request, &mut counts).await.unwrap_or_else(refuse);
+    let answer = forward(state, caller, request, &mut counts).await.unwrap_or_else(error_response);
     // A request from a peer was already counted by the first proxy.
     if let Some(counts) = counts.filter(|_| !caller.is_peer) {
         counts.add(answer.status(), began.elapsed());
@@ -95,12 +97,12 @@ pub(crate) async fn handle_https(state: &State, caller: Caller, request: Request
 /// Forwards a request to a backend. Sets `counts` to the service's counters once the route is known.
 async fn forward(
     state: &State,
-    caller: Caller,
+    caller: RemotePeer,
     request: Request<Incoming>,
-    counts: &mut Option<Arc<Counts>>,
+    counts: &mut Option<Arc<RequestCounters>>,
 ) -> Result<ProxyResponse, ProxyError> {
     let (mut head, body) = request.into_parts();
-    let mut upload = Upload::new(body);
+    let mut upload = RequestBody::new(body);
     let authority = headers::authority(&head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
     let host = headers::host_name(authority.host());
     let facts = headers::rewrite(&mut head, authority, caller).ok_or(MALFORMED)?;
@@ -124,17 +126,17 @@ async fn forward(
     }
     let is_repeatable = meter.is_none() && head.method.is_idempotent();
     // Pin the future here. Otherwise each function that takes it would store and copy its several kilobytes again.
-    let sent = pin!(send(state, &host, &facts, Request::from_parts(head, upload), is_repeatable));
+    let sent = pin!(send_with_retries(state, &host, &facts, Request::from_parts(head, upload), is_repeatable));
     // A gRPC stream may be idle for hours, and its client sets its own deadlines.
     let answered =
         if facts.is_grpc { sent.await } else { with_idle_timeout(silence_max, meter.as_deref(), sent).await };
-    let (mut response, lease) =
-        answered.map_err(|refusal| if meter.is_some_and(|meter| meter.is_over()) { TOO_LARGE } else { refusal })?;
+    let (mut response, lease) = answered
+        .map_err(|refusal| if meter.is_some_and(|meter| meter.exceeds_limit()) { TOO_LARGE } else { refusal })?;
     let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     headers::remove_hop_by_hop(response.headers_mut(), is_switch);
     *response.version_mut() = http::Version::HTTP_11;
     if !is_switch {
-        return Ok(response.map(|body| Either::Left(Download { body, _held: lease })));
+        return Ok(response.map(|body| Either::Left(ResponseBody { body, _held: lease })));
     }
     let client = upgrade.ok_or(NO_ANSWER)?;
     let backend = hyper::upgrade::on(&mut response);
@@ -151,7 +153,7 @@ async fn forward(
 /// Waits for a response, and times out after `silence_max` passes without progress on the request body.
 async fn with_idle_timeout<T>(
     silence_max: Duration,
-    meter: Option<&Meter>,
+    meter: Option<&ByteCounter>,
     mut answer: Pin<&mut impl Future<Output = Result<T, ProxyError>>>,
 ) -> Result<T, ProxyError> {
     let mut passed = 0;
@@ -159,24 +161,24 @@ async fn with_idle_timeout<T>(
         if let Ok(answer) = timeout(silence_max, &mut answer).await {
             return answer;
         }
-        if std::mem::replace(&mut passed, meter.map_or(0, Meter::passed)) == passed {
+        if std::mem::replace(&mut passed, meter.map_or(0, ByteCounter::bytes_forwarded)) == passed {
             return Err(TOO_SLOW);
         }
     }
 }
 
 /// Tries a request on one backend after another, as long as it is safe to retry.
-async fn send(
+async fn send_with_retries(
     state: &State,
     host: &str,
     facts: &RequestInfo,
-    mut request: Request<Upload>,
+    mut request: Request<RequestBody>,
     is_repeatable: bool,
-) -> Result<(Response<Incoming>, Lease), ProxyError> {
+) -> Result<(Response<Incoming>, BackendLease), ProxyError> {
     let mut tried = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
         let uri = request.uri().clone();
-        let backend = choose(state, (host, uri.path()), facts, &tried).await?;
+        let backend = choose_backend(state, (host, uri.path()), facts, &tried).await?;
         let place = backend.place.clone();
         match place {
             Upstream::Node(_) => request.headers_mut().insert(HOPS, u16::from(facts.hops + 1).into()),
@@ -191,7 +193,7 @@ async fn send(
         // A task that has exited is never chosen again, and the request may wait for its replacement.
         tried.extend((!failure.was_reused && !backend.process.check_exited()).then_some(place));
         let repeated = again.map(|(method, version, headers)| {
-            let mut request = Request::new(Upload::default());
+            let mut request = Request::new(RequestBody::default());
             *request.method_mut() = method;
             *request.uri_mut() = uri;
             *request.version_mut() = version;
@@ -203,7 +205,7 @@ async fn send(
     Err(NO_ANSWER)
 }
 
-async fn choose(
+async fn choose_backend(
     state: &State,
     (host, path): (&str, &str),
     facts: &RequestInfo,

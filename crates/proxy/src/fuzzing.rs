@@ -1,6 +1,6 @@
 //! Fuzzing entry point for the head of a client request.
 
-use crate::headers::{Caller, authority, rewrite};
+use crate::headers::{RemotePeer, authority, rewrite};
 use http::{HeaderName, HeaderValue, Request, Version};
 use std::net::Ipv4Addr;
 
@@ -20,7 +20,7 @@ pub fn request_head(is_http2: bool, text: &str) {
             head.headers.append(name, value);
         }
     }
-    let caller = Caller { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_peer: false };
+    let caller = RemotePeer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_peer: false };
     let Some(facts) = authority(&head).and_then(|authority| rewrite(&mut head, authority, caller)) else { return };
     assert_eq!((facts.client, facts.hops), (caller.address, 0));
     for (name, value) in &head.headers {

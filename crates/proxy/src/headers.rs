@@ -15,7 +15,7 @@ pub(crate) const HOPS: HeaderName = HeaderName::from_static("skep-hops");
 
 /// The remote end of an incoming connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Caller {
+pub(crate) struct RemotePeer {
     pub(crate) address: IpAddr,
     /// Whether the caller presented the certificate of the swarm's proxies.
     pub(crate) is_peer: bool,
@@ -45,7 +45,7 @@ pub(crate) fn host_name(host: &str) -> String {
 
 /// Rewrites a request head for the backend. Forwarding headers set by the client are replaced, so it cannot spoof its
 /// address.
-pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: Caller) -> Option<RequestInfo> {
+pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: RemotePeer) -> Option<RequestInfo> {
     let headers = &mut head.headers;
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let kind = text(header::CONTENT_TYPE).unwrap_or_default();
@@ -143,7 +143,7 @@ mod tests {
             .fold(http::Request::get("/a?b").version(version), |request, (name, value)| request.header(*name, *value));
         let (mut head, ()) = request.body(()).unwrap().into_parts();
         let authority = authority(&head)?;
-        let facts = rewrite(&mut head, authority, Caller { address: "192.0.2.7".parse().unwrap(), is_peer })?;
+        let facts = rewrite(&mut head, authority, RemotePeer { address: "192.0.2.7".parse().unwrap(), is_peer })?;
         let mut lines: Vec<String> =
             head.headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
         lines.sort();

@@ -7,7 +7,6 @@
 mod backend;
 mod body;
 pub mod control;
-mod counts;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -15,6 +14,7 @@ mod headers;
 mod listen;
 mod path;
 mod process;
+mod request_counters;
 mod state;
 mod table;
 mod workers;
@@ -42,12 +42,12 @@ const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// # Errors
 /// A port or the control socket cannot be bound.
 pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
-    let prepared = prepare(socket, replaces);
+    let prepared = bind_and_drop_privileges(socket, replaces);
     let said = prepared.as_ref().map_or_else(ToString::to_string, |_| READY.to_owned());
     writeln!(io::stdout(), "{said}")?;
     let (http, https, control) = prepared?;
     let workers = workers::Workers::start()?;
-    workers::runtime()?.block_on(async {
+    workers::build_runtime()?.block_on(async {
         let state = Arc::new(State::default());
         tokio::spawn(serve_control(state.clone(), UnixListener::from_std(control)?));
         // Until the first table arrives, clients wait in the kernel's listen backlog.
@@ -61,7 +61,7 @@ pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
 }
 
 /// Binds the ports and the control socket, then drops root privileges. Runs before any other thread exists.
-fn prepare(
+fn bind_and_drop_privileges(
     socket: &Path,
     replaces: bool,
 ) -> io::Result<(std::net::TcpListener, std::net::TcpListener, std::os::unix::net::UnixListener)> {

@@ -1,7 +1,7 @@
 //! Accepts connections and serves TLS and HTTP on them.
 
 use crate::forward::{self, ProxyResponse};
-use crate::headers::{Caller, host_name};
+use crate::headers::{RemotePeer, host_name};
 use crate::state::State;
 use crate::table::ALPN_H2;
 use crate::workers::Workers;
@@ -121,7 +121,7 @@ async fn handle_https(state: Arc<State>, stream: TcpStream, address: IpAddr) -> 
         let config = state.table().and_then(|table| table.server(&name));
         let stream =
             hello.into_stream(config.ok_or_else(|| io::Error::other("no service has that server name"))?).await?;
-        io::Result::Ok((stream, Caller { address, is_peer: name == PEER_NAME }))
+        io::Result::Ok((stream, RemotePeer { address, is_peer: name == PEER_NAME }))
     };
     let (stream, caller) = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await??;
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(ALPN_H2);
@@ -138,16 +138,16 @@ async fn handle_https(state: Arc<State>, stream: TcpStream, address: IpAddr) -> 
         builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_TIMEOUT).max_concurrent_streams(STREAMS_MAX);
         builder.max_header_list_size(HEAD_BYTES_MAX as u32);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
-        Box::pin(drive(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
+        Box::pin(drive_connection(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
     } else {
         let connection = http1().serve_connection(TokioIo::new(stream), service).with_upgrades();
-        Box::pin(drive(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
+        Box::pin(drive_connection(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
     }
 }
 
 /// Drives a connection to completion. Calls `finish` to start a graceful shutdown when the connection is idle or the
 /// proxy shuts down.
-async fn drive<C: Future<Output = hyper::Result<()>>>(
+async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
     state: &State,
     was_asked: &AtomicBool,
     connection: C,

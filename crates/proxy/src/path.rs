@@ -18,7 +18,7 @@ pub(crate) enum RouteError {
 ///
 /// The path is sent unchanged unless it has dot segments or encodes the route's prefix differently: a task that does
 /// not normalize paths must still see a path within its route.
-pub(crate) fn resolve<'a, 'p>(
+pub(crate) fn resolve_route<'a, 'p>(
     routes: &(impl Iterator<Item = &'a Route> + Clone),
     path: &'p str,
 ) -> Result<(usize, Cow<'p, str>), RouteError> {
@@ -34,10 +34,10 @@ pub(crate) fn resolve<'a, 'p>(
     }
     let chosen = position(&normal).ok_or(RouteError::NoRoute)?;
     if normal.contains(['%', '\\', ';']) {
-        let lenient = lenient_interpretation(&normal).filter(|read| !read.split('/').any(is_dot_segment));
+        let lenient = normalize_leniently(&normal).filter(|read| !read.split('/').any(is_dot_segment));
         let lenient = lenient.ok_or(RouteError::Ambiguous)?;
         let covers = |route: &Route| {
-            lenient_interpretation(&route.path).is_some_and(|path| Route { path, ..Route::default() }.covers(&lenient))
+            normalize_leniently(&route.path).is_some_and(|path| Route { path, ..Route::default() }.covers(&lenient))
         };
         if routes.clone().position(covers) != Some(chosen) {
             return Err(RouteError::Ambiguous);
@@ -62,10 +62,10 @@ fn remove_dot_segments(path: &str) -> String {
 
 /// Returns a path as the most lenient servers interpret it: fully decoded, with backslashes as separators, and without
 /// segment parameters (`..;x`) or trailing whitespace. Returns `None` if it has too many layers of encoding.
-fn lenient_interpretation(path: &str) -> Option<String> {
+fn normalize_leniently(path: &str) -> Option<String> {
     let mut bytes = path.as_bytes().to_vec();
     for _ in 0..=DECODINGS_MAX {
-        let decoded = decode(&bytes);
+        let decoded = percent_decode(&bytes);
         if decoded.len() == bytes.len() {
             let text = String::from_utf8_lossy(&bytes);
             let names = text.split(['/', '\\']).filter_map(|segment| segment.split([';', '?', '#', '\0']).next());
@@ -76,7 +76,7 @@ fn lenient_interpretation(path: &str) -> Option<String> {
     None
 }
 
-fn decode(mut text: &[u8]) -> Vec<u8> {
+fn percent_decode(mut text: &[u8]) -> Vec<u8> {
     let mut decoded = Vec::with_capacity(text.len());
     while let Some(first) = text.first() {
         let (byte, length) = escaped_byte(text).map_or((*first, 1), |byte| (byte, 3));
@@ -93,7 +93,7 @@ mod tests {
     /// Returns the path of the chosen route and the path that is sent to the task.
     fn routed(routes: &[&str], path: &str) -> Result<(String, String), RouteError> {
         let routes: Vec<Route> = routes.iter().map(|path| Route::parse(&format!("a.test{path}:80")).unwrap()).collect();
-        resolve(&routes.iter(), path).map(|(at, sent)| (routes[at].path.clone(), sent.into_owned()))
+        resolve_route(&routes.iter(), path).map(|(at, sent)| (routes[at].path.clone(), sent.into_owned()))
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
             path in r"/(api/)?(api|%61pi|a|é|/|/|\.|\.\.|%2e|%2f|%5c|\\|;|%25|%|2e){0,8}"
         ) {
             if let Ok((_, sent)) = routed(&["/api"], &path) {
-                let decoded = String::from_utf8_lossy(&decode(sent.as_bytes())).replace('\\', "/");
+                let decoded = String::from_utf8_lossy(&percent_decode(sent.as_bytes())).replace('\\', "/");
                 proptest::prop_assert!(sent == "/api" || sent.starts_with("/api/"));
                 proptest::prop_assert!(!decoded.split('/').any(|segment| segment == ".." || segment.starts_with("..;")));
                 proptest::prop_assert_eq!(routed(&["/api"], &sent).map(|(_, again)| again), Ok(sent));

@@ -1,7 +1,7 @@
 //! State shared by all connections of the proxy.
 
-use crate::backend::InUse;
-use crate::table::Table;
+use crate::backend::BackendUseCounts;
+use crate::table::RoutingTable;
 use skep_model::https::{ProxyTable, RequestCounts};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,25 +13,26 @@ use tokio_util::task::TaskTracker;
 pub(crate) struct State {
     /// The current routing table. Do not hold it across an await, because a task counts as in use while any table
     /// contains it.
-    pub(crate) table: watch::Sender<Option<Arc<Table>>>,
-    pub(crate) in_use: InUse,
+    pub(crate) table: watch::Sender<Option<Arc<RoutingTable>>>,
+    pub(crate) in_use: BackendUseCounts,
     pub(crate) retired: CancellationToken,
     pub(crate) connections: TaskTracker,
 }
 
 impl State {
-    pub(crate) fn table(&self) -> Option<Arc<Table>> {
+    pub(crate) fn table(&self) -> Option<Arc<RoutingTable>> {
         self.table.borrow().clone()
     }
 
     pub(crate) fn requests(&self) -> BTreeMap<String, RequestCounts> {
-        let read =
-            |table: Arc<Table>| table.counts.iter().map(|(name, counts)| (name.clone(), counts.read())).collect();
+        let read = |table: Arc<RoutingTable>| {
+            table.counts.iter().map(|(name, counts)| (name.clone(), counts.read())).collect()
+        };
         self.table().map(read).unwrap_or_default()
     }
 
     pub(crate) fn take(&self, given: ProxyTable) {
-        match Table::new(given, self.table().as_deref(), &self.in_use) {
+        match RoutingTable::new(given, self.table().as_deref(), &self.in_use) {
             Ok(table) => drop(self.table.send_replace(Some(Arc::new(table)))),
             Err(error) => tracing::error!(%error, "the proxy keeps its former routes"),
         }

@@ -1,9 +1,9 @@
 //! The proxy's routing table: routes and certificates, indexed for lookup by requests.
 
-use crate::backend::{Backend, InUse, Upstream};
-use crate::counts::Counts;
+use crate::backend::{Backend, BackendUseCounts, Upstream};
 use crate::path::{self, RouteError};
-use crate::process::Process;
+use crate::process::ProcessWatch;
+use crate::request_counters::RequestCounters;
 use rustls::{ClientConfig, ServerConfig};
 use siphasher::sip::SipHasher13;
 use skep_model::Result;
@@ -20,21 +20,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(crate) const ALPN_H2: &[u8] = b"h2";
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-pub(crate) struct Table {
+pub(crate) struct RoutingTable {
     /// The routes of each host, longest path first.
     routes: HashMap<String, Vec<RouteEntry>>,
     /// The TLS configuration of each host, with the PEM that it was built from. It holds the cache for TLS session
     /// resumption.
     servers: HashMap<String, (SecretBytes, Arc<ServerConfig>)>,
     backends: BTreeMap<Upstream, Arc<Backend>>,
-    peers: Arc<Peers>,
+    peers: Arc<PeerTlsConfigs>,
     pub(crate) thumbprint: String,
     /// Request counters by service name.
-    pub(crate) counts: BTreeMap<String, Arc<Counts>>,
+    pub(crate) counts: BTreeMap<String, Arc<RequestCounters>>,
 }
 
 /// TLS configurations for connections with the proxies of other nodes.
-struct Peers {
+struct PeerTlsConfigs {
     pem: SecretBytes,
     server: Arc<ServerConfig>,
     /// Client configurations for HTTP/1.1 and HTTP/2.
@@ -45,7 +45,7 @@ struct Peers {
 
 pub(crate) struct RouteEntry {
     pub(crate) site: Site,
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) counts: Arc<RequestCounters>,
     /// One entry per task, so a remote node's proxy appears once for each of its tasks.
     backends: Vec<Arc<Backend>>,
     turn: AtomicUsize,
@@ -58,7 +58,7 @@ fn server(pem: &SecretBytes, source: &str, only_peers: bool) -> Result<Arc<Serve
     Ok(Arc::new(config))
 }
 
-impl Peers {
+impl PeerTlsConfigs {
     fn new(pem: SecretBytes) -> Result<Self> {
         let client = |protocol: &[u8]| -> Result<_> {
             let trust = Trust::These(skep_tls::parse_certificates(&pem.0, PEER_SECRET)?);
@@ -71,17 +71,17 @@ impl Peers {
     }
 }
 
-impl Table {
+impl RoutingTable {
     /// Builds a table, reusing the connections and TLS sessions of the previous table `before`.
-    pub(crate) fn new(given: ProxyTable, before: Option<&Self>, in_use: &InUse) -> Result<Self> {
+    pub(crate) fn new(given: ProxyTable, before: Option<&Self>, in_use: &BackendUseCounts) -> Result<Self> {
         let same_peers = before.filter(|before| before.peers.pem == given.peer);
         let peers = match same_peers {
             Some(before) => before.peers.clone(),
-            None => Arc::new(Peers::new(given.peer)?),
+            None => Arc::new(PeerTlsConfigs::new(given.peer)?),
         };
         let mut routes = HashMap::<String, Vec<RouteEntry>>::new();
         let mut backends = BTreeMap::new();
-        let mut counts = BTreeMap::<String, Arc<Counts>>::new();
+        let mut counts = BTreeMap::<String, Arc<RequestCounters>>::new();
         for mut site in given.sites {
             // A version 0.3 manager sends the path without normalizing it.
             site.route.path = normalise_escapes(&site.route.path).into_owned();
@@ -94,7 +94,12 @@ impl Table {
             let backend = |(place, pid): (Upstream, u32)| {
                 let known = same_peers.and_then(|before| before.backends.get(&place)).cloned();
                 let new = || {
-                    Arc::new(Backend::new(place.clone(), Process::watch(pid), peers.clients.clone(), in_use.clone()))
+                    Arc::new(Backend::new(
+                        place.clone(),
+                        ProcessWatch::watch(pid),
+                        peers.clients.clone(),
+                        in_use.clone(),
+                    ))
                 };
                 Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(new)))
             };
@@ -134,7 +139,7 @@ impl Table {
     /// Returns the route of a request and the path to send to its task.
     pub(crate) fn route<'p>(&self, host: &str, path: &'p str) -> Result<(&RouteEntry, Cow<'p, str>), RouteError> {
         let routes = self.routes.get(host).ok_or(RouteError::NoRoute)?;
-        let (chosen, path) = path::resolve(&routes.iter().map(|routed| &routed.site.route), path)?;
+        let (chosen, path) = path::resolve_route(&routes.iter().map(|routed| &routed.site.route), path)?;
         Ok((&routes[chosen], path))
     }
 }

@@ -17,11 +17,11 @@ thread_local! {
 }
 
 /// Returns the index of the calling worker thread, which is less than [`COUNT`].
-pub(crate) fn number() -> usize {
+pub(crate) fn current_index() -> usize {
     NUMBER.get()
 }
 
-pub(crate) fn runtime() -> io::Result<Runtime> {
+pub(crate) fn build_runtime() -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
@@ -34,7 +34,7 @@ impl Workers {
     /// Starts the worker threads, which run until the process exits.
     pub(crate) fn start() -> io::Result<Self> {
         let start = |number| {
-            let runtime = runtime()?;
+            let runtime = build_runtime()?;
             let handle = runtime.handle().clone();
             std::thread::Builder::new().name("proxy-worker".into()).spawn(move || {
                 NUMBER.set(number);

@@ -10,14 +10,14 @@
 //! flush lies between any two segment ends. That flush's write was queued behind the truncation and has finished, so
 //! the truncation has already left the queue and is not blocked.
 
-mod mark;
+mod batch_sequence;
 mod open;
 mod owner;
 
 pub use open::{OpenError, put_aside};
 
 use open::Database;
-use owner::Owner;
+use owner::DatabaseOwner;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl Records {
     /// The database is damaged or in use, or an I/O error occurs.
     pub fn open(path: &Path, settings: Settings) -> Result<Self, OpenError> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let closed = owner::start(Owner::open(path, settings)?, receiver)?;
+        let closed = owner::start(DatabaseOwner::open(path, settings)?, receiver)?;
         Ok(Self { sender, places: Arc::new(Semaphore::new(WRITES_MAX)), closed })
     }
 

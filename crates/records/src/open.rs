@@ -1,7 +1,7 @@
 //! Opens sled's files, handling damage from a crash, a full disk or outside modification.
 
 use crate::Settings;
-use crate::mark::BatchSequence;
+use crate::batch_sequence::BatchSequence;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -40,7 +40,7 @@ pub(crate) struct Database {
 impl Database {
     pub(crate) fn open(path: &Path, settings: &Settings) -> Result<Self, OpenError> {
         let failed = |source| OpenError::Io { path: path.to_owned(), source };
-        prepare(path).map_err(failed)?;
+        prepare_directory(path).map_err(failed)?;
         // sled panics at some kinds of damage.
         let opened = catch_unwind(AssertUnwindSafe(|| open_tables(path, settings)));
         let reason = match opened {
@@ -52,7 +52,7 @@ impl Database {
                     None => "it has lost what was written last".to_owned(),
                 }
             }
-            Ok(Err(sled::Error::Io(error))) if !is_damage(&error) => return Err(failed(error)),
+            Ok(Err(sled::Error::Io(error))) if !is_corruption(&error) => return Err(failed(error)),
             Ok(Err(error)) => error.to_string(),
             Err(panic) => panic_text(panic.as_ref()),
         };
@@ -92,7 +92,7 @@ fn open_tables(path: &Path, settings: &Settings) -> sled::Result<(sled::Db, Vec<
 
 /// Creates the directory, accessible only to root, and removes unfinished sled snapshots. sled would treat the newest
 /// one as complete, and the log it summarizes is still there.
-fn prepare(path: &Path) -> io::Result<()> {
+fn prepare_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
     std::fs::set_permissions(path, Permissions::from_mode(DIRECTORY_MODE))?;
     remove_damaged_config(path)?;
@@ -147,7 +147,7 @@ fn is_locked(error: &io::Error) -> bool {
 }
 
 /// Returns whether an I/O error indicates a truncated or corrupt file.
-fn is_damage(error: &io::Error) -> bool {
+fn is_corruption(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput)
 }
 

@@ -14,14 +14,14 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-pub(crate) struct Owner {
+pub(crate) struct DatabaseOwner {
     path: PathBuf,
     settings: Settings,
     /// `None` after an error.
     database: Option<Database>,
 }
 
-impl Owner {
+impl DatabaseOwner {
     pub(crate) fn open(path: &Path, settings: Settings) -> Result<Self, OpenError> {
         let database = Some(Database::open(path, &settings)?);
         Ok(Self { path: path.to_owned(), settings, database })

@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 
 /// Intervals between log lines about the same failure.
 const LOG_INTERVALS: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
-/// Maximum number of keys that a [`RecurringEach`] tracks. The least recently logged key is evicted.
+/// Maximum number of keys that a [`KeyedLogLimiter`] tracks. The least recently logged key is evicted.
 const KEYS_MAX: usize = 1024;
 
 /// Rate limiter for the log lines of one operation that may fail repeatedly.
 #[derive(Debug, Default)]
-pub struct Recurring(Mutex<LogState>);
+pub struct LogLimiter(Mutex<LogState>);
 
-/// A separate [`Recurring`] log rate limiter for each key.
+/// A separate [`LogLimiter`] log rate limiter for each key.
 #[derive(Debug)]
-pub struct RecurringEach<K>(Mutex<BTreeMap<K, LogState>>);
+pub struct KeyedLogLimiter<K>(Mutex<BTreeMap<K, LogState>>);
 
 /// The rate limiter's state for one operation.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ struct LastLogLine {
     works: bool,
 }
 
-impl Recurring {
+impl LogLimiter {
     /// Records a failure. Returns `Some` if it should be logged, with the number of failures suppressed since the last
     /// log line. A changed reason is logged within a minute.
     pub fn failed(&self, reason: impl ToString, now: Instant) -> Option<u64> {
@@ -53,14 +53,14 @@ impl Recurring {
     }
 }
 
-impl<K> Default for RecurringEach<K> {
+impl<K> Default for KeyedLogLimiter<K> {
     fn default() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }
 }
 
-impl<K: Ord + Clone> RecurringEach<K> {
-    /// See [`Recurring::failed`].
+impl<K: Ord + Clone> KeyedLogLimiter<K> {
+    /// See [`LogLimiter::failed`].
     pub fn failed(&self, thing: &K, reason: impl ToString, now: Instant) -> Option<u64> {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !things.contains_key(thing) && things.len() >= KEYS_MAX {
@@ -71,7 +71,7 @@ impl<K: Ord + Clone> RecurringEach<K> {
         things.entry(thing.clone()).or_default().failed(reason.to_string(), now)
     }
 
-    /// See [`Recurring::worked`].
+    /// See [`LogLimiter::worked`].
     pub fn worked(&self, thing: &K) -> bool {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         things.get_mut(thing).is_some_and(LogState::worked)
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn a_failure_is_told_at_once_and_then_ever_more_seldom() {
-        let recurring = Recurring::default();
+        let recurring = LogLimiter::default();
         let start = Instant::now();
         let day = 24 * 3600;
         let told: Vec<u64> = (0..day)
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn what_is_left_out_is_counted() {
-        let recurring = Recurring::default();
+        let recurring = LogLimiter::default();
         let start = Instant::now();
         let check = |second: u64, reason: &str, expect: Option<u64>| {
             let got = recurring.failed(reason, start + Duration::from_secs(second));
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_success_is_told_once_and_one_that_comes_and_goes_fills_no_log() {
-        let recurring = Recurring::default();
+        let recurring = LogLimiter::default();
         let start = Instant::now();
         assert!(!recurring.worked(), "it never failed");
         let mut lines = 0;
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn each_thing_is_told_and_any_number_takes_bounded_room() {
-        let each = RecurringEach::default();
+        let each = KeyedLogLimiter::default();
         let start = Instant::now();
         assert_eq!(each.failed(&1, "a", start), Some(0));
         assert_eq!(each.failed(&2, "a", start), Some(0));

@@ -47,16 +47,16 @@ global_asm!(".globl _start", "_start:", "mov x29, xzr", "mov x30, xzr", "b {run}
 
 extern "C" fn run() -> ! {
     let mut child = 0_i32;
-    system(call::PRCTL, [SET_NAME, NAME.as_ptr() as usize, 0, 0]);
-    system(call::READ, [CHILD, &raw mut child as usize, size_of::<i32>(), 0]);
-    system(call::CLOSE, [CHILD, 0, 0, 0]);
+    raw_syscall(call::PRCTL, [SET_NAME, NAME.as_ptr() as usize, 0, 0]);
+    raw_syscall(call::READ, [CHILD, &raw mut child as usize, size_of::<i32>(), 0]);
+    raw_syscall(call::CLOSE, [CHILD, 0, 0, 0]);
     // The shim blocked all signals before it executed this binary.
     let all = u64::MAX;
     loop {
         reap(child);
-        let signal = system(call::WAIT_SIGNAL, [&raw const all as usize, 0, 0, SET_LENGTH]);
+        let signal = raw_syscall(call::WAIT_SIGNAL, [&raw const all as usize, 0, 0, SET_LENGTH]);
         if signal > 0 && signal != SIGCHLD {
-            system(call::KILL, [child as usize, signal as usize, 0, 0]);
+            raw_syscall(call::KILL, [child as usize, signal as usize, 0, 0]);
         }
     }
 }
@@ -65,7 +65,7 @@ extern "C" fn run() -> ! {
 fn reap(child: i32) {
     loop {
         let mut status = 0_i32;
-        let ended = system(call::WAIT, [usize::MAX, &raw mut status as usize, NO_HANG, 0]);
+        let ended = raw_syscall(call::WAIT, [usize::MAX, &raw mut status as usize, NO_HANG, 0]);
         if ended <= 0 {
             return;
         }
@@ -79,12 +79,12 @@ fn reap(child: i32) {
 
 fn exit(code: i32) -> ! {
     loop {
-        system(call::EXIT, [code as usize, 0, 0, 0]);
+        raw_syscall(call::EXIT, [code as usize, 0, 0, 0]);
     }
 }
 
 #[cfg(target_arch = "x86_64")]
-fn system(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
+fn raw_syscall(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
     let result: isize;
     // SAFETY: the system calls above write only to stack variables that are passed to them.
     unsafe {
@@ -95,7 +95,7 @@ fn system(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
 }
 
 #[cfg(target_arch = "aarch64")]
-fn system(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
+fn raw_syscall(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
     let result: isize;
     // SAFETY: as above.
     unsafe {

@@ -8,7 +8,7 @@
 //!   covers it with a temporary filesystem, which is unmounted before the process runs.
 
 use crate::error::{LaunchError, ShimError};
-use crate::users::Users;
+use crate::users::UserNamespace;
 use libcontainer::oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, Spec};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_cgroup::{Hierarchy, TemporaryMembership};
@@ -42,7 +42,7 @@ impl Bundle {
     pub(crate) fn prepare(
         run_dir: &Path,
         spec: &Spec,
-        users: Option<&Users>,
+        users: Option<&UserNamespace>,
         apparmor_profile: Option<&str>,
     ) -> Result<Self, LaunchError> {
         let group = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default();
@@ -58,11 +58,11 @@ impl Bundle {
             && let Some(wanted) = mounts.iter_mut().find(|mount| mount.typ().as_deref() == Some("cgroup"))
             && !version_1.is_empty()
         {
-            let tree = users.map_or(run_dir, Users::place).join(GROUPS);
+            let tree = users.map_or(run_dir, UserNamespace::place).join(GROUPS);
             mount_cgroup_tree(&tree, &version_1, &group, wanted.options().as_deref().unwrap_or_default())
                 .map_err(ShimError::at("mount control groups"))
                 .map_err(LaunchError::runtime)?;
-            *wanted = bind_of_tree(&tree, wanted)?;
+            *wanted = cgroup_tree_bind_mount(&tree, wanted)?;
             bundle.groups = Some(tree);
         }
         if has_dev_bind_mount(spec) {
@@ -73,7 +73,7 @@ impl Bundle {
         }
         if revised != *spec {
             bundle.path = run_dir.join(REVISED);
-            write_revised(run_dir, &bundle.path, revised)?;
+            write_revised_spec(run_dir, &bundle.path, revised)?;
         }
         Ok(bundle)
     }
@@ -92,7 +92,7 @@ impl Bundle {
 
 /// Revises the spec so that libcontainer joins the container's user namespace and uses paths that the remapped users
 /// can access.
-fn apply_user_namespace(users: &Users, revised: &mut Spec, run_dir: &Path) -> Result<(), LaunchError> {
+fn apply_user_namespace(users: &UserNamespace, revised: &mut Spec, run_dir: &Path) -> Result<(), LaunchError> {
     for mount in revised.mounts_mut().iter_mut().flatten() {
         let is_bind = mount.typ().as_deref() == Some("bind");
         if let Some(source) = mount.source().clone().filter(|_| is_bind) {
@@ -103,14 +103,14 @@ fn apply_user_namespace(users: &Users, revised: &mut Spec, run_dir: &Path) -> Re
         root.set_path(users.rootfs());
     }
     let namespace =
-        LinuxNamespaceBuilder::default().typ(LinuxNamespaceType::User).path(open_path(users.namespace.as_raw_fd()));
+        LinuxNamespaceBuilder::default().typ(LinuxNamespaceType::User).path(fd_path(users.namespace.as_raw_fd()));
     let namespace = namespace.build().map_err(LaunchError::runtime)?;
     let mut devices = Vec::new();
     if let Some(linux) = revised.linux_mut() {
         for other in linux.namespaces_mut().iter_mut().flatten() {
             // Open the namespace now: this container's users cannot access another container's processes.
             if let Some(path) = other.path().clone() {
-                other.set_path(Some(open_path(users.keep(&path).map_err(LaunchError::runtime)?)));
+                other.set_path(Some(fd_path(users.keep(&path).map_err(LaunchError::runtime)?)));
             }
         }
         linux.namespaces_mut().get_or_insert_default().push(namespace);
@@ -128,13 +128,13 @@ fn apply_user_namespace(users: &Users, revised: &mut Spec, run_dir: &Path) -> Re
 }
 
 /// Returns the `/proc/self/fd` path of a descriptor. The path is also valid in the processes that libcontainer forks.
-fn open_path(fd: RawFd) -> PathBuf {
+fn fd_path(fd: RawFd) -> PathBuf {
     format!("/proc/self/fd/{fd}").into()
 }
 
 /// Writes the revised `config.json`. The root path is made absolute, because it would be resolved relative to the
 /// file's directory.
-fn write_revised(run_dir: &Path, folder: &Path, mut revised: Spec) -> Result<(), LaunchError> {
+fn write_revised_spec(run_dir: &Path, folder: &Path, mut revised: Spec) -> Result<(), LaunchError> {
     if let Some(root) = revised.root_mut() {
         let path = run_dir.join(root.path());
         root.set_path(path);
@@ -149,7 +149,7 @@ fn mount_cgroup_tree(tree: &Path, hierarchies: &[Hierarchy], group: &Path, optio
     std::fs::create_dir_all(tree)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount(Some("tmpfs"), tree, Some("tmpfs"), flags, Some("mode=755"))?;
-    let restrictions = restrictions(options);
+    let restrictions = restriction_flags(options);
     for hierarchy in hierarchies {
         let (Some(group), Some(name)) = (hierarchy.group(group), hierarchy.name()) else { continue };
         match std::fs::create_dir_all(&group) {
@@ -169,7 +169,7 @@ fn mount_cgroup_tree(tree: &Path, hierarchies: &[Hierarchy], group: &Path, optio
     Ok(())
 }
 
-fn restrictions(options: &[String]) -> MsFlags {
+fn restriction_flags(options: &[String]) -> MsFlags {
     let flag = |option: &String| match option.as_str() {
         "ro" => MsFlags::MS_RDONLY,
         "nosuid" => MsFlags::MS_NOSUID,
@@ -180,7 +180,7 @@ fn restrictions(options: &[String]) -> MsFlags {
     options.iter().map(flag).collect()
 }
 
-fn bind_of_tree(tree: &Path, wanted: &Mount) -> Result<Mount, LaunchError> {
+fn cgroup_tree_bind_mount(tree: &Path, wanted: &Mount) -> Result<Mount, LaunchError> {
     let mut options = vec!["rbind".to_owned(), "rprivate".to_owned()];
     options.extend(wanted.options().iter().flatten().cloned());
     let mount = MountBuilder::default().destination(wanted.destination()).typ("bind").source(tree).options(options);

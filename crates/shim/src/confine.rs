@@ -26,15 +26,15 @@ impl Confinement {
     /// capabilities are dropped.
     pub(crate) fn apply(&self) -> Result<(), LaunchError> {
         if self.no_new_privileges {
-            nix::sys::prctl::set_no_new_privs().map_err(failed("set no_new_privs"))?;
+            nix::sys::prctl::set_no_new_privs().map_err(step_error("set no_new_privs"))?;
         }
         // Changing the user emptied the effective set.
-        let all = caps::read(None, CapSet::Permitted).map_err(failed("read capabilities"))?;
-        caps::set(None, CapSet::Effective, &all).map_err(failed("reset capabilities"))?;
+        let all = caps::read(None, CapSet::Permitted).map_err(step_error("read capabilities"))?;
+        caps::set(None, CapSet::Effective, &all).map_err(step_error("reset capabilities"))?;
         if !self.no_new_privileges {
             self.install_filter()?;
         }
-        self.drop_capabilities().map_err(failed("drop capabilities"))?;
+        self.drop_capabilities().map_err(step_error("drop capabilities"))?;
         if self.no_new_privileges {
             self.install_filter()?;
         }
@@ -43,7 +43,7 @@ impl Confinement {
 
     fn install_filter(&self) -> Result<(), LaunchError> {
         match &self.filter {
-            Some(filter) => filter.install().map_err(failed("load seccomp profile")),
+            Some(filter) => filter.install().map_err(step_error("load seccomp profile")),
             None => Ok(()),
         }
     }
@@ -60,6 +60,6 @@ impl Confinement {
     }
 }
 
-fn failed<E: std::fmt::Display>(step: &'static str) -> impl FnOnce(E) -> LaunchError {
+fn step_error<E: std::fmt::Display>(step: &'static str) -> impl FnOnce(E) -> LaunchError {
     move |error| LaunchError::runtime(format!("{step}: {error}"))
 }

@@ -39,7 +39,7 @@ const SCRATCH: u8 = 6;
 pub(crate) fn restrict(dir: &Path, spec: &Spec) -> std::io::Result<()> {
     let resources = spec.linux().as_ref().and_then(|linux| linux.resources().as_ref());
     let rules = resources.and_then(|resources| resources.devices().as_deref()).unwrap_or_default();
-    let Some(program) = program(rules)? else { return Ok(()) };
+    let Some(program) = compile_rules(rules)? else { return Ok(()) };
     let bytes: Vec<u8> = program.into_iter().flat_map(Instruction::bytes).collect();
     sys::attach_device_program(&File::open(dir)?, &bytes)
 }
@@ -74,7 +74,7 @@ impl Instruction {
 
 /// Compiles device rules to BPF. The last matching rule wins, so rules are checked in reverse order. Returns `None` if
 /// all devices are allowed.
-fn program(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Instruction>>> {
+fn compile_rules(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Instruction>>> {
     let mut program = vec![
         Instruction::new(LOAD_WORD, KIND, REQUEST, 0, 0),
         Instruction::new(MOVE_REGISTER, ACCESS, KIND, 0, 0),
@@ -84,12 +84,12 @@ fn program(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Instructio
         Instruction::new(LOAD_WORD, MINOR, REQUEST, 8, 0),
     ];
     for (index, rule) in rules.iter().rev().enumerate() {
-        let conditions = conditions(rule)?;
+        let conditions = rule_conditions(rule)?;
         let is_last = conditions.is_empty();
         if is_last && rule.allow() && index == 0 {
             return Ok(None);
         }
-        program.extend(block(conditions, rule.allow()));
+        program.extend(rule_instructions(conditions, rule.allow()));
         if is_last {
             // The kernel rejects programs with unreachable code.
             return Ok(Some(program));
@@ -101,7 +101,7 @@ fn program(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Instructio
 }
 
 /// Returns the instructions for one rule: return its verdict, unless a failed condition jumps past it.
-fn block(conditions: Vec<Condition>, allow: bool) -> Vec<Instruction> {
+fn rule_instructions(conditions: Vec<Condition>, allow: bool) -> Vec<Instruction> {
     let return_verdict = return_verdict(allow);
     let mut rest: usize = conditions.iter().map(Condition::length).sum::<usize>() + return_verdict.len();
     let mut block = Vec::with_capacity(rest);
@@ -152,7 +152,7 @@ impl Condition {
     }
 }
 
-fn conditions(rule: &LinuxDeviceCgroup) -> std::io::Result<Vec<Condition>> {
+fn rule_conditions(rule: &LinuxDeviceCgroup) -> std::io::Result<Vec<Condition>> {
     let mut conditions = Vec::new();
     match rule.typ() {
         None | Some(LinuxDeviceType::A) => {}
@@ -160,19 +160,19 @@ fn conditions(rule: &LinuxDeviceCgroup) -> std::io::Result<Vec<Condition>> {
         Some(LinuxDeviceType::C | LinuxDeviceType::U) => {
             conditions.push(Condition::Equals { register: KIND, value: KIND_CHARACTER });
         }
-        Some(LinuxDeviceType::P) => return Err(refused("a FIFO is no device")),
+        Some(LinuxDeviceType::P) => return Err(invalid_rule_error("a FIFO is no device")),
     }
-    let access = access(rule.access().as_deref())?;
+    let access = parse_access_mask(rule.access().as_deref())?;
     if access != ACCESS_ALL {
         if !rule.allow() {
-            return Err(refused("a device can only be denied altogether"));
+            return Err(invalid_rule_error("a device can only be denied altogether"));
         }
         conditions.push(Condition::NoneOf(ACCESS_ALL & !access));
     }
     for (register, number) in [(MAJOR, rule.major()), (MINOR, rule.minor())] {
         // As in OCI, a negative number is a wildcard.
         if let Some(number) = number.filter(|number| *number >= 0) {
-            let value = i32::try_from(number).map_err(|_| refused("a device's number is too large"))?;
+            let value = i32::try_from(number).map_err(|_| invalid_rule_error("a device's number is too large"))?;
             conditions.push(Condition::Equals { register, value });
         }
     }
@@ -180,17 +180,17 @@ fn conditions(rule: &LinuxDeviceCgroup) -> std::io::Result<Vec<Condition>> {
 }
 
 /// Parses an access string such as `rwm` into a mask. A missing or empty string means all access types.
-fn access(text: Option<&str>) -> std::io::Result<i32> {
+fn parse_access_mask(text: Option<&str>) -> std::io::Result<i32> {
     let Some(text) = text.filter(|text| !text.is_empty()) else { return Ok(ACCESS_ALL) };
     text.chars().try_fold(0, |access, letter| match letter {
         'm' => Ok(access | ACCESS_MKNOD),
         'r' => Ok(access | ACCESS_READ),
         'w' => Ok(access | ACCESS_WRITE),
-        _ => Err(refused("an unknown way of access")),
+        _ => Err(invalid_rule_error("an unknown way of access")),
     })
 }
 
-fn refused(why: &str) -> std::io::Error {
+fn invalid_rule_error(why: &str) -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::InvalidInput, why.to_owned())
 }
 
@@ -205,7 +205,7 @@ mod tests {
 
     /// Runs the program as the kernel would.
     fn allows(rules: &[LinuxDeviceCgroup], kind: i32, access: i32, major: i64, minor: i64) -> bool {
-        let Some(program) = program(rules).unwrap() else { return true };
+        let Some(program) = compile_rules(rules).unwrap() else { return true };
         let mut registers = [0_i64; 7];
         let mut at = 0_usize;
         loop {
@@ -251,11 +251,11 @@ mod tests {
 
     #[test]
     fn everything_allowed_needs_no_program_and_everything_denied_a_short_one() {
-        assert_eq!(program(&rules(json!([]))).unwrap(), None);
-        assert_eq!(program(&rules(json!([{"allow": true, "access": "rwm"}]))).unwrap(), None);
+        assert_eq!(compile_rules(&rules(json!([]))).unwrap(), None);
+        assert_eq!(compile_rules(&rules(json!([{"allow": true, "access": "rwm"}]))).unwrap(), None);
         let denied = rules(json!([{"allow": true, "type": "c"}, {"allow": false}]));
         assert!(!allows(&denied, KIND_CHARACTER, ACCESS_READ, 1, 3));
-        assert_eq!(program(&denied).unwrap().unwrap().len(), 8);
+        assert_eq!(compile_rules(&denied).unwrap().unwrap().len(), 8);
         let only = rules(json!([{"allow": true, "type": "c", "major": 1}]));
         assert!(!allows(&only, KIND_BLOCK, ACCESS_READ, 1, 0));
     }
@@ -267,7 +267,7 @@ mod tests {
             json!([{"allow": false, "access": "r"}]),
             json!([{"allow": true, "major": 1_i64 << 40}]),
         ] {
-            assert!(program(&rules(bad)).is_err());
+            assert!(compile_rules(&rules(bad)).is_err());
         }
     }
 }

@@ -16,7 +16,7 @@ use nix::fcntl::OFlag;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, sendmsg, socketpair};
 use nix::unistd::{ForkResult, Pid, pipe2};
-use skep_cgroup::{Entry, Groups};
+use skep_cgroup::{CgroupDirs, Entry};
 use skep_model::shim::{ShimConfig, Started};
 use skep_monitor::{ShimEnds, read_json, set_window_size};
 use std::fs::{File, OpenOptions};
@@ -38,7 +38,7 @@ const NAMESPACES: [(&str, CloneFlags); 6] = [
 ];
 
 /// Everything the child needs, opened before the fork.
-struct Plan<'a> {
+struct ExecPlan<'a> {
     namespaces: Vec<(File, CloneFlags)>,
     /// The files that the child writes to in order to join the init's v1 cgroups.
     groups: Vec<File>,
@@ -87,13 +87,13 @@ pub(crate) fn start(
     if start_ticks(started.pid) != Some(started.pid_start_ticks) {
         return Err(stopped());
     }
-    let (groups, unified_cgroup) = open_groups(&Groups::of_process(started.pid));
+    let (groups, unified_cgroup) = open_cgroups(&CgroupDirs::of_process(started.pid));
     let (status_read, status) = pipe2(OFlag::O_CLOEXEC).map_err(runtime("pipe"))?;
     let (streams, ends, terminal) = make_streams(config, process)?;
     let confinement = Confinement::prepare(config, process.no_new_privileges().unwrap_or(false))?;
     let console_size = config.console_size;
     let apparmor_profile = config.apparmor_profile.as_deref();
-    let plan = Plan {
+    let plan = ExecPlan {
         namespaces,
         groups,
         unified_cgroup,
@@ -111,10 +111,10 @@ pub(crate) fn start(
     }
     // Keep the container's processes from inspecting the child before it calls `execve`.
     let _ = nix::sys::prctl::set_dumpable(false);
-    let born = plan.unified_cgroup.as_ref().and_then(|place| sys::fork_into(&place.directory).ok());
+    let born = plan.unified_cgroup.as_ref().and_then(|place| sys::fork_into_cgroup(&place.directory).ok());
     let is_placed = born.is_some();
     let pid = match born.map_or_else(sys::fork_single_threaded, Ok).map_err(|error| failed("cannot fork", &error))? {
-        ForkResult::Child => become_process(plan, is_placed),
+        ForkResult::Child => exec_in_container(plan, is_placed),
         ForkResult::Parent { child } => child,
     };
     drop(plan);
@@ -161,7 +161,7 @@ fn foreign_namespaces(pid: u32) -> std::io::Result<Vec<(File, CloneFlags)>> {
 }
 
 /// Opens the cgroups to join. A cgroup that no longer exists is skipped: it has no process left to join.
-fn open_groups(groups: &Groups) -> (Vec<File>, Option<UnifiedCgroup>) {
+fn open_cgroups(groups: &CgroupDirs) -> (Vec<File>, Option<UnifiedCgroup>) {
     let mut entries = Vec::new();
     let mut unified_cgroup = None;
     for group in groups.dirs() {
@@ -175,9 +175,9 @@ fn open_groups(groups: &Groups) -> (Vec<File>, Option<UnifiedCgroup>) {
     (entries, unified_cgroup)
 }
 
-type MadeStreams = (Streams, ShimEnds, Option<UnixStream>);
+type StdioSetup = (Streams, ShimEnds, Option<UnixStream>);
 
-fn make_streams(config: &ShimConfig, process: &Process) -> Result<MadeStreams, LaunchError> {
+fn make_streams(config: &ShimConfig, process: &Process) -> Result<StdioSetup, LaunchError> {
     if config.terminal {
         let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)
             .map_err(runtime("socket pair"))?;
@@ -194,9 +194,9 @@ fn receive_terminal(socket: &UnixStream, config: &ShimConfig) -> Result<ShimEnds
 }
 
 /// Runs in the child: joins the container and calls `execve`. Never returns.
-fn become_process(plan: Plan<'_>, is_placed: bool) -> ! {
+fn exec_in_container(plan: ExecPlan<'_>, is_placed: bool) -> ! {
     let status = plan.status.as_raw_fd();
-    if let Err(failure) = enter(&plan, is_placed) {
+    if let Err(failure) = enter_container(&plan, is_placed) {
         write_status(status, failure);
         sys::exit_now(crate::error::EXIT_NOT_STARTED);
     }
@@ -205,7 +205,7 @@ fn become_process(plan: Plan<'_>, is_placed: bool) -> ! {
     sys::exit_now(execute(args, env, status))
 }
 
-fn enter(plan: &Plan<'_>, is_placed: bool) -> Result<(), LaunchError> {
+fn enter_container(plan: &ExecPlan<'_>, is_placed: bool) -> Result<(), LaunchError> {
     let _ = nix::unistd::setsid();
     let missed = plan.unified_cgroup.as_ref().filter(|_| !is_placed).map(|place| &place.entry);
     for mut group in plan.groups.iter().chain(missed) {
@@ -234,11 +234,11 @@ fn enter(plan: &Plan<'_>, is_placed: bool) -> Result<(), LaunchError> {
     Ok(())
 }
 
-fn connect_streams(plan: &Plan<'_>) -> Result<(), LaunchError> {
+fn connect_streams(plan: &ExecPlan<'_>) -> Result<(), LaunchError> {
     match &plan.streams {
         Streams::Pipes(ends) => {
             for (fd, standard) in [(&ends.stdin, 0), (&ends.stdout, 1), (&ends.stderr, 2)] {
-                sys::replace_standard(fd.as_raw_fd(), standard).map_err(runtime("connect standard streams"))?;
+                sys::replace_standard_fd(fd.as_raw_fd(), standard).map_err(runtime("connect standard streams"))?;
             }
         }
         Streams::Terminal(socket) => {
@@ -255,7 +255,7 @@ fn connect_streams(plan: &Plan<'_>) -> Result<(), LaunchError> {
                 .map_err(runtime("send terminal"))?;
             sys::take_controlling_terminal(slave.as_raw_fd()).map_err(runtime("take terminal"))?;
             for standard in 0..=2 {
-                sys::replace_standard(slave.as_raw_fd(), standard).map_err(runtime("connect terminal"))?;
+                sys::replace_standard_fd(slave.as_raw_fd(), standard).map_err(runtime("connect terminal"))?;
             }
         }
     }
@@ -264,12 +264,12 @@ fn connect_streams(plan: &Plan<'_>) -> Result<(), LaunchError> {
 
 fn set_limits(process: &Process) -> Result<(), LaunchError> {
     for limit in process.rlimits().iter().flatten() {
-        sys::set_limit(limit_number(limit.typ()), limit.soft(), limit.hard()).map_err(runtime("set limit"))?;
+        sys::set_limit(rlimit_resource_id(limit.typ()), limit.soft(), limit.hard()).map_err(runtime("set limit"))?;
     }
     Ok(())
 }
 
-fn limit_number(name: PosixRlimitType) -> u32 {
+fn rlimit_resource_id(name: PosixRlimitType) -> u32 {
     match name {
         PosixRlimitType::RlimitCpu => libc::RLIMIT_CPU,
         PosixRlimitType::RlimitFsize => libc::RLIMIT_FSIZE,
@@ -290,7 +290,7 @@ fn limit_number(name: PosixRlimitType) -> u32 {
     }
 }
 
-fn drop_privileges(plan: &Plan<'_>) -> Result<(), LaunchError> {
+fn drop_privileges(plan: &ExecPlan<'_>) -> Result<(), LaunchError> {
     let user = plan.process.user();
     if let Some(umask) = user.umask() {
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(umask));

@@ -77,22 +77,22 @@ impl Filter {
     }
 
     fn compile(profile: &LinuxSeccomp) -> Result<Self, FilterError> {
-        let default = action(profile.default_action(), profile.default_errno_ret())?;
+        let default = to_scmp_action(profile.default_action(), profile.default_errno_ret())?;
         let mut context = ScmpFilterContext::new(default)?;
         // Use a binary tree instead of a list: on installation, the kernel runs the filter once for every system call.
         context.set_ctl_optimize(OPTIMIZE_AS_TREE)?;
         for &arch in profile.architectures().iter().flatten() {
-            context.add_arch(architecture(arch))?;
+            context.add_arch(to_scmp_arch(arch))?;
         }
         for rule in profile.syscalls().iter().flatten() {
-            let action = action(rule.action(), rule.errno_ret())?;
+            let action = to_scmp_action(rule.action(), rule.errno_ret())?;
             // libseccomp rejects rules whose action equals the default action.
             if action != default {
                 add_rule(&mut context, rule, action)?;
             }
         }
         let flags = profile.flags().iter().flatten().map(|&flag| flag_bit(flag)).fold(0, |bits, bit| bits | bit);
-        let mut instructions = instructions(&export(&context)?);
+        let mut instructions = decode_instructions(&export(&context)?);
         if matches!(default, ScmpAction::Errno(_)) {
             instructions.splice(0..0, enosys_for_unknown_syscalls());
         }
@@ -114,7 +114,7 @@ impl Filter {
         let (flags, code) = bytes.split_first_chunk::<FLAGS_LENGTH>()?;
         let count = code.len() / INSTRUCTION_LENGTH;
         let whole = code.len().is_multiple_of(INSTRUCTION_LENGTH) && (1..=INSTRUCTIONS_MAX).contains(&count);
-        whole.then(|| Self { flags: u32::from_ne_bytes(*flags), instructions: instructions(code) })
+        whole.then(|| Self { flags: u32::from_ne_bytes(*flags), instructions: decode_instructions(code) })
     }
 }
 
@@ -145,7 +145,7 @@ fn enosys_for_unknown_syscalls() -> [libc::sock_filter; 4] {
     ]
 }
 
-fn instructions(bytes: &[u8]) -> Vec<libc::sock_filter> {
+fn decode_instructions(bytes: &[u8]) -> Vec<libc::sock_filter> {
     let (whole, _) = bytes.as_chunks::<INSTRUCTION_LENGTH>();
     let instruction = |&[c0, c1, jt, jf, k0, k1, k2, k3]: &[u8; INSTRUCTION_LENGTH]| libc::sock_filter {
         code: u16::from_ne_bytes([c0, c1]),
@@ -163,7 +163,8 @@ fn add_rule(context: &mut ScmpFilterContext, rule: &LinuxSyscall, action: ScmpAc
         .flatten()
         .map(|argument| {
             let index = u32::try_from(argument.index()).unwrap_or(u32::MAX);
-            let (operator, operand) = comparison(argument.op(), argument.value(), argument.value_two().unwrap_or(0));
+            let (operator, operand) =
+                to_scmp_comparison(argument.op(), argument.value(), argument.value_two().unwrap_or(0));
             ScmpArgCompare::new(index, operator, operand)
         })
         .collect();
@@ -185,7 +186,7 @@ fn add_rule(context: &mut ScmpFilterContext, rule: &LinuxSyscall, action: ScmpAc
     Ok(())
 }
 
-fn action(action: LinuxSeccompAction, errno: Option<u32>) -> Result<ScmpAction, FilterError> {
+fn to_scmp_action(action: LinuxSeccompAction, errno: Option<u32>) -> Result<ScmpAction, FilterError> {
     let errno = errno.unwrap_or(libc::EPERM.unsigned_abs());
     let errno = u16::try_from(errno).map_err(|_| FilterError::Errno(errno))?;
     Ok(match action {
@@ -202,7 +203,7 @@ fn action(action: LinuxSeccompAction, errno: Option<u32>) -> Result<ScmpAction, 
 
 /// Converts an OCI argument comparison to libseccomp's operator and operand. For a masked comparison, OCI gives the
 /// mask first and the value second.
-fn comparison(operator: LinuxSeccompOperator, first: u64, second: u64) -> (ScmpCompareOp, u64) {
+fn to_scmp_comparison(operator: LinuxSeccompOperator, first: u64, second: u64) -> (ScmpCompareOp, u64) {
     let operator = match operator {
         LinuxSeccompOperator::ScmpCmpNe => ScmpCompareOp::NotEqual,
         LinuxSeccompOperator::ScmpCmpLt => ScmpCompareOp::Less,
@@ -225,7 +226,7 @@ fn flag_bit(flag: LinuxSeccompFilterFlag) -> u32 {
     }
 }
 
-fn architecture(arch: Arch) -> ScmpArch {
+fn to_scmp_arch(arch: Arch) -> ScmpArch {
     match arch {
         Arch::ScmpArchNative => ScmpArch::Native,
         Arch::ScmpArchX86 => ScmpArch::X86,
@@ -312,7 +313,7 @@ mod tests {
         let filter = Filter::compile(&profile(&text.to_string())).unwrap();
         let errors = std::thread::spawn(move || {
             filter.install().unwrap();
-            [libc::SYS_getcwd, 60_000].map(sys::error_of_call)
+            [libc::SYS_getcwd, 60_000].map(sys::syscall_errno)
         });
         assert_eq!(errors.join().unwrap(), [libc::EPERM, libc::ENOSYS]);
     }

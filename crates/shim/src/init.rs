@@ -22,7 +22,7 @@ const NAME: &str = "/sbin/docker-init";
 const CHILD: RawFd = 3;
 
 /// Returns the init binary as a sealed in-memory file, which not even a container can modify.
-pub(crate) fn program() -> Result<OwnedFd, LaunchError> {
+pub(crate) fn open_init_binary() -> Result<OwnedFd, LaunchError> {
     let made = skep_os::memory_program(c"docker-init", PROGRAM);
     made.map(OwnedFd::from).map_err(|error| LaunchError::runtime(format!("make the program of --init: {error}")))
 }
@@ -53,11 +53,11 @@ pub(crate) fn become_init(
     };
     drop(there);
     // Move these descriptors above `CHILD`, which `here` is about to take.
-    let above = |fd| fcntl(sys::borrow(fd), FcntlArg::F_DUPFD_CLOEXEC(CHILD + 1)).unwrap_or(fd);
+    let above = |fd| fcntl(sys::borrow_fd(fd), FcntlArg::F_DUPFD_CLOEXEC(CHILD + 1)).unwrap_or(fd);
     let program = above(program);
     let status = above(status);
     let here = above(here.as_raw_fd());
-    let Err(error) = run(program, here, args, env);
+    let Err(error) = exec_init(program, here, args, env);
     let _ = kill(child, Signal::SIGKILL);
     write_status(status, LaunchError::runtime(format!("run the program of --init: {error}")));
     EXIT_NOT_STARTED
@@ -70,9 +70,9 @@ fn sync_with_init(mut program: UnixStream) -> std::io::Result<()> {
     program.read(&mut [0]).map(drop)
 }
 
-fn run(program: RawFd, child: RawFd, args: &[String], env: &[String]) -> std::io::Result<Infallible> {
+fn exec_init(program: RawFd, child: RawFd, args: &[String], env: &[String]) -> std::io::Result<Infallible> {
     sys::close_others_on_exec()?;
-    sys::replace_standard(child, CHILD)?;
+    sys::replace_standard_fd(child, CHILD)?;
     let text = |list: Vec<&str>| list.into_iter().map(CString::new).collect::<Result<Vec<_>, _>>();
     let shown = text([NAME, "--"].into_iter().chain(args.iter().map(String::as_str)).collect())?;
     let env = text(env.iter().map(String::as_str).collect())?;
@@ -87,11 +87,11 @@ fn take_foreground() {
     for number in 0..=2 {
         // SIGTTOU is blocked here, so that a background group may do this. Failure
         // means there is no terminal.
-        let _ = nix::unistd::tcsetpgrp(standard(number), nix::unistd::getpid());
+        let _ = nix::unistd::tcsetpgrp(standard_fd(number), nix::unistd::getpid());
     }
 }
 
-fn standard(number: i32) -> BorrowedFd<'static> {
+fn standard_fd(number: i32) -> BorrowedFd<'static> {
     match number {
         0 => sys::STDIN,
         1 => sys::STDOUT,

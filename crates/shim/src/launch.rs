@@ -5,7 +5,7 @@ use crate::confine::Confinement;
 use crate::error::{EXIT_NOT_EXECUTABLE, LaunchError, ShimError};
 use crate::status_pipe::{ProcessFailure, read_status, write_status};
 use crate::stdio::{self, ChildEnds};
-use crate::users::Users;
+use crate::users::UserNamespace;
 use crate::{init, lookup, sys};
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::notify_socket::{NOTIFY_FILE, NotifySocket};
@@ -26,8 +26,8 @@ use std::sync::Arc;
 /// The socket over which libcontainer's init sends its terminal.
 const CONSOLE_SOCKET: &str = "console.sock";
 
-/// A container init process that has been created and waits for [`Created::start`].
-pub(crate) struct Created {
+/// A container init process that has been created and waits for [`CreatedContainer::start`].
+pub(crate) struct CreatedContainer {
     pub(crate) pid: Pid,
     pub(crate) ends: ShimEnds,
     notify: NotifySocket,
@@ -39,8 +39,8 @@ pub(crate) fn create(
     config: &ShimConfig,
     run_dir: &Path,
     spec: &Spec,
-    users: Option<&Users>,
-) -> Result<Created, LaunchError> {
+    users: Option<&UserNamespace>,
+) -> Result<CreatedContainer, LaunchError> {
     // Left over from a shim that was killed between create and exit.
     let state_dir = config.runtime_root.join(&config.container_id);
     let _ = std::fs::remove_dir_all(&state_dir);
@@ -50,7 +50,7 @@ pub(crate) fn create(
     let confinement = Arc::new(Confinement::prepare(config, no_new_privileges.unwrap_or(false))?);
     let bundle = Bundle::prepare(run_dir, spec, users, config.apparmor_profile.as_deref())?;
     let covered = bundle.covered.clone();
-    let init = config.init.then(init::program).transpose()?;
+    let init = config.init.then(init::open_init_binary).transpose()?;
     let status = status_write.as_raw_fd();
     let init_program = init.as_ref().map(AsRawFd::as_raw_fd);
     let executor = ContainerProcess { status, init: init_program, confinement, covered };
@@ -69,7 +69,7 @@ pub(crate) fn create(
     drop((status_write, init));
     let pid = container.pid().ok_or_else(|| LaunchError::runtime("init has no pid"))?;
     let notify = NotifySocket::new(state_dir.join(NOTIFY_FILE));
-    let created = Created { pid: Pid::from_raw(pid.as_raw()), ends, notify, status: status_read };
+    let created = CreatedContainer { pid: Pid::from_raw(pid.as_raw()), ends, notify, status: status_read };
     match left {
         Ok(()) => Ok(created),
         Err(failure) => {
@@ -79,7 +79,7 @@ pub(crate) fn create(
     }
 }
 
-impl Created {
+impl CreatedContainer {
     /// Kills the process before it runs any of the container's code.
     pub(crate) fn abandon(self) {
         let _ = nix::sys::signal::kill(self.pid, nix::sys::signal::Signal::SIGKILL);

@@ -36,6 +36,6 @@ pub static MONITOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/skep-monit
 /// Runs `skep shim <run directory>` and returns [the shim's exit status](skep_monitor::exit_status).
 pub fn main(run_dir: &Path) -> u8 {
     #[cfg(target_arch = "x86_64")]
-    older_kernels::support();
+    older_kernels::enable_mount_setattr_fallback();
     skep_monitor::exit_status(start::run(run_dir))
 }

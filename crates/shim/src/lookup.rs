@@ -8,12 +8,14 @@ use std::path::{Path, PathBuf};
 /// Resolves `program` against the `PATH` in `environment`, inside the current root.
 pub(crate) fn find_executable(program: &str, environment: &[String]) -> Result<PathBuf, LaunchError> {
     if program.contains('/') {
-        return check(Path::new(program)).map(|()| PathBuf::from(program)).map_err(|why| why.describe(program));
+        return check_executable(Path::new(program))
+            .map(|()| PathBuf::from(program))
+            .map_err(|why| why.describe(program));
     }
     let path = environment.iter().rev().find_map(|entry| entry.strip_prefix("PATH=")).unwrap_or_default();
     let found = path.split(':').map(|dir| Path::new(if dir.is_empty() { "." } else { dir }).join(program));
     for candidate in found {
-        if check(&candidate).is_ok() {
+        if check_executable(&candidate).is_ok() {
             return Ok(candidate);
         }
     }
@@ -38,7 +40,7 @@ impl LookupError {
     }
 }
 
-fn check(path: &Path) -> Result<(), LookupError> {
+fn check_executable(path: &Path) -> Result<(), LookupError> {
     let metadata = std::fs::metadata(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => LookupError::Missing("no such file or directory".into()),
         ErrorKind::NotADirectory => LookupError::Missing("not a directory".into()),

@@ -41,7 +41,7 @@ const STATVFS_FLAGS: [(c_ulong, c_ulong); 7] = [
 
 /// Enables the mount_setattr(2) fallback for this process. The engine does not request recursive attributes on kernels
 /// that lack them.
-pub(crate) fn support() {
+pub(crate) fn enable_mount_setattr_fallback() {
     IS_USED.store(true, Relaxed);
 }
 
@@ -67,7 +67,7 @@ unsafe extern "C" fn syscall(
             // SAFETY: the caller passes the attributes as the fourth argument.
             result = unsafe { defer_attributes(a, c, d as *const libc::mount_attr) };
         } else if number == libc::SYS_move_mount && result == 0 && MOUNT.swap(-1, Relaxed) == a {
-            result = change_attached(a);
+            result = apply_pending_attributes(a);
         }
     }
     if (-4095..0).contains(&result) {
@@ -106,7 +106,7 @@ unsafe fn defer_attributes(mount: c_long, flags: c_long, attributes: *const libc
 
 /// Applies the pending attributes to a mount that was just attached. The current flags are read first, because mount(2)
 /// replaces all of them.
-fn change_attached(mount: c_long) -> c_long {
+fn apply_pending_attributes(mount: c_long) -> c_long {
     // SAFETY: all zeros are valid; the kernel fills it in.
     let mut present: libc::statvfs = unsafe { std::mem::zeroed() };
     // SAFETY: the descriptor is open, and `present` lives to the end of the call.

@@ -77,11 +77,11 @@ fn mount_layers(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &Pa
     match mount_with_layers_one_by_one(lower, writable, target) {
         // The kernel's version is recent, but it lacks the feature.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => mount_classic(lower, writable, target),
-        other => other.map_err(ShimError::at(mounting(writable))),
+        other => other.map_err(ShimError::at(mount_step_name(writable))),
     }
 }
 
-fn mounting(writable: Option<(&Path, &Path)>) -> &'static str {
+fn mount_step_name(writable: Option<(&Path, &Path)>) -> &'static str {
     if writable.is_some() { "mount root filesystem" } else { "mount an image" }
 }
 
@@ -144,7 +144,7 @@ fn mount_classic(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &P
     std::env::set_current_dir("/proc/self/fd").map_err(ShimError::at("enter /proc/self/fd"))?;
     let mounted = mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
     std::env::set_current_dir("/").map_err(ShimError::at("leave /proc/self/fd"))?;
-    mounted.map_err(|errno: Errno| ShimError::System { step: mounting(writable), source: errno.into() })
+    mounted.map_err(|errno: Errno| ShimError::System { step: mount_step_name(writable), source: errno.into() })
 }
 
 fn open_directory(path: &Path) -> rustix::io::Result<OwnedFd> {

@@ -2,12 +2,12 @@
 
 use crate::error::{LaunchError, ShimError};
 use crate::procfs::start_ticks;
-use crate::users::Users;
+use crate::users::UserNamespace;
 use crate::{devices, exec, inherited_state, launch, rootfs, sys, workdir};
 use libcontainer::oci_spec::runtime::{Process, Spec};
 use nix::sched::CloneFlags;
 use nix::unistd::Pid;
-use skep_cgroup::Groups;
+use skep_cgroup::CgroupDirs;
 use skep_model::shim::{ExitRecord, ShimConfig, ShimTarget, StartCommand, StartReport, Started};
 use skep_monitor::{CleanUp, Forwarder, LogFile, Monitor, Server, ShimEnds, read_json, reap_all, write_json};
 use skep_os::now;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 const START_COMMAND_LENGTH_MAX: usize = 4096;
 
 /// The process to start, read from the run directory.
-enum Work {
+enum ProcessToStart {
     Init { spec: Box<Spec> },
     Exec { container_root: PathBuf, process: Box<Process> },
 }
@@ -27,8 +27,8 @@ enum Work {
 /// Runs a shim from start to exit.
 pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
     sys::close_inherited();
-    let channel = UnixStream::from(sys::take_standard(sys::STDIN).map_err(ShimError::at("take start channel"))?);
-    let monitor_program = sys::take_standard(sys::STDOUT).map_err(ShimError::at("take the monitor's program"))?;
+    let channel = UnixStream::from(sys::take_standard_fd(sys::STDIN).map_err(ShimError::at("take start channel"))?);
+    let monitor_program = sys::take_standard_fd(sys::STDOUT).map_err(ShimError::at("take the monitor's program"))?;
     inherited_state::reset()?;
     // Fails only for a process group leader, which a freshly spawned process is not.
     let _ = nix::unistd::setsid();
@@ -36,7 +36,7 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
     std::env::set_current_dir("/").map_err(ShimError::at("change to /"))?;
     nix::sys::prctl::set_child_subreaper(true).map_err(ShimError::at("become subreaper"))?;
     let config: ShimConfig = read_json(&run_dir.join("shim.json"))?;
-    let work = read_work(&config, run_dir)?;
+    let work = read_process_to_start(&config, run_dir)?;
     // Open the forwarder's socket now, while still in the host's network namespace.
     let forwarder = config.log.as_ref().and_then(|log| log.forward.as_ref()).map(Forwarder::open).transpose()?;
     let users = prepare_namespaces(&config, run_dir)?;
@@ -44,25 +44,25 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
     let log = config.log.as_ref().map(|log| LogFile::open(log, forwarder)).transpose()?;
     let mut server = Server::new(listener, log, config.terminal, config.stdin_once)?;
     report(&channel, &StartReport::Ready { pid: std::process::id() })?;
-    wait_for_go(&mut server, &channel)?;
+    wait_for_start_command(&mut server, &channel)?;
     match start(&config, run_dir, &work, users.as_ref()) {
         Ok((pid, ends)) => {
             server.started(pid, ends);
-            let started = describe(pid);
+            let started = start_record(pid);
             if let Err(error) = write_json(run_dir, "started.json", &started) {
                 // The engine was killed and its successor removed the run directory, so it does not know about this
                 // start.
-                abandon(pid, &work);
+                kill_started_process(pid, &work);
                 return Err(error);
             }
             // If the engine has died meanwhile, it finds the file after its restart.
             let _ = report(&channel, &StartReport::Started(started));
         }
         Err(failure) => {
-            let record = failed(failure);
+            let record = failure_exit_record(failure);
             write_json(run_dir, "exit.json", &record)?;
-            if let Work::Init { spec } = &work {
-                groups_of(spec).remove();
+            if let ProcessToStart::Init { spec } = &work {
+                cgroups_of(spec).remove();
             }
             let _ = report(&channel, &StartReport::Failed(record));
             return Ok(());
@@ -74,31 +74,32 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
     let monitor = Monitor { run_dir: run_dir.to_owned(), server, clean_up: clean_up(&config, work) };
     // An exec does not hand over to the monitor binary: most exit within milliseconds, and have not used libcontainer.
     if config.target == ShimTarget::Init {
-        monitor.hand_over(monitor_program);
+        monitor.exec_monitor(monitor_program);
     }
     monitor.run()
 }
 
 /// Kills the started process. For a container, also kills and removes its cgroups.
-fn abandon(pid: Pid, work: &Work) {
+fn kill_started_process(pid: Pid, work: &ProcessToStart) {
     let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
-    if let Work::Init { spec } = work {
-        let groups = groups_of(spec);
+    if let ProcessToStart::Init { spec } = work {
+        let groups = cgroups_of(spec);
         groups.kill_all(reap_all);
         groups.remove();
     }
 }
 
-fn read_work(config: &ShimConfig, run_dir: &Path) -> Result<Work, ShimError> {
+fn read_process_to_start(config: &ShimConfig, run_dir: &Path) -> Result<ProcessToStart, ShimError> {
     Ok(match &config.target {
-        ShimTarget::Init => Work::Init { spec: read_json(&run_dir.join("config.json"))? },
-        ShimTarget::Exec { container_root } => {
-            Work::Exec { process: read_json(&run_dir.join("process.json"))?, container_root: container_root.clone() }
-        }
+        ShimTarget::Init => ProcessToStart::Init { spec: read_json(&run_dir.join("config.json"))? },
+        ShimTarget::Exec { container_root } => ProcessToStart::Exec {
+            process: read_json(&run_dir.join("process.json"))?,
+            container_root: container_root.clone(),
+        },
     })
 }
 
-fn prepare_namespaces(config: &ShimConfig, run_dir: &Path) -> Result<Option<Users>, ShimError> {
+fn prepare_namespaces(config: &ShimConfig, run_dir: &Path) -> Result<Option<UserNamespace>, ShimError> {
     if config.target != ShimTarget::Init {
         return Ok(None);
     }
@@ -107,7 +108,7 @@ fn prepare_namespaces(config: &ShimConfig, run_dir: &Path) -> Result<Option<User
     rootfs::attach_shared_mounts(&shared)?;
     config.subpaths.iter().try_for_each(rootfs::mount_subpath)?;
     if let Some(settings) = &config.users {
-        let users = Users::prepare(settings, &config.subpaths, config.new_network_namespace)?;
+        let users = UserNamespace::prepare(settings, &config.subpaths, config.new_network_namespace)?;
         if let Some(overlay) = &config.rootfs {
             rootfs::mount_overlay(&users.layers(overlay)?, &users.rootfs())?;
         }
@@ -135,7 +136,7 @@ fn report(mut channel: &UnixStream, report: &StartReport) -> Result<(), ShimErro
 }
 
 /// Serves clients until the engine sends the start command, so that they can attach without missing any output.
-fn wait_for_go(server: &mut Server, mut channel: &UnixStream) -> Result<(), ShimError> {
+fn wait_for_start_command(server: &mut Server, mut channel: &UnixStream) -> Result<(), ShimError> {
     let mut line = Vec::new();
     loop {
         server.serve_until_readable(channel.as_fd())?;
@@ -157,15 +158,15 @@ fn wait_for_go(server: &mut Server, mut channel: &UnixStream) -> Result<(), Shim
 fn start(
     config: &ShimConfig,
     run_dir: &Path,
-    work: &Work,
-    users: Option<&Users>,
+    work: &ProcessToStart,
+    users: Option<&UserNamespace>,
 ) -> Result<(Pid, ShimEnds), LaunchError> {
     inherited_state::enter_keyring(&config.container_id)?;
     match work {
-        Work::Init { spec } => {
+        ProcessToStart::Init { spec } => {
             set_network_sysctls(config)?;
             if config.rootfs.is_some() {
-                let rootfs = users.map_or_else(|| run_dir.join("rootfs"), Users::rootfs);
+                let rootfs = users.map_or_else(|| run_dir.join("rootfs"), UserNamespace::rootfs);
                 workdir::ensure(&rootfs, spec, config.outside(0))?;
             }
             let created = launch::create(config, run_dir, spec, users)?;
@@ -173,7 +174,7 @@ fn start(
                 created.abandon();
                 return Err(LaunchError::runtime("the container whose namespaces this one joins has stopped"));
             }
-            if let Some(group) = groups_of(spec).unified()
+            if let Some(group) = cgroups_of(spec).unified()
                 && let Err(error) = devices::restrict(group, spec)
             {
                 created.abandon();
@@ -181,7 +182,7 @@ fn start(
             }
             created.start()
         }
-        Work::Exec { container_root, process } => {
+        ProcessToStart::Exec { container_root, process } => {
             exec::start(config, container_root, process).map_err(|failure| LaunchError {
                 text: failure
                     .text
@@ -205,7 +206,7 @@ fn set_network_sysctls(config: &ShimConfig) -> Result<(), LaunchError> {
     Ok(())
 }
 
-fn describe(pid: Pid) -> Started {
+fn start_record(pid: Pid) -> Started {
     let pid = pid.as_raw().unsigned_abs();
     Started {
         shim_pid: std::process::id(),
@@ -217,23 +218,23 @@ fn describe(pid: Pid) -> Started {
     }
 }
 
-fn failed(failure: LaunchError) -> ExitRecord {
+fn failure_exit_record(failure: LaunchError) -> ExitRecord {
     ExitRecord { exit_code: failure.exit_code, at: now(), oom_killed: false, error: failure.text, started: false }
 }
 
-fn groups_of(spec: &Spec) -> Groups {
-    Groups::of_path(&groups_path(spec))
+fn cgroups_of(spec: &Spec) -> CgroupDirs {
+    CgroupDirs::of_path(&cgroup_path(spec))
 }
 
-fn groups_path(spec: &Spec) -> PathBuf {
+fn cgroup_path(spec: &Spec) -> PathBuf {
     spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default()
 }
 
 /// Extracts the parts of the spec that are needed to clean up after the container exits.
-fn clean_up(config: &ShimConfig, work: Work) -> Option<CleanUp> {
-    let Work::Init { spec } = work else { return None };
+fn clean_up(config: &ShimConfig, work: ProcessToStart) -> Option<CleanUp> {
+    let ProcessToStart::Init { spec } = work else { return None };
     Some(CleanUp {
-        groups: groups_path(&spec),
+        groups: cgroup_path(&spec),
         state_dir: config.runtime_root.join(&config.container_id),
         kill_rest: config.shared_process_namespace,
     })

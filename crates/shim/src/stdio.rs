@@ -65,7 +65,7 @@ pub(crate) fn reopen_null_read_write() {
     let is_null = nix::sys::stat::fstat(sys::STDIN)
         .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == libc::makedev(1, 3));
     if is_null && let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") {
-        let _ = sys::replace_standard(null.as_raw_fd(), 0);
+        let _ = sys::replace_standard_fd(null.as_raw_fd(), 0);
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn receive_descriptor(socket: &UnixStream) -> Result<OwnedFd, ShimErr
         if let ControlMessageOwned::ScmRights(fds) = control
             && let Some(&fd) = fds.first()
         {
-            return Ok(sys::own(fd));
+            return Ok(sys::own_received_fd(fd));
         }
     }
     Err(missing())

@@ -15,10 +15,10 @@ pub(crate) fn close_inherited() {
 }
 
 /// Moves a standard descriptor passed by the engine to another number, and replaces it with `/dev/null`.
-pub(crate) fn take_standard(standard: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
+pub(crate) fn take_standard_fd(standard: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
     let taken = rustix::io::fcntl_dupfd_cloexec(standard, 10)?;
     let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
-    replace_standard(null.as_raw_fd(), standard.as_raw_fd())?;
+    replace_standard_fd(null.as_raw_fd(), standard.as_raw_fd())?;
     Ok(taken)
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn fork_single_threaded() -> nix::Result<ForkResult> {
 
 /// Forks a child directly into the v2 cgroup whose directory is `group`. The calling process must be single-threaded.
 /// Requires Linux 5.7.
-pub(crate) fn fork_into(group: &impl AsRawFd) -> nix::Result<ForkResult> {
+pub(crate) fn fork_into_cgroup(group: &impl AsRawFd) -> nix::Result<ForkResult> {
     // SAFETY: all zeros are valid and request no options.
     let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
     arguments.flags = CLONE_INTO_CGROUP;
@@ -51,7 +51,7 @@ pub(crate) fn exit_now(status: i32) -> ! {
 }
 
 /// Duplicates `fd` onto the number `standard`, which stays open across `execve`.
-pub(crate) fn replace_standard(fd: RawFd, standard: RawFd) -> nix::Result<()> {
+pub(crate) fn replace_standard_fd(fd: RawFd, standard: RawFd) -> nix::Result<()> {
     // SAFETY: `dup2` only changes the table of descriptors.
     nix::errno::Errno::result(unsafe { libc::dup2(fd, standard) }).map(drop)
 }
@@ -82,7 +82,7 @@ pub(crate) fn open_terminal_peer(master: RawFd) -> nix::Result<OwnedFd> {
 }
 
 /// Takes ownership of a descriptor received over a socket.
-pub(crate) fn own(fd: RawFd) -> OwnedFd {
+pub(crate) fn own_received_fd(fd: RawFd) -> OwnedFd {
     // SAFETY: SCM_RIGHTS created the descriptor for this process, and it has no other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
@@ -158,7 +158,7 @@ pub(crate) fn install_filter(flags: u32, instructions: &[libc::sock_filter]) -> 
 
 /// Makes a system call without arguments and returns its errno, or 0 on success.
 #[cfg(test)]
-pub(crate) fn error_of_call(number: libc::c_long) -> i32 {
+pub(crate) fn syscall_errno(number: libc::c_long) -> i32 {
     // SAFETY: tests name calls that do not write to memory, or that do not exist.
     let result = unsafe { libc::syscall(number, 0, 0) };
     if result < 0 { std::io::Error::last_os_error().raw_os_error().unwrap_or_default() } else { 0 }
@@ -197,7 +197,7 @@ pub(crate) fn bring_loopback_up() -> std::io::Result<()> {
     if socket < 0 {
         return Err(std::io::Error::last_os_error());
     }
-    let socket = own(socket);
+    let socket = own_received_fd(socket);
     // SAFETY: an all-zero `ifreq` is a valid value.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     request.ifr_name[0] = b'l' as libc::c_char;
@@ -233,7 +233,7 @@ pub(crate) fn write_raw(fd: RawFd, mut bytes: &[u8]) {
 }
 
 /// Borrows a descriptor by number for one call.
-pub(crate) fn borrow<'a>(fd: RawFd) -> BorrowedFd<'a> {
+pub(crate) fn borrow_fd<'a>(fd: RawFd) -> BorrowedFd<'a> {
     // SAFETY: called only with numbers of descriptors whose owner lives for as long as the result is used.
     unsafe { BorrowedFd::borrow_raw(fd) }
 }
@@ -250,7 +250,7 @@ pub(crate) fn attach_device_program(group: &std::fs::File, instructions: &[u8]) 
 
     #[repr(C)]
     #[derive(Default)]
-    struct Load {
+    struct BpfLoadAttr {
         program_type: u32,
         instruction_count: u32,
         instructions: u64,
@@ -260,7 +260,7 @@ pub(crate) fn attach_device_program(group: &std::fs::File, instructions: &[u8]) 
     }
 
     #[repr(C)]
-    struct Attach {
+    struct BpfAttachAttr {
         target: u32,
         program: u32,
         kind: u32,
@@ -268,16 +268,16 @@ pub(crate) fn attach_device_program(group: &std::fs::File, instructions: &[u8]) 
     }
 
     let license = c"Apache-2.0";
-    let load = Load {
+    let load = BpfLoadAttr {
         program_type: TYPE_CGROUP_DEVICE,
         instruction_count: u32::try_from(instructions.len() / INSTRUCTION_BYTES).unwrap_or(u32::MAX),
         instructions: instructions.as_ptr() as u64,
         license: license.as_ptr() as u64,
-        ..Load::default()
+        ..BpfLoadAttr::default()
     };
     // SAFETY: the structure has the kernel's layout with zeros at its end, its size is
     // passed with it, and what it points to lives to the end of the call.
-    let program = unsafe { libc::syscall(libc::SYS_bpf, LOAD, &load, size_of::<Load>()) };
+    let program = unsafe { libc::syscall(libc::SYS_bpf, LOAD, &load, size_of::<BpfLoadAttr>()) };
     let Ok(program) = RawFd::try_from(program).map_err(drop).and_then(|fd| if fd < 0 { Err(()) } else { Ok(fd) })
     else {
         return Err(std::io::Error::last_os_error());
@@ -285,13 +285,13 @@ pub(crate) fn attach_device_program(group: &std::fs::File, instructions: &[u8]) 
     // SAFETY: the descriptor is new and owned by no one else.
     let program = unsafe { OwnedFd::from_raw_fd(program) };
     let number = |fd: RawFd| u32::try_from(fd).unwrap_or(u32::MAX);
-    let attach = Attach {
+    let attach = BpfAttachAttr {
         target: number(group.as_raw_fd()),
         program: number(program.as_raw_fd()),
         kind: ATTACH_CGROUP_DEVICE,
         flags: ALLOW_MULTI,
     };
     // SAFETY: as above; both descriptors are open.
-    let result = unsafe { libc::syscall(libc::SYS_bpf, ATTACH, &attach, size_of::<Attach>()) };
+    let result = unsafe { libc::syscall(libc::SYS_bpf, ATTACH, &attach, size_of::<BpfAttachAttr>()) };
     if result < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 const ROOTFS: &str = "rootfs";
 
 /// The user namespace of a container, and its settings.
-pub(crate) struct Users {
+pub(crate) struct UserNamespace {
     settings: ShimUsers,
     /// The user namespace that the container's processes run in.
     pub(crate) namespace: OwnedFd,
@@ -85,7 +85,7 @@ impl Drop for NamespaceHolder {
     }
 }
 
-impl Users {
+impl UserNamespace {
     /// Creates the container's user namespace. With `new_network`, this process also enters a new network namespace
     /// owned by it.
     pub(crate) fn prepare(
@@ -170,7 +170,7 @@ impl Users {
             return self.mount_idmapped(source);
         }
         let target = self.mount_point(source)?;
-        place(&clone_of(source).map_err(ShimError::at("copy a mount"))?, &target)?;
+        place(&clone_mount(source).map_err(ShimError::at("copy a mount"))?, &target)?;
         Ok(target)
     }
 
@@ -191,7 +191,7 @@ impl Users {
             LinuxDeviceType::P => SFlag::S_IFIFO,
             _ => SFlag::S_IFCHR,
         };
-        let path = self.next_name();
+        let path = self.next_staging_path();
         let mode = Mode::from_bits_truncate(device.file_mode().unwrap_or(0o666));
         mknod(&path, kind, mode, makedev(number(device.major()), number(device.minor())))
             .map_err(at("make a device"))?;
@@ -202,13 +202,13 @@ impl Users {
         Ok(path)
     }
 
-    fn next_name(&self) -> PathBuf {
+    fn next_staging_path(&self) -> PathBuf {
         let number = self.mount_count.replace(self.mount_count.get() + 1);
         self.settings.place.join(number.to_string())
     }
 
     fn mount_point(&self, source: &Path) -> Result<PathBuf, ShimError> {
-        let target = self.next_name();
+        let target = self.next_staging_path();
         let made = if source.is_dir() { std::fs::create_dir(&target) } else { File::create(&target).map(drop) };
         made.map_err(ShimError::at("make a mount point")).map(|()| target)
     }
@@ -216,7 +216,7 @@ impl Users {
     /// Creates an ID-mapped mount of a directory or file, so that the container's users own it. Returns the mount
     /// point.
     fn mount_idmapped(&self, source: &Path) -> Result<PathBuf, ShimError> {
-        let tree = clone_of(source).map_err(ShimError::at("copy a mount"))?;
+        let tree = clone_mount(source).map_err(ShimError::at("copy a mount"))?;
         sys::map_owners(&tree, self.files.as_fd()).map_err(|error| match error.raw_os_error() {
             Some(libc::EINVAL) => ShimError::System {
                 step: "map owners of files: --userns-remap needs Linux 5.19, and a file system that can do it",
@@ -243,7 +243,7 @@ impl Users {
     }
 }
 
-fn clone_of(path: &Path) -> rustix::io::Result<OwnedFd> {
+fn clone_mount(path: &Path) -> rustix::io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     open_tree(CWD, path, flags)
 }

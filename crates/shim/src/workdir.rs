@@ -17,8 +17,8 @@ pub(crate) fn ensure(rootfs: &Path, spec: &Spec, owner: u32) -> Result<(), Launc
         return Ok(());
     }
     let made = match covering_mount(&cwd, spec) {
-        Some((source, rest)) => make_below(&source, &rest, 0),
-        None => make_below(rootfs, &cwd, owner),
+        Some((source, rest)) => create_dirs_in_root(&source, &rest, 0),
+        None => create_dirs_in_root(rootfs, &cwd, owner),
     };
     made.map_err(|errno| LaunchError::runtime(format!("mkdir {}: {errno}", cwd.display())))
 }
@@ -32,13 +32,13 @@ fn covering_mount(cwd: &Path, spec: &Spec) -> Option<(std::path::PathBuf, std::p
     Some((deepest.source().clone().filter(|source| source.is_dir())?, rest))
 }
 
-fn make_below(root: &Path, path: &Path, owner: u32) -> Result<(), Errno> {
+fn create_dirs_in_root(root: &Path, path: &Path, owner: u32) -> Result<(), Errno> {
     let root = rustix::fs::open(root, DIRECTORY, Mode::empty())?;
     let mut so_far = std::path::PathBuf::new();
     for part in path.components().filter(|part| matches!(part, Component::Normal(_))) {
-        let parent = open_inside(&root, &so_far)?;
+        let parent = open_in_root(&root, &so_far)?;
         so_far.push(part);
-        match open_inside(&root, &so_far) {
+        match open_in_root(&root, &so_far) {
             Ok(_) => {}
             Err(Errno::NOENT) => {
                 mkdirat(&parent, part.as_os_str(), Mode::from_raw_mode(0o755))?;
@@ -56,7 +56,7 @@ fn make_below(root: &Path, path: &Path, owner: u32) -> Result<(), Errno> {
 /// while it resolved a `..`.
 const ATTEMPTS_MAX: u32 = 64;
 
-fn open_inside(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
+fn open_in_root(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     for _ in 1..ATTEMPTS_MAX {

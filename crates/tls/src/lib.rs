@@ -38,11 +38,12 @@ impl TlsIdentity {
     /// An input contains no PEM block of the expected type.
     pub fn parse(certificate: &[u8], key: &[u8], source: &str) -> Result<Self> {
         let chain = parse_certificates(certificate, source)?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable("key", source, &error.to_string()))?;
+        let key =
+            PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid_pem_error("key", source, &error.to_string()))?;
         Ok(Self { chain, key, source: format!("the certificate and the key of {source}") })
     }
 
-    fn mismatched(source: &str, error: &rustls::Error) -> Error {
+    fn key_mismatch_error(source: &str, error: &rustls::Error) -> Error {
         Error::invalid(format!("{source} do not belong together: {error}"))
     }
 }
@@ -73,10 +74,11 @@ pub fn client(trust: Trust, own: Option<TlsIdentity>) -> Result<ClientConfig> {
         }
     };
     let verifier = Arc::new(Verifier::new(known, &provider));
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(failed)?;
+    let config =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(tls_error)?;
     let config = config.dangerous().with_custom_certificate_verifier(verifier);
     let Some(TlsIdentity { chain, key, source }) = own else { return Ok(config.with_no_client_auth()) };
-    config.with_client_auth_cert(chain, key).map_err(|error| TlsIdentity::mismatched(&source, &error))
+    config.with_client_auth_cert(chain, key).map_err(|error| TlsIdentity::key_mismatch_error(&source, &error))
 }
 
 /// Builds a TLS server configuration. With `authorities`, clients must present a certificate signed by one of them.
@@ -86,7 +88,7 @@ pub fn client(trust: Trust, own: Option<TlsIdentity>) -> Result<ClientConfig> {
 pub fn server(own: TlsIdentity, authorities: Option<Vec<CertificateDer<'static>>>) -> Result<ServerConfig> {
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
-    let builder = builder.with_safe_default_protocol_versions().map_err(failed)?;
+    let builder = builder.with_safe_default_protocol_versions().map_err(tls_error)?;
     let builder = match authorities {
         None => builder.with_no_client_auth(),
         Some(authorities) => {
@@ -99,7 +101,8 @@ pub fn server(own: TlsIdentity, authorities: Option<Vec<CertificateDer<'static>>
         }
     };
     let TlsIdentity { chain, key, source } = own;
-    let mut config = builder.with_single_cert(chain, key).map_err(|error| TlsIdentity::mismatched(&source, &error))?;
+    let mut config =
+        builder.with_single_cert(chain, key).map_err(|error| TlsIdentity::key_mismatch_error(&source, &error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -110,7 +113,7 @@ pub fn server(own: TlsIdentity, authorities: Option<Vec<CertificateDer<'static>>
 /// The file cannot be read or contains no certificate.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let source = path.display().to_string();
-    let pem = std::fs::read(path).map_err(|error| unusable("certificate", &source, &error.to_string()))?;
+    let pem = std::fs::read(path).map_err(|error| invalid_pem_error("certificate", &source, &error.to_string()))?;
     parse_certificates(&pem, &source)
 }
 
@@ -120,19 +123,24 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 /// The text contains no certificate, or a malformed one.
 pub fn parse_certificates(pem: &[u8], source: &str) -> Result<Vec<CertificateDer<'static>>> {
     let found: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found = found.map_err(|error| unusable("certificate", source, &error.to_string()))?;
-    if found.is_empty() { Err(unusable("certificate", source, "there is none in PEM form in it")) } else { Ok(found) }
+    let found = found.map_err(|error| invalid_pem_error("certificate", source, &error.to_string()))?;
+    if found.is_empty() {
+        Err(invalid_pem_error("certificate", source, "there is none in PEM form in it"))
+    } else {
+        Ok(found)
+    }
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
-    PrivateKeyDer::from_pem_file(path).map_err(|e| unusable("key", &path.display().to_string(), &e.to_string()))
+    PrivateKeyDer::from_pem_file(path)
+        .map_err(|e| invalid_pem_error("key", &path.display().to_string(), &e.to_string()))
 }
 
-fn unusable(what: &str, source: &str, why: &str) -> Error {
+fn invalid_pem_error(what: &str, source: &str, why: &str) -> Error {
     Error::invalid(format!("the {what} {source} cannot be used: {why}"))
 }
 
-fn failed(error: rustls::Error) -> Error {
+fn tls_error(error: rustls::Error) -> Error {
     Error::internal(format!("cannot set up TLS: {error}"))
 }
 

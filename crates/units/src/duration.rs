@@ -15,12 +15,12 @@ pub fn parse(text: &str) -> Option<Duration> {
 
 /// Parses a duration like [`parse`], but returns nanoseconds, as the Engine API uses.
 pub fn parse_ns(text: &str) -> Option<i64> {
-    sum(text, go_unit)
+    sum_components(text, go_unit)
 }
 
 /// Parses a duration like [`parse_ns`], and also accepts the days (`d`) and weeks (`w`) of Compose files.
 pub fn parse_ns_with_days(text: &str) -> Option<i64> {
-    sum(text, |name| match name {
+    sum_components(text, |name| match name {
         "d" => Some(24 * HOUR),
         "w" => Some(7 * 24 * HOUR),
         _ => go_unit(name),
@@ -40,7 +40,7 @@ fn go_unit(name: &str) -> Option<u64> {
     }
 }
 
-fn sum(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
+fn sum_components(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
     if text == "0" {
         return Some(0);
     }

@@ -32,9 +32,9 @@ const NODE_PAUSE: Duration = Duration::from_millis(200);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Orders a certificate for `host`. Returns the chain and its new private key as PEM.
-pub(crate) async fn order(context: &Context, host: &str) -> Result<String> {
+pub(crate) async fn order_certificate(context: &Context, host: &str) -> Result<String> {
     let ordered = async {
-        let account = account(context).await?;
+        let account = load_or_create_account(context).await?;
         await_proxies(context, host, account.key_thumbprint()).await;
         let mut order =
             account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await.map_err(acme_error)?;
@@ -59,7 +59,7 @@ fn acme_error(error: instant_acme::Error) -> Error {
     Error::unavailable(root_cause_message(&error))
 }
 
-async fn account(context: &Context) -> Result<Account> {
+async fn load_or_create_account(context: &Context) -> Result<Account> {
     let _alone = context.account.lock().await;
     let settings = &context.acme;
     let builder = Account::builder_with_http(Box::new(Client(http_client(settings.ca.as_deref())?)));

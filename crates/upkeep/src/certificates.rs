@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time before its expiry from which a user-provided certificate is reported as a problem.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
-pub(crate) fn topic(host: &str) -> String {
+pub(crate) fn failure_key(host: &str) -> String {
     format!("certificate of {host}")
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn keep(context: &Context, host: &str) {
             context.control.services().iter().filter(|service| routes(service).iter().any(|route| route.host == host))
         {
             if service.spec.labels.get(SECRET_LABEL).is_none_or(|name| name.trim().is_empty()) {
-                context.note(&service.id, &topic(host), &outcome).await;
+                context.record_outcome(&service.id, &failure_key(host), &outcome).await;
             }
         }
         if outcome.is_ok() {
@@ -89,7 +89,7 @@ pub(crate) async fn keep(context: &Context, host: &str) {
 }
 
 async fn renew(context: &Context, host: &str, name: &str) -> Result<()> {
-    let pem = Box::pin(acme::order(context, host)).await?;
+    let pem = Box::pin(acme::order_certificate(context, host)).await?;
     let expiry = chain_validity(&pem)?.not_after.to_rfc3339();
     tracing::info!(host, expiry, "a host has a new certificate");
     let labels =
@@ -124,7 +124,7 @@ pub(crate) async fn watch_user_certificate(context: &Context, id: &ServiceId) {
                 ))),
             }
         };
-        context.note(id, USER_CERTIFICATE_TOPIC, &check()).await;
+        context.record_outcome(id, USER_CERTIFICATE_TOPIC, &check()).await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -41,7 +41,7 @@ impl Context {
     }
 
     /// Records a job's failure for `service why` and logs it, or clears the record on success.
-    pub(crate) async fn note(&self, service: &ServiceId, topic: &str, outcome: &Result<()>) {
+    pub(crate) async fn record_outcome(&self, service: &ServiceId, topic: &str, outcome: &Result<()>) {
         let reason =
             outcome.as_ref().err().map(|error| error.message.chars().take(TROUBLE_LENGTH_MAX).collect::<String>());
         let Ok(present) = self.control.service(service.as_str()) else { return };

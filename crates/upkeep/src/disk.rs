@@ -18,7 +18,8 @@ const PRUNE_AGE_MIN: Duration = Duration::from_secs(3600);
 /// `may` returns `true`.
 pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, may: impl Fn() -> bool) -> Infallible {
     let is_full = || {
-        rustix::fs::statvfs(data_root).is_ok_and(|disk| is_over(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
+        rustix::fs::statvfs(data_root)
+            .is_ok_and(|disk| is_over_threshold(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
     };
     let mut logged = Vec::new();
     loop {
@@ -38,16 +39,16 @@ pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, ma
 
 /// The result of one pass over the unused images.
 #[derive(Default)]
-struct Round {
+struct PruneResult {
     has_tried: bool,
     has_removed: bool,
     /// Tags of the images that were kept because no other copy exists.
     spared: Vec<String>,
 }
 
-async fn prune_while(engine: &Engine, percent: u8, is_due: impl Fn() -> bool) -> Round {
-    let mut round = Round::default();
-    for image in if is_due() { unused(engine) } else { Vec::new() } {
+async fn prune_while(engine: &Engine, percent: u8, is_due: impl Fn() -> bool) -> PruneResult {
+    let mut round = PruneResult::default();
+    for image in if is_due() { unused_images(engine) } else { Vec::new() } {
         round.has_tried = true;
         if is_irreplaceable(&image) && !engine.image_is_kept_elsewhere(&image.id).await {
             round.spared.extend(image.repo_tags);
@@ -79,23 +80,23 @@ fn is_irreplaceable(image: &ImageInfo) -> bool {
 }
 
 /// Returns when an image was last built, tagged or added on this node.
-fn last_touched(image: &ImageInfo, added_at: Timestamp) -> Timestamp {
+fn last_modified(image: &ImageInfo, added_at: Timestamp) -> Timestamp {
     // An intermediate image of a running build has no tag yet.
     let built_at = if image.repo_tags.is_empty() { image.created } else { Timestamp::NEVER };
     image.last_tag_time.max(added_at).max(built_at)
 }
 
 /// Returns whether usage is at least `percent`. Like `df`, this excludes the blocks reserved for root.
-fn is_over(used: u64, available: u64, percent: u8) -> bool {
+fn is_over_threshold(used: u64, available: u64, percent: u8) -> bool {
     u128::from(used) * 100 >= u128::from(used + available) * u128::from(percent)
 }
 
 /// Lists the images that no container and no other image needs, oldest first.
-fn unused(engine: &Engine) -> Vec<ImageInfo> {
+fn unused_images(engine: &Engine) -> Vec<ImageInfo> {
     let all = engine.images().list();
     let containers = engine.list();
     let now = skep_os::now();
-    let touched = |image: &ImageInfo| last_touched(image, engine.images().added_at(&image.id));
+    let touched = |image: &ImageInfo| last_modified(image, engine.images().added_at(&image.id));
     let is_needed = |image: &ImageInfo| {
         let mounted =
             containers.iter().flat_map(|info| &info.mounts).filter_map(|mount| Some(&mount.image.as_ref()?.id));
@@ -116,8 +117,8 @@ mod tests {
     #[test]
     fn an_old_image_without_a_tag_is_as_young_as_its_pull() {
         let image = ImageInfo { created: Timestamp(1), ..ImageInfo::default() };
-        assert_eq!(last_touched(&image, Timestamp(9)), Timestamp(9));
-        assert_eq!(last_touched(&image, Timestamp::NEVER), Timestamp(1));
+        assert_eq!(last_modified(&image, Timestamp(9)), Timestamp(9));
+        assert_eq!(last_modified(&image, Timestamp::NEVER), Timestamp(1));
     }
 
     #[test]

@@ -119,7 +119,7 @@ fn jobs_of(service: &Service) -> Vec<UpkeepJob> {
 /// Returns the keys under which a job's failures are stored in a service's `troubles`.
 fn topics(job: &UpkeepJob) -> Vec<String> {
     match job {
-        UpkeepJob::Certificate { host } => vec![certificates::topic(host)],
+        UpkeepJob::Certificate { host } => vec![certificates::failure_key(host)],
         UpkeepJob::UserCertificate(_) => vec![certificates::USER_CERTIFICATE_TOPIC.into()],
         UpkeepJob::Tag(_) => vec![tags::TOPIC.into()],
         UpkeepJob::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
@@ -135,9 +135,9 @@ fn run_job(context: Arc<Context>, job: UpkeepJob) -> BoxFuture<'static, ()> {
         UpkeepJob::UserCertificate(service) => {
             async move { certificates::watch_user_certificate(&context, &service).await }.boxed()
         }
-        UpkeepJob::Tag(service) => async move { tags::follow(&context, &service).await }.boxed(),
+        UpkeepJob::Tag(service) => async move { tags::follow_image_tag(&context, &service).await }.boxed(),
         UpkeepJob::Backups(service) => async move { backups::keep(&context, &service).await }.boxed(),
-        UpkeepJob::Move(from, id, _) => async move { moves::advance(&context, &from, &id).await }.boxed(),
+        UpkeepJob::Move(from, id, _) => async move { moves::advance_move(&context, &from, &id).await }.boxed(),
         UpkeepJob::Mark(mark) => async move { stale_copies::mark(&context, &mark).await }.boxed(),
     }
 }

@@ -13,7 +13,7 @@ use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{MovePhase, VolumeMove};
 use skep_model::{Error, ErrorKind, Result};
-use skep_units::size::binary;
+use skep_units::size::format_binary;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Executes the current phase of the move `id` and stores the next phase.
-pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
+pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
     let control = &context.control;
     let Some(moving) =
         control.node(from.as_str()).ok().and_then(|node| node.moves.iter().find(|moving| moving.id == id).cloned())
@@ -33,18 +33,18 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
         return;
     };
     let outcome = match moving.phase {
-        MovePhase::Copying => begin(control, from, &moving).await.map(|()| Some(MovePhase::Stopping)),
-        MovePhase::Stopping => finish(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
+        MovePhase::Copying => begin_move(control, from, &moving).await.map(|()| Some(MovePhase::Stopping)),
+        MovePhase::Stopping => finish_move(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
         MovePhase::Removing => {
-            let removed = clean(control, from, &moving, (Method::POST, "moved")).await;
+            let removed = remove_copies(control, from, &moving, (Method::POST, "moved")).await;
             // Wait until the node reports the removal, so that the removed copy is not mistaken for a live one. A copy
             // that stays listed is in use again.
             let is_reported = || Ok(control.node(from.as_str())?.volumes.is_disjoint(&removed));
-            drop(tokio::time::timeout(REPORT_TIMEOUT, wait(control, &[], is_reported)).await);
+            drop(tokio::time::timeout(REPORT_TIMEOUT, wait_until(control, &[], is_reported)).await);
             Ok(None)
         }
         MovePhase::Failed => {
-            clean(control, &moving.to, &moving, (Method::DELETE, "pass")).await;
+            remove_copies(control, &moving.to, &moving, (Method::DELETE, "pass")).await;
             return std::future::pending().await;
         }
     };
@@ -55,16 +55,16 @@ pub(crate) async fn advance(context: &Context, from: &NodeId, id: &str) {
     }
 }
 
-async fn begin(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+async fn begin_move(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
     if nodes::is_current(control, from) && nodes::is_current(control, &moving.to) {
         with_retries(|| check_space(control, from, moving)).await?;
     }
-    copy(control, from, moving, false).await
+    copy_volumes(control, from, moving, false).await
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Size {
+struct VolumeSize {
     bytes: u64,
 }
 
@@ -81,17 +81,18 @@ async fn check_space(control: &Control, from: &NodeId, moving: &VolumeMove) -> R
     let mut bytes = 0;
     for volume in &moving.volumes {
         let path = format!("/skep/volumes/{volume}/size");
-        let size: Size = read_json(nodes::ask(control, from, Method::GET, &path, Body::empty()).await?).await?;
+        let size: VolumeSize =
+            read_json(nodes::send_request(control, from, Method::GET, &path, Body::empty()).await?).await?;
         bytes += size.bytes;
     }
     let others: Vec<_> = moving.volumes.iter().skip(1).map(|volume| ("with", volume.as_str())).collect();
     let path = path(&format!("/skep/volumes/{first}/space"), &others);
     let Space { free_bytes, reserve_bytes } =
-        read_json(nodes::ask(control, &moving.to, Method::GET, &path, Body::empty()).await?).await?;
+        read_json(nodes::send_request(control, &moving.to, Method::GET, &path, Body::empty()).await?).await?;
     if (DiskSpace { free_bytes, reserve_bytes }).has_room_for(bytes) {
         return Ok(());
     }
-    let [needed, free, reserve] = [bytes, free_bytes, reserve_bytes].map(|bytes| binary(bytes as f64));
+    let [needed, free, reserve] = [bytes, free_bytes, reserve_bytes].map(|bytes| format_binary(bytes as f64));
     Err(Error::conflict(format!(
         "node {} has too little disk space: the move needs {needed}, and {free} are free, of which {reserve} must stay \
          free: free some space there, or choose another node",
@@ -99,7 +100,7 @@ async fn check_space(control: &Control, from: &NodeId, moving: &VolumeMove) -> R
     )))
 }
 
-async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+async fn finish_move(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
     let have_stopped = || {
         let node = control.node(from.as_str())?;
         Ok(!control
@@ -112,11 +113,12 @@ async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result
         let tasks = control.tasks_of_node(from).into_iter().filter(|task| volumes::is_leaving(task, &node));
         Ok::<BTreeSet<_>, Error>(tasks.map(|task| task.id.clone()).collect())
     };
-    wait(control, &[from, &moving.to], have_stopped).await?;
+    wait_until(control, &[from, &moving.to], have_stopped).await?;
     let stopped = users()?;
-    copy(control, from, moving, true).await?;
+    copy_volumes(control, from, moving, true).await?;
     // The scheduler must know of the new copy before the old one stops counting.
-    wait(control, &[&moving.to], || Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))).await?;
+    wait_until(control, &[&moving.to], || Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes)))
+        .await?;
     // A scheduling plan computed before this phase began may have been committed afterwards.
     if users()?.is_subset(&stopped) {
         Ok(())
@@ -126,7 +128,7 @@ async fn finish(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result
 }
 
 /// Waits until `holds` returns `true`, rechecking on every store change. Fails if one of `nodes` is down.
-async fn wait(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Result<bool>) -> Result<()> {
+async fn wait_until(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Result<bool>) -> Result<()> {
     let mut changes = control.version();
     while !holds()? {
         for id in nodes {
@@ -141,7 +143,7 @@ async fn wait(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Result<b
 }
 
 /// Streams one copy pass of each volume from the source node to the target node, through their tunnels.
-async fn copy(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bool) -> Result<()> {
+async fn copy_volumes(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bool) -> Result<()> {
     let flag = |is_set| if is_set { "1" } else { "0" };
     let query = [
         ("move", moving.id.as_str()),
@@ -150,14 +152,14 @@ async fn copy(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bo
     ];
     for volume in &moving.volumes {
         let path = path(&format!("/skep/volumes/{volume}/pass"), &query);
-        with_retries(|| pass(control, from, &moving.to, &path)).await?;
+        with_retries(|| run_copy_pass(control, from, &moving.to, &path)).await?;
     }
     Ok(())
 }
 
-async fn pass(control: &Control, from: &NodeId, to: &NodeId, path: &str) -> Result<()> {
-    let content = nodes::ask(control, from, Method::GET, path, Body::empty()).await?;
-    nodes::send(control, to, Method::PUT, path, content).await
+async fn run_copy_pass(control: &Control, from: &NodeId, to: &NodeId, path: &str) -> Result<()> {
+    let content = nodes::send_request(control, from, Method::GET, path, Body::empty()).await?;
+    nodes::send_and_discard(control, to, Method::PUT, path, content).await
 }
 
 /// Retries a failing step, unless a node rejects it with a conflict.
@@ -181,7 +183,7 @@ fn is_current(control: &Control, node: &NodeId, volume: &str) -> bool {
 
 /// Tells a node to remove its copy of each volume, retrying until the node is reachable. Returns the volumes that were
 /// removed.
-async fn clean(
+async fn remove_copies(
     control: &Control,
     node: &NodeId,
     moving: &VolumeMove,

@@ -20,13 +20,25 @@ pub(crate) fn is_current(control: &Control, node: &NodeId) -> bool {
     control.node(node.as_str()).is_ok_and(|node| node.level() >= Some(Level::VOLUME_COPIES))
 }
 
-pub(crate) async fn ask(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<Body> {
+pub(crate) async fn send_request(
+    control: &Control,
+    node: &NodeId,
+    method: Method,
+    path: &str,
+    body: Body,
+) -> Result<Body> {
     Box::pin(ask_node(control, node, method, path, body)).await.map_err(|error| on_node(control, node, error))
 }
 
 /// Sends a request to a node and discards the response body.
-pub(crate) async fn send(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<()> {
-    ask(control, node, method, path, body).await.map(|_response| ())
+pub(crate) async fn send_and_discard(
+    control: &Control,
+    node: &NodeId,
+    method: Method,
+    path: &str,
+    body: Body,
+) -> Result<()> {
+    send_request(control, node, method, path, body).await.map(|_response| ())
 }
 
 /// Prefixes an error with the node's name, unless it already starts with it.

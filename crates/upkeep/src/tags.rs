@@ -13,19 +13,21 @@ use tokio::time::{Instant, timeout};
 pub(crate) const TOPIC: &str = "following the tag";
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn follow(context: &Context, id: &ServiceId) {
+pub(crate) async fn follow_image_tag(context: &Context, id: &ServiceId) {
     let mut looked_at = Instant::now();
     while let Ok(service) = context.control.service(id.as_str()) {
         let Ok(Some(period)) = follow_period(&service.spec.labels) else { return };
         match service.update_status.as_ref().map(|status| status.state) {
-            Some(UpdateState::Paused) if version(&service.spec.task.container) == Some(service.followed.clone()) => {
+            Some(UpdateState::Paused)
+                if image_version(&service.spec.task.container) == Some(service.followed.clone()) =>
+            {
                 let back =
                     context.control.update_service(id.as_str(), service.meta.version, Default::default(), true).await;
                 back.unwrap_or_else(|error| tracing::debug!(%error, "a followed tag is not rolled back yet"));
             }
             Some(UpdateState::Updating | UpdateState::RollbackStarted) => {}
             _ if looked_at.elapsed() >= period => {
-                context.note(id, TOPIC, &Box::pin(check_tag(context, &service)).await).await;
+                context.record_outcome(id, TOPIC, &Box::pin(check_tag(context, &service)).await).await;
                 looked_at = Instant::now();
             }
             _ => {}
@@ -35,7 +37,7 @@ pub(crate) async fn follow(context: &Context, id: &ServiceId) {
 }
 
 /// Returns the pinned content or the digest of the image that a container spec runs.
-fn version(container: &TaskContainer) -> Option<String> {
+fn image_version(container: &TaskContainer) -> Option<String> {
     let pinned = container.image_pin.as_ref().map(|pin| pin.content.clone());
     pinned.or_else(|| Reference::parse(&container.image).ok()?.digest)
 }
@@ -78,8 +80,8 @@ async fn check_tag(context: &Context, service: &Service) -> Result<()> {
             next.image = format!("{tag}@{}", registry_digest(context, service, &tag).await?);
         }
     }
-    let found = version(&next).unwrap_or_default();
-    if version(present).as_ref() == Some(&found) {
+    let found = image_version(&next).unwrap_or_default();
+    if image_version(present).as_ref() == Some(&found) {
         return Ok(());
     }
     if found == service.followed {
@@ -96,7 +98,7 @@ async fn registry_digest(context: &Context, service: &Service, tag: &str) -> Res
     let present = &service.spec.task.container;
     let asked = async {
         let stated = images.tag_digest(tag, registry_auth(&present.pull_auth)).await?;
-        if version(present).as_ref() == Some(&stated) || stated == service.followed {
+        if image_version(present).as_ref() == Some(&stated) || stated == service.followed {
             return Ok(stated);
         }
         Ok(images.remote_digest(tag, registry_auth(&present.pull_auth)).await?.digest)

@@ -26,14 +26,14 @@ const HANDSHAKES_MAX: usize = 32;
 /// The token sent when the sender cannot listen because another program uses the port.
 const NO_TOKEN: u128 = 0;
 
-type Expected = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<Link>>>>;
+type PendingOffers = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<Link>>>>;
 
 pub(super) struct DirectListener {
     identity: Identity,
     address: SocketAddr,
     /// The listening socket, shared by all pending offers.
     listener: tokio::sync::Mutex<Weak<TcpListener>>,
-    expected: Expected,
+    expected: PendingOffers,
     handshakes: Arc<Semaphore>,
 }
 
@@ -41,7 +41,7 @@ impl DirectListener {
     pub(super) fn new(identity: Identity, address: IpAddr) -> Self {
         let address = SocketAddr::new(address, IMAGE_PORT);
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        Self { identity, address, listener: Default::default(), expected: Expected::default(), handshakes }
+        Self { identity, address, listener: Default::default(), expected: PendingOffers::default(), handshakes }
     }
 
     /// Offers a direct connection to the receiver. Returns the connection, if the receiver made one, and the tunnel.

@@ -1,6 +1,6 @@
 //! Fetches an image from the nodes that the leader names, one after the other.
 
-use super::{Sharing, with_call_timeout};
+use super::{ImageSharing, with_call_timeout};
 use skep_engine::image::{Duplex, ImageDescription, OfferedImage};
 use skep_model::inventory::{ImagePin, ImageRequest, ImageSource, inventory_name};
 use skep_model::task::Task;
@@ -22,7 +22,7 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// An open `Fetch` RPC.
-pub(crate) struct Call {
+pub(crate) struct FetchCall {
     incoming: Streaming<TunnelPiece>,
     outgoing: mpsc::Sender<TunnelPiece>,
 }
@@ -30,13 +30,13 @@ pub(crate) struct Call {
 pub(crate) enum FetchOutcome {
     Here,
     /// This node should pull the image. Other nodes, and other tasks on this node, wait until the value is dropped.
-    Pull(Box<(Call, OwnedMutexGuard<()>)>),
+    Pull(Box<(FetchCall, OwnedMutexGuard<()>)>),
     /// The leader's version does not support image sharing.
     OldLeader,
     Failed(Error),
 }
 
-impl Sharing {
+impl ImageSharing {
     /// Fetches the image `name` for a task. Waits for this node's other fetches of the same image first, and does
     /// nothing if `is_here` then returns true.
     pub(crate) async fn fetch(
@@ -51,7 +51,7 @@ impl Sharing {
             return FetchOutcome::Here;
         }
         let turn = self
-            .lock_of(pin.map_or_else(|| inventory_name(name).unwrap_or_default(), |pin| pin.id.clone()))
+            .image_fetch_lock(pin.map_or_else(|| inventory_name(name).unwrap_or_default(), |pin| pin.id.clone()))
             .lock_owned()
             .await;
         let mut wish =
@@ -97,7 +97,7 @@ impl Sharing {
         outcome
     }
 
-    fn lock_of(&self, image: String) -> Arc<Mutex<()>> {
+    fn image_fetch_lock(&self, image: String) -> Arc<Mutex<()>> {
         let mut fetches = self.fetches.lock().unwrap_or_else(PoisonError::into_inner);
         fetches.retain(|_, lock| lock.strong_count() > 0);
         let lock = fetches.get(&image).and_then(Weak::upgrade).unwrap_or_default();
@@ -106,10 +106,13 @@ impl Sharing {
     }
 
     /// Asks the leader for a source, retrying during a leader change.
-    pub(super) async fn request_source_with_retry(&self, wish: &ImageRequest) -> Result<(ImageSource, Call), Status> {
+    pub(super) async fn request_source_with_retry(
+        &self,
+        wish: &ImageRequest,
+    ) -> Result<(ImageSource, FetchCall), Status> {
         let mut give_up = None;
         loop {
-            match self.ask(wish).await {
+            match self.request_image_source(wish).await {
                 Err(status)
                     if !matches!(status.code(), Code::Unimplemented | Code::NotFound | Code::PermissionDenied) =>
                 {
@@ -123,7 +126,7 @@ impl Sharing {
         }
     }
 
-    async fn ask(&self, wish: &ImageRequest) -> Result<(ImageSource, Call), Status> {
+    async fn request_image_source(&self, wish: &ImageRequest) -> Result<(ImageSource, FetchCall), Status> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         // Cannot fail: the queue is empty.
         let _ = outgoing.try_send(TunnelPiece { data: encode(wish), ..TunnelPiece::default() });
@@ -131,7 +134,7 @@ impl Sharing {
         let mut incoming = with_call_timeout(opened).await?.into_inner();
         // No timeout: the response comes when it is this node's turn, and keepalives detect a dead leader.
         let first = incoming.message().await?.ok_or_else(|| Status::unavailable("the leader has stopped"))?;
-        Ok((decode(&first.data)?, Call { incoming, outgoing }))
+        Ok((decode(&first.data)?, FetchCall { incoming, outgoing }))
     }
 
     /// Receives the image `name`, or only layers of it if `pulled` is given.
@@ -140,7 +143,7 @@ impl Sharing {
         source: &ImageSource,
         name: &str,
         pulled: Option<&ImageDescription>,
-        Call { incoming, outgoing }: Call,
+        FetchCall { incoming, outgoing }: FetchCall,
     ) -> Result<()> {
         let (mut tunnel, far_end) = buffer();
         let offered =

@@ -1,7 +1,7 @@
 //! Lets a pull fetch layers from other nodes that have them, or are downloading them, as part of other images.
 
-use super::Sharing;
-use super::fetch::{Call, SENDERS_MAX};
+use super::ImageSharing;
+use super::fetch::{FetchCall, SENDERS_MAX};
 use async_trait::async_trait;
 use skep_engine::image::{ImageDescription, LayerSource};
 use skep_model::inventory::ImageRequest;
@@ -10,15 +10,15 @@ use tokio::sync::Mutex;
 
 /// The swarm as a source of the layers of one image.
 pub(crate) struct SwarmLayers<'a> {
-    sharing: &'a Sharing,
+    sharing: &'a ImageSharing,
     wish: ImageRequest,
     /// This node's turn to download the remaining layers. Other nodes that need them wait while it is held.
-    turn: Mutex<Option<Call>>,
+    turn: Mutex<Option<FetchCall>>,
 }
 
 impl<'a> SwarmLayers<'a> {
     /// Creates a layer source for `image`, which must be the task's reference including its digest.
-    pub(crate) fn new(sharing: &'a Sharing, task: &Task, image: &str) -> Self {
+    pub(crate) fn new(sharing: &'a ImageSharing, task: &Task, image: &str) -> Self {
         let wish =
             ImageRequest { task: task.id.clone(), image: image.to_owned(), may_pull: true, ..ImageRequest::default() };
         Self { sharing, wish, turn: Mutex::default() }
@@ -27,7 +27,7 @@ impl<'a> SwarmLayers<'a> {
 
 #[async_trait]
 impl LayerSource for SwarmLayers<'_> {
-    async fn bring(&self, image: &ImageDescription) {
+    async fn fetch_layers(&self, image: &ImageDescription) {
         let mut wish = self.wish.clone();
         let mut turn = self.turn.lock().await;
         // A mirror failed midway. Release the turn, since its holder must never wait for another node.

@@ -31,7 +31,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use volumes::VolumeMeter;
-pub(crate) use volumes::check_copies;
+pub(crate) use volumes::check_volume_copies;
 
 /// Timeout for one call to the leader, including connecting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const IMAGES_MAX: usize = 5_000;
 const LAYERS_MAX: usize = 50_000;
 
-pub(crate) struct Sharing {
+pub(crate) struct ImageSharing {
     engine: Engine,
     identity: Identity,
     door: DirectListener,
@@ -61,7 +61,7 @@ pub(crate) struct Sharing {
     meter: VolumeMeter,
 }
 
-impl Sharing {
+impl ImageSharing {
     /// Starts image sharing, and registers as the engine's image guard for as long as the result lives.
     pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
         let door = DirectListener::new(identity.clone(), address);
@@ -75,7 +75,7 @@ impl Sharing {
             layer_came: Notify::new(),
             meter: VolumeMeter::default(),
         });
-        sharing.engine.guard_images(Arc::<Self>::downgrade(&sharing));
+        sharing.engine.set_image_guard(Arc::<Self>::downgrade(&sharing));
         sharing.engine.watch_volumes(Arc::<Self>::downgrade(&sharing));
         sharing
     }
@@ -189,7 +189,7 @@ async fn with_call_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> 
 }
 
 #[async_trait]
-impl VolumeWatcher for Sharing {
+impl VolumeWatcher for ImageSharing {
     async fn volumes_changed(&self) {
         if timeout(CHANGE_REPORT_MAX, self.report_now()).await.is_err() {
             tracing::debug!("the leader learns later that the volumes have changed");
@@ -198,7 +198,7 @@ impl VolumeWatcher for Sharing {
 }
 
 #[async_trait]
-impl ImageGuard for Sharing {
+impl ImageGuard for ImageSharing {
     async fn needed(&self, images: &[ImageInfo]) -> BTreeSet<String> {
         let ids: BTreeSet<&str> = images.iter().map(|image| image.id.as_str()).collect();
         let asked = async {

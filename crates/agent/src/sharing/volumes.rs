@@ -18,20 +18,20 @@ const CHANGE_SHARE: u64 = 10;
 
 /// The most recent reportable volume sizes and free space.
 #[derive(Default)]
-struct Measurements {
+struct VolumeDiskUsage {
     /// Volume sizes by name and creation time.
-    sizes: BTreeMap<(String, Timestamp), Size>,
+    sizes: BTreeMap<(String, Timestamp), VolumeSize>,
     free_bytes: Option<u64>,
 }
 
-struct Size {
+struct VolumeSize {
     bytes: u64,
     due: Instant,
 }
 
 #[derive(Default)]
 pub(super) struct VolumeMeter {
-    figures: Mutex<Measurements>,
+    figures: Mutex<VolumeDiskUsage>,
     /// Notified when a size or the free space has changed.
     pub(super) changed: Notify,
 }
@@ -39,7 +39,7 @@ pub(super) struct VolumeMeter {
 impl VolumeMeter {
     /// Describes the named volumes in the data root, and the free space there.
     pub(super) fn describe(&self, engine: &Engine) -> (BTreeMap<String, VolumeCopy>, Option<u64>) {
-        let figures = self.figures();
+        let figures = self.lock_disk_usage();
         let describe = |volume: VolumeInfo| {
             let is_empty = std::fs::read_dir(&volume.mountpoint).is_ok_and(|mut entries| entries.next().is_none());
             let copy = VolumeCopy {
@@ -69,13 +69,13 @@ impl VolumeMeter {
     async fn measure(&self, engine: &Engine) -> bool {
         let mut has_changed = false;
         let volumes: Vec<VolumeInfo> = named_volumes(engine).collect();
-        self.figures()
+        self.lock_disk_usage()
             .sizes
             .retain(|(name, created), _| engine.volume_find(name).is_some_and(|volume| volume.created == *created));
         for volume in volumes {
             let key = (volume.name.clone(), volume.created);
             let began = Instant::now();
-            if self.figures().sizes.get(&key).is_some_and(|size| size.due > began) {
+            if self.lock_disk_usage().sizes.get(&key).is_some_and(|size| size.due > began) {
                 continue;
             }
             let measured = match engine.volume_size_on_disk(&volume.name).await {
@@ -85,23 +85,23 @@ impl VolumeMeter {
                     continue;
                 }
             };
-            let mut figures = self.figures();
+            let mut figures = self.lock_disk_usage();
             let before = figures.sizes.get(&key).map(|size| size.bytes);
-            let bytes = smoothed(before, measured);
+            let bytes = ignore_small_change(before, measured);
             has_changed |= before != Some(bytes);
-            figures.sizes.insert(key, Size { bytes, due: began + began.elapsed() * MEASURE_COST_SHARE });
+            figures.sizes.insert(key, VolumeSize { bytes, due: began + began.elapsed() * MEASURE_COST_SHARE });
         }
         // A node that cannot measure its free space is treated like one of an earlier version.
         let space = engine.space_for_volumes(Vec::new()).await.ok();
-        let mut figures = self.figures();
-        let free_bytes =
-            space.map(|space| smoothed(figures.free_bytes, space.free_bytes.saturating_sub(space.reserve_bytes)));
+        let mut figures = self.lock_disk_usage();
+        let free_bytes = space
+            .map(|space| ignore_small_change(figures.free_bytes, space.free_bytes.saturating_sub(space.reserve_bytes)));
         has_changed |= figures.free_bytes != free_bytes;
         figures.free_bytes = free_bytes;
         has_changed
     }
 
-    fn figures(&self) -> MutexGuard<'_, Measurements> {
+    fn lock_disk_usage(&self) -> MutexGuard<'_, VolumeDiskUsage> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -111,13 +111,13 @@ fn named_volumes(engine: &Engine) -> impl Iterator<Item = VolumeInfo> + use<> {
 }
 
 /// Keeps the previous value unless the new one differs significantly.
-fn smoothed(before: Option<u64>, measured: u64) -> u64 {
+fn ignore_small_change(before: Option<u64>, measured: u64) -> u64 {
     before.filter(|before| before.abs_diff(measured) <= before / CHANGE_SHARE).unwrap_or(measured)
 }
 
 /// Refuses a task whose volume is not the copy that the leader chose. The leader goes by this node's last report, and
 /// the volume may have been removed or replaced since.
-pub(crate) fn check_copies(task: &Task, find: impl Fn(&str) -> Option<VolumeInfo>) -> Result<()> {
+pub(crate) fn check_volume_copies(task: &Task, find: impl Fn(&str) -> Option<VolumeInfo>) -> Result<()> {
     for (name, chosen) in &task.volumes {
         let problem = match find(name) {
             Some(volume) if volume.stale_since.is_set() => "is stale",
@@ -145,7 +145,7 @@ mod tests {
                 stale_since: Timestamp(stale_since),
                 ..VolumeInfo::default()
             });
-            check_copies(&task, |_| volume.clone()).err().map(|error| error.message).unwrap_or_default()
+            check_volume_copies(&task, |_| volume.clone()).err().map(|error| error.message).unwrap_or_default()
         };
         assert_eq!([check(7, Some((7, 0))), check(0, None), check(0, Some((8, 0)))], ["", "", ""]);
         assert!(check(7, None).contains("is gone"));
@@ -155,7 +155,10 @@ mod tests {
 
     #[test]
     fn a_small_change_is_not_reported() {
-        assert_eq!([smoothed(None, 5), smoothed(Some(100), 109), smoothed(Some(100), 80)], [5, 100, 80]);
-        assert_eq!(smoothed(Some(0), 1), 1);
+        assert_eq!(
+            [ignore_small_change(None, 5), ignore_small_change(Some(100), 109), ignore_small_change(Some(100), 80)],
+            [5, 100, 80]
+        );
+        assert_eq!(ignore_small_change(Some(0), 1), 1);
     }
 }

@@ -9,7 +9,7 @@ use skep_engine::build::BuildEvent;
 const ID: &str = "skep.build.step";
 
 /// Converts a build event to its JSON line.
-pub(crate) fn line(event: &BuildEvent) -> Value {
+pub(crate) fn to_json_line(event: &BuildEvent) -> Value {
     let aux = match event {
         BuildEvent::Started { step, name, at } => json!({"Step": step, "Name": name, "Started": at.to_rfc3339()}),
         BuildEvent::Log { step, is_error, data, at } => {

@@ -1,6 +1,6 @@
 //! `Config`: the host-independent configuration of a container or image.
 
-use super::{Empty, StringOrList, duration, is_default, list_or_null, map_or_null, nanos, wire};
+use super::{Empty, StringOrList, duration_from_nanos, is_default, list_or_null, map_or_null, to_nanos, wire};
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortKey;
 use skep_model::stored::Unknown;
@@ -151,7 +151,7 @@ impl Config {
 impl Healthcheck {
     pub(crate) fn into_model(self) -> Result<HealthConfig> {
         let checked = |what: &str, nanos: i64| {
-            let value = duration(what, nanos)?;
+            let value = duration_from_nanos(what, nanos)?;
             if !value.is_zero() && value < HEALTH_DURATION_MIN {
                 return Err(Error::invalid(format!("{what} in Healthcheck cannot be less than 1ms")));
             }
@@ -180,10 +180,10 @@ impl Healthcheck {
     pub(crate) fn of(health: &HealthConfig) -> Self {
         Self {
             test: health.test.clone(),
-            interval: nanos(health.interval),
-            timeout: nanos(health.timeout),
-            start_period: nanos(health.start_period),
-            start_interval: nanos(health.start_interval),
+            interval: to_nanos(health.interval),
+            timeout: to_nanos(health.timeout),
+            start_period: to_nanos(health.start_period),
+            start_interval: to_nanos(health.start_interval),
             retries: health.retries.into(),
         }
     }

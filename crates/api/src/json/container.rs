@@ -274,7 +274,7 @@ impl Inspect {
             process_label: "",
             app_armor_profile: String::new(),
             exec_ids: super::list_or_null(info.exec_ids.clone()),
-            host_config: HostConfig { links: links(info), ..HostConfig::of(&info.host) },
+            host_config: HostConfig { links: format_links(info), ..HostConfig::of(&info.host) },
             graph_driver: graph_driver(info),
             size_rw: size.map(|(writable, _)| writable),
             size_root_fs: size.map(|(_, root)| root),
@@ -286,7 +286,7 @@ impl Inspect {
 }
 
 /// Returns the links on the container's primary network, formatted as `/other:/name/alias`.
-fn links(info: &ContainerInfo) -> Option<Vec<String>> {
+fn format_links(info: &ContainerInfo) -> Option<Vec<String>> {
     let leg = info.endpoints.get(if info.host.network_mode == "default" {
         DEFAULT_NETWORK
     } else {

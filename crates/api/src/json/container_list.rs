@@ -96,9 +96,9 @@ impl Summary {
             names: vec![format!("/{}", info.name)],
             image: info.config.image.clone(),
             image_id: info.image_id.clone(),
-            command: command(info),
+            command: format_command(info),
             created: info.created.as_secs(),
-            ports: ports(info),
+            ports: list_ports(info),
             size_rw,
             size_root_fs,
             labels: info.config.labels.clone(),
@@ -117,12 +117,12 @@ impl Summary {
 }
 
 /// Formats the container's command line, quoting arguments that contain spaces.
-fn command(info: &ContainerInfo) -> String {
+fn format_command(info: &ContainerInfo) -> String {
     let quoted = info.args.iter().map(|arg| if arg.contains(' ') { format!("'{arg}'") } else { arg.clone() });
     std::iter::once(info.path.clone()).chain(quoted).collect::<Vec<_>>().join(" ")
 }
 
-fn ports(info: &ContainerInfo) -> Vec<Port> {
+fn list_ports(info: &ContainerInfo) -> Vec<Port> {
     if !info.state.status.is_running() {
         return vec![];
     }
@@ -179,14 +179,14 @@ pub(crate) struct ListRequest {
 ///
 /// # Errors
 /// A filter value is invalid or names a container that does not exist.
-pub(crate) fn select(
+pub(crate) fn filter_containers(
     containers: &[Arc<ContainerInfo>],
     request: &ListRequest,
     image_of: impl Fn(&str) -> Option<ImageInfo>,
 ) -> Result<Vec<Arc<ContainerInfo>>> {
     let filters = &request.filters;
-    check_values(filters)?;
-    let bound = |key: &str| filters.values(key).next().map(|name| find(containers, name)).transpose();
+    check_filter_values(filters)?;
+    let bound = |key: &str| filters.values(key).next().map(|name| find_container(containers, name)).transpose();
     let before = bound("before")?;
     let since = bound("since")?;
     let ancestors: Vec<String> =
@@ -201,12 +201,12 @@ pub(crate) fn select(
             && since.as_ref().is_none_or(|other| info.created > other.created)
             && (!filters.has("ancestor") || ancestors.contains(&info.image_id))
             && is_task.is_none_or(|wanted| info.config.labels.contains_key(TASK_LABEL) == wanted)
-            && matches(info, filters)
+            && matches_filters(info, filters)
     });
     Ok(chosen.take(request.limit.unwrap_or(usize::MAX)).cloned().collect())
 }
 
-fn check_values(filters: &Filters) -> Result<()> {
+fn check_filter_values(filters: &Filters) -> Result<()> {
     for status in filters.values("status") {
         if !STATUSES.contains(&status) {
             return Err(Error::invalid(format!(
@@ -227,13 +227,13 @@ fn check_values(filters: &Filters) -> Result<()> {
     }
     for key in ["publish", "expose"] {
         for value in filters.values(key) {
-            port_range(value)?;
+            parse_port_range(value)?;
         }
     }
     Ok(())
 }
 
-fn find<'a>(containers: &'a [Arc<ContainerInfo>], name: &str) -> Result<&'a Arc<ContainerInfo>> {
+fn find_container<'a>(containers: &'a [Arc<ContainerInfo>], name: &str) -> Result<&'a Arc<ContainerInfo>> {
     let bare = name.strip_prefix('/').unwrap_or(name);
     let by_name = containers.iter().find(|info| info.name == bare || info.id.as_str() == bare);
     by_name
@@ -241,7 +241,7 @@ fn find<'a>(containers: &'a [Arc<ContainerInfo>], name: &str) -> Result<&'a Arc<
         .ok_or_else(|| Error::not_found(format!("No such container: {name}")))
 }
 
-fn matches(info: &ContainerInfo, filters: &Filters) -> bool {
+fn matches_filters(info: &ContainerInfo, filters: &Filters) -> bool {
     let health = info.state.health.as_ref().map_or(HealthStatus::None, |health| health.status);
     let exited = info.state.status == ContainerStatus::Exited && info.state.finished_at.is_set();
     filters.any("name", |wanted| {
@@ -262,17 +262,17 @@ fn matches(info: &ContainerInfo, filters: &Filters) -> bool {
         })
         && filters.any("publish", |wanted| {
             info.ports.iter().any(|(key, list)| {
-                list.iter().any(|binding| in_range(wanted, binding.host_port, key.protocol.as_str()))
+                list.iter().any(|binding| is_port_in_range(wanted, binding.host_port, key.protocol.as_str()))
             })
         })
         && filters.any("expose", |wanted| {
-            info.config.exposed_ports.iter().any(|key| in_range(wanted, key.port, key.protocol.as_str()))
+            info.config.exposed_ports.iter().any(|key| is_port_in_range(wanted, key.port, key.protocol.as_str()))
         })
         && filters.any("isolation", |wanted| matches!(wanted, "" | "default"))
 }
 
 /// Parses `80`, `80-90` or `80/udp` into first port, last port and protocol.
-fn port_range(text: &str) -> Result<(u16, u16, &str)> {
+fn parse_port_range(text: &str) -> Result<(u16, u16, &str)> {
     let bad = || Error::invalid(format!("invalid port specification: \"{text}\""));
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
@@ -281,8 +281,8 @@ fn port_range(text: &str) -> Result<(u16, u16, &str)> {
     if first > last { Err(bad()) } else { Ok((first, last, protocol)) }
 }
 
-fn in_range(wanted: &str, port: u16, protocol: &str) -> bool {
-    port_range(wanted).is_ok_and(|(first, last, p)| p == protocol && (first..=last).contains(&port))
+fn is_port_in_range(wanted: &str, port: u16, protocol: &str) -> bool {
+    parse_port_range(wanted).is_ok_and(|(first, last, p)| p == protocol && (first..=last).contains(&port))
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ fn check(filters: &str, all: bool, expect: &[&str]) {
     filters.check(&FILTERS).unwrap();
     let image = |name: &str| (name == "busybox").then(|| ImageInfo { id: "sha256:1".into(), ..ImageInfo::default() });
     let request = ListRequest { all, limit: None, filters };
-    let chosen = select(&some(), &request, image).unwrap();
+    let chosen = filter_containers(&some(), &request, image).unwrap();
     let names: Vec<_> = chosen.iter().map(|info| info.name.as_str()).collect();
     assert_eq!(names, expect, "{request:?}");
 }
@@ -86,14 +86,14 @@ fn meaningless_values_are_refused() {
         r#"{"is-task":["maybe"]}"#,
     ] {
         let request = ListRequest { filters: Filters::parse(bad).unwrap(), ..ListRequest::default() };
-        assert!(select(&some(), &request, |_| None).is_err(), "{bad}");
+        assert!(filter_containers(&some(), &request, |_| None).is_err(), "{bad}");
     }
 }
 
 #[test]
 fn a_limit_counts_stopped_ones() {
     let request = ListRequest { limit: Some(2), ..ListRequest::default() };
-    assert_eq!(select(&some(), &request, |_| None).unwrap().len(), 2);
+    assert_eq!(filter_containers(&some(), &request, |_| None).unwrap().len(), 2);
 }
 
 #[test]

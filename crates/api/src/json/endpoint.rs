@@ -1,7 +1,7 @@
 //! `EndpointSettings`: the requested and actual settings of a network endpoint.
 
-use super::host_config::or;
-use super::{is_default, list_or_null, map_or_null, refuse, wire};
+use super::host_config::or_default;
+use super::{is_default, list_or_null, map_or_null, reject_unsupported, wire};
 use skep_model::container::{EndpointConfig, EndpointInfo};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ impl EndpointSettings {
     /// An address is malformed or a setting is unsupported.
     pub(crate) fn into_model(self) -> Result<EndpointConfig> {
         let ipam = self.ipam_config.unwrap_or_default();
-        refuse(&[("LinkLocalIPs", !ipam.link_local_ips.is_empty())])?;
+        reject_unsupported(&[("LinkLocalIPs", !ipam.link_local_ips.is_empty())])?;
         let ipv4_address = parse_address(&ipam.ipv4_address, "IPv4", IpAddr::is_ipv4)?;
         let ipv6_address = parse_address(&ipam.ipv6_address, "IPv6", IpAddr::is_ipv6)?;
         check_mac(&self.mac_address)?;
@@ -83,7 +83,7 @@ impl EndpointSettings {
             links: list_or_null(leg.config.links.clone()),
             aliases: list_or_null(leg.config.aliases.clone()),
             // Before the container starts, only the requested MAC address is known.
-            mac_address: or(&leg.mac_address, &leg.config.mac_address),
+            mac_address: or_default(&leg.mac_address, &leg.config.mac_address),
             driver_opts: map_or_null(leg.config.driver_opts.clone()),
             gw_priority: leg.config.gateway_priority,
             network_id: leg.network_id.to_string(),

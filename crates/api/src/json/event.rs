@@ -28,7 +28,7 @@ pub(crate) const FILTERS: [&str; 14] = [
 
 /// One line of the event stream. `status`, `id` and `from` are legacy fields for API 1.21 clients.
 #[derive(Debug, Serialize)]
-pub(crate) struct Line<'a> {
+pub(crate) struct EventJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,7 +55,7 @@ struct Actor<'a> {
     attributes: &'a BTreeMap<String, String>,
 }
 
-impl<'a> Line<'a> {
+impl<'a> EventJson<'a> {
     pub(crate) fn of(event: &'a Event) -> Self {
         let legacy = matches!(event.kind, "container" | "image");
         let from = (event.kind == "container").then(|| event.attributes.get("image").map(String::as_str)).flatten();
@@ -81,7 +81,7 @@ fn scope_name(scope: Scope) -> &'static str {
 }
 
 /// Whether an event matches a subscriber's filters.
-pub(crate) fn matches(event: &Event, filters: &Filters) -> bool {
+pub(crate) fn matches_filters(event: &Event, filters: &Filters) -> bool {
     let name = event.attributes.get("name").map(String::as_str);
     let is_object =
         |kind: &str, wanted: &str| event.kind == kind && (event.id.starts_with(wanted) || name == Some(wanted));
@@ -202,7 +202,7 @@ mod tests {
     fn a_line_has_dockers_fields() {
         let die = event("container", "die", "c0ffee", &[("image", "redis:6"), ("name", "r"), ("exitCode", "137")]);
         assert_eq!(
-            serde_json::to_string(&Line::of(&die)).unwrap(),
+            serde_json::to_string(&EventJson::of(&die)).unwrap(),
             r#"{"status":"die","id":"c0ffee","from":"redis:6","Type":"container","Action":"die","Actor":{"ID":"c0ffee","Attributes":{"exitCode":"137","image":"redis:6","name":"r"}},"scope":"local","time":1500000000,"timeNano":1500000000000000007}"#
         );
     }
@@ -212,7 +212,7 @@ mod tests {
         let die = event("container", "die", "c0ffee", &[("image", "redis:6"), ("name", "r"), ("tier", "db")]);
         let exec = event("container", "exec_create: sh", "c0ffee", &[]);
         let connect = event("network", "connect", "abc", &[("name", "net1"), ("container", "c0ffee")]);
-        let check = |event: &Event, text: &str| matches(event, &Filters::parse(text).unwrap());
+        let check = |event: &Event, text: &str| matches_filters(event, &Filters::parse(text).unwrap());
         assert!(check(&die, "") && check(&die, r#"{"type":["container"],"event":["die"]}"#));
         assert!(check(&die, r#"{"container":["r"]}"#) && check(&die, r#"{"container":["c0f"]}"#));
         assert!(check(&die, r#"{"image":["redis"]}"#) && check(&die, r#"{"label":["tier=db"]}"#));
@@ -230,7 +230,7 @@ mod tests {
         };
         let between = |before: Option<&ObjectSnapshot>, after: Option<&ObjectSnapshot>| {
             let event = event_between("service", "s1", before, after, Timestamp(1))?;
-            assert!(matches(&event, &Filters::parse(r#"{"scope":["swarm"]}"#).unwrap()));
+            assert!(matches_filters(&event, &Filters::parse(r#"{"scope":["swarm"]}"#).unwrap()));
             Some((event.action, event.attributes))
         };
         let one = seen(1, "1");

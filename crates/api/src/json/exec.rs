@@ -1,7 +1,7 @@
 //! API types for exec, which runs an additional process in a running container.
 
 use super::config::check_env;
-use super::{unsupported, wire};
+use super::{unsupported_error, wire};
 use serde::Serialize;
 use skep_model::container::{ExecConfig, ExecInfo};
 use skep_model::{Error, Result};
@@ -44,7 +44,7 @@ impl ExecCreate {
         check_env(&self.env)?;
         crate::detach::DetachKeys::parse(&self.detach_keys)?;
         if self.console_size.is_some() && !self.tty {
-            return Err(unsupported("ConsoleSize without Tty"));
+            return Err(unsupported_error("ConsoleSize without Tty"));
         }
         Ok(ExecConfig {
             cmd: self.cmd,

@@ -4,14 +4,14 @@ use super::{container, exec, network, node, secret, service, swarm, volume};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-fn feed<T: DeserializeOwned>(value: &Value, convert: impl FnOnce(T)) {
+fn parse_and_convert<T: DeserializeOwned>(value: &Value, convert: impl FnOnce(T)) {
     if let Ok(wire) = serde_json::from_value::<T>(value.clone()) {
         convert(wire);
     }
 }
 
-pub(crate) fn feed_all(value: &Value) {
-    feed(value, |wire: container::CreateBody| {
+pub(crate) fn parse_as_all_bodies(value: &Value) {
+    parse_and_convert(value, |wire: container::CreateBody| {
         if let Ok((spec, _)) = wire.into_spec("name") {
             // Any accepted container must be serializable by `inspect`.
             let info = skep_model::container::ContainerInfo {
@@ -23,16 +23,16 @@ pub(crate) fn feed_all(value: &Value) {
             serde_json::to_string(&shown).expect("what was accepted is shown");
         }
     });
-    feed(value, |wire: container::UpdateBody| drop(wire.into_model()));
-    feed(value, |wire: exec::ExecCreate| drop(wire.into_model()));
-    feed(value, |wire: network::CreateBody| drop(wire.into_model()));
-    feed(value, |wire: network::ConnectBody| drop(wire.endpoint_config.into_model()));
-    feed(value, |wire: volume::CreateBody| drop(wire.check()));
-    feed(value, |wire: node::NodeSpec| drop(wire.into_model()));
-    feed(value, |wire: secret::Body| drop(wire.into_secret()));
-    feed(value, |wire: swarm::InitBody| drop(wire.into_model()));
-    feed(value, |wire: swarm::JoinBody| drop(wire.into_model()));
-    feed(value, |wire: service::ServiceSpec| {
+    parse_and_convert(value, |wire: container::UpdateBody| drop(wire.into_model()));
+    parse_and_convert(value, |wire: exec::ExecCreate| drop(wire.into_model()));
+    parse_and_convert(value, |wire: network::CreateBody| drop(wire.into_model()));
+    parse_and_convert(value, |wire: network::ConnectBody| drop(wire.endpoint_config.into_model()));
+    parse_and_convert(value, |wire: volume::CreateBody| drop(wire.check()));
+    parse_and_convert(value, |wire: node::NodeSpec| drop(wire.into_model()));
+    parse_and_convert(value, |wire: secret::Body| drop(wire.into_secret()));
+    parse_and_convert(value, |wire: swarm::InitBody| drop(wire.into_model()));
+    parse_and_convert(value, |wire: swarm::JoinBody| drop(wire.into_model()));
+    parse_and_convert(value, |wire: service::ServiceSpec| {
         if let Ok(spec) = wire.into_model() {
             let back = service::ServiceSpec::of(&spec).into_model().expect("what was accepted is accepted again");
             assert_eq!(back, spec);

@@ -5,8 +5,8 @@ mod validate;
 
 use super::config::parse_port;
 use super::mount::Mount;
-use super::{is_default, refuse, wire};
-use limits::{DeviceJson, DeviceRequest, Rates, ThrottleDevice};
+use super::{is_default, reject_unsupported, wire};
+use limits::{DeviceJson, DeviceRequest, ThrottleDevice, ThrottleDevices};
 use serde_json::Value;
 use skep_engine::container::{MASKED_PATHS, READONLY_PATHS};
 use skep_engine::network::host_has_ipv6;
@@ -77,12 +77,12 @@ wire!(
         cgroup_parent: String,
         blkio_weight: u16,
         blkio_weight_device: Device,
-        blkio_device_read_bps: Rates,
-        blkio_device_write_bps: Rates,
+        blkio_device_read_bps: ThrottleDevices,
+        blkio_device_write_bps: ThrottleDevices,
         #[serde(rename = "BlkioDeviceReadIOps")]
-        blkio_device_read_iops: Rates,
+        blkio_device_read_iops: ThrottleDevices,
         #[serde(rename = "BlkioDeviceWriteIOps")]
-        blkio_device_write_iops: Rates,
+        blkio_device_write_iops: ThrottleDevices,
         cpu_period: i64,
         cpu_quota: i64,
         cpu_realtime_period: i64,
@@ -157,7 +157,7 @@ impl HostConfig {
             overlays: Vec::new(),
             tmpfs: self.tmpfs,
             network_mode: self.network_mode,
-            port_bindings: read_bindings(self.port_bindings)?,
+            port_bindings: parse_port_bindings(self.port_bindings)?,
             publish_all_ports: self.publish_all_ports,
             restart_policy,
             auto_remove: self.auto_remove,
@@ -166,7 +166,7 @@ impl HostConfig {
             cap_add: self.cap_add.unwrap_or_default(),
             cap_drop: self.cap_drop.unwrap_or_default(),
             group_add: self.group_add.unwrap_or_default(),
-            dns: read_dns(&self.dns)?,
+            dns: parse_dns_servers(&self.dns)?,
             dns_search: self.dns_search,
             dns_options: self.dns_options,
             extra_hosts: self.extra_hosts.unwrap_or_default(),
@@ -212,7 +212,7 @@ impl HostConfig {
         if !matches!(self.runtime.as_str(), "" | "skep" | "runc" | "io.containerd.runc.v2") {
             return Err(Error::invalid(format!("unknown or invalid runtime name: {}", self.runtime)));
         }
-        refuse(&[
+        reject_unsupported(&[
             ("Cgroup", !self.cgroup.is_empty()),
             ("StorageOpt", !self.storage_opt.is_empty()),
             ("BlkioWeightDevice", some(&self.blkio_weight_device)),
@@ -235,7 +235,7 @@ impl HostConfig {
             binds: list(&host.binds),
             log_config: LogConfig { kind: host.log_config.driver.clone(), config: host.log_config.options.clone() },
             network_mode: if host.network_mode.is_empty() { "default".into() } else { host.network_mode.clone() },
-            port_bindings: write_bindings(&host.port_bindings).into_iter().map(|(k, v)| (k, Some(v))).collect(),
+            port_bindings: port_bindings_json(&host.port_bindings).into_iter().map(|(k, v)| (k, Some(v))).collect(),
             restart_policy: RestartPolicy::of(&host.restart_policy),
             auto_remove: host.auto_remove,
             volumes_from: list(&host.volumes_from),
@@ -244,13 +244,13 @@ impl HostConfig {
             annotations: host.annotations.clone(),
             cap_add: list(&host.cap_add),
             cap_drop: list(&host.cap_drop),
-            cgroupns_mode: or(&host.cgroupns_mode, "host"),
+            cgroupns_mode: or_default(&host.cgroupns_mode, "host"),
             dns: host.dns.iter().map(ToString::to_string).collect(),
             dns_options: host.dns_options.clone(),
             dns_search: host.dns_search.clone(),
             extra_hosts: list(&host.extra_hosts),
             group_add: list(&host.group_add),
-            ipc_mode: or(&host.ipc_mode, "private"),
+            ipc_mode: or_default(&host.ipc_mode, "private"),
             oom_score_adj: host.oom_score_adj,
             pid_mode: host.pid_mode.clone(),
             privileged: host.privileged,
@@ -263,7 +263,7 @@ impl HostConfig {
             shm_size: if shm_size == 0 { SHM_SIZE_DEFAULT } else { shm_size },
             sysctls: host.sysctls.clone(),
             // Tools expect Docker's name for the runtime.
-            runtime: or(&host.runtime, "runc"),
+            runtime: or_default(&host.runtime, "runc"),
             isolation: host.isolation.clone(),
             cpu_shares: resources.cpu_shares,
             memory: resources.memory_bytes,
@@ -304,16 +304,18 @@ fn restricted_paths(given: Option<&Vec<String>>, usual: &[&str], is_privileged: 
     given.cloned().or(usual)
 }
 
-pub(crate) fn or(text: &str, default: &str) -> String {
+pub(crate) fn or_default(text: &str, default: &str) -> String {
     if text.is_empty() { default.into() } else { text.into() }
 }
 
-fn read_dns(servers: &[String]) -> Result<Vec<std::net::IpAddr>> {
+fn parse_dns_servers(servers: &[String]) -> Result<Vec<std::net::IpAddr>> {
     let parse = |text: &String| text.parse().map_err(|_| Error::invalid(format!("invalid DNS server address: {text}")));
     servers.iter().map(parse).collect()
 }
 
-fn read_bindings(wire: BTreeMap<String, Option<Vec<PortBinding>>>) -> Result<BTreeMap<PortKey, Vec<ModelBinding>>> {
+fn parse_port_bindings(
+    wire: BTreeMap<String, Option<Vec<PortBinding>>>,
+) -> Result<BTreeMap<PortKey, Vec<ModelBinding>>> {
     let mut bindings = BTreeMap::new();
     for (key, wanted) in wire {
         let wanted = wanted.unwrap_or_default().into_iter().map(PortBinding::into_model).collect::<Result<Vec<_>>>()?;
@@ -323,7 +325,7 @@ fn read_bindings(wire: BTreeMap<String, Option<Vec<PortBinding>>>) -> Result<BTr
 }
 
 /// Converts the requested port bindings to the API type.
-fn write_bindings(bindings: &BTreeMap<PortKey, Vec<ModelBinding>>) -> BTreeMap<String, Vec<PortBinding>> {
+fn port_bindings_json(bindings: &BTreeMap<PortKey, Vec<ModelBinding>>) -> BTreeMap<String, Vec<PortBinding>> {
     let write = |binding: &ModelBinding| PortBinding {
         host_ip: binding.host_ip.map(|ip| ip.to_string()).unwrap_or_default(),
         host_port: match (binding.host_port, binding.host_port_end) {

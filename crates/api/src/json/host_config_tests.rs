@@ -99,7 +99,7 @@ fn port_ranges() {
     let (model, _) = read(json!({"PortBindings": {"80/tcp": [{"HostPort": "8000-8010"}], "81/udp": null}})).unwrap();
     let binding = &model.port_bindings[&"80/tcp".parse().unwrap()][0];
     assert_eq!((binding.host_port, binding.host_port_end), (8000, 8010));
-    assert_eq!(write_bindings(&model.port_bindings)["80/tcp"][0].host_port, "8000-8010");
+    assert_eq!(port_bindings_json(&model.port_bindings)["80/tcp"][0].host_port, "8000-8010");
     assert!(model.port_bindings[&"81/udp".parse().unwrap()].is_empty());
 }
 

@@ -60,7 +60,7 @@ impl Summary {
 ///
 /// # Errors
 /// A filter value is invalid or names an image that does not exist.
-pub(crate) fn select(
+pub(crate) fn filter_images(
     images: Vec<ImageInfo>,
     all: bool,
     filters: &Filters,
@@ -71,7 +71,7 @@ pub(crate) fn select(
     let bound = |key: &str| filters.values(key).next().map(&find).transpose();
     let before = bound("before")?;
     let since = bound("since")?;
-    let patterns = filters.values("reference").map(Pattern::new).collect::<Result<Vec<_>>>()?;
+    let patterns = filters.values("reference").map(ReferencePattern::new).collect::<Result<Vec<_>>>()?;
     let parents: BTreeSet<String> = images.iter().map(|image| image.parent.clone()).collect();
     let mut chosen: Vec<ImageInfo> = images
         .into_iter()
@@ -99,12 +99,12 @@ pub(crate) fn select(
 }
 
 /// A `reference` filter: a glob pattern in which `*` does not match slashes.
-struct Pattern {
+struct ReferencePattern {
     regex: Regex,
     has_tag: bool,
 }
 
-impl Pattern {
+impl ReferencePattern {
     fn new(text: &str) -> Result<Self> {
         let mut regex = String::from("^");
         for c in text.chars() {
@@ -224,7 +224,7 @@ impl History {
 }
 
 /// Builds the image removal response, with one entry per untagged or deleted image.
-pub(crate) fn removed(done: &[Removed]) -> Vec<Value> {
+pub(crate) fn removal_response(done: &[Removed]) -> Vec<Value> {
     let line = |one: &Removed| match one {
         Removed::Untagged(name) => json!({ "Untagged": name }),
         Removed::Deleted(id) => json!({ "Deleted": id }),
@@ -233,7 +233,7 @@ pub(crate) fn removed(done: &[Removed]) -> Vec<Value> {
 }
 
 /// Builds the response of `GET /distribution/NAME/json`.
-pub(crate) fn distribution(remote: &RemoteDescriptor) -> Value {
+pub(crate) fn distribution_response(remote: &RemoteDescriptor) -> Value {
     let platforms: Vec<Value> =
         remote.platforms.iter().map(|(arch, os)| json!({ "architecture": arch, "os": os })).collect();
     json!({

@@ -31,7 +31,7 @@ fn check(filters: &str, all: bool, expect: &[&str]) {
     let find = |name: &str| {
         some().into_iter().find(|i| i.id == name).ok_or_else(|| Error::not_found(format!("No such image: {name}")))
     };
-    let chosen = select(some(), all, &filters, None, find).unwrap();
+    let chosen = filter_images(some(), all, &filters, None, find).unwrap();
     let ids: Vec<_> = chosen.iter().map(|image| image.id.trim_start_matches("sha256:")).collect();
     assert_eq!(ids, expect, "{filters:?}");
 }
@@ -55,7 +55,7 @@ fn filters_choose() {
 #[test]
 fn a_reference_filter_hides_other_names() {
     let filters = Filters::parse(r#"{"reference":["app"]}"#).unwrap();
-    let chosen = select(some(), false, &filters, None, |_| unreachable!()).unwrap();
+    let chosen = filter_images(some(), false, &filters, None, |_| unreachable!()).unwrap();
     assert_eq!(chosen[0].repo_tags, ["app:latest"]);
 }
 

@@ -20,10 +20,10 @@ pub(crate) mod plugin;
 pub(crate) mod privileges;
 pub(crate) mod secret;
 pub(crate) mod service;
-pub(crate) mod service_in;
+pub(crate) mod service_from_model;
 mod service_omitted;
-pub(crate) mod service_out;
 mod service_state;
+pub(crate) mod service_to_model;
 pub(crate) mod stats;
 pub(crate) mod swarm;
 pub(crate) mod system;
@@ -124,7 +124,7 @@ pub(crate) fn map_or_null<V>(map: BTreeMap<String, V>) -> Option<BTreeMap<String
 }
 
 /// Converts a duration to nanoseconds, saturating at about 292 years.
-pub(crate) fn nanos(duration: Duration) -> i64 {
+pub(crate) fn to_nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
@@ -132,7 +132,7 @@ pub(crate) fn nanos(duration: Duration) -> i64 {
 ///
 /// # Errors
 /// The value is negative. The message names the field `what`.
-pub(crate) fn duration(what: &str, nanos: i64) -> Result<Duration> {
+pub(crate) fn duration_from_nanos(what: &str, nanos: i64) -> Result<Duration> {
     match u64::try_from(nanos) {
         Ok(nanos) => Ok(Duration::from_nanos(nanos)),
         Err(_) => Err(Error::invalid(format!("{what} cannot be negative"))),
@@ -140,14 +140,14 @@ pub(crate) fn duration(what: &str, nanos: i64) -> Result<Duration> {
 }
 
 /// Returns the error for a field that is set but that skep does not support.
-pub(crate) fn unsupported(field: &str) -> Error {
+pub(crate) fn unsupported_error(field: &str) -> Error {
     Error::not_implemented(format!("{field} is not supported"))
 }
 
 /// Takes (name, is set) pairs of unsupported fields and returns an error for the first that is set.
-pub(crate) fn refuse(fields: &[(&str, bool)]) -> Result<()> {
+pub(crate) fn reject_unsupported(fields: &[(&str, bool)]) -> Result<()> {
     match fields.iter().find(|(_, set)| *set) {
-        Some((name, _)) => Err(unsupported(name)),
+        Some((name, _)) => Err(unsupported_error(name)),
         None => Ok(()),
     }
 }

@@ -1,6 +1,6 @@
 //! The long-form `Mount`, shared by containers and services, and `MountPoint`.
 
-use super::{is_default, refuse, unsupported, wire};
+use super::{is_default, reject_unsupported, unsupported_error, wire};
 use skep_model::container::{BindRecursion, Mount as ModelMount, MountKind, MountPoint as ModelMountPoint};
 use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
@@ -118,7 +118,7 @@ impl Mount {
             "volume" | "" => MountKind::Volume,
             "tmpfs" => MountKind::Tmpfs,
             "image" => MountKind::Image,
-            "npipe" | "cluster" => return Err(unsupported(&format!("mount type {:?}", self.kind))),
+            "npipe" | "cluster" => return Err(unsupported_error(&format!("mount type {:?}", self.kind))),
             other => return Err(Error::invalid(format!("mount type unknown: {other:?}"))),
         };
         let invalid = |why: &str| Err(Error::invalid(format!("invalid mount config for type {:?}: {why}", self.kind)));
@@ -141,9 +141,9 @@ impl Mount {
             MountKind::Tmpfs if !self.source.is_empty() => return invalid("field Source must not be specified"),
             MountKind::Bind | MountKind::Tmpfs | MountKind::Volume | MountKind::Image => {}
         }
-        refuse(&[("ClusterOptions", self.cluster_options.is_some())])?;
+        reject_unsupported(&[("ClusterOptions", self.cluster_options.is_some())])?;
         let bind = self.bind_options.unwrap_or_default();
-        refuse(&[("BindOptions.CreateMountpoint", bind.create_mountpoint)])?;
+        reject_unsupported(&[("BindOptions.CreateMountpoint", bind.create_mountpoint)])?;
         if bind.read_only_force_recursive && (bind.read_only_non_recursive || bind.non_recursive) {
             return invalid("ReadOnlyForceRecursive conflicts with the other options");
         }

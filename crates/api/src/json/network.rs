@@ -1,7 +1,7 @@
 //! API types for networks. Local and swarm networks share one representation.
 
 use super::swarm::Meta;
-use super::{is_default, map_or_null, refuse, wire};
+use super::{is_default, map_or_null, reject_unsupported, wire};
 use crate::filters::Filters;
 use crate::json::endpoint::EndpointSettings;
 use crate::json::mount::Driver;
@@ -139,7 +139,7 @@ impl CreateBody {
         }
         let has_name = |from: &ConfigFrom| !from.network.is_empty();
         let ipam_driver = self.ipam.as_ref().map_or("", |ipam| ipam.driver.as_str());
-        refuse(&[
+        reject_unsupported(&[
             ("ConfigOnly in a swarm", self.driver == "overlay" && self.config_only),
             ("ConfigFrom in a swarm", self.driver == "overlay" && self.config_from.as_ref().is_some_and(has_name)),
             ("another IPAM driver than \"default\"", !matches!(ipam_driver, "" | "default")),
@@ -149,7 +149,7 @@ impl CreateBody {
 
 impl IpamConfig {
     fn into_model(self) -> Result<ModelIpam> {
-        fn optional<T: std::str::FromStr>(text: &str, what: &str) -> Result<Option<T>> {
+        fn parse_optional<T: std::str::FromStr>(text: &str, what: &str) -> Result<Option<T>> {
             if text.is_empty() {
                 return Ok(None);
             }
@@ -160,13 +160,13 @@ impl IpamConfig {
         }
         let mut aux_addresses = BTreeMap::new();
         for (name, text) in self.auxiliary {
-            let address = optional(&text, "auxiliary address")?;
+            let address = parse_optional(&text, "auxiliary address")?;
             aux_addresses.insert(name, address.ok_or_else(|| Error::invalid("invalid auxiliary address: empty"))?);
         }
         let config = ModelIpam {
-            subnet: optional(&self.subnet, "subnet")?,
-            ip_range: optional(&self.ip_range, "ip-range")?,
-            gateway: optional(&self.gateway, "gateway address")?,
+            subnet: parse_optional(&self.subnet, "subnet")?,
+            ip_range: parse_optional(&self.ip_range, "ip-range")?,
+            gateway: parse_optional(&self.gateway, "gateway address")?,
             aux_addresses,
             unknown: Unknown::NONE,
         };
@@ -224,7 +224,7 @@ pub(crate) struct Network {
     #[serde(rename = "ConfigOnly")]
     config_only: bool,
     #[serde(rename = "Containers")]
-    containers: Option<BTreeMap<String, Member>>,
+    containers: Option<BTreeMap<String, NetworkContainerJson>>,
     #[serde(rename = "Options")]
     options: Option<BTreeMap<String, String>>,
     #[serde(rename = "Labels")]
@@ -238,7 +238,7 @@ pub(crate) struct Network {
 }
 
 #[derive(Debug, Serialize)]
-struct Member {
+struct NetworkContainerJson {
     #[serde(rename = "Name")]
     name: String,
     #[serde(rename = "EndpointID")]
@@ -257,12 +257,12 @@ impl Network {
         let mut network = Self::of_spec(&info.spec, info.id.to_string(), info.created, info.vni);
         network.scope = if swarm { "swarm" } else { "local" };
         let member = |(id, leg): (&skep_model::id::ContainerId, &skep_model::network::NetworkContainer)| {
-            (id.to_string(), Member::of(leg))
+            (id.to_string(), NetworkContainerJson::of(leg))
         };
-        let mut members: BTreeMap<String, Member> = info.containers.iter().map(member).collect();
+        let mut members: BTreeMap<String, NetworkContainerJson> = info.containers.iter().map(member).collect();
         if let Some(leg) = &info.balancer {
             let key = if info.spec.ingress { "ingress-sbox".to_owned() } else { format!("lb-{}", info.spec.name) };
-            members.insert(key, Member::of(leg));
+            members.insert(key, NetworkContainerJson::of(leg));
         }
         network.containers = Some(members);
         if swarm {
@@ -362,7 +362,7 @@ impl Network {
         self.scope == "swarm"
     }
 
-    pub(crate) fn predefined(&self) -> bool {
+    pub(crate) fn is_predefined(&self) -> bool {
         PREDEFINED.contains(&self.name.as_str())
     }
 
@@ -376,7 +376,7 @@ impl Network {
                 return Err(Error::invalid(format!("invalid filter: 'type'='{kind}'")));
             }
         }
-        let builtin = self.predefined() || self.ingress;
+        let builtin = self.is_predefined() || self.ingress;
         let empty = BTreeMap::new();
         let dangling = filters.boolean("dangling")?;
         Ok(filters.exact("driver", &self.driver)
@@ -391,14 +391,14 @@ impl Network {
     /// Whether the network matches the prune filters and is not built in. Does not check whether it is in use.
     pub(crate) fn may_prune(&self, filters: &Filters, until: Option<Timestamp>) -> bool {
         let empty = BTreeMap::new();
-        !self.predefined()
+        !self.is_predefined()
             && !self.ingress
             && until.is_none_or(|until| self.created_at < until)
             && filters.matches_label_filters(self.labels.as_ref().unwrap_or(&empty))
     }
 }
 
-impl Member {
+impl NetworkContainerJson {
     fn of(leg: &skep_model::network::NetworkContainer) -> Self {
         let text = |address: Option<ipnet::IpNet>| address.map(|a| a.to_string()).unwrap_or_default();
         Self {

@@ -1,6 +1,6 @@
 //! Nodes of the swarm.
 
-use super::swarm::{Meta, TlsInfo, read_availability};
+use super::swarm::{Meta, TlsInfo, parse_availability};
 use super::{is_default, wire};
 use crate::filters::Filters;
 use serde::Serialize;
@@ -32,8 +32,8 @@ impl NodeSpec {
         Ok(ModelSpec {
             name: self.name,
             labels: self.labels,
-            role: read_role(&self.role)?,
-            availability: read_availability(&self.availability)?,
+            role: parse_role(&self.role)?,
+            availability: parse_availability(&self.availability)?,
             unknown: Unknown::NONE,
         })
     }
@@ -48,7 +48,7 @@ impl NodeSpec {
     }
 }
 
-fn read_role(text: &str) -> Result<Role> {
+fn parse_role(text: &str) -> Result<Role> {
     match text {
         "worker" => Ok(Role::Worker),
         "manager" => Ok(Role::Manager),
@@ -151,7 +151,7 @@ impl Node {
                 resources: Resources {
                     nano_cpus: told.nano_cpus,
                     memory_bytes: told.memory_bytes,
-                    generic: write_generic(told),
+                    generic: generic_resources_json(told),
                 },
                 engine: Engine {
                     engine_version: told.engine_version.clone(),
@@ -175,25 +175,25 @@ impl Node {
 }
 
 /// Lists a node's generic resources in the API's form.
-fn write_generic(told: &NodeDescription) -> Vec<Value> {
-    let counted = told.generic_resources.iter().map(|(kind, count)| discrete(kind, *count));
-    counted.chain(told.named_resources.iter().flat_map(|(kind, names)| named(kind, names))).collect()
+fn generic_resources_json(told: &NodeDescription) -> Vec<Value> {
+    let counted = told.generic_resources.iter().map(|(kind, count)| discrete_resource_json(kind, *count));
+    counted.chain(told.named_resources.iter().flat_map(|(kind, names)| named_resources_json(kind, names))).collect()
 }
 
 /// Lists the generic resources assigned to a task in the API's form.
-pub(crate) fn write_assigned(resources: &BTreeMap<String, AssignedResource>) -> Vec<Value> {
+pub(crate) fn assigned_resources_json(resources: &BTreeMap<String, AssignedResource>) -> Vec<Value> {
     let write = |(kind, given): (&String, &AssignedResource)| match given {
-        AssignedResource::Count(count) => vec![discrete(kind, *count)],
-        AssignedResource::Named(names) => named(kind, names),
+        AssignedResource::Count(count) => vec![discrete_resource_json(kind, *count)],
+        AssignedResource::Named(names) => named_resources_json(kind, names),
     };
     resources.iter().flat_map(write).collect()
 }
 
-fn discrete(kind: &str, count: i64) -> Value {
+fn discrete_resource_json(kind: &str, count: i64) -> Value {
     json!({ "DiscreteResourceSpec": { "Kind": kind, "Value": count } })
 }
 
-fn named(kind: &str, names: &BTreeSet<String>) -> Vec<Value> {
+fn named_resources_json(kind: &str, names: &BTreeSet<String>) -> Vec<Value> {
     names.iter().map(|name| json!({ "NamedResourceSpec": { "Kind": kind, "Value": name } })).collect()
 }
 
@@ -201,9 +201,9 @@ fn named(kind: &str, names: &BTreeSet<String>) -> Vec<Value> {
 ///
 /// # Errors
 /// A filter value is invalid.
-pub(crate) fn matches(node: &Model, filters: &Filters) -> Result<bool> {
+pub(crate) fn matches_filters(node: &Model, filters: &Filters) -> Result<bool> {
     for role in filters.values("role") {
-        read_role(role)?;
+        parse_role(role)?;
     }
     for membership in filters.values("membership") {
         if !matches!(membership, "accepted" | "pending") {
@@ -273,9 +273,9 @@ mod tests {
 
     #[test]
     fn filters_choose() {
-        let check = |filters: &str| matches(&node(), &Filters::parse(filters).unwrap()).unwrap();
+        let check = |filters: &str| matches_filters(&node(), &Filters::parse(filters).unwrap()).unwrap();
         assert!(check(r#"{"role":["manager"],"name":["node"],"id":["uy"],"membership":["accepted"]}"#));
         assert!(!check(r#"{"role":["worker"]}"#) && !check(r#"{"membership":["pending"]}"#));
-        assert!(matches(&node(), &Filters::parse(r#"{"role":["x"]}"#).unwrap()).is_err());
+        assert!(matches_filters(&node(), &Filters::parse(r#"{"role":["x"]}"#).unwrap()).is_err());
     }
 }

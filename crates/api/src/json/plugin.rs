@@ -8,7 +8,7 @@ use skep_model::Result;
 pub(crate) const FILTERS: [&str; 2] = ["capability", "enabled"];
 
 /// Converts a plugin to the JSON for `inspect` and `ls`. The config's fields already have the API's names.
-pub(crate) fn plugin(plugin: &PluginInfo) -> Value {
+pub(crate) fn plugin_json(plugin: &PluginInfo) -> Value {
     json!({
         "Id": plugin.id,
         "Name": plugin.name,
@@ -23,7 +23,7 @@ pub(crate) fn plugin(plugin: &PluginInfo) -> Value {
 ///
 /// # Errors
 /// A filter value is invalid.
-pub(crate) fn matches(plugin: &PluginInfo, filters: &Filters) -> Result<bool> {
+pub(crate) fn matches_filters(plugin: &PluginInfo, filters: &Filters) -> Result<bool> {
     let enabled = filters.boolean("enabled")?;
     // For example, `volumedriver` matches `docker.volumedriver/1.0`.
     let offers = |wanted: &str| {
@@ -45,7 +45,7 @@ mod tests {
         let mut config = PluginConfig::default();
         config.interface.types = vec!["docker.volumedriver/1.0".into()];
         let one = PluginInfo { enabled: true, config, ..PluginInfo::default() };
-        let check = |text: &str| matches(&one, &Filters::parse(text).unwrap()).unwrap();
+        let check = |text: &str| matches_filters(&one, &Filters::parse(text).unwrap()).unwrap();
         assert!(check("") && check(r#"{"enabled":["true"],"capability":["volumedriver"]}"#));
         assert!(!check(r#"{"enabled":["false"]}"#) && !check(r#"{"capability":["networkdriver"]}"#));
     }

@@ -1,6 +1,6 @@
 //! Converts between a service's `Privileges` and the `--security-opt` values of its containers.
 
-use super::refuse;
+use super::reject_unsupported;
 use super::service::{PrivilegeMode, Privileges};
 use super::swarm::base64;
 use base64::Engine as _;
@@ -21,7 +21,7 @@ impl Privileges {
     /// # Errors
     /// An option is for another operating system, or a mode is unknown.
     pub(crate) fn into_options(self) -> Result<Vec<String>> {
-        refuse(&[("Privileges.CredentialSpec", self.credential_spec.is_some())])?;
+        reject_unsupported(&[("Privileges.CredentialSpec", self.credential_spec.is_some())])?;
         let mut options = Vec::new();
         // As for containers, this has no effect if the kernel lacks SELinux.
         let context = self.selinux_context.unwrap_or_default();
@@ -38,7 +38,7 @@ impl Privileges {
         match (seccomp.mode.as_str(), seccomp.profile) {
             ("" | "default", _) => {}
             ("unconfined", _) => options.push(SECCOMP_UNCONFINED.to_owned()),
-            ("custom", Some(Value::String(profile))) => options.push(format!("{SECCOMP}{}", decode(&profile)?)),
+            ("custom", Some(Value::String(profile))) => options.push(format!("{SECCOMP}{}", decode_profile(&profile)?)),
             (mode, _) => return Err(Error::invalid(format!("invalid seccomp mode {mode:?}"))),
         }
         match self.app_armor.unwrap_or_default().mode.as_str() {
@@ -75,7 +75,7 @@ impl Privileges {
     }
 }
 
-fn decode(profile: &str) -> Result<String> {
+fn decode_profile(profile: &str) -> Result<String> {
     let bytes = STANDARD.decode(profile).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     bytes.ok_or_else(|| Error::invalid("the seccomp profile is not base64 of a text"))
 }

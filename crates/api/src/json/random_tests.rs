@@ -1,7 +1,7 @@
 //! Checks that untrusted JSON never panics a conversion, using random values under known field names and valid bodies
 //! with one part mutated.
 
-use super::feed::feed_all;
+use super::feed::parse_as_all_bodies;
 use super::image;
 use crate::filters::Filters;
 use rand::rngs::StdRng;
@@ -80,7 +80,7 @@ fn random_bodies_never_panic() {
     let names: Vec<&str> = NAMES.split_whitespace().collect();
     for seed in 0..ROUNDS {
         let mut rng = StdRng::seed_from_u64(seed);
-        feed_all(&random(&mut rng, &names, 6));
+        parse_as_all_bodies(&random(&mut rng, &names, 6));
     }
 }
 
@@ -88,7 +88,7 @@ fn random_bodies_never_panic() {
 fn known_bodies_with_one_odd_part_never_panic() {
     let names: Vec<&str> = NAMES.split_whitespace().collect();
     let known = [
-        super::service_out::tests::full(),
+        super::service_from_model::tests::full(),
         json!({"Image": "i", "Cmd": ["a"], "ExposedPorts": {"80/tcp": {}}, "Healthcheck": {"Test": ["NONE"]},
             "HostConfig": {"PortBindings": {"80/tcp": [{"HostIp": "1.2.3.4", "HostPort": "80-90"}]},
                 "Mounts": [{"Type": "bind", "Source": "/a", "Target": "/b", "BindOptions": {"CreateMountpoint": true}}],
@@ -102,7 +102,7 @@ fn known_bodies_with_one_odd_part_never_panic() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut body = known.choose(&mut rng).unwrap().clone();
         mutate(&mut body, &mut rng, &names);
-        feed_all(&body);
+        parse_as_all_bodies(&body);
     }
 }
 
@@ -115,6 +115,6 @@ fn random_filters_never_panic() {
         for key in names {
             let _ = (filters.boolean(key), filters.pattern(key, "text"), filters.prefix(key, "text"));
         }
-        let _ = image::select(vec![], true, &filters, None, |_| Err(skep_model::Error::not_found("")));
+        let _ = image::filter_images(vec![], true, &filters, None, |_| Err(skep_model::Error::not_found("")));
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct Body {
 }
 
 /// Name, labels, data and the template driver's name.
-type Parts = (String, BTreeMap<String, String>, Vec<u8>, String);
+type SpecFields = (String, BTreeMap<String, String>, Vec<u8>, String);
 
 impl Body {
     /// Converts to a secret spec.
@@ -48,7 +48,7 @@ impl Body {
         Ok(ConfigSpec { name, labels, data, template_driver, unknown: Unknown::NONE })
     }
 
-    fn into_parts(self) -> Result<Parts> {
+    fn into_parts(self) -> Result<SpecFields> {
         check_driver("Driver", self.driver.as_ref(), &[""])?;
         check_driver("Templating", self.templating.as_ref(), &["", TEMPLATE_DRIVER])?;
         let template_driver = self.templating.map(|driver| driver.name).unwrap_or_default();
@@ -78,7 +78,7 @@ wire!(Id {
 });
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Object {
+pub(crate) struct SecretOrConfig {
     #[serde(rename = "ID")]
     id: String,
     #[serde(flatten)]
@@ -98,17 +98,17 @@ struct Spec {
     templating: Option<Driver>,
 }
 
-fn templating(driver: &str) -> Option<Driver> {
+fn templating_driver(driver: &str) -> Option<Driver> {
     (!driver.is_empty()).then(|| Driver { name: driver.to_owned(), ..Driver::default() })
 }
 
-impl Object {
+impl SecretOrConfig {
     pub(crate) fn of_secret(secret: &ModelSecret) -> Self {
         let spec = Spec {
             name: secret.spec.name.clone(),
             labels: secret.spec.labels.clone(),
             data: None,
-            templating: templating(&secret.spec.template_driver),
+            templating: templating_driver(&secret.spec.template_driver),
         };
         Self { id: secret.id.to_string(), meta: Meta::of(&secret.meta), spec }
     }
@@ -118,13 +118,13 @@ impl Object {
             name: config.spec.name.clone(),
             labels: config.spec.labels.clone(),
             data: Some(base64(&config.spec.data)),
-            templating: templating(&config.spec.template_driver),
+            templating: templating_driver(&config.spec.template_driver),
         };
         Self { id: config.id.to_string(), meta: Meta::of(&config.meta), spec }
     }
 }
 
-pub(crate) fn matches(id: &str, name: &str, labels: &BTreeMap<String, String>, filters: &Filters) -> bool {
+pub(crate) fn matches_filters(id: &str, name: &str, labels: &BTreeMap<String, String>, filters: &Filters) -> bool {
     filters.prefix("id", id)
         && filters.prefix("name", name)
         && filters.exact("names", name)
@@ -146,10 +146,10 @@ mod tests {
         let spec = body(wire.clone()).into_secret().unwrap();
         assert_eq!(spec.data, b"hunter2");
         let secret = ModelSecret { spec, ..ModelSecret::default() };
-        let out = serde_json::to_string(&Object::of_secret(&secret)).unwrap();
+        let out = serde_json::to_string(&SecretOrConfig::of_secret(&secret)).unwrap();
         assert!(!out.contains("aHVudGVyMg") && !out.contains("Data"), "{out}");
         let config = ModelConfig { spec: body(wire).into_config().unwrap(), ..ModelConfig::default() };
-        assert!(serde_json::to_string(&Object::of_config(&config)).unwrap().contains("aHVudGVyMg=="));
+        assert!(serde_json::to_string(&SecretOrConfig::of_config(&config)).unwrap().contains("aHVudGVyMg=="));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! API types for services. The conversions are in `service_in` and `service_out`.
+//! API types for services. The conversions are in `service_to_model` and `service_from_model`.
 
 use super::config::Healthcheck;
 use super::host_config::Ulimit;

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::mem::take;
 
 /// An optional part of a spec: its name, a function that tests whether it is omitted, and a function that removes it.
-type Part = (&'static str, fn(&ServiceSpec) -> bool, fn(&mut ServiceSpec));
+type OptionalPart = (&'static str, fn(&ServiceSpec) -> bool, fn(&mut ServiceSpec));
 
-const PARTS: [Part; 8] = [
+const PARTS: [OptionalPart; 8] = [
     ("EndpointSpec", |spec| spec.endpoint_spec.is_none(), |spec| spec.endpoint_spec = None),
     ("Resources", |spec| spec.task_template.resources.is_none(), |spec| spec.task_template.resources = None),
     ("Placement", |spec| spec.task_template.placement.is_none(), |spec| spec.task_template.placement = None),

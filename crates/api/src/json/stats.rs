@@ -53,13 +53,13 @@ impl Stats {
             read: now.at.to_rfc3339(),
             preread: before.map(|before| before.at).unwrap_or_default().to_rfc3339(),
             pids_stats: pids.into(),
-            blkio_stats: block(now, running),
+            blkio_stats: block_io_json(now, running),
             num_procs: 0,
             storage_stats: json!({}),
             cpu_stats: Cpu::of(&now.cpu),
             precpu_stats: Cpu::of(before.map_or(&none, |before| &before.cpu)),
-            memory_stats: memory(now, running),
-            networks: now.interfaces.iter().map(|(name, i)| (name.clone(), interface(i))).collect(),
+            memory_stats: memory_stats_json(now, running),
+            networks: now.interfaces.iter().map(|(name, i)| (name.clone(), interface_json(i))).collect(),
         }
     }
 }
@@ -79,7 +79,7 @@ impl Cpu {
     }
 }
 
-fn memory(now: &Counters, running: bool) -> Value {
+fn memory_stats_json(now: &Counters, running: bool) -> Value {
     if !running {
         return json!({});
     }
@@ -94,7 +94,7 @@ fn memory(now: &Counters, running: bool) -> Value {
     })
 }
 
-fn block(now: &Counters, running: bool) -> Value {
+fn block_io_json(now: &Counters, running: bool) -> Value {
     let entry = |op: &str, value: u64| json!({ "major": 0, "minor": 0, "op": op, "value": value });
     let bytes = if running {
         json!([entry("read", now.block.read_bytes), entry("write", now.block.write_bytes)])
@@ -108,7 +108,7 @@ fn block(now: &Counters, running: bool) -> Value {
     })
 }
 
-fn interface(i: &skep_engine::container::InterfaceCounters) -> Value {
+fn interface_json(i: &skep_engine::container::InterfaceCounters) -> Value {
     json!({
         "rx_bytes": i.rx_bytes, "rx_packets": i.rx_packets, "rx_errors": i.rx_errors, "rx_dropped": i.rx_dropped,
         "tx_bytes": i.tx_bytes, "tx_packets": i.tx_packets, "tx_errors": i.tx_errors, "tx_dropped": i.tx_dropped

@@ -1,7 +1,7 @@
 //! API types for swarm init, join, settings and tokens, and the metadata that all swarm objects share.
 
 use super::mount::Driver;
-use super::{Redacted, duration, is_default, nanos, unsupported, wire};
+use super::{Redacted, duration_from_nanos, is_default, to_nanos, unsupported_error, wire};
 use crate::backend::{InitRequest, JoinRequest};
 use serde::Serialize;
 use skep_model::cluster::{Cluster, ClusterSpec, ExternalCa as ModelExternalCa, Meta as ModelMeta, SecretBytes};
@@ -108,7 +108,7 @@ impl SwarmSpec {
         if !matches!(self.name.as_str(), "" | "default") {
             return Err(Error::invalid(r#"invalid swarm spec: expected name to be "default""#));
         }
-        super::refuse(&[(
+        super::reject_unsupported(&[(
             "TaskDefaults.LogDriver",
             self.task_defaults.log_driver.is_some_and(|d| d != Driver::default()),
         )])?;
@@ -126,8 +126,14 @@ impl SwarmSpec {
         set_if_nonzero(&mut spec.log_entries_for_slow_followers, self.raft.log_entries_for_slow_followers);
         check_tick_unchanged("ElectionTick", spec.election_tick, self.raft.election_tick)?;
         check_tick_unchanged("HeartbeatTick", spec.heartbeat_tick, self.raft.heartbeat_tick)?;
-        set_if_nonzero(&mut spec.heartbeat_period, duration("HeartbeatPeriod", self.dispatcher.heartbeat_period)?);
-        set_if_nonzero(&mut spec.node_cert_expiry, duration("NodeCertExpiry", self.ca_config.node_cert_expiry)?);
+        set_if_nonzero(
+            &mut spec.heartbeat_period,
+            duration_from_nanos("HeartbeatPeriod", self.dispatcher.heartbeat_period)?,
+        );
+        set_if_nonzero(
+            &mut spec.node_cert_expiry,
+            duration_from_nanos("NodeCertExpiry", self.ca_config.node_cert_expiry)?,
+        );
         spec.ca_force_rotate = spec.ca_force_rotate.max(self.ca_config.force_rotate);
         spec.external_cas =
             self.ca_config.external_cas.into_iter().map(ExternalCa::into_model).collect::<Result<_>>()?;
@@ -149,9 +155,9 @@ impl SwarmSpec {
                 election_tick: spec.election_tick,
                 heartbeat_tick: spec.heartbeat_tick,
             },
-            dispatcher: Dispatcher { heartbeat_period: nanos(spec.heartbeat_period) },
+            dispatcher: Dispatcher { heartbeat_period: to_nanos(spec.heartbeat_period) },
             ca_config: CaConfig {
-                node_cert_expiry: nanos(spec.node_cert_expiry),
+                node_cert_expiry: to_nanos(spec.node_cert_expiry),
                 force_rotate: spec.ca_force_rotate,
                 external_cas: spec.external_cas.iter().map(ExternalCa::of).collect(),
                 signing_ca_cert: spec.signing_ca_cert.clone(),
@@ -247,7 +253,7 @@ impl InitBody {
             data_path_port: u16::try_from(self.data_path_port).unwrap_or_default(),
             default_addr_pool: pools.collect::<Result<_>>()?,
             subnet_size,
-            availability: read_availability(&self.availability)?,
+            availability: parse_availability(&self.availability)?,
             force_new_cluster: self.force_new_cluster,
             spec,
             restore: None,
@@ -284,7 +290,7 @@ impl JoinBody {
             data_path_addr: self.data_path_addr,
             remote_addrs: self.remote_addrs,
             join_token: self.join_token.0,
-            availability: read_availability(&self.availability)?,
+            availability: parse_availability(&self.availability)?,
         })
     }
 }
@@ -296,7 +302,7 @@ wire!(AddressBody { advertise_addr: String, data_path_addr: String, manager_addr
 ///
 /// # Errors
 /// The value is not `active`, `pause` or `drain`.
-pub(crate) fn read_availability(text: &str) -> Result<Availability> {
+pub(crate) fn parse_availability(text: &str) -> Result<Availability> {
     match text {
         "" | "active" => Ok(Availability::Active),
         "pause" => Ok(Availability::Pause),
@@ -388,7 +394,7 @@ impl ClusterInfo {
 pub(crate) fn check_driver(field: &str, driver: Option<&Driver>, allowed: &[&str]) -> Result<()> {
     match driver {
         Some(driver) if !allowed.contains(&driver.name.as_str()) => {
-            Err(unsupported(&format!("{field} {:?}", driver.name)))
+            Err(unsupported_error(&format!("{field} {:?}", driver.name)))
         }
         _ => Ok(()),
     }

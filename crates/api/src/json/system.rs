@@ -132,7 +132,7 @@ impl Version {
 
 /// The number of containers in each state, and the number of images.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counts {
+pub(crate) struct ObjectCounts {
     pub(crate) running: usize,
     pub(crate) paused: usize,
     pub(crate) stopped: usize,
@@ -153,7 +153,7 @@ pub(crate) struct SwarmSection {
 pub(crate) struct InfoInputs<'a> {
     pub(crate) system: &'a SystemInfo,
     pub(crate) machine: &'a HostInfo,
-    pub(crate) counts: Counts,
+    pub(crate) counts: ObjectCounts,
     pub(crate) swarm: SwarmSection,
     /// The load balancer that netd uses, or the reason why it is unknown.
     pub(crate) balancer: String,
@@ -429,7 +429,7 @@ mod tests {
     }
 
     fn facts<'a>(system: &'a SystemInfo, machine: &'a HostInfo, swarm: SwarmSection) -> InfoInputs<'a> {
-        let counts = Counts { running: 2, paused: 0, stopped: 1, images: 3 };
+        let counts = ObjectCounts { running: 2, paused: 0, stopped: 1, images: 3 };
         let balancer = "nftables".to_owned();
         InfoInputs { system, machine, counts, swarm, balancer, apparmor: false, warnings: vec![], now: Timestamp(1) }
     }

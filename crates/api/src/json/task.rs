@@ -2,7 +2,7 @@
 
 use super::is_default;
 use super::network::TaskNetwork;
-use super::node::write_assigned;
+use super::node::assigned_resources_json;
 use super::service::{PortConfig, TaskSpec};
 use super::swarm::{Meta, Version};
 use crate::filters::Filters;
@@ -94,7 +94,7 @@ impl Task {
             status: Status::of(task),
             desired_state: task.desired_state.as_str(),
             attachments,
-            generic_resources: write_assigned(&task.resources),
+            generic_resources: assigned_resources_json(&task.resources),
             job_iteration: task.job_iteration.map(|index| Version { index }),
         }
     }

@@ -1,6 +1,6 @@
 //! API types and filters for volumes.
 
-use super::{map_or_null, refuse, wire};
+use super::{map_or_null, reject_unsupported, wire};
 use crate::filters::Filters;
 use serde::Serialize;
 use skep_model::Result;
@@ -26,7 +26,7 @@ impl CreateBody {
     /// # Errors
     /// The request is for a cluster volume, or the name is invalid.
     pub(crate) fn check(&self) -> Result<()> {
-        refuse(&[("ClusterVolumeSpec", self.cluster_volume_spec.is_some())])?;
+        reject_unsupported(&[("ClusterVolumeSpec", self.cluster_volume_spec.is_some())])?;
         if self.name.is_empty() {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl Volume {
             mountpoint: volume.mountpoint.clone(),
             name: volume.name.clone(),
             options: map_or_null(volume.options.clone()),
-            status: status(volume),
+            status: status_fields(volume),
             scope: if volume.global { "global" } else { "local" },
             usage_data: None,
         }
@@ -88,7 +88,7 @@ impl Volume {
 ///
 /// # Errors
 /// A filter value is invalid.
-pub(crate) fn matches(volume: &VolumeInfo, used: bool, filters: &Filters) -> Result<bool> {
+pub(crate) fn matches_filters(volume: &VolumeInfo, used: bool, filters: &Filters) -> Result<bool> {
     let dangling = filters.boolean("dangling")?;
     Ok(dangling.is_none_or(|wanted| wanted != used)
         && filters.exact("driver", if volume.driver.is_empty() { "local" } else { &volume.driver })
@@ -96,7 +96,7 @@ pub(crate) fn matches(volume: &VolumeInfo, used: bool, filters: &Filters) -> Res
         && filters.labels("label", &volume.labels))
 }
 
-fn status(volume: &VolumeInfo) -> BTreeMap<&'static str, String> {
+fn status_fields(volume: &VolumeInfo) -> BTreeMap<&'static str, String> {
     let used_by = (!volume.used_by.is_empty()).then(|| ("UsedBy", volume.used_by.clone()));
     let stale_since = volume.stale_since.is_set().then(|| ("StaleSince", volume.stale_since.to_rfc3339()));
     used_by.into_iter().chain(stale_since).collect()
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn dangling_means_unused() {
         let volume = VolumeInfo { name: "v".into(), ..VolumeInfo::default() };
-        let check = |used, text: &str| matches(&volume, used, &Filters::parse(text).unwrap()).unwrap();
+        let check = |used, text: &str| matches_filters(&volume, used, &Filters::parse(text).unwrap()).unwrap();
         assert!(check(false, r#"{"dangling":["1"]}"#) && !check(true, r#"{"dangling":["true"]}"#));
         assert!(check(true, r#"{"dangling":["false"],"name":["v"],"driver":["local"]}"#));
     }

@@ -17,7 +17,7 @@ pub(super) async fn is_downgrade(
     found: &ImagePin,
     tagged: &ImagesByNode,
 ) -> bool {
-    let Some(running) = other_build(service, image, found) else { return false };
+    let Some(running) = find_differing_pin(service, image, found) else { return false };
     if found.named_at < running.named_at.max(service.followed_build_at) {
         return true;
     }
@@ -29,12 +29,12 @@ pub(super) async fn is_downgrade(
     if found.named_at > earliest_pin_time(service, running, &control.tasks_of_service(&service.id)) {
         return false;
     }
-    if let Some(named_at) = reported_time(tagged, running) {
+    if let Some(named_at) = reported_tag_time(tagged, running) {
         return found.named_at < named_at;
     }
     // A later build on the same node has taken over the tag.
     match control.holdings("").await {
-        Ok(all) => reported_time(&all, running).is_none_or(|named_at| found.named_at < named_at),
+        Ok(all) => reported_tag_time(&all, running).is_none_or(|named_at| found.named_at < named_at),
         Err(error) => {
             tracing::debug!(%error, service = service.spec.name, "the age of a service's build is not known");
             true
@@ -43,7 +43,7 @@ pub(super) async fn is_downgrade(
 }
 
 /// Returns the pin of `service` if it has the same tag as `found` but is a different build.
-fn other_build<'a>(service: &'a Service, image: &str, found: &ImagePin) -> Option<&'a ImagePin> {
+fn find_differing_pin<'a>(service: &'a Service, image: &str, found: &ImagePin) -> Option<&'a ImagePin> {
     let container = &service.spec.task.container;
     let is_same_tag = inventory_name(&container.image) == inventory_name(image);
     container.image_pin.as_ref().filter(|running| is_same_tag && running.content != found.content)
@@ -58,7 +58,7 @@ fn earliest_pin_time(service: &Service, running: &ImagePin, tasks: &[Arc<Task>])
     times.filter(|at| at.is_set()).fold(service.meta.updated_at, Timestamp::min)
 }
 
-fn reported_time(holdings: &ImagesByNode, running: &ImagePin) -> Option<Timestamp> {
+fn reported_tag_time(holdings: &ImagesByNode, running: &ImagePin) -> Option<Timestamp> {
     let copies = holdings.values().flatten().filter(|held| held.id == running.id);
     copies.map(|held| held.named_at).filter(|at| at.is_set()).max()
 }
@@ -84,9 +84,9 @@ mod tests {
     #[test]
     fn only_other_builds_of_the_same_tag_are_compared() {
         let service = service();
-        assert!(other_build(&service, "web:latest", &pin("other")).is_some());
-        assert!(other_build(&service, "web:latest", &pin("running")).is_none());
-        assert!(other_build(&service, "web:1", &pin("other")).is_none());
+        assert!(find_differing_pin(&service, "web:latest", &pin("other")).is_some());
+        assert!(find_differing_pin(&service, "web:latest", &pin("running")).is_none());
+        assert!(find_differing_pin(&service, "web:1", &pin("other")).is_none());
     }
 
     #[test]
@@ -110,8 +110,8 @@ mod tests {
         let held =
             |at| vec![InventoryImage { id: "running".into(), named_at: Timestamp(at), ..InventoryImage::default() }];
         let mut holdings = ImagesByNode::from([("copy".into(), held(0))]);
-        assert_eq!(reported_time(&holdings, &pin("running")), None);
+        assert_eq!(reported_tag_time(&holdings, &pin("running")), None);
         holdings.insert("builder".into(), held(4));
-        assert_eq!(reported_time(&holdings, &pin("running")), Some(Timestamp(4)));
+        assert_eq!(reported_tag_time(&holdings, &pin("running")), Some(Timestamp(4)));
     }
 }

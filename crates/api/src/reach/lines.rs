@@ -39,7 +39,7 @@ pub(crate) async fn serve(State(backend): State<Backend>, Name(name): Name, quer
 pub(crate) async fn remote_lines(control: &Control, task: &Task, options: LogOptions) -> Result<RemoteLines> {
     let container = task.status.container.as_ref().map(|container| container.container_id.as_str());
     let container = container.ok_or_else(|| Error::invalid("the task has not been started yet"))?;
-    let path = format!("/v{API_VERSION}/containers/{container}/log-lines?{}", query_of(options));
+    let path = format!("/v{API_VERSION}/containers/{container}/log-lines?{}", log_query_string(options));
     let response = get(control, &task.node_id, &path).await?;
     if response.status() == StatusCode::OK {
         return Ok(RemoteLines { body: response.into_body().into_data_stream(), buffer: BytesMut::new() });
@@ -52,7 +52,7 @@ pub(crate) async fn remote_lines(control: &Control, task: &Task, options: LogOpt
     Err(if status == StatusCode::NOT_FOUND { Error::not_found(message) } else { Error::internal(message) })
 }
 
-fn query_of(options: LogOptions) -> String {
+fn log_query_string(options: LogOptions) -> String {
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     for (key, value) in [("stdout", options.stdout), ("stderr", options.stderr), ("follow", options.follow)] {
         query.append_pair(key, if value { "1" } else { "0" });
@@ -161,6 +161,6 @@ mod tests {
             until: None,
             tail: Some(3),
         };
-        assert_eq!(log_options(&Query::parse(&query_of(options))).unwrap(), options);
+        assert_eq!(log_options(&Query::parse(&log_query_string(options))).unwrap(), options);
     }
 }

@@ -16,7 +16,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use call::Call;
+use call::ForwardableCall;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use skep_manager::Control;
@@ -74,19 +74,19 @@ impl TaskForwarder {
         Self { inner, backend, execs: Arc::default() }
     }
 
-    async fn answer(self, request: Request) -> Result<Response, ApiError> {
+    async fn handle_request(self, request: Request) -> Result<Response, ApiError> {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
-        let Some(call) = Call::parse(&method, &path) else { return self.serve_locally(request).await };
+        let Some(call) = ForwardableCall::parse(&method, &path) else { return self.serve_locally(request).await };
         match self.destination(call)? {
             Destination::Here => self.serve_locally(request).await,
             Destination::HereAs(container) => {
-                let Call::Container { verb, .. } = call else { return self.serve_locally(request).await };
+                let ForwardableCall::Container { verb, .. } = call else { return self.serve_locally(request).await };
                 self.serve_locally(with_container_id(request, &container, verb)?).await
             }
             Destination::Exec(node) => Ok(forward(&self.backend.swarm.control()?, &node, request).await?),
             Destination::Task(found) => {
-                let Call::Container { verb, .. } = call else { return self.serve_locally(request).await };
+                let ForwardableCall::Container { verb, .. } = call else { return self.serve_locally(request).await };
                 self.serve_for_task(*found, verb, request).await
             }
         }
@@ -99,10 +99,10 @@ impl TaskForwarder {
         }
     }
 
-    fn destination(&self, call: Call<'_>) -> Result<Destination> {
+    fn destination(&self, call: ForwardableCall<'_>) -> Result<Destination> {
         match call {
-            Call::Container { name, .. } => self.destination_of_container(name),
-            Call::Exec { id, .. } => {
+            ForwardableCall::Container { name, .. } => self.destination_of_container(name),
+            ForwardableCall::Exec { id, .. } => {
                 let here = self.backend.engine.exec_inspect(id).is_ok();
                 let execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
                 let there = execs.iter().find(|(known, _)| known == id).filter(|_| !here);
@@ -126,7 +126,7 @@ impl TaskForwarder {
             Err(error) => return Err(error),
         };
         let Some(container) = task.status.container.as_ref().map(|container| container.container_id.to_string()) else {
-            return Err(no_container(name, &task));
+            return Err(no_container_error(name, &task));
         };
         let by_task_id = task.id.as_str().starts_with(name);
         Ok(Destination::Task(Box::new(ResolvedTask { control, task, container, by_task_id })))
@@ -167,9 +167,9 @@ impl TaskForwarder {
     /// Records the node of the exec whose ID is in `response`.
     async fn record_exec_node(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
         let (parts, body) = response.into_parts();
-        let body = read(body).await?;
-        let answer: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed())?;
-        let id = answer["Id"].as_str().ok_or_else(malformed)?.to_owned();
+        let body = read_body(body).await?;
+        let answer: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed_response_error())?;
+        let id = answer["Id"].as_str().ok_or_else(malformed_response_error)?.to_owned();
         let mut execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
         if execs.len() >= EXECS_MAX {
             execs.pop_front();
@@ -191,7 +191,7 @@ impl Service<Request> for TaskForwarder {
 
     fn call(&mut self, request: Request) -> Self::Future {
         let this = self.clone();
-        Box::pin(async move { Ok(this.answer(request).await.unwrap_or_else(IntoResponse::into_response)) })
+        Box::pin(async move { Ok(this.handle_request(request).await.unwrap_or_else(IntoResponse::into_response)) })
     }
 }
 
@@ -208,7 +208,7 @@ fn with_container_id(mut request: Request, container: &str, verb: &str) -> Resul
 /// for the container's `Id`.
 async fn add_task_fields(found: &ResolvedTask, response: Response) -> Result<Response, ApiError> {
     let mut shown: serde_json::Map<String, serde_json::Value> =
-        serde_json::from_slice(&read(response.into_body()).await?).map_err(|_| malformed())?;
+        serde_json::from_slice(&read_body(response.into_body()).await?).map_err(|_| malformed_response_error())?;
     let service = found.control.service(found.task.service_id.as_str()).ok();
     let node = found.control.node(found.task.node_id.as_str()).ok();
     let networks = found.control.networks();
@@ -221,16 +221,16 @@ async fn add_task_fields(found: &ResolvedTask, response: Response) -> Result<Res
     Ok(json_reply(StatusCode::OK, &shown))
 }
 
-async fn read(body: Body) -> Result<bytes::Bytes> {
+async fn read_body(body: Body) -> Result<bytes::Bytes> {
     let limited = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-    limited.map(|collected| collected.to_bytes()).map_err(|_| malformed())
+    limited.map(|collected| collected.to_bytes()).map_err(|_| malformed_response_error())
 }
 
-fn malformed() -> Error {
+fn malformed_response_error() -> Error {
     Error::internal("the node's answer is malformed")
 }
 
-fn no_container(name: &str, task: &Task) -> Error {
+fn no_container_error(name: &str, task: &Task) -> Error {
     let reason = if task.status.err.is_empty() { &task.status.message } else { &task.status.err };
     Error::not_found(format!("No such container: {name}: its task is {} ({reason})", task.status.state.as_str()))
 }

@@ -5,7 +5,7 @@ use crate::backend::Backend;
 use crate::error::Reply;
 use crate::request::{Query, parse_time, registry_config};
 use crate::stream::with_progress;
-use crate::upload::reader;
+use crate::upload::body_reader;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
@@ -43,16 +43,16 @@ pub(crate) async fn build(
     let (options, warnings) = read_options(&query)?;
     let client = StaticClient {
         auth: registry_config(&headers),
-        secrets: secrets(&headers)?,
+        secrets: parse_secrets_header(&headers)?,
         agents: json_parameter(&query, AGENTS_PARAMETER)?,
     };
-    let mut input = BuildInput::of_tar(Box::new(reader(body)), Arc::new(client));
+    let mut input = BuildInput::of_tar(Box::new(body_reader(body)), Arc::new(client));
     if let Some(address) = query.nonempty("remote") {
         input.context = Context::Address(address.to_owned());
     }
     input.named = json_parameter::<BTreeMap<String, String>>(&query, CONTEXTS_PARAMETER)?
         .into_iter()
-        .map(|(name, value)| (name, named_context(&value)))
+        .map(|(name, value)| (name, parse_named_context(&value)))
         .collect();
     let work = move |progress: tokio::sync::mpsc::Sender<_>| async move {
         for warning in warnings {
@@ -74,7 +74,7 @@ pub(crate) async fn build(
     with_progress(work, false, |()| vec![]).await
 }
 
-fn named_context(value: &str) -> NamedContext {
+fn parse_named_context(value: &str) -> NamedContext {
     match (value.strip_prefix("docker-image://"), value.strip_prefix("folder:")) {
         (Some(image), _) => NamedContext::Image(image.to_owned()),
         (_, Some(path)) => NamedContext::Folder(path.to_owned()),
@@ -130,7 +130,7 @@ fn parse_time_or_age(text: &str, now: DateTime<Utc>) -> Result<Timestamp> {
     }
 }
 
-fn secrets(headers: &HeaderMap) -> Result<BTreeMap<String, Vec<u8>>> {
+fn parse_secrets_header(headers: &HeaderMap) -> Result<BTreeMap<String, Vec<u8>>> {
     let Some(header) = headers.get(SECRETS_HEADER) else { return Ok(BTreeMap::new()) };
     // The error must not reveal the header's content.
     let bad = || Error::invalid(format!("malformed {SECRETS_HEADER} header"));
@@ -186,9 +186,9 @@ mod tests {
         let mut headers = HeaderMap::new();
         let encoded = STANDARD.encode(format!(r#"{{"a":"{}"}}"#, STANDARD.encode("s3cret")));
         headers.insert(SECRETS_HEADER, encoded.parse().unwrap());
-        assert_eq!(secrets(&headers).unwrap()["a"], b"s3cret");
+        assert_eq!(parse_secrets_header(&headers).unwrap()["a"], b"s3cret");
         headers.insert(SECRETS_HEADER, STANDARD.encode(r#"{"a":"s3cret!"}"#).parse().unwrap());
-        assert!(!secrets(&headers).unwrap_err().message.contains("s3cret"));
+        assert!(!parse_secrets_header(&headers).unwrap_err().message.contains("s3cret"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::request::Query;
 use serde::de::DeserializeOwned;
-use skep_engine::build::{BuildOptions, Rules, Style, check_platforms};
+use skep_engine::build::{BuildOptions, BuilderRules, Style, check_platforms};
 use skep_model::{Error, Result};
 
 /// Query parameter that selects BuildKit's semantics (value `buildkit`) when the request does not otherwise imply them.
@@ -27,7 +27,7 @@ pub(super) fn read_options(query: &Query) -> Result<(BuildOptions, Vec<String>)>
     let tags = tags.map(|tag| Ok(skep_model::image::Reference::parse(&tag)?.with_default_tag().familiar()));
     let shm_size = query.integer("shmsize")?.unwrap_or_default();
     let options = BuildOptions {
-        rules: if query.get(RULES_PARAMETER) == "buildkit" { Rules::BuildKit } else { Rules::Classic },
+        rules: if query.get(RULES_PARAMETER) == "buildkit" { BuilderRules::BuildKit } else { BuilderRules::Classic },
         dockerfile: query.get("dockerfile").to_owned(),
         tags: tags.collect::<Result<_>>()?,
         build_args: json_parameter(query, "buildargs")?,
@@ -55,7 +55,7 @@ fn refuse_unsupported(query: &Query) -> Result<()> {
     if !matches!(query.get("version"), "" | "1" | "2") {
         return Err(Error::invalid(format!("invalid version {}", query.get("version"))));
     }
-    crate::json::refuse(&[
+    crate::json::reject_unsupported(&[
         ("squash", query.flag("squash")),
         ("outputs", query.nonempty("outputs").is_some_and(|value| !matches!(value, "null" | "[]"))),
         ("securityopt", query.nonempty("securityopt").is_some_and(|value| !matches!(value, "null" | "[]"))),

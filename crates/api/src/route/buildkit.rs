@@ -5,7 +5,7 @@ use crate::backend::Backend;
 use crate::error::{ApiError, Reply};
 use crate::request::Query;
 use crate::stream::{PROGRESS_QUEUE, error_line, json_line, streaming_response};
-use crate::upload::reader;
+use crate::upload::body_reader;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
@@ -16,9 +16,9 @@ use http::{HeaderMap, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use serde_json::json;
 use skep_buildkit::session::SessionInfo;
-use skep_buildkit::trace::Tracer;
-use skep_buildkit::{BuildKit, Request as BuildRequest, Running};
-use skep_engine::build::{BuildInput, BuildOptions, Built, Rules, StaticClient, Style, build as run_build};
+use skep_buildkit::trace::StatusEncoder;
+use skep_buildkit::{BuildKit, Request as BuildRequest, RunningBuild};
+use skep_engine::build::{BuildInput, BuildOptions, BuilderRules, Built, StaticClient, Style, build as run_build};
 use skep_engine::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
 use std::pin::Pin;
@@ -85,7 +85,7 @@ fn wants_http2(headers: &HeaderMap) -> bool {
 pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query, body: Body) -> Reply {
     let name = query.get("buildid").to_owned();
     if let Some(name) = name.strip_prefix(UPLOAD_PREFIX) {
-        let (noted, taken) = NotifyOnDrop::new(reader(body));
+        let (noted, taken) = NotifyOnDrop::new(body_reader(body));
         buildkit.upload(name, Box::new(noted))?;
         // The client treats the response as the end of its upload.
         let _ = taken.await;
@@ -102,11 +102,11 @@ pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query,
         match remote.as_str() {
             UPLOAD_REMOTE => buildkit.solve_upload(&name, request, progress).await,
             "" => {
-                let input = BuildInput::of_tar(Box::new(reader(body)), Arc::new(StaticClient::default()));
+                let input = BuildInput::of_tar(Box::new(body_reader(body)), Arc::new(StaticClient::default()));
                 run_build(
                     &engine,
                     input,
-                    BuildOptions { style: Style::Events, rules: Rules::BuildKit, ..options },
+                    BuildOptions { style: Style::Events, rules: BuilderRules::BuildKit, ..options },
                     progress,
                 )
                 .await
@@ -119,7 +119,7 @@ pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query,
 }
 
 /// Runs a build and streams its progress as BuildKit traces, followed by the image ID or the error.
-fn stream_build_traces<F>(work: impl FnOnce(ProgressSender) -> F, quiet: bool, running: Running) -> Response
+fn stream_build_traces<F>(work: impl FnOnce(ProgressSender) -> F, quiet: bool, running: RunningBuild) -> Response
 where
     F: Future<Output = Result<Built>> + Send + 'static,
 {
@@ -127,7 +127,7 @@ where
     let (lines, body) = mpsc::channel(PROGRESS_QUEUE);
     let task = tokio::spawn(work(sender));
     tokio::spawn(async move {
-        let mut tracer = Tracer::new(&hex::encode(rand::random::<[u8; 16]>()));
+        let mut tracer = StatusEncoder::new(&hex::encode(rand::random::<[u8; 16]>()));
         loop {
             let report = tokio::select! {
                 report = reports.recv() => report,

@@ -4,7 +4,7 @@ use crate::backend::Backend;
 use crate::error::{ApiError, Reply, json_reply, no_content, ok};
 use crate::filters::Filters;
 use crate::json::container::{CreateBody, Created, Inspect, UpdateBody};
-use crate::json::container_list::{FILTERS, ListRequest, Summary, select};
+use crate::json::container_list::{FILTERS, ListRequest, Summary, filter_containers};
 use crate::request::{Json, Name, Query};
 use crate::version::ApiVersion;
 use axum::Extension;
@@ -13,7 +13,7 @@ use axum::response::IntoResponse;
 use http::StatusCode;
 use serde_json::json;
 use skep_engine::container::RemoveOptions;
-use skep_engine::image::is_for;
+use skep_engine::image::matches_platform;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
@@ -25,7 +25,7 @@ pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply 
     let limit = query.integer("limit")?.and_then(|limit| usize::try_from(limit).ok()).filter(|limit| *limit > 0);
     let request = ListRequest { all: query.flag("all"), limit, filters: query.filters(&FILTERS)? };
     let images = backend.engine.images();
-    let chosen = select(&backend.engine.list(), &request, |name| images.resolve(name).ok())?;
+    let chosen = filter_containers(&backend.engine.list(), &request, |name| images.resolve(name).ok())?;
     let mut summaries = Vec::with_capacity(chosen.len());
     for info in &chosen {
         // A container that was removed in the meantime is listed without a size.
@@ -39,14 +39,14 @@ pub(crate) async fn create(State(backend): State<Backend>, query: Query, Json(bo
     let (mut spec, mut warnings) = body.into_spec(query.get("name"))?;
     if let Some(platform) = query.nonempty("platform") {
         let name = &spec.config.image;
-        if backend.engine.images().resolve(name).is_ok_and(|image| !is_for(&image, platform)) {
+        if backend.engine.images().resolve(name).is_ok_and(|image| !matches_platform(&image, platform)) {
             // "Not found" makes clients pull the image.
             let why = "was found but does not provide the specified platform";
             return Err(Error::not_found(format!("image with reference {name} {why} ({platform})")).into());
         }
         check_platform(platform)?;
     }
-    let _attachments = crate::attachment::acquire_for_new(&backend, &mut spec).await?;
+    let _attachments = crate::attachment::acquire_for_new_container(&backend, &mut spec).await?;
     let (id, more) = backend.engine.create(spec).await?;
     warnings.extend(more);
     Ok(json_reply(StatusCode::CREATED, &Created { id: id.to_string(), warnings }))
@@ -57,7 +57,7 @@ pub(crate) fn check_platform(platform: &str) -> Result<()> {
     let mut parts = platform.split('/');
     let os = parts.next().unwrap_or_default();
     let architecture = parts.next().unwrap_or_default();
-    if os == "linux" && (architecture == std::env::consts::ARCH || skep_engine::emulators::runs(architecture)) {
+    if os == "linux" && (architecture == std::env::consts::ARCH || skep_engine::emulators::can_run(architecture)) {
         return Ok(());
     }
     let hint = if os == "linux" { ": no emulator for it is registered (qemu-user-static)" } else { "" };
@@ -162,7 +162,7 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, que
 
 pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply {
     let filters = query.filters(&PRUNE_FILTERS)?;
-    let until = until(&filters)?;
+    let until = parse_until_filter(&filters)?;
     let mut deleted = Vec::new();
     let mut reclaimed = 0;
     for info in backend.engine.list() {
@@ -190,7 +190,7 @@ fn may_prune(info: &ContainerInfo, until: Option<Timestamp>, filters: &Filters) 
 }
 
 /// Parses the `until` filter of the prune endpoints: a timestamp, or a duration before now.
-pub(crate) fn until(filters: &Filters) -> Result<Option<Timestamp>> {
+pub(crate) fn parse_until_filter(filters: &Filters) -> Result<Option<Timestamp>> {
     let point = |text: &str| {
         let at = crate::request::parse_time(text).or_else(|| {
             let before = duration::parse_ns(text)?;

@@ -32,26 +32,26 @@ pub(crate) async fn usage(
     let wanted = |kind: &str| types.is_empty() || types.iter().any(|t| t == kind);
     let mut report = serde_json::Map::new();
     if wanted("image") {
-        let (layers, images) = images(&backend, version);
+        let (layers, images) = image_usage(&backend, version);
         report.insert("LayersSize".into(), layers.into());
         report.insert("Images".into(), images);
     }
     if wanted("container") {
-        report.insert("Containers".into(), containers(&backend).await);
+        report.insert("Containers".into(), container_usage(&backend).await);
     }
     if wanted("volume") {
-        report.insert("Volumes".into(), volumes(&backend).await?);
+        report.insert("Volumes".into(), volume_usage(&backend).await?);
     }
     if wanted("build-cache") {
         // Cached build steps are stored as images and counted with those.
         let caches = backend.engine.builds().list().await?;
         report.insert("BuilderSize".into(), json!(caches.iter().map(|cache| cache.size).sum::<u64>()));
-        report.insert("BuildCache".into(), caches.iter().map(build_cache).collect());
+        report.insert("BuildCache".into(), caches.iter().map(build_cache_json).collect());
     }
     crate::error::ok(&report)
 }
 
-fn build_cache(cache: &CacheRecord) -> Value {
+fn build_cache_json(cache: &CacheRecord) -> Value {
     json!({
         "ID": cache.id,
         "Parent": "",
@@ -66,7 +66,7 @@ fn build_cache(cache: &CacheRecord) -> Value {
     })
 }
 
-fn images(backend: &Backend, version: ApiVersion) -> (u64, Value) {
+fn image_usage(backend: &Backend, version: ApiVersion) -> (u64, Value) {
     let containers = backend.engine.list();
     let sized = images_with_layer_sizes(backend);
     let layers = layer_usage(&sized);
@@ -80,7 +80,7 @@ fn images(backend: &Backend, version: ApiVersion) -> (u64, Value) {
     (layers.total, json!(summaries.collect::<Vec<_>>()))
 }
 
-async fn containers(backend: &Backend) -> Value {
+async fn container_usage(backend: &Backend) -> Value {
     let mut summaries = Vec::new();
     for info in backend.engine.list() {
         let size = backend.engine.size(info.id.as_str()).await.ok();
@@ -89,7 +89,7 @@ async fn containers(backend: &Backend) -> Value {
     json!(summaries)
 }
 
-async fn volumes(backend: &Backend) -> Result<Value> {
+async fn volume_usage(backend: &Backend) -> Result<Value> {
     let containers = backend.engine.list();
     let mut all = Vec::new();
     for volume in backend.engine.volume_list() {

@@ -3,7 +3,7 @@
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
 use crate::filters::Filters;
-use crate::json::event::{FILTERS, Line, matches};
+use crate::json::event::{EventJson, FILTERS, matches_filters};
 use crate::request::{Name, Query};
 use crate::stream::streaming_response;
 use axum::extract::State;
@@ -27,7 +27,7 @@ pub(crate) async fn events(State(backend): State<Backend>, query: Query) -> Repl
     let (history, live) = backend.engine.events().subscribe(since);
     let (lines, body) = mpsc::channel(LINES_MAX);
     tokio::spawn(async move {
-        let feed = Feed { lines, filters, until };
+        let feed = EventStream { lines, filters, until };
         // Fails when the client has gone, which ends the task.
         let _ = feed.run(history, live).await;
     });
@@ -35,13 +35,17 @@ pub(crate) async fn events(State(backend): State<Backend>, query: Query) -> Repl
 }
 
 /// Lists the past events of one container. This skep extension lets a manager fetch them from a task's node.
-pub(crate) async fn of_container(State(backend): State<Backend>, Name(name): Name) -> Reply {
+pub(crate) async fn container_events(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let id = backend.engine.inspect(&name)?.id.to_string();
     let (history, _) = backend.engine.events().subscribe(Some(Timestamp(1)));
-    ok(&history.iter().filter(|event| event.kind == "container" && event.id == id).map(Line::of).collect::<Vec<_>>())
+    ok(&history
+        .iter()
+        .filter(|event| event.kind == "container" && event.id == id)
+        .map(EventJson::of)
+        .collect::<Vec<_>>())
 }
 
-struct Feed {
+struct EventStream {
     lines: mpsc::Sender<Bytes>,
     filters: Filters,
     until: Option<Timestamp>,
@@ -49,12 +53,12 @@ struct Feed {
 
 type ClientDisconnected = mpsc::error::SendError<Bytes>;
 
-impl Feed {
+impl EventStream {
     async fn run(&self, history: Vec<Event>, mut live: broadcast::Receiver<Event>) -> Result<(), ClientDisconnected> {
         for event in history.iter().filter(|event| self.until.is_none_or(|until| event.at <= until)) {
             self.send(event).await?;
         }
-        let end = deadline(self.until);
+        let end = sleep_until_deadline(self.until);
         let mut end = std::pin::pin!(end);
         loop {
             tokio::select! {
@@ -72,16 +76,16 @@ impl Feed {
     }
 
     async fn send(&self, event: &Event) -> Result<(), ClientDisconnected> {
-        if !matches(event, &self.filters) {
+        if !matches_filters(event, &self.filters) {
             return Ok(());
         }
-        let mut line = serde_json::to_vec(&Line::of(event)).expect("an event is strings and numbers");
+        let mut line = serde_json::to_vec(&EventJson::of(event)).expect("an event is strings and numbers");
         line.push(b'\n');
         self.lines.send(line.into()).await
     }
 }
 
-async fn deadline(until: Option<Timestamp>) {
+async fn sleep_until_deadline(until: Option<Timestamp>) {
     match until {
         Some(until) => tokio::time::sleep(until.since(now())).await,
         None => pending().await,

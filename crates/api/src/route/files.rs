@@ -6,7 +6,7 @@ use crate::json::stats::Stats;
 use crate::json::swarm::base64;
 use crate::request::{Name, Query};
 use crate::stream::streaming_response;
-use crate::upload::reader;
+use crate::upload::body_reader;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -33,13 +33,13 @@ pub(crate) async fn stat(State(backend): State<Backend>, Name(name): Name, query
 
 pub(crate) async fn get(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let (stat, archive) = backend.engine.archive_get(&name, require_path(&query)?).await?;
-    Ok(([(STAT_HEADER, stat_header(&stat)?)], tar(archive)).into_response())
+    Ok(([(STAT_HEADER, stat_header(&stat)?)], tar_response(archive)).into_response())
 }
 
 pub(crate) async fn put(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
     let path = require_path(&query)?;
     let options = PutOptions { keep_kinds: query.flag("noOverwriteDirNonDir"), as_user: query.flag("copyUIDGID") };
-    backend.engine.archive_put(&name, path, reader(body), options).await?;
+    backend.engine.archive_put(&name, path, body_reader(body), options).await?;
     Ok(StatusCode::OK.into_response())
 }
 
@@ -48,17 +48,17 @@ fn require_path(query: &Query) -> Result<&str> {
 }
 
 pub(crate) async fn export(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    Ok(tar(backend.engine.export(&name).await?))
+    Ok(tar_response(backend.engine.export(&name).await?))
 }
 
-fn tar(archive: ArchiveStream) -> Response {
+fn tar_response(archive: ArchiveStream) -> Response {
     let body = Body::from_stream(ReaderStream::with_capacity(archive, ARCHIVE_CHUNK));
     ([(header::CONTENT_TYPE, "application/x-tar")], body).into_response()
 }
 
 fn stat_header(stat: &PathStat) -> Result<HeaderValue> {
     let text = json!({
-        "name": stat.name, "size": stat.size, "mode": go_mode(stat.mode), "mtime": stat.modified.to_rfc3339(),
+        "name": stat.name, "size": stat.size, "mode": to_go_file_mode(stat.mode), "mtime": stat.modified.to_rfc3339(),
         "linkTarget": stat.link_target
     });
     HeaderValue::from_str(&base64(text.to_string().as_bytes()))
@@ -66,7 +66,7 @@ fn stat_header(stat: &PathStat) -> Result<HeaderValue> {
 }
 
 /// Converts a Unix `st_mode` to Go's `os.FileMode`, which has its own high bits for the file type.
-fn go_mode(mode: u32) -> u32 {
+fn to_go_file_mode(mode: u32) -> u32 {
     let kind = match mode & 0o170_000 {
         0o040_000 => 1 << 31,
         0o120_000 => 1 << 27,
@@ -153,7 +153,7 @@ mod tests {
             (0o104_755, (1 << 23) | 0o755),
             (0o020_666, (1 << 26) | (1 << 21) | 0o666),
         ] {
-            assert_eq!(go_mode(mode), go, "{mode:o}");
+            assert_eq!(to_go_file_mode(mode), go, "{mode:o}");
         }
     }
 }

@@ -4,11 +4,14 @@
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply, json_reply, ok};
 use crate::json::config::Config;
-use crate::json::image::{FILTERS, History, Inspect, Summary, distribution, layer_sizes, layer_usage, removed, select};
+use crate::json::image::{
+    FILTERS, History, Inspect, Summary, distribution_response, filter_images, layer_sizes, layer_usage,
+    removal_response,
+};
 use crate::request::{Name, OptionalJson, Query, registry_auth};
-use crate::route::containers::until;
+use crate::route::containers::parse_until_filter;
 use crate::stream::{error_line, json_line, streaming_response, with_progress};
-use crate::upload::reader;
+use crate::upload::body_reader;
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::body::Body;
@@ -44,7 +47,9 @@ pub(crate) async fn list(
 ) -> Reply {
     let filters = query.filters(&FILTERS)?;
     let images = backend.engine.images();
-    let chosen = select(images.list(), query.flag("all"), &filters, until(&filters)?, |name| images.resolve(name))?;
+    let chosen = filter_images(images.list(), query.flag("all"), &filters, parse_until_filter(&filters)?, |name| {
+        images.resolve(name)
+    })?;
     ok(&chosen.iter().map(|image| Summary::of(image, version)).collect::<Vec<_>>())
 }
 
@@ -170,7 +175,7 @@ async fn import(backend: Backend, query: &Query, body: Body) -> Reply {
     let id = backend
         .engine
         .images()
-        .import(reader(body), target.as_deref(), &message, config, now(), platform.as_deref())
+        .import(body_reader(body), target.as_deref(), &message, config, now(), platform.as_deref())
         .await?;
     backend.engine.image_event("import", &id, &id);
     let line = json_line(&json!({ "status": id }));
@@ -212,7 +217,7 @@ fn push_references(backend: &Backend, name: &str, tag: &str) -> Result<Vec<Strin
 
 pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let force = query.flag("force");
-    ok(&removed(&match query.flag("noprune") {
+    ok(&removal_response(&match query.flag("noprune") {
         true => backend.engine.image_remove_keep_parents(&name, force).await?,
         false => backend.engine.image_remove(&name, force).await?,
     }))
@@ -220,13 +225,15 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, que
 
 pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply {
     let filters = query.filters(&PRUNE_FILTERS)?;
-    let until = until(&filters)?;
+    let until = parse_until_filter(&filters)?;
     let only_dangling = filters.boolean("dangling")?.unwrap_or(true);
     let containers = backend.engine.list();
     let images = backend.engine.images();
     let mut names = Vec::new();
     let before = layer_bytes(&backend);
-    for image in select(images.list(), true, &crate::filters::Filters::default(), until, |name| images.resolve(name))? {
+    for image in
+        filter_images(images.list(), true, &crate::filters::Filters::default(), until, |name| images.resolve(name))?
+    {
         let spared =
             (only_dangling && !image.repo_tags.is_empty()) || !filters.matches_label_filters(&image.config.labels);
         if spared {
@@ -246,7 +253,7 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
     }
     let done = backend.engine.image_prune(names).await?;
     let reclaimed = before.saturating_sub(layer_bytes(&backend));
-    ok(&json!({ "ImagesDeleted": crate::json::list_or_null(removed(&done)), "SpaceReclaimed": reclaimed }))
+    ok(&json!({ "ImagesDeleted": crate::json::list_or_null(removal_response(&done)), "SpaceReclaimed": reclaimed }))
 }
 
 /// Returns the total size of all layers in bytes, counting shared layers once.
@@ -296,7 +303,7 @@ fn archive_reply(archive: Box<dyn AsyncRead + Send + Unpin>) -> Response {
 pub(crate) async fn load(State(backend): State<Backend>, query: Query, body: Body) -> Reply {
     let quiet = query.flag("quiet");
     let work = move |progress| async move {
-        let names = backend.engine.images().load(reader(body), progress).await?;
+        let names = backend.engine.images().load(body_reader(body), progress).await?;
         for image in names.iter().filter_map(|name| backend.engine.images().resolve(name).ok()) {
             backend.engine.image_event("load", &image.id, &image.id);
         }
@@ -313,13 +320,17 @@ pub(crate) async fn search() -> ApiError {
     Error::not_implemented("searching a registry is not supported").into()
 }
 
-pub(crate) async fn remote(State(backend): State<Backend>, Name(path): Name, headers: HeaderMap) -> Reply {
+pub(crate) async fn inspect_distribution(
+    State(backend): State<Backend>,
+    Name(path): Name,
+    headers: HeaderMap,
+) -> Reply {
     let (name, what) = split_suffix(&path)?;
     if what != "json" {
         return Ok(crate::version::page_not_found().await);
     }
     let reference = Reference::parse(name)?.with_default_tag().familiar();
-    ok(&distribution(&backend.engine.images().remote_digest(&reference, registry_auth(&headers)).await?))
+    ok(&distribution_response(&backend.engine.images().remote_digest(&reference, registry_auth(&headers)).await?))
 }
 
 /// `POST /commit`: creates an image from a container. The optional body overrides parts of the container's config.

@@ -26,17 +26,17 @@ pub(crate) async fn load(State(backend): State<Backend>) -> Reply {
     if let Ok(control) = backend.swarm.control() {
         return ok(&json!({"Nodes": query_all_nodes(&control, LOAD_PATH).await}));
     }
-    let mut own = measure(&backend, |_| true).await?;
+    let mut own = measure_usage(&backend, |_| true).await?;
     own["ID"] = json!(backend.swarm.status().node_id);
     own["Hostname"] = json!(backend.system.borrow().hostname);
     ok(&json!({"Nodes": [own]}))
 }
 
-pub(crate) async fn load_here(State(backend): State<Backend>) -> Reply {
-    ok(&measure(&backend, is_task).await?)
+pub(crate) async fn local_resource_usage(State(backend): State<Backend>) -> Reply {
+    ok(&measure_usage(&backend, is_task).await?)
 }
 
-async fn measure(backend: &Backend, is_shown: fn(&ContainerInfo) -> bool) -> Result<Value> {
+async fn measure_usage(backend: &Backend, is_shown: fn(&ContainerInfo) -> bool) -> Result<Value> {
     let engine = backend.engine.clone();
     let read = move || {
         let container = |info: &ContainerInfo| {
@@ -49,7 +49,7 @@ async fn measure(backend: &Backend, is_shown: fn(&ContainerInfo) -> bool) -> Res
         };
         let running = engine.list().into_iter().filter(|info| info.state.pid != 0 && is_shown(info));
         let containers: Vec<Value> = running.filter_map(|info| container(&info)).collect();
-        let mut node = host_usage(&file("/proc/stat"), &file("/proc/meminfo"));
+        let mut node = host_usage(&read_or_empty("/proc/stat"), &read_or_empty("/proc/meminfo"));
         if let Ok(disk) = rustix::fs::statvfs(engine.images().root()) {
             let used = disk.f_blocks - disk.f_bfree;
             node["Disk"] = json!(used * disk.f_frsize);
@@ -66,7 +66,7 @@ async fn measure(backend: &Backend, is_shown: fn(&ContainerInfo) -> bool) -> Res
     Ok(node)
 }
 
-fn file(path: &str) -> String {
+fn read_or_empty(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 

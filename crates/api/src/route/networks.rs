@@ -4,7 +4,7 @@ use crate::backend::Backend;
 use crate::error::{Reply, json_reply, no_content, ok};
 use crate::json::network::{ConnectBody, CreateBody, DisconnectBody, FILTERS, Network, PREDEFINED, PRUNE_FILTERS};
 use crate::request::{Json, Name, Query};
-use crate::route::containers::until;
+use crate::route::containers::parse_until_filter;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::StatusCode;
@@ -18,7 +18,7 @@ pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply 
     let filters = query.filters(&FILTERS)?;
     let in_use = networks_in_use(&backend);
     let mut chosen = Vec::new();
-    for network in all(&backend) {
+    for network in all_networks(&backend) {
         if network.matches(&filters, in_use.contains(&network.id))? {
             chosen.push(network.without_containers());
         }
@@ -32,14 +32,16 @@ fn networks_in_use(backend: &Backend) -> Vec<String> {
 }
 
 /// Lists swarm networks, then local ones. A swarm network that also exists on this node is listed once.
-fn all(backend: &Backend) -> Vec<Network> {
+fn all_networks(backend: &Backend) -> Vec<Network> {
     let is_adopted = |info: &NetworkInfo| info.scope == NetworkScope::Swarm;
     let (adopted, own): (Vec<_>, Vec<_>) = backend.engine.network_list().into_iter().partition(is_adopted);
     let mut networks: Vec<Network> = match backend.swarm.control() {
         Ok(control) => {
             // Node-local networks are listed with the local ones.
             let stored = control.networks().into_iter().filter(|network| !network.node_local);
-            stored.map(|network| of_stored(&network, adopted.iter().find(|info| info.id == network.id))).collect()
+            stored
+                .map(|network| swarm_network_json(&network, adopted.iter().find(|info| info.id == network.id)))
+                .collect()
         }
         Err(_) => adopted.iter().map(Network::of_local).collect(),
     };
@@ -47,7 +49,7 @@ fn all(backend: &Backend) -> Vec<Network> {
     networks
 }
 
-fn of_stored(stored: &ClusterNetwork, adopted: Option<&NetworkInfo>) -> Network {
+fn swarm_network_json(stored: &ClusterNetwork, adopted: Option<&NetworkInfo>) -> Network {
     adopted.map_or_else(|| Network::of_swarm(stored), |info| Network::of_swarm_and_local(stored, info))
 }
 
@@ -70,7 +72,7 @@ pub(crate) async fn inspect(State(backend): State<Backend>, Name(name): Name, qu
     let network = match (stored, known) {
         (Some(stored), _) => {
             let adopted = backend.engine.network_inspect(stored.id.as_str()).ok();
-            let mut network = of_stored(&stored, adopted.as_ref());
+            let mut network = swarm_network_json(&stored, adopted.as_ref());
             if query.flag("verbose") {
                 let control = backend.swarm.control()?;
                 network.add_services(&control.services(), &control.tasks(), &control.nodes());
@@ -156,10 +158,10 @@ fn require_container(name: &str) -> Result<()> {
 
 pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply {
     let filters = query.filters(&PRUNE_FILTERS)?;
-    let until = until(&filters)?;
+    let until = parse_until_filter(&filters)?;
     let in_use = networks_in_use(&backend);
     let mut deleted = Vec::new();
-    for network in all(&backend) {
+    for network in all_networks(&backend) {
         if in_use.contains(&network.id) || !network.may_prune(&filters, until) {
             continue;
         }

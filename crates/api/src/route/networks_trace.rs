@@ -32,15 +32,15 @@ pub(crate) async fn trace(State(backend): State<Backend>, query: Query) -> Reply
     if traced.id.as_str().is_empty() && backend.swarm.control().is_err() {
         return Err(Error::not_found(format!("service {named} is not known on this node")).into());
     }
-    let mut body = body(&traced);
+    let mut body = trace_json(&traced);
     body["ID"] = json!(if traced.id.as_str().is_empty() { id.as_str() } else { traced.id.as_str() });
     body["Name"] = json!(name);
     ok(&body)
 }
 
 /// Traces a service on this node only. An unknown service yields an empty trace.
-pub(crate) async fn trace_here(State(backend): State<Backend>, query: Query) -> Reply {
-    ok(&body(&backend.network.trace(service_parameter(&query)?).await?))
+pub(crate) async fn trace_local(State(backend): State<Backend>, query: Query) -> Reply {
+    ok(&trace_json(&backend.network.trace(service_parameter(&query)?).await?))
 }
 
 fn service_parameter(query: &Query) -> Result<&str> {
@@ -50,34 +50,34 @@ fn service_parameter(query: &Query) -> Result<&str> {
     }
 }
 
-fn body(trace: &ServiceTrace) -> Value {
+fn trace_json(trace: &ServiceTrace) -> Value {
     json!({
         "Balancer": trace.balancer,
-        "Networks": trace.networks.iter().map(network).collect::<Vec<_>>(),
-        "Ports": trace.ports.iter().map(port).collect::<Vec<_>>(),
+        "Networks": trace.networks.iter().map(network_json).collect::<Vec<_>>(),
+        "Ports": trace.ports.iter().map(port_json).collect::<Vec<_>>(),
     })
 }
 
-fn network(trace: &NetworkTrace) -> Value {
+fn network_json(trace: &NetworkTrace) -> Value {
     json!({
         "ID": trace.network,
         "Name": trace.name,
         "Namespace": trace.namespace,
         "VirtualIP": trace.vip,
         "BalancerIP": trace.balancer_address,
-        "Links": links(&trace.links),
+        "Links": links_json(&trace.links),
         "ForgedFrames": trace.forged_frames,
         "Tasks": trace.backends.iter().map(backend).collect::<Vec<_>>(),
         "Problems": trace.problems,
     })
 }
 
-fn port(trace: &PortTrace) -> Value {
+fn port_json(trace: &PortTrace) -> Value {
     json!({
         "PublishedPort": trace.published_port,
         "TargetPort": trace.target_port,
         "Protocol": trace.protocol.as_str(),
-        "Links": links(&trace.links),
+        "Links": links_json(&trace.links),
         "Tasks": trace.backends.iter().map(backend).collect::<Vec<_>>(),
         "Problems": trace.problems,
     })
@@ -104,7 +104,7 @@ fn backend(trace: &BackendTrace) -> Value {
     })
 }
 
-fn links(links: &BTreeMap<String, LinkCounters>) -> Value {
+fn links_json(links: &BTreeMap<String, LinkCounters>) -> Value {
     links
         .iter()
         .map(|(name, counters)| (name.clone(), counters_json(counters)))

@@ -26,7 +26,7 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Verifies this node's network state, or that of every node with `?all=1`.
 pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
     if !query.flag("all") {
-        return verify_here(state).await;
+        return verify_local(state).await;
     }
     let answers = query_all_nodes(&state.0.swarm.control()?, PATH).await;
     ok(&json!({ "Nodes": answers }))
@@ -38,7 +38,7 @@ pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value>
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
         async move {
-            let answer = tokio::time::timeout(NODE_TIMEOUT, ask(&control, &node, path)).await;
+            let answer = tokio::time::timeout(NODE_TIMEOUT, query_node(&control, &node, path)).await;
             let late = || Err(Error::unavailable("it did not answer in time"));
             let mut facts = answer.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
             facts["ID"] = json!(node.id);
@@ -50,7 +50,7 @@ pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value>
 }
 
 /// Verifies the network state of this node only.
-pub(crate) async fn verify_here(State(backend): State<Backend>) -> Reply {
+pub(crate) async fn verify_local(State(backend): State<Backend>) -> Reply {
     let lines = backend.network.verify().await?;
     let status = backend.network.status().await?;
     let findings = status.host_findings.iter().map(|finding| {
@@ -77,7 +77,7 @@ pub(crate) async fn verify_here(State(backend): State<Backend>) -> Reply {
     }))
 }
 
-async fn ask(control: &Control, node: &Node, path: &str) -> Result<Value> {
+async fn query_node(control: &Control, node: &Node, path: &str) -> Result<Value> {
     let response = reach::get(control, &node.id, &format!("/v{API_VERSION}{path}")).await?;
     let status = response.status();
     let malformed = || Error::internal("its answer is malformed");

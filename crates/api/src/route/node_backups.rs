@@ -11,7 +11,7 @@ use axum::response::IntoResponse;
 use axum::routing::post;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use skep_engine::{BackupRequest, Engine, own_thread};
+use skep_engine::{BackupRequest, Engine, dedicated_thread};
 use skep_model::{Error, Result, Timestamp};
 use std::fs::{self, File};
 use std::io::{self, Cursor};
@@ -53,30 +53,30 @@ pub struct StoredBackup {
 
 pub(crate) fn paths() -> Router<Backend> {
     Router::new()
-        .route("/skep/backups/check", post(check))
-        .route("/skep/backups/store", post(store))
-        .route("/skep/backups/stream", post(stream))
-        .route("/skep/volumes/{name}/store", post(store_one))
+        .route("/skep/backups/check", post(check_directory))
+        .route("/skep/backups/store", post(store_backup))
+        .route("/skep/backups/stream", post(stream_backup))
+        .route("/skep/volumes/{name}/store", post(store_single_volume))
 }
 
 /// Tests whether backups can be written to a directory.
-async fn check(query: Query) -> Reply {
+async fn check_directory(query: Query) -> Reply {
     let directory = require_absolute(Path::new(query.get("directory")))?.to_owned();
-    own_thread::run("backup", move || {
+    dedicated_thread::run("backup", move || {
         let probe = directory.join(format!(".skep-check-{}", skep_os::now().0));
-        create(&probe).and_then(|_| fs::remove_file(&probe)).map_err(|error| directory_error(&directory, &error))
+        create_file(&probe).and_then(|_| fs::remove_file(&probe)).map_err(|error| directory_error(&directory, &error))
     })
     .await?;
     no_content()
 }
 
-async fn store(State(backend): State<Backend>, body: Body) -> Reply {
+async fn store_backup(State(backend): State<Backend>, body: Body) -> Reply {
     let backup = read_request(body).await?;
-    ok(&own_thread::run("backup", move || write_and_rotate(&backend.engine, &backup)).await?)
+    ok(&dedicated_thread::run("backup", move || write_and_rotate(&backend.engine, &backup)).await?)
 }
 
 /// Backs up a single volume, for compatibility with leaders of version 0.3.
-async fn store_one(State(backend): State<Backend>, Name(volume): Name, query: Query) -> Reply {
+async fn store_single_volume(State(backend): State<Backend>, Name(volume): Name, query: Query) -> Reply {
     let series = Series { volume, name: query.get("series").to_owned(), since: Timestamp::NEVER };
     let at = skep_os::now();
     let path = Path::new(query.get("folder")).join(series.file_name(at));
@@ -88,14 +88,14 @@ async fn store_one(State(backend): State<Backend>, Name(volume): Name, query: Qu
         directory: query.get("folder").into(),
         keep: query.integer("keep")?.and_then(|keep| usize::try_from(keep).ok()).unwrap_or(0),
     };
-    match own_thread::run("backup", move || write_and_rotate(&backend.engine, &backup)).await?.rotation_error {
+    match dedicated_thread::run("backup", move || write_and_rotate(&backend.engine, &backup)).await?.rotation_error {
         Some(reason) => Err(Error::internal(reason).into()),
         None => ok(&json!({"Path": path})),
     }
 }
 
 /// Streams a backup: the volumes' size on disk as a big-endian `u64`, followed by their archives as frames.
-async fn stream(State(backend): State<Backend>, body: Body) -> Reply {
+async fn stream_backup(State(backend): State<Backend>, body: Body) -> Reply {
     let backup = read_request(body).await?;
     let (bytes, frames) = backend.engine.volumes_backup_as_frames(engine_request(&backup)).await?;
     let content = Cursor::new(bytes.to_be_bytes()).chain(frames);
@@ -128,7 +128,7 @@ fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup
     let attempt = skep_os::now().0;
     let partial = |series: &Series| directory.join(format!("{}{attempt}{PARTIAL}", series.prefix()));
     let mut files = PartialFiles(backup.series.iter().map(partial).collect());
-    let opened = files.0.iter().map(|path| create(path)).collect::<io::Result<_>>().map_err(failed)?;
+    let opened = files.0.iter().map(|path| create_file(path)).collect::<io::Result<_>>().map_err(failed)?;
     Handle::current().block_on(engine.volumes_backup_to_files(engine_request(backup), opened))?;
     for (path, series) in files.0.iter_mut().zip(&backup.series) {
         let published = directory.join(series.file_name(backup.at));
@@ -137,7 +137,7 @@ fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup
     }
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
     files.0.clear();
-    Ok(StoredBackup { rotation_error: rotate(backup).err().map(|error| failed(error).message) })
+    Ok(StoredBackup { rotation_error: rotate_backups(backup).err().map(|error| failed(error).message) })
 }
 
 /// The files of an incomplete backup, which are removed on drop.
@@ -163,7 +163,7 @@ fn remove_partial_files(backup: &NodeBackup) -> io::Result<()> {
     Ok(())
 }
 
-fn rotate(backup: &NodeBackup) -> io::Result<()> {
+fn rotate_backups(backup: &NodeBackup) -> io::Result<()> {
     let names = file_names(&backup.directory)?;
     for series in &backup.series {
         for name in series.expired(names.iter().map(String::as_str), backup.at, backup.keep) {
@@ -177,7 +177,7 @@ fn file_names(directory: &Path) -> io::Result<Vec<String>> {
     fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-fn create(path: &Path) -> io::Result<File> {
+fn create_file(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 

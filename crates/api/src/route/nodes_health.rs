@@ -25,15 +25,15 @@ pub(crate) async fn health(State(backend): State<Backend>) -> Reply {
         let control = control.clone();
         async move {
             let is_ready = node.status.state == NodeState::Ready;
-            let ahead = if is_ready { clock_ahead_s(&control, &node).await } else { None };
-            entry(&node, ahead)
+            let ahead = if is_ready { clock_offset_seconds(&control, &node).await } else { None };
+            node_health_json(&node, ahead)
         }
     });
     let nodes: Vec<Value> = futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect().await;
     ok(&json!({ "Leader": control.check_leader().is_ok(), "Nodes": nodes }))
 }
 
-fn entry(node: &Node, ahead: Option<i64>) -> Value {
+fn node_health_json(node: &Node, ahead: Option<i64>) -> Value {
     let until = node.certificate.not_after;
     json!({
         "ID": node.id, "Hostname": node.description.hostname, "ClockAheadSeconds": ahead,
@@ -42,7 +42,7 @@ fn entry(node: &Node, ahead: Option<i64>) -> Value {
 }
 
 /// Returns a lower bound on a node's clock offset in seconds: positive if it is ahead of this node, negative if behind.
-async fn clock_ahead_s(control: &Control, node: &Node) -> Option<i64> {
+async fn clock_offset_seconds(control: &Control, node: &Node) -> Option<i64> {
     // Every response has a `Date` header, even a 404.
     let path = format!("/v{API_VERSION}{PATH}");
     let before = Utc::now();

@@ -1,6 +1,6 @@
 //! skep extensions to `/services` and `/tasks`: rebalancing, and explaining why tasks are not running.
 
-use super::service_data::image_warnings;
+use super::data_loss_warnings::image_warnings;
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
 use crate::json::orchestrate::{Moves, Why};
@@ -21,7 +21,7 @@ pub(crate) async fn rebalance(State(backend): State<Backend>, Name(name): Name, 
     ok(&Moves::of(&moves, &control.nodes(), dry_run))
 }
 
-pub(crate) async fn why_service(State(backend): State<Backend>, Name(name): Name) -> Reply {
+pub(crate) async fn explain_service(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let control = backend.swarm.control()?;
     let mut why = Why::of(&with_no_leader_cause(&control, control.why(&name)?));
     let service = control.service(&name)?;
@@ -29,7 +29,7 @@ pub(crate) async fn why_service(State(backend): State<Backend>, Name(name): Name
     ok(&why)
 }
 
-pub(crate) async fn why_task(State(backend): State<Backend>, Name(name): Name) -> Reply {
+pub(crate) async fn explain_task(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let control = backend.swarm.control()?;
     ok(&Why::of(&with_no_leader_cause(&control, control.why_task(&name)?)))
 }

@@ -2,10 +2,10 @@
 
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply, no_content, ok};
-use crate::json::plugin::{FILTERS, matches, plugin};
+use crate::json::plugin::{FILTERS, matches_filters, plugin_json};
 use crate::request::{JsonList, Name, Query, registry_auth};
 use crate::stream::with_progress;
-use crate::upload::reader;
+use crate::upload::body_reader;
 use axum::body::Body;
 use axum::extract::{FromRequest, Request, State};
 use axum::response::IntoResponse;
@@ -21,8 +21,8 @@ pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply 
     let filters = query.filters(&FILTERS)?;
     let mut shown = Vec::new();
     for one in backend.engine.plugin_list() {
-        if matches(&one, &filters)? {
-            shown.push(plugin(&one));
+        if matches_filters(&one, &filters)? {
+            shown.push(plugin_json(&one));
         }
     }
     ok(&shown)
@@ -32,10 +32,10 @@ pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply 
 pub(crate) async fn get(State(backend): State<Backend>, Name(path): Name, query: Query, headers: HeaderMap) -> Reply {
     if path == "privileges" {
         let auth = registry_auth(&headers);
-        return ok(&backend.engine.plugin_privileges(remote(&query)?, auth).await?);
+        return ok(&backend.engine.plugin_privileges(remote_parameter(&query)?, auth).await?);
     }
     match path.strip_suffix("/json") {
-        Some(name) => ok(&plugin(&backend.engine.plugin_inspect(name)?)),
+        Some(name) => ok(&plugin_json(&backend.engine.plugin_inspect(name)?)),
         None => Ok(crate::version::page_not_found().await),
     }
 }
@@ -79,7 +79,7 @@ pub(crate) async fn post(
         Some((name, "upgrade")) => {
             let JsonList(granted) = JsonList::from_request(request, &()).await?;
             let name = name.to_owned();
-            let remote = remote(&query)?.to_owned();
+            let remote = remote_parameter(&query)?.to_owned();
             let auth = registry_auth(&headers);
             let work = move |progress| async move {
                 backend.engine.plugin_upgrade(&name, &remote, granted, auth, progress).await
@@ -90,12 +90,12 @@ pub(crate) async fn post(
     }
 }
 
-fn remote(query: &Query) -> Result<&str, ApiError> {
+fn remote_parameter(query: &Query) -> Result<&str, ApiError> {
     query.nonempty("remote").ok_or_else(|| Error::invalid("the name of a plugin is needed (remote)").into())
 }
 
 async fn pull(backend: Backend, query: &Query, headers: &HeaderMap, granted: Vec<Privilege>) -> Reply {
-    let remote = remote(query)?.to_owned();
+    let remote = remote_parameter(query)?.to_owned();
     let alias = query.get("name").to_owned();
     let name = Reference::parse(if alias.is_empty() { &remote } else { &alias })?.with_default_tag().familiar();
     let auth = registry_auth(headers);
@@ -110,10 +110,10 @@ async fn pull(backend: Backend, query: &Query, headers: &HeaderMap, granted: Vec
 
 async fn create(backend: &Backend, query: &Query, body: Body) -> Reply {
     let name = query.nonempty("name").ok_or_else(|| Error::invalid("the name of the plugin is needed (name)"))?;
-    backend.engine.plugin_create(name, reader(body)).await?;
+    backend.engine.plugin_create(name, body_reader(body)).await?;
     no_content()
 }
 
 pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    ok(&plugin(&backend.engine.plugin_remove(&name, query.flag("force")).await?))
+    ok(&plugin_json(&backend.engine.plugin_remove(&name, query.flag("force")).await?))
 }

@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::error::{Reply, json_reply, ok};
-use crate::json::secret::{Body, FILTERS, Id, Object, matches};
+use crate::json::secret::{Body, FILTERS, Id, SecretOrConfig, matches_filters};
 use crate::request::{Json, Name, Query};
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -11,8 +11,8 @@ use http::StatusCode;
 pub(crate) async fn secrets(State(backend): State<Backend>, query: Query) -> Reply {
     let filters = query.filters(&FILTERS)?;
     let all = backend.swarm.control()?.secrets();
-    let chosen = all.iter().filter(|s| matches(s.id.as_str(), &s.spec.name, &s.spec.labels, &filters));
-    ok(&chosen.map(|secret| Object::of_secret(secret)).collect::<Vec<_>>())
+    let chosen = all.iter().filter(|s| matches_filters(s.id.as_str(), &s.spec.name, &s.spec.labels, &filters));
+    ok(&chosen.map(|secret| SecretOrConfig::of_secret(secret)).collect::<Vec<_>>())
 }
 
 pub(crate) async fn create_secret(State(backend): State<Backend>, Json(body): Json<Body>) -> Reply {
@@ -20,8 +20,8 @@ pub(crate) async fn create_secret(State(backend): State<Backend>, Json(body): Js
     Ok(json_reply(StatusCode::CREATED, &Id { id: id.to_string() }))
 }
 
-pub(crate) async fn secret(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    ok(&Object::of_secret(&*backend.swarm.control()?.secret(&name)?))
+pub(crate) async fn inspect_secret(State(backend): State<Backend>, Name(name): Name) -> Reply {
+    ok(&SecretOrConfig::of_secret(&*backend.swarm.control()?.secret(&name)?))
 }
 
 pub(crate) async fn remove_secret(State(backend): State<Backend>, Name(name): Name) -> Reply {
@@ -42,11 +42,11 @@ pub(crate) async fn update_secret(
     Ok(StatusCode::OK.into_response())
 }
 
-pub(crate) async fn configs(State(backend): State<Backend>, query: Query) -> Reply {
+pub(crate) async fn list_configs(State(backend): State<Backend>, query: Query) -> Reply {
     let filters = query.filters(&FILTERS)?;
     let all = backend.swarm.control()?.configs();
-    let chosen = all.iter().filter(|c| matches(c.id.as_str(), &c.spec.name, &c.spec.labels, &filters));
-    ok(&chosen.map(|config| Object::of_config(config)).collect::<Vec<_>>())
+    let chosen = all.iter().filter(|c| matches_filters(c.id.as_str(), &c.spec.name, &c.spec.labels, &filters));
+    ok(&chosen.map(|config| SecretOrConfig::of_config(config)).collect::<Vec<_>>())
 }
 
 pub(crate) async fn create_config(State(backend): State<Backend>, Json(body): Json<Body>) -> Reply {
@@ -54,8 +54,8 @@ pub(crate) async fn create_config(State(backend): State<Backend>, Json(body): Js
     Ok(json_reply(StatusCode::CREATED, &Id { id: id.to_string() }))
 }
 
-pub(crate) async fn config(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    ok(&Object::of_config(&*backend.swarm.control()?.config(&name)?))
+pub(crate) async fn inspect_config(State(backend): State<Backend>, Name(name): Name) -> Reply {
+    ok(&SecretOrConfig::of_config(&*backend.swarm.control()?.config(&name)?))
 }
 
 pub(crate) async fn remove_config(State(backend): State<Backend>, Name(name): Name) -> Reply {

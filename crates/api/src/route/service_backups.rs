@@ -16,7 +16,7 @@ pub(crate) async fn run(State(backend): State<Backend>, Name(name): Name) -> Rep
 
 /// Tests the backup destination of a just-stored service and returns a warning if it fails. Skipped if the destination
 /// is unchanged from `before`.
-pub(super) async fn warning(backend: &Backend, name: &str, before: Option<&ServiceSpec>) -> Option<String> {
+pub(super) async fn destination_warning(backend: &Backend, name: &str, before: Option<&ServiceSpec>) -> Option<String> {
     // The service is already stored, so the request must not fail if the service or the manager is gone by now.
     let service = backend.swarm.control().ok()?.service(name).ok()?;
     let destination = |spec: &ServiceSpec| backup_plan(&spec.labels).ok().flatten().map(|plan| (plan.to, plan.secret));

@@ -6,7 +6,7 @@ use crate::error::Reply;
 use crate::log_query::log_options;
 use crate::reach::{RemoteLines, remote_lines};
 use crate::request::{Name, Query};
-use crate::stream::{LogFormat, log_line, stream_type, streaming_response, system_error};
+use crate::stream::{LogFormat, encode_error_frame, log_line, stream_type, streaming_response};
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::extract::State;
@@ -43,10 +43,10 @@ pub(crate) async fn of_service(
     let service = control.service(&name)?;
     let tty = service.spec.task.container.tty;
     let subject = LogTarget::Service(service.id.clone());
-    Ok(logs(backend, control, subject, log_options(&query)?, format(&query, tty), version))
+    Ok(stream_logs(backend, control, subject, log_options(&query)?, format(&query, tty), version))
 }
 
-pub(crate) async fn of_task(
+pub(crate) async fn task_logs(
     State(backend): State<Backend>,
     Name(name): Name,
     query: Query,
@@ -59,14 +59,14 @@ pub(crate) async fn of_task(
         return Err(Error::invalid(format!("task {name} has not been started yet")).into());
     }
     let tty = task.spec.container.tty;
-    Ok(logs(backend, control, LogTarget::Task(task.id.clone()), options, format(&query, tty), version))
+    Ok(stream_logs(backend, control, LogTarget::Task(task.id.clone()), options, format(&query, tty), version))
 }
 
 fn format(query: &Query, tty: bool) -> LogFormat {
     LogFormat { tty, timestamps: query.flag("timestamps"), details: query.flag("details") }
 }
 
-fn logs(
+fn stream_logs(
     backend: Backend,
     control: Control,
     subject: LogTarget,
@@ -76,7 +76,7 @@ fn logs(
 ) -> Response {
     let (lines, body) = mpsc::channel(LINES_MAX);
     let slots = Arc::new(Semaphore::new(if options.follow { Semaphore::MAX_PERMITS } else { READERS_MAX }));
-    tokio::spawn(collect(subject, Reader { backend, control, options, format, lines, slots }));
+    tokio::spawn(collect_logs(subject, TaskLogReader { backend, control, options, format, lines, slots }));
     streaming_response(stream_type(format.tty, version), ReceiverStream::new(body))
 }
 
@@ -107,7 +107,7 @@ impl LogTarget {
 }
 
 /// Reads the tasks' logs concurrently. When following, new tasks are included as they start.
-async fn collect(subject: LogTarget, reader: Reader) {
+async fn collect_logs(subject: LogTarget, reader: TaskLogReader) {
     let mut version = reader.control.version();
     let mut known = BTreeSet::new();
     let mut readers = JoinSet::new();
@@ -128,16 +128,16 @@ async fn collect(subject: LogTarget, reader: Reader) {
         }
         tokio::select! {
             () = reader.lines.closed() => return,
-            Some(ended) = readers.join_next() => missing.extend(failure(ended)),
+            Some(ended) = readers.join_next() => missing.extend(failure_message(ended)),
             () = wait_for_change(&mut version) => {}
         }
     }
     while let Some(ended) = readers.join_next().await {
-        missing.extend(failure(ended));
+        missing.extend(failure_message(ended));
     }
     if !missing.is_empty() {
         // A send error only means that the client has disconnected.
-        let _ = reader.lines.send(system_error(&incomplete_logs_warning(&missing))).await;
+        let _ = reader.lines.send(encode_error_frame(&incomplete_logs_warning(&missing))).await;
     }
 }
 
@@ -149,7 +149,7 @@ async fn wait_for_change(version: &mut watch::Receiver<u64>) {
     }
 }
 
-fn failure(ended: Result<Result<()>, tokio::task::JoinError>) -> Option<String> {
+fn failure_message(ended: Result<Result<()>, tokio::task::JoinError>) -> Option<String> {
     match ended {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error.message),
@@ -166,7 +166,7 @@ fn incomplete_logs_warning(reasons: &[String]) -> String {
 
 /// Reads the logs of single tasks.
 #[derive(Clone)]
-struct Reader {
+struct TaskLogReader {
     backend: Backend,
     control: Control,
     options: LogOptions,
@@ -175,13 +175,13 @@ struct Reader {
     slots: Arc<Semaphore>,
 }
 
-impl Reader {
+impl TaskLogReader {
     /// Copies a task's log lines to the client. When following, a lost connection to the node emits a warning and is
     /// retried from the last line received.
     async fn read(self, task: Arc<Task>, tail: Option<u64>) -> Result<()> {
         let _slot = self.slots.acquire().await;
         let mut options = LogOptions { tail, ..self.options };
-        let details = details_of(&task);
+        let details = task_log_details(&task);
         let mut away = false;
         loop {
             let copied = match self.open(&task, options).await {
@@ -214,16 +214,16 @@ impl Reader {
         }
     }
 
-    async fn open(&self, task: &Task, options: LogOptions) -> Result<Source> {
+    async fn open(&self, task: &Task, options: LogOptions) -> Result<LogSource> {
         if task.node_id != *self.control.node_id() {
-            return remote_lines(&self.control, task, options).await.map(Source::There);
+            return remote_lines(&self.control, task, options).await.map(LogSource::There);
         }
         let container = task.status.container.as_ref().map_or("", |container| container.container_id.as_str());
-        self.backend.engine.logs(container, options).await.map(Source::Here)
+        self.backend.engine.logs(container, options).await.map(LogSource::Here)
     }
 
     /// Copies lines until the source ends. Advances `options` so that a retry resumes after the last line.
-    async fn copy(&self, mut source: Source, details: &str, options: &mut LogOptions) -> Result<()> {
+    async fn copy(&self, mut source: LogSource, details: &str, options: &mut LogOptions) -> Result<()> {
         loop {
             let line = tokio::select! {
                 line = source.next() => line?,
@@ -248,12 +248,12 @@ impl Reader {
 }
 
 /// The source of a task's log lines.
-enum Source {
+enum LogSource {
     Here(mpsc::Receiver<LogLine>),
     There(RemoteLines),
 }
 
-impl Source {
+impl LogSource {
     async fn next(&mut self) -> Result<Option<LogLine>> {
         match self {
             Self::Here(lines) => Ok(lines.recv().await),
@@ -263,7 +263,7 @@ impl Source {
 }
 
 /// Returns the log details that the client turns into `web.1.id@node | `.
-fn details_of(task: &Task) -> String {
+fn task_log_details(task: &Task) -> String {
     format!(
         "com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",
         task.node_id, task.service_id, task.id
@@ -278,7 +278,7 @@ mod tests {
     fn details_name_node_service_and_task() {
         let task = Task { id: "t".into(), service_id: "s".into(), node_id: "n".into(), ..Task::default() };
         assert_eq!(
-            details_of(&task),
+            task_log_details(&task),
             "com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t"
         );
     }

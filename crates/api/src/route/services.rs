@@ -1,7 +1,7 @@
 //! `/services` and `/tasks`.
 
+use super::data_loss_warnings::data_warnings;
 use super::service_backups;
-use super::service_data::data_warnings;
 use crate::backend::Backend;
 use crate::error::{Reply, json_reply, ok};
 use crate::filters::Filters;
@@ -38,7 +38,7 @@ pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply 
         query.flag("status").then(|| ServiceStatus::of(service, own))
     };
     let services = control.services();
-    let chosen = services.iter().filter(|service| matches(service, &filters));
+    let chosen = services.iter().filter(|service| matches_filters(service, &filters));
     let defaults = query.flag("insertDefaults");
     ok(&chosen.map(|service| Service::of(service, defaults, status(service))).collect::<Vec<_>>())
 }
@@ -52,7 +52,7 @@ fn check_modes(filters: &Filters) -> Result<()> {
 
 const MODES: [&str; 4] = ["replicated", "global", "replicated-job", "global-job"];
 
-fn matches(service: &Model, filters: &Filters) -> bool {
+fn matches_filters(service: &Model, filters: &Filters) -> bool {
     let mode = match service.spec.mode {
         ServiceMode::Replicated { .. } => "replicated",
         ServiceMode::Global => "global",
@@ -80,7 +80,7 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
     spec.task.container.pull_auth = pull_auth(&headers).unwrap_or_default();
     let mut warnings = pin_and_collect_warnings(&backend, &control, &mut spec, None, true).await?;
     let id = control.create_service(spec).await?;
-    warnings.extend(service_backups::warning(&backend, id.as_str(), None).await);
+    warnings.extend(service_backups::destination_warning(&backend, id.as_str(), None).await);
     let answer = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
     Ok(json_reply(StatusCode::CREATED, &answer))
 }
@@ -100,7 +100,7 @@ async fn pin_and_collect_warnings(
     let same = present
         .filter(|present| inventory_name(&present.spec.task.container.image) == inventory_name(&container.image));
     let pinned = look_up_image(backend, control, spec, same, is_anew).await;
-    let mut all = warnings(spec, &control.networks());
+    let mut all = spec_warnings(spec, &control.networks());
     all.extend(pinned.warning(&container.image));
     all.extend(mount_warnings(backend, control, spec, before).await);
     all.extend(control.volume_warnings(spec));
@@ -162,7 +162,7 @@ async fn mount_warnings(
 }
 
 /// Warns of settings that have no effect.
-fn warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
+fn spec_warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
     let task = &spec.task;
     // Clients refer to networks by ID, but warnings should show names.
     let name = |target: &str| {
@@ -215,7 +215,9 @@ pub(crate) async fn update(
     };
     // The client's object version also guards against changes since the reads above.
     control.update_service(&name, query.object_version()?, spec, rollback).await?;
-    warnings.extend(service_backups::warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await);
+    warnings.extend(
+        service_backups::destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
+    );
     ok(&json!({ "Warnings": list_or_null(warnings) }))
 }
 
@@ -237,7 +239,7 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name) -> 
     Ok(StatusCode::OK.into_response())
 }
 
-pub(crate) async fn tasks(State(backend): State<Backend>, query: Query) -> Reply {
+pub(crate) async fn list_tasks(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
     let wanted = resolve_task_filters(&control, query.filters(&TASK_FILTERS)?)?;
     let networks = control.networks();
@@ -268,7 +270,7 @@ fn resolve_task_filters(control: &Control, filters: Filters) -> Result<TaskFilte
     Ok(wanted)
 }
 
-pub(crate) async fn task(State(backend): State<Backend>, Name(name): Name) -> Reply {
+pub(crate) async fn inspect_task(State(backend): State<Backend>, Name(name): Name) -> Reply {
     let control = backend.swarm.control()?;
     let task = control.task(&name)?;
     let service = control.service(task.service_id.as_str()).ok();
@@ -289,7 +291,7 @@ mod tests {
         let mut spec = ModelSpec::default();
         spec.task.log_driver = Some((String::new(), [("max-size".to_owned(), "10m".to_owned())].into()));
         spec.task.networks.push(NetworkAttachmentConfig { target: "n1".into(), ..Default::default() });
-        assert_eq!(warnings(&spec, &networks), [""; 0]);
+        assert_eq!(spec_warnings(&spec, &networks), [""; 0]);
         spec.task.log_driver = Some((String::new(), [("compress".to_owned(), "true".to_owned())].into()));
         spec.task.networks[0].driver_opts = [("mtu".to_owned(), "9000".to_owned())].into();
         spec.endpoint.ports.push(PortConfig::default());
@@ -298,7 +300,7 @@ mod tests {
             "Driver options of network host have no effect: mtu.",
             "Published ports are discarded when using host network mode.",
         ];
-        assert_eq!(warnings(&spec, &networks), said);
+        assert_eq!(spec_warnings(&spec, &networks), said);
     }
 
     #[test]
@@ -308,7 +310,7 @@ mod tests {
         let check = |text: &str| {
             let filters = Filters::parse(text).unwrap();
             filters.check(&FILTERS).unwrap();
-            matches(&service, &filters)
+            matches_filters(&service, &filters)
         };
         assert!(check(r#"{"name":["we"],"id":["vm"],"mode":["replicated"]}"#));
         assert!(!check(r#"{"mode":["global"]}"#) && !check(r#"{"label":["a"]}"#));

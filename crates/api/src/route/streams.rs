@@ -49,11 +49,11 @@ pub(crate) async fn logs(
     let tty = info.config.tty;
     let format = LogFormat { tty, timestamps: query.flag("timestamps"), details: query.flag("details") };
     let lines = backend.engine.logs(&name, options).await?;
-    Ok(streaming_response(stream_type(tty, version), log_body(lines, details(&log_details(&info)), format)))
+    Ok(streaming_response(stream_type(tty, version), log_body(lines, format_log_details(&log_details(&info)), format)))
 }
 
 /// Formats log details as URL-encoded `name=value` pairs, separated by commas.
-fn details(chosen: &BTreeMap<String, String>) -> String {
+fn format_log_details(chosen: &BTreeMap<String, String>) -> String {
     let escape = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
     let pairs = chosen.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)));
     pairs.collect::<Vec<_>>().join(",")
@@ -69,11 +69,11 @@ pub(crate) async fn wait(State(backend): State<Backend>, Name(name): Name, query
         other => return Err(Error::invalid(format!("invalid condition: {other:?}")).into()),
     };
     let result = backend.engine.wait(&name, condition)?;
-    let body = stream::once(async move { wait_line(&result.await) });
+    let body = stream::once(async move { encode_wait_result(&result.await) });
     Ok(streaming_response("application/json", body))
 }
 
-fn wait_line(result: &WaitResult) -> Bytes {
+fn encode_wait_result(result: &WaitResult) -> Bytes {
     let mut line = json!({ "StatusCode": result.exit_code });
     if !result.error.is_empty() {
         line["Error"] = json!({ "Message": result.error });
@@ -100,12 +100,12 @@ mod tests {
     #[test]
     fn details_are_escaped() {
         let chosen = [("a b", "1,2"), ("c", "d")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(details(&chosen.into()), "a+b=1%2C2,c=d");
+        assert_eq!(format_log_details(&chosen.into()), "a+b=1%2C2,c=d");
     }
 
     #[test]
     fn a_wait_ends_with_code_and_error() {
-        let line = |error: &str| wait_line(&WaitResult { exit_code: 4, error: error.into() });
+        let line = |error: &str| encode_wait_result(&WaitResult { exit_code: 4, error: error.into() });
         assert_eq!(line(""), "{\"StatusCode\":4}\n");
         assert!(line("oom").ends_with(b"\n") && line("oom").windows(3).any(|w| w == b"oom"));
     }

@@ -2,7 +2,7 @@
 
 use crate::backend::{AddressRequest, Backend};
 use crate::error::{Reply, ok};
-use crate::json::node::{FILTERS, Node, NodeSpec, matches};
+use crate::json::node::{FILTERS, Node, NodeSpec, matches_filters};
 use crate::json::swarm::{AddressBody, ClusterInfo, InitBody, JoinBody, SwarmSpec, UnlockBody};
 use crate::request::{Json, Name, Query};
 use axum::extract::State;
@@ -25,7 +25,7 @@ pub(crate) async fn leave(State(backend): State<Backend>, query: Query) -> Reply
     Ok(StatusCode::OK.into_response())
 }
 
-pub(crate) async fn readdress(State(backend): State<Backend>, Json(body): Json<AddressBody>) -> Reply {
+pub(crate) async fn change_addresses(State(backend): State<Backend>, Json(body): Json<AddressBody>) -> Reply {
     let AddressBody { advertise_addr, data_path_addr, manager_addr } = body;
     backend.swarm.readdress(AddressRequest { advertise_addr, data_path_addr, manager_addr }).await?;
     Ok(StatusCode::OK.into_response())
@@ -59,18 +59,18 @@ pub(crate) async fn unlock_key(State(backend): State<Backend>) -> Reply {
     ok(&json!({ "UnlockKey": key.unwrap_or_default() }))
 }
 
-pub(crate) async fn nodes(State(backend): State<Backend>, query: Query) -> Reply {
+pub(crate) async fn list_nodes(State(backend): State<Backend>, query: Query) -> Reply {
     let filters = query.filters(&FILTERS)?;
     let mut chosen = Vec::new();
     for node in backend.swarm.control()?.nodes() {
-        if matches(&node, &filters)? {
+        if matches_filters(&node, &filters)? {
             chosen.push(Node::of(&node));
         }
     }
     ok(&chosen)
 }
 
-pub(crate) async fn node(State(backend): State<Backend>, Name(name): Name) -> Reply {
+pub(crate) async fn inspect_node(State(backend): State<Backend>, Name(name): Name) -> Reply {
     ok(&Node::of(&*backend.swarm.control()?.node(&name)?))
 }
 

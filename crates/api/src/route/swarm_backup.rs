@@ -19,13 +19,14 @@ const SECRET_BYTES_MAX: usize = 4096;
 const BACKUP_BYTES_MAX: usize = 512 << 20;
 
 pub(crate) async fn backup(State(backend): State<Backend>, headers: HeaderMap) -> Reply {
-    let passphrase = secret(&headers)?;
+    let passphrase = passphrase_from_headers(&headers)?;
     let file = backend.swarm.control()?.backup(passphrase).await?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], file).into_response())
 }
 
 pub(crate) async fn restore(State(backend): State<Backend>, query: Query, headers: HeaderMap, body: Body) -> Reply {
-    let secret = secret(&headers)?.ok_or_else(|| Error::invalid(format!("the header {SECRET_HEADER} is needed")))?;
+    let secret = passphrase_from_headers(&headers)?
+        .ok_or_else(|| Error::invalid(format!("the header {SECRET_HEADER} is needed")))?;
     let read = Limited::new(body, BACKUP_BYTES_MAX).collect().await;
     let file = read.map_err(|e| Error::invalid(format!("cannot read the backup: {e}")))?.to_bytes().to_vec();
     let request = InitRequest {
@@ -38,7 +39,7 @@ pub(crate) async fn restore(State(backend): State<Backend>, query: Query, header
     ok(&backend.swarm.init(request).await?)
 }
 
-fn secret(headers: &HeaderMap) -> Result<Option<String>> {
+fn passphrase_from_headers(headers: &HeaderMap) -> Result<Option<String>> {
     let Some(value) = headers.get(SECRET_HEADER) else { return Ok(None) };
     let malformed = || Error::invalid(format!("the header {SECRET_HEADER} is not text in base64"));
     let bytes = STANDARD.decode(value.as_bytes()).map_err(|_| malformed())?;
@@ -57,7 +58,7 @@ mod tests {
         let read = |value: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             value.map(|value| headers.insert(SECRET_HEADER, value.parse().unwrap()));
-            secret(&headers).map_err(|_| ())
+            passphrase_from_headers(&headers).map_err(|_| ())
         };
         assert_eq!(read(None), Ok(None));
         assert_eq!(read(Some("Y29ycmVjdCBow7Zyc2U=")), Ok(Some("correct h\u{f6}rse".into())));

@@ -3,7 +3,7 @@
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
 use crate::json::swarm::ClusterInfo;
-use crate::json::system::{AuthBody, Counts, HostInfo, Info, InfoInputs, SwarmSection, Version, swarm_header};
+use crate::json::system::{AuthBody, HostInfo, Info, InfoInputs, ObjectCounts, SwarmSection, Version, swarm_header};
 use crate::request::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -66,7 +66,7 @@ pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
     let facts = InfoInputs {
         system: &backend.system.borrow(),
         machine: &machine,
-        counts: count(&backend),
+        counts: count_objects(&backend),
         swarm,
         balancer,
         apparmor: apparmor == AppArmorStatus::Ready,
@@ -76,8 +76,8 @@ pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
     ok(&Info::of(facts))
 }
 
-fn count(backend: &Backend) -> Counts {
-    let mut counts = Counts { images: backend.engine.images().list().len(), ..Counts::default() };
+fn count_objects(backend: &Backend) -> ObjectCounts {
+    let mut counts = ObjectCounts { images: backend.engine.images().list().len(), ..ObjectCounts::default() };
     for container in backend.engine.list() {
         match container.state.status {
             ContainerStatus::Paused => counts.paused += 1,

@@ -4,7 +4,7 @@ use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
 use crate::reach::is_task;
 use crate::request::{Name, Query};
-use crate::upload::reader;
+use crate::upload::body_reader;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
@@ -13,7 +13,7 @@ use axum::routing::{get, post};
 use http::{StatusCode, header};
 use serde_json::json;
 use skep_engine::container::RemoveOptions;
-use skep_engine::volume::Pass;
+use skep_engine::volume::MovePass;
 use skep_model::Error;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -29,12 +29,12 @@ pub(crate) fn paths() -> Router<Backend> {
 }
 
 /// Returns the routes that only the leader calls.
-pub(crate) fn leader_paths() -> Router<Backend> {
+pub(crate) fn leader_routes() -> Router<Backend> {
     Router::new()
-        .route("/skep/volumes/{name}/size", get(size))
+        .route("/skep/volumes/{name}/size", get(volume_size))
         .route("/skep/volumes/{name}/space", get(space))
-        .route("/skep/volumes/{name}/pass", get(send).put(receive).delete(abort_move))
-        .route("/skep/volumes/{name}/moved", post(remove_moved))
+        .route("/skep/volumes/{name}/pass", get(send_volume).put(receive_volume).delete(abort_move))
+        .route("/skep/volumes/{name}/moved", post(remove_moved_volume))
 }
 
 fn streaming_response(content: Box<dyn AsyncRead + Send + Unpin>) -> Reply {
@@ -47,13 +47,13 @@ async fn backup(State(backend): State<Backend>, Name(name): Name, query: Query) 
 }
 
 async fn restore(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
-    match backend.engine.volume_restore(&name, query.flag("force"), reader(body)).await? {
+    match backend.engine.volume_restore(&name, query.flag("force"), body_reader(body)).await? {
         Some(kept) => Ok((StatusCode::NO_CONTENT, [(REPLACED_HEADER, kept)]).into_response()),
         None => no_content(),
     }
 }
 
-async fn size(State(backend): State<Backend>, Name(name): Name) -> Reply {
+async fn volume_size(State(backend): State<Backend>, Name(name): Name) -> Reply {
     ok(&json!({"Bytes": backend.engine.volume_size_on_disk(&name).await?}))
 }
 
@@ -65,15 +65,15 @@ async fn space(State(backend): State<Backend>, Name(name): Name, query: Query) -
     ok(&json!({"FreeBytes": space.free_bytes, "ReserveBytes": space.reserve_bytes}))
 }
 
-fn pass(query: &Query) -> Pass {
-    Pass {
+fn parse_copy_pass(query: &Query) -> MovePass {
+    MovePass {
         move_id: query.get("move").to_owned(),
         is_last: query.flag("last"),
         has_no_sparse_limit: query.flag("sparse"),
     }
 }
 
-async fn send(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+async fn send_volume(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let containers = backend.engine.list();
     if let Some(other) =
         containers.iter().find(|info| !is_task(info) && info.mounts.iter().any(|mount| mount.name == name))
@@ -83,11 +83,11 @@ async fn send(State(backend): State<Backend>, Name(name): Name, query: Query) ->
             Error::conflict(format!("volume {name} is in use by container {other}, which would not go along")).into()
         );
     }
-    streaming_response(backend.engine.volume_send(&name, pass(&query)).await?)
+    streaming_response(backend.engine.volume_send(&name, parse_copy_pass(&query)).await?)
 }
 
-async fn receive(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
-    backend.engine.volume_receive(&name, pass(&query), reader(body)).await?;
+async fn receive_volume(State(backend): State<Backend>, Name(name): Name, query: Query, body: Body) -> Reply {
+    backend.engine.volume_receive(&name, parse_copy_pass(&query), body_reader(body)).await?;
     no_content()
 }
 
@@ -97,7 +97,7 @@ async fn abort_move(State(backend): State<Backend>, Name(name): Name, query: Que
 }
 
 /// Removes a volume that was moved to another node, along with the stopped task containers that still mount it.
-async fn remove_moved(State(backend): State<Backend>, Name(name): Name) -> Reply {
+async fn remove_moved_volume(State(backend): State<Backend>, Name(name): Name) -> Reply {
     for info in backend.engine.list() {
         if is_task(&info) && !info.state.status.is_running() && info.mounts.iter().any(|mount| mount.name == name) {
             backend.engine.remove(info.id.as_str(), RemoveOptions { force: false, volumes: true }).await?;

@@ -17,7 +17,7 @@ pub(crate) fn paths() -> Router<Backend> {
         .route("/skep/volumes", get(list))
         .route("/skep/volumes/{name}/move", post(move_volume))
         .route("/skep/volumes/{name}/use", post(use_copy))
-        .route("/skep/volumes/{name}/abandon", post(abandon))
+        .route("/skep/volumes/{name}/abandon", post(abandon_volume))
         .route("/skep/volumes/{name}/backed-up", post(record_backup))
 }
 
@@ -27,10 +27,10 @@ async fn list(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
     let mut copies = control.volume_copies();
     copies.retain(|copy| query.flag("all") || !matches!(copy.status, CopyStatus::Missing | CopyStatus::New));
-    ok(&copies.iter().map(|copy| entry(&control, copy)).collect::<Vec<_>>())
+    ok(&copies.iter().map(|copy| volume_copy_json(&control, copy)).collect::<Vec<_>>())
 }
 
-fn entry(control: &Control, copy: &ListedCopy) -> Value {
+fn volume_copy_json(control: &Control, copy: &ListedCopy) -> Value {
     let moving = copy.moving.as_ref().map(|moving| {
         json!({"ID": moving.id, "To": hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
     });
@@ -68,7 +68,7 @@ async fn use_copy(State(backend): State<Backend>, Name(name): Name, query: Query
     no_content()
 }
 
-async fn abandon(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+async fn abandon_volume(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     backend.swarm.control()?.abandon_volume(&name, query.nonempty("from")).await?;
     no_content()
 }

@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::error::{ApiError, Reply, json_reply, no_content, ok};
-use crate::json::volume::{CreateBody, FILTERS, List, PRUNE_FILTERS, Volume, matches};
+use crate::json::volume::{CreateBody, FILTERS, List, PRUNE_FILTERS, Volume, matches_filters};
 use crate::request::{Json, Name, Query};
 use crate::route::disk::directory_size;
 use axum::extract::State;
@@ -17,7 +17,7 @@ pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply 
     let mut volumes = Vec::new();
     let (all, warnings) = backend.engine.volume_list_everywhere().await;
     for volume in all {
-        if matches(&volume, in_use.contains(&volume.name), &filters)? {
+        if matches_filters(&volume, in_use.contains(&volume.name), &filters)? {
             volumes.push(Volume::of(&volume));
         }
     }

@@ -33,7 +33,7 @@ impl Address {
             Some(("ssh", _)) => Ok(Self::Ssh(Ssh::parse(host)?)),
             Some((scheme @ ("tcp" | "http" | "https"), rest)) => {
                 let tls = match tls {
-                    None if scheme == "https" => Some(tls::usual()?),
+                    None if scheme == "https" => Some(tls::default_connector()?),
                     tls => tls,
                 };
                 let authority = rest.split('/').next().unwrap_or_default();

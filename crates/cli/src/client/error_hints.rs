@@ -43,13 +43,13 @@ const REWORDINGS: [(&str, &str); 2] = [
 ];
 
 /// Applies the `REWORDINGS` replacements to a daemon message.
-pub(crate) fn reword(message: &str) -> String {
+pub(crate) fn reword_message(message: &str) -> String {
     REWORDINGS.iter().fold(message.to_owned(), |text, (theirs, ours)| text.replace(theirs, ours))
 }
 
 /// Formats a daemon error for display, appending a hint if one matches.
 pub(super) fn format_with_hint(message: &str) -> String {
-    let own = reword(message);
+    let own = reword_message(message);
     match HINTS.iter().find(|(part, _)| message.contains(part)) {
         Some((_, next)) => format!("{own}\n{next}"),
         None => own,
@@ -58,7 +58,7 @@ pub(super) fn format_with_hint(message: &str) -> String {
 
 /// Finds swarm object IDs in an error message and maps each to its API path. IDs that occur in `typed`, the user's own
 /// request, are skipped.
-pub(super) fn ids(message: &str, typed: &str) -> BTreeMap<String, String> {
+pub(super) fn find_object_ids(message: &str, typed: &str) -> BTreeMap<String, String> {
     let words: Vec<&str> =
         message.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
     let is_id = |word: &str| {
@@ -88,10 +88,10 @@ mod tests {
     #[test]
     fn ids_that_nobody_typed_are_found_with_their_kind() {
         let message = format!("network {NODE} is in use by service {OTHER}");
-        let paths = |typed: &str| ids(&message, typed).into_values().collect::<Vec<_>>();
+        let paths = |typed: &str| find_object_ids(&message, typed).into_values().collect::<Vec<_>>();
         assert_eq!(paths("/networks/app"), [format!("/services/{OTHER}"), format!("/networks/{NODE}")]);
         assert_eq!(paths(&format!("/networks/{NODE}")), [format!("/services/{OTHER}")]);
-        assert!(ids("node web is not down", "").is_empty());
+        assert!(find_object_ids("node web is not down", "").is_empty());
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(crate) fn connector_from_flags(flags: &TlsFlags) -> Result<Option<TlsConnect
     }
     let folder = match variable("DOCKER_CERT_PATH") {
         Some(folder) => PathBuf::from(folder),
-        None => docker_config::folder()?,
+        None => docker_config::config_dir()?,
     };
     // Default files are optional, but explicitly given files must exist.
     let file = |typed: &str, usual: &str| match typed {
@@ -46,7 +46,7 @@ pub(crate) fn connector_from_flags(flags: &TlsFlags) -> Result<Option<TlsConnect
 ///
 /// # Errors
 /// The host has no CA certificates.
-pub(crate) fn usual() -> Result<TlsConnector> {
+pub(crate) fn default_connector() -> Result<TlsConnector> {
     connector(Trust::SystemAnd(Vec::new()), None)
 }
 

@@ -1,13 +1,13 @@
 //! `build`: uploads the build context and shows the progress.
 
 use super::build_output::Output;
-use super::build_progress::{Live, Plain, plain_error};
+use super::build_progress::{Live, Plain, failure_summary};
 use super::{build_check, build_context};
 use crate::client::{Payload, add_parameter, query};
 use crate::flags::build_limits::BuildLimits;
 use crate::flags::builder::{Builder, Prune};
 use crate::flags::image::Build;
-use crate::{Client, Outcome, human, parse, stream};
+use crate::{Client, Outcome, humanize, parse, stream};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
@@ -64,8 +64,8 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
         Some(output) if output.is_stdout() => ProgressDisplay::Nothing,
         _ => ProgressDisplay::of(&flags)?,
     };
-    let headers = headers(&flags)?;
-    let context = build_context::context(&flags).await?;
+    let headers = build_headers(&flags)?;
+    let context = build_context::prepare_context(&flags).await?;
     let mut options = options(client, &flags, &context.dockerfile, !matches!(shown, ProgressDisplay::Classic))?;
     if output.is_none() {
         for tag in &flags.tag {
@@ -83,8 +83,8 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     let answer = context.packing.explain(sent)?;
     let mut image_id = String::new();
     let mut images = Vec::new();
-    let told = stream::json_lines(answer, |line| {
-        stream::progress_error(&line)?;
+    let told = stream::for_each_json_line(answer, |line| {
+        stream::check_progress_error(&line)?;
         if let Some(id) = line["aux"]["ID"].as_str() {
             id.clone_into(&mut image_id);
         }
@@ -94,7 +94,7 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
         }
         match &mut shown {
             ProgressDisplay::Nothing => {}
-            ProgressDisplay::Classic => classic(&line),
+            ProgressDisplay::Classic => print_classic_progress(&line),
             ProgressDisplay::Plain(plain) => print!("{}", plain.show(&line["aux"])),
             ProgressDisplay::Live(live) => live.show(&line["aux"]),
         }
@@ -103,7 +103,7 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     .await;
     let failed = match &shown {
         ProgressDisplay::Nothing | ProgressDisplay::Classic => None,
-        ProgressDisplay::Plain(plain) => plain_error(plain),
+        ProgressDisplay::Plain(plain) => failure_summary(plain),
         ProgressDisplay::Live(live) => live.end(),
     };
     if let (Err(_), Some(text)) = (&told, failed) {
@@ -113,11 +113,11 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     if let Some(output) = output {
         output.fetch(client, if images.is_empty() { slice::from_ref(&image_id) } else { &images }, &flags.tag).await?;
     } else if !matches!(shown, ProgressDisplay::Classic) {
-        println!("Successfully built {}", human::short_id(&image_id));
+        println!("Successfully built {}", humanize::short_id(&image_id));
         flags.tag.iter().for_each(|tag| println!("Successfully tagged {tag}"));
     }
     for tag in flags.tag.iter().filter(|_| flags.push) {
-        super::registry::push_images(client, &super::registry::with_tag(tag), &images, flags.quiet).await?;
+        super::registry::push_images(client, &super::registry::with_default_tag(tag), &images, flags.quiet).await?;
     }
     if let Some(path) = &flags.iidfile {
         std::fs::write(path, image_id).with_context(|| path.clone())?;
@@ -125,7 +125,7 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     Ok(())
 }
 
-fn classic(line: &Value) {
+fn print_classic_progress(line: &Value) {
     if let Some(text) = line["stream"].as_str() {
         print!("{text}");
     } else if let Some(status) = line["status"].as_str() {
@@ -145,14 +145,14 @@ fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> any
     let memory = flags.memory.as_deref().map(parse::bytes).transpose()?.unwrap_or(0).to_string();
     let shm = flags.shm_size.as_deref().map(parse::bytes).transpose()?.unwrap_or(0).to_string();
     let one = |on: bool| if on { "1" } else { "" };
-    let agents = agents(client, &flags.ssh)?;
+    let agents = parse_ssh_agents(client, &flags.ssh)?;
     let mut options = query(&[
         ("dockerfile", dockerfile),
         ("buildargs", &Value::Object(arguments).to_string()),
         ("labels", &parse::options(&flags.label).to_string()),
         ("target", &flags.target),
         ("nocache", one(flags.no_cache)),
-        ("cachefrom", &json!(cache_sources(&flags.cache_from)?).to_string()),
+        ("cachefrom", &json!(parse_cache_sources(&flags.cache_from)?).to_string()),
         ("pull", one(flags.pull)),
         ("q", one(flags.quiet)),
         ("steps", one(steps)),
@@ -166,7 +166,7 @@ fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> any
         ("rm", one(flags.rm)),
         ("forcerm", one(flags.force_rm)),
     ]);
-    for (name, value) in limits(&flags.limits)? {
+    for (name, value) in limit_parameters(&flags.limits)? {
         add_parameter(&mut options, name, &value);
     }
     for host in &flags.add_host {
@@ -177,7 +177,7 @@ fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> any
 
 /// Returns query parameters for the limits that were set. The others are omitted, because a daemon may reject
 /// parameters it does not know.
-fn limits(flags: &BuildLimits) -> anyhow::Result<Vec<(&'static str, String)>> {
+fn limit_parameters(flags: &BuildLimits) -> anyhow::Result<Vec<(&'static str, String)>> {
     let swap = flags.memory_swap.as_deref().map(parse::swap_bytes).transpose()?.unwrap_or(0);
     let ulimits = flags.ulimit.iter().map(|limit| parse::ulimit(limit)).collect::<anyhow::Result<Vec<_>>>()?;
     let given = [
@@ -196,7 +196,7 @@ fn limits(flags: &BuildLimits) -> anyhow::Result<Vec<(&'static str, String)>> {
 }
 
 /// Parses `--cache-from` values (`name` or `type=registry,ref=name`) into image names.
-fn cache_sources(given: &[String]) -> anyhow::Result<Vec<String>> {
+fn parse_cache_sources(given: &[String]) -> anyhow::Result<Vec<String>> {
     given
         .iter()
         .map(|text| {
@@ -213,7 +213,7 @@ fn cache_sources(given: &[String]) -> anyhow::Result<Vec<String>> {
 }
 
 /// Parses `--ssh` values into a JSON map from ID to agent socket path. The daemon connects to the sockets itself.
-fn agents(client: &Client, given: &[String]) -> anyhow::Result<String> {
+fn parse_ssh_agents(client: &Client, given: &[String]) -> anyhow::Result<String> {
     if given.is_empty() {
         return Ok(String::new());
     }
@@ -238,7 +238,7 @@ fn agents(client: &Client, given: &[String]) -> anyhow::Result<String> {
     Ok(Value::Object(agents).to_string())
 }
 
-fn headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
+fn build_headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
     let mut headers = Vec::new();
     let auths = crate::docker_config::DockerConfig::read_or_warn().all_credentials();
     if !auths.is_empty() {
@@ -247,7 +247,7 @@ fn headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
     if !flags.secret.is_empty() {
         let mut secrets = Map::new();
         for text in &flags.secret {
-            let (id, content) = secret(text)?;
+            let (id, content) = read_secret(text)?;
             secrets.insert(id, STANDARD.encode(content).into());
         }
         let encoded = STANDARD.encode(Value::Object(secrets).to_string());
@@ -261,7 +261,7 @@ fn headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
 
 /// Reads a secret given as `id=x[,src=file|,env=NAME]`. Without a source, uses the environment variable or file named
 /// like the ID.
-fn secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
+fn read_secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
     let mut id = "";
     let mut file = None;
     let mut variable = None;
@@ -304,13 +304,13 @@ pub(crate) async fn prune(client: &Client, flags: &Prune) -> Outcome {
     let options = query(&[
         ("all", if flags.all { "1" } else { "" }),
         ("keep-storage", &keep),
-        ("filters", &crate::client::filters(&flags.filter)?),
+        ("filters", &crate::client::encode_filters(&flags.filter)?),
     ]);
     let answer = client.post(&format!("/build/prune{options}"), Value::Null).await?;
     for id in answer["CachesDeleted"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         println!("{id}");
     }
-    println!("Total reclaimed space: {}", size::decimal(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
+    println!("Total reclaimed space: {}", size::format_decimal(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
     Ok(())
 }
 
@@ -323,16 +323,20 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("skep-cli-secret-{}", std::process::id()));
         std::fs::write(&dir, "content").unwrap();
         let path = dir.to_string_lossy();
-        assert_eq!(secret(&format!("id=a,src={path}")).unwrap(), ("a".into(), b"content".to_vec()));
+        assert_eq!(read_secret(&format!("id=a,src={path}")).unwrap(), ("a".into(), b"content".to_vec()));
         std::fs::remove_file(&dir).unwrap();
-        assert!(!secret("id=PATH").unwrap().1.is_empty());
-        assert!(secret("src=x").is_err() && secret("id=a,nope=b").is_err() && secret("id=a,src=/nope/x").is_err());
+        assert!(!read_secret("id=PATH").unwrap().1.is_empty());
+        assert!(
+            read_secret("src=x").is_err()
+                && read_secret("id=a,nope=b").is_err()
+                && read_secret("id=a,src=/nope/x").is_err()
+        );
     }
 
     #[test]
     fn cache_sources_are_images() {
         let given = ["a:1".to_owned(), "type=registry,ref=b".to_owned()];
-        assert_eq!(cache_sources(&given).unwrap(), ["a:1", "b"]);
-        assert!(cache_sources(&["type=gha".to_owned()]).is_err());
+        assert_eq!(parse_cache_sources(&given).unwrap(), ["a:1", "b"]);
+        assert!(parse_cache_sources(&["type=gha".to_owned()]).is_err());
     }
 }

@@ -13,14 +13,14 @@ const CONTEXT_LINES: usize = 2;
 const RULE: &str = "--------------------";
 
 pub(super) async fn check(client: &Client, flags: &Build) -> Outcome {
-    let (name, text) = build_context::dockerfile(flags)?;
+    let (name, text) = build_context::read_dockerfile(flags)?;
     let path = format!("/build/check{}", query(&[("dockerfile", &name)]));
     let reader = Box::new(std::io::Cursor::new(text.clone().into_bytes()));
     let found =
         client.request_json(Method::POST, &path, &[], Payload::Stream { reader, content_type: "text/plain" }).await?;
     let warnings = found["warnings"].as_array().map(Vec::as_slice).unwrap_or_default();
     if let Some(error) = found["buildError"]["message"].as_str() {
-        println!("{error}\n{}", excerpt(&name, &text, line_of(&found["buildError"])));
+        println!("{error}\n{}", format_excerpt(&name, &text, line_number(&found["buildError"])));
         return Err(Failure::Code(1));
     }
     if warnings.is_empty() {
@@ -32,18 +32,18 @@ pub(super) async fn check(client: &Client, flags: &Build) -> Outcome {
     for warning in warnings {
         let text_of = |key: &str| warning[key].as_str().unwrap_or_default();
         println!("\nWARNING: {} - {}", text_of("ruleName"), text_of("url"));
-        println!("{}\n{}", text_of("detail"), excerpt(&name, &text, line_of(warning)));
+        println!("{}\n{}", text_of("detail"), format_excerpt(&name, &text, line_number(warning)));
     }
     Err(Failure::Code(1))
 }
 
-fn line_of(found: &Value) -> usize {
+fn line_number(found: &Value) -> usize {
     let line = found["location"]["ranges"][0]["start"]["line"].as_u64();
     line.and_then(|line| usize::try_from(line).ok()).unwrap_or(1)
 }
 
 /// Formats line `at` of the Dockerfile with the surrounding lines.
-fn excerpt(name: &str, text: &str, at: usize) -> String {
+fn format_excerpt(name: &str, text: &str, at: usize) -> String {
     let mut shown = format!("{name}:{at}\n{RULE}\n");
     for (number, line) in (1..).zip(text.lines()) {
         if number + CONTEXT_LINES >= at && number <= at + CONTEXT_LINES {
@@ -62,6 +62,6 @@ mod tests {
     fn a_finding_is_shown_in_its_place() {
         let text = "FROM a\nRUN b\nCMD c\nUSER d\n";
         let expect = format!("D:1\n{RULE}\n   1 | >>> FROM a\n   2 |     RUN b\n   3 |     CMD c\n{RULE}");
-        assert_eq!(excerpt("D", text, 1), expect);
+        assert_eq!(format_excerpt("D", text, 1), expect);
     }
 }

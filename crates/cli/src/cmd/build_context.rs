@@ -35,8 +35,8 @@ pub(super) struct BuildContext {
     pub(super) packing: PackProgress,
 }
 
-pub(super) async fn context(flags: &Build) -> anyhow::Result<BuildContext> {
-    let (named, folders) = named(&flags.build_context)?;
+pub(super) async fn prepare_context(flags: &Build) -> anyhow::Result<BuildContext> {
+    let (named, folders) = parse_named_contexts(&flags.build_context)?;
     if is_remote_context(&flags.context) {
         if flags.file.as_deref() == Some("-") {
             return Err(anyhow!("the Dockerfile of {} is there, not on the standard input", flags.context));
@@ -45,7 +45,7 @@ pub(super) async fn context(flags: &Build) -> anyhow::Result<BuildContext> {
         if !folders.is_empty() {
             return Err(anyhow!("--build-context takes no folders when the context is behind an address"));
         }
-        let packed = packed((Pack::default(), dockerfile))?;
+        let packed = context_from_pack((Pack::default(), dockerfile))?;
         return Ok(BuildContext { address: flags.context.clone(), named, ..packed });
     }
     if flags.context == "-" {
@@ -62,11 +62,11 @@ pub(super) async fn context(flags: &Build) -> anyhow::Result<BuildContext> {
     }
     let (mut pack, dockerfile) = pack_directory(folder, flags.file.as_deref(), std::io::stdin())?;
     pack.also = folders;
-    Ok(BuildContext { named, ..packed((pack, dockerfile))? })
+    Ok(BuildContext { named, ..context_from_pack((pack, dockerfile))? })
 }
 
 /// Reads only the Dockerfile, and returns its name and content.
-pub(super) fn dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
+pub(super) fn read_dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
     if is_remote_context(&flags.context) {
         return Err(anyhow!("only a Dockerfile of this machine can be looked at without a build"));
     }
@@ -89,7 +89,7 @@ fn is_remote_context(context: &str) -> bool {
 }
 
 /// Parses `--build-context` flags into the daemon's parameter and the directories to send.
-fn named(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
+fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
     let mut named = Map::new();
     let mut folders = Vec::new();
     for (number, text) in given.iter().enumerate() {
@@ -101,7 +101,7 @@ fn named(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
             continue;
         }
         let source = Path::new(value).canonicalize().with_context(|| format!("--build-context {text}"))?;
-        let rules = read_rules(&source.join(IGNORE_FILE))?.unwrap_or_default();
+        let rules = read_ignore_file(&source.join(IGNORE_FILE))?.unwrap_or_default();
         let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
         let entry = format!("{NAMED_CONTEXTS_DIR}/{number}");
         named.insert(name.to_owned(), format!("folder:{entry}").into());
@@ -110,7 +110,7 @@ fn named(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
     Ok((named, folders))
 }
 
-fn packed((pack, dockerfile): (Pack, String)) -> anyhow::Result<BuildContext> {
+fn context_from_pack((pack, dockerfile): (Pack, String)) -> anyhow::Result<BuildContext> {
     let (reader, packing) = pack.start();
     let address = String::new();
     let named = Map::new();
@@ -133,16 +133,16 @@ async fn from_stdin(flags: &Build) -> anyhow::Result<BuildContext> {
         return Err(anyhow!("the standard input is a Dockerfile, and --file names another: leave one out"));
     }
     input.read_to_end(&mut first).await.context("read the standard input")?;
-    packed((Pack { texts: vec![(DOCKERFILE.to_owned(), first)], ..Pack::default() }, String::new()))
+    context_from_pack((Pack { texts: vec![(DOCKERFILE.to_owned(), first)], ..Pack::default() }, String::new()))
 }
 
 fn is_archive(first: &[u8]) -> bool {
-    let is_tar = || tar::Header::from_byte_slice(first).cksum().is_ok_and(|sum| sum == checksum(first));
+    let is_tar = || tar::Header::from_byte_slice(first).cksum().is_ok_and(|sum| sum == tar_header_checksum(first));
     COMPRESSION_MAGIC.iter().any(|magic| first.starts_with(magic)) || (first.len() == BLOCK_BYTES && is_tar())
 }
 
 /// Computes a tar header's checksum: the sum of its bytes, with the checksum field counted as spaces.
-fn checksum(block: &[u8]) -> u32 {
+fn tar_header_checksum(block: &[u8]) -> u32 {
     let byte = |(at, byte): (usize, &u8)| u32::from(if (148..156).contains(&at) { b' ' } else { *byte });
     block.iter().enumerate().map(byte).sum()
 }
@@ -152,10 +152,10 @@ fn checksum(block: &[u8]) -> u32 {
 fn pack_directory(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
     let dockerfile = Dockerfile::find(&folder, file, input)?;
     // A Dockerfile-specific ignore file takes precedence over `.dockerignore`.
-    let own = dockerfile.path.as_deref().map_or(Ok(None), |path| read_rules(&with_suffix(path, IGNORE_FILE)))?;
+    let own = dockerfile.path.as_deref().map_or(Ok(None), |path| read_ignore_file(&with_suffix(path, IGNORE_FILE)))?;
     let rules = match own {
         Some(rules) => rules,
-        None => read_rules(&folder.join(IGNORE_FILE))?.unwrap_or_default(),
+        None => read_ignore_file(&folder.join(IGNORE_FILE))?.unwrap_or_default(),
     };
     let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
     let mut pack = Pack { source: folder, ignore, always: vec![IGNORE_FILE.to_owned()], ..Pack::default() };
@@ -222,7 +222,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// Reads an ignore file. Returns `None` if it does not exist.
-fn read_rules(path: &Path) -> anyhow::Result<Option<String>> {
+fn read_ignore_file(path: &Path) -> anyhow::Result<Option<String>> {
     match std::fs::read(path) {
         // Decode lossily, because comments may use a legacy encoding.
         Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),

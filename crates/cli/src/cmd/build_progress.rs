@@ -25,11 +25,11 @@ struct Step {
 
 impl Step {
     fn since(&self, now: &Value) -> f64 {
-        let (Some(started), Some(now)) = (self.started, time(now)) else { return 0.0 };
+        let (Some(started), Some(now)) = (self.started, parse_time(now)) else { return 0.0 };
         (now - started).as_seconds_f64().max(0.0)
     }
 
-    fn remember(&mut self, text: &str) {
+    fn append_log(&mut self, text: &str) {
         for line in text.lines() {
             if self.last_lines.len() == LAST_LINES_MAX {
                 self.last_lines.pop_front();
@@ -66,11 +66,11 @@ impl Plain {
         let step = self.steps.entry(id).or_default();
         if let Some(name) = event["Name"].as_str() {
             name.clone_into(&mut step.name);
-            step.started = time(&event["Started"]);
+            step.started = parse_time(&event["Started"]);
             return format!("#{number} {name}\n");
         }
         if let Some(text) = log_text(event) {
-            step.remember(&text);
+            step.append_log(&text);
             let at = step.since(&event["At"]);
             return text.lines().map(|line| format!("#{number} {at:.3} {line}\n")).collect();
         }
@@ -96,7 +96,7 @@ impl Plain {
 }
 
 /// Returns the failure summary of the failed step, if any.
-pub(crate) fn plain_error(plain: &Plain) -> Option<String> {
+pub(crate) fn failure_summary(plain: &Plain) -> Option<String> {
     plain.steps.values().map(Step::report).find(|text| !text.is_empty())
 }
 
@@ -119,23 +119,23 @@ impl Live {
         let bars = &self.bars;
         let (step, bar) = self.steps.entry(id).or_insert_with(|| {
             let bar = bars.add(ProgressBar::new_spinner());
-            bar.set_style(style("{spinner} {msg} {elapsed}"));
+            bar.set_style(progress_style("{spinner} {msg} {elapsed}"));
             bar.enable_steady_tick(TICK);
             (Step::default(), bar)
         });
         if let Some(name) = event["Name"].as_str() {
             name.clone_into(&mut step.name);
-            step.started = time(&event["Started"]);
+            step.started = parse_time(&event["Started"]);
             bar.set_message(step.name.clone());
         } else if let Some(text) = log_text(event) {
-            step.remember(&text);
+            step.append_log(&text);
             let last = step.last_lines.back().map(|line| line.trim().to_owned()).unwrap_or_default();
             bar.set_message(format!("{} | {last}", step.name));
         } else if event["Finished"].is_string() {
             let took = step.since(&event["Finished"]);
             let error = event["Error"].as_str().unwrap_or_default();
             error.clone_into(&mut step.error);
-            bar.set_style(style("{msg}"));
+            bar.set_style(progress_style("{msg}"));
             bar.finish_with_message(match (error.is_empty(), event["Cached"] == true) {
                 (false, _) => format!("x {} failed after {took:.1}s", step.name),
                 (true, true) => format!("= {} CACHED", step.name),
@@ -159,11 +159,11 @@ impl Live {
     }
 }
 
-fn style(template: &str) -> ProgressStyle {
+fn progress_style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner())
 }
 
-fn time(value: &Value) -> Option<Time> {
+fn parse_time(value: &Value) -> Option<Time> {
     DateTime::parse_from_rfc3339(value.as_str()?).ok()
 }
 
@@ -189,6 +189,6 @@ mod tests {
         assert_eq!(show(json!({"Step": 8, "Log": log, "At": at(3)})), "#2 2.000 one\n#2 2.000 two\n");
         assert_eq!(show(json!({"Step": 8, "Finished": at(4), "Error": "no"})), "#2 ERROR: no\n\n");
         assert_eq!(show(json!({"ID": "sha256:1"})), "");
-        assert_eq!(plain_error(&plain).unwrap(), "------\n > [2/2] RUN x:\none\ntwo\n------\n");
+        assert_eq!(failure_summary(&plain).unwrap(), "------\n > [2/2] RUN x:\none\ntwo\n------\n");
     }
 }

@@ -1,6 +1,6 @@
 //! `skep console`: runs the web console and manages its users.
 
-use super::swarm_lock::ask;
+use super::swarm_lock::prompt_secret;
 use crate::flags::Skep;
 use crate::flags::console::{Account, Console};
 use crate::{Client, Outcome, format, output, terminal};
@@ -38,7 +38,7 @@ pub(super) fn self_with_connection_flags(parsed: &Skep) -> Program {
 
 pub(super) async fn dispatch(client: &Client, program: Program, flags: Console) -> Outcome {
     if let Some(verb) = flags.verb {
-        return Ok(manage(verb)?);
+        return Ok(manage_users(verb)?);
     }
     let access = match flags.listen.zip(flags.cert) {
         Some((address, certificate)) => Access::Users { address, certificate, users: flags.file.users },
@@ -64,12 +64,12 @@ pub(super) async fn dispatch(client: &Client, program: Program, flags: Console) 
     }
 }
 
-fn manage(verb: Account) -> anyhow::Result<()> {
+fn manage_users(verb: Account) -> anyhow::Result<()> {
     match verb {
         Account::Adduser { role, name, file } => {
             let mut all = users::read(&file.users)?;
-            let password = ask("Password: ")?;
-            ensure!(!terminal::input_is_terminal() || ask("Again: ")? == password, "the passwords differ");
+            let password = prompt_secret("Password: ")?;
+            ensure!(!terminal::input_is_terminal() || prompt_secret("Again: ")? == password, "the passwords differ");
             all.retain(|user| user.name != name);
             all.push(User::new(&name, Role::parse(&role)?, &password)?);
             users::write(&file.users, &all)

@@ -1,14 +1,14 @@
 //! Container subcommands that need no attached terminal.
 
-use super::inspect::{CONTAINER, inspect_with};
+use super::inspect::{CONTAINER, inspect_with_query};
 use super::ports::ports;
 use super::{container_files, container_resources, copy, for_each, process};
 use crate::cell::text;
-use crate::client::{filters, query, segment};
+use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::container::{Container, Kill, Logs, Port, Ps, Rename, Rm, Stop, Top};
-use crate::format::{Listing, effective_format, joined_labels, table_with_min_width};
+use crate::format::{Listing, effective_format, format_labels, table_with_min_width};
 use crate::template::Format;
-use crate::{Client, Failure, Outcome, human, raw, stream};
+use crate::{Client, Failure, Outcome, humanize, raw_format, stream};
 use anyhow::anyhow;
 use chrono::Utc;
 use serde_json::{Value, json};
@@ -27,12 +27,12 @@ pub(crate) async fn dispatch(client: &Client, verb: Container) -> Outcome {
         Container::Create(flags) => process::create(client, *flags).await,
         Container::Exec(flags) => process::exec(client, flags).await,
         Container::Inspect(flags) => {
-            inspect_with(client, &flags.inspect, &CONTAINER, if flags.size { "size=1" } else { "" }).await
+            inspect_with_query(client, &flags.inspect, &CONTAINER, if flags.size { "size=1" } else { "" }).await
         }
         Container::Kill(flags) => kill(client, &flags).await,
         Container::Logs(flags) => logs(client, &flags).await,
         Container::Ls(flags) => list(client, &flags).await,
-        Container::Pause(names) => each(client, &names.names, "pause").await,
+        Container::Pause(names) => apply_to_each(client, &names.names, "pause").await,
         Container::Port(flags) => port(client, &flags).await,
         Container::Prune(flags) => {
             super::system::prune_kind(client, "containers", &flags, "This will remove all stopped containers.").await
@@ -44,7 +44,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Container) -> Outcome {
         Container::Start(flags) => process::start(client, &flags).await,
         Container::Stop(flags) => stop(client, &flags, "stop").await,
         Container::Top(flags) => top(client, &flags).await,
-        Container::Unpause(names) => each(client, &names.names, "unpause").await,
+        Container::Unpause(names) => apply_to_each(client, &names.names, "unpause").await,
         Container::Wait(names) => wait(client, &names.names).await,
     }
 }
@@ -60,7 +60,7 @@ const COLUMNS: [(&str, &str); 7] = [
 ];
 
 pub(crate) async fn list(client: &Client, flags: &Ps) -> Outcome {
-    let formats = if flags.size { raw::CONTAINERS_WITH_SIZE } else { raw::CONTAINERS };
+    let formats = if flags.size { raw_format::CONTAINERS_WITH_SIZE } else { raw_format::CONTAINERS };
     let is_own = !matches!(flags.list.format.trim(), "" | "table" | "raw");
     let format = if flags.list.quiet && is_own {
         eprintln!("WARNING: Ignoring custom format, because both --format and --quiet are set.");
@@ -75,7 +75,7 @@ pub(crate) async fn list(client: &Client, flags: &Ps) -> Outcome {
         ("all", if flags.all { "1" } else { "" }),
         ("limit", &if limit > 0 { limit.to_string() } else { String::new() }),
         ("size", if size { "1" } else { "" }),
-        ("filters", &filters(&flags.list.filter)?),
+        ("filters", &encode_filters(&flags.list.filter)?),
     ]);
     let answer = client.get(&format!("/containers/json{path}")).await?;
     let rows = answer.as_array().into_iter().flatten().map(|c| row(c, flags.list.no_trunc)).collect();
@@ -117,23 +117,23 @@ pub(crate) fn row(container: &Value, whole: bool) -> Value {
         .flatten()
         .map(|(name, _)| name.as_str())
         .collect();
-    let written = size::decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
+    let written = size::format_decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
     let size = match container["SizeRootFs"].as_f64().filter(|size| *size > 0.0) {
-        Some(whole) => format!("{written} (virtual {})", size::decimal(whole)),
+        Some(whole) => format!("{written} (virtual {})", size::format_decimal(whole)),
         None => written,
     };
     let created = container["Created"].as_i64().unwrap_or(0);
     json!({
-        "ID": if whole { id } else { human::short_id(&id) },
+        "ID": if whole { id } else { humanize::short_id(&id) },
         "Image": container["Image"],
-        "Command": format!("\"{}\"", if whole { command } else { human::ellipsis(&command, 20) }),
-        "CreatedAt": human::go_time_of_seconds(created),
-        "RunningFor": human::ago_seconds(created, Utc::now()),
+        "Command": format!("\"{}\"", if whole { command } else { humanize::truncate_with_ellipsis(&command, 20) }),
+        "CreatedAt": humanize::go_time_of_seconds(created),
+        "RunningFor": humanize::format_unix_time_ago(created, Utc::now()),
         "Status": container["Status"],
         "State": container["State"],
         "Ports": ports(&container["Ports"]),
         "Names": names.join(","),
-        "Labels": joined_labels(&container["Labels"]),
+        "Labels": format_labels(&container["Labels"]),
         "Label": container["Labels"],
         "Mounts": mounts.join(","),
         "LocalVolumes": mounts.len().to_string(),
@@ -144,9 +144,9 @@ pub(crate) fn row(container: &Value, whole: bool) -> Value {
 }
 
 /// Applies a parameterless action, such as `pause`, to each named container.
-pub(crate) async fn each(client: &Client, names: &[String], verb: &str) -> Outcome {
+pub(crate) async fn apply_to_each(client: &Client, names: &[String], verb: &str) -> Outcome {
     for_each(names, |name| async move {
-        client.post(&format!("/containers/{}/{verb}", segment(name)), Value::Null).await?;
+        client.post(&format!("/containers/{}/{verb}", encode_segment(name)), Value::Null).await?;
         Ok(Some(name.to_owned()))
     })
     .await
@@ -157,7 +157,7 @@ pub(crate) async fn stop(client: &Client, flags: &Stop, verb: &str) -> Outcome {
     let options = query(&[("t", &time), ("signal", &flags.signal)]);
     let options = &options;
     for_each(&flags.names, |name| async move {
-        client.post(&format!("/containers/{}/{verb}{options}", segment(name)), Value::Null).await?;
+        client.post(&format!("/containers/{}/{verb}{options}", encode_segment(name)), Value::Null).await?;
         Ok(Some(name.to_owned()))
     })
     .await
@@ -166,7 +166,10 @@ pub(crate) async fn stop(client: &Client, flags: &Stop, verb: &str) -> Outcome {
 pub(crate) async fn kill(client: &Client, flags: &Kill) -> Outcome {
     for_each(&flags.names, |name| async move {
         client
-            .post(&format!("/containers/{}/kill{}", segment(name), query(&[("signal", &flags.signal)])), Value::Null)
+            .post(
+                &format!("/containers/{}/kill{}", encode_segment(name), query(&[("signal", &flags.signal)])),
+                Value::Null,
+            )
             .await?;
         Ok(Some(name.to_owned()))
     })
@@ -180,7 +183,7 @@ pub(crate) async fn remove(client: &Client, flags: &Rm) -> Outcome {
     let one = |on: bool| if on { "1" } else { "" };
     for_each(&flags.names, |name| async move {
         let options = query(&[("force", one(flags.force)), ("v", one(flags.volumes))]);
-        match client.delete(&format!("/containers/{}{options}", segment(name))).await {
+        match client.delete(&format!("/containers/{}{options}", encode_segment(name))).await {
             // As in Docker, `rm -f` of a missing container prints the error but succeeds.
             Err(Failure::Api(error)) if flags.force && error.status == 404 => {
                 eprintln!("{error}");
@@ -193,20 +196,21 @@ pub(crate) async fn remove(client: &Client, flags: &Rm) -> Outcome {
 }
 
 pub(crate) async fn rename(client: &Client, flags: &Rename) -> Outcome {
-    let path = format!("/containers/{}/rename{}", segment(&flags.container), query(&[("name", &flags.new_name)]));
+    let path =
+        format!("/containers/{}/rename{}", encode_segment(&flags.container), query(&[("name", &flags.new_name)]));
     client.post(&path, Value::Null).await.map(drop)
 }
 
 pub(crate) async fn wait(client: &Client, names: &[String]) -> Outcome {
     for_each(names, |name| async move {
-        let answer = client.post(&format!("/containers/{}/wait", segment(name)), Value::Null).await?;
+        let answer = client.post(&format!("/containers/{}/wait", encode_segment(name)), Value::Null).await?;
         Ok(Some(answer["StatusCode"].to_string()))
     })
     .await
 }
 
 pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
-    let seen = client.get(&format!("/containers/{}/json", segment(&flags.container))).await?;
+    let seen = client.get(&format!("/containers/{}/json", encode_segment(&flags.container))).await?;
     let now = Utc::now();
     let one = |on: bool| if on { "1" } else { "" };
     let options = query(&[
@@ -220,13 +224,13 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         ("until", &super::system::parse_time_argument(&flags.until, now)?),
     ]);
     let answer =
-        stream::get_stream(client, &format!("/containers/{}/logs{options}", segment(&flags.container))).await?;
+        stream::get_stream(client, &format!("/containers/{}/logs{options}", encode_segment(&flags.container))).await?;
     let multiplexed = seen["Config"]["Tty"] != true;
     stream::copy_output(stream::body_reader(answer), multiplexed).await
 }
 
 pub(crate) async fn port(client: &Client, flags: &Port) -> Outcome {
-    let seen = client.get(&format!("/containers/{}/json", segment(&flags.container))).await?;
+    let seen = client.get(&format!("/containers/{}/json", encode_segment(&flags.container))).await?;
     let wanted = flags.port.as_ref().map(|p| if p.contains('/') { p.clone() } else { format!("{p}/tcp") });
     let mut lines = String::new();
     for (port, bindings) in seen["NetworkSettings"]["Ports"].as_object().into_iter().flatten() {
@@ -257,7 +261,7 @@ const TOP_WIDTH_MIN: usize = 20;
 
 pub(crate) async fn top(client: &Client, flags: &Top) -> Outcome {
     let options = query(&[("ps_args", &flags.options.join(" "))]);
-    let answer = client.get(&format!("/containers/{}/top{options}", segment(&flags.container))).await?;
+    let answer = client.get(&format!("/containers/{}/top{options}", encode_segment(&flags.container))).await?;
     let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let rows: Vec<Vec<String>> = answer["Processes"].as_array().into_iter().flatten().map(words).collect();
     print!("{}", table_with_min_width(&words(&answer["Titles"]), &rows, TOP_WIDTH_MIN));

@@ -1,14 +1,14 @@
 //! `diff`, `export` and `commit`. Copying is in `copy`.
 
 use crate::cell::text;
-use crate::client::{add_parameter, query, segment};
+use crate::client::{add_parameter, encode_segment, query};
 use crate::flags::container_files::{Commit, Diff, Export};
 use crate::{Client, Outcome, stream};
 use anyhow::anyhow;
 use serde_json::Value;
 
 pub(crate) async fn diff(client: &Client, flags: &Diff) -> Outcome {
-    let answer = client.get(&format!("/containers/{}/changes", segment(&flags.container))).await?;
+    let answer = client.get(&format!("/containers/{}/changes", encode_segment(&flags.container))).await?;
     for change in answer.as_array().into_iter().flatten() {
         let kind = match change["Kind"].as_u64() {
             Some(0) => "C",
@@ -24,7 +24,8 @@ pub(crate) async fn export(client: &Client, flags: &Export) -> Outcome {
     if flags.output.is_none() && crate::terminal::output_is_terminal() {
         return Err(anyhow!("cowardly refusing to save to a terminal. Use the -o flag or redirect").into());
     }
-    let answer = stream::get_stream(client, &format!("/containers/{}/export", segment(&flags.container))).await?;
+    let answer =
+        stream::get_stream(client, &format!("/containers/{}/export", encode_segment(&flags.container))).await?;
     let Some(path) = &flags.output else {
         return stream::print_body(answer).await;
     };

@@ -2,10 +2,10 @@
 
 use super::for_each;
 use crate::cell::text;
-use crate::client::segment;
+use crate::client::encode_segment;
 use crate::flags::container_resources::{Stats, Update};
 use crate::format::Listing;
-use crate::{Client, Failure, Outcome, human, parse, raw, terminal};
+use crate::{Client, Failure, Outcome, humanize, parse, raw_format, terminal};
 use anyhow::anyhow;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
@@ -30,14 +30,17 @@ const COLUMNS: [(&str, &str); 8] = [
 
 pub(crate) async fn stats(client: &Client, flags: &Stats) -> Outcome {
     loop {
-        let names =
-            if flags.containers.is_empty() { running(client, flags.all).await? } else { flags.containers.clone() };
+        let names = if flags.containers.is_empty() {
+            list_container_ids(client, flags.all).await?
+        } else {
+            flags.containers.clone()
+        };
         // Each sample takes the daemon a second, so request them concurrently.
-        let readings = join_all(names.iter().map(|name| reading(client, name))).await;
+        let readings = join_all(names.iter().map(|name| fetch_stats(client, name))).await;
         let mut rows = Vec::new();
         for (name, reading) in names.iter().zip(readings) {
             match reading {
-                Ok(value) => rows.push(row(name, &value, flags.no_trunc)),
+                Ok(value) => rows.push(stats_row(name, &value, flags.no_trunc)),
                 // A listed container may disappear, but a missing named container is an error.
                 Err(Failure::Api(error)) if flags.containers.is_empty() && error.status == 404 => {}
                 Err(failure) => return Err(failure),
@@ -47,7 +50,7 @@ pub(crate) async fn stats(client: &Client, flags: &Stats) -> Outcome {
             print!("{CLEAR}");
         }
         let nothing = rows.is_empty();
-        Listing { columns: &COLUMNS, rows, id: "ID", formats: raw::STATS }.print(&flags.format, false)?;
+        Listing { columns: &COLUMNS, rows, id: "ID", formats: raw_format::STATS }.print(&flags.format, false)?;
         if flags.no_stream {
             return Ok(());
         }
@@ -57,39 +60,39 @@ pub(crate) async fn stats(client: &Client, flags: &Stats) -> Outcome {
     }
 }
 
-async fn running(client: &Client, all: bool) -> Outcome<Vec<String>> {
+async fn list_container_ids(client: &Client, all: bool) -> Outcome<Vec<String>> {
     let answer = client.get(if all { "/containers/json?all=1" } else { "/containers/json" }).await?;
     Ok(answer.as_array().into_iter().flatten().map(|container| text(&container["Id"])).collect())
 }
 
-async fn reading(client: &Client, name: &str) -> Outcome<Value> {
-    client.get(&format!("/containers/{}/stats?stream=false", segment(name))).await
+async fn fetch_stats(client: &Client, name: &str) -> Outcome<Value> {
+    client.get(&format!("/containers/{}/stats?stream=false", encode_segment(name))).await
 }
 
-fn row(container: &str, reading: &Value, whole: bool) -> Value {
+fn stats_row(container: &str, reading: &Value, whole: bool) -> Value {
     let id = text(&reading["id"]);
-    let (used, limit) = memory(&reading["memory_stats"]);
+    let (used, limit) = memory_usage(&reading["memory_stats"]);
     let share = if limit > 0.0 { used / limit * 100.0 } else { 0.0 };
-    let (received, sent) = network(&reading["networks"]);
+    let (received, sent) = network_totals(&reading["networks"]);
     let block = |op: &str| {
         let entries = reading["blkio_stats"]["io_service_bytes_recursive"].as_array().into_iter().flatten();
         entries.filter(|e| text(&e["op"]).eq_ignore_ascii_case(op)).filter_map(|e| e["value"].as_f64()).sum::<f64>()
     };
     json!({
         "Container": container,
-        "ID": if whole { id } else { human::short_id(&id) },
+        "ID": if whole { id } else { humanize::short_id(&id) },
         "Name": text(&reading["name"]).trim_start_matches('/'),
-        "CPUPerc": format!("{:.2}%", cpu(reading)),
-        "MemUsage": format!("{} / {}", size::binary(used), size::binary(limit)),
+        "CPUPerc": format!("{:.2}%", cpu_percent(reading)),
+        "MemUsage": format!("{} / {}", size::format_binary(used), size::format_binary(limit)),
         "MemPerc": format!("{share:.2}%"),
-        "NetIO": format!("{} / {}", size::decimal(received), size::decimal(sent)),
-        "BlockIO": format!("{} / {}", size::decimal(block("read")), size::decimal(block("write"))),
+        "NetIO": format!("{} / {}", size::format_decimal(received), size::format_decimal(sent)),
+        "BlockIO": format!("{} / {}", size::format_decimal(block("read")), size::format_decimal(block("write"))),
         "PIDs": reading["pids_stats"]["current"].as_u64().unwrap_or(0).to_string(),
     })
 }
 
 /// Computes the CPU usage between two samples, as a percentage of one CPU.
-fn cpu(reading: &Value) -> f64 {
+fn cpu_percent(reading: &Value) -> f64 {
     let number = |which: &str, path: &str| reading[which].pointer(path).and_then(Value::as_f64).unwrap_or(0.0);
     let used = number("cpu_stats", "/cpu_usage/total_usage") - number("precpu_stats", "/cpu_usage/total_usage");
     let machine = number("cpu_stats", "/system_cpu_usage") - number("precpu_stats", "/system_cpu_usage");
@@ -98,14 +101,14 @@ fn cpu(reading: &Value) -> f64 {
 }
 
 /// Returns the memory usage excluding inactive page cache, and the memory limit.
-fn memory(stats: &Value) -> (f64, f64) {
+fn memory_usage(stats: &Value) -> (f64, f64) {
     let usage = stats["usage"].as_f64().unwrap_or(0.0);
     let cache = ["total_inactive_file", "inactive_file"].iter().find_map(|name| stats["stats"][*name].as_f64());
     let used = cache.filter(|cache| *cache < usage).map_or(usage, |cache| usage - cache);
     (used, stats["limit"].as_f64().unwrap_or(0.0))
 }
 
-fn network(interfaces: &Value) -> (f64, f64) {
+fn network_totals(interfaces: &Value) -> (f64, f64) {
     let sum = |field: &str| {
         let all = interfaces.as_object().into_iter().flatten();
         all.filter_map(|(_, interface)| interface[field].as_f64()).sum::<f64>()
@@ -116,8 +119,8 @@ fn network(interfaces: &Value) -> (f64, f64) {
 pub(crate) async fn update(client: &Client, flags: &Update) -> Outcome {
     let body = &update_body(flags)?;
     for_each(&flags.containers, |name| async move {
-        let answer = client.post(&format!("/containers/{}/update", segment(name)), body.clone()).await?;
-        super::service_response::warn(&answer);
+        let answer = client.post(&format!("/containers/{}/update", encode_segment(name)), body.clone()).await?;
+        super::service_response::print_warnings(&answer);
         Ok(Some(name.to_owned()))
     })
     .await
@@ -164,12 +167,12 @@ mod tests {
             "blkio_stats": {"io_service_bytes_recursive": [{"op": "Read", "value": 4096}, {"op": "write", "value": 0}]},
         });
         assert_eq!(
-            row("box1", &reading, false),
+            stats_row("box1", &reading, false),
             json!({"Container": "box1", "ID": "8789c6c0bce9", "Name": "box1", "CPUPerc": "20.00%", "MemUsage": "584KiB / 10MiB",
                 "MemPerc": "5.70%", "NetIO": "486B / 0B", "BlockIO": "4.1kB / 0B", "PIDs": "2"})
         );
         let stopped =
             json!({"id": "1", "name": "/x", "memory_stats": {}, "blkio_stats": {"io_service_bytes_recursive": null}});
-        assert_eq!(row("x", &stopped, false)["MemUsage"], "0B / 0B");
+        assert_eq!(stats_row("x", &stopped, false)["MemUsage"], "0B / 0B");
     }
 }

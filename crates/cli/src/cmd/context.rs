@@ -4,7 +4,7 @@ use super::for_each;
 use crate::context::{ConnectionSettings, Context, DEFAULT, Store, TlsFile, check_name, pack, unpack};
 use crate::flags::context::{Context as Verb, Create, Export, Import, Inspect, Ls, Rm, Settings, Update};
 use crate::format::{Listing, effective_format, inspect as print_objects};
-use crate::{Client, Failure, Outcome, parse, raw, terminal};
+use crate::{Client, Failure, Outcome, parse, raw_format, terminal};
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::json;
 use std::fs::{self, File, OpenOptions};
@@ -28,12 +28,12 @@ pub(crate) async fn dispatch(said: &ConnectionSettings, verb: Verb) -> Outcome {
             Ok(())
         }
         Verb::Update(flags) => Ok(update(&flags)?),
-        Verb::Use(flags) => Ok(choose(said, &flags.name)?),
+        Verb::Use(flags) => Ok(use_context(said, &flags.name)?),
     }
 }
 
 /// Looks up a context by name. The default context is derived from the environment.
-fn find(said: &ConnectionSettings, store: &Store, name: &str) -> Result<Context> {
+fn find_context(said: &ConnectionSettings, store: &Store, name: &str) -> Result<Context> {
     if name != DEFAULT {
         return store.get(name);
     }
@@ -44,7 +44,7 @@ fn find(said: &ConnectionSettings, store: &Store, name: &str) -> Result<Context>
 
 fn list(said: &ConnectionSettings, flags: &Ls) -> Outcome {
     let store = Store::open()?;
-    let default = find(said, &store, DEFAULT)?;
+    let default = find_context(said, &store, DEFAULT)?;
     let mut contexts = store.list()?;
     contexts.push(Context { metadata: json!({"Description": DEFAULT_DESCRIPTION}), ..default });
     contexts.sort_by(|a, b| a.name.cmp(&b.name));
@@ -62,12 +62,12 @@ fn list(said: &ConnectionSettings, flags: &Ls) -> Outcome {
         // Has no column: it only controls the `*` after the name.
         ("Current", ""),
     ];
-    let format = match effective_format(&flags.format, &raw::NONE, flags.quiet).as_str() {
+    let format = match effective_format(&flags.format, &raw_format::NONE, flags.quiet).as_str() {
         "" | "table" if !flags.quiet => TABLE.to_owned(),
         other => other.to_owned(),
     };
     let rows = contexts.iter().map(row).collect();
-    Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&format, flags.quiet)?;
+    Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&format, flags.quiet)?;
     if !said.host_variable.is_empty() && said.context.is_empty() {
         eprintln!(
             "Warning: DOCKER_HOST environment variable overrides the active context. To use a context, either set \
@@ -83,7 +83,7 @@ fn inspect(said: &ConnectionSettings, flags: &Inspect) -> Outcome {
     let mut found = Vec::new();
     let mut missing = Vec::new();
     for name in &names {
-        match find(said, &store, name) {
+        match find_context(said, &store, name) {
             Ok(context) => found.push(("context", inspect_json(&store, &context).into())),
             Err(error) => missing.push(error),
         }
@@ -97,7 +97,7 @@ fn inspect(said: &ConnectionSettings, flags: &Inspect) -> Outcome {
 fn inspect_json(store: &Store, context: &Context) -> String {
     let place = |part: &str| match context.name.as_str() {
         DEFAULT => "<IN MEMORY>".to_owned(),
-        name => store.place(part, name).display().to_string(),
+        name => store.directory_for(part, name).display().to_string(),
     };
     let keys: Vec<&str> = context.tls.iter().map(|file| file.name.as_str()).collect();
     let keys = if keys.is_empty() { json!({}) } else { json!({"docker": keys}) };
@@ -115,7 +115,7 @@ fn create(said: &ConnectionSettings, flags: &Create) -> Result<()> {
         ("", false) => "",
         (from, _) => from,
     };
-    let begun = if from.is_empty() { Context::default() } else { find(said, &store, from)? };
+    let begun = if from.is_empty() { Context::default() } else { find_context(said, &store, from)? };
     let context = apply_settings(said, &store, Context { name: flags.name.clone(), ..begun }, &flags.settings)?;
     store.put(&context)?;
     println!("{}", flags.name);
@@ -153,7 +153,7 @@ fn apply_settings(
     context.tls = Vec::new();
     let mut endpoint = json!({"SkipTLSVerify": false});
     for text in &settings.docker {
-        for (key, value) in parse::fields(text)? {
+        for (key, value) in parse::key_value_fields(text)? {
             let file = |name: &str| -> Result<TlsFile> {
                 let content =
                     fs::read(&value).with_context(|| format!("unable to create docker endpoint config: {value}"))?;
@@ -164,11 +164,11 @@ fn apply_settings(
                 Ok(TlsFile { name: name.to_owned(), content })
             };
             match key.as_str() {
-                "host" => endpoint["Host"] = checked_host(&value)?.into(),
+                "host" => endpoint["Host"] = validate_host(&value)?.into(),
                 "skip-tls-verify" => endpoint["SkipTLSVerify"] = parse::boolean(&value)?.into(),
                 "ca" | "cert" | "key" => context.tls.push(file(&format!("{key}.pem"))?),
                 "from" => {
-                    let from = find(said, store, &value)?;
+                    let from = find_context(said, store, &value)?;
                     endpoint = from.endpoints["docker"].clone();
                     context.tls = from.tls;
                 }
@@ -181,7 +181,7 @@ fn apply_settings(
 }
 
 /// Checks that Docker clients support the address's scheme, even if this client cannot connect to it.
-fn checked_host(host: &str) -> Result<String> {
+fn validate_host(host: &str) -> Result<String> {
     match host.split_once("://") {
         Some(("unix" | "tcp" | "http" | "https" | "ssh" | "npipe" | "fd", rest)) if !rest.is_empty() => {
             Ok(host.to_owned())
@@ -212,7 +212,7 @@ async fn remove(said: &ConnectionSettings, flags: &Rm) -> Outcome {
     .await
 }
 
-fn choose(said: &ConnectionSettings, name: &str) -> Result<()> {
+fn use_context(said: &ConnectionSettings, name: &str) -> Result<()> {
     let store = Store::open()?;
     if name != DEFAULT {
         store.get(name)?;
@@ -230,7 +230,7 @@ fn choose(said: &ConnectionSettings, name: &str) -> Result<()> {
 }
 
 fn export(said: &ConnectionSettings, flags: &Export) -> Result<()> {
-    let context = find(said, &Store::open()?, &flags.name)?;
+    let context = find_context(said, &Store::open()?, &flags.name)?;
     let own = format!("{}.dockercontext", flags.name);
     let path = flags.file.as_deref().unwrap_or(&own);
     if path == "-" {

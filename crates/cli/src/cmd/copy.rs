@@ -1,7 +1,7 @@
 //! `cp`: copies files between a container and the host as a tar stream.
 
-use super::copy_paths::{Target, split, unpack_target};
-use crate::client::{Payload, query, segment};
+use super::copy_paths::{Target, split_container_path, unpack_target};
+use crate::client::{Payload, encode_segment, query};
 use crate::flags::container_files::Cp;
 use crate::pack::{Pack, PackProgress};
 use crate::{Client, Failure, Outcome, stream};
@@ -25,25 +25,25 @@ const MODE_LINK: u64 = 1 << 27;
 const SYMLINKS_MAX: usize = 8;
 
 pub(crate) async fn cp(client: &Client, flags: &Cp) -> Outcome {
-    match (split(&flags.source), split(&flags.destination)) {
+    match (split_container_path(&flags.source), split_container_path(&flags.destination)) {
         ((Some(_), _), (Some(_), _)) => Err(anyhow!("copying between containers is not supported").into()),
         ((None, _), (None, _)) => Err(anyhow!("must specify at least one container source").into()),
-        ((Some(container), path), (None, target)) => from_container(client, flags, container, path, target).await,
-        ((None, path), (Some(container), target)) => to_container(client, flags, path, container, target).await,
+        ((Some(container), path), (None, target)) => copy_from_container(client, flags, container, path, target).await,
+        ((None, path), (Some(container), target)) => copy_to_container(client, flags, path, container, target).await,
     }
 }
 
-async fn from_container(client: &Client, flags: &Cp, container: &str, path: &str, target: &str) -> Outcome {
+async fn copy_from_container(client: &Client, flags: &Cp, container: &str, path: &str, target: &str) -> Outcome {
     let mut path = path.to_owned();
     if flags.follow_link {
-        path = follow(client, container, &path).await?.0;
+        path = follow_symlinks(client, container, &path).await?.0;
     }
     let answer = archive(client, Method::GET, container, &path, false, Payload::Empty).await?;
-    let is_folder = mode(answer.headers())? & MODE_DIR != 0;
+    let is_folder = parse_file_mode(answer.headers())? & MODE_DIR != 0;
     if target == "-" {
         return stream::print_body(answer).await;
     }
-    let landing = unpack_target(&path, is_folder, target, local(target)).map_err(Failure::from)?;
+    let landing = unpack_target(&path, is_folder, target, local_target(target)).map_err(Failure::from)?;
     let folder = PathBuf::from(&landing.folder);
     let keep_owner = flags.archive;
     let unpacking = move |reader: &mut dyn Read| unpack(reader, &folder, landing.rename, keep_owner);
@@ -52,8 +52,8 @@ async fn from_container(client: &Client, flags: &Cp, container: &str, path: &str
     Ok(())
 }
 
-async fn to_container(client: &Client, flags: &Cp, path: &str, container: &str, target: &str) -> Outcome {
-    let (target, state) = destination(client, container, target).await?;
+async fn copy_to_container(client: &Client, flags: &Cp, path: &str, container: &str, target: &str) -> Outcome {
+    let (target, state) = resolve_destination(client, container, target).await?;
     let body: Box<dyn tokio::io::AsyncRead + Send + Sync + Unpin>;
     let folder;
     let mut packing = PackProgress::default();
@@ -82,7 +82,7 @@ async fn to_container(client: &Client, flags: &Cp, path: &str, container: &str, 
 
 fn report_copied(flags: &Cp, bytes: u64, target: &str) {
     if !flags.quiet && flags.source != "-" {
-        eprintln!("Successfully copied {} to {target}", size::decimal(bytes as f64));
+        eprintln!("Successfully copied {} to {target}", size::format_decimal(bytes as f64));
     }
 }
 
@@ -100,18 +100,18 @@ async fn archive(
         ("noOverwriteDirNonDir", overwrite),
         ("copyUIDGID", if as_user { "true" } else { "" }),
     ]);
-    client.send(method, &format!("/containers/{}/archive{options}", segment(container)), &[], payload).await
+    client.send(method, &format!("/containers/{}/archive{options}", encode_segment(container)), &[], payload).await
 }
 
 /// Resolves a destination path inside the container, and returns it with the kind of file there.
-async fn destination(client: &Client, container: &str, path: &str) -> Outcome<(String, Target)> {
-    match follow(client, container, path).await {
+async fn resolve_destination(client: &Client, container: &str, path: &str) -> Outcome<(String, Target)> {
+    match follow_symlinks(client, container, path).await {
         Ok((path, true)) => Ok((path, Target::Folder)),
         Ok((path, false)) => Ok((path, Target::File)),
         // A HEAD response has no body, so only the status is available.
         Err(Failure::Api(error)) if error.status == 404 => {
             // Check whether the path or the container itself is missing.
-            client.get(&format!("/containers/{}/json", segment(container))).await?;
+            client.get(&format!("/containers/{}/json", encode_segment(container))).await?;
             Ok((path.to_owned(), Target::Nothing))
         }
         Err(failure) => Err(failure),
@@ -119,11 +119,11 @@ async fn destination(client: &Client, container: &str, path: &str) -> Outcome<(S
 }
 
 /// Follows symlinks in a container. Returns the final path and whether it is a directory.
-async fn follow(client: &Client, container: &str, path: &str) -> Outcome<(String, bool)> {
+async fn follow_symlinks(client: &Client, container: &str, path: &str) -> Outcome<(String, bool)> {
     let mut path = path.to_owned();
     for _ in 0..SYMLINKS_MAX {
         let answer = archive(client, Method::HEAD, container, &path, false, Payload::Empty).await?;
-        let seen = stat(answer.headers())?;
+        let seen = parse_stat_header(answer.headers())?;
         let mode = seen["mode"].as_u64().unwrap_or(0);
         if mode & MODE_LINK == 0 {
             return Ok((path, mode & MODE_DIR != 0));
@@ -135,16 +135,16 @@ async fn follow(client: &Client, container: &str, path: &str) -> Outcome<(String
     Err(anyhow!("{path}: too many symbolic links").into())
 }
 
-fn stat(headers: &hyper::HeaderMap) -> anyhow::Result<Value> {
+fn parse_stat_header(headers: &hyper::HeaderMap) -> anyhow::Result<Value> {
     let header = headers.get("X-Docker-Container-Path-Stat").context("the daemon did not say what the path is")?;
     Ok(serde_json::from_slice(&STANDARD.decode(header.as_bytes()).context("a malformed path stat")?)?)
 }
 
-fn mode(headers: &hyper::HeaderMap) -> anyhow::Result<u64> {
-    Ok(stat(headers)?["mode"].as_u64().unwrap_or(0))
+fn parse_file_mode(headers: &hyper::HeaderMap) -> anyhow::Result<u64> {
+    Ok(parse_stat_header(headers)?["mode"].as_u64().unwrap_or(0))
 }
 
-fn local(path: &str) -> Target {
+fn local_target(path: &str) -> Target {
     match std::fs::metadata(path) {
         Ok(seen) if seen.is_dir() => Target::Folder,
         Ok(_) => Target::File,
@@ -179,7 +179,7 @@ pub(super) fn extract(reader: impl Read, folder: &Path, keep_owner: bool) -> any
         let mut entry = entry?;
         let is_inside = entry.unpack_in(folder)?;
         if is_inside && let Some(kind) = special_file_type(entry.header().entry_type()) {
-            make_special(&entry, folder, kind)?;
+            create_special_file(&entry, folder, kind)?;
         }
     }
     Ok(())
@@ -195,7 +195,7 @@ fn special_file_type(kind: tar::EntryType) -> Option<SFlag> {
 }
 
 /// Creates a FIFO or device node in place of the empty file that the tar crate extracted for it.
-fn make_special(entry: &tar::Entry<'_, impl Read>, folder: &Path, kind: SFlag) -> anyhow::Result<()> {
+fn create_special_file(entry: &tar::Entry<'_, impl Read>, folder: &Path, kind: SFlag) -> anyhow::Result<()> {
     let name = entry.path()?.into_owned();
     let place = folder.join(name.components().filter(|part| matches!(part, Component::Normal(_))).collect::<PathBuf>());
     let header = entry.header();
@@ -218,7 +218,7 @@ fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) ->
     let mut topmost = None;
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let topmost = *topmost.get_or_insert(named_parts(&entry.path()?).count());
+        let topmost = *topmost.get_or_insert(normal_components(&entry.path()?).count());
         let path = replace_top_level(name, &entry.path()?, topmost);
         if path == Path::new(".") {
             continue;
@@ -236,13 +236,13 @@ fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) ->
     Ok(renamed.finish()?)
 }
 
-fn named_parts(path: &Path) -> impl Iterator<Item = Component<'_>> {
+fn normal_components(path: &Path) -> impl Iterator<Item = Component<'_>> {
     path.components().filter(|part| !matches!(part, Component::CurDir | Component::RootDir))
 }
 
 /// Replaces the first `topmost` components of `path` with `name`.
 fn replace_top_level(name: &str, path: &Path, topmost: usize) -> PathBuf {
-    named_parts(path).skip(topmost).fold(PathBuf::from(name), |path, part| path.join(part))
+    normal_components(path).skip(topmost).fold(PathBuf::from(name), |path, part| path.join(part))
 }
 
 #[cfg(test)]

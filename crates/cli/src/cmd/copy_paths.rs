@@ -33,7 +33,7 @@ impl From<DestinationError> for crate::Failure {
 }
 
 /// Splits `CONTAINER:PATH` into container and path. Local paths (absolute, relative or `-`) have no container.
-pub(super) fn split(text: &str) -> (Option<&str>, &str) {
+pub(super) fn split_container_path(text: &str) -> (Option<&str>, &str) {
     match text.split_once(':') {
         // A container name contains no slash and does not start with a dot.
         Some((name, path)) if !text.starts_with(['/', '.']) && !name.is_empty() => {
@@ -83,11 +83,11 @@ mod tests {
 
     #[test]
     fn containers_and_paths_are_told_apart() {
-        assert_eq!(split("box:/etc"), (Some("box"), "/etc"));
-        assert_eq!(split("box:"), (Some("box"), "/"));
-        assert_eq!(split("/a:b"), (None, "/a:b"));
-        assert_eq!(split("./a:b"), (None, "./a:b"));
-        assert_eq!(split("-"), (None, "-"));
+        assert_eq!(split_container_path("box:/etc"), (Some("box"), "/etc"));
+        assert_eq!(split_container_path("box:"), (Some("box"), "/"));
+        assert_eq!(split_container_path("/a:b"), (None, "/a:b"));
+        assert_eq!(split_container_path("./a:b"), (None, "./a:b"));
+        assert_eq!(split_container_path("-"), (None, "-"));
     }
 
     #[test]

@@ -8,13 +8,13 @@ use serde_json::{Map, Value, json};
 
 /// Builds the body of `POST /containers/create`.
 pub(crate) fn body(flags: &CreateFlags, attach: bool, auto_remove: bool) -> Result<Value> {
-    let (exposed, bindings) = ports(flags)?;
-    let (network_mode, endpoints) = networks(flags)?;
+    let (exposed, bindings) = parse_ports(flags)?;
+    let (network_mode, endpoints) = parse_networks(flags)?;
     let streams =
         |name: &str| attach && (flags.attach.is_empty() || flags.attach.iter().any(|a| a.eq_ignore_ascii_case(name)));
     let stdin = streams("stdin") && flags.interactive;
     parse::mac_address(&flags.mac_address)?;
-    parse::modes(&flags.pid, &flags.uts, &flags.cgroupns, &flags.userns)?;
+    parse::check_namespace_modes(&flags.pid, &flags.uts, &flags.cgroupns, &flags.userns)?;
     let mut config = json!({
         "Image": flags.words[0],
         "Hostname": flags.hostname,
@@ -28,7 +28,7 @@ pub(crate) fn body(flags: &CreateFlags, attach: bool, auto_remove: bool) -> Resu
         "Tty": flags.tty,
         "Env": parse::environment(&flags.env, &flags.env_file)?,
         "WorkingDir": flags.workdir,
-        "Labels": parse::labels(&parse::with_files(&flags.label, &flags.label_file)?)?,
+        "Labels": parse::labels(&parse::merge_with_files(&flags.label, &flags.label_file)?)?,
         "ExposedPorts": exposed,
         "StopSignal": flags.stop_signal,
         "MacAddress": flags.mac_address,
@@ -86,7 +86,7 @@ fn host_config(flags: &CreateFlags, bindings: Value, network_mode: String, auto_
         "Dns": flags.dns,
         "DnsOptions": flags.dns_option,
         "DnsSearch": parse::search_domains(&flags.dns_search)?,
-        "ExtraHosts": hosts(&flags.add_host)?,
+        "ExtraHosts": parse_extra_hosts(&flags.add_host)?,
         "SecurityOpt": security_options(&flags.security_opt)?,
         "ShmSize": optional(&flags.shm_size, parse::bytes)?,
         "Sysctls": parse::sysctls(&flags.sysctl)?,
@@ -164,7 +164,7 @@ fn storage_options(given: &[String]) -> Result<Value> {
 /// The security option that leaves `/proc` and `/sys` without masked or read-only paths.
 const OPEN_SYSTEM_PATHS: &str = "systempaths=unconfined";
 
-fn hosts(given: &[String]) -> Result<Vec<String>> {
+fn parse_extra_hosts(given: &[String]) -> Result<Vec<String>> {
     given.iter().map(|text| parse::extra_host(text).map(|(name, address)| format!("{name}:{address}"))).collect()
 }
 
@@ -188,7 +188,7 @@ fn security_options(given: &[String]) -> Result<Vec<String>> {
         .collect()
 }
 
-fn ports(flags: &CreateFlags) -> Result<(Value, Value)> {
+fn parse_ports(flags: &CreateFlags) -> Result<(Value, Value)> {
     let mut exposed = Map::new();
     let mut bindings: Map<String, Value> = Map::new();
     for text in &flags.publish {
@@ -209,11 +209,11 @@ fn ports(flags: &CreateFlags) -> Result<(Value, Value)> {
     Ok((exposed.into(), bindings.into()))
 }
 
-fn networks(flags: &CreateFlags) -> Result<(String, Value)> {
+fn parse_networks(flags: &CreateFlags) -> Result<(String, Value)> {
     let mut endpoints = Map::new();
     let mut mode = String::new();
     for (number, text) in flags.network.iter().enumerate() {
-        let (name, mut endpoint) = network(text)?;
+        let (name, mut endpoint) = parse_network(text)?;
         if number == 0 {
             mode.clone_from(&name);
             let aliases = endpoint["Aliases"].as_array().cloned().unwrap_or_default();
@@ -240,13 +240,13 @@ fn networks(flags: &CreateFlags) -> Result<(String, Value)> {
     Ok((if mode.is_empty() { "default".into() } else { mode }, endpoints.into()))
 }
 
-fn network(text: &str) -> Result<(String, Value)> {
+fn parse_network(text: &str) -> Result<(String, Value)> {
     let mut endpoint = json!({"Aliases": [], "IPAMConfig": {}});
     if !text.contains('=') {
         return Ok((text.to_owned(), endpoint));
     }
     let mut name = String::new();
-    for (key, value) in parse::fields(text)? {
+    for (key, value) in parse::key_value_fields(text)? {
         match key.as_str() {
             "name" => name = value,
             "alias" => {

@@ -3,7 +3,7 @@
 use crate::cell::text;
 use crate::flags::system::Df;
 use crate::format::{Listing, table};
-use crate::{Client, Outcome, human, raw};
+use crate::{Client, Outcome, humanize, raw_format};
 use anyhow::anyhow;
 use chrono::Utc;
 use serde_json::{Value, json};
@@ -18,17 +18,19 @@ pub(crate) async fn usage(client: &Client, flags: &Df) -> Outcome {
     }
     let usage = client.get("/system/df").await?;
     if flags.verbose {
-        print!("{}", details(&usage));
+        print!("{}", format_details(&usage));
         return Ok(());
     }
-    Listing { columns: &COLUMNS, rows: rows(&usage), id: "Type", formats: raw::DISK }.print(&flags.format, false)
+    Listing { columns: &COLUMNS, rows: summary_rows(&usage), id: "Type", formats: raw_format::DISK }
+        .print(&flags.format, false)
 }
 
 /// Renders the verbose output, with one table per object type.
-fn details(usage: &Value) -> String {
-    let size =
-        |value: &Value| value.as_f64().filter(|size| *size >= 0.0).map_or_else(|| "N/A".to_owned(), size::decimal);
-    let ago = |value: &Value| human::ago_seconds(value.as_i64().unwrap_or(0), Utc::now());
+fn format_details(usage: &Value) -> String {
+    let size = |value: &Value| {
+        value.as_f64().filter(|size| *size >= 0.0).map_or_else(|| "N/A".to_owned(), size::format_decimal)
+    };
+    let ago = |value: &Value| humanize::format_unix_time_ago(value.as_i64().unwrap_or(0), Utc::now());
     let part = |title: &str, headers: &[&str], list: &str, row: &dyn Fn(&Value) -> Vec<String>| {
         let headers: Vec<String> = headers.iter().map(|&header| header.to_owned()).collect();
         let rows: Vec<Vec<String>> = usage[list].as_array().into_iter().flatten().map(row).collect();
@@ -44,8 +46,8 @@ fn details(usage: &Value) -> String {
             let whole = &image["Size"];
             let shared = &image["SharedSize"];
             let unique = whole.as_f64().unwrap_or(0.0) - shared.as_f64().unwrap_or(0.0).max(0.0);
-            let id = human::short_id(&text(&image["Id"]));
-            let sizes = [size(whole), size(shared), size::precise(unique), image["Containers"].to_string()];
+            let id = humanize::short_id(&text(&image["Id"]));
+            let sizes = [size(whole), size(shared), size::format_precise(unique), image["Containers"].to_string()];
             [repository.to_owned(), tag.to_owned(), id, ago(&image["Created"])].into_iter().chain(sizes).collect()
         },
     );
@@ -55,8 +57,8 @@ fn details(usage: &Value) -> String {
         "Containers",
         &|container| {
             let name = text(&container["Names"][0]).trim_start_matches('/').to_owned();
-            let written = size::decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
-            let id = human::short_id(&text(&container["Id"]));
+            let written = size::format_decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
+            let id = humanize::short_id(&text(&container["Id"]));
             let created = ago(&container["Created"]);
             vec![id, text(&container["Image"]), written, created, text(&container["Status"]), name]
         },
@@ -66,29 +68,30 @@ fn details(usage: &Value) -> String {
         vec![text(&volume["Name"]), used["RefCount"].to_string(), size(&used["Size"])]
     });
     let cache = part("Build cache", &["CACHE ID", "SIZE", "USAGE"], "BuildCache", &|entry| {
-        vec![human::short_id(&text(&entry["ID"])), size(&entry["Size"]), text(&entry["UsageCount"])]
+        vec![humanize::short_id(&text(&entry["ID"])), size(&entry["Size"]), text(&entry["UsageCount"])]
     });
     [images, containers, volumes, cache].concat()
 }
 
 /// Builds the summary rows. Unknown sizes are negative and count as zero.
-fn rows(usage: &Value) -> Vec<Value> {
+fn summary_rows(usage: &Value) -> Vec<Value> {
     let list = |name: &str| usage[name].as_array().map_or(&[][..], Vec::as_slice);
     let size = |value: &Value| value.as_f64().filter(|size| *size > 0.0).unwrap_or(0.0);
     let used = |image: &Value| image["Containers"].as_i64().unwrap_or(0) > 0;
     let layers = size(&usage["LayersSize"]);
     // Layers shared with other images are not freed by removing one image.
-    let needed = total(list("Images").iter().filter(|i| used(i)).map(|i| size(&i["Size"]) - size(&i["SharedSize"])));
+    let needed =
+        sum_sizes(list("Images").iter().filter(|i| used(i)).map(|i| size(&i["Size"]) - size(&i["SharedSize"])));
     let runs = |container: &Value| matches!(container["State"].as_str(), Some("running" | "paused" | "restarting"));
     let written = |wanted: bool| -> f64 {
-        total(list("Containers").iter().filter(|c| wanted || !runs(c)).map(|c| size(&c["SizeRw"])))
+        sum_sizes(list("Containers").iter().filter(|c| wanted || !runs(c)).map(|c| size(&c["SizeRw"])))
     };
     let mounted = |volume: &Value| volume["UsageData"]["RefCount"].as_i64().unwrap_or(0) > 0;
     let stored = |wanted: bool| -> f64 {
-        total(list("Volumes").iter().filter(|v| wanted || !mounted(v)).map(|v| size(&v["UsageData"]["Size"])))
+        sum_sizes(list("Volumes").iter().filter(|v| wanted || !mounted(v)).map(|v| size(&v["UsageData"]["Size"])))
     };
     let cached = |wanted: bool| -> f64 {
-        total(list("BuildCache").iter().filter(|c| wanted || c["InUse"] != true).map(|c| size(&c["Size"])))
+        sum_sizes(list("BuildCache").iter().filter(|c| wanted || c["InUse"] != true).map(|c| size(&c["Size"])))
     };
     let row = |kind: &str, list: &[Value], active: usize, size: f64, free: f64| {
         let share = if size > 0.0 && kind != "Build Cache" {
@@ -97,7 +100,7 @@ fn rows(usage: &Value) -> Vec<Value> {
             String::new()
         };
         json!({"Type": kind, "TotalCount": list.len().to_string(), "Active": active.to_string(),
-            "Size": size::precise(size), "Reclaimable": format!("{}{share}", size::precise(free))})
+            "Size": size::format_precise(size), "Reclaimable": format!("{}{share}", size::format_precise(free))})
     };
     let count = |name: &str, active: &dyn Fn(&Value) -> bool| list(name).iter().filter(|object| active(object)).count();
     vec![
@@ -115,7 +118,7 @@ fn rows(usage: &Value) -> Vec<Value> {
 }
 
 /// Sums sizes starting from positive zero. `Iterator::sum` returns `-0.0` for no items, which would be printed.
-fn total(sizes: impl Iterator<Item = f64>) -> f64 {
+fn sum_sizes(sizes: impl Iterator<Item = f64>) -> f64 {
     sizes.fold(0.0, |sum, size| sum + size)
 }
 
@@ -129,7 +132,7 @@ mod tests {
             "Images": [{"Id": "sha256:0123456789abcdef", "RepoTags": ["127.0.0.1:5000/a:1"], "Size": 400, "SharedSize": 100, "Containers": 1}],
             "Volumes": [{"Name": "data", "UsageData": {"RefCount": 2, "Size": -1}}],
         });
-        let shown = details(&usage);
+        let shown = format_details(&usage);
         let words = |start: &str| {
             let line = shown.lines().find(|line| line.starts_with(start)).unwrap_or_default();
             line.split_whitespace().map(str::to_owned).collect::<Vec<_>>().join(" ")
@@ -148,7 +151,7 @@ mod tests {
             "Volumes": [{"UsageData": {"RefCount": 0, "Size": 5}}, {"UsageData": {"RefCount": 1, "Size": -1}}],
             "BuildCache": [],
         });
-        let shown: Vec<String> = rows(&usage)
+        let shown: Vec<String> = summary_rows(&usage)
             .iter()
             .map(|row| {
                 format!("{} {} {} {}", row["TotalCount"], row["Active"], row["Size"], row["Reclaimable"])

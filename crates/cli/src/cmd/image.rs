@@ -1,13 +1,13 @@
 //! The `image` subcommands.
 
-use super::inspect::{IMAGE, inspect_with};
+use super::inspect::{IMAGE, inspect_with_query};
 use super::platform::{check_platform, platform};
 use super::registry;
 use crate::cell::text;
-use crate::client::{Payload, add_parameter, filters, query, segment};
+use crate::client::{Payload, add_parameter, encode_filters, encode_segment, query};
 use crate::flags::image::{History, Image, Images, Import, Load, Rmi, Save, Tag};
 use crate::format::Listing;
-use crate::{Client, Outcome, human, raw, stream};
+use crate::{Client, Outcome, humanize, raw_format, stream};
 use anyhow::{Context, anyhow};
 use chrono::Utc;
 use hyper::Method;
@@ -23,7 +23,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Image) -> Outcome {
         Image::Import(flags) => import(client, flags).await,
         Image::Inspect(flags) => {
             let platform = query(&[("platform", &platform(&flags.platform))]);
-            inspect_with(client, &flags.inspect, &IMAGE, platform.trim_start_matches('?')).await
+            inspect_with_query(client, &flags.inspect, &IMAGE, platform.trim_start_matches('?')).await
         }
         Image::Load(flags) => load(client, &flags).await,
         Image::Ls(flags) => list(client, &flags).await,
@@ -52,9 +52,9 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
     }
     let mut given = flags.list.filter.clone();
     given.extend(flags.repository.iter().map(|name| format!("reference={name}")));
-    let options = query(&[("all", if flags.all { "1" } else { "" }), ("filters", &filters(&given)?)]);
+    let options = query(&[("all", if flags.all { "1" } else { "" }), ("filters", &encode_filters(&given)?)]);
     let answer = client.get(&format!("/images/json{options}")).await?;
-    let rows = answer.as_array().into_iter().flatten().flat_map(|image| rows(image, flags)).collect();
+    let rows = answer.as_array().into_iter().flatten().flat_map(|image| image_rows(image, flags)).collect();
     let mut columns = vec![
         ("Repository", "REPOSITORY"),
         ("Tag", "TAG"),
@@ -65,12 +65,12 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
     if flags.digests {
         columns.insert(2, ("Digest", "DIGEST"));
     }
-    let formats = if flags.digests { raw::IMAGES_WITH_DIGEST } else { raw::IMAGES };
+    let formats = if flags.digests { raw_format::IMAGES_WITH_DIGEST } else { raw_format::IMAGES };
     Listing { columns: &columns, rows, id: "ID", formats }.print(&flags.list.format, flags.list.quiet)
 }
 
 /// Builds one row per tag of an image, or a single `<none>` row if it is untagged.
-fn rows(image: &Value, flags: &Images) -> Vec<Value> {
+fn image_rows(image: &Value, flags: &Images) -> Vec<Value> {
     let id = text(&image["Id"]);
     let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let tags = words(&image["RepoTags"]);
@@ -80,14 +80,14 @@ fn rows(image: &Value, flags: &Images) -> Vec<Value> {
     };
     let row = |repository: &str, tag: &str| {
         json!({
-            "ID": if flags.list.no_trunc { id.clone() } else { human::short_id(&id) },
+            "ID": if flags.list.no_trunc { id.clone() } else { humanize::short_id(&id) },
             "Repository": repository,
             "Tag": tag,
             "Digest": digest_of(repository),
-            "CreatedSince": human::ago_seconds(image["Created"].as_i64().unwrap_or(0), Utc::now()),
-            "CreatedAt": human::go_time_of_seconds(image["Created"].as_i64().unwrap_or(0)),
-            "Size": size::decimal(image["Size"].as_f64().unwrap_or(0.0)),
-            "VirtualSize": size::precise(image["Size"].as_f64().unwrap_or(0.0)),
+            "CreatedSince": humanize::format_unix_time_ago(image["Created"].as_i64().unwrap_or(0), Utc::now()),
+            "CreatedAt": humanize::go_time_of_seconds(image["Created"].as_i64().unwrap_or(0)),
+            "Size": size::format_decimal(image["Size"].as_f64().unwrap_or(0.0)),
+            "VirtualSize": size::format_precise(image["Size"].as_f64().unwrap_or(0.0)),
             "Containers": "N/A", "SharedSize": "N/A", "UniqueSize": "N/A",
         })
     };
@@ -107,27 +107,28 @@ fn rows(image: &Value, flags: &Images) -> Vec<Value> {
 pub(crate) async fn history(client: &Client, flags: &History) -> Outcome {
     check_platform(client, slice::from_ref(&flags.image), &flags.platform).await?;
     let platform = query(&[("platform", &platform(&flags.platform))]);
-    let answer = client.get(&format!("/images/{}/history{platform}", segment(&flags.image))).await?;
+    let answer = client.get(&format!("/images/{}/history{platform}", encode_segment(&flags.image))).await?;
     let now = Utc::now();
     let shorten = |text: String, width| {
-        if flags.no_trunc { text } else { human::ellipsis(&text.replace(['\t', '\n'], " "), width) }
+        if flags.no_trunc { text } else { humanize::truncate_with_ellipsis(&text.replace(['\t', '\n'], " "), width) }
     };
     let rows = answer.as_array().into_iter().flatten().map(|entry| {
         let id = text(&entry["Id"]);
         let created = entry["Created"].as_i64().unwrap_or(0);
         let size = entry["Size"].as_f64().unwrap_or(0.0);
         json!({
-            "ID": if flags.no_trunc || id == "<missing>" { id } else { human::short_id(&id) },
-            "CreatedSince": human::ago_seconds(created, now),
-            "CreatedAt": human::rfc3339_of_seconds(created),
+            "ID": if flags.no_trunc || id == "<missing>" { id } else { humanize::short_id(&id) },
+            "CreatedSince": humanize::format_unix_time_ago(created, now),
+            "CreatedAt": humanize::rfc3339_of_seconds(created),
             "CreatedBy": shorten(text(&entry["CreatedBy"]), 45),
-            "Size": if flags.human { size::decimal(size) } else { size.to_string() },
+            "Size": if flags.human { size::format_decimal(size) } else { size.to_string() },
             "Comment": entry["Comment"],
         })
     });
     let created = if flags.human { ("CreatedSince", "CREATED") } else { ("CreatedAt", "CREATED AT") };
     let columns = [("ID", "IMAGE"), created, ("CreatedBy", "CREATED BY"), ("Size", "SIZE"), ("Comment", "COMMENT")];
-    Listing { columns: &columns, rows: rows.collect(), id: "ID", formats: raw::NONE }.print(&flags.format, flags.quiet)
+    Listing { columns: &columns, rows: rows.collect(), id: "ID", formats: raw_format::NONE }
+        .print(&flags.format, flags.quiet)
 }
 
 pub(crate) async fn import(client: &Client, flags: Import) -> Outcome {
@@ -155,8 +156,8 @@ pub(crate) async fn import(client: &Client, flags: Import) -> Outcome {
     }
     let payload = Payload::Stream { reader, content_type: "application/x-tar" };
     let answer = client.send(Method::POST, &format!("/images/create{options}"), &[], payload).await?;
-    stream::json_lines(answer, |line| {
-        stream::progress_error(&line)?;
+    stream::for_each_json_line(answer, |line| {
+        stream::check_progress_error(&line)?;
         println!("{}", text(&line["status"]));
         Ok(())
     })
@@ -169,7 +170,7 @@ pub(crate) async fn load(client: &Client, flags: &Load) -> Outcome {
     let payload = Payload::Stream { reader, content_type: "application/x-tar" };
     let answer = client.send(Method::POST, &format!("/images/load{options}"), &[], payload).await?;
     let mut progress = registry::Progress::new(flags.quiet, false);
-    stream::json_lines(answer, |line| match line["stream"].as_str() {
+    stream::for_each_json_line(answer, |line| match line["stream"].as_str() {
         Some(text) => {
             print!("{text}");
             Ok(())
@@ -207,7 +208,7 @@ pub(crate) async fn remove(client: &Client, flags: &Rmi) -> Outcome {
     check_platform(client, &flags.images, &flags.platform).await?;
     super::for_each(&flags.images, |name| async move {
         let options = query(&[("force", one(flags.force)), ("noprune", one(flags.no_prune))]);
-        let answer = client.delete(&format!("/images/{}{options}", segment(name))).await?;
+        let answer = client.delete(&format!("/images/{}{options}", encode_segment(name))).await?;
         let lines = answer.as_array().into_iter().flatten().flat_map(|entry| {
             ["Untagged", "Deleted"]
                 .into_iter()
@@ -225,7 +226,7 @@ pub(crate) async fn tag(client: &Client, flags: &Tag) -> Outcome {
         _ => (flags.target.as_str(), ""),
     };
     let options = query(&[("repo", repository), ("tag", tag)]);
-    client.post(&format!("/images/{}/tag{options}", segment(&flags.source)), Value::Null).await.map(drop)
+    client.post(&format!("/images/{}/tag{options}", encode_segment(&flags.source)), Value::Null).await.map(drop)
 }
 
 #[cfg(test)]
@@ -249,11 +250,11 @@ mod tests {
     #[test]
     fn an_image_has_a_row_for_each_name() {
         let image = json!({"Id": "sha256:0123456789abcdef", "RepoTags": ["a:1", "127.0.0.1:5000/b:2"], "RepoDigests": ["a@sha256:99"], "Size": 1000, "Created": 1});
-        let found = rows(&image, &flags(&[]));
+        let found = image_rows(&image, &flags(&[]));
         assert_eq!(found.len(), 2);
         assert_eq!((&found[1]["Repository"], &found[1]["Tag"]), (&json!("127.0.0.1:5000/b"), &json!("2")));
         assert_eq!(found[0]["Digest"], "sha256:99");
         let nameless = json!({"Id": "sha256:0123456789abcdef", "RepoTags": []});
-        assert_eq!(rows(&nameless, &flags(&[]))[0]["Repository"], "<none>");
+        assert_eq!(image_rows(&nameless, &flags(&[]))[0]["Repository"], "<none>");
     }
 }

@@ -3,7 +3,7 @@
 use crate::cell::text;
 use crate::flags::image::Images;
 use crate::format::Listing;
-use crate::{Client, Outcome, human, raw};
+use crate::{Client, Outcome, humanize, raw_format};
 use serde_json::{Value, json};
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ pub(super) async fn list(client: &Client, flags: &Images) -> Outcome {
     for copy in copies.as_array().into_iter().flatten() {
         images.entry(text(&copy["Id"])).or_default().push(copy);
     }
-    let mut rows: Vec<Value> = images.iter().flat_map(|(id, copies)| rows(id, copies, flags)).collect();
+    let mut rows: Vec<Value> = images.iter().flat_map(|(id, copies)| image_rows(id, copies, flags)).collect();
     rows.sort_by_key(|row| (row["Repository"] == "<none>", text(&row["Repository"]), text(&row["Tag"])));
     let columns = [
         ("Repository", "REPOSITORY"),
@@ -24,11 +24,11 @@ pub(super) async fn list(client: &Client, flags: &Images) -> Outcome {
         ("Nodes", "NODES"),
         ("Services", "SERVICES"),
     ];
-    Listing { columns: &columns, rows, id: "ID", formats: raw::NONE }.print(&flags.list.format, flags.list.quiet)
+    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.list.format, flags.list.quiet)
 }
 
 /// Builds a row for each tag that the image has on any node. An untagged image is shown if a service uses it.
-fn rows(id: &str, copies: &[&Value], flags: &Images) -> Vec<Value> {
+fn image_rows(id: &str, copies: &[&Value], flags: &Images) -> Vec<Value> {
     let all = |field: &str| -> BTreeSet<String> {
         let values = copies
             .iter()
@@ -48,8 +48,8 @@ fn rows(id: &str, copies: &[&Value], flags: &Images) -> Vec<Value> {
     let joined = |set: &BTreeSet<String>| set.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
     let row = |(repository, tag): (&str, &str)| {
         json!({
-            "Repository": repository, "Tag": tag, "ID": if flags.list.no_trunc { id.to_owned() } else { human::short_id(id) },
-            "Size": size::decimal(copies[0]["Size"].as_f64().unwrap_or(0.0)), "Nodes": joined(&all("Node")), "Services": joined(&services),
+            "Repository": repository, "Tag": tag, "ID": if flags.list.no_trunc { id.to_owned() } else { humanize::short_id(id) },
+            "Size": size::format_decimal(copies[0]["Size"].as_f64().unwrap_or(0.0)), "Nodes": joined(&all("Node")), "Services": joined(&services),
         })
     };
     tags.into_iter().map(row).collect()

@@ -1,6 +1,6 @@
 //! `inspect`, for objects of a given type or of any type.
 
-use crate::client::segment;
+use crate::client::encode_segment;
 use crate::flags::InspectFlags;
 use crate::flags::system::Inspect;
 use crate::{Client, Failure, Outcome, format};
@@ -34,20 +34,20 @@ const fn kind(name: &'static str, path: &'static str, shape: &'static str) -> Ki
 
 /// Inspects objects of one type. Prints those that were found, then fails if any was missing.
 pub(crate) async fn inspect_kind(client: &Client, names: &[String], format: &str, kind: &Kind) -> Outcome {
-    inspect_at(client, names, format, kind, "").await
+    inspect_objects(client, names, format, kind, "").await
 }
 
 /// Like [`inspect_kind`], with an extra query parameter such as `size=1`.
-pub(crate) async fn inspect_with(client: &Client, flags: &InspectFlags, kind: &Kind, parameter: &str) -> Outcome {
-    inspect_at(client, &flags.names, &flags.format, kind, parameter).await
+pub(crate) async fn inspect_with_query(client: &Client, flags: &InspectFlags, kind: &Kind, parameter: &str) -> Outcome {
+    inspect_objects(client, &flags.names, &flags.format, kind, parameter).await
 }
 
-async fn inspect_at(client: &Client, names: &[String], format: &str, kind: &Kind, parameter: &str) -> Outcome {
+async fn inspect_objects(client: &Client, names: &[String], format: &str, kind: &Kind, parameter: &str) -> Outcome {
     let parameter = if parameter.is_empty() { String::new() } else { format!("?{parameter}") };
     let mut found = Vec::new();
     let mut missing = Vec::new();
     for name in names {
-        match client.get_raw(&format!("{}{parameter}", kind.path.replace("{}", &segment(name)))).await {
+        match client.get_raw(&format!("{}{parameter}", kind.path.replace("{}", &encode_segment(name)))).await {
             Ok(bytes) => found.push((kind.shape, bytes)),
             Err(failure @ Failure::Api(_)) => missing.push(failure),
             Err(failure) => return Err(failure),
@@ -65,12 +65,12 @@ pub(crate) async fn inspect(client: &Client, flags: &Inspect) -> Outcome {
         let kind = KINDS.iter().find(|kind| kind.name == flags.kind);
         let kind = kind.ok_or_else(|| anyhow!("\"{}\" is not a valid value for --type", flags.kind))?;
         let parameter = if flags.size && kind.name == CONTAINER.name { "size=1" } else { "" };
-        return inspect_at(client, &flags.names, &flags.format, kind, parameter).await;
+        return inspect_objects(client, &flags.names, &flags.format, kind, parameter).await;
     }
     let mut found = Vec::new();
     let mut missing = Vec::new();
     for name in &flags.names {
-        match find(client, name, flags.size).await? {
+        match find_object(client, name, flags.size).await? {
             Some(object) => found.push(object),
             None => missing.push(name),
         }
@@ -82,10 +82,10 @@ pub(crate) async fn inspect(client: &Client, flags: &Inspect) -> Outcome {
     if missing.is_empty() { Ok(()) } else { Err(Failure::Code(1)) }
 }
 
-async fn find(client: &Client, name: &str, size: bool) -> Outcome<Option<(&'static str, Bytes)>> {
+async fn find_object(client: &Client, name: &str, size: bool) -> Outcome<Option<(&'static str, Bytes)>> {
     for kind in &KINDS {
         let size = if size && kind.name == CONTAINER.name { "?size=1" } else { "" };
-        match client.get_raw(&format!("{}{size}", kind.path.replace("{}", &segment(name)))).await {
+        match client.get_raw(&format!("{}{size}", kind.path.replace("{}", &encode_segment(name)))).await {
             Ok(bytes) => return Ok(Some((kind.shape, bytes))),
             // Not found, or this node is not a manager. Try the next type.
             Err(Failure::Api(error)) if matches!(error.status, 404 | 503 | 400) => {}

@@ -4,7 +4,7 @@ use super::for_each;
 use crate::Outcome;
 use crate::flags::manifest::{Annotate, Create, Inspect, Manifest, Push};
 use crate::format::indent_with;
-use crate::manifest::{Annotations, Registry, Store, list, reference};
+use crate::manifest::{Annotations, Registry, Store, parse_reference, serialize_list};
 use anyhow::{Result, anyhow, bail};
 use sha2::{Digest, Sha256};
 
@@ -20,7 +20,7 @@ pub(crate) async fn dispatch(verb: Manifest) -> Outcome {
         Manifest::Push(flags) => Ok(push(&flags).await?),
         Manifest::Rm(flags) => {
             for_each(&flags.lists, |name| async move {
-                match Store::open()?.remove(&reference(name)?)? {
+                match Store::open()?.remove(&parse_reference(name)?)? {
                     true => Ok(None),
                     false => Err(anyhow!("No such manifest: {name}").into()),
                 }
@@ -32,14 +32,14 @@ pub(crate) async fn dispatch(verb: Manifest) -> Outcome {
 
 async fn create(flags: &Create) -> Result<()> {
     let store = Store::open()?;
-    let target = reference(&flags.list)?;
+    let target = parse_reference(&flags.list)?;
     if !flags.amend && !store.entries(&target)?.is_empty() {
         bail!("refusing to amend an existing manifest list with no --amend flag");
     }
     let mut found = Vec::new();
     // Fetch all entries before storing the list.
     for name in &flags.images {
-        let image = reference(name)?;
+        let image = parse_reference(name)?;
         let entry = Registry::of(&image, flags.insecure).await?.entry(&image).await?;
         found.push((image, entry));
     }
@@ -50,8 +50,8 @@ async fn create(flags: &Create) -> Result<()> {
 
 fn annotate(flags: &Annotate) -> Result<()> {
     let store = Store::open()?;
-    let target = reference(&flags.list)?;
-    let image = reference(&flags.image)?;
+    let target = parse_reference(&flags.list)?;
+    let image = parse_reference(&flags.image)?;
     let entry = store.entries(&target)?.into_iter().find(|entry| entry.reference() == image.whole());
     let mut entry = entry.ok_or_else(|| anyhow!("manifest for image {image} does not exist in {target}"))?;
     entry.annotate(&Annotations {
@@ -66,9 +66,9 @@ fn annotate(flags: &Annotate) -> Result<()> {
 
 async fn inspect(flags: &Inspect) -> Result<()> {
     let store = Store::open()?;
-    let image = reference(&flags.names[flags.names.len() - 1])?;
+    let image = parse_reference(&flags.names[flags.names.len() - 1])?;
     if let [in_list, _] = flags.names.as_slice() {
-        let entries = store.entries(&reference(in_list)?)?;
+        let entries = store.entries(&parse_reference(in_list)?)?;
         if let Some(entry) = entries.iter().find(|entry| entry.reference() == image.whole()) {
             let text = if flags.verbose { entry.0.to_string().into_bytes() } else { entry.manifest()? };
             println!("{}", indent_with(&text, IMAGE_INDENT)?);
@@ -77,7 +77,7 @@ async fn inspect(flags: &Inspect) -> Result<()> {
     }
     let own = store.entries(&image)?;
     if !own.is_empty() {
-        println!("{}", indent_with(list(&own)?.as_bytes(), LIST_INDENT)?);
+        println!("{}", indent_with(serialize_list(&own)?.as_bytes(), LIST_INDENT)?);
         return Ok(());
     }
     let registry = Registry::of(&image, flags.insecure).await?;
@@ -94,15 +94,15 @@ async fn inspect(flags: &Inspect) -> Result<()> {
 
 async fn push(flags: &Push) -> Result<()> {
     let store = Store::open()?;
-    let target = reference(&flags.list)?;
+    let target = parse_reference(&flags.list)?;
     let entries = store.entries(&target)?;
     if entries.is_empty() {
         bail!("No such manifest: {target}");
     }
-    let text = list(&entries)?;
+    let text = serialize_list(&entries)?;
     let registry = Registry::of(&target, flags.insecure).await?;
     for entry in &entries {
-        let from = reference(entry.reference())?;
+        let from = parse_reference(entry.reference())?;
         if from.registry() != target.registry() {
             bail!("cannot use source images from a different registry than the target image: {from}, {target}");
         }

@@ -4,14 +4,14 @@ use crate::Outcome;
 use anyhow::Context;
 use std::path::Path;
 
-pub(crate) fn completion(shell: clap_complete::Shell) -> Outcome {
+pub(crate) fn print_completion(shell: clap_complete::Shell) -> Outcome {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut crate::grammar(), "skep", &mut script);
-    crate::output::emit(1, &script)
+    crate::output::write_stream(1, &script)
 }
 
 /// Writes `skep.1` and one page per subcommand, such as `skep-stack-deploy.1`, into a directory.
-pub(crate) fn man(folder: &str) -> Outcome {
+pub(crate) fn write_man_pages(folder: &str) -> Outcome {
     std::fs::create_dir_all(folder).with_context(|| folder.to_owned())?;
     clap_mangen::generate_to(crate::grammar(), Path::new(folder)).with_context(|| folder.to_owned())?;
     Ok(())
@@ -28,7 +28,7 @@ mod tests {
             assert!(script.contains("stack") && script.contains("compose-file"), "{shell}");
         }
         let folder = std::env::temp_dir().join(format!("skep-man-{}", std::process::id()));
-        super::man(&folder.to_string_lossy()).unwrap();
+        super::write_man_pages(&folder.to_string_lossy()).unwrap();
         let page = std::fs::read_to_string(folder.join("skep-stack-deploy.1")).unwrap();
         std::fs::remove_dir_all(&folder).unwrap();
         assert!(page.contains("compose\\-file"), "{page}");

@@ -62,7 +62,7 @@ mod volume_swarm;
 
 use crate::context::ConnectionSettings;
 use crate::flags::container::Top;
-use crate::flags::system::AnyTop;
+use crate::flags::system::TopArgs;
 use crate::flags::{Skep, Verb};
 use crate::{Client, Failure, Outcome, docker_config};
 use anyhow::anyhow;
@@ -112,14 +112,14 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Ps(flags) => container::list(client, &flags).await,
         Verb::Kill(flags) => container::kill(client, &flags).await,
         Verb::Logs(flags) => container::logs(client, &flags).await,
-        Verb::Pause(names) => container::each(client, &names.names, "pause").await,
-        Verb::Unpause(names) => container::each(client, &names.names, "unpause").await,
+        Verb::Pause(names) => container::apply_to_each(client, &names.names, "pause").await,
+        Verb::Unpause(names) => container::apply_to_each(client, &names.names, "unpause").await,
         Verb::Port(flags) => container::port(client, &flags).await,
         Verb::Rename(flags) => container::rename(client, &flags).await,
         Verb::Restart(flags) => container::stop(client, &flags, "restart").await,
         Verb::Stop(flags) => container::stop(client, &flags, "stop").await,
         Verb::Rm(flags) => container::remove(client, &flags).await,
-        Verb::Top(AnyTop { container: Some(container), options }) => {
+        Verb::Top(TopArgs { container: Some(container), options }) => {
             container::top(client, &Top { container, options }).await
         }
         Verb::Top(_) => top::run(client, &program).await,
@@ -149,15 +149,15 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Rmi(flags) => image::remove(client, &flags).await,
         Verb::Tag(flags) => image::tag(client, &flags).await,
         Verb::Image(verb) => image::dispatch(client, verb).await,
-        Verb::Network(verb) => network::networks(client, verb).await,
+        Verb::Network(verb) => network::dispatch_network(client, verb).await,
         Verb::Volume(verb) => network::volumes(client, verb).await,
         Verb::Plugin(verb) => plugin::dispatch(client, verb).await,
         Verb::Swarm(verb) => swarm::dispatch(client, verb).await,
         Verb::Node(verb) => node::dispatch(client, verb).await,
         Verb::Service(verb) => service::dispatch(client, verb).await,
         Verb::Stack(verb) => stack::dispatch(client, verb).await,
-        Verb::Secret(verb) => secret::secrets(client, verb).await,
-        Verb::Config(verb) => secret::configs(client, verb).await,
+        Verb::Secret(verb) => secret::dispatch_secret(client, verb).await,
+        Verb::Config(verb) => secret::dispatch_config(client, verb).await,
         Verb::System(verb) => system::dispatch(client, verb).await,
         Verb::ImportDocker(flags) => import::import_machine(client, &flags).await,
         Verb::Doctor(flags) => crate::doctor::run(client, &flags).await,
@@ -166,10 +166,10 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Events(flags) => system::events(client, &flags).await,
         Verb::Inspect(flags) => inspect::inspect(client, &flags).await,
         Verb::Completion(flags) => {
-            manual::completion(flags.shell)?;
+            manual::print_completion(flags.shell)?;
             Ok(())
         }
-        Verb::Man(flags) => manual::man(&flags.folder),
+        Verb::Man(flags) => manual::write_man_pages(&flags.folder),
     }
 }
 

@@ -1,29 +1,29 @@
 //! The `network` and `volume` subcommands.
 
 use super::for_each;
-use super::inspect::{NETWORK, VOLUME, inspect_kind, inspect_with};
+use super::inspect::{NETWORK, VOLUME, inspect_kind, inspect_with_query};
 use crate::cell::text;
-use crate::client::error_hints::reword;
-use crate::client::{filters, query, segment};
+use crate::client::error_hints::reword_message;
+use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::network::{Connect, Network, NetworkCreate, VerifyFlags, Volume, VolumeCreate};
 use crate::flags::{ListFlags, RemoveFlags};
-use crate::format::{Listing, joined_labels};
-use crate::{Client, Outcome, human, parse, raw};
+use crate::format::{Listing, format_labels};
+use crate::{Client, Outcome, humanize, parse, raw_format};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 use skep_units::size;
 
-pub(crate) async fn networks(client: &Client, verb: Network) -> Outcome {
+pub(crate) async fn dispatch_network(client: &Client, verb: Network) -> Outcome {
     match verb {
         Network::Connect(flags) => connect(client, &flags).await,
         Network::Create(flags) => create_network(client, &flags).await,
         Network::Disconnect(flags) => {
             let body = json!({"Container": flags.container, "Force": flags.force});
-            client.post(&format!("/networks/{}/disconnect", segment(&flags.network)), body).await.map(drop)
+            client.post(&format!("/networks/{}/disconnect", encode_segment(&flags.network)), body).await.map(drop)
         }
         Network::Inspect(flags) => {
             let options = if flags.verbose { "verbose=true" } else { "" };
-            inspect_with(client, &flags.inspect, &NETWORK, options).await
+            inspect_with_query(client, &flags.inspect, &NETWORK, options).await
         }
         Network::Ls(flags) => list_networks(client, &flags).await,
         Network::Prune(flags) => {
@@ -45,7 +45,7 @@ pub(crate) async fn networks(client: &Client, verb: Network) -> Outcome {
 async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
     let options = query(&[("all", if flags.all_nodes { "1" } else { "" })]);
     let answer = client.get(&format!("/skep/networks/verify{options}")).await?;
-    let lines = verify_lines(&answer);
+    let lines = format_verification(&answer);
     if flags.format == "json" {
         println!("{answer}");
     } else {
@@ -59,14 +59,14 @@ async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
 }
 
 /// Returns the lines to print for one node or all nodes, each with a flag that is `false` if it reports a problem.
-fn verify_lines(answer: &Value) -> Vec<(String, bool)> {
-    let Some(nodes) = answer["Nodes"].as_array() else { return verify_node_lines(answer, "") };
-    nodes.iter().flat_map(|node| verify_node_lines(node, &format!("{}: ", text(&node["Hostname"])))).collect()
+fn format_verification(answer: &Value) -> Vec<(String, bool)> {
+    let Some(nodes) = answer["Nodes"].as_array() else { return format_node_verification(answer, "") };
+    nodes.iter().flat_map(|node| format_node_verification(node, &format!("{}: ", text(&node["Hostname"])))).collect()
 }
 
-fn verify_node_lines(node: &Value, prefix: &str) -> Vec<(String, bool)> {
+fn format_node_verification(node: &Value, prefix: &str) -> Vec<(String, bool)> {
     if let Some(error) = node["Error"].as_str() {
-        return vec![(format!("{prefix}{}", reword(error)), false)];
+        return vec![(format!("{prefix}{}", reword_message(error)), false)];
     }
     let list = |field: &str| node[field].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let mut lines: Vec<(String, bool)> =
@@ -81,7 +81,7 @@ fn verify_node_lines(node: &Value, prefix: &str) -> Vec<(String, bool)> {
 }
 
 async fn list_networks(client: &Client, flags: &ListFlags) -> Outcome {
-    let answer = client.get(&format!("/networks{}", query(&[("filters", &filters(&flags.filter)?)]))).await?;
+    let answer = client.get(&format!("/networks{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
     let mut rows: Vec<Value> = answer
         .as_array()
         .into_iter()
@@ -89,18 +89,18 @@ async fn list_networks(client: &Client, flags: &ListFlags) -> Outcome {
         .map(|network| {
             let id = text(&network["Id"]);
             json!({
-                "ID": if flags.no_trunc { id } else { human::short_id(&id) },
+                "ID": if flags.no_trunc { id } else { humanize::short_id(&id) },
                 "Name": network["Name"], "Driver": network["Driver"], "Scope": network["Scope"],
                 "Internal": text(&network["Internal"]),
                 "IPv4": text(network.get("EnableIPv4").unwrap_or(&Value::Bool(true))),
-                "IPv6": text(&network["EnableIPv6"]), "CreatedAt": human::go_time(&text(&network["Created"])),
-                "Labels": joined_labels(&network["Labels"]), "Label": network["Labels"],
+                "IPv6": text(&network["EnableIPv6"]), "CreatedAt": humanize::go_time(&text(&network["Created"])),
+                "Labels": format_labels(&network["Labels"]), "Label": network["Labels"],
             })
         })
         .collect();
     rows.sort_by_key(|row| text(&row["Name"]));
     let columns = [("ID", "NETWORK ID"), ("Name", "NAME"), ("Driver", "DRIVER"), ("Scope", "SCOPE")];
-    Listing { columns: &columns, rows, id: "ID", formats: raw::NETWORKS }.print(&flags.format, flags.quiet)
+    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NETWORKS }.print(&flags.format, flags.quiet)
 }
 
 async fn create_network(client: &Client, flags: &NetworkCreate) -> Outcome {
@@ -176,14 +176,14 @@ async fn connect(client: &Client, flags: &Connect) -> Outcome {
         "Aliases": flags.alias, "Links": flags.link, "DriverOpts": parse::options(&flags.driver_opt), "IPAMConfig": ipam,
     });
     let body = json!({"Container": flags.container, "EndpointConfig": endpoint});
-    client.post(&format!("/networks/{}/connect", segment(&flags.network)), body).await.map(drop)
+    client.post(&format!("/networks/{}/connect", encode_segment(&flags.network)), body).await.map(drop)
 }
 
 async fn remove(client: &Client, flags: &RemoveFlags, kind: &str) -> Outcome {
     let options = query(&[("force", if flags.force { "1" } else { "" })]);
     let options = &options;
     for_each(&flags.names, |name| async move {
-        client.delete(&format!("/{kind}/{}{options}", segment(name))).await?;
+        client.delete(&format!("/{kind}/{}{options}", encode_segment(name))).await?;
         Ok(Some(name.to_owned()))
     })
     .await
@@ -197,7 +197,7 @@ pub(crate) async fn volumes(client: &Client, verb: Volume) -> Outcome {
         Volume::Ls(flags) => list_volumes(client, &flags.list).await,
         Volume::Backup(flags) => super::volume_copies::backup(client, &flags).await,
         Volume::Restore(flags) => super::volume_copies::restore(client, &flags).await,
-        Volume::Move(flags) => super::volume_swarm::move_to(client, &flags).await,
+        Volume::Move(flags) => super::volume_swarm::move_volume(client, &flags).await,
         Volume::Use(flags) => super::volume_swarm::use_copy(client, &flags).await,
         Volume::Abandon(flags) => super::volume_swarm::abandon(client, &flags).await,
         Volume::Prune(flags) => {
@@ -223,7 +223,7 @@ async fn create_volume(client: &Client, flags: &VolumeCreate) -> Outcome {
 }
 
 async fn list_volumes(client: &Client, flags: &ListFlags) -> Outcome {
-    let answer = client.get(&format!("/volumes{}", query(&[("filters", &filters(&flags.filter)?)]))).await?;
+    let answer = client.get(&format!("/volumes{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
     show_volumes(answer["Volumes"].as_array().into_iter().flatten(), &flags.format, flags.quiet)
 }
 
@@ -237,15 +237,15 @@ pub(crate) fn show_volumes<'a>(volumes: impl Iterator<Item = &'a Value>, format:
         let counted = |field: &str| used[field].as_i64().filter(|count| *count >= 0);
         json!({
             "Driver": volume["Driver"], "Name": volume["Name"], "Mountpoint": volume["Mountpoint"], "Scope": volume["Scope"],
-            "Labels": joined_labels(&volume["Labels"]), "Label": volume["Labels"],
+            "Labels": format_labels(&volume["Labels"]), "Label": volume["Labels"],
             "Links": counted("RefCount").map_or_else(|| "N/A".to_owned(), |links| links.to_string()),
-            "Size": counted("Size").map_or_else(|| "N/A".to_owned(), |bytes| size::decimal(bytes as f64)),
+            "Size": counted("Size").map_or_else(|| "N/A".to_owned(), |bytes| size::format_decimal(bytes as f64)),
             "Availability": "N/A", "Group": "N/A", "Status": "N/A",
         })
     }).collect();
     rows.sort_by_key(|row| text(&row["Name"]));
     let columns = [("Driver", "DRIVER"), ("Name", "VOLUME NAME")];
-    Listing { columns: &columns, rows, id: "Name", formats: raw::VOLUMES }.print(format, quiet)
+    Listing { columns: &columns, rows, id: "Name", formats: raw_format::VOLUMES }.print(format, quiet)
 }
 
 #[cfg(test)]
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     fn check(answer: &Value, expect: &[(&str, bool)]) {
-        let lines = verify_lines(answer);
+        let lines = format_verification(answer);
         let lines: Vec<(&str, bool)> = lines.iter().map(|(line, fine)| (line.as_str(), *fine)).collect();
         assert_eq!(lines, expect);
     }

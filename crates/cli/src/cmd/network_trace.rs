@@ -1,7 +1,7 @@
 //! `skep network trace`: shows the path of a service's packets, for troubleshooting.
 
 use crate::cell::text;
-use crate::client::error_hints::reword;
+use crate::client::error_hints::reword_message;
 use crate::client::query;
 use crate::flags::network::TraceFlags;
 use crate::{Client, Outcome};
@@ -38,7 +38,7 @@ macro_rules! line {
 fn show_node(node: &Value, out: &mut String) {
     match node["Error"].as_str() {
         Some(error) => {
-            line!(out, "node {}: {}", text(&node["Hostname"]), reword(error));
+            line!(out, "node {}: {}", text(&node["Hostname"]), reword_message(error));
         }
         None => {
             line!(out, "node {}", text(&node["Hostname"]));
@@ -47,16 +47,16 @@ fn show_node(node: &Value, out: &mut String) {
     }
 }
 
-fn list(value: &Value) -> &[Value] {
+fn array_items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn show_paths(node: &Value, out: &mut String) {
-    if list(&node["Networks"]).is_empty() && list(&node["Ports"]).is_empty() {
+    if array_items(&node["Networks"]).is_empty() && array_items(&node["Ports"]).is_empty() {
         line!(out, "  no path here: neither its networks nor a port of it are on this node");
     }
     let balancer = text(&node["Balancer"]);
-    for network in list(&node["Networks"]) {
+    for network in array_items(&node["Networks"]) {
         let target = match network["VirtualIP"].as_str() {
             Some(address) => format!("{address} balanced by {balancer}"),
             None => "names lead to the tasks themselves".to_owned(),
@@ -70,7 +70,7 @@ fn show_paths(node: &Value, out: &mut String) {
             line!(out, "    {} frames of tasks here posed as another and were dropped", network["ForgedFrames"]);
         }
     }
-    for port in list(&node["Ports"]) {
+    for port in array_items(&node["Ports"]) {
         let from = &port["PublishedPort"];
         let to = &port["TargetPort"];
         line!(out, "  port {from}/{} to {to}: balanced by {balancer} on the host", text(&port["Protocol"]));
@@ -82,10 +82,10 @@ fn show_hops(path: &Value, out: &mut String) {
     for (name, counters) in path["Links"].as_object().into_iter().flatten() {
         line!(out, "    link {name}: {}", format_counters(counters));
     }
-    if list(&path["Tasks"]).is_empty() {
+    if array_items(&path["Tasks"]).is_empty() {
         line!(out, "    no task takes connections");
     }
-    for task in list(&path["Tasks"]) {
+    for task in array_items(&path["Tasks"]) {
         let name = match text(&task["Name"]) {
             name if name.is_empty() => text(&task["ID"]),
             name => name,
@@ -100,7 +100,7 @@ fn show_hops(path: &Value, out: &mut String) {
         let tracked = &task["Connections"];
         line!(out, "    to {} ({name}) {way}, {tracked} tracked{draining}", text(&task["Target"]));
     }
-    for problem in list(&path["Problems"]) {
+    for problem in array_items(&path["Problems"]) {
         line!(out, "    PROBLEM: {}", text(problem));
     }
 }

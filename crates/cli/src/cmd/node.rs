@@ -4,11 +4,11 @@ use super::conflict_retry::retry_on_conflict;
 use super::inspect::{NODE, inspect_kind};
 use super::{for_each, task};
 use crate::cell::text;
-use crate::client::{filters, query, segment};
+use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
 use crate::flags::swarm::{Node, NodePs, NodeUpdate};
 use crate::format::{Listing, effective_format};
-use crate::{Client, Outcome, raw};
+use crate::{Client, Outcome, raw_format};
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
 
@@ -22,7 +22,10 @@ pub(crate) async fn dispatch(client: &Client, verb: Node) -> Outcome {
         Node::Promote(names) => change_role(client, &names.names, "manager").await,
         Node::Inspect(flags) if flags.pretty => {
             for name in &resolve_self(client, flags.names).await? {
-                print!("{}", super::node_pretty::pretty(&client.get(&format!("/nodes/{}", segment(name))).await?));
+                print!(
+                    "{}",
+                    super::node_pretty::format_node(&client.get(&format!("/nodes/{}", encode_segment(name))).await?)
+                );
             }
             Ok(())
         }
@@ -30,13 +33,13 @@ pub(crate) async fn dispatch(client: &Client, verb: Node) -> Outcome {
             inspect_kind(client, &resolve_self(client, flags.names).await?, &flags.format, &NODE).await
         }
         Node::Ls(flags) => list(client, &flags).await,
-        Node::Ps(flags) => tasks(client, flags).await,
+        Node::Ps(flags) => list_tasks(client, flags).await,
         Node::Rm(flags) => {
             super::volume_loss::confirm_node_removal(client, &flags.names, flags.force).await?;
             let force = query(&[("force", if flags.force { "1" } else { "" })]);
             let force = &force;
             for_each(&flags.names, |name| async move {
-                client.delete(&format!("/nodes/{}{force}", segment(name))).await?;
+                client.delete(&format!("/nodes/{}{force}", encode_segment(name))).await?;
                 Ok(Some(name.to_owned()))
             })
             .await
@@ -46,12 +49,12 @@ pub(crate) async fn dispatch(client: &Client, verb: Node) -> Outcome {
 }
 
 async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let answer = client.get(&format!("/nodes{}", query(&[("filters", &filters(&flags.filter)?)]))).await?;
+    let answer = client.get(&format!("/nodes{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
     let swarm = client.get("/info").await?["Swarm"].clone();
     let me = text(&swarm["NodeID"]);
     let mut nodes: Vec<&Value> = answer.as_array().into_iter().flatten().collect();
     nodes.sort_by(|a, b| task::natural_cmp(&text(&a["Description"]["Hostname"]), &text(&b["Description"]["Hostname"])));
-    let rows = nodes.into_iter().map(|node| row(node, &me, &swarm["Cluster"]["TLSInfo"])).collect();
+    let rows = nodes.into_iter().map(|node| node_row(node, &me, &swarm["Cluster"]["TLSInfo"])).collect();
     let columns = [
         ("ID", "ID"),
         ("Hostname", "HOSTNAME"),
@@ -60,14 +63,14 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
         ("ManagerStatus", "MANAGER STATUS"),
         ("EngineVersion", "ENGINE VERSION"),
     ];
-    let format = match effective_format(&flags.format, &raw::NODES, flags.quiet).as_str() {
+    let format = match effective_format(&flags.format, &raw_format::NODES, flags.quiet).as_str() {
         "" | "table" if !flags.quiet => TABLE.to_owned(),
         other => other.to_owned(),
     };
-    Listing { columns: &columns, rows, id: "ID", formats: raw::NODES }.print(&format, flags.quiet)
+    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NODES }.print(&format, flags.quiet)
 }
 
-fn row(node: &Value, me: &str, trust: &Value) -> Value {
+fn node_row(node: &Value, me: &str, trust: &Value) -> Value {
     let id = text(&node["ID"]);
     let is_self = id == me;
     let manager = &node["ManagerStatus"];
@@ -104,31 +107,31 @@ async fn resolve_self(client: &Client, mut names: Vec<String>) -> Outcome<Vec<St
     Ok(names)
 }
 
-async fn tasks(client: &Client, flags: NodePs) -> Outcome {
+async fn list_tasks(client: &Client, flags: NodePs) -> Outcome {
     let names = if flags.nodes.is_empty() { vec!["self".to_owned()] } else { flags.nodes };
     task::print_tasks_of(client, &resolve_self(client, names).await?, "node", &flags.list, !flags.no_resolve).await
 }
 
 /// Updates a node's spec with a read-modify-write. Nothing is written if `edit` fails.
-async fn change(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> Outcome {
+async fn update_spec(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> Outcome {
     let edit = &edit;
     retry_on_conflict(|| async move {
-        let node = client.get(&format!("/nodes/{}", segment(name))).await?;
+        let node = client.get(&format!("/nodes/{}", encode_segment(name))).await?;
         let mut spec = node["Spec"].clone();
         edit(&mut spec)?;
         let version = query(&[("version", &node["Version"]["Index"].to_string())]);
-        client.post(&format!("/nodes/{}/update{version}", segment(&text(&node["ID"]))), spec).await.map(drop)
+        client.post(&format!("/nodes/{}/update{version}", encode_segment(&text(&node["ID"]))), spec).await.map(drop)
     })
     .await
 }
 
 async fn change_role(client: &Client, names: &[String], role: &str) -> Outcome {
     for_each(names, |name| async move {
-        let node = client.get(&format!("/nodes/{}", segment(name))).await?;
+        let node = client.get(&format!("/nodes/{}", encode_segment(name))).await?;
         if text(&node["Spec"]["Role"]) == role {
             return Ok(Some(format!("Node {name} is already a {role}.")));
         }
-        change(client, name, |spec| {
+        update_spec(client, name, |spec| {
             spec["Role"] = role.into();
             Ok(())
         })
@@ -142,7 +145,7 @@ async fn change_role(client: &Client, names: &[String], role: &str) -> Outcome {
 }
 
 async fn update(client: &Client, flags: &NodeUpdate) -> Outcome {
-    change(client, &flags.node, |spec| edit(spec, flags)).await?;
+    update_spec(client, &flags.node, |spec| edit(spec, flags)).await?;
     if flags.availability.as_deref().is_some_and(|availability| availability.eq_ignore_ascii_case("drain")) {
         super::volume_swarm::warn_of_blocked_drain(client, &flags.node).await?;
     }
@@ -176,7 +179,7 @@ mod tests {
     #[tokio::test]
     async fn a_change_of_one_field_is_made_again_when_another_wrote() {
         let refusals = std::sync::atomic::AtomicUsize::new(2);
-        let (client, seen) = crate::fake::daemon(move |request| {
+        let (client, seen) = crate::fake_daemon::daemon(move |request| {
             let again = || refusals.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
             match request.starts_with("POST") && again() {
                 true => (500, "", json!({"message": "rpc error: update out of sequence"}).to_string()),

@@ -2,21 +2,21 @@
 
 use super::task::capitalize;
 use crate::cell::text;
-use crate::format::pairs;
-use crate::human;
+use crate::format::format_pairs;
+use crate::humanize;
 use serde_json::Value;
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 /// Formats a node in Docker's `--pretty` layout.
-pub(crate) fn pretty(node: &Value) -> String {
+pub(crate) fn format_node(node: &Value) -> String {
     let description = &node["Description"];
     let status = &node["Status"];
     let mut out = format!("ID:\t\t\t{}\n", text(&node["ID"]));
-    labels(&mut out, "Labels:", &node["Spec"]["Labels"]);
+    write_labels(&mut out, "Labels:", &node["Spec"]["Labels"]);
     let _ = writeln!(out, "Hostname:              \t{}", text(&description["Hostname"]));
-    let _ = writeln!(out, "Joined at:             \t{}", human::pretty_timestamp(&text(&node["CreatedAt"])));
+    let _ = writeln!(out, "Joined at:             \t{}", humanize::pretty_timestamp(&text(&node["CreatedAt"])));
     let _ = writeln!(out, "Status:\n State:\t\t\t{}", capitalize(&text(&status["State"])));
     if let Some(message) = status["Message"].as_str().filter(|message| !message.is_empty()) {
         let _ = writeln!(out, " Message:              \t{}", capitalize(message));
@@ -34,24 +34,24 @@ pub(crate) fn pretty(node: &Value) -> String {
     let _ = writeln!(out, " Architecture:\t\t{}", text(&platform["Architecture"]));
     let resources = &description["Resources"];
     let _ = writeln!(out, "Resources:\n CPUs:\t\t\t{}", resources["NanoCPUs"].as_i64().unwrap_or(0) / 1_000_000_000);
-    let _ = writeln!(out, " Memory:\t\t{}", size::binary(resources["MemoryBytes"].as_f64().unwrap_or(0.0)));
+    let _ = writeln!(out, " Memory:\t\t{}", size::format_binary(resources["MemoryBytes"].as_f64().unwrap_or(0.0)));
     let engine = &description["Engine"];
-    plugins(&mut out, &engine["Plugins"]);
+    write_plugins(&mut out, &engine["Plugins"]);
     let _ = writeln!(out, "Engine Version:\t\t{}", text(&engine["EngineVersion"]));
-    labels(&mut out, "Engine Labels:", &engine["Labels"]);
-    trust(&mut out, &description["TLSInfo"]);
+    write_labels(&mut out, "Engine Labels:", &engine["Labels"]);
+    write_tls_info(&mut out, &description["TLSInfo"]);
     out
 }
 
-fn labels(out: &mut String, title: &str, map: &Value) {
-    let labels = pairs(map);
+fn write_labels(out: &mut String, title: &str, map: &Value) {
+    let labels = format_pairs(map);
     if !labels.is_empty() {
         let _ = writeln!(out, "{title}\n - {}", labels.join("\n - "));
     }
 }
 
 /// Writes one line per plugin type.
-fn plugins(out: &mut String, plugins: &Value) {
+fn write_plugins(out: &mut String, plugins: &Value) {
     let mut by_type: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for plugin in plugins.as_array().into_iter().flatten() {
         by_type.entry(text(&plugin["Type"])).or_default().insert(text(&plugin["Name"]));
@@ -64,7 +64,7 @@ fn plugins(out: &mut String, plugins: &Value) {
     }
 }
 
-fn trust(out: &mut String, info: &Value) {
+fn write_tls_info(out: &mut String, info: &Value) {
     let root = text(&info["TrustRoot"]);
     if root.is_empty() {
         return;
@@ -126,6 +126,6 @@ TLS Info:
  Issuer Subject:\tsubject
  Issuer Public Key:\tkey
 ";
-        assert_eq!(pretty(&node), expect);
+        assert_eq!(format_node(&node), expect);
     }
 }

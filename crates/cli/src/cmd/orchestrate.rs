@@ -1,7 +1,7 @@
 //! `service rebalance` and `service why`, which Docker does not have.
 
 use crate::cell::text;
-use crate::client::{query, segment};
+use crate::client::{encode_segment, query};
 use crate::flags::service::{Rebalance, WhyFlags};
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
@@ -16,8 +16,8 @@ pub(crate) async fn rebalance(client: &Client, flags: &Rebalance) -> Outcome {
     };
     let options = query(&[("dryRun", if flags.dry_run { "1" } else { "" })]);
     for name in names {
-        let path = format!("/services/{}/rebalance{options}", segment(&name));
-        for line in moves(&client.post(&path, json!({})).await?) {
+        let path = format!("/services/{}/rebalance{options}", encode_segment(&name));
+        for line in format_moves(&client.post(&path, json!({})).await?) {
             println!("{line}");
         }
     }
@@ -25,7 +25,7 @@ pub(crate) async fn rebalance(client: &Client, flags: &Rebalance) -> Outcome {
 }
 
 /// Formats a rebalance response: one line per move, then the total.
-fn moves(answer: &Value) -> Vec<String> {
+fn format_moves(answer: &Value) -> Vec<String> {
     let list = |field: &str| answer[field].as_array().into_iter().flatten();
     let mut lines: Vec<String> = list("Moves")
         .map(|one| {
@@ -45,7 +45,7 @@ fn moves(answer: &Value) -> Vec<String> {
 }
 
 pub(crate) async fn why(client: &Client, flags: &WhyFlags) -> Outcome {
-    let name = segment(&flags.name);
+    let name = encode_segment(&flags.name);
     let answer = match client.get(&format!("/services/{name}/why")).await {
         Err(Failure::Api(error)) if error.status == 404 => match client.get(&format!("/tasks/{name}/why")).await {
             Err(Failure::Api(error)) if error.status == 404 => {
@@ -59,12 +59,12 @@ pub(crate) async fn why(client: &Client, flags: &WhyFlags) -> Outcome {
         println!("{answer}");
         return Ok(());
     }
-    reasons(&answer).iter().for_each(|line| println!("{line}"));
+    format_reasons(&answer).iter().for_each(|line| println!("{line}"));
     Ok(())
 }
 
 /// Formats a `why` response: the summary, what the service is waiting for, and each task's reason.
-fn reasons(answer: &Value) -> Vec<String> {
+fn format_reasons(answer: &Value) -> Vec<String> {
     let list = |field: &str| answer[field].as_array().into_iter().flatten();
     let mut lines = vec![format!("{}: {}", text(&answer["Service"]), text(&answer["Summary"]))];
     // Skip lines about tasks that are listed individually below.
@@ -94,10 +94,10 @@ mod tests {
         let answer = json!({"DryRun": true, "Skipped": ["service db: it is being updated"],
             "Moves": [{"ServiceName": "web", "Slot": 3, "FromNode": "a", "ToNode": "b"}]});
         assert_eq!(
-            moves(&answer),
+            format_moves(&answer),
             ["web.3: a -> b", "left as it is: service db: it is being updated", "1 task would be moved"]
         );
-        assert_eq!(moves(&json!({"DryRun": false, "Moves": []})), ["nothing to move"]);
+        assert_eq!(format_moves(&json!({"DryRun": false, "Moves": []})), ["nothing to move"]);
     }
 
     #[test]
@@ -106,7 +106,7 @@ mod tests {
             "Waiting": ["task t1: no suitable node", "service web: 1 slots to update, 0 busy"],
             "Tasks": [{"ID": "t1", "Name": "web.1", "State": "pending", "Node": "", "Reason": "no suitable node"}]});
         assert_eq!(
-            reasons(&answer),
+            format_reasons(&answer),
             [
                 "web: 0 of 1 tasks run",
                 "  service web: 1 slots to update, 0 busy",
@@ -114,8 +114,8 @@ mod tests {
             ]
         );
         let crash = json!({"Service": "web", "Summary": "0 of 1 tasks run", "Causes": ["web.1 ended 3 times"]});
-        assert_eq!(reasons(&crash)[1], "  web.1 ended 3 times");
+        assert_eq!(format_reasons(&crash)[1], "  web.1 ended 3 times");
         let calm = json!({"Service": "web", "Summary": "1 of 1 tasks run", "Waiting": [], "Tasks": []});
-        assert_eq!(reasons(&calm)[1], "  nothing is waited for");
+        assert_eq!(format_reasons(&calm)[1], "  nothing is waited for");
     }
 }

@@ -1,6 +1,6 @@
 //! The `--platform` flag of the image subcommands.
 
-use crate::client::{query, segment};
+use crate::client::{encode_segment, query};
 use crate::{Client, Outcome};
 use serde_json::Value;
 
@@ -23,7 +23,9 @@ pub(crate) async fn check_platform(client: &Client, images: &[String], typed: &s
         return Ok(());
     }
     for image in images {
-        client.get(&format!("/images/{}/json{}", segment(image), query(&[("platform", &platform(typed))]))).await?;
+        client
+            .get(&format!("/images/{}/json{}", encode_segment(image), query(&[("platform", &platform(typed))])))
+            .await?;
     }
     Ok(())
 }

@@ -2,14 +2,14 @@
 
 use super::for_each;
 use super::inspect::{PLUGIN, inspect_kind};
-use super::registry::{Progress, auth_header, with_tag};
+use super::registry::{Progress, auth_header, with_default_tag};
 use crate::cell::text;
-use crate::client::{Payload, filters, query, segment};
+use crate::client::{Payload, encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
 use crate::flags::plugin::{Create, Install, Plugin, Push, Upgrade};
 use crate::format::Listing;
 use crate::pack::Pack;
-use crate::{Client, Outcome, human, raw, stream};
+use crate::{Client, Outcome, humanize, raw_format, stream};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Plugin) -> Outcome {
         Plugin::Create(flags) => create(client, &flags).await,
         Plugin::Disable(flags) => {
             let options = query(&[("force", if flags.force { "1" } else { "" })]);
-            client.post(&format!("{}/disable{options}", path(&flags.name)), Value::Null).await?;
+            client.post(&format!("{}/disable{options}", plugin_path(&flags.name)), Value::Null).await?;
             println!("{}", flags.name);
             Ok(())
         }
@@ -36,7 +36,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Plugin) -> Outcome {
             let options = query(&[("force", if flags.force { "1" } else { "" })]);
             let options = &options;
             for_each(&flags.names, |name| async move {
-                client.delete(&format!("{}{options}", path(name))).await?;
+                client.delete(&format!("{}{options}", plugin_path(name))).await?;
                 Ok(Some(name.to_owned()))
             })
             .await
@@ -47,24 +47,24 @@ pub(crate) async fn dispatch(client: &Client, verb: Plugin) -> Outcome {
 }
 
 /// Returns a plugin's API path, keeping the slashes in its name unescaped.
-fn path(name: &str) -> String {
-    format!("/plugins/{}", name.split('/').map(segment).collect::<Vec<_>>().join("/"))
+fn plugin_path(name: &str) -> String {
+    format!("/plugins/{}", name.split('/').map(encode_segment).collect::<Vec<_>>().join("/"))
 }
 
 async fn enable(client: &Client, name: &str, timeout_s: u64) -> Outcome {
     let options = query(&[("timeout", &timeout_s.to_string())]);
-    client.post(&format!("{}/enable{options}", path(name)), Value::Null).await.map(drop)
+    client.post(&format!("{}/enable{options}", plugin_path(name)), Value::Null).await.map(drop)
 }
 
 async fn set(client: &Client, name: &str, settings: &[String]) -> Outcome {
-    client.post(&format!("{}/set", path(name)), json!(settings)).await.map(drop)
+    client.post(&format!("{}/set", plugin_path(name)), json!(settings)).await.map(drop)
 }
 
 async fn install(client: &Client, flags: &Install) -> Outcome {
-    let remote = with_tag(&flags.name);
-    let name = if flags.alias.is_empty() { remote.clone() } else { with_tag(&flags.alias) };
+    let remote = with_default_tag(&flags.name);
+    let name = if flags.alias.is_empty() { remote.clone() } else { with_default_tag(&flags.alias) };
     let verb = format!("/plugins/pull{}", query(&[("remote", &remote), ("name", &name)]));
-    fetch(client, &remote, &verb, flags.grant_all_permissions, "installing").await?;
+    pull_with_privileges(client, &remote, &verb, flags.grant_all_permissions, "installing").await?;
     if !flags.settings.is_empty() {
         set(client, &name, &flags.settings).await?;
     }
@@ -76,15 +76,15 @@ async fn install(client: &Client, flags: &Install) -> Outcome {
 }
 
 async fn upgrade(client: &Client, flags: &Upgrade) -> Outcome {
-    let present = client.get(&format!("{}/json", path(&flags.name))).await?;
+    let present = client.get(&format!("{}/json", plugin_path(&flags.name))).await?;
     let from = text(&present["PluginReference"]);
-    let remote = with_tag(if flags.remote.is_empty() { &from } else { &flags.remote });
+    let remote = with_default_tag(if flags.remote.is_empty() { &from } else { &flags.remote });
     if !flags.skip_remote_check && !repository(&from).ends_with(repository(&remote)) {
         let next = "use --skip-remote-check to upgrade to another plugin";
         return Err(anyhow!("{remote} is not a version of {from}: {next}").into());
     }
-    let verb = format!("{}/upgrade{}", path(&flags.name), query(&[("remote", &remote)]));
-    fetch(client, &remote, &verb, flags.grant_all_permissions, "upgrading").await?;
+    let verb = format!("{}/upgrade{}", plugin_path(&flags.name), query(&[("remote", &remote)]));
+    pull_with_privileges(client, &remote, &verb, flags.grant_all_permissions, "upgrading").await?;
     println!("Upgraded plugin {} to {remote}", flags.name);
     Ok(())
 }
@@ -95,7 +95,7 @@ fn repository(name: &str) -> &str {
 }
 
 /// Asks the user to grant a plugin's privileges, then pulls or upgrades it through the API path `verb`.
-async fn fetch(client: &Client, remote: &str, verb: &str, grant_all: bool, doing: &str) -> Outcome {
+async fn pull_with_privileges(client: &Client, remote: &str, verb: &str, grant_all: bool, doing: &str) -> Outcome {
     let auth = auth_header(remote);
     let privileges = format!("/plugins/privileges{}", query(&[("remote", remote)]));
     let wanted = client.request_json(Method::GET, &privileges, &auth, Payload::Empty).await?;
@@ -104,12 +104,12 @@ async fn fetch(client: &Client, remote: &str, verb: &str, grant_all: bool, doing
     }
     let answer = client.send(Method::POST, verb, &auth, Payload::Json(wanted)).await?;
     let mut progress = Progress::new(false, false);
-    stream::json_lines(answer, |line| progress.show(&line)).await
+    stream::for_each_json_line(answer, |line| progress.show(&line)).await
 }
 
 /// Asks the user to grant a plugin's privileges. Returns `true` without asking if it requests none.
 fn confirm_privileges(name: &str, wanted: &Value) -> anyhow::Result<bool> {
-    let lines: Vec<String> = wanted.as_array().into_iter().flatten().map(privilege_line).collect();
+    let lines: Vec<String> = wanted.as_array().into_iter().flatten().map(format_privilege).collect();
     if lines.is_empty() {
         return Ok(true);
     }
@@ -122,7 +122,7 @@ fn confirm_privileges(name: &str, wanted: &Value) -> anyhow::Result<bool> {
     Ok(answer.trim().eq_ignore_ascii_case("y"))
 }
 
-fn privilege_line(privilege: &Value) -> String {
+fn format_privilege(privilege: &Value) -> String {
     let values: Vec<String> = privilege["Value"].as_array().into_iter().flatten().map(text).collect();
     format!(" - {}: [{}]", text(&privilege["Name"]), values.join(" "))
 }
@@ -140,17 +140,18 @@ async fn create(client: &Client, flags: &Create) -> Outcome {
 
 async fn push(client: &Client, flags: &Push) -> Outcome {
     let auth = auth_header(&flags.name);
-    let answer = client.send(Method::POST, &format!("{}/push", path(&flags.name)), &auth, Payload::Empty).await?;
+    let answer =
+        client.send(Method::POST, &format!("{}/push", plugin_path(&flags.name)), &auth, Payload::Empty).await?;
     let mut progress = Progress::new(false, false);
-    stream::json_lines(answer, |line| progress.show(&line)).await
+    stream::for_each_json_line(answer, |line| progress.show(&line)).await
 }
 
 async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let answer = client.get(&format!("/plugins{}", query(&[("filters", &filters(&flags.filter)?)]))).await?;
+    let answer = client.get(&format!("/plugins{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
     let row = |plugin: &Value| {
         let id = text(&plugin["Id"]);
         json!({
-            "ID": if flags.no_trunc { id } else { human::short_id(&id) }, "Name": plugin["Name"],
+            "ID": if flags.no_trunc { id } else { humanize::short_id(&id) }, "Name": plugin["Name"],
             "Description": plugin["Config"]["Description"], "Enabled": plugin["Enabled"],
             "PluginReference": plugin["PluginReference"],
         })
@@ -158,7 +159,7 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     let mut rows: Vec<Value> = answer.as_array().into_iter().flatten().map(row).collect();
     rows.sort_by_key(|row| text(&row["Name"]));
     let columns = [("ID", "ID"), ("Name", "NAME"), ("Description", "DESCRIPTION"), ("Enabled", "ENABLED")];
-    Listing { columns: &columns, rows, id: "ID", formats: raw::PLUGINS }.print(&flags.format, flags.quiet)
+    Listing { columns: &columns, rows, id: "ID", formats: raw_format::PLUGINS }.print(&flags.format, flags.quiet)
 }
 
 #[cfg(test)]
@@ -168,7 +169,7 @@ mod tests {
     #[test]
     fn what_a_plugin_wants_is_a_line_each() {
         let wanted = json!({"Name": "network", "Description": "permissions to access a network", "Value": ["host"]});
-        assert_eq!(privilege_line(&wanted), " - network: [host]");
-        assert_eq!(path("127.0.0.1:5000/a/b:1"), "/plugins/127.0.0.1%3A5000/a/b%3A1");
+        assert_eq!(format_privilege(&wanted), " - network: [host]");
+        assert_eq!(plugin_path("127.0.0.1:5000/a/b:1"), "/plugins/127.0.0.1%3A5000/a/b%3A1");
     }
 }

@@ -18,7 +18,7 @@ impl PortRange {
             if self.first == self.last { self.first.to_string() } else { format!("{}-{}", self.first, self.last) };
         match self.address.as_str() {
             "" => format!("{ports}/{}", self.protocol),
-            address => format!("{}:{ports}->{ports}/{}", bracketed(address), self.protocol),
+            address => format!("{}:{ports}->{ports}/{}", bracket_ipv6(address), self.protocol),
         }
     }
 }
@@ -40,7 +40,7 @@ pub(crate) fn ports(list: &Value) -> String {
         let address = text(&port["IP"]);
         let protocol = text(&port["Type"]);
         if !address.is_empty() && inside != outside {
-            moved.push(format!("{}:{outside}->{inside}/{protocol}", bracketed(&address)));
+            moved.push(format!("{}:{outside}->{inside}/{protocol}", bracket_ipv6(&address)));
             continue;
         }
         match open.iter_mut().find(|run| run.address == address && run.protocol == protocol) {
@@ -58,7 +58,7 @@ pub(crate) fn ports(list: &Value) -> String {
     shown.join(", ")
 }
 
-fn bracketed(address: &str) -> String {
+fn bracket_ipv6(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
 }
 

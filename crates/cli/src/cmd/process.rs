@@ -2,7 +2,7 @@
 
 use super::cidfile::IdFile;
 use super::{create as create_body, registry};
-use crate::client::{ApiError, query, segment};
+use crate::client::{ApiError, encode_segment, query};
 use crate::detach::DetachKeys;
 use crate::flags::container::{Attach, Create, CreateFlags, Exec, Run, Start};
 use crate::stream::{self, End, Input};
@@ -142,11 +142,11 @@ impl PendingWait {
     /// Waits for the container to exit, and returns its exit code as the command's outcome.
     async fn exit(self) -> Outcome {
         let bytes = self.0.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
-        exit_with(&serde_json::from_slice(&bytes).context("the answer to wait")?)
+        exit_outcome(&serde_json::from_slice(&bytes).context("the answer to wait")?)
     }
 }
 
-fn exit_with(wait: &Value) -> Outcome {
+fn exit_outcome(wait: &Value) -> Outcome {
     if let Some(message) = wait["Error"]["Message"].as_str().filter(|m| !m.is_empty()) {
         return Err(anyhow!("{message}").into());
     }
@@ -176,7 +176,7 @@ async fn create_container(client: &Client, flags: &CreateFlags, body: Value) -> 
         Err(Failure::Api(ApiError { status: 404, message }))
             if flags.pull == "missing" && message.contains("No such image") =>
         {
-            eprintln!("Unable to find image '{}' locally", registry::with_tag(&image));
+            eprintln!("Unable to find image '{}' locally", registry::with_default_tag(&image));
             pull().await?;
             client.post(&path, body).await?
         }
@@ -195,7 +195,7 @@ async fn create_container(client: &Client, flags: &CreateFlags, body: Value) -> 
 pub(crate) async fn start(client: &Client, flags: &Start) -> Outcome {
     if !flags.attach && !flags.interactive {
         return super::for_each(&flags.names, |name| async move {
-            client.post(&format!("/containers/{}/start", segment(name)), Value::Null).await?;
+            client.post(&format!("/containers/{}/start", encode_segment(name)), Value::Null).await?;
             Ok(Some(name.to_owned()))
         })
         .await;
@@ -203,7 +203,7 @@ pub(crate) async fn start(client: &Client, flags: &Start) -> Outcome {
     let [name] = flags.names.as_slice() else {
         return Err(anyhow!("you cannot start and attach multiple containers at once").into());
     };
-    let seen = client.get(&format!("/containers/{}/json", segment(name))).await?;
+    let seen = client.get(&format!("/containers/{}/json", encode_segment(name))).await?;
     let id = seen["Id"].as_str().unwrap_or(name).to_owned();
     let keys = DetachKeys::of(&flags.detach_keys)?;
     let stdin = if flags.interactive { "1" } else { "" };
@@ -225,7 +225,7 @@ pub(crate) async fn start(client: &Client, flags: &Start) -> Outcome {
 }
 
 pub(crate) async fn attach(client: &Client, flags: &Attach) -> Outcome {
-    let seen = client.get(&format!("/containers/{}/json", segment(&flags.container))).await?;
+    let seen = client.get(&format!("/containers/{}/json", encode_segment(&flags.container))).await?;
     let why = match &seen["State"] {
         state if state["Paused"] == true => "You cannot attach to a paused container, unpause it first",
         state if state["Restarting"] == true => "You cannot attach to a restarting container, wait until it is running",
@@ -282,7 +282,7 @@ pub(crate) async fn exec(client: &Client, flags: Exec) -> Outcome {
     if let Some((height, width)) = size {
         body["ConsoleSize"] = json!([height, width]);
     }
-    let created = client.post(&format!("/containers/{}/exec", segment(&flags.words[0])), body).await?;
+    let created = client.post(&format!("/containers/{}/exec", encode_segment(&flags.words[0])), body).await?;
     let id = created["Id"].as_str().context("the daemon gave no exec id")?.to_owned();
     let mut start = json!({"Detach": flags.detach, "Tty": flags.tty});
     if let Some((height, width)) = size {

@@ -1,11 +1,11 @@
 //! `pull` and `push`, with progress bars.
 
 use crate::cell::text;
-use crate::client::{Payload, filters, query, segment};
+use crate::client::{Payload, encode_filters, encode_segment, query};
 use crate::docker_config::{DockerConfig, registry_key};
 use crate::flags::image::{Pull, Push, Search};
 use crate::format::Listing;
-use crate::{Client, Outcome, human, raw, stream, terminal};
+use crate::{Client, Outcome, humanize, raw_format, stream, terminal};
 use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
@@ -18,40 +18,40 @@ pub(crate) async fn pull(client: &Client, flags: &Pull) -> Outcome {
     if flags.all_tags && flags.image.rsplit('/').next().is_some_and(|last| last.contains(':')) {
         return Err(anyhow!("tag can't be used with --all-tags/-a").into());
     }
-    let image = if flags.all_tags { flags.image.clone() } else { with_tag(&flags.image) };
+    let image = if flags.all_tags { flags.image.clone() } else { with_default_tag(&flags.image) };
     if image != flags.image && !flags.quiet {
         println!("Using default tag: latest");
     }
-    fetch(client, &image, &flags.platform, flags.quiet, false).await?;
-    println!("{}", canonical(&image));
+    pull_image(client, &image, &flags.platform, flags.quiet, false).await?;
+    println!("{}", canonical_name(&image));
     Ok(())
 }
 
 /// Pulls an image for `run`. Progress goes to stderr, because stdout belongs to the container.
 pub(crate) async fn pull_to_stderr(client: &Client, image: &str, platform: &str, quiet: bool) -> Outcome {
-    fetch(client, &with_tag(image), platform, quiet, true).await
+    pull_image(client, &with_default_tag(image), platform, quiet, true).await
 }
 
-async fn fetch(client: &Client, image: &str, platform: &str, quiet: bool, to_stderr: bool) -> Outcome {
+async fn pull_image(client: &Client, image: &str, platform: &str, quiet: bool, to_stderr: bool) -> Outcome {
     let (name, tag) = split_tag(image);
     let path = format!("/images/create{}", query(&[("fromImage", name), ("tag", tag), ("platform", platform)]));
     let answer = client.send(Method::POST, &path, &auth_header(image), Payload::Empty).await?;
     let mut progress = Progress::new(quiet, to_stderr);
-    stream::json_lines(answer, |line| progress.show(&line)).await
+    stream::for_each_json_line(answer, |line| progress.show(&line)).await
 }
 
 pub(crate) async fn push(client: &Client, flags: &Push) -> Outcome {
     if flags.all_tags && !split_tag(&flags.image).1.is_empty() {
         return Err(anyhow!("tag can't be used with --all-tags/-a").into());
     }
-    let image = if flags.all_tags { flags.image.clone() } else { with_tag(&flags.image) };
+    let image = if flags.all_tags { flags.image.clone() } else { with_default_tag(&flags.image) };
     if image != flags.image && !flags.quiet {
         println!("Using default tag: latest");
     }
     super::platform::check_platform(client, std::slice::from_ref(&image), &flags.platform).await?;
     push_images(client, &image, &[], flags.quiet).await?;
     if flags.quiet {
-        println!("{}", canonical(&image));
+        println!("{}", canonical_name(&image));
     }
     Ok(())
 }
@@ -60,19 +60,19 @@ pub(crate) async fn push(client: &Client, flags: &Push) -> Outcome {
 /// multi-platform image of them.
 pub(super) async fn push_images(client: &Client, image: &str, images: &[String], quiet: bool) -> Outcome {
     let (name, tag) = split_tag(image);
-    let name = name.split('/').map(segment).collect::<Vec<_>>().join("/");
+    let name = name.split('/').map(encode_segment).collect::<Vec<_>>().join("/");
     let path = format!("/images/{name}/push{}", query(&[("tag", tag), ("images", &images.join(","))]));
     // Docker requires the header even for anonymous pushes.
     let auth = credentials(image).unwrap_or_else(|| URL_SAFE.encode("{}"));
     let answer = client.send(Method::POST, &path, &[("X-Registry-Auth", auth)], Payload::Empty).await?;
     let mut progress = Progress::new(quiet, false);
-    stream::json_lines(answer, |line| progress.show(&line)).await
+    stream::for_each_json_line(answer, |line| progress.show(&line)).await
 }
 
 /// `search`: searches a registry. skep's daemon rejects this, because registries have no common search API.
 pub(crate) async fn search(client: &Client, flags: &Search) -> Outcome {
     let limit = flags.limit.to_string();
-    let options = query(&[("term", &flags.term), ("limit", &limit), ("filters", &filters(&flags.filter)?)]);
+    let options = query(&[("term", &flags.term), ("limit", &limit), ("filters", &encode_filters(&flags.filter)?)]);
     let found = client.get(&format!("/images/search{options}")).await?;
     let mark = |flag: &Value| if *flag == true { "[OK]" } else { "" };
     let row = |image: &Value| {
@@ -80,17 +80,17 @@ pub(crate) async fn search(client: &Client, flags: &Search) -> Outcome {
         json!({
             "Name": image["name"], "StarCount": text(&image["star_count"]), "IsOfficial": mark(&image["is_official"]),
             "IsAutomated": mark(&image["is_automated"]),
-            "Description": if flags.no_trunc { description } else { human::ellipsis(&description, 45) },
+            "Description": if flags.no_trunc { description } else { humanize::truncate_with_ellipsis(&description, 45) },
         })
     };
     let rows = found.as_array().into_iter().flatten().map(row).collect();
     let columns =
         [("Name", "NAME"), ("Description", "DESCRIPTION"), ("StarCount", "STARS"), ("IsOfficial", "OFFICIAL")];
-    Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, false)
+    Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, false)
 }
 
 /// Adds `:latest` to an image name that has neither a tag nor a digest.
-pub(crate) fn with_tag(image: &str) -> String {
+pub(crate) fn with_default_tag(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
     if image.contains('@') || last.contains(':') { image.to_owned() } else { format!("{image}:latest") }
 }
@@ -106,7 +106,7 @@ fn split_tag(image: &str) -> (&str, &str) {
 }
 
 /// Returns the fully qualified image name, such as `docker.io/library/busybox:latest`.
-fn canonical(image: &str) -> String {
+fn canonical_name(image: &str) -> String {
     match skep_model::image::Reference::parse(image) {
         Ok(reference) if reference.registry == "docker.io" => format!("docker.io/{}", image_path(&reference)),
         _ => image.to_owned(),
@@ -152,7 +152,7 @@ impl Progress {
     /// # Errors
     /// The message reports an error.
     pub(crate) fn show(&mut self, line: &Value) -> Outcome {
-        stream::progress_error(line)?;
+        stream::check_progress_error(line)?;
         if self.quiet {
             return Ok(());
         }
@@ -162,7 +162,7 @@ impl Progress {
             (Some(id), Some(bars)) if !status.starts_with("Pulling from") => {
                 let bar = self.by_id.entry(id.to_owned()).or_insert_with(|| bars.add(new_bar(id)));
                 let total = detail["total"].as_u64().unwrap_or(0);
-                bar.set_style(style(total > 0));
+                bar.set_style(progress_style(total > 0));
                 bar.set_length(total);
                 bar.set_position(detail["current"].as_u64().unwrap_or(0));
                 bar.set_message(status.to_owned());
@@ -197,7 +197,7 @@ fn new_bar(id: &str) -> ProgressBar {
     bar
 }
 
-fn style(with_bar: bool) -> ProgressStyle {
+fn progress_style(with_bar: bool) -> ProgressStyle {
     let template =
         if with_bar { "{prefix}: {msg} [{bar:50}] {decimal_bytes}/{decimal_total_bytes}" } else { "{prefix}: {msg}" };
     ProgressStyle::with_template(template)
@@ -210,12 +210,12 @@ mod tests {
 
     #[test]
     fn tags_are_added_and_split() {
-        assert_eq!(with_tag("busybox"), "busybox:latest");
-        assert_eq!(with_tag("127.0.0.1:5000/a"), "127.0.0.1:5000/a:latest");
-        assert_eq!(with_tag("a:1"), "a:1");
+        assert_eq!(with_default_tag("busybox"), "busybox:latest");
+        assert_eq!(with_default_tag("127.0.0.1:5000/a"), "127.0.0.1:5000/a:latest");
+        assert_eq!(with_default_tag("a:1"), "a:1");
         assert_eq!(split_tag("127.0.0.1:5000/a:1"), ("127.0.0.1:5000/a", "1"));
         assert_eq!(split_tag("127.0.0.1:5000/a"), ("127.0.0.1:5000/a", ""));
-        assert_eq!(canonical("busybox:1"), "docker.io/library/busybox:1");
-        assert_eq!(canonical("quay.io/a/b:1"), "quay.io/a/b:1");
+        assert_eq!(canonical_name("busybox:1"), "docker.io/library/busybox:1");
+        assert_eq!(canonical_name("quay.io/a/b:1"), "quay.io/a/b:1");
     }
 }

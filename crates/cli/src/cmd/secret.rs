@@ -3,11 +3,11 @@
 use super::for_each;
 use super::inspect::{CONFIG, SECRET, inspect_kind};
 use crate::cell::text;
-use crate::client::{filters, query, segment};
+use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
 use crate::flags::swarm::{Config, CreateFile, PrettyInspect, Secret, UpdateFile};
-use crate::format::{Listing, joined_labels, pairs};
-use crate::{Client, Outcome, human, parse, raw};
+use crate::format::{Listing, format_labels, format_pairs};
+use crate::{Client, Outcome, humanize, parse, raw_format};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,7 +18,7 @@ use std::io::Read;
 /// Maximum number of bytes read. It exceeds the size limit of configs.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
 
-pub(crate) async fn secrets(client: &Client, verb: Secret) -> Outcome {
+pub(crate) async fn dispatch_secret(client: &Client, verb: Secret) -> Outcome {
     match verb {
         Secret::Create(flags) => create(client, &flags, "secrets").await,
         Secret::Inspect(flags) => inspect(client, &flags, "secrets").await,
@@ -28,7 +28,7 @@ pub(crate) async fn secrets(client: &Client, verb: Secret) -> Outcome {
     }
 }
 
-pub(crate) async fn configs(client: &Client, verb: Config) -> Outcome {
+pub(crate) async fn dispatch_config(client: &Client, verb: Config) -> Outcome {
     match verb {
         Config::Create(flags) => create(client, &flags, "configs").await,
         Config::Inspect(flags) => inspect(client, &flags, "configs").await,
@@ -45,7 +45,7 @@ async fn create(client: &Client, flags: &CreateFile, kind: &str) -> Outcome {
             return Err(anyhow!("When using secret driver secret data must be empty").into());
         }
         (Some(driver), None) => body["Driver"] = json!({ "Name": driver }),
-        (None, Some(file)) => body["Data"] = STANDARD.encode(content(file)?).into(),
+        (None, Some(file)) => body["Data"] = STANDARD.encode(read_content(file)?).into(),
         (None, None) => return Err(anyhow!("a file is needed, or - for standard input").into()),
     }
     if let Some(driver) = &flags.template_driver {
@@ -57,7 +57,7 @@ async fn create(client: &Client, flags: &CreateFile, kind: &str) -> Outcome {
 
 /// Reads a file, or stdin for `-`. Stops at `CONTENT_BYTES_MAX`, which is enough for the daemon to reject oversized
 /// data.
-fn content(file: &str) -> anyhow::Result<Vec<u8>> {
+fn read_content(file: &str) -> anyhow::Result<Vec<u8>> {
     let mut data = Vec::new();
     if file == "-" {
         std::io::stdin().lock().take(CONTENT_BYTES_MAX).read_to_end(&mut data).context("standard input")?;
@@ -71,7 +71,7 @@ fn content(file: &str) -> anyhow::Result<Vec<u8>> {
 
 /// Updates a secret or config with a read-modify-write at the version that was read.
 async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
-    let object = client.get(&format!("/{kind}/{}", segment(&flags.name))).await?;
+    let object = client.get(&format!("/{kind}/{}", encode_segment(&flags.name))).await?;
     let mut labels = object["Spec"]["Labels"].as_object().cloned().unwrap_or_default();
     for key in &flags.label_rm {
         labels.remove(key);
@@ -81,7 +81,7 @@ async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
     }
     let mut body = json!({"Name": object["Spec"]["Name"], "Labels": labels});
     if let Some(file) = &flags.file {
-        let data = content(file)?;
+        let data = read_content(file)?;
         if data.is_empty() {
             let word = kind.trim_end_matches('s');
             return Err(anyhow!("{word} data must be larger than 0: \"{file}\" is empty").into());
@@ -89,20 +89,20 @@ async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
         body["Data"] = STANDARD.encode(data).into();
     }
     let version = object["Version"]["Index"].to_string();
-    let path = format!("/{kind}/{}/update{}", segment(&text(&object["ID"])), query(&[("version", &version)]));
+    let path = format!("/{kind}/{}/update{}", encode_segment(&text(&object["ID"])), query(&[("version", &version)]));
     client.post(&path, body).await?;
     println!("{}", flags.name);
     Ok(())
 }
 
 async fn list(client: &Client, flags: &ListFlags, kind: &str, with_driver: bool) -> Outcome {
-    let answer = client.get(&format!("/{kind}{}", query(&[("filters", &filters(&flags.filter)?)]))).await?;
+    let answer = client.get(&format!("/{kind}{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
     let now = Utc::now();
     let mut rows: Vec<Value> = answer.as_array().into_iter().flatten().map(|object| {
         let mut row = json!({
             "ID": object["ID"], "Name": object["Spec"]["Name"],
-            "Labels": joined_labels(&object["Spec"]["Labels"]), "Label": object["Spec"]["Labels"],
-            "CreatedAt": human::ago(&text(&object["CreatedAt"]), now), "UpdatedAt": human::ago(&text(&object["UpdatedAt"]), now),
+            "Labels": format_labels(&object["Spec"]["Labels"]), "Label": object["Spec"]["Labels"],
+            "CreatedAt": humanize::ago(&text(&object["CreatedAt"]), now), "UpdatedAt": humanize::ago(&text(&object["UpdatedAt"]), now),
         });
         if with_driver {
             row["Driver"] = text(&object["Spec"]["Driver"]["Name"]).into();
@@ -114,7 +114,7 @@ async fn list(client: &Client, flags: &ListFlags, kind: &str, with_driver: bool)
     if with_driver {
         columns.insert(2, ("Driver", "DRIVER"));
     }
-    let formats = if with_driver { raw::SECRETS } else { raw::CONFIGS };
+    let formats = if with_driver { raw_format::SECRETS } else { raw_format::CONFIGS };
     Listing { columns: &columns, rows, id: "ID", formats }.print(&flags.format, flags.quiet)
 }
 
@@ -124,20 +124,20 @@ async fn inspect(client: &Client, flags: &PrettyInspect, kind: &str) -> Outcome 
         return inspect_kind(client, &flags.names, &flags.format, kind).await;
     }
     for name in &flags.names {
-        let object = client.get(&format!("/{kind}/{}", segment(name))).await?;
-        print!("{}", pretty(&object, kind)?);
+        let object = client.get(&format!("/{kind}/{}", encode_segment(name))).await?;
+        print!("{}", format_pretty(&object, kind)?);
     }
     Ok(())
 }
 
 /// Formats a secret or config in Docker's `--pretty` layout, which differs between the two.
-fn pretty(object: &Value, kind: &str) -> anyhow::Result<String> {
+fn format_pretty(object: &Value, kind: &str) -> anyhow::Result<String> {
     let spec = &object["Spec"];
     let id = text(&object["ID"]);
     let name = text(&spec["Name"]);
-    let created = human::pretty_timestamp(&text(&object["CreatedAt"]));
-    let updated = human::pretty_timestamp(&text(&object["UpdatedAt"]));
-    let lines: String = pairs(&spec["Labels"]).iter().map(|label| format!(" - {label}\n")).collect();
+    let created = humanize::pretty_timestamp(&text(&object["CreatedAt"]));
+    let updated = humanize::pretty_timestamp(&text(&object["UpdatedAt"]));
+    let lines: String = format_pairs(&spec["Labels"]).iter().map(|label| format!(" - {label}\n")).collect();
     let labels = if lines.is_empty() { lines } else { format!("Labels:\n{lines}") };
     if kind == "secrets" {
         let driver = text(&spec["Driver"]["Name"]);
@@ -154,7 +154,7 @@ fn pretty(object: &Value, kind: &str) -> anyhow::Result<String> {
 
 async fn remove(client: &Client, names: &[String], kind: &str) -> Outcome {
     for_each(names, |name| async move {
-        client.delete(&format!("/{kind}/{}", segment(name))).await?;
+        client.delete(&format!("/{kind}/{}", encode_segment(name))).await?;
         Ok(Some(name.to_owned()))
     })
     .await
@@ -170,9 +170,9 @@ mod tests {
         let object = json!({"ID": "i", "CreatedAt": at, "UpdatedAt": at,
             "Spec": {"Name": "n", "Labels": {"a": "b", "c": ""}, "Data": "aGVsbG8K"}});
         assert_eq!(
-            pretty(&object, "secrets").unwrap(),
+            format_pretty(&object, "secrets").unwrap(),
             "ID:              i\nName:              n\nLabels:\n - a=b\n - c\nDriver:            \nCreated at:        2026-11-24 04:05:32.043089871 +0000 utc\nUpdated at:        2026-11-24 04:05:32.043089871 +0000 utc\n"
         );
-        assert!(pretty(&object, "configs").unwrap().ends_with("Data:\nhello\n\n"));
+        assert!(format_pretty(&object, "configs").unwrap().ends_with("Data:\nhello\n\n"));
     }
 }

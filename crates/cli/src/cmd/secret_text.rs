@@ -19,7 +19,7 @@ pub(crate) fn without_line_end(text: &str) -> &str {
 /// The line is empty, is not UTF-8, or has leading or trailing whitespace, which a user would omit when typing it
 /// later.
 pub(crate) fn read_passphrase(path: &Path) -> anyhow::Result<String> {
-    passphrase_in(&read(path)?).with_context(|| path.display().to_string())
+    parse_passphrase(&read(path)?).with_context(|| path.display().to_string())
 }
 
 /// Returns the candidate passphrases in a file for restoring a backup: the normal one, and the raw first line including
@@ -29,7 +29,7 @@ pub(crate) fn read_passphrase(path: &Path) -> anyhow::Result<String> {
 /// The file cannot be read or holds no passphrase.
 pub(crate) fn read_old_passphrases(path: &Path) -> anyhow::Result<Vec<String>> {
     let bytes = read(path)?;
-    let passphrase = passphrase_in(&bytes);
+    let passphrase = parse_passphrase(&bytes);
     let whole = std::str::from_utf8(&bytes).ok().and_then(|text| text.lines().next()).filter(|line| !line.is_empty());
     let mut found: Vec<String> = passphrase.as_ref().ok().cloned().into_iter().collect();
     found.extend(whole.filter(|line| found.iter().all(|known| known != line)).map(str::to_owned));
@@ -46,7 +46,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn passphrase_in(bytes: &[u8]) -> anyhow::Result<String> {
+fn parse_passphrase(bytes: &[u8]) -> anyhow::Result<String> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         return Err(anyhow!("the file is UTF-16 text: save it as UTF-8"));
     }
@@ -82,7 +82,7 @@ mod tests {
         for text in
             ["correct horse", "correct horse\n", "correct horse\r\n", "\u{feff}correct horse\r\n", "correct horse\nx"]
         {
-            assert_eq!(passphrase_in(text.as_bytes()).unwrap(), "correct horse", "{text:?}");
+            assert_eq!(parse_passphrase(text.as_bytes()).unwrap(), "correct horse", "{text:?}");
         }
         for (bytes, reason) in [
             (&b"correct horse \n"[..], "blank"),
@@ -90,7 +90,7 @@ mod tests {
             (b"\xff\xfec\0", "UTF-16"),
             (b"stra\xdfe", "UTF-8"),
         ] {
-            let error = passphrase_in(bytes).unwrap_err().to_string();
+            let error = parse_passphrase(bytes).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -3,16 +3,16 @@
 use super::conflict_retry::retry_on_conflict;
 use super::inspect::{SERVICE, inspect_kind};
 use super::service_progress::converge;
-use super::service_response::{mode, read, warn};
+use super::service_response::{fetch_spec, mode, print_warnings};
 use super::{for_each, service_scale, service_spec, service_update, task};
 use crate::cell::text;
-use crate::client::{Payload, filters, query, segment};
+use crate::client::{Payload, encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
 use crate::flags::service::{Create, Rollback, Service};
-use crate::flags::service_settings::Convergence;
+use crate::flags::service_settings::ConvergenceFlags;
 use crate::flags::service_update::Update;
 use crate::format::Listing;
-use crate::{Client, Failure, Outcome, human, raw};
+use crate::{Client, Failure, Outcome, humanize, raw_format};
 use hyper::Method;
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
         Service::Create(flags) => create(client, &flags).await,
         Service::Inspect(flags) if flags.pretty => {
             for name in &flags.names {
-                let service = client.get(&format!("/services/{}?insertDefaults=true", segment(name))).await?;
+                let service = client.get(&format!("/services/{}?insertDefaults=true", encode_segment(name))).await?;
                 super::service_pretty::print(client, &service).await?;
             }
             Ok(())
@@ -38,7 +38,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
         Service::Rebalance(flags) => super::orchestrate::rebalance(client, &flags).await,
         Service::Rm(names) => {
             for_each(&names.names, |name| async move {
-                client.delete(&format!("/services/{}", segment(name))).await?;
+                client.delete(&format!("/services/{}", encode_segment(name))).await?;
                 Ok(Some(name.to_owned()))
             })
             .await
@@ -56,23 +56,23 @@ pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
 }
 
 async fn create(client: &Client, flags: &Create) -> Outcome {
-    let mut spec = service_spec::spec(flags)?;
+    let mut spec = service_spec::build_spec(flags)?;
     for (kind, field, given) in [("secret", "Secrets", &flags.secret), ("config", "Configs", &flags.config)] {
         let mut references = Vec::new();
         for text in given {
-            references.push(service_spec::file_reference(client, text, kind).await?);
+            references.push(service_spec::resolve_file_reference(client, text, kind).await?);
         }
         spec["TaskTemplate"]["ContainerSpec"][field] = references.into();
     }
     if !flags.no_resolve_image {
-        pin(client, &mut spec).await?;
+        pin_image_digest(client, &mut spec).await?;
     }
     let headers = registry_auth(&spec, flags.with_registry_auth);
     let answer = client.request_json(Method::POST, "/services/create", &headers, Payload::Json(spec)).await?;
-    warn(&answer);
+    print_warnings(&answer);
     let id = text(&answer["ID"]);
     println!("{id}");
-    wait(client, &id, &flags.convergence).await
+    wait_for_convergence(client, &id, &flags.convergence).await
 }
 
 fn image_of(spec: &Value) -> String {
@@ -85,24 +85,24 @@ fn registry_auth(spec: &Value, wanted: bool) -> Vec<(&'static str, String)> {
 }
 
 /// Pins the spec's image to its registry digest, so that all nodes run the same image.
-pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
-    let image = super::registry::with_tag(&image_of(spec));
+pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outcome {
+    let image = super::registry::with_default_tag(&image_of(spec));
     if image.contains('@') {
         return Ok(());
     }
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone().into();
-    let path = format!("/distribution/{}/json", image.split('/').map(segment).collect::<Vec<_>>().join("/"));
+    let path = format!("/distribution/{}/json", image.split('/').map(encode_segment).collect::<Vec<_>>().join("/"));
     match client.request_json(Method::GET, &path, &super::registry::auth_header(&image), Payload::Empty).await {
         Ok(answer) => {
             let digest = text(&answer["Descriptor"]["digest"]);
             spec["TaskTemplate"]["ContainerSpec"]["Image"] = format!("{image}@{digest}").into();
-            let platforms = platforms(&answer);
+            let platforms = image_platforms(&answer);
             if !platforms.is_empty() {
                 spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.into();
             }
         }
         // The image was built on a node, so the managers pin it by its content.
-        Err(Failure::Api(_)) if built_image(client, &image, "").await["ImageID"].is_string() => {}
+        Err(Failure::Api(_)) if find_built_image(client, &image, "").await["ImageID"].is_string() => {}
         Err(Failure::Api(_)) => eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
         ),
@@ -113,14 +113,14 @@ pub(crate) async fn pin(client: &Client, spec: &mut Value) -> Outcome {
 
 /// Asks which node-built image a tag resolves to, as an update of `service` if that exists. The result has its
 /// `ImageID` and the `Worker` that built it. Docker daemons return neither.
-pub(crate) async fn built_image(client: &Client, image: &str, service: &str) -> Value {
+pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Value {
     let answer = client.get(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await;
     answer.unwrap_or_default()
 }
 
 /// Returns an image's platforms for the scheduler. As in Docker, `arm` matches any architecture, because nodes name ARM
 /// variants inconsistently.
-fn platforms(answer: &Value) -> Vec<Value> {
+fn image_platforms(answer: &Value) -> Vec<Value> {
     let wire = |platform: &Value| {
         let architecture = text(&platform["architecture"]);
         json!({"Architecture": if architecture == "arm" { String::new() } else { architecture }, "OS": text(&platform["os"])})
@@ -128,40 +128,40 @@ fn platforms(answer: &Value) -> Vec<Value> {
     answer["Platforms"].as_array().into_iter().flatten().map(wire).collect()
 }
 
-async fn wait(client: &Client, id: &str, convergence: &Convergence) -> Outcome {
+async fn wait_for_convergence(client: &Client, id: &str, convergence: &ConvergenceFlags) -> Outcome {
     if convergence.detach { Ok(()) } else { converge(client, id, convergence.quiet).await }
 }
 
 async fn update(client: &Client, flags: &Update) -> Outcome {
     let id = retry_on_conflict(|| async {
-        let (id, version, mut spec) = read(client, &flags.service).await?;
-        service_update::edit(client, &mut spec, flags).await?;
+        let (id, version, mut spec) = fetch_spec(client, &flags.service).await?;
+        service_update::apply_update_flags(client, &mut spec, flags).await?;
         if flags.image.is_some() && !flags.no_resolve_image {
-            pin(client, &mut spec).await?;
+            pin_image_digest(client, &mut spec).await?;
         }
         let rollback = if flags.rollback { "previous" } else { "" };
         let resolve = if flags.image.is_some() && !flags.no_resolve_image { "1" } else { "" };
         let options = query(&[("version", &version), ("rollback", rollback), ("resolveImage", resolve)]);
         let path = format!("/services/{id}/update{options}");
         let headers = registry_auth(&spec, flags.with_registry_auth);
-        warn(&client.request_json(Method::POST, &path, &headers, Payload::Json(spec)).await?);
+        print_warnings(&client.request_json(Method::POST, &path, &headers, Payload::Json(spec)).await?);
         Ok(id)
     })
     .await?;
     println!("{}", flags.service);
-    wait(client, &id, &flags.convergence).await
+    wait_for_convergence(client, &id, &flags.convergence).await
 }
 
 async fn rollback(client: &Client, flags: &Rollback) -> Outcome {
-    let (id, version, spec) = read(client, &flags.service).await?;
+    let (id, version, spec) = fetch_spec(client, &flags.service).await?;
     let path = format!("/services/{id}/update{}", query(&[("version", &version), ("rollback", "previous")]));
-    warn(&client.post(&path, spec).await?);
+    print_warnings(&client.post(&path, spec).await?);
     println!("{}", flags.service);
-    wait(client, &id, &flags.convergence).await
+    wait_for_convergence(client, &id, &flags.convergence).await
 }
 
 async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let options = query(&[("status", "true"), ("filters", &filters(&flags.filter)?)]);
+    let options = query(&[("status", "true"), ("filters", &encode_filters(&flags.filter)?)]);
     let answer = client.get(&format!("/services{options}")).await?;
     print(answer.as_array().cloned().unwrap_or_default(), flags)
 }
@@ -172,7 +172,7 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
 /// The format template is malformed.
 pub(crate) fn print(mut services: Vec<Value>, flags: &ListFlags) -> Outcome {
     services.sort_by(|a, b| task::natural_cmp(&text(&a["Spec"]["Name"]), &text(&b["Spec"]["Name"])));
-    let rows = services.iter().map(|service| row(service, flags.no_trunc)).collect();
+    let rows = services.iter().map(|service| service_row(service, flags.no_trunc)).collect();
     let columns = [
         ("ID", "ID"),
         ("Name", "NAME"),
@@ -181,10 +181,10 @@ pub(crate) fn print(mut services: Vec<Value>, flags: &ListFlags) -> Outcome {
         ("Image", "IMAGE"),
         ("Ports", "PORTS"),
     ];
-    Listing { columns: &columns, rows, id: "ID", formats: raw::SERVICES }.print(&flags.format, flags.quiet)
+    Listing { columns: &columns, rows, id: "ID", formats: raw_format::SERVICES }.print(&flags.format, flags.quiet)
 }
 
-fn row(service: &Value, whole: bool) -> Value {
+fn service_row(service: &Value, whole: bool) -> Value {
     let spec = &service["Spec"];
     let status = &service["ServiceStatus"];
     let mode = mode(&spec["Mode"]);
@@ -207,7 +207,7 @@ fn row(service: &Value, whole: bool) -> Value {
     let mut published = super::service_extensions::format_routes(spec);
     published.extend(Some(ports(&service["Endpoint"]["Ports"])).filter(|ports| !ports.is_empty()));
     json!({
-        "ID": if whole { id } else { human::short_id(&id) },
+        "ID": if whole { id } else { humanize::short_id(&id) },
         "Name": spec["Name"], "Mode": mode, "Replicas": replicas, "Image": image, "Ports": published.join(", "),
     })
 }
@@ -260,7 +260,7 @@ mod tests {
         let service = json!({"ID": "0123456789abcdef", "Spec": {"Name": "web", "Mode": {"Replicated": {"Replicas": 3}},
             "TaskTemplate": {"ContainerSpec": {"Image": "whoami:latest@sha256:1"}}}, "ServiceStatus": {"RunningTasks": 2, "DesiredTasks": 3},
             "Endpoint": {"Ports": [{"PublishedPort": 8080, "TargetPort": 80, "Protocol": "tcp", "PublishMode": "ingress"}]}});
-        let row = row(&service, false);
+        let row = service_row(&service, false);
         assert_eq!(
             (&row["Replicas"], &row["Ports"], &row["Image"]),
             (&json!("2/3"), &json!("*:8080->80/tcp"), &json!("whoami:latest"))
@@ -286,7 +286,7 @@ mod tests {
                    "ServiceStatus": {"RunningTasks": 1, "DesiredTasks": 2, "CompletedTasks": 3}})
         };
         let job = service(json!({"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 5}}));
-        assert_eq!(row(&job, false)["Replicas"], "1/2 (3/5 completed)");
-        assert_eq!(row(&service(json!({"GlobalJob": {}})), false)["Replicas"], "1/2 (3/5 completed)");
+        assert_eq!(service_row(&job, false)["Replicas"], "1/2 (3/5 completed)");
+        assert_eq!(service_row(&service(json!({"GlobalJob": {}})), false)["Replicas"], "1/2 (3/5 completed)");
     }
 }

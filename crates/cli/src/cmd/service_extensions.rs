@@ -1,7 +1,7 @@
 //! Applies the flags for skep-specific service settings, which are stored as `skep.*` labels.
 
 use crate::cell::text;
-use crate::flags::service_extensions::OwnSettings;
+use crate::flags::service_extensions::ExtensionFlags;
 use anyhow::Result;
 use serde_json::Value;
 use skep_model::https::{ROUTES_LABEL, Route};
@@ -13,11 +13,11 @@ pub(super) fn is_route(published: &str) -> bool {
     published.ends_with(HTTPS)
 }
 
-pub(super) fn apply(spec: &mut Value, flags: &OwnSettings) {
-    flags.labels().for_each(|(label, value)| set(spec, &label, value));
+pub(super) fn apply(spec: &mut Value, flags: &ExtensionFlags) {
+    flags.labels().for_each(|(label, value)| set_label(spec, &label, value));
 }
 
-fn set(spec: &mut Value, label: &str, value: String) {
+fn set_label(spec: &mut Value, label: &str, value: String) {
     match spec["Labels"].as_object_mut() {
         Some(labels) if value.is_empty() => drop(labels.remove(label)),
         _ if value.is_empty() => {}
@@ -41,7 +41,7 @@ pub(super) fn change_routes(spec: &mut Value, add: &[String], remove: &[String])
     });
     let texts: Vec<String> =
         all.iter().chain(&added).map(|Route { host, path, port }| format!("{host}{path}:{port}")).collect();
-    set(spec, ROUTES_LABEL, texts.join(","));
+    set_label(spec, ROUTES_LABEL, texts.join(","));
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! `service logs`: prints each line prefixed with the name of its task.
 
 use crate::cell::text;
-use crate::client::{query, segment};
+use crate::client::{encode_segment, query};
 use crate::flags::service::Logs;
 use crate::{Client, Failure, Outcome, output, stream};
 use chrono::Utc;
@@ -28,13 +28,13 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         ("tail", &flags.tail),
         ("since", &since),
     ]);
-    let name = segment(&flags.name);
+    let name = encode_segment(&flags.name);
     let found = client.get(&format!("/services/{name}")).await;
     let (kind, tty) = match found {
         Err(Failure::Api(error)) if error.status == 404 => {
-            ("tasks", tty(&client.get(&format!("/tasks/{name}")).await?["Spec"]))
+            ("tasks", has_tty(&client.get(&format!("/tasks/{name}")).await?["Spec"]))
         }
-        service => ("services", tty(&service?["Spec"]["TaskTemplate"])),
+        service => ("services", has_tty(&service?["Spec"]["TaskTemplate"])),
     };
     let answer = stream::get_stream(client, &format!("/{kind}/{name}/logs{options}")).await?;
     let reader = stream::body_reader(answer);
@@ -43,20 +43,20 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
     }
     let mut names =
         NameResolver { client, flags, services: BTreeMap::new(), tasks: BTreeMap::new(), nodes: BTreeMap::new() };
-    let mut frames = stream::Frames::new(reader);
+    let mut frames = stream::FrameReader::new(reader);
     while let Some((number, line)) = frames.next().await? {
         if number == ERROR_STREAM {
             // The available logs were printed. This message explains why the rest is missing.
-            output::emit(number, &[&line[..], b"\n"].concat())?;
+            output::write_stream(number, &[&line[..], b"\n"].concat())?;
             continue;
         }
         let line = names.line(&line).await?;
-        output::emit(number, &line)?;
+        output::write_stream(number, &line)?;
     }
     Ok(())
 }
 
-fn tty(task: &Value) -> bool {
+fn has_tty(task: &Value) -> bool {
     task["ContainerSpec"]["TTY"].as_bool().unwrap_or_default()
 }
 
@@ -82,12 +82,12 @@ impl NameResolver<'_> {
         }
         let (details, written) = split_first_word(rest);
         let details = String::from_utf8_lossy(details);
-        let details = details_of(&details);
+        let details = parse_details(&details);
         let detail = |key: &str| details.get(key).map_or("", String::as_str);
         let prefix = self.prefix(detail(TASK), detail(NODE), detail(SERVICE_ID_LABEL)).await?;
         out.extend_from_slice(format!("{prefix}    | ").as_bytes());
         if self.flags.details {
-            out.extend_from_slice(format!("{} ", other_details(&details)).as_bytes());
+            out.extend_from_slice(format!("{} ", format_other_details(&details)).as_bytes());
         }
         out.extend_from_slice(written);
         Ok(out)
@@ -134,7 +134,7 @@ async fn cached_name(
         return Ok(name.clone());
     }
     // Use the ID as the name of an object that no longer exists.
-    let name = match client.get(&format!("/{kind}/{}", segment(id))).await {
+    let name = match client.get(&format!("/{kind}/{}", encode_segment(id))).await {
         Ok(object) => name(&object),
         Err(Failure::Api(error)) if error.status == 404 => id.to_owned(),
         Err(failure) => return Err(failure),
@@ -151,12 +151,12 @@ fn split_first_word(line: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-fn details_of(text: &str) -> BTreeMap<&str, String> {
+fn parse_details(text: &str) -> BTreeMap<&str, String> {
     text.split(',').filter_map(|pair| pair.split_once('=')).map(|(key, value)| (key, value.to_owned())).collect()
 }
 
 /// Formats a line's log details, except for the task, node and service IDs.
-fn other_details(details: &BTreeMap<&str, String>) -> String {
+fn format_other_details(details: &BTreeMap<&str, String>) -> String {
     let other_details = details.iter().filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL].contains(key));
     other_details.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
@@ -169,8 +169,8 @@ mod tests {
     fn lines_are_taken_apart() {
         assert_eq!(split_first_word(b"a=b,c=d two words\n"), (&b"a=b,c=d"[..], &b"two words\n"[..]));
         assert_eq!(split_first_word(b"alone"), (&b"alone"[..], &b""[..]));
-        assert_eq!(details_of("a=b,c=d")["c"], "d");
-        assert!(details_of("").is_empty());
-        assert_eq!(other_details(&details_of("b=2,com.docker.swarm.task.id=t,a=1")), "a=1,b=2");
+        assert_eq!(parse_details("a=b,c=d")["c"], "d");
+        assert!(parse_details("").is_empty());
+        assert_eq!(format_other_details(&parse_details("b=2,com.docker.swarm.task.id=t,a=1")), "a=1,b=2");
     }
 }

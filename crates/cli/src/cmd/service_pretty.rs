@@ -3,9 +3,9 @@
 use super::service_response::mode;
 use super::task::capitalize;
 use crate::cell::text;
-use crate::client::segment;
-use crate::format::pairs;
-use crate::{Client, Outcome, human};
+use crate::client::encode_segment;
+use crate::format::format_pairs;
+use crate::{Client, Outcome, humanize};
 use chrono::Utc;
 use serde_json::Value;
 use skep_units::{duration, size};
@@ -17,20 +17,20 @@ use std::fmt::Write as _;
 /// The service's networks cannot be looked up.
 pub(crate) async fn print(client: &Client, service: &Value) -> Outcome {
     let mut networks = Vec::new();
-    for network in list(&service["Spec"]["TaskTemplate"]["Networks"]) {
-        let found = client.get(&format!("/networks/{}", segment(&text(&network["Target"])))).await?;
+    for network in array_items(&service["Spec"]["TaskTemplate"]["Networks"]) {
+        let found = client.get(&format!("/networks/{}", encode_segment(&text(&network["Target"])))).await?;
         networks.push(text(&found["Name"]));
     }
-    println!("{}", pretty(service, &networks));
+    println!("{}", format_service(service, &networks));
     Ok(())
 }
 
 /// Formats a service in Docker's `--pretty` layout.
-fn pretty(service: &Value, networks: &[String]) -> String {
+fn format_service(service: &Value, networks: &[String]) -> String {
     let spec = &service["Spec"];
     let task = &service["Spec"]["TaskTemplate"];
     let mut out = format!("\nID:\t\t{}\nName:\t\t{}\n", text(&service["ID"]), text(&spec["Name"]));
-    lines(&mut out, "Labels:\n", &pairs(&spec["Labels"]));
+    write_list(&mut out, "Labels:\n", &format_pairs(&spec["Labels"]));
     let own = &service["Skep"];
     for (title, value) in [
         ("Image ID:", &own["ImageID"]),
@@ -39,35 +39,35 @@ fn pretty(service: &Value, networks: &[String]) -> String {
     ] {
         out.extend(value.as_str().map(|value| format!("{title}\t{value}\n")));
     }
-    lines(&mut out, "Troubles:\n", &pairs(&own["Troubles"]));
-    service_mode(&mut out, &spec["Mode"]);
-    update_status(&mut out, &service["UpdateStatus"]);
-    placement(&mut out, &task["Placement"]);
-    update_config(&mut out, "Update", &spec["UpdateConfig"]);
-    update_config(&mut out, "Rollback", &spec["RollbackConfig"]);
-    container(&mut out, &task["ContainerSpec"]);
-    files(&mut out, &task["ContainerSpec"]);
-    log_driver(&mut out, &task["LogDriver"]);
-    resources(&mut out, &task["Resources"]);
+    write_list(&mut out, "Troubles:\n", &format_pairs(&own["Troubles"]));
+    write_mode(&mut out, &spec["Mode"]);
+    write_update_status(&mut out, &service["UpdateStatus"]);
+    write_placement(&mut out, &task["Placement"]);
+    write_update_config(&mut out, "Update", &spec["UpdateConfig"]);
+    write_update_config(&mut out, "Rollback", &spec["RollbackConfig"]);
+    write_container_spec(&mut out, &task["ContainerSpec"]);
+    write_mounts(&mut out, &task["ContainerSpec"]);
+    write_log_driver(&mut out, &task["LogDriver"]);
+    write_resources(&mut out, &task["Resources"]);
     if !networks.is_empty() {
         let _ = writeln!(out, "Networks: {} ", networks.join(" "));
     }
     let _ = writeln!(out, "Endpoint Mode:\t{}", text(&spec["EndpointSpec"]["Mode"]));
-    ports(&mut out, &service["Endpoint"]["Ports"]);
-    health(&mut out, &task["ContainerSpec"]["Healthcheck"]);
+    write_ports(&mut out, &service["Endpoint"]["Ports"]);
+    write_health_check(&mut out, &task["ContainerSpec"]["Healthcheck"]);
     out
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn texts(value: &Value) -> Vec<String> {
-    list(value).map(text).collect()
+fn string_list(value: &Value) -> Vec<String> {
+    array_items(value).map(text).collect()
 }
 
 /// Writes a title and one line per entry. Writes nothing if there are no entries.
-fn lines(out: &mut String, title: &str, entries: &[String]) {
+fn write_list(out: &mut String, title: &str, entries: &[String]) {
     if !entries.is_empty() {
         out.push_str(title);
     }
@@ -83,7 +83,7 @@ fn line(out: &mut String, title: &str, words: &[String]) {
     }
 }
 
-fn service_mode(out: &mut String, wanted: &Value) {
+fn write_mode(out: &mut String, wanted: &Value) {
     let _ = writeln!(out, "Service Mode:\t{}", capitalize(mode(wanted)));
     if let Some(replicas) = wanted["Replicated"]["Replicas"].as_u64() {
         let _ = writeln!(out, " Replicas:\t{replicas}");
@@ -95,13 +95,13 @@ fn service_mode(out: &mut String, wanted: &Value) {
     }
 }
 
-fn update_status(out: &mut String, status: &Value) {
+fn write_update_status(out: &mut String, status: &Value) {
     if status["State"].is_null() {
         return;
     }
     let _ = writeln!(out, "UpdateStatus:\n State:\t\t{}", text(&status["State"]));
     for (title, field) in [("Started", "StartedAt"), ("Completed", "CompletedAt")] {
-        let ago = human::ago(&text(&status[field]), Utc::now());
+        let ago = humanize::ago(&text(&status[field]), Utc::now());
         if !ago.is_empty() {
             let _ = writeln!(out, " {title}:\t{ago}");
         }
@@ -109,11 +109,12 @@ fn update_status(out: &mut String, status: &Value) {
     let _ = writeln!(out, " Message:\t{}", text(&status["Message"]));
 }
 
-fn placement(out: &mut String, placement: &Value) {
+fn write_placement(out: &mut String, placement: &Value) {
     out.push_str("Placement:\n");
     let preference = |entry: &Value| format!("spread={}", text(&entry["Spread"]["SpreadDescriptor"]));
-    let preferences: Vec<String> = list(&placement["Preferences"]).map(preference).collect();
-    for (title, words) in [("Constraints:\t", texts(&placement["Constraints"])), ("Preferences:   ", preferences)] {
+    let preferences: Vec<String> = array_items(&placement["Preferences"]).map(preference).collect();
+    for (title, words) in [("Constraints:\t", string_list(&placement["Constraints"])), ("Preferences:   ", preferences)]
+    {
         if !words.is_empty() {
             let _ = writeln!(out, " {title}[{}]", words.join(" "));
         }
@@ -124,7 +125,7 @@ fn placement(out: &mut String, placement: &Value) {
 }
 
 /// Writes the update or rollback config. `kind` is `Update` or `Rollback`.
-fn update_config(out: &mut String, kind: &str, config: &Value) {
+fn write_update_config(out: &mut String, kind: &str, config: &Value) {
     if config.is_null() {
         return;
     }
@@ -138,16 +139,16 @@ fn update_config(out: &mut String, kind: &str, config: &Value) {
     let _ = writeln!(out, " {:<18} {}", format!("{kind} order:"), text(&config["Order"]));
 }
 
-fn container(out: &mut String, spec: &Value) {
+fn write_container_spec(out: &mut String, spec: &Value) {
     let _ = writeln!(out, "ContainerSpec:\n Image:\t\t{}", text(&spec["Image"]));
-    line(out, " Args:\t\t", &texts(&spec["Args"]));
-    line(out, " Env:\t\t", &texts(&spec["Env"]));
+    line(out, " Args:\t\t", &string_list(&spec["Args"]));
+    line(out, " Env:\t\t", &string_list(&spec["Env"]));
     let one = |field: &str| spec[field].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     line(out, " Dir:\t\t", one("Dir").as_slice());
     let _ = writeln!(out, " Init:\t\t{}", spec["Init"] == true);
     line(out, " User: ", one("User").as_slice());
-    let added = texts(&spec["CapabilityAdd"]);
-    let dropped = texts(&spec["CapabilityDrop"]);
+    let added = string_list(&spec["CapabilityAdd"]);
+    let dropped = string_list(&spec["CapabilityDrop"]);
     if !(added.is_empty() && dropped.is_empty()) {
         out.push_str("Capabilities:\n");
     }
@@ -155,13 +156,13 @@ fn container(out: &mut String, spec: &Value) {
     line(out, " Drop: ", &dropped);
     let settings = spec["Sysctls"].as_object().into_iter().flatten();
     let settings: Vec<String> = settings.map(|(name, value)| format!("{name}: {}", text(value))).collect();
-    lines(out, "SysCtls:\n", &settings);
+    write_list(out, "SysCtls:\n", &settings);
     let limit = |limit: &Value| format!("{}: {}:{}", text(&limit["Name"]), limit["Soft"], limit["Hard"]);
-    lines(out, "Ulimits:\n", &list(&spec["Ulimits"]).map(limit).collect::<Vec<_>>());
+    write_list(out, "Ulimits:\n", &array_items(&spec["Ulimits"]).map(limit).collect::<Vec<_>>());
 }
 
 /// Prints a service's mounts, configs and secrets.
-fn files(out: &mut String, spec: &Value) {
+fn write_mounts(out: &mut String, spec: &Value) {
     let mount = |mount: &Value| {
         let target = text(&mount["Target"]);
         let source = text(&mount["Source"]);
@@ -169,15 +170,15 @@ fn files(out: &mut String, spec: &Value) {
         let read_only = mount["ReadOnly"] == true;
         format!("Target:\t{target}\n  Source:\t{source}\n  ReadOnly:\t{read_only}\n  Type:\t\t{kind}")
     };
-    lines(out, "Mounts:\n", &list(&spec["Mounts"]).map(mount).collect::<Vec<_>>());
+    write_list(out, "Mounts:\n", &array_items(&spec["Mounts"]).map(mount).collect::<Vec<_>>());
     for (title, field, name) in [("Configs:\n", "Configs", "ConfigName"), ("Secrets:\n", "Secrets", "SecretName")] {
         let file =
             |entry: &Value| format!("Target:\t{}\n  Source:\t{}", text(&entry["File"]["Name"]), text(&entry[name]));
-        lines(out, title, &list(&spec[field]).map(file).collect::<Vec<_>>());
+        write_list(out, title, &array_items(&spec[field]).map(file).collect::<Vec<_>>());
     }
 }
 
-fn log_driver(out: &mut String, driver: &Value) {
+fn write_log_driver(out: &mut String, driver: &Value) {
     let name = text(&driver["Name"]);
     if name.is_empty() {
         return;
@@ -185,22 +186,22 @@ fn log_driver(out: &mut String, driver: &Value) {
     let _ = writeln!(out, "Log Driver:\n Name:\t\t{name}");
     let options = driver["Options"].as_object().into_iter().flatten();
     let options: Vec<String> = options.map(|(key, value)| format!(" {key}:       {}", text(value))).collect();
-    lines(out, " LogOpts:\n", &options);
+    write_list(out, " LogOpts:\n", &options);
 }
 
-fn resources(out: &mut String, resources: &Value) {
+fn write_resources(out: &mut String, resources: &Value) {
     out.push_str("Resources:\n");
     for section in ["Reservations", "Limits"] {
         let amount = |field: &str| resources[section][field].as_f64().filter(|amount| *amount > 0.0);
         let cpus = amount("NanoCPUs").map(|nanos| format!("CPU:\t\t{}", nanos / 1e9));
-        let memory = amount("MemoryBytes").map(|bytes| format!("Memory:\t{}", size::binary(bytes)));
+        let memory = amount("MemoryBytes").map(|bytes| format!("Memory:\t{}", size::format_binary(bytes)));
         let pids = amount("Pids").map(|count| format!("PIDs:\t\t{count}"));
         let amounts: Vec<String> = [cpus, memory, pids].into_iter().flatten().map(|line| format!(" {line}")).collect();
-        lines(out, &format!(" {section}:\n"), &amounts);
+        write_list(out, &format!(" {section}:\n"), &amounts);
     }
 }
 
-fn ports(out: &mut String, ports: &Value) {
+fn write_ports(out: &mut String, ports: &Value) {
     let port = |port: &Value| {
         let protocol = text(&port["Protocol"]);
         let mode = text(&port["PublishMode"]);
@@ -208,10 +209,10 @@ fn ports(out: &mut String, ports: &Value) {
         let target = &port["TargetPort"];
         format!("PublishedPort = {published}\n  Protocol = {protocol}\n  TargetPort = {target}\n  PublishMode = {mode}")
     };
-    lines(out, "Ports:\n", &list(ports).map(port).collect::<Vec<_>>());
+    write_list(out, "Ports:\n", &array_items(ports).map(port).collect::<Vec<_>>());
 }
 
-fn health(out: &mut String, check: &Value) {
+fn write_health_check(out: &mut String, check: &Value) {
     if check.is_null() {
         return;
     }
@@ -219,8 +220,8 @@ fn health(out: &mut String, check: &Value) {
     let _ = writeln!(out, "Healthcheck:\n  Interval = {}", span("Interval"));
     let _ = writeln!(out, "  Retries = {}", check["Retries"].as_u64().unwrap_or(0));
     let _ = writeln!(out, "  StartPeriod =\t{}\n  Timeout =\t{}", span("StartPeriod"), span("Timeout"));
-    let tests: Vec<String> = list(&check["Test"]).map(|word| format!("\t Test = {}", text(word))).collect();
-    lines(out, "  Tests:\n", &tests);
+    let tests: Vec<String> = array_items(&check["Test"]).map(|word| format!("\t Test = {}", text(word))).collect();
+    write_list(out, "  Tests:\n", &tests);
 }
 
 #[cfg(test)]
@@ -269,7 +270,7 @@ Ports:
   TargetPort = 80
   PublishMode = ingress
 ";
-        assert_eq!(pretty(&service, &["mynet".to_owned()]), expect);
+        assert_eq!(format_service(&service, &["mynet".to_owned()]), expect);
     }
 
     #[test]
@@ -284,7 +285,7 @@ Ports:
             "LogDriver": {"Name": "syslog", "Options": {"tag": "web"}},
             "Resources": {"Limits": {"Pids": 9}},
         });
-        let shown = pretty(&json!({"Spec": {"TaskTemplate": task}}), &[]);
+        let shown = format_service(&json!({"Spec": {"TaskTemplate": task}}), &[]);
         for expect in [
             "Mounts:\n Target:\t/b\n  Source:\t/a\n  ReadOnly:\ttrue\n  Type:\t\tbind\n",
             "Secrets:\n Target:\tpassword\n  Source:\tdb\n",

@@ -1,7 +1,7 @@
 //! Shows a service's convergence, with one bar per task, until all tasks are running and stable.
 
 use crate::cell::text;
-use crate::client::{filters, query, segment};
+use crate::client::{encode_filters, encode_segment, query};
 use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
@@ -48,12 +48,12 @@ pub(crate) struct ServiceProgress {
 /// The update was paused or rolled back, a task failed permanently, or the daemon returns an error.
 pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome {
     let live = !quiet && terminal::output_is_terminal();
-    let display = live.then(Display::new);
+    let display = live.then(ProgressDisplay::new);
     let mut stable_since: Option<Instant> = None;
     let mut told = String::new();
     let mut last_wait = None;
     loop {
-        let (service, progress) = read(client, id).await?;
+        let (service, progress) = fetch_progress(client, id).await?;
         if let Some(schedule) = service["Skep"].get("Schedule") {
             if let Some(next) = schedule["Next"].as_str().filter(|_| !quiet) {
                 println!("next run at {next}");
@@ -79,7 +79,7 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
         }
         told = line;
         // A completed job needs no monitoring period.
-        if progress.is_job && progress.wanted > 0 && progress.reached() {
+        if progress.is_job && progress.wanted > 0 && progress.has_converged() {
             match &display {
                 Some(display) => display.verify("job complete"),
                 None if !quiet => println!("job complete"),
@@ -87,9 +87,9 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
             }
             return Ok(());
         }
-        if progress.reached() {
+        if progress.has_converged() {
             let since = *stable_since.get_or_insert_with(Instant::now);
-            let monitor = monitor(&service);
+            let monitor = monitor_period(&service);
             if since.elapsed() >= monitor && !progress.updating {
                 if let Some(display) = &display {
                     display.verify("verify: Service converged");
@@ -113,16 +113,16 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(crate) async fn read(client: &Client, name: &str) -> Outcome<(Value, ServiceProgress)> {
-    let service = client.get(&format!("/services/{}", segment(name))).await?;
+pub(crate) async fn fetch_progress(client: &Client, name: &str) -> Outcome<(Value, ServiceProgress)> {
+    let service = client.get(&format!("/services/{}", encode_segment(name))).await?;
     let given = [format!("service={}", text(&service["ID"])), UP_TO_DATE.to_owned()];
-    let tasks = client.get(&format!("/tasks{}", query(&[("filters", &filters(&given)?)]))).await?;
-    let progress = progress(&service, tasks.as_array().into_iter().flatten());
+    let tasks = client.get(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
+    let progress = compute_progress(&service, tasks.as_array().into_iter().flatten());
     Ok((service, progress))
 }
 
 /// Returns how long tasks must stay up before the service counts as converged.
-pub(crate) fn monitor(service: &Value) -> Duration {
+pub(crate) fn monitor_period(service: &Value) -> Duration {
     let given = service["Spec"]["UpdateConfig"]["Monitor"].as_u64().filter(|ns| *ns > 0);
     given.map_or(MONITOR_DEFAULT, Duration::from_nanos)
 }
@@ -132,7 +132,7 @@ impl ServiceProgress {
         if self.is_job { self.over } else { self.running + self.over }
     }
 
-    pub(crate) fn reached(&self) -> bool {
+    pub(crate) fn has_converged(&self) -> bool {
         self.done() >= self.wanted
     }
 
@@ -149,22 +149,22 @@ impl ServiceProgress {
 }
 
 /// Computes a service's progress. `tasks` must be its up-to-date tasks (see `UP_TO_DATE`).
-pub(crate) fn progress<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> ServiceProgress {
+pub(crate) fn compute_progress<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> ServiceProgress {
     let mode = &service["Spec"]["Mode"];
     let per_node = mode["Global"].is_object() || mode["GlobalJob"].is_object();
     let run = |of: &Value| of["JobIteration"]["Index"].as_u64().unwrap_or(0);
     let is_job = service["JobStatus"].is_object();
     // Pick one task per slot: a job's completed task, else the one meant to run, else the newest.
-    let weight = |task: &Value| (is_job && state(task) == "complete", is_wanted(task), text(&task["CreatedAt"]));
+    let weight = |task: &Value| (is_job && task_state(task) == "complete", is_desired(task), text(&task["CreatedAt"]));
     let mut slots: BTreeMap<String, &Value> = BTreeMap::new();
     let mut completed = BTreeSet::new();
     let mut newest_error: Option<&Value> = None;
     for task in tasks.filter(|task| !is_job || run(task) == run(&service["JobStatus"])) {
         let slot = if per_node { text(&task["NodeID"]) } else { format!("{:09}", task["Slot"].as_u64().unwrap_or(0)) };
-        if state(task) == "complete" {
+        if task_state(task) == "complete" {
             completed.insert(slot.clone());
         }
-        if is_wanted(task) || is_final(service, task) {
+        if is_desired(task) || has_exited_for_good(service, task) {
             let known = slots.entry(slot).or_insert(task);
             if weight(task) > weight(known) {
                 *known = task;
@@ -177,8 +177,8 @@ pub(crate) fn progress<'a>(service: &Value, tasks: impl Iterator<Item = &'a Valu
         }
     }
     let count = |is: &dyn Fn(&Value) -> bool| slots.values().filter(|task| is(task)).count();
-    let is_over = |task: &Value| state(task) == "complete" && (is_job || !is_wanted(task));
-    let failed = count(&|task| !is_wanted(task) && !is_over(task)) > 0;
+    let is_over = |task: &Value| task_state(task) == "complete" && (is_job || !is_desired(task));
+    let failed = count(&|task| !is_desired(task) && !is_over(task)) > 0;
     let number = mode["Replicated"]["Replicas"].as_u64().or_else(|| mode["ReplicatedJob"]["TotalCompletions"].as_u64());
     let updating = matches!(service["UpdateStatus"]["State"].as_str(), Some("updating" | "rollback_started"));
     let error = newest_error.map(|task| text(&task["Status"]["Err"]));
@@ -186,32 +186,32 @@ pub(crate) fn progress<'a>(service: &Value, tasks: impl Iterator<Item = &'a Valu
     let given_up = (failed && !updating).then(|| error.clone().unwrap_or_else(|| "its task failed".into()));
     let shown = |task: &Value| {
         let error = text(&task["Status"]["Err"]);
-        (position(state(task)), if error.is_empty() { state(task).to_owned() } else { error })
+        (position(task_state(task)), if error.is_empty() { task_state(task).to_owned() } else { error })
     };
     ServiceProgress {
         wanted: number.map_or(slots.len(), |number| usize::try_from(number).unwrap_or(usize::MAX)),
-        running: count(&|task| state(task) == "running" && task["DesiredState"] == "running"),
+        running: count(&|task| task_state(task) == "running" && task["DesiredState"] == "running"),
         over: count(&is_over),
         completed: completed.len(),
         is_job,
         updating,
         partial: per_node && (updating || slots.is_empty()),
-        ended: stopped_update(service).or(given_up),
-        wait: volume_wait(service, slots.values().copied()),
+        ended: stopped_update_message(service).or(given_up),
+        wait: volume_wait_message(service, slots.values().copied()),
         error,
         slots: slots.into_iter().map(|(slot, task)| (slot, shown(task))).collect(),
     }
 }
 
-fn volume_wait<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> Option<String> {
+fn volume_wait_message<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> Option<String> {
     let of_update =
         Some(text(&service["UpdateStatus"]["Message"])).filter(|message| message.starts_with("update waits"));
-    let mut errors = tasks.filter(|task| state(task) == "pending").map(|task| text(&task["Status"]["Err"]));
+    let mut errors = tasks.filter(|task| task_state(task) == "pending").map(|task| text(&task["Status"]["Err"]));
     of_update.or_else(|| errors.find(|error| error.contains("volume ")))
 }
 
 /// Returns the status message if the last update was paused or automatically rolled back.
-pub(crate) fn stopped_update(service: &Value) -> Option<String> {
+pub(crate) fn stopped_update_message(service: &Value) -> Option<String> {
     let update = &service["UpdateStatus"];
     let stopped = match update["State"].as_str() {
         Some("paused" | "rollback_paused") => true,
@@ -222,22 +222,22 @@ pub(crate) fn stopped_update(service: &Value) -> Option<String> {
     stopped.then(|| text(&update["Message"]))
 }
 
-fn state(task: &Value) -> &str {
+fn task_state(task: &Value) -> &str {
     task["Status"]["State"].as_str().unwrap_or_default()
 }
 
 /// Whether a task's desired state is still active, meaning that it has not been stopped or replaced.
-fn is_wanted(task: &Value) -> bool {
+fn is_desired(task: &Value) -> bool {
     matches!(task["DesiredState"].as_str(), Some("running" | "ready" | "accepted" | "complete"))
 }
 
 /// Whether a task exited on its own and, if it is the last in its slot, will not be restarted.
-fn is_final(service: &Value, task: &Value) -> bool {
+fn has_exited_for_good(service: &Value, task: &Value) -> bool {
     let policy = &service["Spec"]["TaskTemplate"]["RestartPolicy"];
     let some = |field: &str| policy[field].as_u64().is_some_and(|number| number > 0);
     // With a restart window, old attempts expire, so there is always another attempt.
     let limited = policy["Condition"] == "none" || (some("MaxAttempts") && !some("Window"));
-    match state(task) {
+    match task_state(task) {
         "complete" => task["DesiredState"] != "remove",
         "failed" | "rejected" => limited && task["DesiredState"] == "shutdown",
         _ => false,
@@ -261,7 +261,7 @@ fn position(state: &str) -> u64 {
     order.iter().position(|name| *name == state).map_or(0, |at| at as u64 + 1)
 }
 
-struct Display {
+struct ProgressDisplay {
     bars: MultiProgress,
     overall: ProgressBar,
     verify: ProgressBar,
@@ -275,7 +275,7 @@ fn set_message_if_changed(bar: &ProgressBar, text: &str) {
     }
 }
 
-impl Display {
+impl ProgressDisplay {
     fn new() -> Self {
         let bars = MultiProgress::new();
         let line = || {
@@ -320,7 +320,7 @@ impl Display {
     }
 }
 
-impl Drop for Display {
+impl Drop for ProgressDisplay {
     fn drop(&mut self) {
         self.overall.abandon();
         self.verify.abandon();
@@ -336,7 +336,7 @@ mod tests {
     use serde_json::json;
 
     fn check(service: &Value, tasks: Value) -> ServiceProgress {
-        progress(service, tasks.as_array().unwrap().iter())
+        compute_progress(service, tasks.as_array().unwrap().iter())
     }
 
     fn replicated(replicas: u64, policy: Value) -> Value {
@@ -351,7 +351,7 @@ mod tests {
             {"Slot": 1, "DesiredState": "shutdown", "Status": {"State": "failed"}},
         ]);
         let progress = check(&replicated(2, Value::Null), tasks);
-        assert_eq!((progress.wanted, progress.running, progress.reached()), (2, 1, false));
+        assert_eq!((progress.wanted, progress.running, progress.has_converged()), (2, 1, false));
         assert_eq!(progress.slots["000000002"], (3, "no suitable node".into()));
         assert_eq!((progress.error.as_deref(), progress.ended), (Some("no suitable node"), None));
     }
@@ -367,7 +367,7 @@ mod tests {
             {"JobIteration": {"Index": 1}, "Slot": 1, "DesiredState": "complete", "Status": {"State": "running"}},
         ]);
         let progress = check(&service, tasks);
-        assert_eq!((progress.wanted, progress.over, progress.is_job, progress.reached()), (3, 1, true, false));
+        assert_eq!((progress.wanted, progress.over, progress.is_job, progress.has_converged()), (3, 1, true, false));
         assert_eq!(progress.line(), "job progress: 1 out of 3 complete, 1 active");
     }
 
@@ -376,14 +376,14 @@ mod tests {
         let ended = |state: &str, desired: &str| json!([{"Slot": 1, "CreatedAt": "1", "DesiredState": desired, "Status": {"State": state, "Err": "why"}}]);
         for condition in ["none", "on-failure"] {
             let service = replicated(1, json!({ "Condition": condition }));
-            assert!(check(&service, ended("complete", "shutdown")).reached(), "{condition}");
+            assert!(check(&service, ended("complete", "shutdown")).has_converged(), "{condition}");
         }
         let any = replicated(1, json!({"Condition": "any"}));
-        assert!(!check(&any, ended("complete", "running")).reached(), "the next one is still to be made");
+        assert!(!check(&any, ended("complete", "running")).has_converged(), "the next one is still to be made");
         let mut tasks = ended("complete", "shutdown");
         let next = json!({"Slot": 1, "CreatedAt": "2", "DesiredState": "ready", "Status": {"State": "new"}});
         tasks.as_array_mut().unwrap().push(next);
-        assert!(!check(&any, tasks).reached(), "another one follows");
+        assert!(!check(&any, tasks).has_converged(), "another one follows");
     }
 
     #[test]
@@ -401,9 +401,9 @@ mod tests {
         let task =
             |node: &str, state: &str| json!({"NodeID": node, "DesiredState": "running", "Status": {"State": state}});
         let mut service = json!({"Spec": {"Mode": {"Global": {}}}});
-        assert!(!check(&service, json!([task("a", "running"), task("b", "starting")])).reached());
+        assert!(!check(&service, json!([task("a", "running"), task("b", "starting")])).has_converged());
         let both = json!([task("a", "running"), task("b", "running")]);
-        assert!(check(&service, both.clone()).reached() && !check(&service, both.clone()).partial);
+        assert!(check(&service, both.clone()).has_converged() && !check(&service, both.clone()).partial);
         assert!(check(&service, json!([])).partial, "nothing is planned yet");
         service["UpdateStatus"] = json!({"State": "updating"});
         assert!(check(&service, both).partial, "the update may still get to other nodes");
@@ -415,7 +415,7 @@ mod tests {
     #[test]
     fn a_slot_that_is_gone_loses_its_bar() {
         let running = |slot: u64| json!({"Slot": slot, "DesiredState": "running", "Status": {"State": "running"}});
-        let display = Display::new();
+        let display = ProgressDisplay::new();
         for (replicas, expect) in [(3, 3), (2, 2), (BARS_MAX as u64 + 1, 0)] {
             let progress = check(&replicated(replicas, json!({})), (1..=replicas).map(running).collect());
             display.show("", &progress);

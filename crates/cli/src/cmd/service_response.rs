@@ -1,19 +1,19 @@
 //! Helpers for the daemon's responses about services.
 
 use crate::cell::text;
-use crate::client::segment;
+use crate::client::encode_segment;
 use crate::{Client, Outcome};
 use serde_json::Value;
 
-pub(crate) fn warn(answer: &Value) {
+pub(crate) fn print_warnings(answer: &Value) {
     for warning in answer["Warnings"].as_array().into_iter().flatten() {
         eprintln!("{}", text(warning));
     }
 }
 
 /// Fetches a service's ID, version and spec.
-pub(super) async fn read(client: &Client, name: &str) -> Outcome<(String, String, Value)> {
-    let service = client.get(&format!("/services/{}", segment(name))).await?;
+pub(super) async fn fetch_spec(client: &Client, name: &str) -> Outcome<(String, String, Value)> {
+    let service = client.get(&format!("/services/{}", encode_segment(name))).await?;
     Ok((text(&service["ID"]), service["Version"]["Index"].to_string(), service["Spec"].clone()))
 }
 

@@ -2,11 +2,11 @@
 
 use super::service_progress::converge;
 use crate::cell::text;
-use crate::client::{filters, query, segment};
+use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::service::{Rollback, Runs};
 use crate::format::Listing;
-use crate::output::emit;
-use crate::{Client, Failure, Outcome, human, raw, stream};
+use crate::output::write_stream;
+use crate::{Client, Failure, Outcome, humanize, raw_format, stream};
 use anyhow::{Context, anyhow};
 use serde_json::{Value, json};
 use skep_model::Timestamp;
@@ -21,19 +21,19 @@ const INCOMPLETE_LOGS_PREFIX: &[u8] = b"warning: incomplete log stream";
 /// Longer lines of TTY output are printed in chunks.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
-async fn read(client: &Client, name: &str) -> Outcome<Value> {
-    client.get(&format!("/services/{}", segment(name))).await
+async fn fetch_service(client: &Client, name: &str) -> Outcome<Value> {
+    client.get(&format!("/services/{}", encode_segment(name))).await
 }
 
-fn runs(service: &Value) -> &[Value] {
+fn job_runs(service: &Value) -> &[Value] {
     service["Skep"]["Schedule"]["Runs"].as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Runs a job now, and exits with its exit code.
 pub(super) async fn run(client: &Client, flags: &Rollback) -> Outcome {
     let name = &flags.service;
-    let before = read(client, &flags.service).await?;
-    client.post(&format!("/services/{}/run", segment(name)), Value::Null).await?;
+    let before = fetch_service(client, &flags.service).await?;
+    client.post(&format!("/services/{}/run", encode_segment(name)), Value::Null).await?;
     println!("{name}");
     if flags.convergence.detach {
         return Ok(());
@@ -41,10 +41,10 @@ pub(super) async fn run(client: &Client, flags: &Rollback) -> Outcome {
     if before["Skep"]["Schedule"].is_null() {
         return converge(client, &text(&before["ID"]), flags.convergence.quiet).await;
     }
-    let last = runs(&before).iter().filter_map(|run| run["Number"].as_u64()).max().unwrap_or(0);
+    let last = job_runs(&before).iter().filter_map(|run| run["Number"].as_u64()).max().unwrap_or(0);
     loop {
-        let service = read(client, name).await?;
-        let own = runs(&service).iter().find(|run| run["Number"].as_u64() > Some(last));
+        let service = fetch_service(client, name).await?;
+        let own = job_runs(&service).iter().find(|run| run["Number"].as_u64() > Some(last));
         if let Some(run) = own.filter(|run| run["Result"] != "running") {
             if !flags.convergence.quiet {
                 println!("run {}: {}", run["Number"], result(run));
@@ -64,12 +64,12 @@ fn result(run: &Value) -> String {
 }
 
 pub(super) async fn list(client: &Client, flags: &Runs) -> Outcome {
-    let service = read(client, &flags.service).await?;
+    let service = fetch_service(client, &flags.service).await?;
     if service["Skep"]["Schedule"].is_null() {
         return Err(anyhow!("service {} has no schedule: skep service ps lists its tasks", flags.service).into());
     }
     if let Some(number) = flags.logs {
-        return logs(client, &service, number).await;
+        return print_run_logs(client, &service, number).await;
     }
     let nodes = client.get("/nodes").await?;
     let row = |run: &Value| {
@@ -80,7 +80,7 @@ pub(super) async fn list(client: &Client, flags: &Runs) -> Outcome {
         let node = nodes.as_array().into_iter().flatten().find(|node| node["ID"] == run["NodeID"]);
         json!({
             "Run": run["Number"].as_u64().filter(|number| *number > 0).map(|number| number.to_string()).unwrap_or_default(),
-            "Due": time("Due").map(|due| human::rfc3339_of_seconds(due.as_secs())).unwrap_or_default(),
+            "Due": time("Due").map(|due| humanize::rfc3339_of_seconds(due.as_secs())).unwrap_or_default(),
             "Took": took.unwrap_or_default(), "Node": node.map(|node| text(&node["Description"]["Hostname"])).unwrap_or_default(),
             "ExitCode": run["ExitCode"].as_i64().map(|code| code.to_string()).unwrap_or_default(), "Result": result(run),
         })
@@ -93,14 +93,19 @@ pub(super) async fn list(client: &Client, flags: &Runs) -> Outcome {
         ("ExitCode", "EXIT CODE"),
         ("Result", "RESULT"),
     ];
-    Listing { columns: &columns, rows: runs(&service).iter().rev().map(row).collect(), id: "Run", formats: raw::NONE }
-        .print(&flags.format, false)
+    Listing {
+        columns: &columns,
+        rows: job_runs(&service).iter().rev().map(row).collect(),
+        id: "Run",
+        formats: raw_format::NONE,
+    }
+    .print(&flags.format, false)
 }
 
 /// Prints the output of a run's tasks, one after the other.
-async fn logs(client: &Client, service: &Value, number: u64) -> Outcome {
+async fn print_run_logs(client: &Client, service: &Value, number: u64) -> Outcome {
     let given = [format!("service={}", text(&service["ID"]))];
-    let tasks = client.get(&format!("/tasks{}", query(&[("filters", &filters(&given)?)]))).await?;
+    let tasks = client.get(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
     let mut tasks: Vec<&Value> =
         tasks.as_array().into_iter().flatten().filter(|task| task["JobIteration"]["Index"] == number).collect();
     if tasks.is_empty() {
@@ -139,14 +144,14 @@ async fn print_output(client: &Client, task: &Value) -> Outcome<Option<String>> 
             let mut line = Vec::new();
             (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await.context("the output broke off")?;
             let (output, error) = split_error_frame(&line);
-            emit(1, output)?;
+            write_stream(1, output)?;
             if error.is_some() {
-                return Ok(error.map(reason_of));
+                return Ok(error.map(parse_error_reason));
             }
         } else {
-            match stream::Frames::new(&mut reader).next().await?.context("the output broke off")? {
-                (ERROR_STREAM, message) => return Ok(Some(reason_of(&message))),
-                (number, data) => emit(number, &data)?,
+            match stream::FrameReader::new(&mut reader).next().await?.context("the output broke off")? {
+                (ERROR_STREAM, message) => return Ok(Some(parse_error_reason(&message))),
+                (number, data) => write_stream(number, &data)?,
             }
         }
     }
@@ -166,7 +171,7 @@ fn split_error_frame(line: &[u8]) -> (&[u8], Option<&[u8]>) {
     }
 }
 
-fn reason_of(message: &[u8]) -> String {
+fn parse_error_reason(message: &[u8]) -> String {
     let message = String::from_utf8_lossy(message);
     message.split_once("following reasons: ").map_or(&*message, |(_, reasons)| reasons).trim().to_owned()
 }
@@ -179,7 +184,7 @@ mod tests {
     fn the_daemons_error_is_found_after_a_terminals_output() {
         let line = b"done\x03\0\0\0\0\0\0\x40warning: incomplete log stream. for the following reasons: node down";
         let (output, error) = split_error_frame(line);
-        assert_eq!((output, error.map(reason_of)), (&b"done"[..], Some("node down".to_owned())));
+        assert_eq!((output, error.map(parse_error_reason)), (&b"done"[..], Some("node down".to_owned())));
         assert_eq!(split_error_frame(b"\x03\0\0\0 binary output\n").1, None);
     }
 }

@@ -3,11 +3,11 @@
 use super::conflict_retry::retry_on_conflict;
 use super::for_each;
 use super::service_progress::converge;
-use super::service_response::{read, warn};
-use super::service_update::{replace_tasks, set_count};
+use super::service_response::{fetch_spec, print_warnings};
+use super::service_update::{replace_tasks, set_replicas};
 use crate::client::query;
 use crate::flags::service::{Scale, Services};
-use crate::flags::service_settings::Convergence;
+use crate::flags::service_settings::ConvergenceFlags;
 use crate::{Client, Outcome};
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
@@ -20,13 +20,13 @@ pub(crate) async fn scale(client: &Client, flags: &Scale) -> Outcome {
     if let Some(target) = flags.targets.iter().find(|target| !target.contains('=')) {
         return Err(anyhow!("invalid scale specifier '{target}'. See 'skep service scale --help'.").into());
     }
-    let convergence = Convergence { detach: flags.detach, quiet: false };
-    change_each(client, &flags.targets, &convergence, |target, spec| {
+    let convergence = ConvergenceFlags { detach: flags.detach, quiet: false };
+    update_services(client, &flags.targets, &convergence, |target, spec| {
         let (name, replicas) = target.split_once('=').unwrap_or((target, ""));
         let count: u64 = replicas
             .parse()
             .map_err(|_| anyhow!("{name}: invalid replicas value {replicas}: it must be a whole number"))?;
-        set_count(spec, count)
+        set_replicas(spec, count)
             .ok_or_else(|| anyhow!("{name}: scale can only be used with replicated or replicated-job mode"))?;
         Ok(format!("{name} scaled to {count}"))
     })
@@ -34,7 +34,7 @@ pub(crate) async fn scale(client: &Client, flags: &Scale) -> Outcome {
 }
 
 pub(crate) async fn restart(client: &Client, flags: &Services) -> Outcome {
-    change_each(client, &flags.services, &flags.convergence, |name, spec| {
+    update_services(client, &flags.services, &flags.convergence, |name, spec| {
         replace_tasks(spec);
         Ok(name.to_owned())
     })
@@ -42,7 +42,7 @@ pub(crate) async fn restart(client: &Client, flags: &Services) -> Outcome {
 }
 
 pub(crate) async fn stop(client: &Client, flags: &Services) -> Outcome {
-    change_each(client, &flags.services, &flags.convergence, |name, spec| {
+    update_services(client, &flags.services, &flags.convergence, |name, spec| {
         apply_stop(name, spec)?;
         Ok(name.to_owned())
     })
@@ -50,7 +50,7 @@ pub(crate) async fn stop(client: &Client, flags: &Services) -> Outcome {
 }
 
 pub(crate) async fn start(client: &Client, flags: &Services) -> Outcome {
-    change_each(client, &flags.services, &flags.convergence, |name, spec| {
+    update_services(client, &flags.services, &flags.convergence, |name, spec| {
         apply_start(name, spec)?;
         Ok(name.to_owned())
     })
@@ -60,10 +60,10 @@ pub(crate) async fn start(client: &Client, flags: &Services) -> Outcome {
 /// Edits the spec of each service, then waits for the changed ones to converge. Continues after errors, and fails at
 /// the end if any occurred. `edit` receives the argument (`NAME` or `NAME=VALUE`) and the spec, and returns the line to
 /// print.
-async fn change_each(
+async fn update_services(
     client: &Client,
     given: &[String],
-    convergence: &Convergence,
+    convergence: &ConvergenceFlags,
     edit: impl Fn(&str, &mut Value) -> Result<String>,
 ) -> Outcome {
     let changed = RefCell::new(Vec::new());
@@ -71,9 +71,11 @@ async fn change_each(
     let edit = &edit;
     let all_changed = for_each(given, |text| async move {
         let (id, line) = retry_on_conflict(|| async move {
-            let (id, version, mut spec) = read(client, text.split('=').next().unwrap_or(text)).await?;
+            let (id, version, mut spec) = fetch_spec(client, text.split('=').next().unwrap_or(text)).await?;
             let line = edit(text, &mut spec)?;
-            warn(&client.post(&format!("/services/{id}/update{}", query(&[("version", &version)])), spec).await?);
+            print_warnings(
+                &client.post(&format!("/services/{id}/update{}", query(&[("version", &version)])), spec).await?,
+            );
             Ok((id, line))
         })
         .await?;
@@ -133,11 +135,11 @@ fn apply_start(name: &str, spec: &mut Value) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Failure, fake};
+    use crate::{Failure, fake_daemon};
 
     #[tokio::test]
     async fn a_service_that_is_missing_keeps_no_other_from_being_scaled() {
-        let (client, seen) = fake::daemon(|request| match request {
+        let (client, seen) = fake_daemon::daemon(|request| match request {
             "GET /services/nosuch" => (404, "", json!({"message": "service nosuch not found"}).to_string()),
             get if get.starts_with("GET /services/") => {
                 let id = get.trim_start_matches("GET /services/");

@@ -3,16 +3,16 @@
 use super::create::health;
 use crate::Client;
 use crate::cell::text;
-use crate::client::segment;
+use crate::client::encode_segment;
 use crate::flags::service::Create;
-use crate::flags::service_settings::Common;
+use crate::flags::service_settings::CommonFlags;
 use crate::{Outcome, parse};
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
 
 /// Builds the body of `POST /services/create`, without secrets and configs.
-pub(crate) fn spec(flags: &Create) -> Result<Value> {
-    flags.constraint.iter().try_for_each(|text| parse::constraint(text))?;
+pub(crate) fn build_spec(flags: &Create) -> Result<Value> {
+    flags.constraint.iter().try_for_each(|text| parse::check_constraint(text))?;
     let mut spec = json!({
         "Name": flags.name,
         "Labels": parse::labels(&flags.label)?,
@@ -21,7 +21,7 @@ pub(crate) fn spec(flags: &Create) -> Result<Value> {
                 "Image": flags.words[0],
                 "Labels": parse::labels(&flags.container_label)?,
                 "Env": parse::environment(&flags.env, &flags.env_file)?,
-                "Hosts": flags.host.iter().map(|h| host(h)).collect::<Result<Vec<_>>>()?,
+                "Hosts": flags.host.iter().map(|h| parse_extra_host(h)).collect::<Result<Vec<_>>>()?,
                 "Groups": flags.group,
                 "Mounts": flags.mount.iter().map(|m| parse::mount(m)).collect::<Result<Vec<_>>>()?,
                 "DNSConfig": {"Nameservers": flags.dns, "Options": flags.dns_option, "Search": flags.dns_search},
@@ -30,17 +30,17 @@ pub(crate) fn spec(flags: &Create) -> Result<Value> {
                 "Sysctls": parse::sysctls(&flags.sysctl)?,
                 "Ulimits": flags.ulimit.iter().map(|u| parse::ulimit(u)).collect::<Result<Vec<_>>>()?,
             },
-            "Placement": {"Constraints": flags.constraint, "Preferences": preferences(&flags.placement_pref)?},
-            "Networks": flags.network.iter().map(|n| network(n)).collect::<Result<Vec<_>>>()?,
+            "Placement": {"Constraints": flags.constraint, "Preferences": parse_preferences(&flags.placement_pref)?},
+            "Networks": flags.network.iter().map(|n| parse_network(n)).collect::<Result<Vec<_>>>()?,
             "ForceUpdate": 0,
         },
-        "Mode": mode(flags)?,
+        "Mode": service_mode(flags)?,
         "EndpointSpec": {"Mode": "vip", "Ports": ports(&flags.publish)?},
     });
     if flags.words.len() > 1 {
         spec["TaskTemplate"]["ContainerSpec"]["Args"] = flags.words[1..].into();
     }
-    let reserved = generic_resources(&flags.generic_resource)?;
+    let reserved = parse_generic_resources(&flags.generic_resource)?;
     if !reserved.is_empty() {
         spec["TaskTemplate"]["Resources"]["Reservations"]["GenericResources"] = reserved.into();
     }
@@ -59,7 +59,7 @@ pub(crate) fn spec(flags: &Create) -> Result<Value> {
 }
 
 /// Parses generic resource reservations such as `gpu=2`.
-pub(crate) fn generic_resources(given: &[String]) -> Result<Vec<Value>> {
+pub(crate) fn parse_generic_resources(given: &[String]) -> Result<Vec<Value>> {
     let one = |text: &String| {
         let (kind, count) = text
             .split_once('=')
@@ -75,7 +75,7 @@ pub(crate) fn generic_resources(given: &[String]) -> Result<Vec<Value>> {
     given.iter().map(one).collect()
 }
 
-fn mode(flags: &Create) -> Result<Value> {
+fn service_mode(flags: &Create) -> Result<Value> {
     let replicas = flags.replicas;
     if replicas.is_some() && matches!(flags.mode.as_str(), "global" | "global-job") {
         bail!("replicas can only be used with replicated or replicated-job mode");
@@ -101,11 +101,11 @@ fn mode(flags: &Create) -> Result<Value> {
 }
 
 /// Converts `name:ip` to the /etc/hosts format `ip name`.
-pub(crate) fn host(text: &str) -> Result<String> {
+pub(crate) fn parse_extra_host(text: &str) -> Result<String> {
     parse::extra_host(text).map(|(name, ip)| format!("{ip} {name}"))
 }
 
-pub(crate) fn preferences(given: &[String]) -> Result<Vec<Value>> {
+pub(crate) fn parse_preferences(given: &[String]) -> Result<Vec<Value>> {
     given
         .iter()
         .map(|text| match text.split_once('=') {
@@ -118,12 +118,12 @@ pub(crate) fn preferences(given: &[String]) -> Result<Vec<Value>> {
 }
 
 /// Parses a `--network` value: `name`, or `name=x,alias=y,driver-opt=k=v`.
-pub(crate) fn network(text: &str) -> Result<Value> {
+pub(crate) fn parse_network(text: &str) -> Result<Value> {
     if !text.contains('=') {
         return Ok(json!({"Target": text}));
     }
     let mut network = json!({"Aliases": [], "DriverOpts": {}});
-    for (key, value) in parse::fields(text)? {
+    for (key, value) in parse::key_value_fields(text)? {
         match key.as_str() {
             "name" => network["Target"] = value.into(),
             "alias" => {
@@ -150,12 +150,12 @@ pub(crate) fn ports(given: &[String]) -> Result<Vec<Value>> {
 }
 
 /// Applies the flags that `create` and `update` share.
-pub(crate) fn apply(spec: &mut Value, flags: &Common) -> Result<()> {
+pub(crate) fn apply(spec: &mut Value, flags: &CommonFlags) -> Result<()> {
     super::service_extensions::apply(spec, &flags.own);
     if let Some(mode) = &flags.endpoint_mode {
         spec["EndpointSpec"]["Mode"] = mode.clone().into();
     }
-    container(&mut spec["TaskTemplate"]["ContainerSpec"], flags)?;
+    apply_container_flags(&mut spec["TaskTemplate"]["ContainerSpec"], flags)?;
     let task = &mut spec["TaskTemplate"];
     let cpus = |text: &Option<String>| text.as_deref().map(parse::nano_cpus).transpose();
     let bytes = |text: &Option<String>| text.as_deref().map(parse::bytes).transpose();
@@ -185,7 +185,7 @@ pub(crate) fn apply(spec: &mut Value, flags: &Common) -> Result<()> {
     if let Some(limit) = flags.replicas_max_per_node {
         task["Placement"]["MaxReplicas"] = limit.into();
     }
-    log_driver(task, flags);
+    apply_log_flags(task, flags);
     change_config(
         spec,
         "UpdateConfig",
@@ -215,7 +215,7 @@ pub(crate) fn apply(spec: &mut Value, flags: &Common) -> Result<()> {
 
 /// Applies `--log-driver` and `--log-opt`. Setting a driver resets the options. Otherwise the options are merged into
 /// the existing ones.
-fn log_driver(task: &mut Value, flags: &Common) {
+fn apply_log_flags(task: &mut Value, flags: &CommonFlags) {
     match &flags.log_driver {
         Some(driver) => task["LogDriver"] = json!({"Name": driver, "Options": {}}),
         None if flags.log_opt.is_empty() => return,
@@ -239,7 +239,7 @@ fn change_config(spec: &mut Value, name: &str, fields: &[(&str, Option<Value>)])
     }
 }
 
-fn container(container: &mut Value, flags: &Common) -> Result<()> {
+fn apply_container_flags(container: &mut Value, flags: &CommonFlags) -> Result<()> {
     if let Some(entrypoint) = &flags.entrypoint {
         container["Command"] = split_words(entrypoint).into();
     }
@@ -300,14 +300,14 @@ pub(crate) fn split_words(text: &str) -> Vec<String> {
 
 /// Parses a secret or config reference (`name`, or `source=x,target=y,uid=..,gid=..,mode=..`) and looks up the object's
 /// ID.
-pub(crate) async fn file_reference(client: &Client, given: &str, kind: &str) -> Outcome<Value> {
+pub(crate) async fn resolve_file_reference(client: &Client, given: &str, kind: &str) -> Outcome<Value> {
     let mut source = given.to_owned();
     let mut target = String::new();
     let mut uid = "0".to_owned();
     let mut gid = "0".to_owned();
     let mut mode = 0o444;
     if given.contains('=') {
-        for (key, value) in parse::fields(given)? {
+        for (key, value) in parse::key_value_fields(given)? {
             match key.as_str() {
                 "source" | "src" => source = value,
                 "target" => target = value,
@@ -323,7 +323,7 @@ pub(crate) async fn file_reference(client: &Client, given: &str, kind: &str) -> 
     if target.is_empty() {
         target = if kind == "config" { format!("/{source}") } else { source.clone() };
     }
-    let object = client.get(&format!("/{kind}s/{}", segment(&source))).await?;
+    let object = client.get(&format!("/{kind}s/{}", encode_segment(&source))).await?;
     let (id_field, name_field) = if kind == "config" { ("ConfigID", "ConfigName") } else { ("SecretID", "SecretName") };
     Ok(json!({
         id_field: text(&object["ID"]), name_field: text(&object["Spec"]["Name"]),
@@ -365,7 +365,7 @@ mod tests {
     #[test]
     fn update_flags_fill_the_other_defaults_in() {
         let mut spec = json!({});
-        apply(&mut spec, &Common { update_delay: Some("10s".into()), ..Common::default() }).unwrap();
+        apply(&mut spec, &CommonFlags { update_delay: Some("10s".into()), ..CommonFlags::default() }).unwrap();
         assert_eq!(spec["UpdateConfig"]["Delay"], 10_000_000_000_i64);
         assert_eq!(spec["UpdateConfig"]["Parallelism"], 1);
         assert!(spec["RollbackConfig"].is_null());
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn networks_with_aliases() {
-        assert_eq!(network("app").unwrap(), json!({"Target": "app"}));
-        assert_eq!(network("name=app,alias=db").unwrap()["Aliases"], json!(["db"]));
+        assert_eq!(parse_network("app").unwrap(), json!({"Target": "app"}));
+        assert_eq!(parse_network("name=app,alias=db").unwrap()["Aliases"], json!(["db"]));
     }
 }

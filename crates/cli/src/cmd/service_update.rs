@@ -1,10 +1,11 @@
 //! `service update`: applies the add and remove flags to an existing spec. Its only I/O is looking up objects by name.
 
 use super::service_spec::{
-    apply, change_map, file_reference, generic_resources, host, network, ports, preferences, split_words,
+    apply, change_map, parse_extra_host, parse_generic_resources, parse_network, parse_preferences, ports,
+    resolve_file_reference, split_words,
 };
 use crate::cell::text;
-use crate::client::segment;
+use crate::client::encode_segment;
 use crate::flags::service_update::Update;
 use crate::{Client, Outcome, parse};
 use anyhow::anyhow;
@@ -14,10 +15,10 @@ use serde_json::Value;
 ///
 /// # Errors
 /// A value is malformed, or a named object does not exist.
-pub(crate) async fn edit(client: &Client, spec: &mut Value, flags: &Update) -> Outcome {
+pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags: &Update) -> Outcome {
     apply(spec, &flags.common)?;
     if let Some(replicas) = flags.replicas {
-        set_count(spec, replicas)
+        set_replicas(spec, replicas)
             .ok_or_else(|| anyhow!("replicas can only be used with replicated or replicated-job mode"))?;
     }
     if let Some(limit) = flags.max_concurrent {
@@ -38,19 +39,19 @@ pub(crate) async fn edit(client: &Client, spec: &mut Value, flags: &Update) -> O
     if let Some(args) = &flags.args {
         task["ContainerSpec"]["Args"] = split_words(args).into();
     }
-    container(&mut task["ContainerSpec"], flags)?;
-    flags.constraint_add.iter().try_for_each(|text| parse::constraint(text))?;
+    update_container_spec(&mut task["ContainerSpec"], flags)?;
+    flags.constraint_add.iter().try_for_each(|text| parse::check_constraint(text))?;
     change_string_list(&mut task["Placement"]["Constraints"], &flags.constraint_add, &flags.constraint_rm);
     let preference = |entry: &Value| format!("spread={}", text(&entry["Spread"]["SpreadDescriptor"]));
     change_list(
         &mut task["Placement"]["Preferences"],
-        preferences(&flags.placement_pref_add)?,
+        parse_preferences(&flags.placement_pref_add)?,
         &flags.placement_pref_rm,
         preference,
     );
     change_list(
         &mut task["Resources"]["Reservations"]["GenericResources"],
-        generic_resources(&flags.generic_resource_add)?,
+        parse_generic_resources(&flags.generic_resource_add)?,
         &flags.generic_resource_rm,
         |entry| text(&entry["DiscreteResourceSpec"]["Kind"]),
     );
@@ -60,18 +61,18 @@ pub(crate) async fn edit(client: &Client, spec: &mut Value, flags: &Update) -> O
     ] {
         let mut added = Vec::new();
         for given in add {
-            added.push(file_reference(client, given, kind).await?);
+            added.push(resolve_file_reference(client, given, kind).await?);
         }
         change_list(&mut task["ContainerSpec"][list], added, remove, |entry| text(&entry[name]));
     }
-    networks(client, &mut task["Networks"], flags).await?;
-    published(&mut spec["EndpointSpec"]["Ports"], flags)?;
+    update_networks(client, &mut task["Networks"], flags).await?;
+    update_published_ports(&mut spec["EndpointSpec"]["Ports"], flags)?;
     Ok(())
 }
 
 /// Applies `--publish-add` and `--publish-rm`. A target port can be published more than once, and removing it removes
 /// all its entries.
-fn published(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
+fn update_published_ports(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
     let target = |port: &Value| format!("{}/{}", port["TargetPort"], text(&port["Protocol"]));
     let removed: Vec<String> = ports(&flags.publish_rm)?.iter().map(target).collect();
     change_list(list, Vec::new(), &removed, target);
@@ -81,7 +82,7 @@ fn published(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
 }
 
 /// Applies the add and remove flags for the container spec's lists and maps.
-fn container(spec: &mut Value, flags: &Update) -> anyhow::Result<()> {
+fn update_container_spec(spec: &mut Value, flags: &Update) -> anyhow::Result<()> {
     change_map(&mut spec["Labels"], &flags.container_label_add, &flags.container_label_rm);
     change_map(&mut spec["Sysctls"], &flags.sysctl_add, &flags.sysctl_rm);
     let environment = parse::environment(&flags.env_add, &[])?.into_iter().map(Value::from).collect();
@@ -101,12 +102,12 @@ fn container(spec: &mut Value, flags: &Update) -> anyhow::Result<()> {
             change_string_list(&mut spec["DNSConfig"][field], add, remove);
         }
     }
-    capabilities(spec, flags);
-    hosts(&mut spec["Hosts"], flags)
+    update_capabilities(spec, flags);
+    update_hosts(&mut spec["Hosts"], flags)
 }
 
 /// Applies `--cap-add` and `--cap-drop`. Each removes the capability from the other list, and adding takes precedence.
-fn capabilities(spec: &mut Value, flags: &Update) {
+fn update_capabilities(spec: &mut Value, flags: &Update) {
     let name = |given: &str| {
         let name = given.to_ascii_uppercase();
         if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
@@ -122,13 +123,13 @@ fn capabilities(spec: &mut Value, flags: &Update) {
 }
 
 /// Applies `--host-add` and `--host-rm`. Entries are stored as `IP name`, and removed by `name:IP` or by name alone.
-fn hosts(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
+fn update_hosts(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
     let is_removed = |entry: &String| {
         let (ip, name) = entry.split_once(' ').unwrap_or((entry, ""));
         flags.host_rm.iter().any(|given| given == name || *given == format!("{name}:{ip}"))
     };
     let removed: Vec<String> = list.as_array().into_iter().flatten().map(text).filter(is_removed).collect();
-    let added = flags.host_add.iter().map(|given| host(given)).collect::<anyhow::Result<Vec<_>>>()?;
+    let added = flags.host_add.iter().map(|given| parse_extra_host(given)).collect::<anyhow::Result<Vec<_>>>()?;
     change_string_list(list, &added, &removed);
     Ok(())
 }
@@ -140,7 +141,7 @@ pub(super) fn replace_tasks(spec: &mut Value) {
 }
 
 /// Sets the number of replicas, or a job's total completions. Returns `None` for global modes.
-pub(crate) fn set_count(spec: &mut Value, count: u64) -> Option<()> {
+pub(crate) fn set_replicas(spec: &mut Value, count: u64) -> Option<()> {
     for (mode, field) in [("Replicated", "Replicas"), ("ReplicatedJob", "TotalCompletions")] {
         if !spec["Mode"][mode].is_null() {
             spec["Mode"][mode][field] = count.into();
@@ -169,14 +170,14 @@ fn change_list(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl F
     *list = entries.into();
 }
 
-async fn networks(client: &Client, list: &mut Value, flags: &Update) -> Outcome {
+async fn update_networks(client: &Client, list: &mut Value, flags: &Update) -> Outcome {
     let mut removed = Vec::new();
     for name in &flags.network_rm {
         // Stored targets are ids.
-        removed.push(text(&client.get(&format!("/networks/{}", segment(name))).await?["Id"]));
+        removed.push(text(&client.get(&format!("/networks/{}", encode_segment(name))).await?["Id"]));
         removed.push(name.clone());
     }
-    let added = flags.network_add.iter().map(|n| network(n)).collect::<anyhow::Result<_>>()?;
+    let added = flags.network_add.iter().map(|n| parse_network(n)).collect::<anyhow::Result<_>>()?;
     change_list(list, added, &removed, |entry| text(&entry["Target"]));
     Ok(())
 }
@@ -200,7 +201,7 @@ mod tests {
     fn check(flags: &[&str], mut spec: Value, expect: &Value) {
         let words = ["skep", "service", "update"].iter().chain(flags).chain(&["web"]);
         let Verb::Service(Service::Update(parsed)) = Skep::read(words).unwrap().verb else { panic!("{flags:?}") };
-        container(&mut spec, &parsed).unwrap();
+        update_container_spec(&mut spec, &parsed).unwrap();
         spec.as_object_mut().unwrap().retain(|_, value| !value.is_null());
         assert_eq!(&spec, expect, "{flags:?}");
     }
@@ -239,7 +240,7 @@ mod tests {
             let words = ["skep", "service", "update"].iter().chain(flags).chain(&["web"]);
             let Verb::Service(Service::Update(parsed)) = Skep::read(words).unwrap().verb else { panic!("{flags:?}") };
             let mut list = all(before).into();
-            published(&mut list, &parsed).unwrap();
+            update_published_ports(&mut list, &parsed).unwrap();
             assert_eq!(list, Value::from(all(expect)), "{flags:?}");
         };
         check(&["--publish-add=81:80"], &["80:80"], &["80:80", "81:80"]);

@@ -26,7 +26,7 @@ pub(crate) async fn dispatch(client: &Client, verb: Swarm) -> Outcome {
 
 async fn init(client: &Client, flags: &Init) -> Outcome {
     let mut spec = json!({});
-    apply(&mut spec, &flags.settings)?;
+    apply_settings(&mut spec, &flags.settings)?;
     spec["EncryptionConfig"]["AutoLockManagers"] = flags.autolock.into();
     let body = json!({
         "ListenAddr": flags.listen_addr,
@@ -45,14 +45,14 @@ async fn init(client: &Client, flags: &Init) -> Outcome {
     print_join_command(client, "worker").await?;
     println!("To add a manager to this swarm, run 'skep swarm join-token manager' and follow the instructions.\n");
     if flags.autolock {
-        swarm_lock::print_key(&swarm_lock::read_key(client).await?);
+        swarm_lock::print_key(&swarm_lock::fetch_unlock_key(client).await?);
     }
     Ok(())
 }
 
-fn apply(spec: &mut Value, settings: &Settings) -> anyhow::Result<()> {
+fn apply_settings(spec: &mut Value, settings: &Settings) -> anyhow::Result<()> {
     if !settings.external_ca.is_empty() {
-        spec["CAConfig"]["ExternalCAs"] = swarm_ca::external_cas(&settings.external_ca)?.into();
+        spec["CAConfig"]["ExternalCAs"] = swarm_ca::parse_external_cas(&settings.external_ca)?.into();
     }
     if let Some(expiry) = &settings.cert_expiry {
         spec["CAConfig"]["NodeCertExpiry"] = parse::duration_ns(expiry)?.into();
@@ -75,7 +75,7 @@ fn apply(spec: &mut Value, settings: &Settings) -> anyhow::Result<()> {
 async fn print_join_command(client: &Client, role: &str) -> Outcome {
     let swarm = client.get("/swarm").await?;
     let info = client.get("/info").await?;
-    let token = text(&swarm["JoinTokens"][capital_role(role)]);
+    let token = text(&swarm["JoinTokens"][capitalize_role(role)]);
     let node = text(&info["Swarm"]["NodeID"]);
     let managers = info["Swarm"]["RemoteManagers"].as_array().cloned().unwrap_or_default();
     let address = managers.iter().find(|m| text(&m["NodeID"]) == node).map(|m| text(&m["Addr"])).unwrap_or_default();
@@ -85,7 +85,7 @@ async fn print_join_command(client: &Client, role: &str) -> Outcome {
     Ok(())
 }
 
-fn capital_role(role: &str) -> &'static str {
+fn capitalize_role(role: &str) -> &'static str {
     if role == "manager" { "Manager" } else { "Worker" }
 }
 
@@ -119,7 +119,7 @@ async fn join_token(client: &Client, flags: &JoinToken) -> Outcome {
     }
     if flags.quiet {
         let swarm = client.get("/swarm").await?;
-        println!("{}", text(&swarm["JoinTokens"][capital_role(&flags.role)]));
+        println!("{}", text(&swarm["JoinTokens"][capitalize_role(&flags.role)]));
         return Ok(());
     }
     print_join_command(client, &flags.role).await
@@ -147,7 +147,7 @@ async fn leave(client: &Client, flags: &Leave) -> Outcome {
 async fn update(client: &Client, flags: &Update) -> Outcome {
     let swarm = client.get("/swarm").await?;
     let mut spec = swarm["Spec"].clone();
-    apply(&mut spec, &flags.settings)?;
+    apply_settings(&mut spec, &flags.settings)?;
     if let Some(autolock) = flags.autolock {
         spec["EncryptionConfig"]["AutoLockManagers"] = autolock.into();
     }
@@ -156,7 +156,7 @@ async fn update(client: &Client, flags: &Update) -> Outcome {
     println!("Swarm updated.");
     let was_locked = swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true;
     if flags.autolock == Some(true) && !was_locked {
-        swarm_lock::print_key(&swarm_lock::read_key(client).await?);
+        swarm_lock::print_key(&swarm_lock::fetch_unlock_key(client).await?);
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `swarm backup` and `swarm restore`: save the swarm's state to a file and restore it.
 
 use super::secret_text::{read_old_passphrases, read_passphrase};
-use super::swarm_lock::ask;
+use super::swarm_lock::prompt_secret;
 use crate::cell::text;
 use crate::client::{Payload, query};
 use crate::flags::swarm::{Backup, Restore};
@@ -41,7 +41,7 @@ pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
     let place = if is_output { "standard output".to_owned() } else { flags.file.display().to_string() };
     let said = format!("Swarm {} written to {place} ({} bytes, sealed with {with}).", text(&swarm["ID"]), bytes.len());
     if is_output {
-        crate::output::emit(1, &bytes)?;
+        crate::output::write_stream(1, &bytes)?;
         eprintln!("{said}");
         return Ok(());
     }
@@ -60,22 +60,22 @@ pub(crate) async fn restore(client: &Client, flags: &Restore) -> Outcome {
     let last = secrets.pop().context("a passphrase is needed")?;
     let backup = read_file(&flags.file).with_context(|| flags.file.display().to_string())?;
     for secret in secrets {
-        if let Ok(id) = restore_with(client, flags, &backup, &secret).await {
-            return print_restored(&id);
+        if let Ok(id) = restore_with_secret(client, flags, &backup, &secret).await {
+            return print_restore_message(&id);
         }
     }
-    let id = restore_with(client, flags, &backup, &last).await?;
-    print_restored(&id)
+    let id = restore_with_secret(client, flags, &backup, &last).await?;
+    print_restore_message(&id)
 }
 
-fn print_restored(id: &str) -> Outcome {
+fn print_restore_message(id: &str) -> Outcome {
     println!("Swarm restored: current node ({id}) is its only manager.");
     println!("Other managers of before are not members any more: let them leave, and join again.");
     Ok(())
 }
 
 /// Restores the swarm with one passphrase or unlock key, and returns the node ID.
-async fn restore_with(client: &Client, flags: &Restore, backup: &Bytes, secret: &str) -> Outcome<String> {
+async fn restore_with_secret(client: &Client, flags: &Restore, backup: &Bytes, secret: &str) -> Outcome<String> {
     let path = format!(
         "/swarm/restore{}",
         query(&[
@@ -97,7 +97,7 @@ async fn restore_with(client: &Client, flags: &Restore, backup: &Bytes, secret: 
 /// # Errors
 /// No passphrase is entered. The message suggests `--passphrase-file`.
 async fn prompt_passphrase(prompt: &'static str, what: &str) -> anyhow::Result<String> {
-    let answer = tokio::task::spawn_blocking(move || ask(prompt)).await?;
+    let answer = tokio::task::spawn_blocking(move || prompt_secret(prompt)).await?;
     answer.map_err(|error| anyhow!("{error}: {what} needs a passphrase, which --passphrase-file FILE reads"))
 }
 

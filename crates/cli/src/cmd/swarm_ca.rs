@@ -18,7 +18,7 @@ pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
     let swarm = client.get("/swarm").await?;
     check(flags)?;
     if !flags.rotate {
-        return print_root(&swarm);
+        return print_root_certificate(&swarm);
     }
     let mut spec = swarm["Spec"].clone();
     if let Some(expiry) = &flags.cert_expiry {
@@ -27,7 +27,7 @@ pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
     let cert = read(flags.ca_cert.as_deref())?;
     let key = read(flags.ca_key.as_deref())?;
     if !flags.external_ca.is_empty() {
-        let mut externals = external_cas(&flags.external_ca)?;
+        let mut externals = parse_external_cas(&flags.external_ca)?;
         externals.iter_mut().for_each(|external| external["CACert"] = cert.clone().into());
         spec["CAConfig"]["ExternalCAs"] = externals.into();
     }
@@ -41,11 +41,11 @@ pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
     if flags.detach {
         return Ok(());
     }
-    watch(client, flags.quiet).await?;
+    wait_for_rotation(client, flags.quiet).await?;
     if flags.quiet {
         return Ok(());
     }
-    print_root(&client.get("/swarm").await?)
+    print_root_certificate(&client.get("/swarm").await?)
 }
 
 fn check(flags: &Ca) -> anyhow::Result<()> {
@@ -75,11 +75,11 @@ fn check(flags: &Ca) -> anyhow::Result<()> {
 }
 
 /// Parses `--external-ca` values of the form `protocol=cfssl,url=https://host/sign[,cacert=FILE][,key=value]`.
-pub(crate) fn external_cas(texts: &[String]) -> anyhow::Result<Vec<Value>> {
-    texts.iter().map(|text| external_ca(text)).collect()
+pub(crate) fn parse_external_cas(texts: &[String]) -> anyhow::Result<Vec<Value>> {
+    texts.iter().map(|text| parse_external_ca(text)).collect()
 }
 
-fn external_ca(text: &str) -> anyhow::Result<Value> {
+fn parse_external_ca(text: &str) -> anyhow::Result<Value> {
     let mut protocol = String::new();
     let mut url = String::new();
     let mut cert = String::new();
@@ -114,7 +114,7 @@ fn read(path: Option<&Path>) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| path.display().to_string())
 }
 
-fn print_root(swarm: &Value) -> Outcome {
+fn print_root_certificate(swarm: &Value) -> Outcome {
     let root = text(&swarm["TLSInfo"]["TrustRoot"]);
     if root.is_empty() {
         return Err(anyhow!("No CA information available").into());
@@ -134,11 +134,11 @@ struct RotationProgress {
 }
 
 /// Waits until every node has a certificate from the new root CA and trusts only that root.
-async fn watch(client: &Client, quiet: bool) -> Outcome {
-    let mut display = (!quiet).then(Display::new);
+async fn wait_for_rotation(client: &Client, quiet: bool) -> Outcome {
+    let mut display = (!quiet).then(RotationDisplay::new);
     loop {
         let swarm = client.get("/swarm").await?;
-        let progress = progress(&swarm, &client.get("/nodes").await?);
+        let progress = rotation_progress(&swarm, &client.get("/nodes").await?);
         if let Some(display) = &mut display {
             display.show(&progress);
         }
@@ -149,7 +149,7 @@ async fn watch(client: &Client, quiet: bool) -> Outcome {
     }
 }
 
-fn progress(swarm: &Value, nodes: &Value) -> RotationProgress {
+fn rotation_progress(swarm: &Value, nodes: &Value) -> RotationProgress {
     let wanted = &swarm["TLSInfo"];
     let root = text(&wanted["TrustRoot"]);
     let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
@@ -168,12 +168,12 @@ fn progress(swarm: &Value, nodes: &Value) -> RotationProgress {
 }
 
 /// Shows rotation progress: two bars on a terminal, otherwise a message for each change.
-struct Display {
+struct RotationDisplay {
     bars: Option<[ProgressBar; 3]>,
     told: String,
 }
 
-impl Display {
+impl RotationDisplay {
     fn new() -> Self {
         let bars = terminal::output_is_terminal().then(|| {
             let all = MultiProgress::new();
@@ -212,7 +212,7 @@ impl Display {
     }
 }
 
-impl Drop for Display {
+impl Drop for RotationDisplay {
     fn drop(&mut self) {
         self.bars.iter().flatten().for_each(ProgressBar::abandon);
     }
@@ -236,7 +236,7 @@ mod tests {
             json!({"Description": {"TLSInfo": info}})
         };
         let check = |swarm: &Value, nodes: &[Value], expect: (u64, u64, bool)| {
-            let progress = progress(swarm, &json!(nodes));
+            let progress = rotation_progress(swarm, &json!(nodes));
             assert_eq!((progress.certs, progress.roots, progress.done), expect, "{nodes:?}");
         };
         check(&swarm(true), &[node("new", "old"), node("new", "k")], (1, 0, false));
@@ -268,12 +268,12 @@ mod tests {
 
     #[test]
     fn external_cas_are_read_like_dockers() {
-        let read = external_ca("protocol=CFSSL,url=https://ca/sign,profile=node").unwrap();
+        let read = parse_external_ca("protocol=CFSSL,url=https://ca/sign,profile=node").unwrap();
         let wanted =
             json!({"Protocol": "cfssl", "URL": "https://ca/sign", "Options": {"profile": "node"}, "CACert": ""});
         assert_eq!(read, wanted);
         let check = |text: &str, expect: &str| {
-            let error = external_ca(text).unwrap_err().to_string();
+            let error = parse_external_ca(text).unwrap_err().to_string();
             assert!(error.contains(expect), "{text}: {error}");
         };
         check("url=https://x", "needs a protocol= parameter");

@@ -19,7 +19,8 @@ pub(crate) async fn unlock(client: &Client) -> Outcome {
         Some("inactive") => return Err(anyhow!("Error: This node is not part of a swarm").into()),
         _ => return Err(anyhow!("Error: swarm is not locked").into()),
     }
-    let key = tokio::task::spawn_blocking(|| ask("Enter unlock key: ")).await.map_err(anyhow::Error::from)??;
+    let key =
+        tokio::task::spawn_blocking(|| prompt_secret("Enter unlock key: ")).await.map_err(anyhow::Error::from)??;
     client.post("/swarm/unlock", json!({ "UnlockKey": key })).await?;
     Ok(())
 }
@@ -37,7 +38,7 @@ pub(crate) async fn unlock_key(client: &Client, flags: &UnlockKey) -> Outcome {
             println!("Successfully rotated manager unlock key.\n");
         }
     }
-    let key = read_key(client).await?;
+    let key = fetch_unlock_key(client).await?;
     if flags.quiet {
         println!("{key}");
     } else {
@@ -50,7 +51,7 @@ pub(crate) async fn unlock_key(client: &Client, flags: &UnlockKey) -> Outcome {
 ///
 /// # Errors
 /// No unlock key is set, or the daemon returns an error.
-pub(crate) async fn read_key(client: &Client) -> Outcome<String> {
+pub(crate) async fn fetch_unlock_key(client: &Client) -> Outcome<String> {
     let key = text(&client.get("/swarm/unlockkey").await?["UnlockKey"]);
     if key.is_empty() { Err(anyhow!("no unlock key is set").into()) } else { Ok(key) }
 }
@@ -67,7 +68,7 @@ pub(crate) fn print_key(key: &str) {
 ///
 /// # Errors
 /// The input is empty.
-pub(crate) fn ask(prompt: &str) -> anyhow::Result<String> {
+pub(crate) fn prompt_secret(prompt: &str) -> anyhow::Result<String> {
     let hidden = terminal::NoEcho::enter();
     if hidden.is_some() {
         eprint!("{prompt}");

@@ -2,10 +2,10 @@
 
 use super::confirm;
 use crate::cell::text;
-use crate::client::{filters, query};
+use crate::client::{encode_filters, query};
 use crate::flags::PruneFlags;
 use crate::flags::system::{Events, System, SystemPrune};
-use crate::format::malformed;
+use crate::format::template_failure;
 use crate::template::Format;
 use crate::{Client, Outcome, parse, stream};
 use anyhow::anyhow;
@@ -26,11 +26,11 @@ pub(crate) async fn dispatch(client: &Client, verb: System) -> Outcome {
 }
 
 /// Prints an object according to `--format`. `kind` is its Go type name for templates.
-fn show(kind: &str, value: &Value, format: &str) -> Outcome {
+fn print_formatted(kind: &str, value: &Value, format: &str) -> Outcome {
     match format {
         "json" => println!("{value}"),
         template => {
-            let template = Format::parse(template).map_err(malformed)?;
+            let template = Format::parse(template).map_err(template_failure)?;
             match template.render(kind, value) {
                 Ok(text) => println!("{text}"),
                 Err(error) => {
@@ -50,7 +50,7 @@ pub(crate) async fn version(client: &Client, format: &str) -> Outcome {
     });
     let server = client.get("/version").await;
     if !format.is_empty() {
-        return show("system.versionInfo", &json!({"Client": own, "Server": server?}), format);
+        return print_formatted("system.versionInfo", &json!({"Client": own, "Server": server?}), format);
     }
     println!("Client: skep\n Version:           {}\n API version:       1.50", env!("CARGO_PKG_VERSION"));
     println!(
@@ -75,7 +75,7 @@ pub(crate) async fn version(client: &Client, format: &str) -> Outcome {
 pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
     let info = client.get("/info").await?;
     if !format.is_empty() {
-        return show("system.dockerInfo", &with_client(info), format);
+        return print_formatted("system.dockerInfo", &with_client_info(info), format);
     }
     let line = |indent: usize, name: &str, value: String| println!("{}{name}: {value}", " ".repeat(indent));
     println!("Server:");
@@ -103,7 +103,7 @@ pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
         let names: Vec<String> = info["Plugins"][kind].as_array().into_iter().flatten().map(text).collect();
         line(2, kind, names.join(" "));
     }
-    swarm_section(&info["Swarm"]);
+    print_swarm_section(&info["Swarm"]);
     for (name, field) in [
         ("Kernel Version", "KernelVersion"),
         ("Operating System", "OperatingSystem"),
@@ -113,7 +113,7 @@ pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
     ] {
         line(1, name, text(&info[field]));
     }
-    line(1, "Total Memory", size::binary(info["MemTotal"].as_f64().unwrap_or(0.0)));
+    line(1, "Total Memory", size::format_binary(info["MemTotal"].as_f64().unwrap_or(0.0)));
     for (name, field) in [
         ("Name", "Name"),
         ("ID", "ID"),
@@ -138,7 +138,7 @@ pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
 }
 
 /// Adds the `ClientInfo` field to an `/info` response, for format templates.
-fn with_client(mut info: Value) -> Value {
+fn with_client_info(mut info: Value) -> Value {
     info["ClientInfo"] = json!({
         "Debug": false, "Context": "default", "Version": env!("CARGO_PKG_VERSION"), "Os": std::env::consts::OS,
         "Arch": host_architecture(), "Plugins": [], "Warnings": null,
@@ -146,7 +146,7 @@ fn with_client(mut info: Value) -> Value {
     info
 }
 
-fn swarm_section(swarm: &Value) {
+fn print_swarm_section(swarm: &Value) {
     println!(" Swarm: {}", text(&swarm["LocalNodeState"]));
     if swarm["LocalNodeState"] != "active" {
         return;
@@ -193,16 +193,16 @@ pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
     let options = query(&[
         ("since", &parse_time_argument(&flags.since, now)?),
         ("until", &parse_time_argument(&flags.until, now)?),
-        ("filters", &filters(&flags.filter)?),
+        ("filters", &encode_filters(&flags.filter)?),
     ]);
     let format = match flags.format.as_str() {
         "" | "json" => None,
         template => {
-            let format = Format::parse(template).map_err(malformed)?;
+            let format = Format::parse(template).map_err(template_failure)?;
             // Render an empty event, so that unknown fields fail now rather than at the first event. Ignore function
             // errors, which the empty event itself may cause.
             match format.render("events.Message", &json!({})) {
-                Err(error) if !error.to_string().contains("error calling") => return Err(malformed(error)),
+                Err(error) if !error.to_string().contains("error calling") => return Err(template_failure(error)),
                 _ => {}
             }
             Some(format)
@@ -210,18 +210,18 @@ pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
     };
     let as_json = flags.format == "json";
     let answer = stream::get_stream(client, &format!("/events{options}")).await?;
-    stream::json_lines(answer, |event| {
+    stream::for_each_json_line(answer, |event| {
         match &format {
             Some(format) => println!("{}", format.render("events.Message", &event)?),
             None if as_json => println!("{event}"),
-            None => println!("{}", event_line(&event)),
+            None => println!("{}", format_event(&event)),
         }
         Ok(())
     })
     .await
 }
 
-fn event_line(event: &Value) -> String {
+fn format_event(event: &Value) -> String {
     let at = DateTime::from_timestamp_nanos(event["timeNano"].as_i64().unwrap_or(0)).with_timezone(&Local);
     let at = at.to_rfc3339_opts(SecondsFormat::Nanos, true);
     let attributes: Vec<String> = event["Actor"]["Attributes"]
@@ -246,13 +246,13 @@ pub(crate) async fn prune_kind(client: &Client, kind: &str, flags: &PruneFlags, 
         _ => {}
     }
     let answer =
-        client.post(&format!("/{kind}/prune{}", query(&[("filters", &filters(&given)?)])), Value::Null).await?;
-    report(&answer);
-    println!("Total reclaimed space: {}", size::decimal(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
+        client.post(&format!("/{kind}/prune{}", query(&[("filters", &encode_filters(&given)?)])), Value::Null).await?;
+    print_prune_report(&answer);
+    println!("Total reclaimed space: {}", size::format_decimal(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
     Ok(())
 }
 
-fn report(answer: &Value) {
+fn print_prune_report(answer: &Value) {
     for (field, title) in [
         ("ContainersDeleted", "Deleted Containers:"),
         ("NetworksDeleted", "Deleted Networks:"),
@@ -293,10 +293,10 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
     if !confirm(flags.force, &warning) {
         return Ok(());
     }
-    let given = query(&[("filters", &filters(&flags.filter)?)]);
+    let given = query(&[("filters", &encode_filters(&flags.filter)?)]);
     let mut for_images = flags.filter.clone();
     for_images.push(format!("dangling={}", !flags.all));
-    let for_images = query(&[("filters", &filters(&for_images)?)]);
+    let for_images = query(&[("filters", &encode_filters(&for_images)?)]);
     let mut kinds = vec![("containers", given.clone()), ("networks", given.clone()), ("images", for_images)];
     if flags.volumes {
         kinds.insert(2, ("volumes", given));
@@ -305,22 +305,22 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
     let ages: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("until=")).cloned().collect();
     if ages.len() == flags.filter.len() {
         let all = if flags.all { "1" } else { "" };
-        kinds.push(("build", query(&[("all", all), ("filters", &filters(&ages)?)])));
+        kinds.push(("build", query(&[("all", all), ("filters", &encode_filters(&ages)?)])));
     }
     let (reclaimed, is_whole) = match flags.all_nodes {
         true => prune_nodes(client, &kinds).await?,
-        false => (prune_at(client, "", &kinds).await?, true),
+        false => (prune_kinds(client, "", &kinds).await?, true),
     };
-    println!("Total reclaimed space: {}", size::decimal(reclaimed));
+    println!("Total reclaimed space: {}", size::format_decimal(reclaimed));
     if is_whole { Ok(()) } else { Err(crate::Failure::Code(1)) }
 }
 
 /// Prunes each kind with its query options under the API path prefix `place`. Returns the bytes freed.
-async fn prune_at(client: &Client, place: &str, kinds: &[(&str, String)]) -> Outcome<f64> {
+async fn prune_kinds(client: &Client, place: &str, kinds: &[(&str, String)]) -> Outcome<f64> {
     let mut reclaimed = 0.0;
     for (kind, options) in kinds {
         let answer = client.post(&format!("{place}/{kind}/prune{options}"), Value::Null).await?;
-        report(&answer);
+        print_prune_report(&answer);
         reclaimed += answer["SpaceReclaimed"].as_f64().unwrap_or(0.0);
     }
     Ok(reclaimed)
@@ -334,7 +334,7 @@ async fn prune_nodes(client: &Client, kinds: &[(&str, String)]) -> Outcome<(f64,
     let mut is_whole = true;
     for node in nodes {
         println!("Node {}:", text(&node["Description"]["Hostname"]));
-        match prune_at(client, &format!("/skep/nodes/{}", text(&node["ID"])), kinds).await {
+        match prune_kinds(client, &format!("/skep/nodes/{}", text(&node["ID"])), kinds).await {
             Ok(bytes) => reclaimed += bytes,
             Err(failure) => {
                 eprintln!("{failure}");

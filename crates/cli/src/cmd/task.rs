@@ -2,10 +2,10 @@
 
 use super::for_each;
 use crate::cell::text;
-use crate::client::{filters, query, segment};
+use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
 use crate::format::{Listing, effective_format};
-use crate::{Client, Outcome, human, raw};
+use crate::{Client, Outcome, humanize, raw_format};
 use chrono::Utc;
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -37,10 +37,10 @@ pub(crate) async fn print_tasks_of(
     let found = RefCell::new(Vec::new());
     let list = &found;
     let all_found = for_each(names, |name| async move {
-        let object = client.get(&format!("/{kind}s/{}", segment(name))).await?;
+        let object = client.get(&format!("/{kind}s/{}", encode_segment(name))).await?;
         let mut given = flags.filter.clone();
         given.push(format!("{kind}={}", text(&object["ID"])));
-        let answer = client.get(&format!("/tasks{}", query(&[("filters", &filters(&given)?)]))).await?;
+        let answer = client.get(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
         list.borrow_mut().extend(answer.as_array().cloned().unwrap_or_default());
         Ok(None)
     })
@@ -57,7 +57,7 @@ pub(crate) async fn print_tasks_of(
 /// # Errors
 /// The template is malformed, or the daemon returns an error.
 pub(crate) async fn print(client: &Client, mut tasks: Vec<Value>, flags: &ListFlags, resolve: bool) -> Outcome {
-    let names = if resolve { Names::fetch(client).await? } else { Names::default() };
+    let names = if resolve { NameLookup::fetch(client).await? } else { NameLookup::default() };
     tasks.sort_by(|a, b| {
         let key = |task: &Value| (names.task(task), std::cmp::Reverse(text(&task["CreatedAt"])));
         natural_cmp(&key(a).0, &key(b).0).then_with(|| key(a).1.cmp(&key(b).1))
@@ -65,18 +65,18 @@ pub(crate) async fn print(client: &Client, mut tasks: Vec<Value>, flags: &ListFl
     let mut previous = String::new();
     let mut rows = Vec::new();
     // Only tables indent the names of older tasks. Templates get the plain name.
-    let format = effective_format(&flags.format, &raw::TASKS, false);
+    let format = effective_format(&flags.format, &raw_format::TASKS, false);
     let is_table = !flags.quiet && (format.is_empty() || format.starts_with("table"));
     for task in &tasks {
         let name = names.task(task);
         let indent = is_table && name == previous;
-        rows.push(row(task, &names, flags.no_trunc, indent));
+        rows.push(task_row(task, &names, flags.no_trunc, indent));
         previous = name;
     }
-    Listing { columns: &COLUMNS, rows, id: "ID", formats: raw::TASKS }.print(&flags.format, flags.quiet)
+    Listing { columns: &COLUMNS, rows, id: "ID", formats: raw_format::TASKS }.print(&flags.format, flags.quiet)
 }
 
-fn row(task: &Value, names: &Names, whole: bool, indent: bool) -> Value {
+fn task_row(task: &Value, names: &NameLookup, whole: bool, indent: bool) -> Value {
     let id = text(&task["ID"]);
     let status = &task["Status"];
     let mut image = text(&task["Spec"]["ContainerSpec"]["Image"]);
@@ -87,22 +87,22 @@ fn row(task: &Value, names: &Names, whole: bool, indent: bool) -> Value {
     let error = match (error.is_empty(), whole) {
         (true, _) => String::new(),
         (false, true) => format!("\"{error}\""),
-        (false, false) => format!("\"{}\"", human::ellipsis(&error, 30)),
+        (false, false) => format!("\"{}\"", humanize::truncate_with_ellipsis(&error, 30)),
     };
     let name = names.task(task);
     json!({
-        "ID": if whole { id } else { human::short_id(&id) },
+        "ID": if whole { id } else { humanize::short_id(&id) },
         "Name": if indent { format!(" \\_ {name}") } else { name },
         "Image": image,
         "Node": names.node(&text(&task["NodeID"])),
         "DesiredState": capitalize(&text(&task["DesiredState"])),
-        "CurrentState": format!("{} {}", capitalize(&text(&status["State"])), human::ago(&text(&status["Timestamp"]), Utc::now()).to_lowercase()),
+        "CurrentState": format!("{} {}", capitalize(&text(&status["State"])), humanize::ago(&text(&status["Timestamp"]), Utc::now()).to_lowercase()),
         "Error": error,
-        "Ports": ports(&status["PortStatus"]["Ports"]),
+        "Ports": format_ports(&status["PortStatus"]["Ports"]),
     })
 }
 
-fn ports(list: &Value) -> String {
+fn format_ports(list: &Value) -> String {
     let show =
         |port: &Value| format!("*:{}->{}/{}", port["PublishedPort"], port["TargetPort"], text(&port["Protocol"]));
     list.as_array().into_iter().flatten().map(show).collect::<Vec<_>>().join(",")
@@ -115,12 +115,12 @@ pub(crate) fn capitalize(word: &str) -> String {
 
 /// Names of services and nodes by id.
 #[derive(Default)]
-struct Names {
+struct NameLookup {
     services: BTreeMap<String, String>,
     nodes: BTreeMap<String, String>,
 }
 
-impl Names {
+impl NameLookup {
     async fn fetch(client: &Client) -> Outcome<Self> {
         let map = |list: &Value, name: fn(&Value) -> String| {
             list.as_array().into_iter().flatten().map(|o| (text(&o["ID"]), name(o))).collect()
@@ -191,7 +191,7 @@ mod tests {
     fn a_row_names_the_error_in_quotes() {
         let task = json!({"ID": "0123456789abcdef", "Slot": 1, "ServiceID": "s", "DesiredState": "shutdown",
             "Status": {"State": "rejected", "Err": "No such image: busybox:nosuchtagatall"}, "Spec": {"ContainerSpec": {"Image": "a@sha256:1"}}});
-        let row = row(&task, &Names::default(), false, true);
+        let row = task_row(&task, &NameLookup::default(), false, true);
         assert_eq!(row["Error"], "\"No such image: busybox:nosuch…\"");
         assert_eq!(
             (&row["Name"], &row["Image"], &row["DesiredState"]),

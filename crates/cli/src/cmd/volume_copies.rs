@@ -1,10 +1,10 @@
 //! `volume backup` and `volume restore`.
 
 use super::volume_swarm::{
-    Copy, copies, copies_if_manager, current_copies, make_current, missing_copy_error, resolve_copy,
+    Copy, copies_if_manager, current_copies, list_copies, make_current, missing_copy_error, resolve_copy,
 };
 use crate::cell::text;
-use crate::client::{Payload, query, segment};
+use crate::client::{Payload, encode_segment, query};
 use crate::flags::network::{VolumeBackup, VolumeRestore};
 use crate::output_file::OutputFile;
 use crate::{Client, Failure, Outcome, stream, terminal};
@@ -36,13 +36,13 @@ impl VolumeLocation {
         let own_id = text(&info["Swarm"]["NodeID"]);
         let swarm = copies_if_manager(client).await?;
         let node_id = match (node, &swarm) {
-            (Some(node), _) => text(&client.get(&format!("/nodes/{}", segment(node))).await?["ID"]),
+            (Some(node), _) => text(&client.get(&format!("/nodes/{}", encode_segment(node))).await?["ID"]),
             (None, None) => own_id.clone(),
             (None, Some(all)) => default_node(client, all, volume, &own_id).await?,
         };
-        let there = if node_id == own_id { String::new() } else { format!("/skep/nodes/{}", segment(&node_id)) };
+        let there = if node_id == own_id { String::new() } else { format!("/skep/nodes/{}", encode_segment(&node_id)) };
         let is_worker = swarm.is_none() && !own_id.is_empty();
-        Ok(Self { path: format!("{there}/skep/volumes/{}/backup", segment(volume)), node_id, swarm, is_worker })
+        Ok(Self { path: format!("{there}/skep/volumes/{}/backup", encode_segment(volume)), node_id, swarm, is_worker })
     }
 
     fn copy(&self, volume: &str) -> Option<&Copy> {
@@ -56,7 +56,7 @@ impl VolumeLocation {
 async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str) -> Outcome<String> {
     let current_copies = current_copies(all, volume);
     let is_here = match current_copies.is_empty() {
-        true => client.get(&format!("/volumes/{}", segment(volume))).await.is_ok(),
+        true => client.get(&format!("/volumes/{}", encode_segment(volume))).await.is_ok(),
         false => current_copies.iter().any(|copy| copy.is_current() && copy.node_id() == own_id),
     };
     if is_here && current_copies.len() > 1 {
@@ -84,7 +84,7 @@ async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str)
 async fn check_source(client: &Client, place: &VolumeLocation, flags: &VolumeBackup) -> Outcome {
     let volume = &flags.volume;
     if place.is_worker {
-        let status = client.get(&format!("/volumes/{}", segment(volume))).await?["Status"].take();
+        let status = client.get(&format!("/volumes/{}", encode_segment(volume))).await?["Status"].take();
         if !status["StaleSince"].is_null() {
             return Err(anyhow!(
                 "this node's copy of volume {volume} is stale: on a manager, skep volume backup takes the current \
@@ -133,7 +133,7 @@ async fn check_source(client: &Client, place: &VolumeLocation, flags: &VolumeBac
 }
 
 /// Creates a byte counter that is shown on stderr if that is a terminal.
-fn meter() -> ProgressBar {
+fn byte_progress_bar() -> ProgressBar {
     let style =
         ProgressStyle::with_template("{bytes} in {elapsed}").unwrap_or_else(|_| ProgressStyle::default_spinner());
     ProgressBar::no_length().with_style(style)
@@ -144,7 +144,7 @@ pub(super) async fn backup(client: &Client, flags: &VolumeBackup) -> Outcome {
     check_source(client, &place, flags).await?;
     download(client, &format!("{}{}", place.path, query(&[("command", &flags.command)])), flags).await?;
     if let Some(id) = place.copy(&flags.volume).and_then(Copy::record_id) {
-        let path = format!("/skep/volumes/{}/backed-up{}", segment(&flags.volume), query(&[("id", id)]));
+        let path = format!("/skep/volumes/{}/backed-up{}", encode_segment(&flags.volume), query(&[("id", id)]));
         if let Err(failure) = client.post(&path, Value::Null).await {
             eprintln!("WARNING: the backup is complete, but the swarm has not noted its time: {failure}");
         }
@@ -160,7 +160,8 @@ async fn download(client: &Client, path: &str, flags: &VolumeBackup) -> Outcome 
         return stream::print_body(stream::get_stream(client, path).await?).await;
     }
     let mut output = OutputFile::create(&flags.file, 0o600).await?;
-    stream::download(stream::get_stream(client, path).await?, meter().wrap_async_write(&mut output.file)).await?;
+    stream::download(stream::get_stream(client, path).await?, byte_progress_bar().wrap_async_write(&mut output.file))
+        .await?;
     Ok(output.finish(true).await?)
 }
 
@@ -169,9 +170,10 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
         "-" if terminal::input_is_terminal() => {
             return Err(anyhow!("standard input is a terminal: name a file, or redirect").into());
         }
-        "-" => Box::new(meter().wrap_async_read(tokio::io::stdin())),
+        "-" => Box::new(byte_progress_bar().wrap_async_read(tokio::io::stdin())),
         path => Box::new(
-            meter().wrap_async_read(tokio::fs::File::open(path).await.with_context(|| format!("open {path}"))?),
+            byte_progress_bar()
+                .wrap_async_read(tokio::fs::File::open(path).await.with_context(|| format!("open {path}"))?),
         ),
     };
     let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
@@ -196,7 +198,7 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
 /// Makes a restored copy the current one if the current copy is lost. Warns if services keep using another copy.
 async fn promote_restored_copy(client: &Client, place: &VolumeLocation, flags: &VolumeRestore) -> Outcome {
     let volume = &flags.volume;
-    let all = copies(client).await?;
+    let all = list_copies(client).await?;
     let named: Vec<&Copy> = all.iter().filter(|copy| copy.name() == *volume).collect();
     if named.iter().any(|copy| copy.is_current() && copy.node_id() == place.node_id) {
         return Ok(());

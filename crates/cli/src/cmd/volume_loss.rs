@@ -4,7 +4,7 @@
 use super::confirm;
 use super::volume_swarm::{Copy, copies_if_manager};
 use crate::cell::text;
-use crate::client::{filters, query, segment};
+use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::{PruneFlags, RemoveFlags};
 use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
@@ -12,12 +12,12 @@ use serde_json::Value;
 
 /// Whether to prompt the user. Both stdin and stdout must be terminals, so that scripts that capture the output are
 /// never prompted.
-fn may_ask(force: bool) -> bool {
+fn can_prompt(force: bool) -> bool {
     !force && terminal::input_is_terminal() && terminal::output_is_terminal()
 }
 
 pub(super) async fn confirm_volume_removal(client: &Client, flags: &RemoveFlags) -> Outcome {
-    if !may_ask(flags.force) {
+    if !can_prompt(flags.force) {
         return Ok(());
     }
     let mut lost = removable_service_data(client, &[]).await?;
@@ -34,7 +34,7 @@ pub(super) async fn prune_warning(client: &Client, flags: &PruneFlags) -> Outcom
         return Ok("This will remove anonymous local volumes not used by at least one container.".to_owned());
     }
     let warning = "This will remove all local volumes not used by at least one container.".to_owned();
-    if !may_ask(flags.force) {
+    if !can_prompt(flags.force) {
         return Ok(warning);
     }
     let labels: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("label=")).cloned().collect();
@@ -53,7 +53,7 @@ fn describe_removal(lost: &[(String, String)]) -> String {
 /// Lists this node's unused volumes that hold a service's current data, each with a description.
 async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<Vec<(String, String)>> {
     let given = [labels, &["dangling=true".to_owned()]].concat();
-    let unused = client.get(&format!("/volumes{}", query(&[("filters", &filters(&given)?)]))).await?;
+    let unused = client.get(&format!("/volumes{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
     let own_id = text(&client.get("/info").await?["Swarm"]["NodeID"]);
     let swarm = copies_if_manager(client).await?;
     let facts = |volume: &Value| match &swarm {
@@ -87,7 +87,7 @@ pub(super) async fn confirm_node_removal(client: &Client, nodes: &[String], forc
     let mut lines = String::new();
     for name in nodes.iter().filter(|_| !current.is_empty()) {
         // The removal itself reports a missing node.
-        let Ok(node) = client.get(&format!("/nodes/{}", segment(name))).await else { continue };
+        let Ok(node) = client.get(&format!("/nodes/{}", encode_segment(name))).await else { continue };
         for copy in current.iter().filter(|copy| node["ID"] == copy.node_id()) {
             lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node(), describe_copy(copy)));
         }
@@ -99,7 +99,7 @@ pub(super) async fn confirm_node_removal(client: &Client, nodes: &[String], forc
         "The only current copy of these volumes leaves the swarm with its node:{lines}\nA service that stays with one \
          of them waits until that machine joins again, or you restore or abandon the volume."
     );
-    if !may_ask(force) {
+    if !can_prompt(force) {
         eprintln!("WARNING: {warning}");
         return Ok(());
     }

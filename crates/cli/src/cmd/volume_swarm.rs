@@ -2,11 +2,11 @@
 
 use super::for_each;
 use crate::cell::text;
-use crate::client::{query, segment};
+use crate::client::{encode_segment, query};
 use crate::flags::ListFlags;
 use crate::flags::network::{VolumeAbandon, VolumeMove, VolumeUse};
 use crate::format::Listing;
-use crate::{Client, Failure, Outcome, human, raw};
+use crate::{Client, Failure, Outcome, humanize, raw_format};
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use skep_units::size;
@@ -84,12 +84,12 @@ impl Copy {
     }
 
     pub(super) fn size(&self) -> String {
-        self.0["Size"].as_f64().map(size::decimal).unwrap_or_default()
+        self.0["Size"].as_f64().map(size::format_decimal).unwrap_or_default()
     }
 
     pub(super) fn last_backup(&self) -> String {
         match self.0["BackedUpAt"].as_str() {
-            Some(at) => human::ago(at, chrono::Utc::now()),
+            Some(at) => humanize::ago(at, chrono::Utc::now()),
             None if self.record_id().is_some() => "never".to_owned(),
             None => String::new(),
         }
@@ -103,19 +103,19 @@ impl Copy {
             _ if self.is_missing() => "see skep service why".to_owned(),
             (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
             (_, None, Value::Null) => String::new(),
-            (_, None, moving) => move_state(moving),
+            (_, None, moving) => format_move_state(moving),
         }
     }
 }
 
-pub(super) async fn copies(client: &Client) -> Outcome<Vec<Copy>> {
+pub(super) async fn list_copies(client: &Client) -> Outcome<Vec<Copy>> {
     let listed = client.get("/skep/volumes?all=1").await?;
     Ok(listed.as_array().into_iter().flatten().cloned().map(Copy).collect())
 }
 
 /// Lists all volume copies in the swarm. Returns `None` if this node is not a manager.
 pub(super) async fn copies_if_manager(client: &Client) -> Outcome<Option<Vec<Copy>>> {
-    match copies(client).await {
+    match list_copies(client).await {
         Err(Failure::Api(error)) if matches!(error.status, 404 | 503) => Ok(None),
         listed => listed.map(Some),
     }
@@ -129,7 +129,7 @@ pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
             "LastBackup": copy.last_backup(), "Status": copy.status(),
         })
     };
-    let mut rows: Vec<Value> = copies(client).await?.iter().map(row).collect();
+    let mut rows: Vec<Value> = list_copies(client).await?.iter().map(row).collect();
     rows.sort_by_key(|row| (text(&row["Name"]), text(&row["Node"])));
     let columns = [
         ("Name", "VOLUME NAME"),
@@ -140,7 +140,7 @@ pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
         ("LastBackup", "LAST BACKUP"),
         ("Status", "STATUS"),
     ];
-    Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, flags.quiet)
+    Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
 }
 
 /// Warns about volumes that cannot leave a node that was just drained, since their tasks keep running there.
@@ -150,7 +150,7 @@ pub(super) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcom
     if blocked.peek().is_none() {
         return Ok(());
     }
-    let id = text(&client.get(&format!("/nodes/{}", segment(node))).await?["ID"]);
+    let id = text(&client.get(&format!("/nodes/{}", encode_segment(node))).await?["ID"]);
     for (copy, obstacle) in blocked.filter(|(copy, _)| copy.node_id() == id) {
         let volume = copy.name();
         let owner = copy.owner();
@@ -163,7 +163,7 @@ pub(super) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcom
 /// Warns if a previous stack with the compose project's name left its volumes on another node.
 pub(super) async fn warn_of_data_elsewhere(client: &Client, project: &str) -> Outcome {
     // A proxy in front of the daemon may reject this path, which must not stop the project.
-    let Ok(mut all) = copies(client).await else { return Ok(()) };
+    let Ok(mut all) = list_copies(client).await else { return Ok(()) };
     all.retain(|copy| copy.is_current() && copy.name().starts_with(&format!("{project}_")));
     if all.is_empty() {
         return Ok(());
@@ -190,15 +190,15 @@ pub(super) async fn use_copy(client: &Client, flags: &VolumeUse) -> Outcome {
 /// Makes the copy on `node` the current one.
 pub(super) async fn make_current(client: &Client, volume: &str, node: &str, from: Option<&str>) -> Outcome {
     let options = query(&[("node", node), ("from", from.unwrap_or_default())]);
-    client.post(&format!("/skep/volumes/{}/use{options}", segment(volume)), Value::Null).await?;
+    client.post(&format!("/skep/volumes/{}/use{options}", encode_segment(volume)), Value::Null).await?;
     Ok(())
 }
 
 pub(super) async fn abandon(client: &Client, flags: &VolumeAbandon) -> Outcome {
     let options = &query(&[("from", flags.from.as_deref().unwrap_or_default())]);
     for_each(&flags.volumes, |volume| async move {
-        client.post(&format!("/skep/volumes/{}/abandon{options}", segment(volume)), Value::Null).await?;
-        let all = copies(client).await?;
+        client.post(&format!("/skep/volumes/{}/abandon{options}", encode_segment(volume)), Value::Null).await?;
+        let all = list_copies(client).await?;
         let left: Vec<String> =
             all.iter().filter(|copy| copy.name() == volume && copy.is_stale()).map(Copy::node).collect();
         if !left.is_empty() {
@@ -245,17 +245,18 @@ pub(super) fn missing_copy_error(copy: &Copy) -> Failure {
         .into()
 }
 
-pub(super) async fn move_to(client: &Client, flags: &VolumeMove) -> Outcome {
+pub(super) async fn move_volume(client: &Client, flags: &VolumeMove) -> Outcome {
     let volume = &flags.volume;
     let from = match &flags.from {
         Some(from) => from.clone(),
-        None => match resolve_copy(&copies(client).await?, volume, "--from")? {
+        None => match resolve_copy(&list_copies(client).await?, volume, "--from")? {
             None => return Err(anyhow!("no node has a volume {volume} on its disk").into()),
             Some(copy) if copy.is_missing() => return Err(missing_copy_error(copy)),
             Some(copy) => copy.node_id(),
         },
     };
-    let path = format!("/skep/volumes/{}/move{}", segment(volume), query(&[("from", &from), ("to", &flags.node)]));
+    let path =
+        format!("/skep/volumes/{}/move{}", encode_segment(volume), query(&[("from", &from), ("to", &flags.node)]));
     let begun = client.post(&path, Value::Null).await?;
     if !flags.detach {
         follow_move(client, volume, &begun).await?;
@@ -268,14 +269,14 @@ pub(super) async fn move_to(client: &Client, flags: &VolumeMove) -> Outcome {
 async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
     let mut told = String::new();
     loop {
-        let all = copies(client).await?;
+        let all = list_copies(client).await?;
         let Some(moving) = all.iter().map(|copy| &copy.0["Move"]).find(|moving| moving["ID"] == begun["ID"]) else {
-            return check_arrival(&all, volume, begun);
+            return check_move_completed(&all, volume, begun);
         };
         if moving["Phase"] == "failed" {
             return Err(anyhow!("volume {volume} stays where it is: {}", text(&moving["Error"])).into());
         }
-        let state = move_state(moving);
+        let state = format_move_state(moving);
         if state != told {
             eprintln!("{state}");
         }
@@ -286,7 +287,7 @@ async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
 
 /// Checks that the volume reached its target. A move also disappears from the list if its node is removed, or if it
 /// failed and a drain started another.
-fn check_arrival(all: &[Copy], volume: &str, begun: &Value) -> Outcome {
+fn check_move_completed(all: &[Copy], volume: &str, begun: &Value) -> Outcome {
     // A manager of version 0.3 does not name the target.
     let Some(target) = begun["ToNodeID"].as_str() else { return Ok(()) };
     if all.iter().any(|copy| copy.name() == volume && copy.node_id() == target && copy.exists()) {
@@ -295,7 +296,7 @@ fn check_arrival(all: &[Copy], volume: &str, begun: &Value) -> Outcome {
     Err(anyhow!("the move of volume {volume} ended before it had arrived: see skep volume ls --swarm").into())
 }
 
-fn move_state(moving: &Value) -> String {
+fn format_move_state(moving: &Value) -> String {
     let to = text(&moving["To"]);
     match moving["Phase"].as_str().unwrap_or_default() {
         "copying" => format!("copying to {to} while its tasks run"),

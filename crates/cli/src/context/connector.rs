@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 ///
 /// # Errors
 /// A key or certificate cannot be used.
-pub(crate) fn of_context(context: &Context) -> Result<Option<TlsConnector>> {
+pub(crate) fn tls_connector(context: &Context) -> Result<Option<TlsConnector>> {
     let checks = context.endpoints["docker"]["SkipTLSVerify"] != true;
     if checks && context.tls.is_empty() {
         return Ok(None);

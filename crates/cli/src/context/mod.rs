@@ -79,7 +79,7 @@ pub(crate) fn endpoint(said: &ConnectionSettings, flags: &TlsFlags) -> Result<(O
     let host = context
         .host()
         .ok_or_else(|| anyhow!("context \"{name}\" has no docker endpoint: update it with --docker host="))?;
-    Ok((Some(host), connector::of_context(&context)?))
+    Ok((Some(host), connector::tls_connector(&context)?))
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ impl Store {
     /// # Errors
     /// The configuration directory cannot be determined.
     pub(crate) fn open() -> Result<Self> {
-        Ok(Self { folder: docker_config::folder()?.join("contexts") })
+        Ok(Self { folder: docker_config::config_dir()?.join("contexts") })
     }
 
     /// Returns the context selected with `context use`, or an empty string for the default.
@@ -99,7 +99,7 @@ impl Store {
     }
 
     /// Returns the directory for a context's `meta` or `tls` files.
-    pub(crate) fn place(&self, part: &str, name: &str) -> PathBuf {
+    pub(crate) fn directory_for(&self, part: &str, name: &str) -> PathBuf {
         self.folder.join(part).join(hex::encode(Sha256::digest(name.as_bytes())))
     }
 
@@ -108,7 +108,7 @@ impl Store {
     /// # Errors
     /// The context does not exist or cannot be read.
     pub(crate) fn get(&self, name: &str) -> Result<Context> {
-        let path = self.place("meta", name).join("meta.json");
+        let path = self.directory_for("meta", name).join("meta.json");
         let text = fs::read(&path).map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
                 anyhow!("context \"{name}\": context not found: open {}: no such file or directory", path.display())
@@ -122,7 +122,7 @@ impl Store {
     fn tls(&self, name: &str) -> Result<Vec<TlsFile>> {
         let mut found = Vec::new();
         for name_of_file in ["ca.pem", "cert.pem", "key.pem"] {
-            match fs::read(self.place("tls", name).join("docker").join(name_of_file)) {
+            match fs::read(self.directory_for("tls", name).join("docker").join(name_of_file)) {
                 Ok(content) => found.push(TlsFile { name: name_of_file.to_owned(), content }),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(error.into()),
@@ -132,7 +132,7 @@ impl Store {
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.place("meta", name).join("meta.json").exists()
+        self.directory_for("meta", name).join("meta.json").exists()
     }
 
     /// Lists all contexts sorted by name. Unreadable ones are skipped with a warning.
@@ -161,12 +161,12 @@ impl Store {
     /// # Errors
     /// The files cannot be written.
     pub(crate) fn put(&self, context: &Context) -> Result<()> {
-        let keys = self.place("tls", &context.name);
+        let keys = self.directory_for("tls", &context.name);
         remove(&keys)?;
         for file in &context.tls {
             write(&keys.join("docker"), &file.name, &file.content)?;
         }
-        write(&self.place("meta", &context.name), "meta.json", context.meta().as_bytes())
+        write(&self.directory_for("meta", &context.name), "meta.json", context.meta().as_bytes())
     }
 
     /// Removes a context with its TLS files.
@@ -174,8 +174,8 @@ impl Store {
     /// # Errors
     /// The files cannot be removed.
     pub(crate) fn remove(&self, name: &str) -> Result<()> {
-        remove(&self.place("tls", name))?;
-        remove(&self.place("meta", name))
+        remove(&self.directory_for("tls", name))?;
+        remove(&self.directory_for("meta", name))
     }
 }
 

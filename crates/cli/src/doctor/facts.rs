@@ -30,7 +30,7 @@ pub(super) enum Cgroups {
 
 /// The facts about the host and daemon that the checks evaluate.
 #[derive(Debug, Clone)]
-pub(super) struct Facts {
+pub(super) struct HostFacts {
     pub(super) is_root: bool,
     pub(super) kernel: Kernel,
     pub(super) cgroups: Cgroups,
@@ -70,39 +70,39 @@ pub(super) struct Facts {
 ///
 /// # Errors
 /// `statvfs` fails for the data root.
-pub(super) fn probe(
+pub(super) fn collect_facts(
     root: &Path,
     data_root: &Path,
     daemon: Result<Value, String>,
     swarm: Option<SwarmFacts>,
     network: Value,
-) -> anyhow::Result<Facts> {
-    let read = |path: &str| text(&root.join(path));
+) -> anyhow::Result<HostFacts> {
+    let read = |path: &str| read_or_empty(&root.join(path));
     let existing = data_root.ancestors().find(|folder| folder.exists()).unwrap_or_else(|| Path::new("/"));
     let disk = nix::sys::statvfs::statvfs(existing).with_context(|| existing.display().to_string())?;
     let fragment = disk.fragment_size();
     let mounts = read("proc/self/mountinfo");
-    Ok(Facts {
+    Ok(HostFacts {
         is_root: nix::unistd::geteuid().is_root(),
-        kernel: kernel_of(root),
-        cgroups: cgroups(&mounts),
-        controllers: controllers(root, &mounts),
+        kernel: read_kernel_info(root),
+        cgroups: detect_cgroups(&mounts),
+        controllers: cgroup_controllers(root, &mounts),
         daemon,
         swarm,
         network,
-        ports: ports(root),
+        ports: listening_ports(root),
         network_drivers: network_drivers(root),
         now: Utc::now(),
-        programs: programs(root),
+        programs: process_names(root),
         clock_is_synchronised: root.join("run/systemd/timesync/synchronized").exists(),
         data_root: data_root.to_owned(),
-        file_system: file_system(&mounts, existing),
+        file_system: filesystem_type(&mounts, existing),
         disk_bytes: disk.blocks() * fragment,
         disk_free_bytes: disk.blocks_available() * fragment,
         inodes: disk.files(),
         inodes_free: disk.files_available(),
-        memory_bytes: field(&read("proc/meminfo"), "MemTotal:") * 1024,
-        open_files_max: limit(&read("proc/self/limits"), "Max open files"),
+        memory_bytes: parse_numeric_field(&read("proc/meminfo"), "MemTotal:") * 1024,
+        open_files_max: parse_soft_limit(&read("proc/self/limits"), "Max open files"),
         inotify_instances_max: read("proc/sys/fs/inotify/max_user_instances").trim().parse().unwrap_or(0),
         docker_socket: ["run/docker.sock", "var/run/docker.sock"]
             .iter()
@@ -111,21 +111,21 @@ pub(super) fn probe(
 }
 
 /// Reads a file as text. Returns an empty string if it is unreadable, which the checks treat as missing.
-fn text(path: &Path) -> String {
+fn read_or_empty(path: &Path) -> String {
     let mut text = String::new();
     let read = fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
     if read.is_ok() { text } else { String::new() }
 }
 
-fn kernel_of(root: &Path) -> Kernel {
-    let release = text(&root.join("proc/sys/kernel/osrelease")).trim().to_owned();
+fn read_kernel_info(root: &Path) -> Kernel {
+    let release = read_or_empty(&root.join("proc/sys/kernel/osrelease")).trim().to_owned();
     let folder = root.join("lib/modules").join(&release);
-    let mut available = kernel::modules(&text(&folder.join("modules.dep")));
-    available.extend(kernel::modules(&text(&folder.join("modules.builtin"))));
-    let listed = text(&root.join("proc/modules"));
+    let mut available = kernel::parse_modules(&read_or_empty(&folder.join("modules.dep")));
+    available.extend(kernel::parse_modules(&read_or_empty(&folder.join("modules.builtin"))));
+    let listed = read_or_empty(&root.join("proc/modules"));
     let mut loaded: BTreeSet<String> =
         listed.lines().filter_map(|line| Some(line.split(' ').next()?.to_owned())).collect();
-    loaded.extend(kernel::modules(&text(&folder.join("modules.builtin"))));
+    loaded.extend(kernel::parse_modules(&read_or_empty(&folder.join("modules.builtin"))));
     Kernel { options: options(root, &release), loaded, available, release }
 }
 
@@ -135,7 +135,7 @@ fn options(root: &Path, release: &str) -> Option<BTreeMap<String, String>> {
     let unpacked =
         archive.and_then(|file| GzDecoder::new(file).take(CONFIG_BYTES_MAX).read_to_string(&mut packed).ok());
     if unpacked.is_none() {
-        packed = text(&root.join(format!("boot/config-{release}")));
+        packed = read_or_empty(&root.join(format!("boot/config-{release}")));
     }
     (!packed.is_empty()).then(|| kernel::options(&packed))
 }
@@ -148,7 +148,7 @@ fn parse_mountinfo(mounts: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-fn cgroups(mounts: &str) -> Cgroups {
+fn detect_cgroups(mounts: &str) -> Cgroups {
     let below = |kind: &str| parse_mountinfo(mounts).any(|(at, seen)| seen == kind && at.starts_with("/sys/fs/cgroup"));
     match (below("cgroup"), below("cgroup2")) {
         (false, false) => Cgroups::None,
@@ -158,9 +158,9 @@ fn cgroups(mounts: &str) -> Cgroups {
     }
 }
 
-fn controllers(root: &Path, mounts: &str) -> BTreeSet<String> {
-    if cgroups(mounts) == Cgroups::V2 {
-        let listed = text(&root.join("sys/fs/cgroup/cgroup.controllers"));
+fn cgroup_controllers(root: &Path, mounts: &str) -> BTreeSet<String> {
+    if detect_cgroups(mounts) == Cgroups::V2 {
+        let listed = read_or_empty(&root.join("sys/fs/cgroup/cgroup.controllers"));
         return listed.split_whitespace().map(str::to_owned).collect();
     }
     let enabled = |line: &str| {
@@ -170,16 +170,16 @@ fn controllers(root: &Path, mounts: &str) -> BTreeSet<String> {
             _ => None,
         }
     };
-    let listed = text(&root.join("proc/cgroups"));
+    let listed = read_or_empty(&root.join("proc/cgroups"));
     // A controller without a v1 hierarchy may still be available in v2.
-    let of_v2 = text(&root.join("sys/fs/cgroup/unified/cgroup.controllers"));
+    let of_v2 = read_or_empty(&root.join("sys/fs/cgroup/unified/cgroup.controllers"));
     listed.lines().filter_map(enabled).chain(of_v2.split_whitespace().map(str::to_owned)).collect()
 }
 
-fn ports(root: &Path) -> BTreeSet<(u16, &'static str)> {
+fn listening_ports(root: &Path) -> BTreeSet<(u16, &'static str)> {
     let mut all = BTreeSet::new();
     for (file, protocol) in [("tcp", "tcp"), ("tcp6", "tcp"), ("udp", "udp"), ("udp6", "udp")] {
-        for line in text(&root.join("proc/net").join(file)).lines().skip(1) {
+        for line in read_or_empty(&root.join("proc/net").join(file)).lines().skip(1) {
             let words: Vec<&str> = line.split_whitespace().collect();
             let (Some(local), Some(state)) = (words.get(1), words.get(3)) else { continue };
             let port = local.rsplit(':').next().and_then(|port| u16::from_str_radix(port, 16).ok());
@@ -200,28 +200,31 @@ fn network_drivers(root: &Path) -> BTreeMap<String, String> {
 }
 
 /// Returns the `comm` names of all processes, which the kernel truncates to 15 characters.
-fn programs(root: &Path) -> BTreeSet<String> {
+fn process_names(root: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(root.join("proc")).into_iter().flatten().flatten();
     let processes =
         entries.filter(|entry| entry.file_name().to_string_lossy().bytes().all(|byte| byte.is_ascii_digit()));
-    processes.map(|entry| text(&entry.path().join("comm")).trim().to_owned()).filter(|name| !name.is_empty()).collect()
+    processes
+        .map(|entry| read_or_empty(&entry.path().join("comm")).trim().to_owned())
+        .filter(|name| !name.is_empty())
+        .collect()
 }
 
 /// Returns the filesystem type of a directory, from its longest matching mount point.
-fn file_system(mounts: &str, folder: &Path) -> String {
+fn filesystem_type(mounts: &str, folder: &Path) -> String {
     let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let above = parse_mountinfo(mounts).filter(|(at, _)| folder.starts_with(at));
     // Of two mounts on the same point, the later one hides the earlier.
     above.max_by_key(|(at, _)| at.len()).map(|(_, kind)| kind.to_owned()).unwrap_or_default()
 }
 
-fn field(text: &str, name: &str) -> u64 {
+fn parse_numeric_field(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
 /// Parses a soft limit from `/proc/self/limits`. `unlimited` is `u64::MAX`.
-fn limit(text: &str, name: &str) -> u64 {
+fn parse_soft_limit(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let soft = line.and_then(|line| line.split_whitespace().next()).unwrap_or_default();
     if soft == "unlimited" { u64::MAX } else { soft.parse().unwrap_or(0) }
@@ -235,11 +238,11 @@ mod tests {
 
     #[test]
     fn mounts_tell_cgroups_and_file_systems() {
-        assert_eq!(cgroups(HYBRID), Cgroups::Hybrid);
-        assert_eq!(cgroups("30 25 0:1 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw"), Cgroups::V2);
-        assert_eq!(cgroups(""), Cgroups::None);
-        assert_eq!(file_system(HYBRID, Path::new("/var/lib")), "xfs");
-        assert_eq!(file_system(HYBRID, Path::new("/usr")), "ext4");
+        assert_eq!(detect_cgroups(HYBRID), Cgroups::Hybrid);
+        assert_eq!(detect_cgroups("30 25 0:1 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw"), Cgroups::V2);
+        assert_eq!(detect_cgroups(""), Cgroups::None);
+        assert_eq!(filesystem_type(HYBRID, Path::new("/var/lib")), "xfs");
+        assert_eq!(filesystem_type(HYBRID, Path::new("/usr")), "ext4");
     }
 
     #[test]
@@ -261,25 +264,28 @@ mod tests {
         write("proc/sys/kernel/osrelease", "6.1.0\n");
         write("lib/modules/6.1.0/modules.dep", "kernel/vxlan.ko:\n");
         write("boot/config-6.1.0", "CONFIG_VXLAN=m\n");
-        assert_eq!(controllers(&root, HYBRID).into_iter().collect::<Vec<_>>(), ["memory"]);
-        assert_eq!(ports(&root), BTreeSet::from([(2377, "tcp"), (4789, "udp")]));
-        assert_eq!(programs(&root), BTreeSet::from(["dockerd".to_owned()]));
+        assert_eq!(cgroup_controllers(&root, HYBRID).into_iter().collect::<Vec<_>>(), ["memory"]);
+        assert_eq!(listening_ports(&root), BTreeSet::from([(2377, "tcp"), (4789, "udp")]));
+        assert_eq!(process_names(&root), BTreeSet::from(["dockerd".to_owned()]));
         write("sys/class/net/lo/mtu", "65536\n");
         write("sys/class/net/ens192/device/vendor", "0x15ad\n");
         std::os::unix::fs::symlink("../drivers/vmxnet3", root.join("sys/class/net/ens192/device/driver")).unwrap();
         assert_eq!(network_drivers(&root), [("ens192".to_owned(), "vmxnet3".to_owned())].into());
-        let kernel = kernel_of(&root);
+        let kernel = read_kernel_info(&root);
         assert!(kernel.available.contains("vxlan") && kernel.options.unwrap()["VXLAN"] == "m");
         fs::remove_dir_all(&root).unwrap();
     }
 
     #[test]
     fn numbers_behind_names() {
-        assert_eq!(field("MemFree: 1 kB\nMemTotal:   24105 kB\n", "MemTotal:"), 24105);
+        assert_eq!(parse_numeric_field("MemFree: 1 kB\nMemTotal:   24105 kB\n", "MemTotal:"), 24105);
         assert_eq!(
-            limit("Max open files            1024                 4096                 files\n", "Max open files"),
+            parse_soft_limit(
+                "Max open files            1024                 4096                 files\n",
+                "Max open files"
+            ),
             1024
         );
-        assert_eq!(limit("Max open files   unlimited  unlimited files\n", "Max open files"), u64::MAX);
+        assert_eq!(parse_soft_limit("Max open files   unlimited  unlimited files\n", "Max open files"), u64::MAX);
     }
 }

@@ -1,8 +1,8 @@
 //! Evaluates the collected facts into findings. Does no I/O.
 
-use super::facts::{Cgroups, Facts};
-use super::kernel::{FEATURES, Presence};
-use super::verdict::{Finding, Level};
+use super::facts::{Cgroups, HostFacts};
+use super::kernel::{FEATURES, FeatureAvailability};
+use super::verdict::{Finding, Severity};
 use super::{network, swarm};
 use crate::cell::text;
 use crate::client::FORBIDDEN;
@@ -45,32 +45,32 @@ const CONTROLLERS: [(&str, &str, &str); 6] = [
 ];
 
 /// Runs all checks and returns the findings in display order.
-pub(super) fn evaluate(facts: &Facts) -> Vec<Finding> {
-    let mut found = vec![user(facts), daemon(facts)];
-    found.extend(kernel(facts));
-    found.extend(cgroups(facts));
-    found.extend(apparmor(facts));
-    found.extend(ports(facts));
+pub(super) fn evaluate(facts: &HostFacts) -> Vec<Finding> {
+    let mut found = vec![check_user(facts), check_daemon(facts)];
+    found.extend(check_kernel(facts));
+    found.extend(check_cgroups(facts));
+    found.extend(check_apparmor(facts));
+    found.extend(check_ports(facts));
     found.extend(network::evaluate(facts));
     if let Ok(info) = &facts.daemon {
         found.extend(swarm::evaluate(&info["Swarm"], facts.swarm.as_ref(), facts.now));
     }
-    found.push(clock(facts));
-    found.extend(disk(facts));
-    found.extend(resource_limits(facts));
-    found.extend(docker_conflicts(facts));
+    found.push(check_clock(facts));
+    found.extend(check_disk(facts));
+    found.extend(check_resource_limits(facts));
+    found.extend(check_docker_conflicts(facts));
     found
 }
 
-fn user(facts: &Facts) -> Finding {
+fn check_user(facts: &HostFacts) -> Finding {
     if facts.is_root {
         return Finding::ok("user", "root");
     }
     let cost = "the daemon needs root; this look at the machine may miss things";
-    Finding::bad(Level::Warning, "user", "not root", cost, "run it as root")
+    Finding::bad(Severity::Warning, "user", "not root", cost, "run it as root")
 }
 
-fn daemon(facts: &Facts) -> Finding {
+fn check_daemon(facts: &HostFacts) -> Finding {
     match &facts.daemon {
         Ok(info) => {
             let own = env!("CARGO_PKG_VERSION");
@@ -82,40 +82,58 @@ fn daemon(facts: &Facts) -> Finding {
             }
             let found = format!("answers, version {theirs}; this command line is {own}");
             let cost = "what only one of both knows does not work";
-            Finding::bad(Level::Warning, "daemon", found, cost, "install both from one release and restart the daemon")
+            Finding::bad(
+                Severity::Warning,
+                "daemon",
+                found,
+                cost,
+                "install both from one release and restart the daemon",
+            )
         }
         Err(reason) => {
             // The daemon is running, but this user may not access its socket.
             if let Some((_, remedy)) = reason.split_once(FORBIDDEN) {
-                return Finding::bad(Level::Problem, "daemon", FORBIDDEN, "this user can run nothing", remedy.trim());
+                return Finding::bad(
+                    Severity::Problem,
+                    "daemon",
+                    FORBIDDEN,
+                    "this user can run nothing",
+                    remedy.trim(),
+                );
             }
             let found = format!("no answer: {reason}");
-            Finding::bad(Level::Problem, "daemon", found, "nothing can be run", "skep daemon, or systemctl start skep")
+            Finding::bad(
+                Severity::Problem,
+                "daemon",
+                found,
+                "nothing can be run",
+                "skep daemon, or systemctl start skep",
+            )
         }
     }
 }
 
-fn is_supported(release: &str) -> bool {
+fn is_supported_kernel(release: &str) -> bool {
     const SINCE: (u32, u32) = (5, 10);
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|text| text.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= SINCE
 }
 
-fn kernel(facts: &Facts) -> Vec<Finding> {
+fn check_kernel(facts: &HostFacts) -> Vec<Finding> {
     let release = facts.kernel.release.clone();
-    let mut found = vec![match is_supported(&release) {
+    let mut found = vec![match is_supported_kernel(&release) {
         true => Finding::ok("kernel", release),
-        false => Finding::bad(Level::Problem, "kernel", release, "the daemon may not start", "Linux 5.10 or later"),
+        false => Finding::bad(Severity::Problem, "kernel", release, "the daemon may not start", "Linux 5.10 or later"),
     }];
     let mut well = Vec::new();
     let mut unknown = Vec::new();
     for feature in FEATURES {
         let name = feature.option.to_lowercase();
         match facts.kernel.presence(feature) {
-            Presence::Present | Presence::OnDemand => well.push(name),
-            Presence::Unknown => unknown.push(name),
-            Presence::Missing => {
-                let level = if feature.required { Level::Problem } else { Level::Warning };
+            FeatureAvailability::Present | FeatureAvailability::OnDemand => well.push(name),
+            FeatureAvailability::Unknown => unknown.push(name),
+            FeatureAvailability::Missing => {
+                let level = if feature.required { Severity::Problem } else { Severity::Warning };
                 let remedy = format!("a kernel with CONFIG_{}", feature.option);
                 found.push(Finding::bad(level, &name, "missing", feature.cost, remedy));
             }
@@ -127,7 +145,7 @@ fn kernel(facts: &Facts) -> Vec<Finding> {
     if !unknown.is_empty() {
         let cost = "this kernel does not say whether it has them";
         found.push(Finding::bad(
-            Level::Warning,
+            Severity::Warning,
             "unknown",
             unknown.join(", "),
             cost,
@@ -137,12 +155,12 @@ fn kernel(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn cgroups(facts: &Facts) -> Vec<Finding> {
+fn check_cgroups(facts: &HostFacts) -> Vec<Finding> {
     let which = match facts.cgroups {
         Cgroups::None => {
             let cost = "no container can be made";
             let remedy = "mount -t cgroup2 none /sys/fs/cgroup";
-            return vec![Finding::bad(Level::Problem, "cgroups", "not mounted", cost, remedy)];
+            return vec![Finding::bad(Severity::Problem, "cgroups", "not mounted", cost, remedy)];
         }
         Cgroups::V1 => "v1",
         Cgroups::Hybrid => "v1, with v2 beside it",
@@ -154,27 +172,27 @@ fn cgroups(facts: &Facts) -> Vec<Finding> {
         let name = if facts.cgroups == Cgroups::V2 { v2 } else { v1 };
         if !name.is_empty() && !facts.controllers.contains(name) {
             let remedy = if name == "memory" { "boot with cgroup_enable=memory" } else { "" };
-            found.push(Finding::bad(Level::Warning, &format!("cgroup {name}"), "missing", cost, remedy));
+            found.push(Finding::bad(Severity::Warning, &format!("cgroup {name}"), "missing", cost, remedy));
         }
     }
     found
 }
 
 /// Checks the AppArmor status. Returns `None` if the kernel does not use AppArmor.
-fn apparmor(facts: &Facts) -> Option<Finding> {
+fn check_apparmor(facts: &HostFacts) -> Option<Finding> {
     let info = facts.daemon.as_ref().ok()?;
     let texts = |key: &str| info[key].as_array().into_iter().flatten().filter_map(|value| value.as_str());
     if let Some(reason) = texts("Warnings").find_map(|warning| warning.strip_prefix("WARNING: AppArmor: ")) {
         let cost =
             "containers run unconfined, so the host's profiles apply to their programs by path and may break them";
         let remedy = "install the package apparmor, then restart the daemon and the containers";
-        return Some(Finding::bad(Level::Warning, "apparmor", reason, cost, remedy));
+        return Some(Finding::bad(Severity::Warning, "apparmor", reason, cost, remedy));
     }
     let confines = texts("SecurityOptions").any(|option| option == "name=apparmor");
     confines.then(|| Finding::ok("apparmor", "new containers get the profile docker-default"))
 }
 
-fn ports(facts: &Facts) -> Vec<Finding> {
+fn check_ports(facts: &HostFacts) -> Vec<Finding> {
     let swarm = facts.daemon.as_ref().map(|info| text(&info["Swarm"]["LocalNodeState"])).unwrap_or_default();
     // On a swarm member, skep itself holds these ports.
     if matches!(swarm.as_str(), "active" | "locked" | "pending") {
@@ -185,7 +203,7 @@ fn ports(facts: &Facts) -> Vec<Finding> {
         .map(|(port, protocol, cost)| {
             let subject = format!("port {port}/{protocol}");
             Finding::bad(
-                Level::Warning,
+                Severity::Warning,
                 &subject,
                 "in use by another program",
                 cost,
@@ -200,12 +218,12 @@ fn ports(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn clock(facts: &Facts) -> Finding {
+fn check_clock(facts: &HostFacts) -> Finding {
     let shown = facts.now.format("%Y-%m-%d %H:%M:%S UTC").to_string();
     let early = Utc.with_ymd_and_hms(YEAR_MIN, 1, 1, 0, 0, 0).single().is_some_and(|begin| facts.now < begin);
     if early {
         let cost = "every certificate is refused as not yet valid: no pull over TLS, no swarm";
-        return Finding::bad(Level::Problem, "clock", shown, cost, "set it, and let a time service keep it");
+        return Finding::bad(Severity::Problem, "clock", shown, cost, "set it, and let a time service keep it");
     }
     let keeper = TIME_SERVICES.iter().find(|name| facts.programs.contains(**name));
     match (facts.clock_is_synchronised, keeper) {
@@ -215,7 +233,7 @@ fn clock(facts: &Facts) -> Finding {
             let cost = "nodes whose clocks drift apart refuse each other's certificates";
             let found = format!("{shown}, nothing keeps it");
             Finding::bad(
-                Level::Warning,
+                Severity::Warning,
                 "clock",
                 found,
                 cost,
@@ -225,31 +243,31 @@ fn clock(facts: &Facts) -> Finding {
     }
 }
 
-fn disk(facts: &Facts) -> Vec<Finding> {
+fn check_disk(facts: &HostFacts) -> Vec<Finding> {
     let root = facts.data_root.display();
-    let free = size::binary(facts.disk_free_bytes as f64);
-    let all = size::binary(facts.disk_bytes as f64);
+    let free = size::format_binary(facts.disk_free_bytes as f64);
+    let all = size::format_binary(facts.disk_bytes as f64);
     let shown = format!("{root}: {free} of {all} free, {}", facts.file_system);
     let share = |free: u64, all: u64| if all == 0 { 1.0 } else { free as f64 / all as f64 };
     let mut found = Vec::new();
     let clean = "skep system df, then skep system prune";
     if facts.disk_free_bytes < DISK_BYTES_MIN {
         found.push(Finding::bad(
-            Level::Problem,
+            Severity::Problem,
             "disk",
             shown,
             "images cannot be pulled, logs cannot be written",
             clean,
         ));
     } else if share(facts.disk_free_bytes, facts.disk_bytes) < FREE_SHARE_MIN {
-        found.push(Finding::bad(Level::Warning, "disk", shown, "it is full soon", clean));
+        found.push(Finding::bad(Severity::Warning, "disk", shown, "it is full soon", clean));
     } else {
         found.push(Finding::ok("disk", shown));
     }
     if facts.inodes > 0 && share(facts.inodes_free, facts.inodes) < FREE_SHARE_MIN {
         let shown = format!("{} of {} files left", facts.inodes_free, facts.inodes);
         found.push(Finding::bad(
-            Level::Warning,
+            Severity::Warning,
             "inodes",
             shown,
             "no more files can be made although there is room",
@@ -259,9 +277,9 @@ fn disk(facts: &Facts) -> Vec<Finding> {
     if !GOOD_FILE_SYSTEMS.contains(&facts.file_system.as_str()) {
         let (level, cost) = match facts.file_system.as_str() {
             "overlay" | "nfs" | "nfs4" | "9p" | "fuse" | "vfat" | "ecryptfs" | "aufs" => {
-                (Level::Problem, "overlayfs cannot write there: no container gets a file system")
+                (Severity::Problem, "overlayfs cannot write there: no container gets a file system")
             }
-            _ => (Level::Warning, "overlayfs may not work there"),
+            _ => (Severity::Warning, "overlayfs may not work there"),
         };
         let remedy = "a data root on ext4 or xfs: skep daemon --data-root PATH";
         found.push(Finding::bad(level, "file system", facts.file_system.clone(), cost, remedy));
@@ -269,11 +287,11 @@ fn disk(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-fn resource_limits(facts: &Facts) -> Vec<Finding> {
+fn check_resource_limits(facts: &HostFacts) -> Vec<Finding> {
     let mut found = Vec::new();
-    let memory = size::binary(facts.memory_bytes as f64);
+    let memory = size::format_binary(facts.memory_bytes as f64);
     found.push(if facts.memory_bytes < MEMORY_BYTES_MIN {
-        Finding::bad(Level::Warning, "memory", memory, "the daemon may be killed for want of memory", "")
+        Finding::bad(Severity::Warning, "memory", memory, "the daemon may be killed for want of memory", "")
     } else {
         Finding::ok("memory", memory)
     });
@@ -294,21 +312,21 @@ fn resource_limits(facts: &Facts) -> Vec<Finding> {
         ),
     ] {
         if value < least {
-            found.push(Finding::bad(Level::Warning, subject, value.to_string(), cost, remedy));
+            found.push(Finding::bad(Severity::Warning, subject, value.to_string(), cost, remedy));
         }
     }
     found
 }
 
 /// Checks for a Docker installation that conflicts with skep.
-fn docker_conflicts(facts: &Facts) -> Vec<Finding> {
+fn check_docker_conflicts(facts: &HostFacts) -> Vec<Finding> {
     let mut found = Vec::new();
     if facts.programs.contains("dockerd") {
         let cost = "both want the bridge docker0 and its addresses";
-        found.push(Finding::bad(Level::Warning, "docker", "runs here too", cost, "stop one of them"));
+        found.push(Finding::bad(Severity::Warning, "docker", "runs here too", cost, "stop one of them"));
     } else if facts.docker_socket {
         let cost = "clients without DOCKER_HOST talk to whoever made it";
-        found.push(Finding::bad(Level::Warning, "docker", "/run/docker.sock is not ours", cost, ""));
+        found.push(Finding::bad(Severity::Warning, "docker", "/run/docker.sock is not ours", cost, ""));
     }
     found
 }
@@ -320,9 +338,9 @@ mod tests {
     use serde_json::json;
     use std::collections::BTreeSet;
 
-    fn healthy() -> Facts {
+    fn healthy() -> HostFacts {
         let config: String = FEATURES.iter().map(|feature| format!("CONFIG_{}=y\n", feature.option)).collect();
-        Facts {
+        HostFacts {
             is_root: true,
             kernel: Kernel { release: "6.1.0".into(), options: Some(options(&config)), ..Kernel::default() },
             cgroups: Cgroups::V2,
@@ -349,13 +367,13 @@ mod tests {
     }
 
     /// Asserts the findings that are not OK, as `level subject`.
-    fn check(change: impl FnOnce(&mut Facts), expect: &[&str]) {
+    fn check(change: impl FnOnce(&mut HostFacts), expect: &[&str]) {
         let mut facts = healthy();
         change(&mut facts);
         let found = evaluate(&facts);
         let bad: Vec<String> = found
             .iter()
-            .filter(|finding| finding.level != Level::Ok)
+            .filter(|finding| finding.level != Severity::Ok)
             .map(|finding| {
                 assert!(!finding.cost.is_empty(), "{finding:?} says not what it costs");
                 format!("{} {}", finding.level.word(), finding.subject)
@@ -371,7 +389,7 @@ mod tests {
 
     #[test]
     fn kernels_lack_things() {
-        let without = |facts: &mut Facts, option: &str| {
+        let without = |facts: &mut HostFacts, option: &str| {
             facts.kernel.options.as_mut().unwrap().remove(option);
         };
         check(|facts| without(facts, "OVERLAY_FS"), &["problem overlay_fs"]);
@@ -400,7 +418,7 @@ mod tests {
 
     #[test]
     fn ports_count_unless_the_swarm_has_them() {
-        let taken = |facts: &mut Facts| {
+        let taken = |facts: &mut HostFacts| {
             facts.ports.extend([(2377, "tcp"), (4789, "udp"), (80, "tcp")]);
         };
         check(taken, &["warning port 2377/tcp", "warning port 4789/udp"]);
@@ -421,7 +439,7 @@ mod tests {
         let mut facts = healthy();
         facts.daemon = Ok(json!({"Warnings": [warning]}));
         let found = network::evaluate(&facts);
-        assert_eq!((found.len(), found[0].level), (1, Level::Problem));
+        assert_eq!((found.len(), found[0].level), (1, Severity::Problem));
         assert_eq!(found[0].remedy, "set NftablesTableOwner=no, then type: firewall-cmd --reload");
     }
 
@@ -451,7 +469,7 @@ mod tests {
         let mut facts = healthy();
         let remedy = "unix:///x: it is for root alone. Use sudo";
         facts.daemon = Err(forbidden);
-        assert_eq!(daemon(&facts).remedy, remedy, "it is not told to start what runs");
+        assert_eq!(check_daemon(&facts).remedy, remedy, "it is not told to start what runs");
         check(|facts| facts.network_drivers = [("ens192".into(), "vmxnet3".into())].into(), &["warning ens192"]);
         check(|facts| facts.is_root = false, &["warning user"]);
         check(|facts| facts.open_files_max = 256, &["warning open files"]);

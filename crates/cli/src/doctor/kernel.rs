@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The availability of a kernel feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Presence {
+pub(super) enum FeatureAvailability {
     /// The feature is built in, or its module is loaded.
     Present,
     /// The feature's module is loaded on demand.
@@ -93,17 +93,17 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    pub(super) fn presence(&self, feature: &Feature) -> Presence {
+    pub(super) fn presence(&self, feature: &Feature) -> FeatureAvailability {
         let is = |set: &BTreeSet<String>| !feature.module.is_empty() && set.contains(feature.module);
         let option = self.options.as_ref().map(|options| options.get(feature.option).map(String::as_str));
         match option {
-            Some(None) => Presence::Missing,
-            _ if is(&self.loaded) => Presence::Present,
-            Some(Some("y")) => Presence::Present,
-            Some(Some("m")) if is(&self.available) => Presence::OnDemand,
-            Some(_) => Presence::Missing,
-            None if is(&self.available) => Presence::OnDemand,
-            None => Presence::Unknown,
+            Some(None) => FeatureAvailability::Missing,
+            _ if is(&self.loaded) => FeatureAvailability::Present,
+            Some(Some("y")) => FeatureAvailability::Present,
+            Some(Some("m")) if is(&self.available) => FeatureAvailability::OnDemand,
+            Some(_) => FeatureAvailability::Missing,
+            None if is(&self.available) => FeatureAvailability::OnDemand,
+            None => FeatureAvailability::Unknown,
         }
     }
 }
@@ -119,7 +119,7 @@ pub(super) fn options(text: &str) -> BTreeMap<String, String> {
 
 /// Extracts module names from `modules.dep` or `modules.builtin`, whose lines look like
 /// `kernel/net/bridge/bridge.ko.xz: ...`.
-pub(super) fn modules(text: &str) -> BTreeSet<String> {
+pub(super) fn parse_modules(text: &str) -> BTreeSet<String> {
     let name = |line: &str| {
         let path = line.split(':').next()?;
         let file = path.rsplit('/').next()?;
@@ -141,25 +141,26 @@ mod tests {
             loaded: loaded.iter().map(|name| (*name).to_owned()).collect(),
             available: available.iter().map(|name| (*name).to_owned()).collect(),
         };
-        let check = |config: Option<&str>, loaded: &[&str], available: &[&str], expect: Presence| {
+        let check = |config: Option<&str>, loaded: &[&str], available: &[&str], expect: FeatureAvailability| {
             assert_eq!(
                 kernel(config, loaded, available).presence(&feature),
                 expect,
                 "{config:?} {loaded:?} {available:?}"
             );
         };
-        check(Some("CONFIG_VXLAN=y"), &[], &[], Presence::Present);
-        check(Some("CONFIG_VXLAN=m"), &[], &["vxlan"], Presence::OnDemand);
-        check(Some("CONFIG_VXLAN=m"), &[], &[], Presence::Missing);
-        check(Some("# CONFIG_VXLAN is not set"), &[], &[], Presence::Missing);
-        check(None, &["vxlan"], &[], Presence::Present);
-        check(None, &[], &["vxlan"], Presence::OnDemand);
-        check(None, &[], &[], Presence::Unknown);
+        check(Some("CONFIG_VXLAN=y"), &[], &[], FeatureAvailability::Present);
+        check(Some("CONFIG_VXLAN=m"), &[], &["vxlan"], FeatureAvailability::OnDemand);
+        check(Some("CONFIG_VXLAN=m"), &[], &[], FeatureAvailability::Missing);
+        check(Some("# CONFIG_VXLAN is not set"), &[], &[], FeatureAvailability::Missing);
+        check(None, &["vxlan"], &[], FeatureAvailability::Present);
+        check(None, &[], &["vxlan"], FeatureAvailability::OnDemand);
+        check(None, &[], &[], FeatureAvailability::Unknown);
     }
 
     #[test]
     fn module_lists_are_read() {
-        let found = modules("kernel/net/bridge/bridge.ko: kernel/net/802/stp.ko\nkernel/net/ipv4/nf-x.ko.xz:\n\n");
+        let found =
+            parse_modules("kernel/net/bridge/bridge.ko: kernel/net/802/stp.ko\nkernel/net/ipv4/nf-x.ko.xz:\n\n");
         assert_eq!(found.into_iter().collect::<Vec<_>>(), ["bridge", "nf_x"]);
     }
 }

@@ -17,7 +17,7 @@ use anyhow::anyhow;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use swarm::SwarmFacts;
-use verdict::{Finding, Level};
+use verdict::{Finding, Severity};
 
 /// The daemon's default data root.
 const DATA_ROOT: &str = "/var/lib/skep";
@@ -41,14 +41,14 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
     // Ignore errors: an unreachable daemon is a separate finding, and Docker has no such endpoint.
     let network =
         if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
-    let facts = facts::probe(&PathBuf::from("/"), &data_root, daemon, swarm, network)?;
+    let facts = facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, network)?;
     let found = findings::evaluate(&facts);
     if flags.format == "json" {
-        println!("{}", serde_json::to_string_pretty(&found.iter().map(json_of).collect::<Vec<_>>())?);
+        println!("{}", serde_json::to_string_pretty(&found.iter().map(finding_json).collect::<Vec<_>>())?);
     } else {
-        print!("{}", page(&found));
+        print!("{}", format_findings(&found));
     }
-    if found.iter().any(|finding| finding.level == Level::Problem) { Err(Failure::Code(1)) } else { Ok(()) }
+    if found.iter().any(|finding| finding.level == Severity::Problem) { Err(Failure::Code(1)) } else { Ok(()) }
 }
 
 /// Queries a manager for the swarm's state. Endpoints that an older manager lacks yield null.
@@ -60,7 +60,7 @@ async fn swarm_facts(client: &Client) -> SwarmFacts {
     SwarmFacts { nodes: ask("/nodes").await, health, swarm: ask("/swarm").await, services, volumes }
 }
 
-fn json_of(finding: &Finding) -> Value {
+fn finding_json(finding: &Finding) -> Value {
     json!({
         "Subject": finding.subject, "Level": finding.level.word(), "Found": finding.found,
         "Cost": finding.cost, "Remedy": finding.remedy,
@@ -68,7 +68,7 @@ fn json_of(finding: &Finding) -> Value {
 }
 
 /// Renders one line per finding. Warnings and problems are followed by their consequence and remedy.
-fn page(found: &[Finding]) -> String {
+fn format_findings(found: &[Finding]) -> String {
     let width = found.iter().map(|finding| finding.subject.chars().count()).max().unwrap_or(0);
     let mut page = String::new();
     for finding in found {
@@ -79,8 +79,8 @@ fn page(found: &[Finding]) -> String {
             }
         }
     }
-    let count = |level: Level| found.iter().filter(|finding| finding.level == level).count();
-    page.push_str(&format!("\n{} problems, {} warnings\n", count(Level::Problem), count(Level::Warning)));
+    let count = |level: Severity| found.iter().filter(|finding| finding.level == level).count();
+    page.push_str(&format!("\n{} problems, {} warnings\n", count(Severity::Problem), count(Severity::Warning)));
     page
 }
 
@@ -93,7 +93,7 @@ mod tests {
         let found = [
             Finding::ok("kernel", "6.1.0"),
             Finding {
-                level: Level::Warning,
+                level: Severity::Warning,
                 subject: "ip_vs".into(),
                 found: "missing".into(),
                 cost: "slow".into(),
@@ -101,7 +101,7 @@ mod tests {
             },
         ];
         assert_eq!(
-            page(&found),
+            format_findings(&found),
             "ok       kernel  6.1.0\nwarning  ip_vs   missing\n                 costs: slow\n\n0 problems, 1 warnings\n"
         );
     }

@@ -1,8 +1,8 @@
 //! Network checks: failures and conflicts with the host's setup that the daemon reports, and network cards known to
 //! break VXLAN. Does no I/O.
 
-use super::facts::Facts;
-use super::verdict::{Finding, Level};
+use super::facts::HostFacts;
+use super::verdict::{Finding, Severity};
 use crate::cell::text;
 use serde_json::Value;
 
@@ -15,39 +15,40 @@ const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses
 /// The separator between a firewall failure and its remedy, if another program owns the firewall's table.
 const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
-pub(super) fn evaluate(facts: &Facts) -> Vec<Finding> {
+pub(super) fn evaluate(facts: &HostFacts) -> Vec<Finding> {
     let warnings = facts.daemon.iter().filter_map(|info| info["Warnings"].as_array()).flatten();
-    let failures = warnings.filter_map(|warning| warning.as_str()?.strip_prefix(NETD_WARNING_PREFIX)).map(failure);
+    let failures =
+        warnings.filter_map(|warning| warning.as_str()?.strip_prefix(NETD_WARNING_PREFIX)).map(failure_finding);
     let cards = facts.network_drivers.iter().filter(|(_, driver)| *driver == "vmxnet3");
-    let conflicts = facts.network["HostFindings"].as_array().into_iter().flatten().map(conflict);
-    failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_card(card))).collect()
+    let conflicts = facts.network["HostFindings"].as_array().into_iter().flatten().map(conflict_finding);
+    failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_nic_finding(card))).collect()
 }
 
-fn failure(line: &str) -> Finding {
+fn failure_finding(line: &str) -> Finding {
     let (found, remedy) = match line.split_once(OWNED_TABLE_SEPARATOR) {
         Some((_, remedy)) => (line[..line.len() - remedy.len()].trim_end_matches([':', ' ']), remedy),
         None => line.split_once(REMEDY_SEPARATOR).unwrap_or((line, "skep network verify")),
     };
     if FIREWALL_REFUSES.iter().any(|words| found.contains(words)) {
         let cost = "containers reach nothing outside this machine, or their published ports are closed";
-        return Finding::bad(Level::Problem, "network", found, cost, remedy);
+        return Finding::bad(Severity::Problem, "network", found, cost, remedy);
     }
-    Finding::bad(Level::Warning, "network", found, "containers may not reach others, or not be reached", remedy)
+    Finding::bad(Severity::Warning, "network", found, "containers may not reach others, or not be reached", remedy)
 }
 
-fn conflict(finding: &Value) -> Finding {
+fn conflict_finding(finding: &Value) -> Finding {
     let subject = text(&finding["Subject"]);
     let found = text(&finding["Found"]);
     let level = match finding["Level"].as_str() {
         Some("note") => return Finding::ok(&subject, format!("{found}; {}", text(&finding["Remedy"]))),
-        Some("problem") => Level::Problem,
-        _ => Level::Warning,
+        Some("problem") => Severity::Problem,
+        _ => Severity::Warning,
     };
     Finding::bad(level, &subject, found, &text(&finding["Cost"]), text(&finding["Remedy"]))
 }
 
-fn vmware_card(card: &str) -> Finding {
+fn vmware_nic_finding(card: &str) -> Finding {
     let cost = "it may get checksums of VXLAN wrong: pings pass between nodes, and services do not answer";
     let remedy = format!("if so: ethtool -K {card} tx-checksum-ip-generic off");
-    Finding::bad(Level::Warning, card, "a vmxnet3 card", cost, remedy)
+    Finding::bad(Severity::Warning, card, "a vmxnet3 card", cost, remedy)
 }

@@ -1,7 +1,7 @@
 //! Swarm checks from a manager's view: quorum, unreachable managers and nodes, clock skew and certificates. Does no
 //! I/O.
 
-use super::verdict::{Finding, Level};
+use super::verdict::{Finding, Severity};
 use crate::cell::text;
 use chrono::{DateTime, Utc};
 use serde_json::Value;
@@ -37,17 +37,17 @@ pub(super) fn evaluate(section: &Value, facts: Option<&SwarmFacts>, now: DateTim
         ("" | "inactive", _) if error.is_empty() => Vec::new(),
         ("locked", _) => {
             let cost = "this manager neither votes nor answers for the swarm";
-            vec![Finding::bad(Level::Problem, "swarm", "locked", cost, "skep swarm unlock")]
+            vec![Finding::bad(Severity::Problem, "swarm", "locked", cost, "skep swarm unlock")]
         }
         (_, _) if !error.is_empty() => {
             let cost = "this node gets no tasks";
-            vec![Finding::bad(Level::Problem, "swarm", error, cost, "see the daemon's log")]
+            vec![Finding::bad(Severity::Problem, "swarm", error, cost, "see the daemon's log")]
         }
         (_, Some(facts)) => {
-            let mut found = managers(facts);
-            found.extend(nodes(facts));
-            found.extend(clocks(facts));
-            found.extend(certificates(facts, now));
+            let mut found = check_managers(facts);
+            found.extend(check_nodes(facts));
+            found.extend(check_clocks(facts));
+            found.extend(check_certificates(facts, now));
             found.extend(super::volumes::evaluate(&facts.services, &facts.volumes));
             found
         }
@@ -55,22 +55,22 @@ pub(super) fn evaluate(section: &Value, facts: Option<&SwarmFacts>, now: DateTim
     }
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn name(node: &Value) -> String {
+fn node_name(node: &Value) -> String {
     let host = text(if node["Hostname"].is_null() { &node["Description"]["Hostname"] } else { &node["Hostname"] });
     if host.is_empty() { text(&node["ID"]) } else { host }
 }
 
-fn managers(facts: &SwarmFacts) -> Vec<Finding> {
-    let managers: Vec<&Value> = list(&facts.nodes).filter(|node| node["ManagerStatus"].is_object()).collect();
+fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
+    let managers: Vec<&Value> = array_items(&facts.nodes).filter(|node| node["ManagerStatus"].is_object()).collect();
     let is_away = |node: &&&Value| node["ManagerStatus"]["Reachability"] != "reachable";
     let away: Vec<String> = managers
         .iter()
         .filter(is_away)
-        .map(|node| format!("{} ({})", name(node), text(&node["ManagerStatus"]["Addr"])))
+        .map(|node| format!("{} ({})", node_name(node), text(&node["ManagerStatus"]["Addr"])))
         .collect();
     let all = managers.len();
     let answer = managers.len() - away.len();
@@ -78,7 +78,7 @@ fn managers(facts: &SwarmFacts) -> Vec<Finding> {
     if facts.health["Leader"] == false {
         let missing = if away.is_empty() { String::new() } else { format!("; {} cannot be reached", away.join(", ")) };
         return vec![Finding::bad(
-            Level::Problem,
+            Severity::Problem,
             "managers",
             format!("no majority: {answer} of {all} answers{missing}"),
             "nothing can be changed and no task that ends is replaced; what runs goes on",
@@ -94,18 +94,18 @@ fn managers(facts: &SwarmFacts) -> Vec<Finding> {
     if !away.is_empty() {
         let remedy = "start skep there and let 2377/tcp through; if it is gone for good: skep node rm --force NAME";
         let found = format!("{} of {count} cannot be reached", away.join(", "));
-        return vec![Finding::bad(Level::Warning, "managers", found, &cost, remedy)];
+        return vec![Finding::bad(Severity::Warning, "managers", found, &cost, remedy)];
     }
     if all == 2 {
-        return vec![Finding::bad(Level::Warning, "managers", count, &cost, "a third one: skep node promote NAME")];
+        return vec![Finding::bad(Severity::Warning, "managers", count, &cost, "a third one: skep node promote NAME")];
     }
     vec![Finding::ok("managers", if all == 1 { count } else { format!("{count}, all answer") })]
 }
 
-fn nodes(facts: &SwarmFacts) -> Vec<Finding> {
+fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
     let mut all = 0;
     let mut found = Vec::new();
-    for node in list(&facts.nodes) {
+    for node in array_items(&facts.nodes) {
         all += 1;
         let state = text(&node["Status"]["State"]);
         if state == "ready" {
@@ -114,8 +114,8 @@ fn nodes(facts: &SwarmFacts) -> Vec<Finding> {
         let message = text(&node["Status"]["Message"]);
         let reason = if message.is_empty() { message } else { format!(" ({message})") };
         found.push(Finding::bad(
-            Level::Warning,
-            &format!("node {}", name(node)),
+            Severity::Warning,
+            &format!("node {}", node_name(node)),
             format!("{state}{reason}"),
             "its tasks run elsewhere, where there is room",
             "start skep there; if it is gone for good: skep node rm NAME",
@@ -128,13 +128,13 @@ fn nodes(facts: &SwarmFacts) -> Vec<Finding> {
 }
 
 /// Checks the other nodes' clocks against this manager's, which may itself be the wrong one.
-fn clocks(facts: &SwarmFacts) -> Vec<Finding> {
-    let apart = list(&facts.health["Nodes"]).filter_map(|node| {
+fn check_clocks(facts: &SwarmFacts) -> Vec<Finding> {
+    let apart = array_items(&facts.health["Nodes"]).filter_map(|node| {
         let ahead = node["ClockAheadSeconds"].as_i64().filter(|ahead| ahead.abs() > CLOCK_SKEW_SECONDS_MAX)?;
         let way = if ahead > 0 { "ahead of" } else { "behind" };
         Some(Finding::bad(
-            Level::Warning,
-            &format!("clock of {}", name(node)),
+            Severity::Warning,
+            &format!("clock of {}", node_name(node)),
             format!("{} s {way} this manager's", ahead.abs()),
             "times in logs and events mislead; an hour apart, certificates are refused",
             "set the one that is wrong, and let a time service keep it",
@@ -143,10 +143,10 @@ fn clocks(facts: &SwarmFacts) -> Vec<Finding> {
     apart.collect()
 }
 
-fn certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
+fn check_certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
     let life = facts.swarm["Spec"]["CAConfig"]["NodeCertExpiry"].as_f64().filter(|life| *life > 0.0);
     let life = life.map_or(CERT_LIFETIME_SECONDS, |nanoseconds| nanoseconds / 1e9);
-    let ending = list(&facts.health["Nodes"]).filter_map(|node| {
+    let ending = array_items(&facts.health["Nodes"]).filter_map(|node| {
         let until = DateTime::parse_from_rfc3339(node["CertificateExpiry"].as_str()?).ok()?.with_timezone(&Utc);
         let left = (until - now).num_seconds();
         if left as f64 > life * CERT_LIFETIME_LEFT_MIN {
@@ -157,8 +157,8 @@ fn certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
             _ => format!("ends {} and is not renewed", until.format("%Y-%m-%d %H:%M UTC")),
         };
         Some(Finding::bad(
-            Level::Warning,
-            &format!("certificate of {}", name(node)),
+            Severity::Warning,
+            &format!("certificate of {}", node_name(node)),
             found,
             "after that the swarm does not let the node in",
             "see that it reaches a manager and restart its daemon; too late: skep swarm leave and join there",
@@ -194,11 +194,11 @@ mod tests {
         let found = evaluate(&json!({"LocalNodeState": "active"}), Some(&facts), now);
         let bad: Vec<String> = found
             .iter()
-            .filter(|finding| finding.level != Level::Ok)
+            .filter(|finding| finding.level != Severity::Ok)
             .map(|finding| format!("{} {}: {}", finding.level.word(), finding.subject, finding.found))
             .collect();
         assert_eq!(bad, expect);
-        assert!(found.iter().all(|finding| finding.level == Level::Ok || !finding.remedy.is_empty()), "{found:?}");
+        assert!(found.iter().all(|finding| finding.level == Severity::Ok || !finding.remedy.is_empty()), "{found:?}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The result of one check, and its severity.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Level {
+pub(super) enum Severity {
     Ok,
     /// Something does not work, or will soon stop working.
     Warning,
@@ -9,7 +9,7 @@ pub(super) enum Level {
     Problem,
 }
 
-impl Level {
+impl Severity {
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -21,7 +21,7 @@ impl Level {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
-    pub(super) level: Level,
+    pub(super) level: Severity,
     pub(super) subject: String,
     pub(super) found: String,
     /// The consequence for the user. Empty if the check passed.
@@ -33,7 +33,7 @@ pub(super) struct Finding {
 impl Finding {
     pub(super) fn ok(subject: &str, found: impl Into<String>) -> Self {
         Self {
-            level: Level::Ok,
+            level: Severity::Ok,
             subject: subject.into(),
             found: found.into(),
             cost: String::new(),
@@ -42,7 +42,7 @@ impl Finding {
     }
 
     pub(super) fn bad(
-        level: Level,
+        level: Severity,
         subject: &str,
         found: impl Into<String>,
         cost: &str,

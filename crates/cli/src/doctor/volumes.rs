@@ -1,19 +1,19 @@
 //! Checks of the services' volumes, from a manager's view. Does no I/O.
 
-use super::verdict::{Finding, Level};
+use super::verdict::{Finding, Severity};
 use crate::cell::text;
 use serde_json::Value;
 
 pub(super) fn evaluate(services: &Value, volumes: &Value) -> Vec<Finding> {
-    let risks = services.as_array().into_iter().flatten().filter_map(overlapping_writers);
+    let risks = services.as_array().into_iter().flatten().filter_map(check_concurrent_writers);
     risks.chain(volumes.as_array().into_iter().flatten().filter_map(volume_finding)).collect()
 }
 
-fn overlapping_writers(service: &Value) -> Option<Finding> {
+fn check_concurrent_writers(service: &Value) -> Option<Finding> {
     service["Skep"].get("VolumeRisk")?;
     let name = text(&service["Spec"]["Name"]);
     Some(Finding::bad(
-        Level::Warning,
+        Severity::Warning,
         &format!("service {name}"),
         "is updated start-first, so two tasks write to its volume at once",
         "an update can corrupt a database",
@@ -29,7 +29,7 @@ fn volume_finding(copy: &Value) -> Option<Finding> {
     let waits = format!("service {service} has no access to its data");
     if copy["Copy"] == "missing" {
         return Some(Finding::bad(
-            Level::Problem,
+            Severity::Problem,
             &subject,
             format!("missing, last seen on node {node}"),
             &waits,
@@ -37,11 +37,17 @@ fn volume_finding(copy: &Value) -> Option<Finding> {
         ));
     }
     if copy["NodeState"] == "down" {
-        return Some(Finding::bad(Level::Warning, &subject, format!("on node {node}, which is down"), &waits, &remedy));
+        return Some(Finding::bad(
+            Severity::Warning,
+            &subject,
+            format!("on node {node}, which is down"),
+            &waits,
+            &remedy,
+        ));
     }
     let found = format!("stays on drained node {node}: {}", copy["DrainObstacle"].as_str()?);
     let remedy = format!("let another node take it, or skep service stop {service} before the node goes down");
-    Some(Finding::bad(Level::Warning, &subject, found, "its tasks keep running there", &remedy))
+    Some(Finding::bad(Severity::Warning, &subject, found, "its tasks keep running there", &remedy))
 }
 
 #[cfg(test)]

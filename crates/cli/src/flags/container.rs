@@ -1,7 +1,7 @@
 //! Flags of the `container` subcommands.
 
+use super::container_advanced::RareFlags;
 use super::container_limits::LimitFlags;
-use super::container_rare::RareFlags;
 use super::{InspectFlags, ListFlags, Names, PruneFlags};
 use clap::{Args, Subcommand};
 
@@ -22,7 +22,7 @@ pub(crate) enum Container {
     /// Write a container's filesystem as a tar archive
     Export(super::container_files::Export),
     /// Show detailed information about containers
-    Inspect(SizedInspect),
+    Inspect(ContainerInspect),
     /// Kill running containers
     Kill(Kill),
     /// Show the logs of a container
@@ -369,7 +369,7 @@ pub(crate) struct Ps {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct SizedInspect {
+pub(crate) struct ContainerInspect {
     /// Show the disk usage of each container
     #[arg(short, long)]
     pub(crate) size: bool,

@@ -11,15 +11,15 @@ use filters::FILTERS;
 const NO_VALUES: [&str; 3] = ["", "0", "-1"];
 
 /// Completes the help pages of a command and all its subcommands.
-pub(super) fn complete(command: Command) -> Command {
+pub(super) fn extend_help(command: Command) -> Command {
     complete_recursively(command, "")
 }
 
 /// Completes the help pages recursively. `path` is the command's name without the program name, such as `service ls`.
 fn complete_recursively(command: Command, path: &str) -> Command {
-    let command = command.mut_args(|arg| argument(arg, path));
-    let command = match entry(EXAMPLES, path) {
-        Some(words) => command.after_help(format!("Example:\n  {}", example(path, words))),
+    let command = command.mut_args(|arg| extend_argument_help(arg, path));
+    let command = match find_entry(EXAMPLES, path) {
+        Some(words) => command.after_help(format!("Example:\n  {}", format_example(path, words))),
         None => command,
     };
     command.mut_subcommands(|verb| {
@@ -28,19 +28,19 @@ fn complete_recursively(command: Command, path: &str) -> Command {
     })
 }
 
-fn entry(table: &[(&[&str], &'static str)], path: &str) -> Option<&'static str> {
+fn find_entry(table: &[(&[&str], &'static str)], path: &str) -> Option<&'static str> {
     table.iter().find(|(paths, _)| paths.contains(&path)).map(|(_, text)| *text)
 }
 
-fn example(path: &str, words: &str) -> String {
+fn format_example(path: &str, words: &str) -> String {
     format!("skep {path} {words}").trim_end().to_owned()
 }
 
-fn argument(arg: Arg, path: &str) -> Arg {
+fn extend_argument_help(arg: Arg, path: &str) -> Arg {
     let defaults = arg.get_default_values();
     let is_none = !defaults.is_empty() && defaults.iter().all(|value| NO_VALUES.iter().any(|none| value == none));
     let arg = if is_none { arg.hide_default_value(true) } else { arg };
-    match entry(FILTERS, path) {
+    match find_entry(FILTERS, path) {
         Some(keys) if arg.get_id() == "filter" => {
             arg.value_name("KEY=VALUE").help(format!("Only what matches, by {keys} (repeatable)"))
         }
@@ -71,11 +71,11 @@ mod tests {
             if takes_value && shows_default && (help.contains("default") || arg.get_default_values()[0].is_empty()) {
                 faults.push(format!("{path}: the default of {id} is none, or is said twice"));
             }
-            if id == "filter" && entry(FILTERS, path).is_none() {
+            if id == "filter" && find_entry(FILTERS, path).is_none() {
                 faults.push(format!("{path}: --filter does not name its keys"));
             }
         }
-        if command.get_subcommands().next().is_none() && entry(EXAMPLES, path).is_none() {
+        if command.get_subcommands().next().is_none() && find_entry(EXAMPLES, path).is_none() {
             faults.push(format!("{path}: there is no example"));
         }
         faults
@@ -101,7 +101,7 @@ mod tests {
     fn every_example_is_understood_as_the_command_that_shows_it() {
         for (paths, words) in EXAMPLES {
             for path in *paths {
-                let line = example(path, words);
+                let line = format_example(path, words);
                 let typed = line.split(" > ").next().unwrap_or_default();
                 let typed = split_words(typed);
                 assert!(Skep::read(&typed).is_ok(), "{line}: {}", Skep::read(&typed).unwrap_err());

@@ -5,9 +5,9 @@ pub(crate) mod builder;
 pub(crate) mod compose;
 pub(crate) mod console;
 pub(crate) mod container;
+pub(crate) mod container_advanced;
 pub(crate) mod container_files;
 pub(crate) mod container_limits;
-pub(crate) mod container_rare;
 pub(crate) mod container_resources;
 pub(crate) mod context;
 mod flag_hints;
@@ -54,7 +54,7 @@ pub(crate) struct Skep {
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
     #[command(flatten)]
-    pub(crate) accepted: Accepted,
+    pub(crate) accepted: IgnoredFlags,
     #[command(subcommand)]
     pub(crate) verb: Verb,
 }
@@ -81,7 +81,7 @@ pub(crate) struct TlsFlags {
 
 /// Global flags of docker's client that are accepted and ignored.
 #[derive(Args, Debug)]
-pub(crate) struct Accepted {
+pub(crate) struct IgnoredFlags {
     /// Enable client debug output (no effect)
     #[arg(short = 'D', long)]
     pub(crate) debug: bool,
@@ -102,7 +102,7 @@ impl Skep {
         };
         let matches = value_syntax::read(Self::command()).try_get_matches_from(&words).map_err(|error| {
             let shown = if is_help(&error) { Self::grammar().try_get_matches_from(&words).err() } else { None };
-            let error_with_hint = || flag_hints::error_with_hint(&error, verb(&words).as_deref());
+            let error_with_hint = || flag_hints::error_with_hint(&error, subcommand_name(&words).as_deref());
             shown.filter(is_help).or_else(error_with_hint).unwrap_or(error)
         })?;
         Self::from_arg_matches(&matches)
@@ -110,12 +110,12 @@ impl Skep {
 
     /// Returns the command definition as shown in help, completion scripts and man pages.
     pub(crate) fn grammar() -> clap::Command {
-        help::complete(value_syntax::shown(Self::command()))
+        help::extend_help(value_syntax::shown(Self::command()))
     }
 }
 
 /// Extracts the subcommand name from a command line that may be invalid.
-fn verb(words: &[OsString]) -> Option<String> {
+fn subcommand_name(words: &[OsString]) -> Option<String> {
     let matches = value_syntax::read(Skep::command()).ignore_errors(true).try_get_matches_from(words).ok()?;
     matches.subcommand_name().map(str::to_owned)
 }
@@ -138,9 +138,9 @@ pub(crate) enum Verb {
     /// List images
     Images(image::Images),
     /// Show version information
-    Version(FormatOnly),
+    Version(FormatFlag),
     /// Show information about the daemon and its host
-    Info(FormatOnly),
+    Info(FormatFlag),
 
     // management commands
     /// Manage compose projects on this host
@@ -159,10 +159,10 @@ pub(crate) enum Verb {
     Manifest(manifest::Manifest),
     /// Sign images (not supported)
     #[command(disable_help_flag = true)]
-    Trust(Refused),
+    Trust(UnsupportedArgs),
     /// Checkpoint containers (not supported)
     #[command(disable_help_flag = true)]
-    Checkpoint(Refused),
+    Checkpoint(UnsupportedArgs),
     /// Manage builds
     #[command(subcommand)]
     Builder(builder::Builder),
@@ -203,10 +203,10 @@ pub(crate) enum Verb {
     Console(console::Console),
     /// Run the daemon
     #[command(disable_help_flag = true)]
-    Daemon(Passed),
+    Daemon(PassthroughArgs),
     /// Inspect the Raft data of a stopped manager
     #[command(disable_help_flag = true)]
-    Raft(Passed),
+    Raft(PassthroughArgs),
 
     // Docker's other top-level commands
     /// Attach to a running container
@@ -264,7 +264,7 @@ pub(crate) enum Verb {
     /// Add a tag to an image
     Tag(image::Tag),
     /// Show the processes of a container, or without one a live dashboard of nodes, services and tasks
-    Top(system::AnyTop),
+    Top(system::TopArgs),
     /// Unpause all processes of containers
     Unpause(Names),
     /// Update the resource limits of containers
@@ -281,7 +281,7 @@ pub(crate) enum Verb {
 
 /// The arguments of a Docker subcommand that skep does not support.
 #[derive(Args, Debug)]
-pub(crate) struct Refused {
+pub(crate) struct UnsupportedArgs {
     /// Arguments of the docker command (ignored)
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) words: Vec<String>,
@@ -289,7 +289,7 @@ pub(crate) struct Refused {
 
 /// The arguments of a subcommand that another role of the binary parses itself.
 #[derive(Args, Debug)]
-pub(crate) struct Passed {
+pub(crate) struct PassthroughArgs {
     /// Flags and arguments of the subcommand
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) words: Vec<OsString>,
@@ -304,7 +304,7 @@ pub(crate) struct Names {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct FormatOnly {
+pub(crate) struct FormatFlag {
     /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,

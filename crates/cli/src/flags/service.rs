@@ -1,6 +1,6 @@
 //! Flags of the `service` subcommands.
 
-use super::service_settings::{Common, Convergence};
+use super::service_settings::{CommonFlags, ConvergenceFlags};
 use super::service_update::Update;
 use super::swarm::PrettyInspect;
 use super::words::one_of;
@@ -78,7 +78,7 @@ pub(crate) struct WhyFlags {
 #[derive(Args, Debug)]
 pub(crate) struct Create {
     #[command(flatten)]
-    pub(crate) convergence: Convergence,
+    pub(crate) convergence: ConvergenceFlags,
     /// Name of the service
     #[arg(long, default_value = "")]
     pub(crate) name: String,
@@ -161,7 +161,7 @@ pub(crate) struct Create {
     #[arg(long)]
     pub(crate) with_registry_auth: bool,
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonFlags,
     /// Image, command and its arguments
     #[arg(required = true, trailing_var_arg = true, value_names = ["IMAGE", "COMMAND"])]
     pub(crate) words: Vec<String>,
@@ -215,7 +215,7 @@ pub(crate) struct Ps {
 #[derive(Args, Debug)]
 pub(crate) struct Rollback {
     #[command(flatten)]
-    pub(crate) convergence: Convergence,
+    pub(crate) convergence: ConvergenceFlags,
     /// Service by name or id
     pub(crate) service: String,
 }
@@ -246,7 +246,7 @@ pub(crate) struct Scale {
 #[derive(Args, Debug)]
 pub(crate) struct Services {
     #[command(flatten)]
-    pub(crate) convergence: Convergence,
+    pub(crate) convergence: ConvergenceFlags,
     /// Services by name or id
     #[arg(required = true, value_name = "SERVICE")]
     pub(crate) services: Vec<String>,

@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
-pub(crate) struct OwnSettings {
+pub(crate) struct ExtensionFlags {
     /// Run a job at these times (cron's five fields, @daily, @every 2h)
     #[arg(long)]
     schedule: Option<String>,
@@ -72,7 +72,7 @@ pub(crate) struct OwnSettings {
     security_opt: Vec<String>,
 }
 
-impl OwnSettings {
+impl ExtensionFlags {
     /// Lists the flags that were given, each as its label and value.
     pub(crate) fn labels(&self) -> impl Iterator<Item = (String, String)> {
         let list = |given: &[String]| (!given.is_empty()).then(|| given.join(","));

@@ -6,7 +6,7 @@ use clap::Args;
 
 /// Flags that control whether a command waits for tasks to converge.
 #[derive(Args, Debug, Default)]
-pub(crate) struct Convergence {
+pub(crate) struct ConvergenceFlags {
     /// Do not wait for the service to converge
     #[arg(short, long)]
     pub(crate) detach: bool,
@@ -17,7 +17,7 @@ pub(crate) struct Convergence {
 
 /// Flags with the same meaning in `create` and `update`.
 #[derive(Args, Debug, Default)]
-pub(crate) struct Common {
+pub(crate) struct CommonFlags {
     /// Endpoint mode: one virtual IP for all tasks (vip), or DNS round robin (dnsrr)
     #[arg(long, value_parser = one_of(&["vip", "dnsrr"]))]
     pub(crate) endpoint_mode: Option<String>,
@@ -126,5 +126,5 @@ pub(crate) struct Common {
     #[command(flatten)]
     pub(crate) health: HealthFlags,
     #[command(flatten)]
-    pub(crate) own: super::service_extensions::OwnSettings,
+    pub(crate) own: super::service_extensions::ExtensionFlags,
 }

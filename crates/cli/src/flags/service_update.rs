@@ -1,12 +1,12 @@
 //! Flags of `service update`: the single-value flags of `service create`, plus flags that add and remove list entries.
 
-use super::service_settings::{Common, Convergence};
+use super::service_settings::{CommonFlags, ConvergenceFlags};
 use clap::Args;
 
 #[derive(Args, Debug)]
 pub(crate) struct Update {
     #[command(flatten)]
-    pub(crate) convergence: Convergence,
+    pub(crate) convergence: ConvergenceFlags,
     /// New image for the service
     #[arg(long)]
     pub(crate) image: Option<String>,
@@ -146,7 +146,7 @@ pub(crate) struct Update {
     #[arg(long)]
     pub(crate) dns_search_rm: Vec<String>,
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonFlags,
     /// Service by name or id
     pub(crate) service: String,
 }

@@ -1,6 +1,6 @@
 //! Flags of the `system` subcommands.
 
-use super::FormatOnly;
+use super::FormatFlag;
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
@@ -15,7 +15,7 @@ pub(crate) enum System {
     /// Show events as they happen
     Events(Events),
     /// Show information about the daemon and its host
-    Info(FormatOnly),
+    Info(FormatFlag),
     /// Remove unused containers, networks and images
     Prune(SystemPrune),
 }
@@ -117,7 +117,7 @@ pub(crate) struct Completion {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct AnyTop {
+pub(crate) struct TopArgs {
     /// Container by name or id
     pub(crate) container: Option<String>,
     /// Options for ps

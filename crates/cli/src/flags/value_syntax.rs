@@ -6,7 +6,7 @@ use std::any::TypeId;
 
 /// Adapts the command definition for parsing. If a flag is repeated, the last value wins.
 pub(super) fn read(command: Command) -> Command {
-    change(command.args_override_self(true), |arg| match arg {
+    map_args(command.args_override_self(true), |arg| match arg {
         arg if is_boolean(&arg) => boolean(arg),
         // The next argument is the flag's value, even if it starts with a hyphen.
         arg if !arg.is_positional() && arg.get_action().takes_values() => arg.allow_hyphen_values(true),
@@ -30,11 +30,11 @@ fn boolean(arg: Arg) -> Arg {
 /// Adapts the command definition for help and completion, showing boolean flags without their rarely used value.
 pub(super) fn shown(command: Command) -> Command {
     let plain = |arg: Arg| arg.action(ArgAction::SetTrue).num_args(0).require_equals(false);
-    change(command, |arg| if is_boolean(&arg) { plain(arg) } else { arg })
+    map_args(command, |arg| if is_boolean(&arg) { plain(arg) } else { arg })
 }
 
-fn change(command: Command, to: impl Fn(Arg) -> Arg + Copy) -> Command {
-    command.mut_args(to).mut_subcommands(|subcommand| change(subcommand, to))
+fn map_args(command: Command, to: impl Fn(Arg) -> Arg + Copy) -> Command {
+    command.mut_args(to).mut_subcommands(|subcommand| map_args(subcommand, to))
 }
 
 fn is_boolean(arg: &Arg) -> bool {

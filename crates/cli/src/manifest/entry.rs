@@ -99,7 +99,7 @@ impl Entry {
 ///
 /// # Errors
 /// An image has no platform, so clients could never select it.
-pub(crate) fn list(entries: &[Entry]) -> Result<String> {
+pub(crate) fn serialize_list(entries: &[Entry]) -> Result<String> {
     let mut parts = Vec::new();
     for entry in entries {
         let descriptor = &entry.0["Descriptor"];
@@ -144,10 +144,10 @@ mod tests {
     fn annotations_choose_who_gets_an_image() {
         let mut arm = entry();
         arm.annotate(&Annotations { architecture: "arm64".into(), variant: "v8".into(), ..Annotations::default() });
-        let list: Value = serde_json::from_str(&list(&[entry(), arm]).unwrap()).unwrap();
+        let list: Value = serde_json::from_str(&serialize_list(&[entry(), arm]).unwrap()).unwrap();
         let platform = json!({"architecture": "arm64", "os": "linux", "variant": "v8"});
         assert_eq!((&list["manifests"][1]["platform"], &list["mediaType"]), (&platform, &json!(LIST_TYPE)));
         let nameless = Entry::new("a", b"{}", "sha256:1", &Value::Null).unwrap();
-        assert!(super::list(&[nameless]).is_err());
+        assert!(super::serialize_list(&[nameless]).is_err());
     }
 }

@@ -4,7 +4,7 @@ mod entry;
 mod registry;
 mod store;
 
-pub(crate) use entry::{Annotations, Entry, LIST_TYPE, list};
+pub(crate) use entry::{Annotations, Entry, LIST_TYPE, serialize_list};
 pub(crate) use registry::Registry;
 pub(crate) use store::Store;
 
@@ -15,6 +15,6 @@ use oci_client::Reference;
 ///
 /// # Errors
 /// The reference is invalid.
-pub(crate) fn reference(text: &str) -> Result<Reference> {
+pub(crate) fn parse_reference(text: &str) -> Result<Reference> {
     text.parse().map_err(|error| anyhow!("{text}: {error}"))
 }

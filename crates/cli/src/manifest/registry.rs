@@ -49,12 +49,12 @@ impl Registry {
     pub(crate) async fn of(image: &Reference, is_insecure: bool) -> Result<Self> {
         // Fails harmlessly if a crypto provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let auth = auth(image.registry())?;
+        let auth = registry_auth(image.registry())?;
         let client = |protocol| {
             let config = ClientConfig {
                 protocol,
                 accept_invalid_certificates: is_insecure,
-                extra_root_certificates: certificates(image.registry()),
+                extra_root_certificates: load_ca_certificates(image.registry()),
                 connect_timeout: Some(CONNECT_TIMEOUT),
                 user_agent: "skep",
                 ..ClientConfig::default()
@@ -75,7 +75,7 @@ impl Registry {
     pub(crate) async fn manifest(&self, image: &Reference) -> Result<FetchedManifest> {
         match self.client.pull_manifest_raw(image, &self.auth, &TYPES).await {
             Ok((text, digest)) => Ok(FetchedManifest { text: text.to_vec(), digest }),
-            Err(error) if is_missing(&error) => bail!("no such manifest: {image}"),
+            Err(error) if is_not_found(&error) => bail!("no such manifest: {image}"),
             Err(error) => Err(anyhow!("cannot read the manifest of {image}: {error}")),
         }
     }
@@ -138,7 +138,7 @@ async fn is_reachable(client: &Client, image: &Reference, auth: &RegistryAuth) -
     !matches!(answer, Err(OciDistributionError::RequestError(error)) if error.status().is_none())
 }
 
-fn is_missing(error: &OciDistributionError) -> bool {
+fn is_not_found(error: &OciDistributionError) -> bool {
     match error {
         OciDistributionError::ImageManifestNotFoundError(_) => true,
         OciDistributionError::ServerError { code, .. } => *code == 404,
@@ -149,7 +149,7 @@ fn is_missing(error: &OciDistributionError) -> bool {
     }
 }
 
-fn auth(registry: &str) -> Result<RegistryAuth> {
+fn registry_auth(registry: &str) -> Result<RegistryAuth> {
     let Some(login) = DockerConfig::read_or_warn().credentials(registry) else { return Ok(RegistryAuth::Anonymous) };
     match (login["username"].as_str(), login["password"].as_str()) {
         (Some(name), Some(password)) => Ok(RegistryAuth::Basic(name.to_owned(), password.to_owned())),
@@ -158,7 +158,7 @@ fn auth(registry: &str) -> Result<RegistryAuth> {
 }
 
 /// Loads the registry's CA certificates, which are trusted in addition to the system's.
-fn certificates(registry: &str) -> Vec<Certificate> {
+fn load_ca_certificates(registry: &str) -> Vec<Certificate> {
     let entries = std::fs::read_dir(Path::new(CERTIFICATES).join(registry)).into_iter().flatten().flatten();
     let authorities = entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "crt"));
     let read = |path: std::path::PathBuf| {

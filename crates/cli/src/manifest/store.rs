@@ -18,10 +18,10 @@ impl Store {
     /// # Errors
     /// The configuration directory cannot be determined.
     pub(crate) fn open() -> Result<Self> {
-        Ok(Self { folder: docker_config::folder()?.join("manifests") })
+        Ok(Self { folder: docker_config::config_dir()?.join("manifests") })
     }
 
-    fn place(&self, list: &Reference) -> PathBuf {
+    fn list_directory(&self, list: &Reference) -> PathBuf {
         self.folder.join(file_name(list))
     }
 
@@ -30,7 +30,7 @@ impl Store {
     /// # Errors
     /// A file cannot be read.
     pub(crate) fn entries(&self, list: &Reference) -> Result<Vec<Entry>> {
-        let entries = match fs::read_dir(self.place(list)) {
+        let entries = match fs::read_dir(self.list_directory(list)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
         };
@@ -48,7 +48,7 @@ impl Store {
     /// # Errors
     /// The file cannot be written.
     pub(crate) fn put(&self, list: &Reference, image: &Reference, entry: &Entry) -> Result<()> {
-        let folder = self.place(list);
+        let folder = self.list_directory(list);
         fs::create_dir_all(&folder)?;
         let path = folder.join(file_name(image));
         fs::write(&path, entry.0.to_string()).with_context(|| path.display().to_string())
@@ -59,7 +59,7 @@ impl Store {
     /// # Errors
     /// The files cannot be removed.
     pub(crate) fn remove(&self, list: &Reference) -> Result<bool> {
-        match fs::remove_dir_all(self.place(list)) {
+        match fs::remove_dir_all(self.list_directory(list)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
             other => Ok(other.map(|()| true)?),
         }
@@ -80,7 +80,7 @@ mod tests {
     fn a_list_lies_where_docker_looks_for_it() {
         let folder = tempfile::tempdir().unwrap();
         let store = Store { folder: folder.path().to_owned() };
-        let name = |text: &str| crate::manifest::reference(text).unwrap();
+        let name = |text: &str| crate::manifest::parse_reference(text).unwrap();
         let list = name("127.0.0.1:5000/t/all:1");
         let image = name("busybox");
         store.put(&list, &image, &Entry(json!({"Ref": "x"}))).unwrap();

@@ -13,7 +13,7 @@ const SIMILARITY_MIN: f32 = 0.6;
 ///
 /// # Errors
 /// The key is not a node attribute or label.
-pub(crate) fn constraint(text: &str) -> Result<()> {
+pub(crate) fn check_constraint(text: &str) -> Result<()> {
     // The daemon reports other syntax errors.
     let Some(at) = [text.find("=="), text.find("!=")].into_iter().flatten().min() else { return Ok(()) };
     let key = text[..at].trim().to_ascii_lowercase();
@@ -45,7 +45,7 @@ mod tests {
         for good in
             ["node.labels.disk==ssd", "engine.labels.a.b != c", "node.role==manager", "Node.Hostname==a", "junk"]
         {
-            assert!(constraint(good).is_ok(), "{good}");
+            assert!(check_constraint(good).is_ok(), "{good}");
         }
         for (bad, guess) in [
             ("node.lables.disk==ssd", "did you mean node.labels.disk?"),
@@ -54,7 +54,7 @@ mod tests {
             ("engine.lable.x!=a", "did you mean engine.labels.x?"),
             ("disk==ssd", "node.labels.NAME"),
         ] {
-            let refusal = constraint(bad).unwrap_err().to_string();
+            let refusal = check_constraint(bad).unwrap_err().to_string();
             assert!(refusal.contains(guess), "{refusal}");
         }
     }

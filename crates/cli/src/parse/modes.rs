@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 ///
 /// # Errors
 /// A flag has an unknown value.
-pub(crate) fn modes(pid: &str, uts: &str, cgroupns: &str, userns: &str) -> Result<()> {
+pub(crate) fn check_namespace_modes(pid: &str, uts: &str, cgroupns: &str, userns: &str) -> Result<()> {
     let is_container = pid.strip_prefix("container:").is_some_and(|name| !name.is_empty());
     if !matches!(pid, "" | "host") && !is_container {
         bail!("--pid: invalid PID mode");
@@ -44,11 +44,14 @@ mod tests {
 
     #[test]
     fn unknown_modes_are_refused() {
-        assert!(modes("", "", "", "").is_ok() && modes("container:a", "host", "private", "host").is_ok());
+        assert!(
+            check_namespace_modes("", "", "", "").is_ok()
+                && check_namespace_modes("container:a", "host", "private", "host").is_ok()
+        );
         for (pid, uts, cgroupns, userns) in
             [("x", "", "", ""), ("container:", "", "", ""), ("", "x", "", ""), ("", "", "x", ""), ("", "", "", "x")]
         {
-            assert!(modes(pid, uts, cgroupns, userns).is_err());
+            assert!(check_namespace_modes(pid, uts, cgroupns, userns).is_err());
         }
     }
 

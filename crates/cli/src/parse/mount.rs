@@ -1,6 +1,6 @@
 //! Parses the long form of mounts (`--mount`).
 
-use super::{boolean, bytes, fields, mount_source};
+use super::{boolean, bytes, key_value_fields, mount_source};
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Map, Value};
 
@@ -16,7 +16,7 @@ pub(crate) fn mount(text: &str) -> Result<Value> {
     let mut volume = Map::new();
     let mut tmpfs = Map::new();
     let mut image = Map::new();
-    for (key, value) in fields(text)? {
+    for (key, value) in key_value_fields(text)? {
         match key.as_str() {
             "type" => drop(object.insert("Type".into(), value.to_ascii_lowercase().into())),
             "source" | "src" => drop(object.insert("Source".into(), mount_source(&value).into())),
@@ -36,9 +36,9 @@ pub(crate) fn mount(text: &str) -> Result<Value> {
             },
             "volume-nocopy" => drop(volume.insert("NoCopy".into(), flag(&value)?.into())),
             "volume-subpath" => drop(volume.insert("Subpath".into(), value.into())),
-            "volume-driver" => drop(driver(&mut volume).insert("Name".into(), value.into())),
-            "volume-opt" => pair(driver(&mut volume), "Options", &value)?,
-            "volume-label" => pair(&mut volume, "Labels", &value)?,
+            "volume-driver" => drop(driver_config_mut(&mut volume).insert("Name".into(), value.into())),
+            "volume-opt" => insert_key_value(driver_config_mut(&mut volume), "Options", &value)?,
+            "volume-label" => insert_key_value(&mut volume, "Labels", &value)?,
             "image-subpath" => drop(image.insert("Subpath".into(), value.into())),
             "tmpfs-size" => drop(tmpfs.insert("SizeBytes".into(), bytes(&value)?.into())),
             "tmpfs-mode" => {
@@ -61,12 +61,12 @@ pub(crate) fn mount(text: &str) -> Result<Value> {
     Ok(Value::Object(object))
 }
 
-fn driver(volume: &mut Map<String, Value>) -> &mut Map<String, Value> {
+fn driver_config_mut(volume: &mut Map<String, Value>) -> &mut Map<String, Value> {
     let entry = volume.entry("DriverConfig").or_insert_with(|| Value::Object(Map::new()));
     entry.as_object_mut().expect("it is only ever made an object")
 }
 
-fn pair(map: &mut Map<String, Value>, name: &str, text: &str) -> Result<()> {
+fn insert_key_value(map: &mut Map<String, Value>, name: &str, text: &str) -> Result<()> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     let entry = map.entry(name).or_insert_with(|| Value::Object(Map::new()));
     entry.as_object_mut().context("options are an object")?.insert(key.into(), value.into());

@@ -35,18 +35,18 @@ pub(crate) fn labels(given: &[String]) -> Result<Value> {
 ///
 /// # Errors
 /// A file cannot be read, or has a line without a name.
-pub(crate) fn with_files(given: &[String], files: &[String]) -> Result<Vec<String>> {
+pub(crate) fn merge_with_files(given: &[String], files: &[String]) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for path in files {
         let bytes = std::fs::read(path).with_context(|| format!("cannot read {path}"))?;
-        found.extend(lines(&bytes).with_context(|| format!("invalid env file ({path})"))?);
+        found.extend(content_lines(&bytes).with_context(|| format!("invalid env file ({path})"))?);
     }
     found.extend(given.iter().cloned());
     Ok(found)
 }
 
 /// Returns a file's lines without blank lines and comments, tolerating a byte order mark and CRLF.
-fn lines(bytes: &[u8]) -> Result<Vec<String>> {
+fn content_lines(bytes: &[u8]) -> Result<Vec<String>> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         bail!("it is UTF-16 text: save it as UTF-8");
     }
@@ -74,12 +74,12 @@ fn lines(bytes: &[u8]) -> Result<Vec<String>> {
 /// Builds the environment from flags and files. A bare name takes its value from this process's environment, if set.
 ///
 /// # Errors
-/// Those of [`with_files`], or a flag has no name.
+/// Those of [`merge_with_files`], or a flag has no name.
 pub(crate) fn environment(given: &[String], files: &[String]) -> Result<Vec<String>> {
     if let Some(bad) = given.iter().find(|text| text.is_empty() || text.starts_with('=')) {
         bail!("invalid environment variable: {bad}");
     }
-    Ok(with_files(given, files)?.iter().filter_map(|text| with_inherited_value(text)).collect())
+    Ok(merge_with_files(given, files)?.iter().filter_map(|text| with_inherited_value(text)).collect())
 }
 
 fn with_inherited_value(text: &str) -> Option<String> {
@@ -96,16 +96,16 @@ mod tests {
     #[test]
     fn every_editor_writes_the_same_lines() {
         for text in ["A=1\nB=2 \n", "\u{feff}A=1\r\nB=2 \r\n", "# c\n\n  A=1\n\tB=2 "] {
-            assert_eq!(lines(text.as_bytes()).unwrap(), ["A=1", "B=2 "], "{text:?}");
+            assert_eq!(content_lines(text.as_bytes()).unwrap(), ["A=1", "B=2 "], "{text:?}");
         }
-        assert_eq!(lines(b"# \xfc in a comment\nA=1").unwrap(), ["A=1"]);
+        assert_eq!(content_lines(b"# \xfc in a comment\nA=1").unwrap(), ["A=1"]);
         for (bytes, reason) in [
             (&b"A B=1"[..], "variable 'A B' contains whitespaces"),
             (b"x\n=1", "no variable name on line '=1'"),
             (b"x\nA=\xfc", "at line 2"),
             (b"\xff\xfeA\0", "UTF-16"),
         ] {
-            let error = lines(bytes).unwrap_err().to_string();
+            let error = content_lines(bytes).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
     }

@@ -3,7 +3,7 @@
 use crate::assign::is_encrypted;
 use crate::command::{Key, Kind, Object, Write};
 use crate::overlay::{Family, families, is_overlay};
-use crate::plan::{claim, encrypts, is_allocated, next_free, note_last};
+use crate::plan::{claim, is_allocated, next_free_address, record_last_address, supports_encryption};
 use crate::store::Store;
 use skep_model::id::{NetworkId, NodeId};
 use skep_model::node::{AttachmentRequest, ContainerAttachment, GrantedAttachments, Node};
@@ -35,13 +35,13 @@ pub fn set_attachments(
     if wishes.len() > ATTACHMENTS_MAX || wishes.values().any(|wish| wish.names.len() > NAMES_MAX) {
         return Err(super::invalid("too many containers or names"));
     }
-    let mut draft = Draft { store: store.clone(), node: (**present).clone(), networks: BTreeSet::new() };
+    let mut draft = AttachmentDraft { store: store.clone(), node: (**present).clone(), networks: BTreeSet::new() };
     draft.node.container_attachments.retain(|id, _| wishes.contains_key(id));
     draft.store.put_unchecked(Object::Node(Arc::new(draft.node.clone())));
     let mut refused = BTreeMap::new();
     for (id, wish) in wishes {
         match draft.attachment(draft.node.container_attachments.get(id), wish) {
-            Ok(attachment) => draft.keep(id.clone(), attachment),
+            Ok(attachment) => draft.insert_attachment(id.clone(), attachment),
             Err(error) => drop(refused.insert(id.clone(), error)),
         }
     }
@@ -50,14 +50,14 @@ pub fn set_attachments(
 }
 
 /// A working copy of the store with the attachments granted so far.
-struct Draft {
+struct AttachmentDraft {
     store: Store,
     node: Node,
     /// The networks from which an address was taken.
     networks: BTreeSet<NetworkId>,
 }
 
-impl Draft {
+impl AttachmentDraft {
     fn attachment(
         &self,
         present: Option<&ContainerAttachment>,
@@ -93,9 +93,11 @@ impl Draft {
             let text = format!("rpc error: code = PermissionDenied desc = network {name} not manually attachable");
             return Err(Error::forbidden(format!("Could not attach to network {name}: {text}")));
         }
-        if is_encrypted(&network.spec) && !encrypts(&self.node) {
+        if is_encrypted(&network.spec) && !supports_encryption(&self.node) {
             let node = &self.node.description.hostname;
-            return Err(super::precondition(format!("network {name} is encrypted, which the kernel of {node} cannot")));
+            return Err(super::precondition_error(format!(
+                "network {name} is encrypted, which the kernel of {node} cannot"
+            )));
         }
         // A newly created network may not be allocated yet.
         if is_allocated(network) {
@@ -109,17 +111,17 @@ impl Draft {
         let wanted = wish.addresses.iter().find(|address| Family::of(**address) == family);
         match wanted {
             Some(address) => claim(&self.store, network, *address).map_err(Error::forbidden),
-            None => next_free(&self.store, network, family).map_err(Error::forbidden),
+            None => next_free_address(&self.store, network, family).map_err(Error::forbidden),
         }
     }
 
-    fn keep(&mut self, id: skep_model::id::AttachmentId, attachment: ContainerAttachment) {
+    fn insert_attachment(&mut self, id: skep_model::id::AttachmentId, attachment: ContainerAttachment) {
         let before = self.node.container_attachments.get(&id);
         if before.is_none_or(|before| before.addresses != attachment.addresses)
             && let Some(mut network) =
                 self.store.network(attachment.network.as_str()).map(|network| (**network).clone())
         {
-            attachment.addresses.iter().for_each(|net| note_last(&mut network, net.addr()));
+            attachment.addresses.iter().for_each(|net| record_last_address(&mut network, net.addr()));
             self.networks.insert(network.id.clone());
             self.store.put_unchecked(Object::Network(network.into()));
         }
@@ -141,7 +143,7 @@ impl Draft {
 mod tests {
     use super::*;
     use crate::assign::assignments;
-    use crate::testing::World;
+    use crate::testing::TestCluster;
     use skep_model::network::{IpamConfig, NetworkSpec};
 
     fn wish(network: &str, addresses: &[&str], name: &str) -> AttachmentRequest {
@@ -154,8 +156,8 @@ mod tests {
     }
 
     /// With the networks `open` (10.7.0.0/24) and `closed`.
-    fn world() -> World {
-        let mut world = World::with_nodes(2);
+    fn world() -> TestCluster {
+        let mut world = TestCluster::with_nodes(2);
         for (name, attachable, subnet) in [("open", true, "10.7.0.0/24"), ("closed", false, "10.8.0.0/24")] {
             let subnet = subnet.parse().ok();
             let ipam = vec![IpamConfig {
@@ -172,7 +174,7 @@ mod tests {
         world
     }
 
-    fn request_attachments(world: &mut World, node: &str, wishes: &AttachmentRequests) -> GrantedAttachments {
+    fn request_attachments(world: &mut TestCluster, node: &str, wishes: &AttachmentRequests) -> GrantedAttachments {
         let (attached, writes) = set_attachments(&world.store, &node.into(), wishes).unwrap();
         world.apply(writes).unwrap();
         world.work();
@@ -185,7 +187,7 @@ mod tests {
         attached.attachments[id].addresses[0].to_string()
     }
 
-    fn refusal(world: &World, wish: AttachmentRequest) -> String {
+    fn refusal(world: &TestCluster, wish: AttachmentRequest) -> String {
         let (attached, writes) = set_attachments(&world.store, &"n2".into(), &wishes([("x", wish)])).unwrap();
         assert_eq!(writes, Vec::new());
         attached.refused["x"].message.clone()

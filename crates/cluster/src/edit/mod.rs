@@ -7,8 +7,8 @@ mod lock_out;
 mod network;
 mod node;
 mod node_reports;
-mod renew;
 mod secret;
+mod secret_update;
 mod service;
 mod service_check;
 mod service_labels;
@@ -22,8 +22,8 @@ pub use lock_out::{is_locked_out, lock_out};
 pub use network::{create_network, remove_network};
 pub use node::{admit_manager, demote_others, has_quorum, remove_node, update_node};
 pub use node_reports::{join_node, node_ready, node_state, task_status};
-pub use renew::{update_config, update_secret};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};
+pub use secret_update::{update_config, update_secret};
 pub use service::{create_service, remove_service, run_job, update_service};
 pub use service_schedules::cronjob_warnings;
 pub use upkeep::{note_service, put_own_secret, renew_login};
@@ -37,11 +37,11 @@ fn invalid(text: impl std::fmt::Display) -> Error {
     Error::invalid(format!("rpc error: code = InvalidArgument desc = {text}"))
 }
 
-fn precondition(text: impl std::fmt::Display) -> Error {
+fn precondition_error(text: impl std::fmt::Display) -> Error {
     Error::invalid(format!("rpc error: code = FailedPrecondition desc = {text}"))
 }
 
-fn exists(text: impl std::fmt::Display) -> Error {
+fn already_exists_error(text: impl std::fmt::Display) -> Error {
     Error::conflict(format!("rpc error: code = AlreadyExists desc = {text}"))
 }
 

@@ -1,11 +1,14 @@
 //! Creation, validation and removal of swarm networks.
 
-use super::{not_found, precondition};
+use super::{not_found, precondition_error};
 use crate::assign::{ENCRYPTED_OPTION, MTU_OPTION, is_encrypted};
 use crate::command::{Key, Kind, Object, Write};
 use crate::ids::IdSource;
 use crate::overlay::Family;
-use crate::plan::{VNI_OPTION, encrypts, free_subnet, free_subnet_ipv6, has_family, overlapping, wanted_vni};
+use crate::plan::{
+    VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, has_family, parse_requested_vni,
+    supports_encryption,
+};
 use crate::store::Store;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_model::cluster::Meta;
@@ -55,7 +58,7 @@ pub fn create_network(
     if spec.ingress
         && let Some(present) = store.ingress_network()
     {
-        return Err(super::exists(format!("ingress network ({}) is already present", present.spec.name)));
+        return Err(super::already_exists_error(format!("ingress network ({}) is already present", present.spec.name)));
     }
     if spec.driver.is_empty() {
         spec.driver = "overlay".into();
@@ -91,7 +94,8 @@ fn check_options(store: &Store, spec: &NetworkSpec) -> Result<()> {
     }
     check_mtu(spec)?;
     if let Some(wanted) = spec.options.get(VNI_OPTION) {
-        wanted_vni(store, wanted).map_err(|reason| Error::invalid(format!("invalid network config: {reason}")))?;
+        parse_requested_vni(store, wanted)
+            .map_err(|reason| Error::invalid(format!("invalid network config: {reason}")))?;
     }
     for (at, config) in spec.ipam.iter().enumerate() {
         check_subnet(store, spec, config, &spec.ipam[..at])?;
@@ -105,9 +109,9 @@ fn check_encryption(store: &Store, spec: &NetworkSpec) -> Result<()> {
     if spec.ingress {
         return Err(Error::not_implemented("an encrypted ingress network is not supported"));
     }
-    let unable = |node: &&Arc<Node>| !encrypts(node);
+    let unable = |node: &&Arc<Node>| !supports_encryption(node);
     let names: BTreeSet<&str> = store.nodes().filter(unable).map(|node| node.description.hostname.as_str()).collect();
-    if store.nodes().any(|node| encrypts(node)) || names.is_empty() {
+    if store.nodes().any(|node| supports_encryption(node)) || names.is_empty() {
         return Ok(());
     }
     let names = Vec::from_iter(names).join(", ");
@@ -118,13 +122,13 @@ fn check_encryption(store: &Store, spec: &NetworkSpec) -> Result<()> {
 /// Checks that the address pools have a free subnet for each family that has none specified.
 fn check_free_subnets(store: &Store, spec: &NetworkSpec) -> Result<()> {
     let any_open = spec.ipam.iter().any(|config| config.subnet.is_none());
-    if (any_open || !has_family(spec, Family::V4)) && free_subnet(store).is_err() {
+    if (any_open || !has_family(spec, Family::V4)) && find_free_subnet(store).is_err() {
         let text = "could not find an available, non-overlapping IPv4 address pool among the defaults to assign to \
                     the network";
         return Err(Error::forbidden(text));
     }
     if spec.enable_ipv6 && !has_family(spec, Family::V6) {
-        free_subnet_ipv6(store).map_err(Error::forbidden)?;
+        find_free_subnet_ipv6(store).map_err(Error::forbidden)?;
     }
     Ok(())
 }
@@ -157,7 +161,7 @@ fn check_subnet(store: &Store, spec: &NetworkSpec, config: &IpamConfig, before: 
     }
     match subnet {
         IpNet::V4(subnet) if NOT_FOR_HOSTS.iter().any(|net| net.contains(&subnet) || subnet.contains(net)) => {
-            return Err(not_for_hosts(subnet.into()));
+            return Err(unusable_subnet_error(subnet.into()));
         }
         IpNet::V4(_) => {}
         IpNet::V6(subnet) => check_subnet_ipv6(spec, subnet)?,
@@ -172,7 +176,8 @@ fn check_subnet(store: &Store, spec: &NetworkSpec, config: &IpamConfig, before: 
     let own = NetworkSpec { ipam: before.to_vec(), ..spec.clone() };
     let others = store.networks().map(|network| (&network.spec, network.pending_delete));
     let mut specs = std::iter::once((&own, false)).chain(others);
-    let other = specs.find_map(|(other, leaving)| Some((overlapping(other, &subnet)?, &other.name, leaving)));
+    let other =
+        specs.find_map(|(other, leaving)| Some((find_overlapping_subnet(other, &subnet)?, &other.name, leaving)));
     match other {
         Some((net, name, leaving)) => Err(Error::forbidden(format!(
             "invalid pool request: Pool overlaps with other one on this address space: {subnet} with {net} of \
@@ -184,7 +189,7 @@ fn check_subnet(store: &Store, spec: &NetworkSpec, config: &IpamConfig, before: 
     }
 }
 
-fn not_for_hosts(subnet: IpNet) -> Error {
+fn unusable_subnet_error(subnet: IpNet) -> Error {
     Error::invalid(format!("invalid network config: subnet {subnet} is no range for hosts"))
 }
 
@@ -195,7 +200,7 @@ fn check_subnet_ipv6(spec: &NetworkSpec, subnet: Ipv6Net) -> Result<()> {
     let first = subnet.addr();
     let is_special = first.is_multicast() || first.is_unicast_link_local() || first.is_unspecified();
     if is_special || first.to_ipv4_mapped().is_some() {
-        return Err(not_for_hosts(subnet.into()));
+        return Err(unusable_subnet_error(subnet.into()));
     }
     Ok(())
 }
@@ -216,10 +221,10 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
     for service in users {
         if published(service) {
             let text = format!("ingress network cannot be removed because service {} depends on it", service.id);
-            return Err(precondition(text));
+            return Err(precondition_error(text));
         }
         if uses(&service.spec.task.networks) {
-            return Err(precondition(format!("network {id} is in use by service {}", service.id)));
+            return Err(precondition_error(format!("network {id} is in use by service {}", service.id)));
         }
     }
     // Ignore tasks of services that are being removed, even if no planner has stopped them yet: `stack rm` removes
@@ -231,10 +236,10 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
         task.desired_state <= TaskState::Running && !task.status.state.is_terminal() && staying(&task.service_id)
     };
     if let Some(task) = store.tasks().filter(wanted).find(|task| uses(&task.spec.networks)) {
-        return Err(precondition(format!("network {id} is in use by task {}", task.id)));
+        return Err(precondition_error(format!("network {id} is in use by task {}", task.id)));
     }
-    if let Some(container) = store.container_on(id.as_str()) {
-        return Err(precondition(format!("network {id} is in use by {container}")));
+    if let Some(container) = store.describe_container_on(id.as_str()) {
+        return Err(precondition_error(format!("network {id} is in use by {container}")));
     }
     if store.addresses(id.as_str()).is_none() {
         let key = Key::new(Kind::Network, id.as_str());
@@ -248,10 +253,10 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::World;
+    use crate::testing::TestCluster;
     use skep_model::node::ENCRYPTION_PLUGIN;
 
-    fn check(world: &mut World, change: impl FnOnce(&mut NetworkSpec), expect: Result<(), &str>) {
+    fn check(world: &mut TestCluster, change: impl FnOnce(&mut NetworkSpec), expect: Result<(), &str>) {
         let mut spec = NetworkSpec { name: "net".into(), ..NetworkSpec::default() };
         change(&mut spec);
         let outcome = create_network(&world.store, spec, world.now, &mut world.ids).map(drop);
@@ -266,7 +271,7 @@ mod tests {
 
     #[test]
     fn options_that_cannot_work_are_refused() {
-        let mut world = World::with_nodes(1);
+        let mut world = TestCluster::with_nodes(1);
         world.work();
         let text = |mtu| format!("invalid network config: MTU \"{mtu}\" is not a number between 68 and 65485");
         for mtu in ["67", "65486", "many", "-1", ""] {
@@ -287,7 +292,7 @@ mod tests {
 
     #[test]
     fn an_encrypted_network_needs_a_node_that_can_encrypt() {
-        let mut world = World::with_nodes(2);
+        let mut world = TestCluster::with_nodes(2);
         world.work();
         let name = |number| world.store.node(number).unwrap().description.hostname.clone();
         let text =
@@ -312,7 +317,7 @@ mod tests {
 
     #[test]
     fn subnets_of_both_families_are_checked_and_named() {
-        let mut world = World::with_nodes(1);
+        let mut world = TestCluster::with_nodes(1);
         world.work();
         let with = |ipv6, texts: &[&str]| {
             let ipam = subnets(texts);
@@ -351,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_network_without_a_subnet_needs_one_in_the_pools() {
-        let mut world = World::with_nodes(1);
+        let mut world = TestCluster::with_nodes(1);
         let Some(cluster) = world.store.cluster() else { panic!("no cluster") };
         let mut cluster = (**cluster).clone();
         cluster.default_address_pools = vec!["10.20.0.0/23".parse().unwrap()];

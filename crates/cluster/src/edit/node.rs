@@ -1,6 +1,6 @@
 //! Updates, removal and manager admission of nodes.
 
-use super::{check_spec_version, not_found, precondition};
+use super::{check_spec_version, not_found, precondition_error};
 use crate::command::{Key, Kind, Object, Write};
 use crate::store::Store;
 use skep_model::Result;
@@ -20,14 +20,14 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     check_spec_version(store, id.as_str(), present.meta.version, version)?;
     let demoted = present.spec.role == Role::Manager && spec.role == Role::Worker;
     if demoted && is_last_manager(store, present) {
-        return Err(precondition("attempting to demote the last manager of the swarm"));
+        return Err(precondition_error("attempting to demote the last manager of the swarm"));
     }
     if demoted && !others_have_quorum(store, present) {
-        return Err(precondition(LOSS_OF_QUORUM));
+        return Err(precondition_error(LOSS_OF_QUORUM));
     }
     let promoted = present.spec.role == Role::Worker && spec.role == Role::Manager;
-    if promoted && let Some(reason) = crate::levels::incompatibility_of(store, present) {
-        return Err(precondition(format!("node {id} cannot be promoted: {reason}")));
+    if promoted && let Some(reason) = crate::levels::node_incompatibility(store, present) {
+        return Err(precondition_error(format!("node {id} cannot be promoted: {reason}")));
     }
     let mut node = (**present).clone();
     node.spec = NodeSpec { unknown: node.spec.unknown, ..spec };
@@ -46,13 +46,13 @@ pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>
     if is_last_manager(store, node) || node.manager_status.as_ref().is_some_and(|status| !is_lost(status)) {
         let text =
             "is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal";
-        return Err(precondition(format!("node {id} {text}")));
+        return Err(precondition_error(format!("node {id} {text}")));
     }
     if !others_have_quorum(store, node) {
-        return Err(precondition(LOSS_OF_QUORUM));
+        return Err(precondition_error(LOSS_OF_QUORUM));
     }
     if !force && node.status.state == NodeState::Ready {
-        return Err(precondition(format!("node {id} is not down and can't be removed")));
+        return Err(precondition_error(format!("node {id} is not down and can't be removed")));
     }
     let key = Key::new(Kind::Node, id.as_str());
     Ok(vec![Write::Remove { key, expected: node.meta.version }])
@@ -65,7 +65,7 @@ pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>
 pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) -> Result<Vec<Write>> {
     let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
     if present.spec.role != Role::Manager {
-        return Err(precondition(format!("node {id} is not to be a manager")));
+        return Err(precondition_error(format!("node {id} is not to be a manager")));
     }
     let before = present.manager_status.as_ref();
     let before_here = before.filter(|status| status.raft_id == raft_id);
@@ -104,15 +104,15 @@ fn is_last_manager(store: &Store, node: &Node) -> bool {
 
 /// Whether the other reachable managers have a quorum without `leaving`. Always true if `leaving` is not a Raft voter.
 fn others_have_quorum(store: &Store, leaving: &Node) -> bool {
-    if vote(leaving).is_none() {
+    if voter_status(leaving).is_none() {
         return true;
     }
-    let others = store.nodes().filter(|node| node.id != leaving.id).filter_map(|node| vote(node));
+    let others = store.nodes().filter(|node| node.id != leaving.id).filter_map(|node| voter_status(node));
     let (total, reachable) = others.fold((0, 0), |(total, up), status| (total + 1, up + usize::from(status.reachable)));
     has_quorum(total, reachable)
 }
 
-fn vote(node: &Node) -> Option<&ManagerStatus> {
+fn voter_status(node: &Node) -> Option<&ManagerStatus> {
     node.manager_status.as_ref().filter(|status| !status.learner)
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The node's id is already in use.
 pub fn join_node(store: &Store, node: Node) -> Result<Vec<Write>> {
     if store.node(node.id.as_str()).is_some() {
-        return Err(super::exists(format!("node {} already exists", node.id)));
+        return Err(super::already_exists_error(format!("node {} already exists", node.id)));
     }
     Ok(vec![Write::Put { object: Object::Node(Arc::new(node)), expected: 0 }])
 }
@@ -37,7 +37,7 @@ pub fn node_ready(
         node.description = description;
         node.data_path_address = data_path_address.to_owned();
         node.status.state = NodeState::Ready;
-        node.status.message = crate::levels::incompatibility_of(store, node).unwrap_or_default();
+        node.status.message = crate::levels::node_incompatibility(store, node).unwrap_or_default();
         node.status.address = address.to_owned();
     })
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::World;
+use crate::testing::TestCluster;
 use skep_model::{Error, ErrorKind};
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ const QUORUM: &str = "rpc error: code = FailedPrecondition desc = can't remove m
                       in a loss of quorum";
 
 /// A swarm whose nodes `n1`, `n2`, ... are managers, of which the named ones are reachable.
-fn managers(count: usize, reachable: &[&str]) -> World {
-    let mut world = World::with_nodes(count + 1);
+fn managers(count: usize, reachable: &[&str]) -> TestCluster {
+    let mut world = TestCluster::with_nodes(count + 1);
     for number in 1..=count {
         let id = format!("n{number}");
         set_role(&mut world, &id, Role::Manager).unwrap();
@@ -24,7 +24,7 @@ fn managers(count: usize, reachable: &[&str]) -> World {
     world
 }
 
-fn set_role(world: &mut World, id: &str, role: Role) -> Result<(), Error> {
+fn set_role(world: &mut TestCluster, id: &str, role: Role) -> Result<(), Error> {
     let node = world.store.node(id).unwrap().clone();
     let spec = NodeSpec { role, ..node.spec.clone() };
     let writes = update_node(&world.store, &node.id, node.meta.version, spec)?;
@@ -32,7 +32,7 @@ fn set_role(world: &mut World, id: &str, role: Role) -> Result<(), Error> {
     Ok(())
 }
 
-fn role(world: &World, id: &str) -> Role {
+fn role(world: &TestCluster, id: &str) -> Role {
     world.store.node(id).unwrap().role
 }
 

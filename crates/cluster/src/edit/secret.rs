@@ -1,9 +1,9 @@
 //! Creation and removal of secrets and configs.
 
-use super::{exists, invalid, not_found};
+use super::{already_exists_error, invalid, not_found};
 use crate::command::{Key, Kind, Object, Write};
 use crate::ids::IdSource;
-use crate::previous_versions::{File, is_needed_for_rollback, removed_config, removed_secret};
+use crate::previous_versions::{FileKind, is_needed_for_rollback, removed_config, removed_secret};
 use crate::store::Store;
 use skep_model::Result;
 use skep_model::id::{ConfigId, SecretId};
@@ -24,7 +24,7 @@ pub fn create_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) ->
     check_name(&spec.name)?;
     check_size("secret", spec.data.len(), SECRET_BYTES_LIMIT)?;
     if store.secret_by_name(&spec.name).is_some() {
-        return Err(exists(format!("secret {} already exists", spec.name)));
+        return Err(already_exists_error(format!("secret {} already exists", spec.name)));
     }
     let id = SecretId(ids.swarm_id());
     let secret = Secret { id: id.clone(), spec, ..Secret::default() };
@@ -37,11 +37,11 @@ pub fn create_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) ->
 /// A service uses the secret.
 pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
     let Some(secret) = store.secret(id.as_str()) else { return Err(not_found("secret", id.as_str())) };
-    let uses = |spec: &TaskSpec| File::Secret.is_used(store, &spec.container, id.as_str());
+    let uses = |spec: &TaskSpec| FileKind::Secret.is_used(store, &spec.container, id.as_str());
     check_unused(store, "secret", &secret.spec.name, uses)?;
     let names_it = |service: &&std::sync::Arc<skep_model::service::Service>| {
         let given = &service.spec.labels;
-        let mut named = crate::labels::secrets(given).filter_map(|name| crate::labels::secret(store, given, name));
+        let mut named = crate::labels::secret_names(given).filter_map(|name| crate::labels::secret(store, given, name));
         !service.pending_delete && named.any(|named| named.id == *id)
     };
     if let Some(service) = store.services().find(names_it) {
@@ -49,7 +49,7 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
         let user = &service.spec.name;
         return Err(super::invalid(format!("secret '{name}' is in use by the following service: {user}")));
     }
-    if is_needed_for_rollback(store, File::Secret, id.as_str()) {
+    if is_needed_for_rollback(store, FileKind::Secret, id.as_str()) {
         return Ok(vec![Write::put(Object::Secret(removed_secret(secret).into()))]);
     }
     let key = Key::new(Kind::Secret, id.as_str());
@@ -64,7 +64,7 @@ pub fn create_config(store: &Store, spec: ConfigSpec, ids: &mut dyn IdSource) ->
     check_name(&spec.name)?;
     check_size("config", spec.data.len(), CONFIG_BYTES_LIMIT)?;
     if store.config_by_name(&spec.name).is_some() {
-        return Err(exists(format!("config {} already exists", spec.name)));
+        return Err(already_exists_error(format!("config {} already exists", spec.name)));
     }
     let id = ConfigId(ids.swarm_id());
     let config = Config { id: id.clone(), spec, ..Config::default() };
@@ -77,9 +77,9 @@ pub fn create_config(store: &Store, spec: ConfigSpec, ids: &mut dyn IdSource) ->
 /// A service uses the config.
 pub fn remove_config(store: &Store, id: &ConfigId) -> Result<Vec<Write>> {
     let Some(config) = store.config(id.as_str()) else { return Err(not_found("config", id.as_str())) };
-    let uses = |spec: &TaskSpec| File::Config.is_used(store, &spec.container, id.as_str());
+    let uses = |spec: &TaskSpec| FileKind::Config.is_used(store, &spec.container, id.as_str());
     check_unused(store, "config", &config.spec.name, uses)?;
-    if is_needed_for_rollback(store, File::Config, id.as_str()) {
+    if is_needed_for_rollback(store, FileKind::Config, id.as_str()) {
         return Ok(vec![Write::put(Object::Config(removed_config(config).into()))]);
     }
     let key = Key::new(Kind::Config, id.as_str());
@@ -107,7 +107,7 @@ pub(super) fn check_size(kind: &str, length: usize, limit: usize) -> Result<()> 
 
 /// Fails if a service uses the secret or config. As in Docker Swarm, only current specs count, not previous ones.
 fn check_unused(store: &Store, kind: &str, name: &str, uses: impl Fn(&TaskSpec) -> bool) -> Result<()> {
-    let users = store.services_where(|service: &Service| uses(&service.spec.task));
+    let users = store.service_names_where(|service: &Service| uses(&service.spec.task));
     if users.is_empty() {
         return Ok(());
     }

@@ -2,12 +2,12 @@
 
 use super::service_check::{check, check_change};
 use super::service_labels;
-use super::{check_spec_version, exists, invalid, precondition};
+use super::{already_exists_error, check_spec_version, invalid, precondition_error};
 use crate::command::{Object, Write};
 use crate::ids::IdSource;
 use crate::previous_versions::previous_spec;
 use crate::store::Store;
-use crate::{backups, labels, levels, runs, volumes};
+use crate::{backups, job_runs, labels, levels, volumes};
 use skep_model::cluster::Meta;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::network::Protocol;
@@ -32,14 +32,14 @@ pub fn create_service(
 ) -> Result<(ServiceId, Vec<Write>)> {
     let spec = service_labels::derive(store, spec, None)?;
     check(store, &spec)?;
-    backups::check_new(&spec, None)?;
+    backups::check_new_backup_plan(&spec, None)?;
     let spec = with_network_ids(store, spec)?;
     check_host_network(store, &spec)?;
     check_ports(store, &spec.endpoint, None)?;
     check_ingress(store, &spec.endpoint)?;
     if store.service_by_name(&spec.name).is_some() {
         let text = format!("name conflicts with an existing object: service {} already exists", spec.name);
-        return Err(exists(text));
+        return Err(already_exists_error(text));
     }
     let id = ServiceId(ids.swarm_id());
     let meta = Meta { version: 0, created_at: now, updated_at: now, unknown: Unknown::NONE };
@@ -47,8 +47,8 @@ pub fn create_service(
         spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: Unknown::NONE });
     let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
     service.has_single_writer = volumes::has_single_writer(store, &service.spec, None);
-    follow_labels(store, &mut service, None, now)?;
-    Ok((id, put_with_level(store, service)?))
+    apply_service_labels(store, &mut service, None, now)?;
+    Ok((id, put_with_feature_level(store, service)?))
 }
 
 /// Updates a service to `spec`. With `rollback`, restores the previous spec and ignores `spec`.
@@ -63,16 +63,16 @@ pub fn update_service(
     rollback: bool,
     now: Timestamp,
 ) -> Result<Vec<Write>> {
-    let present = find(store, id)?;
-    if let Some(reason) = levels::too_new(present) {
-        return Err(precondition(reason));
+    let present = find_service(store, id)?;
+    if let Some(reason) = levels::too_new_reason(present) {
+        return Err(precondition_error(reason));
     }
     check_spec_version(store, id.as_str(), present.meta.version, version)?;
     let mut service = (**present).clone();
     let before = service.spec.clone();
     if rollback {
         let Some(previous) = service.previous_spec.take() else {
-            return Err(precondition(format!("service {id} does not have a previous spec")));
+            return Err(precondition_error(format!("service {id} does not have a previous spec")));
         };
         service.spec = *previous;
         service.update_status = (!before.mode.is_job()).then(|| UpdateStatus {
@@ -86,7 +86,7 @@ pub fn update_service(
         let spec = service_labels::derive(store, spec, Some(present))?;
         check(store, &spec)?;
         check_change(&before, &spec)?;
-        backups::check_new(&spec, Some(&before))?;
+        backups::check_new_backup_plan(&spec, Some(&before))?;
         service.spec = with_network_ids(store, spec)?;
         // A service that already has such a port can still be updated.
         if check_host_network(store, &before).is_ok() {
@@ -100,12 +100,12 @@ pub fn update_service(
         service.restarts.clear();
     }
     service.has_single_writer = volumes::has_single_writer(store, &service.spec, Some(present));
-    follow_labels(store, &mut service, Some(&before), now)?;
+    apply_service_labels(store, &mut service, Some(&before), now)?;
     if service.schedule.is_some() {
         // `--force` is the stock client's only way to ask for a run now.
         let is_forced = service.spec.task.force_update > before.task.force_update && !rollback;
         if is_forced && labels::get(&service.spec.labels, labels::SCHEDULE).is_some() {
-            runs::fire(&mut service, now, now);
+            job_runs::trigger_run(&mut service, now, now);
         }
     } else if let Some(job) = &mut service.job_status {
         // Every update of a job runs it again, as in Docker Swarm.
@@ -113,7 +113,7 @@ pub fn update_service(
         job.last_execution = now;
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { previous_spec(store, present, before) }));
-    put_with_level(store, service)
+    put_with_feature_level(store, service)
 }
 
 /// Runs a job now, independently of its schedule.
@@ -121,10 +121,10 @@ pub fn update_service(
 /// # Errors
 /// The service is not a job, or its previous run is still in progress and must not be overlapped.
 pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Write>> {
-    let mut service = (**find(store, id)?).clone();
+    let mut service = (**find_service(store, id)?).clone();
     let name = service.spec.name.clone();
-    if let Some(reason) = levels::too_new(&service) {
-        return Err(precondition(reason));
+    if let Some(reason) = levels::too_new_reason(&service) {
+        return Err(precondition_error(reason));
     }
     match (&service.schedule, &mut service.job_status) {
         (_, None) => return Err(invalid(format!("service {name} is no job: skep service restart replaces its tasks"))),
@@ -137,22 +137,30 @@ pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Writ
             let has_room = schedule.overlap == Overlap::Replace
                 || (schedule.overlap == Overlap::Queue && !schedule.queued.is_set());
             if let Some(run) = schedule.running().filter(|_| !has_room) {
-                return Err(precondition(format!("run {} of service {name} goes on: wait for its end", run.number)));
+                return Err(precondition_error(format!(
+                    "run {} of service {name} goes on: wait for its end",
+                    run.number
+                )));
             }
-            runs::fire(&mut service, now, now);
+            job_runs::trigger_run(&mut service, now, now);
         }
     }
     Ok(vec![Write::put(Object::Service(Arc::new(service)))])
 }
 
-fn follow_labels(store: &Store, service: &mut Service, before: Option<&ServiceSpec>, now: Timestamp) -> Result<()> {
+fn apply_service_labels(
+    store: &Store,
+    service: &mut Service,
+    before: Option<&ServiceSpec>,
+    now: Timestamp,
+) -> Result<()> {
     service_labels::check(store, service)?;
-    backups::follow_plan(service, before, now);
+    backups::sync_backup_status(service, before, now);
     service_labels::set_schedule(service, now)
 }
 
-fn put_with_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
-    let first_use = levels::stamp(store, &mut service).map_err(precondition)?;
+fn put_with_feature_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
+    let first_use = levels::set_required_level(store, &mut service).map_err(precondition_error)?;
     Ok([Write::put(Object::Service(Arc::new(service)))].into_iter().chain(first_use).collect())
 }
 
@@ -161,12 +169,12 @@ fn put_with_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
 /// # Errors
 /// The service does not exist.
 pub fn remove_service(store: &Store, id: &ServiceId, _now: Timestamp) -> Result<Vec<Write>> {
-    let mut service = (**find(store, id)?).clone();
+    let mut service = (**find_service(store, id)?).clone();
     service.pending_delete = true;
     Ok(vec![Write::put(Object::Service(Arc::new(service)))])
 }
 
-fn find<'a>(store: &'a Store, id: &ServiceId) -> Result<&'a Arc<Service>> {
+fn find_service<'a>(store: &'a Store, id: &ServiceId) -> Result<&'a Arc<Service>> {
     let present = store.service(id.as_str()).filter(|service| !service.pending_delete);
     present.ok_or_else(|| Error::not_found(format!("service {id} not found")))
 }
@@ -218,7 +226,7 @@ fn check_ports(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) 
     let others = store.services().filter(|service| !service.pending_delete && Some(&service.id) != own);
     for other in others {
         for port in endpoint.ports.iter().filter(|port| port.published_port != 0) {
-            let taken = published(other).find(|taken| taken.0 == port.protocol && taken.1 == port.published_port);
+            let taken = published_ports(other).find(|taken| taken.0 == port.protocol && taken.1 == port.published_port);
             let Some((_, number, mode)) = taken else { continue };
             if mode == PublishMode::Host && port.publish_mode == PublishMode::Host {
                 continue;
@@ -253,13 +261,13 @@ fn check_ports_of_swarm(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
 /// Checks that the ingress network exists if the service needs it. A user may have removed it.
 fn check_ingress(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
     if publishes_ingress(endpoint) && store.ingress_network().is_none() {
-        return Err(precondition("service needs ingress network, but no ingress network is present"));
+        return Err(precondition_error("service needs ingress network, but no ingress network is present"));
     }
     Ok(())
 }
 
 /// Lists a service's published ports, both requested and allocated.
-fn published(service: &Service) -> impl Iterator<Item = (Protocol, u16, PublishMode)> + '_ {
+fn published_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16, PublishMode)> + '_ {
     let ports = service.spec.endpoint.ports.iter().chain(&service.endpoint.ports);
     let known = ports.filter(|port: &&PortConfig| port.published_port != 0);
     known.map(|port| (port.protocol, port.published_port, port.publish_mode))

@@ -38,7 +38,7 @@ pub(super) fn check(store: &Store, spec: &ServiceSpec) -> Result<()> {
     check_update(spec.rollback.as_ref())?;
     check_endpoint(&spec.endpoint)?;
     check_affinity(spec)?;
-    check_files(store, &spec.task.container)
+    check_file_references(store, &spec.task.container)
 }
 
 /// Refuses an update that changes an immutable field.
@@ -168,7 +168,7 @@ fn check_affinity(spec: &ServiceSpec) -> Result<()> {
 }
 
 /// Checks that references to secrets and configs are well-formed and that their targets exist.
-fn check_files(store: &Store, container: &TaskContainer) -> Result<()> {
+fn check_file_references(store: &Store, container: &TaskContainer) -> Result<()> {
     let secrets = container.secrets.iter();
     if secrets.clone().any(|reference| reference.secret_id.is_empty() || reference.secret_name.is_empty()) {
         return Err(invalid("malformed secret reference"));
@@ -180,12 +180,12 @@ fn check_files(store: &Store, container: &TaskContainer) -> Result<()> {
     }
     check_targets("config", configs.clone().map(|reference| (&reference.file, reference.config_name.as_str())))?;
     let missing = secrets.clone().filter(|reference| store.secret(reference.secret_id.as_str()).is_none());
-    check_present("secret", missing.map(|reference| reference.secret_name.clone()).collect())?;
+    check_none_missing("secret", missing.map(|reference| reference.secret_name.clone()).collect())?;
     let missing = configs.filter(|reference| store.config(reference.config_id.as_str()).is_none());
-    check_present("config", missing.map(|reference| reference.config_name.clone()).collect())
+    check_none_missing("config", missing.map(|reference| reference.config_name.clone()).collect())
 }
 
-fn check_present(kind: &str, missing: Vec<String>) -> Result<()> {
+fn check_none_missing(kind: &str, missing: Vec<String>) -> Result<()> {
     match missing.as_slice() {
         [] => Ok(()),
         [one] => Err(invalid(format!("{kind} not found: {one}"))),

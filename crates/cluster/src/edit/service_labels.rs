@@ -1,7 +1,7 @@
 //! Validates a service's `skep.*` labels against the swarm, and derives spec fields from them.
 
 use super::invalid;
-use super::service_schedules::{check_patterns, is_cronjob};
+use super::service_schedules::{check_cron_patterns, is_cronjob};
 use crate::store::Store;
 use crate::timetable::Timetable;
 use crate::{https, labels};
@@ -23,7 +23,7 @@ pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Serv
     spec.task.container.host_access = access;
     let before = present.map(|present| &present.spec);
     spec.followed_nodes = labels::followed_nodes(store, &spec.labels, before).map_err(invalid)?;
-    check_patterns(&spec, before).map_err(invalid)?;
+    check_cron_patterns(&spec, before).map_err(invalid)?;
 
     let is_scheduled = labels::get(&spec.labels, labels::SCHEDULE).is_some();
     if is_cronjob(store, &spec, present) {
@@ -53,7 +53,7 @@ pub(super) fn derive(store: &Store, mut spec: ServiceSpec, present: Option<&Serv
 pub(super) fn set_schedule(service: &mut Service, now: Timestamp) -> Result<()> {
     let spec = &service.spec;
     let of_cronjob = || spec.left_out.contains(SENT_AS_SERVICE).then(|| labels::cronjob(&spec.labels).0);
-    let wanted = labels::schedule(&spec.labels).map_err(invalid)?.or_else(of_cronjob);
+    let wanted = labels::parse_schedule(&spec.labels).map_err(invalid)?.or_else(of_cronjob);
     let (Some(wanted), before) = (wanted, service.schedule.take().unwrap_or_default()) else { return Ok(()) };
     let wrong = |reason: String| invalid(format!("schedule of service {}: {reason}", spec.name));
     let next = if (&wanted.pattern, &wanted.zone) == (&before.pattern, &before.zone) {
@@ -73,7 +73,7 @@ pub(super) fn set_schedule(service: &mut Service, now: Timestamp) -> Result<()> 
 /// Checks that the secrets of a service's labels exist, and that its routes and the proxy's ports are free.
 pub(super) fn check(store: &Store, service: &Service) -> Result<()> {
     let given = &service.spec.labels;
-    if let Some(name) = labels::secrets(given).find(|name| labels::secret(store, given, name).is_none()) {
+    if let Some(name) = labels::secret_names(given).find(|name| labels::secret(store, given, name).is_none()) {
         return Err(invalid(format!("secret not found: {name}")));
     }
     let routes = Route::of_labels(given).map_err(invalid)?;
@@ -124,11 +124,11 @@ fn proxy_port(service: &Service) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{World, spec};
+    use crate::testing::{TestCluster, spec};
 
     #[test]
     fn a_worker_cannot_take_the_place_of_a_followed_node_by_its_host_name() {
-        let mut world = World::current(3);
+        let mut world = TestCluster::current(3);
         let following = |name: &str, nodes: &str| {
             let mut spec = spec(name, 1);
             let labels = [("skep.follow-tag", "5m"), ("skep.follow-tag-nodes", nodes)];

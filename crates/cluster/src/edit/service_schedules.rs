@@ -15,16 +15,16 @@ const BOOLEANS: [&str; 12] = ["1", "t", "T", "true", "True", "TRUE", "0", "f", "
 ///
 /// # Errors
 /// A pattern is malformed or would not do what it says.
-pub(super) fn check_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
+pub(super) fn check_cron_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
     let zone = labels::get(&spec.labels, ZONE).unwrap_or_default();
     let of_cronjob = format!("{CRONJOB}schedule");
-    let counts = is_enabled(spec) || before.is_some_and(|before| before.left_out.contains(SENT_AS_SERVICE));
+    let counts = has_cronjob_labels(spec) || before.is_some_and(|before| before.left_out.contains(SENT_AS_SERVICE));
     let keys = [SCHEDULE, BACKUP].into_iter().chain(counts.then_some(of_cronjob.as_str()));
     for key in keys {
         let Some(pattern) = labels::get(&spec.labels, key) else { continue };
         let same = before.filter(|before| labels::get(&before.labels, key) == Some(pattern));
         // A pattern that was disabled may never have been validated.
-        let is_enabled_now = key == of_cronjob && is_enabled(spec) && !same.is_some_and(is_enabled);
+        let is_enabled_now = key == of_cronjob && has_cronjob_labels(spec) && !same.is_some_and(has_cronjob_labels);
         if same.is_none() || (is_enabled_now && Timetable::parse(pattern, zone).is_err()) {
             Timetable::check(pattern, zone).map_err(|reason| format!("label {key}: {reason}"))?;
         }
@@ -33,7 +33,7 @@ pub(super) fn check_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -
 }
 
 /// Whether swarm-cronjob's labels are enabled and have a pattern.
-fn is_enabled(spec: &ServiceSpec) -> bool {
+fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
     !labels::cronjob(&spec.labels).0.pattern.is_empty()
 }
 
@@ -42,12 +42,12 @@ fn is_enabled(spec: &ServiceSpec) -> bool {
 pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),
-        None => is_enabled(spec) && cronjob_obstacle(store, spec).is_none(),
+        None => has_cronjob_labels(spec) && cronjob_unsupported_reason(store, spec).is_none(),
     }
 }
 
 /// Explains why skep cannot run a new service by its enabled swarm-cronjob labels, and how to fix that.
-fn cronjob_obstacle(store: &Store, spec: &ServiceSpec) -> Option<String> {
+fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<String> {
     let (schedule, _) = labels::cronjob(&spec.labels);
     if let Err(reason) = Timetable::parse(&schedule.pattern, &schedule.zone) {
         return Some(format!("they cannot be read: {reason}"));
@@ -86,11 +86,11 @@ pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Serv
     if !is_on || labels::get(&spec.labels, SCHEDULE).is_some() {
         return warnings;
     }
-    if !is_enabled(spec) {
+    if !has_cronjob_labels(spec) {
         warnings.push(format!("service {name} will not run on a schedule: add the label {CRONJOB}schedule."));
     } else if !is_cronjob(store, spec, present) {
         let too_late = || "they count only when a service is created: remove it and create it again".to_owned();
-        let reason = cronjob_obstacle(store, spec).unwrap_or_else(too_late);
+        let reason = cronjob_unsupported_reason(store, spec).unwrap_or_else(too_late);
         warnings.push(format!("skep will not run service {name} by its swarm-cronjob labels, because {reason}."));
     }
     warnings
@@ -99,7 +99,7 @@ pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Serv
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{World, spec};
+    use crate::testing::{TestCluster, spec};
 
     fn labelled(replicas: u64, labels: &[(&str, &str)]) -> ServiceSpec {
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
@@ -115,20 +115,20 @@ mod tests {
         for key in [SCHEDULE, BACKUP, "swarm.cronjob.schedule"] {
             let with = |pattern| labelled(0, &[("swarm.cronjob.enable", "true"), (key, pattern)]);
             for bad in ["*/90 * * * *", "at night"] {
-                assert!(check_patterns(&with(bad), None).unwrap_err().contains(key));
-                assert!(check_patterns(&with(bad), Some(&with("@daily"))).is_err());
-                assert_eq!(check_patterns(&with(bad), Some(&with(bad))), Ok(()));
+                assert!(check_cron_patterns(&with(bad), None).unwrap_err().contains(key));
+                assert!(check_cron_patterns(&with(bad), Some(&with("@daily"))).is_err());
+                assert_eq!(check_cron_patterns(&with(bad), Some(&with(bad))), Ok(()));
             }
         }
         let disabled = labelled(0, &[("swarm.cronjob.schedule", "at night")]);
-        assert_eq!(check_patterns(&disabled, None), Ok(()));
-        assert!(check_patterns(&cronjob(0, "at night"), Some(&disabled)).is_err());
-        assert!(World::current(1).try_create(cronjob(0, "at night")).unwrap_err().message.contains("0 3 * * *"));
+        assert_eq!(check_cron_patterns(&disabled, None), Ok(()));
+        assert!(check_cron_patterns(&cronjob(0, "at night"), Some(&disabled)).is_err());
+        assert!(TestCluster::current(1).try_create(cronjob(0, "at night")).unwrap_err().message.contains("0 3 * * *"));
     }
 
     #[test]
     fn labels_that_skep_does_not_act_on_get_a_warning_with_the_reason() {
-        let world = World::current(1);
+        let world = TestCluster::current(1);
         let warned = |spec: &ServiceSpec, present| cronjob_warnings(&world.store, spec, present).concat();
         let good = cronjob(0, "0/30 * * * * *");
         let stored = Service::default();
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_new_notation_waits_until_no_manager_can_misread_it() {
-        let mut world = World::current(2);
+        let mut world = TestCluster::current(2);
         world.describe("n2", |node| node.engine_version = "0.3.0".into());
         let sent = cronjob(0, "0/30 * * * * *");
         assert!(cronjob_warnings(&world.store, &sent, None).concat().contains("needs skep 0.4"));

@@ -1,6 +1,6 @@
 use super::*;
 use crate::command::{Object, Write};
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::ErrorKind;
 use skep_model::network::{NetworkSpec, Protocol};
 use skep_model::secret::SecretSpec;
@@ -15,7 +15,7 @@ fn port(published_port: u16) -> PortConfig {
     PortConfig { protocol: Protocol::Tcp, target_port: 80, published_port, ..PortConfig::default() }
 }
 
-fn refused(world: &mut World, change: impl FnOnce(&mut ServiceSpec), kind: ErrorKind, text: &str) {
+fn refused(world: &mut TestCluster, change: impl FnOnce(&mut ServiceSpec), kind: ErrorKind, text: &str) {
     let mut spec = spec("other", 1);
     change(&mut spec);
     let error = world.try_create(spec).expect_err(text);
@@ -24,7 +24,7 @@ fn refused(world: &mut World, change: impl FnOnce(&mut ServiceSpec), kind: Error
 
 #[test]
 fn bad_services_are_refused_in_the_references_words() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut web = spec("web", 1);
     web.endpoint.ports.push(port(8080));
     let id = world.create(web);
@@ -88,7 +88,7 @@ fn bad_services_are_refused_in_the_references_words() {
 
 #[test]
 fn the_mesh_leaves_the_swarms_own_ports_alone() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let writes = admit_manager(&world.store, &"n1".into(), 1, "[fd00::1]:2377").unwrap();
     world.apply(writes).unwrap();
     for (protocol, number, user) in [(Protocol::Tcp, 2377, "managers"), (Protocol::Udp, 4789, "tunnels between nodes")]
@@ -108,7 +108,7 @@ fn the_mesh_leaves_the_swarms_own_ports_alone() {
 
 #[test]
 fn a_change_must_be_made_from_the_present_version() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(spec("web", 1));
     let version = world.store.service(id.as_str()).unwrap().meta.version;
     let error = update_service(&world.store, &id, version + 1, spec("web", 1), false, world.now).unwrap_err();
@@ -121,13 +121,14 @@ fn a_change_must_be_made_from_the_present_version() {
 
 #[test]
 fn the_progress_of_an_update_is_in_no_users_way() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(spec("web", 1));
     let seen = world.store.service(id.as_str()).unwrap().clone();
     let mut noted = (*seen).clone();
     noted.update_status = Some(UpdateStatus::default());
     world.apply(vec![Write::put(Object::Service(Arc::new(noted)))]).unwrap();
-    let same = |world: &World| update_service(&world.store, &id, seen.meta.version, spec("web", 1), false, world.now);
+    let same =
+        |world: &TestCluster| update_service(&world.store, &id, seen.meta.version, spec("web", 1), false, world.now);
     let writes = same(&world).unwrap();
     world.apply(writes).unwrap();
     // That counted as an update though it changed nothing, so a second update of the same version conflicts.
@@ -136,7 +137,7 @@ fn the_progress_of_an_update_is_in_no_users_way() {
 
 #[test]
 fn rolling_back_twice_returns_to_the_start() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(spec("web", 1));
     world.update(&id, |spec| spec.labels.insert("a".into(), "b".into()).map_or((), drop));
     for labels in [0, 1] {
@@ -149,7 +150,7 @@ fn rolling_back_twice_returns_to_the_start() {
 
 #[test]
 fn secrets_in_use_stay() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let pass = SecretSpec { name: "pass".into(), data: b"x".to_vec(), ..SecretSpec::default() };
     let (id, writes) = create_secret(&world.store, pass.clone(), &mut world.ids).unwrap();
     world.apply(writes).unwrap();
@@ -176,7 +177,7 @@ fn secrets_in_use_stay() {
 
 #[test]
 fn networks_in_use_stay_and_names_are_free_at_once() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let net = NetworkSpec { name: "net".into(), ..NetworkSpec::default() };
     let (id, writes) = create_network(&world.store, net.clone(), world.now, &mut world.ids).unwrap();
     world.apply(writes).unwrap();
@@ -201,7 +202,7 @@ fn networks_in_use_stay_and_names_are_free_at_once() {
 
 #[test]
 fn nodes_report_their_own_tasks_forward_only() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(spec("web", 1));
     world.work();
     let task = world.running(&id)[0].clone();
@@ -215,7 +216,7 @@ fn nodes_report_their_own_tasks_forward_only() {
 
 #[test]
 fn the_last_manager_and_live_nodes_stay() {
-    let world = World::with_nodes(2);
+    let world = TestCluster::with_nodes(2);
     let manager = world.store.node("n1").unwrap();
     let mut demoted = manager.spec.clone();
     demoted.role = skep_model::node::Role::Worker;
@@ -230,7 +231,7 @@ fn the_last_manager_and_live_nodes_stay() {
 
 #[test]
 fn new_content_restarts_its_users_in_one_command() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let pass = SecretSpec { name: "pass".into(), data: b"old".to_vec(), ..SecretSpec::default() };
     let (id, writes) = create_secret(&world.store, pass.clone(), &mut world.ids).unwrap();
     world.apply(writes).unwrap();
@@ -243,7 +244,7 @@ fn new_content_restarts_its_users_in_one_command() {
     let other = world.create(spec("other", 1));
     world.work();
     let before = (world.running(&service)[0].id.clone(), world.running(&other)[0].id.clone());
-    let version = |world: &World| world.store.secret(id.as_str()).unwrap().meta.version;
+    let version = |world: &TestCluster| world.store.secret(id.as_str()).unwrap().meta.version;
     let labelled = SecretSpec { labels: [("a".to_owned(), "b".to_owned())].into(), data: Vec::new(), ..pass.clone() };
     let writes = update_secret(&world.store, &id, version(&world), labelled).unwrap();
     assert_eq!(writes.len(), 1, "labels alone restart nothing");
@@ -271,7 +272,7 @@ fn new_content_restarts_its_users_in_one_command() {
 
 #[test]
 fn values_out_of_range_are_refused_in_the_references_words() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut check = |change: &dyn Fn(&mut ServiceSpec), text: &str| {
         let text = format!("rpc error: code = InvalidArgument desc = {text}");
         refused(&mut world, change, ErrorKind::InvalidArgument, &text);

@@ -24,7 +24,9 @@ pub fn note_service(store: &Store, id: &ServiceId, note: impl FnOnce(&mut Servic
 pub fn renew_login(store: &Store, registry: &str, login: &PullAuth) -> (Vec<String>, Vec<Write>) {
     let mut names = Vec::new();
     let mut writes = Vec::new();
-    for present in store.services().filter(|service| !service.pending_delete && levels::too_new(service).is_none()) {
+    for present in
+        store.services().filter(|service| !service.pending_delete && levels::too_new_reason(service).is_none())
+    {
         let mut service = Service::clone(present);
         let mut is_changed = false;
         for spec in [Some(&mut service.spec), service.previous_spec.as_deref_mut()].into_iter().flatten() {

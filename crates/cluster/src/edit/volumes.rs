@@ -1,14 +1,14 @@
 //! Volume edits: node reports, the phases of a move between nodes, and a user's choice of the current copy.
 
-use super::{invalid, not_found, precondition};
+use super::{invalid, not_found, precondition_error};
 use crate::command::{Key, Kind, Object, Write};
 use crate::ids::IdSource;
 use crate::levels;
 use crate::plan::move_refusal;
 use crate::store::Store;
 use crate::volumes::{
-    Presence, binds, choose_copy, holds, is_arriving, is_current, is_stale, live_users, move_of, note_report,
-    of_task_on, presence, record_on, unit,
+    CopyPresence, apply_node_report, choose_copy, copy_presence, find_record_on, find_volume_move, has_incoming_move,
+    has_volume_affinity, is_current, is_stale, live_users, node_has_volume, task_volumes_on, volumes_used_together,
 };
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::inventory::Inventory;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// Maximum number of volumes stored per node.
 const VOLUMES_MAX: usize = 10_000;
 
-fn find(store: &Store, id: &NodeId) -> Result<Node> {
+fn find_node(store: &Store, id: &NodeId) -> Result<Node> {
     store.node(id.as_str()).map(|node| Node::clone(node)).ok_or_else(|| not_found("node", id.as_str()))
 }
 
@@ -65,7 +65,7 @@ pub fn node_volumes(store: &Store, id: &NodeId, report: &Inventory) -> Result<Ve
             writes.push(remove_record(record));
         } else if record.state == VolumeState::Reserved && is_current(record, &node) {
             let mut created = Volume::clone(record);
-            note_report(&mut created, &node);
+            apply_node_report(&mut created, &node);
             writes.push(put_record(created));
         }
     }
@@ -77,7 +77,7 @@ pub fn node_volumes(store: &Store, id: &NodeId, report: &Inventory) -> Result<Ve
 /// would adopt it.
 fn is_named_by_a_service(store: &Store, record: &Volume) -> bool {
     let is_only_one = store.volumes_named(&record.name).count() == 1;
-    let mut services = store.services().filter(|service| !service.pending_delete && binds(service));
+    let mut services = store.services().filter(|service| !service.pending_delete && has_volume_affinity(service));
     live_users(store, record).next().is_some()
         || (is_only_one && services.any(|service| SlotMounts::of_service(service, 1).names().contains(&record.name)))
 }
@@ -93,10 +93,10 @@ pub fn move_volume(
     to: &NodeId,
     ids: &mut dyn IdSource,
 ) -> Result<(VolumeMove, Vec<Write>)> {
-    let mut node = find(store, from)?;
-    let target = find(store, to)?;
-    if !holds(&node, volume) {
-        return Err(no_copy(&node, volume));
+    let mut node = find_node(store, from)?;
+    let target = find_node(store, to)?;
+    if !node_has_volume(&node, volume) {
+        return Err(no_volume_copy_error(&node, volume));
     }
     if from == to {
         return Err(invalid(format!("volume {volume} is on node {} already", node.description.hostname)));
@@ -104,16 +104,16 @@ pub fn move_volume(
     // On the new node the copy would lose its stale mark and could be mistaken for current data.
     if is_stale(store, &node, volume) {
         let host = &node.description.hostname;
-        return Err(precondition(format!(
+        return Err(precondition_error(format!(
             "cannot move volume {volume}: the copy on node {host} is stale: back it up or remove it, or make it \
              current with skep volume use {volume} {host}"
         )));
     }
-    let volumes = unit(store, &node, BTreeSet::from([volume.to_owned()]));
+    let volumes = volumes_used_together(store, &node, BTreeSet::from([volume.to_owned()]));
     node.moves.retain(|moving| moving.phase != MovePhase::Failed || moving.volumes.is_disjoint(&volumes));
-    let is_moving = move_of(&node, &volumes).map(|_| "it is being moved already".to_owned());
+    let is_moving = find_volume_move(&node, &volumes).map(|_| "it is being moved already".to_owned());
     if let Some(reason) = is_moving.or_else(|| move_refusal(store, &node, &target, &volumes)) {
-        return Err(precondition(format!("cannot move volume {volume}: {reason}")));
+        return Err(precondition_error(format!("cannot move volume {volume}: {reason}")));
     }
     let moving =
         VolumeMove { id: ids.swarm_id(), volumes, to: to.clone(), phase: MovePhase::Copying, ..VolumeMove::default() };
@@ -121,7 +121,7 @@ pub fn move_volume(
     Ok((moving, vec![put(node)]))
 }
 
-fn no_copy(node: &Node, volume: &str) -> Error {
+fn no_volume_copy_error(node: &Node, volume: &str) -> Error {
     Error::not_found(format!("node {} has no volume {volume} on its disk", node.description.hostname))
 }
 
@@ -137,7 +137,7 @@ pub fn advance_move(
     (next, error): (Option<MovePhase>, &str),
     now: Timestamp,
 ) -> Result<Vec<Write>> {
-    let mut node = find(store, from)?;
+    let mut node = find_node(store, from)?;
     let at = node.moves.iter().position(|moving| (&moving.id, moving.phase) == (&seen.id, seen.phase));
     let at = at.ok_or_else(|| Error::conflict("the move has gone on meanwhile"))?;
     let mut writes = Vec::new();
@@ -169,7 +169,7 @@ fn switch_to_target(
     let target = store.node(moving.to.as_str()).filter(|target| moving.volumes.is_subset(&target.volumes));
     let target = target.ok_or("the new copy is gone")?;
     let mut tasks = store.tasks_of_node(from.id.as_str()).filter(|task| !task.status.state.is_terminal());
-    if let Some(task) = tasks.find(|task| !of_task_on(task, from).is_disjoint(&moving.volumes)) {
+    if let Some(task) = tasks.find(|task| !task_volumes_on(task, from).is_disjoint(&moving.volumes)) {
         return Err(format!("task {} started while the rest was being copied", task.slot_name()));
     }
     let mut writes = Vec::new();
@@ -195,28 +195,30 @@ pub fn use_copy(
     now: Timestamp,
     ids: &mut dyn IdSource,
 ) -> Result<Vec<Write>> {
-    let node = find(store, node)?;
+    let node = find_node(store, node)?;
     let host = &node.description.hostname;
-    if !holds(&node, volume) {
-        return Err(no_copy(&node, volume));
+    if !node_has_volume(&node, volume) {
+        return Err(no_volume_copy_error(&node, volume));
     }
-    if is_arriving(store, &node, &BTreeSet::from([volume.to_owned()])) {
-        return Err(precondition(format!(
+    if has_incoming_move(store, &node, &BTreeSet::from([volume.to_owned()])) {
+        return Err(precondition_error(format!(
             "volume {volume} is being moved to node {host}: wait for the end of the move"
         )));
     }
-    let here = record_on(store, &node, volume).filter(|record| record.is_binding);
+    let here = find_record_on(store, &node, volume).filter(|record| record.is_binding);
     let chosen = match here {
         Some(record) if from.is_none() => Some(record),
         _ => find_record(store, volume, from)?,
     };
     if let Some(other) = here.filter(|here| chosen.is_some_and(|chosen| chosen.id != here.id)) {
         let user = &other.last_user;
-        return Err(precondition(format!("volume {volume} on node {host} belongs to {user}: use another node")));
+        return Err(precondition_error(format!("volume {volume} on node {host} belongs to {user}: use another node")));
     }
-    let mut record = match chosen.or_else(|| record_on(store, &node, volume)) {
+    let mut record = match chosen.or_else(|| find_record_on(store, &node, volume)) {
         Some(record)
-            if record.is_binding && is_current(record, &node) && presence(store, record) != Presence::Superseded =>
+            if record.is_binding
+                && is_current(record, &node)
+                && copy_presence(store, record) != CopyPresence::Superseded =>
         {
             return Ok(Vec::new());
         }
@@ -224,13 +226,13 @@ pub fn use_copy(
             check_not_in_use(store, record)?;
             Volume::clone(record)
         }
-        None if levels::of_swarm(store) < Level::INVENTORIES => return Err(no_copy(&node, volume)),
+        None if levels::of_swarm(store) < Level::INVENTORIES => return Err(no_volume_copy_error(&node, volume)),
         None => Volume { id: ids.swarm_id().into(), name: volume.to_owned(), idle_since: now, ..Volume::default() },
     };
     choose_copy(&mut record, &node, now);
     record.is_binding = true;
     record.backups_since = now;
-    let unbound = record_on(store, &node, volume).filter(|other| other.id != record.id);
+    let unbound = find_record_on(store, &node, volume).filter(|other| other.id != record.id);
     Ok(unbound.map(|other| remove_record(other)).into_iter().chain([put_record(record)]).collect())
 }
 
@@ -253,7 +255,7 @@ pub fn abandon_volume(
     check_not_in_use(store, record)?;
     let mut superseded = record.superseded.clone();
     superseded.push(record.copy);
-    let is_current_on = |node: &Node| record_on(store, node, volume).is_some_and(|other| is_current(other, node));
+    let is_current_on = |node: &Node| find_record_on(store, node, volume).is_some_and(|other| is_current(other, node));
     let others = store.nodes().filter(|node| !is_current_on(node)).filter_map(|node| node.copies.get(volume));
     superseded.extend(others.map(|copy| copy.created));
     let has_copies = store.nodes().any(|node| node.volumes.contains(volume));
@@ -280,7 +282,9 @@ fn find_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) -> Result
     let hosts: Vec<&str> =
         records.iter().map(|record| record.hostname.as_str()).filter(|host| !host.is_empty()).collect();
     let hosts = hosts.join(", ");
-    let is_lost = |record: &&Arc<Volume>| !matches!(presence(store, record), Presence::Present | Presence::NotCreated);
+    let is_lost = |record: &&Arc<Volume>| {
+        !matches!(copy_presence(store, record), CopyPresence::Present | CopyPresence::NotCreated)
+    };
     if let Some(from) = from {
         records.retain(|record| record.hostname == from || record.node.as_str() == from);
         if records.is_empty() {
@@ -303,13 +307,14 @@ fn check_not_in_use(store: &Store, record: &Volume) -> Result<()> {
     };
     let volume = &record.name;
     let host = &node.description.hostname;
-    if move_of(node, &BTreeSet::from([volume.clone()])).is_some_and(|moving| moving.phase != MovePhase::Failed) {
-        return Err(precondition(format!("volume {volume} is being moved: wait for the end of the move")));
+    if find_volume_move(node, &BTreeSet::from([volume.clone()])).is_some_and(|moving| moving.phase != MovePhase::Failed)
+    {
+        return Err(precondition_error(format!("volume {volume} is being moved: wait for the end of the move")));
     }
     let mut tasks = store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal());
-    match tasks.find(|task| is_current(record, node) && of_task_on(task, node).contains(volume)) {
+    match tasks.find(|task| is_current(record, node) && task_volumes_on(task, node).contains(volume)) {
         None => Ok(()),
-        Some(task) => Err(precondition(format!(
+        Some(task) => Err(precondition_error(format!(
             "task {} uses the current copy of volume {volume} on node {host}: first run skep service stop {}",
             task.slot_name(),
             task.service_name

@@ -1,6 +1,6 @@
 //! Tests how often a task is retried when no node can prepare it.
 
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::node::Availability;
 use skep_model::service::{FailureAction, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
 use skep_model::task::{Task, TaskState};
@@ -14,7 +14,7 @@ const ATTEMPTS: usize = 6;
 
 /// Has nodes reject every task for which `fails` holds, running the leader only on changes and timers. Returns the
 /// number of rejections.
-fn rejected(world: &mut World, fails: impl Fn(&Task) -> bool) -> usize {
+fn rejected(world: &mut TestCluster, fails: impl Fn(&Task) -> bool) -> usize {
     let end = world.now.plus(WATCHED);
     let mut rejected = 0;
     while world.now <= end {
@@ -51,7 +51,7 @@ fn what_cannot_be_prepared_is_tried_once_a_delay() {
     ];
     for mode in modes {
         for (max_attempts, expect) in [(0, ATTEMPTS), (3, 4), (100, ATTEMPTS)] {
-            let mut world = World::with_nodes(1);
+            let mut world = TestCluster::with_nodes(1);
             let mut spec = in_mode(mode);
             spec.task.restart.max_attempts = max_attempts;
             world.create(spec);
@@ -62,10 +62,10 @@ fn what_cannot_be_prepared_is_tried_once_a_delay() {
 
 #[test]
 fn every_slot_waits_for_itself() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     world.create(spec("broken", 4));
     assert_eq!(rejected(&mut world, |_| true), 4 * ATTEMPTS);
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     world.create(in_mode(ServiceMode::ReplicatedJob { max_concurrent: 2, total_completions: 5 }));
     assert_eq!(rejected(&mut world, |_| true), 2 * ATTEMPTS, "those that wait keep their places");
 }
@@ -80,7 +80,7 @@ fn start_first() -> ServiceSpec {
 
 #[test]
 fn a_successor_that_cannot_be_prepared_beside_a_running_task_is_tried_once_a_delay() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(start_first());
     world.work();
     let old = world.running(&id)[0].clone();
@@ -88,7 +88,7 @@ fn a_successor_that_cannot_be_prepared_beside_a_running_task_is_tried_once_a_del
     assert_eq!(rejected(&mut world, |task| task.id != old.id), ATTEMPTS);
     assert_eq!(world.running(&id)[0].id, old.id, "it runs until another one does");
 
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(start_first());
     world.work();
     let old = world.running(&id)[0].clone();
@@ -99,7 +99,7 @@ fn a_successor_that_cannot_be_prepared_beside_a_running_task_is_tried_once_a_del
 
 #[test]
 fn a_corrected_spec_does_not_wait_for_the_delay_of_the_wrong_one() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(spec("web", 2));
     loop {
         world.settle();

@@ -43,8 +43,8 @@ pub(crate) fn platform_matches(platforms: &[Platform], node: &Node) -> bool {
     let own = &node.description.platform;
     platforms.is_empty()
         || platforms.iter().any(|wanted| {
-            let architecture = normal_architecture(&wanted.architecture);
-            (architecture.is_empty() || architecture == normal_architecture(&own.architecture))
+            let architecture = normalise_architecture(&wanted.architecture);
+            (architecture.is_empty() || architecture == normalise_architecture(&own.architecture))
                 && (wanted.os.is_empty() || wanted.os.eq_ignore_ascii_case(&own.os))
         })
 }
@@ -59,21 +59,21 @@ fn parse_one(expression: &str) -> Result<Constraint, String> {
     };
     let key = expression[..at].trim();
     let value = expression[at + 2..].trim();
-    if !legal_key(key) {
+    if !is_valid_key(key) {
         return Err(format!("key '{key}' is invalid"));
     }
-    if value.is_empty() || !value.chars().all(legal_value) {
+    if value.is_empty() || !value.chars().all(is_valid_value_char) {
         return Err(format!("value '{value}' is invalid"));
     }
     Ok(Constraint { key: key.to_owned(), equal, value: value.to_owned() })
 }
 
-fn legal_key(key: &str) -> bool {
+fn is_valid_key(key: &str) -> bool {
     let starts = key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     starts && key.len() > 1 && key.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
 }
 
-fn legal_value(c: char) -> bool {
+fn is_valid_value_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c.is_whitespace() || ":-_.*()?+[]\\^$|/@,=".contains(c)
 }
 
@@ -85,7 +85,7 @@ impl fmt::Display for Constraint {
 
 impl Constraint {
     /// Returns the key of the label that a node must have to match, for `==` constraints on labels.
-    pub(crate) fn wanted_label(&self) -> Option<&str> {
+    pub(crate) fn required_label(&self) -> Option<&str> {
         let key = self.key.to_ascii_lowercase();
         let prefix = LABEL_PREFIXES.into_iter().find(|prefix| key.starts_with(prefix))?;
         self.equal.then(|| &self.key[prefix.len()..])
@@ -115,12 +115,12 @@ impl Constraint {
         let description = &node.description;
         let found = match key.as_str() {
             "node.id" => self.value == node.id.as_str(),
-            "node.hostname" => self.is(&description.hostname),
+            "node.hostname" => self.value_equals(&description.hostname),
             "node.ip" => return self.matches_address(&node.status.address),
-            "node.role" => self.is(node.spec.role.as_str()),
-            "node.platform.os" => self.is(&description.platform.os),
+            "node.role" => self.value_equals(node.spec.role.as_str()),
+            "node.platform.os" => self.value_equals(&description.platform.os),
             "node.platform.arch" => {
-                normal_architecture(&self.value) == normal_architecture(&description.platform.architecture)
+                normalise_architecture(&self.value) == normalise_architecture(&description.platform.architecture)
             }
             _ if key.starts_with(NODE_LABELS) => self.label(&node.spec.labels, NODE_LABELS),
             _ if key.starts_with(ENGINE_LABELS) => self.label(&description.engine_labels, ENGINE_LABELS),
@@ -129,13 +129,13 @@ impl Constraint {
         found == self.equal
     }
 
-    fn is(&self, text: &str) -> bool {
+    fn value_equals(&self, text: &str) -> bool {
         self.value.eq_ignore_ascii_case(text)
     }
 
     /// Whether a label equals the constraint's value. Keys are case-sensitive, and a missing label counts as empty.
     fn label(&self, labels: &std::collections::BTreeMap<String, String>, prefix: &str) -> bool {
-        self.is(labels.get(&self.key[prefix.len()..]).map_or("", String::as_str))
+        self.value_equals(labels.get(&self.key[prefix.len()..]).map_or("", String::as_str))
     }
 
     /// Matches a node's address against the constraint's value, which is an IP address or a subnet.
@@ -149,7 +149,7 @@ impl Constraint {
 }
 
 /// Normalises an architecture name, e.g. `x86_64` to `amd64`.
-fn normal_architecture(name: &str) -> String {
+fn normalise_architecture(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "x86_64" | "amd64" => "amd64".into(),
         "aarch64" | "arm64" => "arm64".into(),

@@ -36,7 +36,7 @@ pub(crate) struct Draft<'a> {
     /// Nodes whose tasks changed, so their balancer addresses may have to.
     pub(crate) touched_nodes: BTreeSet<String>,
     changes: usize,
-    pub(crate) shared: Shared,
+    pub(crate) shared: TaskSpecCache,
     wake_at: Option<Timestamp>,
     done: Vec<String>,
     waiting: Vec<String>,
@@ -44,22 +44,22 @@ pub(crate) struct Draft<'a> {
 
 /// The spec and labels of the last task created, cached so that the next task can share them.
 #[derive(Default)]
-pub(crate) struct Shared {
+pub(crate) struct TaskSpecCache {
     spec: Arc<TaskSpec>,
     labels: Arc<BTreeMap<String, String>>,
 }
 
-impl Shared {
+impl TaskSpecCache {
     pub(crate) fn spec(&mut self, spec: &TaskSpec) -> Arc<TaskSpec> {
-        share(&mut self.spec, spec, TaskSpec::is_same)
+        reuse_if_same(&mut self.spec, spec, TaskSpec::is_same)
     }
 
     pub(crate) fn labels(&mut self, labels: &BTreeMap<String, String>) -> Arc<BTreeMap<String, String>> {
-        share(&mut self.labels, labels, PartialEq::eq)
+        reuse_if_same(&mut self.labels, labels, PartialEq::eq)
     }
 }
 
-fn share<T: Clone>(last: &mut Arc<T>, wanted: &T, is_same: fn(&T, &T) -> bool) -> Arc<T> {
+fn reuse_if_same<T: Clone>(last: &mut Arc<T>, wanted: &T, is_same: fn(&T, &T) -> bool) -> Arc<T> {
     if !is_same(last, wanted) {
         *last = Arc::new(wanted.clone());
     }
@@ -79,7 +79,7 @@ impl<'a> Draft<'a> {
             relied_on: BTreeSet::new(),
             touched_nodes: BTreeSet::new(),
             changes: 0,
-            shared: Shared::default(),
+            shared: TaskSpecCache::default(),
             wake_at: None,
             done: Vec::new(),
             waiting: Vec::new(),
@@ -155,7 +155,7 @@ impl<'a> Draft<'a> {
 
     /// Makes the plan conditional on this task's version. The task is written unchanged, so that a concurrent write to
     /// it prevents new tasks for its service.
-    pub(crate) fn rely_on(&mut self, id: &TaskId) {
+    pub(crate) fn require_task_unchanged(&mut self, id: &TaskId) {
         let key = Key::new(Kind::Task, id.as_str());
         if self.known.insert(key.clone()) {
             self.touched.push(key);
@@ -164,7 +164,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Raises a task's desired state. Never lowers it.
-    pub(crate) fn desire(&mut self, id: &str, state: TaskState) {
+    pub(crate) fn raise_desired_state(&mut self, id: &str, state: TaskState) {
         if self.store.task(id).is_some_and(|task| task.desired_state < state) {
             self.change_task(id, |task| task.desired_state = state);
         }
@@ -264,13 +264,13 @@ impl<'a> Draft<'a> {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    pub(crate) fn done(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn record_action(&mut self, line: impl FnOnce() -> String) {
         if self.done.len() < REPORT_LINES_MAX {
             self.done.push(line());
         }
     }
 
-    pub(crate) fn waiting(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn record_wait_reason(&mut self, line: impl FnOnce() -> String) {
         if self.waiting.len() < REPORT_LINES_MAX {
             self.waiting.push(line());
         }
@@ -313,8 +313,11 @@ impl<'a> Draft<'a> {
             }
         }
         let writes: Vec<Write> = removes.into_iter().chain(changes).chain(creates).collect();
-        let writes =
-            if self.base.any_is_held(&writes) { in_order(self.base.clone(), writes, self.now) } else { writes };
+        let writes = if self.base.has_resource_conflict(&writes) {
+            order_by_dependency(self.base.clone(), writes, self.now)
+        } else {
+            writes
+        };
         let report = self.done.into_iter().chain(self.waiting).collect();
         Plan { writes, wake_at: self.wake_at, report }
     }
@@ -322,7 +325,7 @@ impl<'a> Draft<'a> {
 
 /// Reorders writes after those they depend on, such as the one that frees an address. Writes that no order makes valid
 /// go last, for the store to reject.
-fn in_order(mut store: Store, writes: Vec<Write>, now: Timestamp) -> Vec<Write> {
+fn order_by_dependency(mut store: Store, writes: Vec<Write>, now: Timestamp) -> Vec<Write> {
     let mut ordered = Vec::with_capacity(writes.len());
     let mut left = writes;
     while !left.is_empty() {

@@ -2,8 +2,8 @@
 
 use crate::command::{Key, Kind, Object, Write};
 use crate::edit;
-use crate::testing::World;
-use crate::testing_volumes::{database, only_on, with_volumes};
+use crate::testing::TestCluster;
+use crate::testing_volumes::{cluster_with_database, constrained_to_node, with_volumes};
 use crate::volumes::CopyStatus::{Current, Missing, Stale, Unknown};
 use crate::volumes::backup_units;
 use skep_model::id::ServiceId;
@@ -13,23 +13,23 @@ use skep_model::task::Task;
 use std::sync::Arc;
 
 /// n2 dies, and the database goes on from a restore on n3.
-fn fail_over(world: &mut World, id: &ServiceId) {
-    world.lose("n2");
+fn fail_over(world: &mut TestCluster, id: &ServiceId) {
+    world.lose_node("n2");
     world.create_volumes("n3", &["data", "wal"]);
     world.use_copy("data", "n3").unwrap();
-    assert!(world.waits_with(id).contains("volume wal is on node n2"));
+    assert!(world.waiting_reason(id).contains("volume wal is on node n2"));
     world.use_copy("wal", "n3").unwrap();
     assert_eq!(world.places(id), ["n3"]);
 }
 
-fn remove_node(world: &mut World, node: &str) -> Arc<Node> {
+fn remove_node(world: &mut TestCluster, node: &str) -> Arc<Node> {
     let removed = Arc::clone(world.store.node(node).unwrap());
     world.apply(edit::remove_node(&world.store, &node.into(), true).unwrap()).unwrap();
     removed
 }
 
 /// Rejoins the host of a removed node under a new id.
-fn join_again(world: &mut World, old: &Node) {
+fn join_again(world: &mut TestCluster, old: &Node) {
     let id = format!("{}-again", old.id);
     world.apply(edit::join_node(&world.store, Node { id: id.as_str().into(), ..Node::default() }).unwrap()).unwrap();
     world.describe(&id, |description| *description = old.description.clone());
@@ -37,7 +37,7 @@ fn join_again(world: &mut World, old: &Node) {
 }
 
 /// Removes everything from the store that version 0.3 does not know.
-fn as_of_version_0_3(world: &mut World) {
+fn as_of_version_0_3(world: &mut TestCluster) {
     let records = world
         .store
         .volumes()
@@ -56,7 +56,7 @@ fn as_of_version_0_3(world: &mut World) {
 
 #[test]
 fn a_service_that_is_created_again_gets_the_copy_that_was_used_last() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     fail_over(&mut world, &id);
     world.node_state("n2", NodeState::Ready);
     world.remove(&id);
@@ -69,12 +69,12 @@ fn a_service_that_is_created_again_gets_the_copy_that_was_used_last() {
 
 #[test]
 fn a_volume_that_was_removed_or_replaced_makes_its_task_wait() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     world.scale(&id, 0);
     world.remove_volumes("n2", &["data"]);
     world.create_volumes("n2", &["data"]);
     world.scale(&id, 1);
-    assert!(world.waits_with(&id).contains("volume data is gone from node n2"));
+    assert!(world.waiting_reason(&id).contains("volume data is gone from node n2"));
     assert_eq!(world.copies("data"), [("n2".into(), Unknown), ("n2".into(), Missing)]);
     let why = world.why(&id);
     for command in ["skep volume use data n2", "skep volume restore --node NODE data FILE", "skep volume abandon data"]
@@ -84,25 +84,25 @@ fn a_volume_that_was_removed_or_replaced_makes_its_task_wait() {
     world.remove(&id);
     world.work_with_volumes();
     let again = world.create(with_volumes("db", 1, &["data", "wal"]));
-    assert!(world.waits_with(&again).contains("is gone"), "a new deploy is no word to start empty");
+    assert!(world.waiting_reason(&again).contains("is gone"), "a new deploy is no word to start empty");
     world.use_copy("data", "n2").unwrap();
     assert_eq!(world.places(&again), ["n2"]);
 }
 
 #[test]
 fn a_global_service_does_not_end_the_wait_for_a_volume_of_its_name() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     world.scale(&id, 0);
     world.remove_volumes("n2", &["data"]);
     let global = world.create(ServiceSpec { mode: ServiceMode::Global, ..with_volumes("agent", 1, &["data"]) });
     assert_eq!(world.places(&global).len(), 3);
     world.scale(&id, 1);
-    assert!(world.waits_with(&id).contains("is gone"));
+    assert!(world.waiting_reason(&id).contains("is gone"));
 }
 
 #[test]
 fn removing_a_volume_that_no_service_names_forgets_it() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     world.remove(&id);
     world.work_with_volumes();
     assert_eq!(world.store.volumes().count(), 2);
@@ -113,11 +113,11 @@ fn removing_a_volume_that_no_service_names_forgets_it() {
 
 #[test]
 fn an_abandoned_volume_starts_empty_with_a_new_identity_and_series_of_backups() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     assert!(world.abandon("data").unwrap_err().message.contains("skep service stop db"));
     let before = Arc::clone(world.store.volumes_named("data").next().unwrap());
     world.create_volumes("n3", &["data"]);
-    world.lose("n2");
+    world.lose_node("n2");
     world.abandon("data").unwrap();
     world.abandon("wal").unwrap();
     assert_eq!(world.places(&id), ["n1"], "n3 has an old copy");
@@ -127,7 +127,7 @@ fn an_abandoned_volume_starts_empty_with_a_new_identity_and_series_of_backups() 
 
 #[test]
 fn a_restore_begins_a_new_series_of_backups() {
-    let (mut world, _) = database();
+    let (mut world, _) = cluster_with_database();
     world.pass(100);
     let now = world.now;
     world.change_disk("n2", |disk| disk.copies.get_mut("data").unwrap().restored_at = now);
@@ -137,9 +137,9 @@ fn a_restore_begins_a_new_series_of_backups() {
 
 #[test]
 fn a_machine_that_joins_again_brings_its_volumes_back() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     let removed = remove_node(&mut world, "n2");
-    assert!(world.waits_with(&id).contains("which is not in the swarm"));
+    assert!(world.waiting_reason(&id).contains("which is not in the swarm"));
     world.describe("n3", |description| description.hostname = "n2".into());
     world.create_volumes("n3", &["data", "wal"]);
     assert_eq!(world.places(&id), [""; 0], "a host name is no proof");
@@ -149,7 +149,7 @@ fn a_machine_that_joins_again_brings_its_volumes_back() {
 
 #[test]
 fn a_swarm_from_an_older_backup_does_not_use_a_copy_that_was_replaced_since() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     let backup = world.store.clone();
     fail_over(&mut world, &id);
     world.node_state("n2", NodeState::Ready);
@@ -160,7 +160,7 @@ fn a_swarm_from_an_older_backup_does_not_use_a_copy_that_was_replaced_since() {
     world.store = backup;
     remove_node(&mut world, "n2");
     join_again(&mut world, &stale);
-    assert!(world.waits_with(&id).contains("is stale"));
+    assert!(world.waiting_reason(&id).contains("is stale"));
     world.change_disk("n3", |disk| disk.copies = newer.copies.clone());
     assert!(world.why(&id).contains("skep volume use data n3"));
     world.use_copy("data", "n3").unwrap();
@@ -170,7 +170,7 @@ fn a_swarm_from_an_older_backup_does_not_use_a_copy_that_was_replaced_since() {
 
 #[test]
 fn a_stale_copy_can_be_chosen_again() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     fail_over(&mut world, &id);
     world.node_state("n2", NodeState::Ready);
     world.scale(&id, 0);
@@ -182,7 +182,7 @@ fn a_stale_copy_can_be_chosen_again() {
 
 #[test]
 fn of_several_unknown_copies_with_data_the_user_chooses() {
-    let mut world = World::current(3);
+    let mut world = TestCluster::current(3);
     for node in ["n1", "n2", "n3"] {
         world.create_volumes(node, &["data", "seeded"]);
         world.change_disk(node, |disk| disk.copies.get_mut("seeded").unwrap().has_content = node == "n2");
@@ -190,7 +190,7 @@ fn of_several_unknown_copies_with_data_the_user_chooses() {
     let seeded = world.create(with_volumes("web", 1, &["seeded"]));
     assert_eq!(world.places(&seeded), ["n2"]);
     let id = world.create(with_volumes("db", 1, &["data"]));
-    assert!(world.waits_with(&id).contains("has data on the nodes n1, n2, n3"));
+    assert!(world.waiting_reason(&id).contains("has data on the nodes n1, n2, n3"));
     world.use_copy("data", "n1").unwrap();
     assert_eq!(world.places(&id), ["n1"]);
 }
@@ -198,7 +198,7 @@ fn of_several_unknown_copies_with_data_the_user_chooses() {
 #[test]
 fn volumes_of_version_0_3_get_their_records_whether_the_service_runs_or_not() {
     for replicas in [1, 0] {
-        let (mut world, id) = database();
+        let (mut world, id) = cluster_with_database();
         world.create_volumes("n3", &["data", "wal"]);
         world.scale(&id, replicas);
         as_of_version_0_3(&mut world);
@@ -208,7 +208,7 @@ fn volumes_of_version_0_3_get_their_records_whether_the_service_runs_or_not() {
         assert!(world.store.volumes().all(|record| !record.backups_since.is_set()), "its old backups are rotated");
         let mut removed = Node::clone(&remove_node(&mut world, "n2"));
         world.scale(&id, 1);
-        assert!(world.waits_with(&id).contains("not in the swarm"));
+        assert!(world.waiting_reason(&id).contains("not in the swarm"));
         removed.copies = ["data", "wal"].map(|name| (name.to_owned(), Default::default())).into();
         join_again(&mut world, &removed);
         assert_eq!(world.places(&id), ["n2-again"]);
@@ -217,10 +217,10 @@ fn volumes_of_version_0_3_get_their_records_whether_the_service_runs_or_not() {
 
 #[test]
 fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
-    let (mut world, id) = database();
+    let (mut world, id) = cluster_with_database();
     world.create_volumes("n1", &["data"]);
     world.scale(&id, 0);
-    let units = |world: &World| backup_units(&world.store, world.store.service(id.as_str()).unwrap());
+    let units = |world: &TestCluster| backup_units(&world.store, world.store.service(id.as_str()).unwrap());
     let unit = units(&world).remove(0);
     assert_eq!(
         (unit.slot_name.as_str(), unit.node.as_str(), unit.volumes.len(), unit.problem),
@@ -232,18 +232,18 @@ fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
 
 #[test]
 fn a_task_that_was_told_to_stop_may_still_create_the_volume() {
-    let mut world = World::current(2);
-    let id = world.create(only_on(with_volumes("db", 1, &["data"]), "n1"));
+    let mut world = TestCluster::current(2);
+    let id = world.create(constrained_to_node(with_volumes("db", 1, &["data"]), "n1"));
     world.settle();
-    world.update(&id, |spec| *spec = only_on(spec.clone(), "n2"));
+    world.update(&id, |spec| *spec = constrained_to_node(spec.clone(), "n2"));
     world.settle();
     world.create_volumes("n1", &["data"]);
-    assert!(world.waits_with(&id).ends_with("and moves to n2)"));
+    assert!(world.waiting_reason(&id).ends_with("and moves to n2)"));
 }
 
 #[test]
 fn a_volume_that_is_not_on_the_nodes_disk_binds_no_task() {
-    let mut world = World::current(2);
+    let mut world = TestCluster::current(2);
     let id = world.create(with_volumes("web", 1, &["on-nfs"]));
     world.work();
     assert_eq!(world.store.volumes().count(), 0);

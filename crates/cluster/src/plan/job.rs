@@ -3,7 +3,8 @@
 
 use super::draft::Draft;
 use super::slots::{
-    Slot, SlotKey, Vacancy, fill, is_leaving, iteration, node_is_eligible, slots, takes_new_tasks, vacancy, wanted,
+    RefillDecision, Slot, SlotKey, current_job_iteration, fill_slot, is_leaving, node_is_eligible, refill_decision,
+    takes_new_tasks, tasks_by_slot, wanted,
 };
 use skep_model::node::{Availability, Node};
 use skep_model::service::{Service, ServiceMode};
@@ -24,42 +25,42 @@ enum SlotState {
 
 /// The overall state of the current job iteration.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Progress {
+pub(super) struct JobProgress {
     /// Whether any tasks are running or will run.
     pub(super) is_active: bool,
     /// Whether every slot has completed successfully.
     pub(super) is_complete: bool,
 }
 
-pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) -> Progress {
-    retire_earlier(draft, service);
+pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) -> JobProgress {
+    retire_old_iterations(draft, service);
     match service.spec.mode {
         ServiceMode::ReplicatedJob { max_concurrent, total_completions } => {
-            replicated(draft, service, max_concurrent, total_completions)
+            plan_replicated_job(draft, service, max_concurrent, total_completions)
         }
-        ServiceMode::GlobalJob => per_node(draft, service),
-        ServiceMode::Replicated { .. } | ServiceMode::Global => Progress::default(),
+        ServiceMode::GlobalJob => plan_global_job(draft, service),
+        ServiceMode::Replicated { .. } | ServiceMode::Global => JobProgress::default(),
     }
 }
 
 /// Retires the tasks of earlier iterations: ended ones become history, running ones are removed.
-fn retire_earlier(draft: &mut Draft<'_>, service: &Service) {
-    let earlier = |task: &&Arc<Task>| task.job_iteration != iteration(service);
+fn retire_old_iterations(draft: &mut Draft<'_>, service: &Service) {
+    let earlier = |task: &&Arc<Task>| task.job_iteration != current_job_iteration(service);
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(earlier).cloned().collect();
     for task in tasks {
         let state = if task.status.state.is_terminal() { TaskState::Shutdown } else { TaskState::Remove };
-        draft.desire(task.id.as_str(), state);
+        draft.raise_desired_state(task.id.as_str(), state);
     }
 }
 
-fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, total: u64) -> Progress {
-    let slots = slots(&draft.store, service.id.as_str());
+fn plan_replicated_job(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, total: u64) -> JobProgress {
+    let slots = tasks_by_slot(&draft.store, service.id.as_str());
     let mut taken: BTreeMap<u64, SlotState> = BTreeMap::new();
     for (key, slot) in &slots {
         let SlotKey::Number(number) = *key else { continue };
         if number > total {
             // A scheduled job was scaled down during its run.
-            wanted(slot).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
+            wanted(slot).for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
             continue;
         }
         match slot_state(draft, service, key, slot) {
@@ -80,24 +81,25 @@ fn replicated(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, tot
         new -= 1;
         let key = SlotKey::Number(number);
         let predecessor = slots.get(&key).and_then(|slot| predecessor(service, slot));
-        fill(draft, service, &key, predecessor.as_deref());
+        fill_slot(draft, service, &key, predecessor.as_deref());
     }
     if done < total {
-        draft.waiting(|| format!("service {}: job: {done} of {total} completed", service.spec.name));
+        draft.record_wait_reason(|| format!("service {}: job: {done} of {total} completed", service.spec.name));
     }
     if given_up > 0 {
-        draft
-            .waiting(|| format!("service {}: job: {given_up} tasks failed and are not tried again", service.spec.name));
+        draft.record_wait_reason(|| {
+            format!("service {}: job: {given_up} tasks failed and are not tried again", service.spec.name)
+        });
     }
-    Progress { is_active: active > 0 || (left > 0 && max_concurrent > 0), is_complete: done >= total }
+    JobProgress { is_active: active > 0 || (left > 0 && max_concurrent > 0), is_complete: done >= total }
 }
 
 /// Runs a global job once on every eligible node.
-fn per_node(draft: &mut Draft<'_>, service: &Service) -> Progress {
+fn plan_global_job(draft: &mut Draft<'_>, service: &Service) -> JobProgress {
     let mut is_active = false;
     let mut done = 0;
     let mut given_up = 0;
-    let slots = slots(&draft.store, service.id.as_str());
+    let slots = tasks_by_slot(&draft.store, service.id.as_str());
     let nodes: Vec<Arc<Node>> = draft.store.nodes().cloned().collect();
     for node in &nodes {
         let key = SlotKey::Node(node.id.0.clone());
@@ -109,35 +111,36 @@ fn per_node(draft: &mut Draft<'_>, service: &Service) -> Progress {
         let will_start = slot_state == SlotState::Vacant && node.spec.availability == Availability::Active;
         is_active |= node_is_eligible(service, node) && (slot_state == SlotState::Active || will_start);
         if !node_is_eligible(service, node) {
-            wanted(&slot).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
+            wanted(&slot).for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
         } else if slot_state == SlotState::Vacant && takes_new_tasks(node) {
-            fill(draft, service, &key, predecessor(service, &slot).as_deref());
+            fill_slot(draft, service, &key, predecessor(service, &slot).as_deref());
         }
     }
     let gone = slots.iter().filter(|(key, _)| matches!(key, SlotKey::Node(id) if draft.store.node(id).is_none()));
     let tasks: Vec<Arc<Task>> = gone.flat_map(|(_, slot)| slot.iter().cloned()).collect();
-    tasks.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Remove));
-    Progress { is_active, is_complete: done > 0 && given_up == 0 }
+    tasks.iter().for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Remove));
+    JobProgress { is_active, is_complete: done > 0 && given_up == 0 }
 }
 
 fn slot_state(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> SlotState {
-    let present: Slot = slot.iter().filter(|task| task.job_iteration == iteration(service)).cloned().collect();
+    let present: Slot =
+        slot.iter().filter(|task| task.job_iteration == current_job_iteration(service)).cloned().collect();
     if present.iter().any(|task| task.status.state == TaskState::Complete) {
         // A task completed after its successor was created; one result is enough.
-        wanted(&present).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
+        wanted(&present).for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
         return SlotState::Done;
     }
     if wanted(&present).next().is_some() {
         return SlotState::Active;
     }
-    match vacancy(service, key, &present, draft.now) {
-        Vacancy::Fill => SlotState::Vacant,
+    match refill_decision(service, key, &present, draft.now) {
+        RefillDecision::Fill => SlotState::Vacant,
         // The slot still counts towards the concurrency limit.
-        Vacancy::Held { until } => {
+        RefillDecision::Held { until } => {
             draft.wake(until);
             SlotState::Active
         }
-        Vacancy::Finished { until } => {
+        RefillDecision::Finished { until } => {
             until.into_iter().for_each(|at| draft.wake(at));
             SlotState::GivenUp
         }
@@ -148,7 +151,8 @@ fn slot_state(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Sl
 /// of this iteration.
 fn predecessor(service: &Service, slot: &Slot) -> Option<Arc<Task>> {
     let leaving = slot.iter().rev().find(|task| is_leaving(task));
-    let present =
-        |task: &&Arc<Task>| task.job_iteration == iteration(service) && task.desired_state != TaskState::Remove;
+    let present = |task: &&Arc<Task>| {
+        task.job_iteration == current_job_iteration(service) && task.desired_state != TaskState::Remove
+    };
     leaving.or_else(|| slot.iter().rev().find(present)).cloned()
 }

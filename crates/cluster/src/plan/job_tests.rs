@@ -1,6 +1,6 @@
 //! Tests of jobs, as seen by users and nodes.
 
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::id::ServiceId;
 use skep_model::node::Availability;
 use skep_model::service::{RestartCondition, ServiceMode, ServiceSpec, UpdateConfig};
@@ -14,11 +14,11 @@ fn job(max_concurrent: u64, total_completions: u64) -> ServiceSpec {
     spec
 }
 
-fn in_state(world: &World, id: &ServiceId, state: TaskState) -> Vec<Arc<Task>> {
+fn in_state(world: &TestCluster, id: &ServiceId, state: TaskState) -> Vec<Arc<Task>> {
     world.tasks(id).into_iter().filter(|task| task.status.state == state).collect()
 }
 
-fn finish(world: &mut World, id: &ServiceId, count: usize, state: TaskState) {
+fn finish(world: &mut TestCluster, id: &ServiceId, count: usize, state: TaskState) {
     for task in world.running(id).iter().take(count) {
         world.report(task, state);
     }
@@ -27,7 +27,7 @@ fn finish(world: &mut World, id: &ServiceId, count: usize, state: TaskState) {
 
 #[test]
 fn a_job_runs_so_many_at_a_time_until_so_many_are_completed() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(job(2, 5));
     world.work();
     let running = world.running(&id);
@@ -46,7 +46,7 @@ fn a_job_runs_so_many_at_a_time_until_so_many_are_completed() {
 
 #[test]
 fn a_failed_attempt_is_repeated_in_its_slot_after_the_delay() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(job(1, 2));
     world.work();
     let slot = world.running(&id)[0].slot;
@@ -62,7 +62,7 @@ fn a_failed_attempt_is_repeated_in_its_slot_after_the_delay() {
 
 #[test]
 fn attempts_are_limited_and_others_go_on() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut spec = job(1, 2);
     spec.task.restart.max_attempts = 1;
     spec.task.restart.delay = Duration::ZERO;
@@ -78,7 +78,7 @@ fn attempts_are_limited_and_others_go_on() {
 
 #[test]
 fn without_restarts_a_failure_is_final() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut spec = job(3, 3);
     spec.task.restart.condition = RestartCondition::None;
     let id = world.create(spec);
@@ -90,7 +90,7 @@ fn without_restarts_a_failure_is_final() {
 
 #[test]
 fn an_update_runs_the_job_again() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(job(2, 2));
     world.work();
     finish(&mut world, &id, 1, TaskState::Complete);
@@ -111,12 +111,12 @@ fn an_update_runs_the_job_again() {
 
 #[test]
 fn a_drained_nodes_share_of_a_job_runs_elsewhere_within_the_limit() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(job(2, 4));
     world.work();
     world.availability("n2", Availability::Drain);
     world.settle();
-    let wanted = |world: &World| world.tasks(&id).iter().filter(|task| task.is_wanted()).count();
+    let wanted = |world: &TestCluster| world.tasks(&id).iter().filter(|task| task.is_wanted()).count();
     assert_eq!(wanted(&world), 2);
     world.work();
     assert!(world.running(&id).iter().all(|task| task.node_id.as_str() == "n1"));
@@ -125,7 +125,7 @@ fn a_drained_nodes_share_of_a_job_runs_elsewhere_within_the_limit() {
 
 #[test]
 fn a_result_counts_even_when_its_task_was_told_to_stop() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(job(1, 1));
     world.work();
     let task = world.running(&id)[0].clone();
@@ -140,7 +140,7 @@ fn a_result_counts_even_when_its_task_was_told_to_stop() {
 
 #[test]
 fn a_global_job_runs_once_on_every_node_also_a_later_one() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     let mut spec = spec("each", 0);
     spec.mode = ServiceMode::GlobalJob;
     world.availability("n3", Availability::Drain);
@@ -157,7 +157,7 @@ fn a_global_job_runs_once_on_every_node_also_a_later_one() {
 
 #[test]
 fn a_removed_job_leaves_nothing() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(job(2, 3));
     world.work();
     finish(&mut world, &id, 1, TaskState::Complete);
@@ -168,7 +168,7 @@ fn a_removed_job_leaves_nothing() {
 
 #[test]
 fn jobs_are_not_rolled_out() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut spec = job(1, 1);
     spec.update = Some(UpdateConfig::default());
     let error = world.try_create(spec).unwrap_err();

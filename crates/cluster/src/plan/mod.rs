@@ -2,37 +2,37 @@
 //! keys. They are idempotent and reach a fixed point: after their writes are applied, planning again writes nothing.
 
 mod allocate;
-mod causes;
-mod clock;
 mod constraint;
 mod draft;
-mod enforce;
+mod eviction;
+mod failure_causes;
 mod fit;
 mod global;
 mod job;
 mod overlay_keys;
-mod predefined;
+mod predefined_networks;
 mod reap;
 mod rebalance;
 mod replicated;
 mod restart;
 mod roles;
 mod schedule;
+mod scheduled_jobs;
 mod scope;
 mod slots;
 mod update;
 mod volume_affinity;
-mod waiting;
+mod waiting_tasks;
 mod why;
 
 pub(crate) use allocate::{
-    VNI_MIN, VNI_OPTION, claim, first_host, free_subnet, free_subnet_ipv6, has_family, is_allocated, next_free,
-    note_last, overlapping, wanted_vni,
+    VNI_MIN, VNI_OPTION, claim, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, first_host,
+    has_family, is_allocated, next_free_address, parse_requested_vni, record_last_address,
 };
 pub use constraint::is_constrained_to_one_node;
 pub(crate) use constraint::{matches as meets_constraints, parse as parse_constraints};
-pub(crate) use overlay_keys::encrypts;
-pub(crate) use predefined::{PREDEFINED, predefined_network};
+pub(crate) use overlay_keys::supports_encryption;
+pub(crate) use predefined_networks::{PREDEFINED, predefined_network};
 pub use rebalance::{Move, Rebalance, rebalance};
 pub use slots::is_current;
 pub(crate) use volume_affinity::refusal as move_refusal;
@@ -43,7 +43,7 @@ use crate::command::{Key, Write};
 use crate::ids::IdSource;
 use crate::store::Store;
 use draft::Draft;
-use scope::Scope;
+use scope::PlanScope;
 use skep_model::Timestamp;
 use skep_model::service::{Service, ServiceMode};
 use std::collections::BTreeSet;
@@ -75,10 +75,10 @@ pub fn plan(store: &Store, dirty: &BTreeSet<Key>, now: Timestamp, ids: &mut dyn 
         return Plan::default();
     }
     let mut draft = Draft::new(store, now, ids);
-    let mut scope = Scope::of(store, dirty);
+    let mut scope = PlanScope::of(store, dirty);
     for _ in 0..ROUNDS_MAX {
         let before = draft.begin_round();
-        round(&mut draft, &mut scope);
+        plan_round(&mut draft, &mut scope);
         if draft.changes() == before {
             break;
         }
@@ -86,13 +86,13 @@ pub fn plan(store: &Store, dirty: &BTreeSet<Key>, now: Timestamp, ids: &mut dyn 
     draft.finish()
 }
 
-fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
+fn plan_round(draft: &mut Draft<'_>, scope: &mut PlanScope) {
     roles::run(draft, &scope.nodes);
-    predefined::run(draft);
+    predefined_networks::run(draft);
     allocate::networks(draft);
     overlay_keys::run(draft);
-    volume_affinity::reattach(draft, &scope.nodes);
-    enforce::run(draft, &scope.nodes);
+    volume_affinity::reattach_records(draft, &scope.nodes);
+    eviction::run(draft, &scope.nodes);
     scope.calm.clear();
     for id in scope.services.clone() {
         match draft.store.service(&id).cloned().filter(|service| !service.pending_delete) {
@@ -103,7 +103,7 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
     }
     volume_affinity::reconcile_moves(draft);
     // Tasks waiting for addresses, ports or a node may be able to use what was just freed.
-    let (mut waiters, owners) = waiting::collect(&draft.store);
+    let (mut waiters, owners) = waiting_tasks::collect_waiting_tasks(&draft.store);
     scope.services.extend(owners);
     allocate::services(draft, &scope.services);
     allocate::tasks(draft, &mut waiters);
@@ -112,27 +112,27 @@ fn round(draft: &mut Draft<'_>, scope: &mut Scope) {
         reap::service(draft, id);
     }
     scope.balancers.append(&mut draft.touched_nodes);
-    volume_affinity::of_nodes(draft, &scope.balancers);
+    volume_affinity::update_node_records(draft, &scope.balancers);
     if allocate::any_is_nearly_full(&draft.store) {
         scope.balancers.extend(draft.store.nodes().map(|node| node.id.0.clone()));
     }
     allocate::nodes(draft, &scope.balancers);
     reap::networks(draft);
-    reap::contents(draft);
+    reap::reap_previous_versions(draft);
 }
 
-fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>) {
-    if let Some(reason) = crate::levels::too_new(service) {
-        draft.waiting(|| reason);
+fn orchestrate(draft: &mut Draft<'_>, scope: &mut PlanScope, service: &Arc<Service>) {
+    if let Some(reason) = crate::levels::too_new_reason(service) {
+        draft.record_wait_reason(|| reason);
         scope.calm.insert(service.id.0.clone());
         return;
     }
-    if service.schedule.as_ref().is_some_and(|schedule| clock::begin(draft, service, schedule)) {
+    if service.schedule.as_ref().is_some_and(|schedule| scheduled_jobs::start_due_run(draft, service, schedule)) {
         scope.postponed.insert(service.id.0.clone());
         return;
     }
     volume_affinity::of_service(draft, service);
-    enforce::service(draft, service);
+    eviction::service(draft, service);
     if is_converged(draft, service) {
         scope.calm.insert(service.id.0.clone());
         return;
@@ -144,14 +144,14 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
             let is_new = draft.store.task_count_of_service(service.id.as_str()) == 0;
             replicated::run(draft, &service, replicas);
             // Newly created tasks need no update, release or reaping.
-            if is_new && !update::is_under_way(&service) {
+            if is_new && !update::is_update_in_progress(&service) {
                 scope.calm.insert(service.id.0.clone());
                 return;
             }
         }
         ServiceMode::Global => global::run(draft, &service),
         ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => match &service.schedule {
-            Some(schedule) => clock::run(draft, &service, schedule),
+            Some(schedule) => scheduled_jobs::run(draft, &service, schedule),
             None => _ = job::run(draft, &service),
         },
     }
@@ -164,21 +164,19 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut Scope, service: &Arc<Service>)
         scope.postponed.insert(service.id.0.clone());
         return;
     }
-    restart::release(draft, &service);
+    restart::release_held_tasks(draft, &service);
 }
 
 /// Whether a single pass over a replicated service's tasks shows that it is converged.
 fn is_converged(draft: &Draft<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
-    !update::is_under_way(service) && slots::is_converged(&draft.store, service, replicas)
+    !update::is_update_in_progress(service) && slots::is_converged(&draft.store, service, replicas)
 }
 
 #[cfg(test)]
 mod attempt_tests;
 #[cfg(test)]
-mod causes_tests;
-#[cfg(test)]
-mod clock_tests;
+mod failure_causes_tests;
 #[cfg(test)]
 mod identity_tests;
 #[cfg(test)]
@@ -187,6 +185,8 @@ mod job_tests;
 mod rebalance_tests;
 #[cfg(test)]
 mod schedule_tests;
+#[cfg(test)]
+mod scheduled_jobs_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_secs(2 * 3600);
 const KEYS_MAX: usize = 6;
 
 /// Whether a node reports that its kernel can encrypt overlays.
-pub(crate) fn encrypts(node: &Node) -> bool {
+pub(crate) fn supports_encryption(node: &Node) -> bool {
     node.description.plugins.iter().any(|(kind, name)| (kind.as_str(), name.as_str()) == ENCRYPTION_PLUGIN)
 }
 
@@ -41,7 +41,7 @@ pub(super) fn run(draft: &mut Draft<'_>) {
         keys.push(OverlayKey { made_at, key, unknown: Unknown::NONE });
         keys.drain(..keys.len().saturating_sub(KEYS_MAX));
     });
-    draft.done(|| "overlays: a new key".into());
+    draft.record_action(|| "overlays: a new key".into());
     draft.wake(made_at.plus(PERIOD));
 }
 
@@ -51,7 +51,7 @@ mod tests {
     use crate::assign::assignments;
     use crate::command::{Object, Write};
     use crate::edit::{create_network, remove_network};
-    use crate::testing::{World, spec};
+    use crate::testing::{TestCluster, spec};
     use skep_model::id::NodeId;
     use skep_model::network::NetworkSpec;
     use skep_model::service::NetworkAttachmentConfig;
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn keys_come_with_the_first_encrypted_network_and_only_to_who_shares_it() {
-        let mut world = World::with_nodes(4);
+        let mut world = TestCluster::with_nodes(4);
         for id in ["n1", "n2", "n3", "n4"] {
             let mut node = (**world.store.node(id).unwrap()).clone();
             let plugins = [ENCRYPTION_PLUGIN, ("Network", "overlay")];
@@ -69,7 +69,7 @@ mod tests {
             world.apply(vec![Write::put(Object::Node(node.into()))]).unwrap();
         }
         world.work();
-        let keys = |world: &World| world.store.cluster().unwrap().overlay_keys.clone();
+        let keys = |world: &TestCluster| world.store.cluster().unwrap().overlay_keys.clone();
         assert!(keys(&world).is_empty());
         let options = [("encrypted".to_owned(), String::new())].into();
         let network =

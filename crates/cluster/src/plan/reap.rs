@@ -1,7 +1,7 @@
 //! The reaper, which deletes removed tasks, old task history, and services and networks marked for removal.
 
 use super::draft::Draft;
-use super::slots::{Slot, is_result, may_still_run, slots, wanted};
+use super::slots::{Slot, is_current_job_result, may_still_run, tasks_by_slot, wanted};
 use crate::command::{Key, Kind};
 use crate::previous_versions::unused_previous_versions;
 use skep_model::service::{Service, UpdateState};
@@ -14,34 +14,35 @@ const HISTORY_DURING_UPDATE_MIN: usize = 5;
 /// Marks all tasks of a removed service for removal.
 pub(super) fn remove_all_tasks(draft: &mut Draft<'_>, service: &str) {
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service).cloned().collect();
-    tasks.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Remove));
+    tasks.iter().for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Remove));
 }
 
 /// Deletes a service's obsolete tasks, and the service itself if it is marked for removal and its tasks have stopped.
 pub(super) fn service(draft: &mut Draft<'_>, id: &str) {
     let service = draft.store.service(id).cloned();
-    tasks(draft, service.as_deref(), id);
+    reap_tasks(draft, service.as_deref(), id);
     let Some(service) = service.filter(|service| service.pending_delete) else { return };
     let running = draft.store.tasks_of_service(id).filter(|task| may_still_run(&draft.store, task)).count();
     if running > 0 {
-        draft.waiting(|| format!("service {} goes when its {running} tasks have stopped", service.spec.name));
+        draft
+            .record_wait_reason(|| format!("service {} goes when its {running} tasks have stopped", service.spec.name));
         return;
     }
     // Tasks on nodes that are down keep their addresses, but must not block ports and names.
-    draft.done(|| format!("service {} is removed", service.spec.name));
+    draft.record_action(|| format!("service {} is removed", service.spec.name));
     draft.remove(Key::new(Kind::Service, id));
 }
 
-fn tasks(draft: &mut Draft<'_>, service: Option<&Service>, id: &str) {
-    if !draft.store.tasks_of_service(id).any(|task| is_over(task)) {
+fn reap_tasks(draft: &mut Draft<'_>, service: Option<&Service>, id: &str) {
+    if !draft.store.tasks_of_service(id).any(|task| is_stopped(task)) {
         return;
     }
-    let all = slots(&draft.store, id);
+    let all = tasks_by_slot(&draft.store, id);
     let limit = service.map_or(Some(0), |service| history_limit(draft, service));
     for slot in all.values() {
         let (gone, history): (Slot, Slot) = slot
             .iter()
-            .filter(|task| is_over(task) && !is_kept(service, task))
+            .filter(|task| is_stopped(task) && !is_job_result(service, task))
             .cloned()
             .partition(|t| is_discardable(t));
         gone.iter().for_each(|task| draft.remove_task(task));
@@ -56,14 +57,14 @@ fn tasks(draft: &mut Draft<'_>, service: Option<&Service>, id: &str) {
 }
 
 /// Whether the task is meant to stop and cannot be running.
-fn is_over(task: &Task) -> bool {
+fn is_stopped(task: &Task) -> bool {
     let state = task.status.state;
     task.desired_state > TaskState::Complete && (state < TaskState::Assigned || state.is_terminal())
 }
 
 /// Whether the task is a job's result, which does not count as history yet.
-fn is_kept(service: Option<&Service>, task: &Task) -> bool {
-    task.desired_state != TaskState::Remove && service.is_some_and(|service| is_result(service, task))
+fn is_job_result(service: Option<&Service>, task: &Task) -> bool {
+    task.desired_state != TaskState::Remove && service.is_some_and(|service| is_current_job_result(service, task))
 }
 
 /// Whether a stopped task is deleted immediately instead of being kept as history.
@@ -89,13 +90,13 @@ pub(super) fn networks(draft: &mut Draft<'_>) {
         if draft.store.addresses(&id).is_none_or(std::collections::BTreeMap::is_empty) {
             draft.remove(Key::new(Kind::Network, &id));
         } else {
-            draft.waiting(|| format!("network {id} goes when its last address is free"));
+            draft.record_wait_reason(|| format!("network {id} goes when its last address is free"));
         }
     }
 }
 
 /// Removes previous versions of secrets and configs that no service can be rolled back to.
-pub(super) fn contents(draft: &mut Draft<'_>) {
+pub(super) fn reap_previous_versions(draft: &mut Draft<'_>) {
     let mut unused = unused_previous_versions(&draft.store);
     if unused.is_empty() {
         return;

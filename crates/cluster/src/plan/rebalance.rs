@@ -2,7 +2,7 @@
 //! starts each on its new node before stopping the old one.
 
 use super::draft::Draft;
-use super::fit::{Filters, Loads, NodeLoad};
+use super::fit::{Filters, NodeLoad, NodeLoads};
 use super::slots::{SlotKey, new_task};
 use super::update;
 use crate::command::{Object, WRITES_PER_COMMAND_MAX, Write};
@@ -44,11 +44,11 @@ pub struct Rebalance {
 /// Plans moves for one service, or for all if `only` is `None`, in which case the nodes' total load is evened out too.
 pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &mut dyn IdSource) -> Rebalance {
     let mut found = Rebalance::default();
-    let mut loads = Loads::of(store);
+    let mut loads = NodeLoads::of(store);
     let mut shares = Vec::new();
     let services = store.services().filter(|service| only.is_none_or(|id| service.id == *id));
     for service in services.filter(|service| !service.pending_delete) {
-        match Distribution::of(store, service, &loads) {
+        match TaskDistribution::of(store, service, &loads) {
             Ok(share) => shares.extend(share),
             Err(reason) => found.skipped.push(format!("service {}: {reason}", service.spec.name)),
         }
@@ -56,9 +56,9 @@ pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &
     let mut chosen: Vec<(usize, Arc<Task>, usize)> = Vec::new();
     for (number, share) in shares.iter_mut().enumerate() {
         while chosen.len() < MOVES_MAX
-            && let Some((from, to)) = share.uneven_pair(&loads)
+            && let Some((from, to)) = share.find_unbalanced_nodes(&loads)
         {
-            chosen.extend(share.shift(&mut loads, from, to).map(|task| (number, task, to)));
+            chosen.extend(share.move_task(&mut loads, from, to).map(|task| (number, task, to)));
         }
     }
     if only.is_none() {
@@ -93,13 +93,13 @@ fn start_replacement_on(draft: &mut Draft<'_>, service: &Service, old: &Task, to
 }
 
 /// The nodes in each child branch of one spread tree node. Below the last label, each node is its own branch.
-type Siblings<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
+type SiblingBranches<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
 /// The current distribution of a replicated service's tasks across nodes.
-struct Distribution {
+struct TaskDistribution {
     service: Arc<Service>,
     filters: Filters,
-    /// Task count per node, indexed like [`Loads`].
+    /// Task count per node, indexed like [`NodeLoads`].
     counts: Vec<u32>,
     suits: Vec<bool>,
     /// Each node's values of the spread labels.
@@ -108,16 +108,16 @@ struct Distribution {
     movable: BTreeMap<usize, Vec<Arc<Task>>>,
 }
 
-impl Distribution {
+impl TaskDistribution {
     /// Computes a service's distribution, or returns `None` if it has no movable tasks.
     ///
     /// # Errors
     /// The reason why the service must not be rebalanced now.
-    fn of(store: &Store, service: &Arc<Service>, loads: &Loads) -> Result<Option<Self>, String> {
+    fn of(store: &Store, service: &Arc<Service>, loads: &NodeLoads) -> Result<Option<Self>, String> {
         if !matches!(service.spec.mode, ServiceMode::Replicated { .. }) {
             return Ok(None);
         }
-        if update::is_under_way(service) {
+        if update::is_update_in_progress(service) {
             return Err("it is being updated".into());
         }
         let tasks: Vec<&Arc<Task>> =
@@ -133,8 +133,9 @@ impl Distribution {
         let Some(sample) = tasks.iter().find(|task| task.status.state == TaskState::Running) else { return Ok(None) };
         let filters = Filters::of(store, sample);
         let mut movable: BTreeMap<usize, Vec<Arc<Task>>> = BTreeMap::new();
-        for task in
-            tasks.iter().filter(|task| is_movable(service, task) && crate::volumes::binding(store, task).is_empty())
+        for task in tasks
+            .iter()
+            .filter(|task| is_movable(service, task) && crate::volumes::binding_volumes(store, task).is_empty())
         {
             if let Some(at) = loads.position(task.node_id.as_str()) {
                 movable.entry(at).or_default().push(Arc::clone(task));
@@ -144,8 +145,8 @@ impl Distribution {
         let spread = &service.spec.task.placement.spread;
         let path = |load| spread.iter().map(|key| NodeLoad::label(load, key).to_owned()).collect();
         Ok(Some(Self {
-            counts: loads.counts(store, service.id.as_str()),
-            suits: loads.0.iter().map(|load| filters.suits(&load.node)).collect(),
+            counts: loads.service_task_counts(store, service.id.as_str()),
+            suits: loads.0.iter().map(|load| filters.is_node_eligible(&load.node)).collect(),
             paths: loads.0.iter().map(path).collect(),
             filters,
             movable,
@@ -155,27 +156,29 @@ impl Distribution {
 
     /// Returns the source and target node of the next move, balancing spread label branches first and single nodes
     /// last.
-    fn uneven_pair(&self, loads: &Loads) -> Option<(usize, usize)> {
+    fn find_unbalanced_nodes(&self, loads: &NodeLoads) -> Option<(usize, usize)> {
         let levels = self.service.spec.task.placement.spread.len();
         (0..=levels).find_map(|level| {
             // Siblings share all labels above this level.
-            let mut families: BTreeMap<&[String], Siblings<'_>> = BTreeMap::new();
+            let mut families: BTreeMap<&[String], SiblingBranches<'_>> = BTreeMap::new();
             for (at, path) in self.paths.iter().enumerate() {
                 let own = if level < levels { (&path[..=level], 0) } else { (&path[..], at) };
                 families.entry(&path[..level]).or_default().entry(own).or_default().push(at);
             }
-            families.into_values().find_map(|siblings| self.uneven_siblings(loads, siblings.into_values().collect()))
+            families
+                .into_values()
+                .find_map(|siblings| self.find_unbalanced_branches(loads, siblings.into_values().collect()))
         })
     }
 
-    fn uneven_siblings(&self, loads: &Loads, siblings: Vec<Vec<usize>>) -> Option<(usize, usize)> {
+    fn find_unbalanced_branches(&self, loads: &NodeLoads, siblings: Vec<Vec<usize>>) -> Option<(usize, usize)> {
         let total = |nodes: &[usize]| nodes.iter().map(|at| self.counts[*at]).sum::<u32>();
         let source = |nodes: &[usize]| {
             let movable = nodes.iter().filter(|at| self.suits[**at] && self.movable.contains_key(*at));
             movable.max_by_key(|at| (self.counts[**at], loads.0[**at].active)).copied()
         };
         let target = |nodes: &[usize]| {
-            let open = nodes.iter().filter(|at| self.takes(loads, **at));
+            let open = nodes.iter().filter(|at| self.node_accepts_task(loads, **at));
             open.min_by_key(|at| (self.counts[**at], loads.0[**at].active, **at)).copied()
         };
         let fullest =
@@ -185,12 +188,12 @@ impl Distribution {
         (fullest.0 >= emptiest.0 + DIFFERENCE_MIN).then_some((fullest.1, emptiest.1))
     }
 
-    fn takes(&self, loads: &Loads, at: usize) -> bool {
+    fn node_accepts_task(&self, loads: &NodeLoads, at: usize) -> bool {
         self.suits[at] && self.filters.fits(&loads.0[at], self.counts[at])
     }
 
     /// Whether a move leaves the service at least as even as it is.
-    fn stays_even(&self, from: usize, to: usize) -> bool {
+    fn move_keeps_balance(&self, from: usize, to: usize) -> bool {
         let branch = |at: usize, level: usize| {
             let prefix = &self.paths[at][..=level];
             let members = self.paths.iter().zip(&self.counts).filter(|(path, _)| path.starts_with(prefix));
@@ -203,7 +206,7 @@ impl Distribution {
     }
 
     /// Removes a movable task from `from`, and updates the counts as if it ran on `to`.
-    fn shift(&mut self, loads: &mut Loads, from: usize, to: usize) -> Option<Arc<Task>> {
+    fn move_task(&mut self, loads: &mut NodeLoads, from: usize, to: usize) -> Option<Arc<Task>> {
         let tasks = self.movable.get_mut(&from)?;
         let task = tasks.pop();
         if tasks.is_empty() {
@@ -225,15 +228,15 @@ fn is_movable(service: &Service, task: &Task) -> bool {
 }
 
 /// Moves single tasks from heavily loaded nodes to lightly loaded ones.
-fn even_out_nodes(shares: &mut [Distribution], loads: &mut Loads, chosen: &mut Vec<(usize, Arc<Task>, usize)>) {
+fn even_out_nodes(shares: &mut [TaskDistribution], loads: &mut NodeLoads, chosen: &mut Vec<(usize, Arc<Task>, usize)>) {
     while chosen.len() < MOVES_MAX {
         let Some((number, from, to)) = next_move_of_any_service(shares, loads) else { return };
-        let task = shares[number].shift(loads, from, to);
+        let task = shares[number].move_task(loads, from, to);
         chosen.extend(task.map(|task| (number, task, to)));
     }
 }
 
-fn next_move_of_any_service(shares: &[Distribution], loads: &Loads) -> Option<(usize, usize, usize)> {
+fn next_move_of_any_service(shares: &[TaskDistribution], loads: &NodeLoads) -> Option<(usize, usize, usize)> {
     let mut order: Vec<usize> = (0..loads.0.len()).collect();
     order.sort_by_key(|at| (loads.0[*at].active, *at));
     for from in order.iter().rev() {
@@ -241,11 +244,11 @@ fn next_move_of_any_service(shares: &[Distribution], loads: &Loads) -> Option<(u
             if loads.0[*from].active < loads.0[*to].active + DIFFERENCE_MIN {
                 break;
             }
-            let fits = |share: &Distribution| {
+            let fits = |share: &TaskDistribution| {
                 share.suits[*from]
                     && share.movable.contains_key(from)
-                    && share.takes(loads, *to)
-                    && share.stays_even(*from, *to)
+                    && share.node_accepts_task(loads, *to)
+                    && share.move_keeps_balance(*from, *to)
             };
             if let Some(number) = shares.iter().position(fits) {
                 return Some((number, *from, *to));

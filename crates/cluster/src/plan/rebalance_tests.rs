@@ -1,14 +1,14 @@
 //! Tests of rebalancing, and of the explanations of what a service waits for.
 
 use super::{Rebalance, rebalance, why};
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::id::ServiceId;
 use skep_model::node::Availability;
 use skep_model::service::{RestartCondition, ServiceMode, ServiceSpec};
 use skep_model::task::TaskState;
 use std::collections::BTreeMap;
 
-fn used(world: &World, service: &ServiceId) -> BTreeMap<String, usize> {
+fn used(world: &TestCluster, service: &ServiceId) -> BTreeMap<String, usize> {
     let mut used = BTreeMap::new();
     for task in world.running(service) {
         *used.entry(task.node_id.0.clone()).or_default() += 1;
@@ -16,7 +16,7 @@ fn used(world: &World, service: &ServiceId) -> BTreeMap<String, usize> {
     used
 }
 
-fn even_out(world: &mut World, only: Option<&ServiceId>) -> Rebalance {
+fn even_out(world: &mut TestCluster, only: Option<&ServiceId>) -> Rebalance {
     let found = rebalance(&world.store, only, world.now, &mut world.ids);
     if !found.writes.is_empty() {
         world.apply(found.writes.clone()).unwrap();
@@ -25,8 +25,8 @@ fn even_out(world: &mut World, only: Option<&ServiceId>) -> Rebalance {
 }
 
 /// Creates a service with all tasks on the first node, by draining the other meanwhile.
-fn lopsided(spec: ServiceSpec) -> (World, ServiceId) {
-    let mut world = World::with_nodes(2);
+fn lopsided(spec: ServiceSpec) -> (TestCluster, ServiceId) {
+    let mut world = TestCluster::with_nodes(2);
     world.availability("n2", Availability::Drain);
     let id = world.create(spec);
     world.work();
@@ -101,7 +101,7 @@ fn an_old_task_that_ends_during_its_move_is_not_made_twice() {
 
 #[test]
 fn zones_are_evened_out_before_nodes() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     for (node, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b")] {
         let present = world.store.node(node).unwrap().clone();
         let mut spec = present.spec.clone();
@@ -122,7 +122,7 @@ fn zones_are_evened_out_before_nodes() {
 
 #[test]
 fn all_services_together_even_out_the_nodes() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     world.availability("n2", Availability::Drain);
     let ids: Vec<ServiceId> = (0..4).map(|n| world.create(spec(&format!("s{n}"), 1))).collect();
     world.work();
@@ -137,7 +137,7 @@ fn all_services_together_even_out_the_nodes() {
 
 #[test]
 fn why_names_what_is_waited_for() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let mut huge = spec("huge", 1);
     huge.task.resources.reserve_memory_bytes = 1 << 40;
     let id = world.create(huge);
@@ -156,7 +156,7 @@ fn why_names_what_is_waited_for() {
 
 #[test]
 fn why_tells_delays_jobs_and_what_is_given_up() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut once = spec("once", 2);
     once.task.restart.condition = RestartCondition::None;
     let id = world.create(once);

@@ -1,7 +1,7 @@
 //! The orchestrator for replicated services, which keeps one occupied slot per replica.
 
 use super::draft::Draft;
-use super::slots::{Slot, SlotKey, Vacancy, fill, is_leaving, slots, vacancy, wanted};
+use super::slots::{RefillDecision, Slot, SlotKey, fill_slot, is_leaving, refill_decision, tasks_by_slot, wanted};
 use super::volume_affinity;
 use crate::volumes;
 use skep_model::service::Service;
@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, replicas: u64) {
-    let slots = slots(&draft.store, service.id.as_str());
+    let slots = tasks_by_slot(&draft.store, service.id.as_str());
     let occupied: BTreeSet<u64> =
-        slots.iter().filter_map(|(key, slot)| occupied_number(draft, service, key, slot)).collect();
+        slots.iter().filter_map(|(key, slot)| occupied_slot_number(draft, service, key, slot)).collect();
     let present = occupied.len() as u64;
     if present < replicas {
         scale_up(draft, service, &slots, &occupied, replicas - present);
@@ -23,7 +23,7 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, replicas: u64) 
 }
 
 /// Returns the slot's number if it is occupied: it has an active task, is waiting for a retry, or has finished.
-fn occupied_number(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> Option<u64> {
+fn occupied_slot_number(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> Option<u64> {
     let SlotKey::Number(number) = *key else { return None };
     if wanted(slot).next().is_some() {
         return Some(number);
@@ -31,13 +31,13 @@ fn occupied_number(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot
     if slot.iter().all(|task| task.desired_state == TaskState::Remove) {
         return None;
     }
-    match vacancy(service, key, slot, draft.now) {
-        Vacancy::Fill => None,
-        Vacancy::Held { until } => {
+    match refill_decision(service, key, slot, draft.now) {
+        RefillDecision::Fill => None,
+        RefillDecision::Held { until } => {
             draft.wake(until);
             Some(number)
         }
-        Vacancy::Finished { until } => {
+        RefillDecision::Finished { until } => {
             until.into_iter().for_each(|at| draft.wake(at));
             Some(number)
         }
@@ -61,7 +61,7 @@ fn scale_up(
     for number in free.take(usize::try_from(missing).unwrap_or(usize::MAX)) {
         let key = SlotKey::Number(number);
         let predecessor = slots.get(&key).and_then(predecessor);
-        fill(draft, service, &key, predecessor.as_deref());
+        fill_slot(draft, service, &key, predecessor.as_deref());
     }
 }
 
@@ -81,7 +81,7 @@ fn scale_down(
     occupied: &BTreeSet<u64>,
     surplus: u64,
 ) {
-    let has_data = !service.homes.is_empty() && volumes::binds(service);
+    let has_data = !service.homes.is_empty() && volumes::has_volume_affinity(service);
     let running_on = |number: u64| -> Option<String> {
         let slot = slots.get(&SlotKey::Number(number)).filter(|_| !has_data)?;
         let running = wanted(slot).find(|task| task.status.state == TaskState::Running)?;
@@ -106,9 +106,9 @@ fn scale_down(
         {
             *count -= 1;
         }
-        draft.done(|| format!("service {}: slot {number} is not wanted any more", service.spec.name));
+        draft.record_action(|| format!("service {}: slot {number} is not wanted any more", service.spec.name));
         for task in slots.get(&SlotKey::Number(number)).into_iter().flatten() {
-            draft.desire(task.id.as_str(), TaskState::Remove);
+            draft.raise_desired_state(task.id.as_str(), TaskState::Remove);
         }
     }
 }
@@ -117,6 +117,6 @@ fn scale_down(
 fn forget_empty_slots(draft: &mut Draft<'_>, slots: &BTreeMap<SlotKey, Slot>, occupied: &BTreeSet<u64>, replicas: u64) {
     let empty = |key: &SlotKey| matches!(key, SlotKey::Number(n) if *n > replicas && !occupied.contains(n));
     for (_, slot) in slots.iter().filter(|(key, _)| empty(key)) {
-        slot.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Remove));
+        slot.iter().for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Remove));
     }
 }

@@ -2,10 +2,10 @@
 
 use super::draft::Draft;
 use super::slots::{
-    Slot, SlotKey, Vacancy, after, fill, final_desired_state, is_leaving, is_result, iteration, may_still_run,
-    node_is_eligible, record_restart, slots, wanted,
+    RefillDecision, Slot, SlotKey, current_job_iteration, fill_slot, final_desired_state, is_current_job_result,
+    is_leaving, may_still_run, node_is_eligible, record_restart, refill_decision_after, tasks_by_slot, wanted,
 };
-use crate::volumes::stopping_writer;
+use crate::volumes::find_stopping_writer;
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
@@ -16,33 +16,34 @@ const OLD_TASK_WAIT: Duration = Duration::from_secs(60);
 
 /// Turns every terminated task into history, and refills its slot if the restart policy allows.
 pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
-    let unhandled = |task: &Task| ended_unhandled(task) && !is_result(service, task);
+    let unhandled = |task: &Task| has_unhandled_exit(task) && !is_current_job_result(service, task);
     if !draft.store.tasks_of_service(service.id.as_str()).any(|task| unhandled(task)) {
         return;
     }
-    for (key, slot) in slots(&draft.store, service.id.as_str()) {
-        let mut occupied = wanted(&slot).next().is_some() || slot.iter().any(|task| is_result(service, task));
+    for (key, slot) in tasks_by_slot(&draft.store, service.id.as_str()) {
+        let mut occupied =
+            wanted(&slot).next().is_some() || slot.iter().any(|task| is_current_job_result(service, task));
         for task in slot.iter().filter(|task| unhandled(task)) {
             // Tasks from an earlier run of a job are not restarted.
-            let repeats = !occupied && task.job_iteration == iteration(service);
-            if repeats && is_held(draft, service, &key, task) {
+            let repeats = !occupied && task.job_iteration == current_job_iteration(service);
+            if repeats && is_restart_delayed(draft, service, &key, task) {
                 continue;
             }
-            draft.desire(task.id.as_str(), TaskState::Shutdown);
+            draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown);
             occupied = occupied || (repeats && restart(draft, service, &key, task));
         }
     }
 }
 
-fn ended_unhandled(task: &Task) -> bool {
+fn has_unhandled_exit(task: &Task) -> bool {
     task.status.state.is_terminal() && task.desired_state <= TaskState::Complete
 }
 
 /// Whether a terminated task is left as it is because its slot may not be retried yet.
-fn is_held(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, ended: &Task) -> bool {
-    let Vacancy::Held { until } = after(service, key, ended, draft.now) else { return false };
+fn is_restart_delayed(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, ended: &Task) -> bool {
+    let RefillDecision::Held { until } = refill_decision_after(service, key, ended, draft.now) else { return false };
     draft.wake(until);
-    draft.waiting(|| {
+    draft.record_wait_reason(|| {
         let name = ended.slot_name();
         let state = ended.status.state.as_str();
         let error = &ended.status.err;
@@ -61,46 +62,50 @@ fn restart(draft: &mut Draft<'_>, service: &Arc<Service>, key: &SlotKey, ended: 
     if service.spec.mode.is_per_node() && !node.is_some_and(|node| node_is_eligible(service, node)) {
         return false;
     }
-    match after(service, key, ended, draft.now) {
-        Vacancy::Fill => {
+    match refill_decision_after(service, key, ended, draft.now) {
+        RefillDecision::Fill => {
             record_restart(draft, service, key);
-            fill(draft, service, key, Some(ended));
+            fill_slot(draft, service, key, Some(ended));
             true
         }
-        Vacancy::Held { .. } => false,
-        Vacancy::Finished { .. } => {
+        RefillDecision::Held { .. } => false,
+        RefillDecision::Finished { .. } => {
             let state = ended.status.state.as_str();
-            draft.done(|| format!("service {}: task {} is {state} and is not restarted", service.spec.name, ended.id));
+            draft.record_action(|| {
+                format!("service {}: task {} is {state} and is not restarted", service.spec.name, ended.id)
+            });
             false
         }
     }
 }
 
 /// Releases held tasks once their restart delay has passed and the tasks they replace have stopped.
-pub(super) fn release(draft: &mut Draft<'_>, service: &Service) {
+pub(super) fn release_held_tasks(draft: &mut Draft<'_>, service: &Service) {
     let held = |task: &&Arc<Task>| task.desired_state < TaskState::Running && task.is_wanted();
     if !draft.store.tasks_of_service(service.id.as_str()).any(|task| held(&task)) {
         return;
     }
-    for (_, slot) in slots(&draft.store, service.id.as_str()) {
+    for (_, slot) in tasks_by_slot(&draft.store, service.id.as_str()) {
         // Release only the newest; an older held task is being removed.
         let Some(task) = wanted(&slot).rev().find(held) else { continue };
-        if task.replaces.is_some() && !is_alone(draft, &slot, task) {
-            draft.waiting(|| format!("task {} waits until the one it replaces is told to stop", task.id));
+        if task.replaces.is_some() && !is_only_active_task(draft, &slot, task) {
+            draft.record_wait_reason(|| format!("task {} waits until the one it replaces is told to stop", task.id));
             continue;
         }
         // This wait has no timeout: the old task is killed at the end of its grace period.
-        let writer = stopping_writer(&draft.store, task, task.node_id.as_str())
+        let writer = find_stopping_writer(&draft.store, task, task.node_id.as_str())
             .filter(|_| task.status.state >= TaskState::Assigned);
         if let Some((old, volume)) = writer.map(|(old, volume)| (old.container_name(), volume)) {
-            draft.waiting(|| format!("task {} waits until {old} has stopped writing to volume {volume}", task.id));
+            draft.record_wait_reason(|| {
+                format!("task {} waits until {old} has stopped writing to volume {volume}", task.id)
+            });
             continue;
         }
         match held_until(draft, &slot, task) {
-            None => draft.desire(task.id.as_str(), final_desired_state(service)),
+            None => draft.raise_desired_state(task.id.as_str(), final_desired_state(service)),
             Some(at) => {
                 draft.wake(at);
-                draft.waiting(|| format!("task {} is held until {}", task.id, at.to_rfc3339()));
+                draft.record_wait_reason(|| format!("task {} is held until {}", task.id, at.to_rfc3339()));
             }
         }
     }
@@ -108,7 +113,7 @@ pub(super) fn release(draft: &mut Draft<'_>, service: &Service) {
 
 /// Whether the committed store has no other active task in the slot. Decisions of this plan do not count, since a
 /// concurrent write by a node may cause them to be dropped.
-fn is_alone(draft: &Draft<'_>, slot: &Slot, task: &Task) -> bool {
+fn is_only_active_task(draft: &Draft<'_>, slot: &Slot, task: &Task) -> bool {
     task.created_index != 0
         && slot.iter().filter(|other| other.id != task.id).all(|other| {
             let stored = draft.stored_task(other.id.as_str());

@@ -1,6 +1,6 @@
 //! Tests of task placement and of the messages of unschedulable tasks.
 
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::container::{Mount, MountKind};
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, NodeDescription, NodeState, Platform};
@@ -8,7 +8,7 @@ use skep_model::service::{NetworkAttachmentConfig, ServiceMode, ServiceSpec, Upd
 use skep_model::task::{AssignedResource, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn nodes_used(world: &World, service: &ServiceId) -> BTreeMap<String, usize> {
+fn nodes_used(world: &TestCluster, service: &ServiceId) -> BTreeMap<String, usize> {
     let mut used = BTreeMap::new();
     for task in world.tasks(service).iter().filter(|task| task.is_wanted()) {
         *used.entry(task.node_id.0.clone()).or_default() += 1;
@@ -16,14 +16,14 @@ fn nodes_used(world: &World, service: &ServiceId) -> BTreeMap<String, usize> {
     used
 }
 
-fn describe(world: &mut World, node: &str, change: impl FnOnce(&mut NodeDescription)) {
+fn describe(world: &mut TestCluster, node: &str, change: impl FnOnce(&mut NodeDescription)) {
     let mut description = world.store.node(node).unwrap().description.clone();
     change(&mut description);
     let writes = crate::edit::node_ready(&world.store, &node.into(), description, "192.0.2.1", "192.0.2.1").unwrap();
     world.apply(writes).unwrap();
 }
 
-fn label(world: &mut World, node: &str, labels: &[(&str, &str)]) {
+fn label(world: &mut TestCluster, node: &str, labels: &[(&str, &str)]) {
     let present = world.store.node(node).unwrap().clone();
     let mut spec = present.spec.clone();
     spec.labels.extend(labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
@@ -32,7 +32,7 @@ fn label(world: &mut World, node: &str, labels: &[(&str, &str)]) {
 }
 
 /// Why the first task of a service has no node.
-fn why(world: &mut World, spec: ServiceSpec) -> String {
+fn why(world: &mut TestCluster, spec: ServiceSpec) -> String {
     let id = world.create(spec);
     world.settle();
     world.tasks(&id)[0].status.err.clone()
@@ -40,7 +40,7 @@ fn why(world: &mut World, spec: ServiceSpec) -> String {
 
 #[test]
 fn preferences_are_met_level_by_level() {
-    let mut world = World::with_nodes(5);
+    let mut world = TestCluster::with_nodes(5);
     for (node, zone, rack) in [("n1", "a", "1"), ("n2", "a", "1"), ("n3", "a", "2"), ("n4", "b", "1"), ("n5", "b", "1")]
     {
         label(&mut world, node, &[("zone", zone), ("rack", rack)]);
@@ -57,7 +57,7 @@ fn preferences_are_met_level_by_level() {
 
 #[test]
 fn a_full_branch_gives_its_share_to_the_others() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     label(&mut world, "n1", &[("zone", "a")]);
     label(&mut world, "n2", &[("zone", "b")]);
     let mut web = spec("web", 6);
@@ -76,7 +76,7 @@ fn a_full_branch_gives_its_share_to_the_others() {
 
 #[test]
 fn single_replicas_do_not_all_go_to_the_first_zone() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     label(&mut world, "n1", &[("zone", "a")]);
     label(&mut world, "n2", &[("zone", "b")]);
     let mut used = BTreeSet::new();
@@ -92,7 +92,7 @@ fn single_replicas_do_not_all_go_to_the_first_zone() {
 
 #[test]
 fn counted_and_named_resources_are_given_out_once() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     describe(&mut world, "n1", |node| {
         node.generic_resources.insert("ssd".into(), 3);
     });
@@ -136,7 +136,7 @@ fn names(task: &skep_model::task::Task) -> Vec<String> {
 
 #[test]
 fn drivers_and_platforms_are_looked_for() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let plugin = |kind: &str, name: &str| (kind.to_owned(), name.to_owned());
     describe(&mut world, "n1", |node| {
         node.plugins = vec![plugin("Volume", "local"), plugin("Log", "json-file"), plugin("Network", "bridge")];
@@ -177,7 +177,7 @@ fn drivers_and_platforms_are_looked_for() {
 
 #[test]
 fn reasons_are_listed_by_how_many_nodes_they_keep_out() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     label(&mut world, "n1", &[("disk", "ssd")]);
     let mut web = spec("web", 1);
     web.task.placement.constraints.push("node.labels.disk == ssd".into());
@@ -199,7 +199,7 @@ fn start_first(name: &str, replicas: u64) -> ServiceSpec {
 
 #[test]
 fn a_drain_starts_first_where_the_service_says_so() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(start_first("web", 2));
     world.work();
     let old = world.running(&id).into_iter().find(|task| task.node_id.as_str() == "n2").unwrap();
@@ -222,7 +222,7 @@ fn a_drain_starts_first_where_the_service_says_so() {
 
 #[test]
 fn a_drained_node_keeps_what_can_go_nowhere_until_it_is_down() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let mut web = start_first("web", 2);
     web.task.placement.max_replicas_per_node = 1;
     let id = world.create(web);
@@ -239,7 +239,7 @@ fn a_drained_node_keeps_what_can_go_nowhere_until_it_is_down() {
 
 #[test]
 fn a_paused_node_keeps_its_tasks_and_gets_no_new_ones() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(spec("web", 2));
     world.work();
     world.availability("n2", Availability::Pause);
@@ -258,7 +258,7 @@ fn a_paused_node_keeps_its_tasks_and_gets_no_new_ones() {
 
 #[test]
 fn tasks_of_a_removed_node_are_given_up_at_once() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(spec("web", 2));
     world.work();
     world.node_state("n2", NodeState::Down);
@@ -273,8 +273,8 @@ fn tasks_of_a_removed_node_are_given_up_at_once() {
 #[test]
 fn whatever_a_node_says_of_itself_planning_goes_on() {
     for (said, room) in [(i64::MIN, 0), (-1, 0), (0, 0), (i64::MAX, 2)] {
-        let mut world = World::with_nodes(1);
-        let say = |world: &mut World, amount: i64| {
+        let mut world = TestCluster::with_nodes(1);
+        let say = |world: &mut TestCluster, amount: i64| {
             describe(world, "n1", |description| {
                 description.nano_cpus = amount;
                 description.memory_bytes = amount;
@@ -296,7 +296,7 @@ fn whatever_a_node_says_of_itself_planning_goes_on() {
 
 #[test]
 fn a_node_that_shuts_down_gets_no_task_until_it_is_back() {
-    let mut world = World::current(2);
+    let mut world = TestCluster::current(2);
     let web = world.create(spec("web", 2));
     let agent = world.create(ServiceSpec { mode: ServiceMode::Global, ..spec("agent", 1) });
     world.work();
@@ -305,7 +305,7 @@ fn a_node_that_shuts_down_gets_no_task_until_it_is_back() {
     {
         world.report(task, TaskState::Shutdown);
     }
-    let settle = |world: &mut World| {
+    let settle = |world: &mut TestCluster| {
         world.work();
         world.pass(5);
         world.work();

@@ -1,8 +1,8 @@
 //! The objects that a plan looks at, derived from the keys that changed.
 
-use super::enforce::reserves;
+use super::eviction::reserves;
 use super::slots::{node_keeps_tasks, placement_allows};
-use super::update::is_under_way;
+use super::update::is_update_in_progress;
 use crate::command::{Key, Kind};
 use crate::store::Store;
 use skep_model::service::Service;
@@ -12,7 +12,7 @@ use skep_model::volume_mounts::has_named_volume;
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
-pub(super) struct Scope {
+pub(super) struct PlanScope {
     pub(super) services: BTreeSet<String>,
     /// Nodes that changed, and whose tasks may have to be evicted.
     pub(super) nodes: BTreeSet<String>,
@@ -24,7 +24,7 @@ pub(super) struct Scope {
     pub(super) postponed: BTreeSet<String>,
 }
 
-impl Scope {
+impl PlanScope {
     pub(super) fn of(store: &Store, dirty: &BTreeSet<Key>) -> Self {
         let mut scope = Self::default();
         if dirty.is_empty() || dirty.iter().any(|key| key.kind == Kind::Cluster) {
@@ -74,7 +74,7 @@ impl Scope {
                     self.nodes.insert(old.node_id.0.clone());
                 }
                 // The write that evicts the task may have lost a race with its status report.
-                if !may_stay(store, task) {
+                if !can_stay_on_node(store, task) {
                     self.nodes.insert(task.node_id.0.clone());
                 }
             }
@@ -82,9 +82,10 @@ impl Scope {
                 self.nodes.insert(key.id.clone());
                 self.services.extend(store.tasks_of_node(&key.id).map(|task| task.service_id.0.clone()));
                 // A stopped service, or a job between its runs, has no task on the node of its volumes.
-                store.volumes_of_node(&key.id).for_each(|volume| self.include_users(store, volume));
+                store.volumes_of_node(&key.id).for_each(|volume| self.include_volume_users(store, volume));
                 // An update may wait for a node that can take its volumes.
-                let updating = store.services().filter(|service| is_under_way(service) && !service.homes.is_empty());
+                let updating =
+                    store.services().filter(|service| is_update_in_progress(service) && !service.homes.is_empty());
                 self.services.extend(updating.map(|service| service.id.0.clone()));
                 let global = store.services().filter(|service| service.spec.mode.is_per_node());
                 self.services.extend(global.map(|service| service.id.0.clone()));
@@ -103,13 +104,13 @@ impl Scope {
             Kind::Volume => {
                 let Some(volume) = store.volume(&key.id) else { return };
                 self.balancers.insert(volume.node.0.clone());
-                self.include_users(store, volume);
+                self.include_volume_users(store, volume);
             }
             Kind::Cluster | Kind::Secret | Kind::Config | Kind::Unknown => {}
         }
     }
 
-    fn include_users(&mut self, store: &Store, volume: &Volume) {
+    fn include_volume_users(&mut self, store: &Store, volume: &Volume) {
         let users = volume.users.keys().filter_map(|name| store.service_by_name(name));
         self.services.extend(users.map(|service| service.id.0.clone()));
     }
@@ -117,7 +118,7 @@ impl Scope {
 
 /// Whether a task can obviously stay on its node. False if it has reservations, since those must be checked against all
 /// tasks of the node.
-fn may_stay(store: &Store, task: &Task) -> bool {
+fn can_stay_on_node(store: &Store, task: &Task) -> bool {
     let reserves = reserves(&task.spec.resources);
     let Some(node) = store.node(task.node_id.as_str()) else { return false };
     let is_granted = task.spec.container.host_access.grants().is_subset(&node.description.grants);

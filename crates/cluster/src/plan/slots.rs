@@ -31,13 +31,13 @@ impl SlotKey {
 /// All tasks of one slot, oldest first.
 pub(crate) type Slot = Vec<Arc<Task>>;
 
-pub(crate) fn slots(store: &Store, service: &str) -> BTreeMap<SlotKey, Slot> {
+pub(crate) fn tasks_by_slot(store: &Store, service: &str) -> BTreeMap<SlotKey, Slot> {
     let mut slots: BTreeMap<SlotKey, Slot> = BTreeMap::new();
     for task in store.tasks_of_service(service) {
         slots.entry(slot_key(task)).or_default().push(Arc::clone(task));
     }
     let many = |tasks: &&mut Slot| tasks.len() > 1;
-    slots.values_mut().filter(many).for_each(|tasks| tasks.sort_by(|a, b| age(a).cmp(&age(b))));
+    slots.values_mut().filter(many).for_each(|tasks| tasks.sort_by(|a, b| age_sort_key(a).cmp(&age_sort_key(b))));
     slots
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn is_converged(store: &Store, service: &Service, replicas: u64) -> b
 }
 
 /// Returns a key that sorts tasks oldest first. Tasks created by the current plan sort last.
-pub(crate) fn age(task: &Task) -> (u64, &str) {
+pub(crate) fn age_sort_key(task: &Task) -> (u64, &str) {
     (if task.created_index == 0 { u64::MAX } else { task.created_index }, task.id.as_str())
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn ended_by_itself(task: &Task) -> bool {
 
 /// Whether a slot without an active task should be filled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Vacancy {
+pub(crate) enum RefillDecision {
     Fill,
     /// The last task failed during its own restart delay. The next attempt is made when that delay is over.
     Held {
@@ -98,29 +98,31 @@ pub(crate) enum Vacancy {
 }
 
 /// Decides from a slot's last task whether the slot should be filled.
-pub(crate) fn vacancy(service: &Service, key: &SlotKey, slot: &[Arc<Task>], now: Timestamp) -> Vacancy {
+pub(crate) fn refill_decision(service: &Service, key: &SlotKey, slot: &[Arc<Task>], now: Timestamp) -> RefillDecision {
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);
-    last.map_or(Vacancy::Fill, |last| after(service, key, last, now))
+    last.map_or(RefillDecision::Fill, |last| refill_decision_after(service, key, last, now))
 }
 
 /// Applies the restart policy to decide whether a terminated or evicted task gets a successor.
-pub(crate) fn after(service: &Service, key: &SlotKey, last: &Task, now: Timestamp) -> Vacancy {
-    let done = Vacancy::Finished { until: None };
+pub(crate) fn refill_decision_after(service: &Service, key: &SlotKey, last: &Task, now: Timestamp) -> RefillDecision {
+    let done = RefillDecision::Finished { until: None };
     let policy = &service.spec.task.restart;
-    if last.job_iteration != iteration(service) {
-        return Vacancy::Fill;
+    if last.job_iteration != current_job_iteration(service) {
+        return RefillDecision::Fill;
     }
     if !ended_by_itself(last) {
         // An evicted replica runs again elsewhere unless it may run at most once. A global task returns with its node.
         let once = policy.condition == RestartCondition::None && matches!(key, SlotKey::Number(_));
-        return if once { done } else { Vacancy::Fill };
+        return if once { done } else { RefillDecision::Fill };
     }
     match policy.condition {
         RestartCondition::None => done,
         RestartCondition::OnFailure if last.status.state == TaskState::Complete => done,
         RestartCondition::Any if last.status.state == TaskState::Complete && service.spec.mode.is_job() => done,
-        RestartCondition::OnFailure | RestartCondition::Any => match attempts_left(service, key, now) {
-            Vacancy::Fill => retry_at(service, last, now).map_or(Vacancy::Fill, |until| Vacancy::Held { until }),
+        RestartCondition::OnFailure | RestartCondition::Any => match check_restart_attempts(service, key, now) {
+            RefillDecision::Fill => {
+                retry_at(service, last, now).map_or(RefillDecision::Fill, |until| RefillDecision::Held { until })
+            }
             vacancy => vacancy,
         },
     }
@@ -136,23 +138,23 @@ pub(crate) fn retry_at(service: &Service, failed: &Task, now: Timestamp) -> Opti
     Some(failed.start_not_before).filter(|until| same_spec && *until > now)
 }
 
-fn attempts_left(service: &Service, key: &SlotKey, now: Timestamp) -> Vacancy {
+fn check_restart_attempts(service: &Service, key: &SlotKey, now: Timestamp) -> RefillDecision {
     let policy = &service.spec.task.restart;
     if policy.max_attempts == 0 {
-        return Vacancy::Fill;
+        return RefillDecision::Fill;
     }
     let made = service.restarts.get(&key.restarts_key()).map_or(&[][..], Vec::as_slice);
-    let counted: Vec<Timestamp> = made.iter().copied().filter(|at| in_window(*at, service, now)).collect();
+    let counted: Vec<Timestamp> = made.iter().copied().filter(|at| is_in_restart_window(*at, service, now)).collect();
     let limit = usize::try_from(policy.max_attempts).unwrap_or(usize::MAX);
     if counted.len() < limit {
-        return Vacancy::Fill;
+        return RefillDecision::Fill;
     }
     let oldest_that_blocks = counted[counted.len() - limit];
     let until = (!policy.window.is_zero()).then(|| oldest_that_blocks.plus(policy.window));
-    Vacancy::Finished { until }
+    RefillDecision::Finished { until }
 }
 
-fn in_window(at: Timestamp, service: &Service, now: Timestamp) -> bool {
+fn is_in_restart_window(at: Timestamp, service: &Service, now: Timestamp) -> bool {
     let window = service.spec.task.restart.window;
     window.is_zero() || at.plus(window) > now
 }
@@ -168,7 +170,7 @@ pub(crate) fn record_restart(draft: &mut Draft<'_>, service: &Service, key: &Slo
     let now = draft.now;
     draft.edit_service(service.id.as_str(), |service| {
         let mut made = service.restarts.remove(&key.restarts_key()).unwrap_or_default();
-        made.retain(|at| in_window(*at, service, now));
+        made.retain(|at| is_in_restart_window(*at, service, now));
         made.push(now);
         let excess = made.len().saturating_sub(RESTARTS_REMEMBERED_MAX);
         made.drain(..excess);
@@ -178,12 +180,12 @@ pub(crate) fn record_restart(draft: &mut Draft<'_>, service: &Service, key: &Slo
 
 /// Creates the next task of a slot. It is held at READY during the restart delay if its predecessor exited on its own,
 /// or until a stopping predecessor has stopped.
-pub(crate) fn fill(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, predecessor: Option<&Task>) {
+pub(crate) fn fill_slot(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, predecessor: Option<&Task>) {
     let mut task = new_task(draft, service, key);
     match predecessor {
         // The failure of another spec version does not delay this one.
         Some(old) if ended_by_itself(old) && old.spec_version != service.spec_version => {}
-        Some(old) if ended_by_itself(old) => hold_back(draft, service, &mut task, old),
+        Some(old) if ended_by_itself(old) => apply_restart_delay(draft, service, &mut task, old),
         // Wait even if the old task's node is down, since the write that stops the old task may be dropped.
         Some(old) if has_run(old) => {
             task.replaces = Some(old.id.clone());
@@ -191,7 +193,9 @@ pub(crate) fn fill(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, pred
         }
         _ => {}
     }
-    draft.done(|| format!("service {}: new task {} for slot {}", service.spec.name, task.id, key.restarts_key()));
+    draft.record_action(|| {
+        format!("service {}: new task {} for slot {}", service.spec.name, task.id, key.restarts_key())
+    });
     draft.put_task(task);
 }
 
@@ -205,24 +209,24 @@ pub(crate) fn start_replacement(
     slot: &[Arc<Task>],
 ) {
     let before = |task: &&Arc<Task>| task.beside.as_ref() == Some(&old.id) && ended_by_itself(task);
-    let failed = slot.iter().filter(before).max_by(|a, b| age(a).cmp(&age(b)));
+    let failed = slot.iter().filter(before).max_by(|a, b| age_sort_key(a).cmp(&age_sort_key(b)));
     if let Some(until) = failed.and_then(|failed| retry_at(service, failed, draft.now)) {
         draft.wake(until);
         return;
     }
     let mut task = new_task(draft, service, key);
-    draft.rely_on(&old.id);
+    draft.require_task_unchanged(&old.id);
     task.beside = Some(old.id.clone());
     if let Some(failed) = failed {
-        hold_back(draft, service, &mut task, failed);
+        apply_restart_delay(draft, service, &mut task, failed);
     }
-    draft.done(|| format!("service {}: new task {} to relieve {}", service.spec.name, task.id, old.id));
+    draft.record_action(|| format!("service {}: new task {} to relieve {}", service.spec.name, task.id, old.id));
     draft.put_task(task);
 }
 
 /// Holds a task at READY for the restart delay after a failure. The delay starts no earlier than the end of the failed
 /// task's own delay.
-pub(crate) fn hold_back(draft: &Draft<'_>, service: &Service, task: &mut Task, failed: &Task) {
+pub(crate) fn apply_restart_delay(draft: &Draft<'_>, service: &Service, task: &mut Task, failed: &Task) {
     let begin = failed.ended_at.max(failed.meta.created_at).max(failed.start_not_before);
     task.start_not_before = begin.plus(service.spec.task.restart.delay);
     if task.start_not_before > draft.now {
@@ -248,7 +252,7 @@ pub(crate) fn new_task(draft: &mut Draft<'_>, service: &Service, key: &SlotKey) 
         service_labels: draft.shared.labels(&service.spec.labels),
         spec: draft.shared.spec(&service.spec.task),
         spec_version: service.spec_version,
-        job_iteration: iteration(service),
+        job_iteration: current_job_iteration(service),
         desired_state: final_desired_state(service),
         shares_volumes: crate::volumes::is_shared(&service.spec),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
@@ -323,12 +327,12 @@ pub(crate) fn final_desired_state(service: &Service) -> TaskState {
 }
 
 /// Returns a job's current iteration, or `None` for other services.
-pub(crate) fn iteration(service: &Service) -> Option<u64> {
+pub(crate) fn current_job_iteration(service: &Service) -> Option<u64> {
     service.job_status.as_ref().map(|status| status.iteration)
 }
 
 /// Whether the task completed in the job's current iteration. Such a task is kept to mark its slot as done.
-pub(crate) fn is_result(service: &Service, task: &Task) -> bool {
-    let present = service.spec.mode.is_job() && task.job_iteration == iteration(service);
+pub(crate) fn is_current_job_result(service: &Service, task: &Task) -> bool {
+    let present = service.spec.mode.is_job() && task.job_iteration == current_job_iteration(service);
     present && task.status.state == TaskState::Complete
 }

@@ -1,7 +1,7 @@
 //! Tests of all planners together, as seen by users and nodes.
 
 use crate::command::Write;
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::network::{IpamConfig, NetworkSpec, Protocol};
 use skep_model::node::{Availability, NodeState};
 use skep_model::service::{
@@ -12,7 +12,7 @@ use skep_model::task::TaskState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-fn nodes_used(world: &World, service: &skep_model::id::ServiceId) -> BTreeMap<String, usize> {
+fn nodes_used(world: &TestCluster, service: &skep_model::id::ServiceId) -> BTreeMap<String, usize> {
     let mut used = BTreeMap::new();
     for task in world.tasks(service).iter().filter(|task| task.is_wanted()) {
         *used.entry(task.node_id.0.clone()).or_default() += 1;
@@ -31,14 +31,14 @@ fn port(published: u16, mode: PublishMode) -> PortConfig {
     }
 }
 
-fn status(world: &World, service: &skep_model::id::ServiceId) -> (UpdateState, String) {
+fn status(world: &TestCluster, service: &skep_model::id::ServiceId) -> (UpdateState, String) {
     let status = world.store.service(service.as_str()).unwrap().update_status.clone().unwrap();
     (status.state, status.message)
 }
 
 #[test]
 fn three_replicas_are_one_batch_spread_over_the_nodes() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     let mut web = spec("web", 3);
     web.endpoint.ports.push(port(8080, PublishMode::Ingress));
     let id = world.create(web);
@@ -52,7 +52,7 @@ fn three_replicas_are_one_batch_spread_over_the_nodes() {
 
 #[test]
 fn scaling_down_empties_the_fullest_node_first() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(spec("web", 4));
     world.work();
     world.update(&id, |spec| spec.mode = ServiceMode::Replicated { replicas: 2 });
@@ -63,7 +63,7 @@ fn scaling_down_empties_the_fullest_node_first() {
 
 #[test]
 fn a_failed_task_is_replaced_after_the_delay() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(spec("web", 1));
     world.work();
     let task = world.running(&id)[0].clone();
@@ -81,7 +81,7 @@ fn a_failed_task_is_replaced_after_the_delay() {
 
 #[test]
 fn history_is_limited_per_slot() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(spec("web", 1));
     for _ in 0..9 {
         world.work();
@@ -96,7 +96,7 @@ fn history_is_limited_per_slot() {
 
 #[test]
 fn attempts_are_limited_and_age_with_the_window() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut web = spec("web", 1);
     web.task.restart.max_attempts = 2;
     web.task.restart.window = Duration::from_secs(100);
@@ -117,7 +117,7 @@ fn attempts_are_limited_and_age_with_the_window() {
 
 #[test]
 fn a_finished_task_is_not_restarted_on_failure_only() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut once = spec("once", 1);
     once.task.restart.condition = RestartCondition::OnFailure;
     let id = world.create(once);
@@ -133,7 +133,7 @@ fn a_finished_task_is_not_restarted_on_failure_only() {
 
 #[test]
 fn a_drained_node_is_emptied_and_waited_for() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(spec("web", 2));
     world.work();
     let old = world.running(&id).into_iter().find(|task| task.node_id.as_str() == "n2").unwrap();
@@ -148,7 +148,7 @@ fn a_drained_node_is_emptied_and_waited_for() {
 
 #[test]
 fn tasks_of_a_node_that_is_down_run_elsewhere_at_once() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(spec("web", 2));
     world.work();
     world.node_state("n2", NodeState::Down);
@@ -163,7 +163,7 @@ fn tasks_of_a_node_that_is_down_run_elsewhere_at_once() {
 
 #[test]
 fn a_global_service_has_one_task_per_matching_node() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     let mut agent = spec("agent", 0);
     agent.mode = ServiceMode::Global;
     agent.task.placement.constraints.push("node.id != n2".into());
@@ -180,7 +180,7 @@ fn a_global_service_has_one_task_per_matching_node() {
 
 #[test]
 fn pending_tasks_say_why() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let mut huge = spec("huge", 1);
     huge.task.resources.reserve_memory_bytes = 1 << 40;
     let id = world.create(huge);
@@ -194,7 +194,7 @@ fn pending_tasks_say_why() {
 
 #[test]
 fn host_ports_and_replica_limits_spread_tasks() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let mut web = spec("web", 3);
     web.endpoint.ports.push(port(80, PublishMode::Host));
     let id = world.create(web);
@@ -205,7 +205,7 @@ fn host_ports_and_replica_limits_spread_tasks() {
 
 #[test]
 fn preferences_even_out_the_zones() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     for (node, zone) in [("n1", "a"), ("n2", "a"), ("n3", "b")] {
         let present = world.store.node(node).unwrap().clone();
         let mut spec = present.spec.clone();
@@ -222,14 +222,14 @@ fn preferences_even_out_the_zones() {
 
 #[test]
 fn stop_first_updates_a_few_slots_at_a_time() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let mut web = spec("web", 4);
     web.update = Some(UpdateConfig { parallelism: 2, delay: Duration::from_secs(10), ..UpdateConfig::default() });
     let id = world.create(web);
     world.work();
     world.update(&id, |spec| spec.task.container.image = "busybox:2".into());
     world.work();
-    let new = |world: &World| world.running(&id).iter().filter(|t| t.spec.container.image == "busybox:2").count();
+    let new = |world: &TestCluster| world.running(&id).iter().filter(|t| t.spec.container.image == "busybox:2").count();
     assert_eq!(new(&world), 2);
     assert_eq!(status(&world, &id), (UpdateState::Updating, "update in progress".into()));
     world.pass(10);
@@ -242,7 +242,7 @@ fn stop_first_updates_a_few_slots_at_a_time() {
 
 #[test]
 fn start_first_keeps_the_old_task_until_the_new_one_runs() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut web = spec("web", 1);
     web.update = Some(UpdateConfig { order: UpdateOrder::StartFirst, ..UpdateConfig::default() });
     let id = world.create(web);
@@ -260,7 +260,7 @@ fn start_first_keeps_the_old_task_until_the_new_one_runs() {
 #[test]
 fn a_failing_update_pauses_or_rolls_back() {
     for action in [FailureAction::Pause, FailureAction::Rollback] {
-        let mut world = World::with_nodes(1);
+        let mut world = TestCluster::with_nodes(1);
         let mut web = spec("web", 2);
         web.update = Some(UpdateConfig { failure_action: action, ..UpdateConfig::default() });
         let id = world.create(web);
@@ -287,7 +287,7 @@ fn a_failing_update_pauses_or_rolls_back() {
 
 #[test]
 fn a_removed_service_frees_its_port_when_its_tasks_are_down() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut web = spec("web", 1);
     web.endpoint.ports.push(port(8080, PublishMode::Ingress));
     let old = world.create(web.clone());
@@ -303,7 +303,7 @@ fn a_removed_service_frees_its_port_when_its_tasks_are_down() {
 
 #[test]
 fn a_changed_task_that_has_no_node_is_left_in_peace() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut huge = spec("huge", 2);
     huge.task.resources.reserve_memory_bytes = 1 << 40;
     let id = world.create(huge);
@@ -315,7 +315,7 @@ fn a_changed_task_that_has_no_node_is_left_in_peace() {
     assert_eq!(super::plan(&world.store, &dirty, world.now, &mut world.ids).writes, []);
 }
 
-fn small_network(world: &mut World) -> skep_model::id::NetworkId {
+fn small_network(world: &mut TestCluster) -> skep_model::id::NetworkId {
     let ipam = IpamConfig {
         subnet: Some("10.9.0.0/29".parse().unwrap()),
         ip_range: None,
@@ -331,7 +331,7 @@ fn small_network(world: &mut World) -> skep_model::id::NetworkId {
 
 #[test]
 fn an_exhausted_network_makes_tasks_wait_with_the_reason() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let network = small_network(&mut world);
     let mut web = spec("web", 5);
     web.task.networks.push(NetworkAttachmentConfig { target: "small".into(), ..Default::default() });
@@ -350,7 +350,7 @@ fn an_exhausted_network_makes_tasks_wait_with_the_reason() {
 
 #[test]
 fn an_exhausted_ipv6_subnet_is_named_and_the_pools_are_the_swarms_own() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let ipam = |subnet: &str| IpamConfig {
         subnet: subnet.parse().ok(),
         ip_range: None,
@@ -358,7 +358,7 @@ fn an_exhausted_ipv6_subnet_is_named_and_the_pools_are_the_swarms_own() {
         aux_addresses: BTreeMap::new(),
         unknown: Default::default(),
     };
-    let create = |world: &mut World, name: &str, ipam: Vec<IpamConfig>| {
+    let create = |world: &mut TestCluster, name: &str, ipam: Vec<IpamConfig>| {
         let spec = NetworkSpec { name: name.into(), enable_ipv6: true, ipam, ..NetworkSpec::default() };
         let (id, writes) = crate::edit::create_network(&world.store, spec, world.now, &mut world.ids).unwrap();
         world.apply(writes).unwrap();
@@ -384,7 +384,7 @@ fn an_exhausted_ipv6_subnet_is_named_and_the_pools_are_the_swarms_own() {
 
 #[test]
 fn a_task_waits_at_most_a_minute_for_the_one_it_replaces() {
-    let mut world = World::with_nodes(2);
+    let mut world = TestCluster::with_nodes(2);
     let id = world.create(spec("web", 1));
     world.work();
     let old = world.running(&id)[0].clone();
@@ -401,8 +401,8 @@ fn a_task_waits_at_most_a_minute_for_the_one_it_replaces() {
 
 #[test]
 fn a_constraint_that_was_taken_from_the_service_binds_no_task() {
-    let mut world = World::with_nodes(2);
-    let label = |world: &mut World, labels: &[(&str, &str)]| {
+    let mut world = TestCluster::with_nodes(2);
+    let label = |world: &mut TestCluster, labels: &[(&str, &str)]| {
         let present = world.store.node("n2").unwrap().clone();
         let mut spec = present.spec.clone();
         spec.labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
@@ -430,7 +430,7 @@ fn a_constraint_that_was_taken_from_the_service_binds_no_task() {
 
 #[test]
 fn a_port_that_is_chosen_is_no_host_port_of_another_service() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut direct = spec("direct", 1);
     direct.endpoint.ports.push(port(30_000, PublishMode::Host));
     world.create(direct);

@@ -3,10 +3,10 @@
 
 use super::draft::Draft;
 use super::slots::{
-    Slot, SlotKey, Vacancy, ended_by_itself, fill, hold_back, is_current, new_task, node_is_eligible, retry_at, slots,
-    vacancy, wanted,
+    RefillDecision, Slot, SlotKey, apply_restart_delay, ended_by_itself, fill_slot, is_current, new_task,
+    node_is_eligible, refill_decision, retry_at, tasks_by_slot, wanted,
 };
-use super::volume_affinity::{self, Relocation};
+use super::volume_affinity::{self, RelocationOutcome};
 use crate::volumes;
 use skep_model::Timestamp;
 use skep_model::id::TaskId;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// The progress of an update across a service's slots.
 #[derive(Default)]
-struct Progress<'a> {
+struct UpdateProgress<'a> {
     /// Slots whose tasks still have to be replaced.
     outdated: Vec<(&'a SlotKey, &'a Slot)>,
     /// Number of slots that are being replaced or are still within the update delay.
@@ -38,22 +38,26 @@ struct Progress<'a> {
 }
 
 /// Whether an update or rollback is in progress or paused.
-pub(super) fn is_under_way(service: &Service) -> bool {
+pub(super) fn is_update_in_progress(service: &Service) -> bool {
     let state = service.update_status.as_ref().map(|status| status.state);
     !matches!(state, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted))
 }
 
 pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
-    let slots = slots(&draft.store, service.id.as_str());
-    finish_pairs(draft, service, &slots);
+    let slots = tasks_by_slot(&draft.store, service.id.as_str());
+    finish_replacements(draft, service, &slots);
     let state = service.update_status.as_ref().map(|status| status.state);
-    let config = config(service, state);
-    let progress = progress(draft, service, &slots, &config);
+    let config = effective_update_config(service, state);
+    let progress = update_progress(draft, service, &slots, &config);
     match state {
-        Some(UpdateState::Updating | UpdateState::RollbackStarted) => advance(draft, service, &config, &progress),
+        Some(UpdateState::Updating | UpdateState::RollbackStarted) => {
+            advance_update(draft, service, &config, &progress)
+        }
         Some(UpdateState::Paused | UpdateState::RollbackPaused) => {
             let outdated = progress.outdated.len();
-            draft.waiting(|| format!("service {}: update is paused, {outdated} slots are outdated", service.spec.name));
+            draft.record_wait_reason(|| {
+                format!("service {}: update is paused, {outdated} slots are outdated", service.spec.name)
+            });
         }
         None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
             if !progress.outdated.is_empty() {
@@ -63,53 +67,57 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
     }
 }
 
-fn config(service: &Service, state: Option<UpdateState>) -> UpdateConfig {
+fn effective_update_config(service: &Service, state: Option<UpdateState>) -> UpdateConfig {
     let rolling_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused));
     let config = if rolling_back { &service.spec.rollback } else { &service.spec.update };
     config.clone().unwrap_or_default()
 }
 
 /// Completes start-first replacements: stops a slot's old tasks once its new task is running.
-fn finish_pairs(draft: &mut Draft<'_>, service: &Service, slots: &BTreeMap<SlotKey, Slot>) {
+fn finish_replacements(draft: &mut Draft<'_>, service: &Service, slots: &BTreeMap<SlotKey, Slot>) {
     for slot in slots.values() {
-        stop_replaced(draft, slot);
+        stop_replaced_tasks(draft, slot);
         let (new, old): (Vec<_>, Vec<_>) = wanted(slot).partition(|task| is_current(&draft.store, service, task));
         // A lost write can leave two current tasks in a slot; keep the newest.
         let runs = |task: &&&Arc<Task>| task.status.state == TaskState::Running;
         let Some(keeper) = new.iter().rev().find(runs).or_else(|| new.last()).copied() else {
             // The spec changed again mid-update. Of two running outdated tasks, keep the newer.
-            old.iter().rev().filter(runs).skip(1).for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
+            old.iter()
+                .rev()
+                .filter(runs)
+                .skip(1)
+                .for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
             continue;
         };
         if keeper.status.state == TaskState::Running {
-            old.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
+            old.iter().for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
         }
         // Spare a task that is meant to replace the one being kept.
         let heir = |task: &&&Arc<Task>| task.beside.as_ref() == Some(&keeper.id);
         for task in new.iter().filter(|task| task.id != keeper.id && !heir(task)) {
-            draft.desire(task.id.as_str(), TaskState::Shutdown);
+            draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown);
         }
     }
 }
 
 /// Stops the tasks that are being replaced, in case the original write was lost.
-fn stop_replaced(draft: &mut Draft<'_>, slot: &Slot) {
+fn stop_replaced_tasks(draft: &mut Draft<'_>, slot: &Slot) {
     let replaced = wanted(slot).filter_map(|task| task.replaces.clone());
     // Stop a task once its replacement runs, regardless of their specs.
     let running = wanted(slot).filter(|task| task.status.state == TaskState::Running);
     let relieved = running.filter_map(|task| task.beside.clone());
     for old in replaced.chain(relieved).collect::<Vec<_>>() {
-        draft.desire(old.as_str(), TaskState::Shutdown);
+        draft.raise_desired_state(old.as_str(), TaskState::Shutdown);
     }
 }
 
-fn progress<'a>(
+fn update_progress<'a>(
     draft: &Draft<'_>,
     service: &Service,
     slots: &'a BTreeMap<SlotKey, Slot>,
     config: &UpdateConfig,
-) -> Progress<'a> {
-    let mut progress = Progress::default();
+) -> UpdateProgress<'a> {
+    let mut progress = UpdateProgress::default();
     // An update that is resumed after a pause retries what failed before.
     let began_at = service.update_status.as_ref().map_or(Timestamp::NEVER, |status| status.started_at);
     let is_past = |task: &Task| ended_by_itself(task) && task.ended_at < began_at;
@@ -119,7 +127,7 @@ fn progress<'a>(
         if let Some(failed) = current.iter().find(|task| failed_early(task, config.monitor)) {
             progress.failed.push(failed);
         }
-        let outdated = takes_part(draft, service, key) && is_outdated(draft, service, key, slot);
+        let outdated = is_slot_updatable(draft, service, key) && is_outdated(draft, service, key, slot);
         let replacing = current.iter().any(|task| task.is_wanted());
         // An attempt to replace an old task, start-first or stop-first, is unsettled until it runs.
         let was_old = |id: &TaskId| slot.iter().any(|other| other.id == *id && is_old(other));
@@ -157,7 +165,7 @@ fn progress<'a>(
 
 /// Whether a slot takes part in the update. A global service's slot is skipped while its node is not active or not
 /// eligible.
-fn takes_part(draft: &Draft<'_>, service: &Service, key: &SlotKey) -> bool {
+fn is_slot_updatable(draft: &Draft<'_>, service: &Service, key: &SlotKey) -> bool {
     let SlotKey::Node(id) = key else { return true };
     let node = draft.store.node(id);
     node.is_some_and(|node| node.spec.availability == Availability::Active && node_is_eligible(service, node))
@@ -170,7 +178,7 @@ fn is_outdated(draft: &Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot)
         return present.any(|task| !is_current(&draft.store, service, task));
     }
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);
-    let finished = matches!(vacancy(service, key, slot, draft.now), Vacancy::Finished { .. });
+    let finished = matches!(refill_decision(service, key, slot, draft.now), RefillDecision::Finished { .. });
     finished && last.is_some_and(|last| last.spec_version != service.spec_version && *last.spec != service.spec.task)
 }
 
@@ -186,8 +194,8 @@ fn failed_early(task: &Task, monitor: Duration) -> bool {
     ended_by_itself(task) && (!task.running_at.is_set() || task.ended_at.since(task.running_at) <= monitor)
 }
 
-fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig, progress: &Progress<'_>) {
-    if let Some(failed) = too_many_failed(config, progress)
+fn advance_update(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig, progress: &UpdateProgress<'_>) {
+    if let Some(failed) = failure_over_limit(config, progress)
         && apply_failure_action(draft, service, config, failed)
     {
         return;
@@ -202,40 +210,40 @@ fn advance(draft: &mut Draft<'_>, service: &Arc<Service>, config: &UpdateConfig,
         }
         // A task whose volumes must move first keeps running until the last step of that move stops it.
         let running = wanted(slot).find(|task| task.status.state == TaskState::Running);
-        match running.and_then(|task| Some((task, volume_affinity::follow_constraint(draft, service, task)?))) {
-            Some((task, Relocation::Moving(to))) => {
+        match running.and_then(|task| Some((task, volume_affinity::relocate_for_constraint(draft, service, task)?))) {
+            Some((task, RelocationOutcome::Moving(to))) => {
                 free -= 1;
                 obstacle = Some(format!("the volumes of {} are being copied to node {to}", task.slot_name()));
                 continue;
             }
-            Some((task, Relocation::Blocked(reason))) => {
+            Some((task, RelocationOutcome::Blocked(reason))) => {
                 obstacle = Some(format!("the volumes of {} cannot move: {reason}", task.slot_name()));
                 continue;
             }
             None => {}
         }
         // Others go on while a slot waits for its next attempt.
-        match failed_beside(service, slot).and_then(|failed| retry_at(service, failed, draft.now)) {
+        match last_failed_replacement(service, slot).and_then(|failed| retry_at(service, failed, draft.now)) {
             Some(at) => draft.wake(at),
             None => {
                 free -= 1;
-                replace(draft, service, config, key, slot);
+                replace_slot_task(draft, service, config, key, slot);
             }
         }
     }
-    note_obstacle(draft, service, obstacle);
+    set_blocked_reason(draft, service, obstacle);
     let outdated = progress.outdated.len();
     let busy = progress.busy;
     if outdated > 0 {
         progress.free_at.into_iter().for_each(|at| draft.wake(at));
-        draft.waiting(|| format!("service {}: {outdated} slots to update, {busy} busy", service.spec.name));
+        draft.record_wait_reason(|| format!("service {}: {outdated} slots to update, {busy} busy", service.spec.name));
     } else if progress.unsettled == 0 {
-        complete(draft, service, config, progress.last_done);
+        complete_update(draft, service, config, progress.last_done);
     }
 }
 
 /// Puts the reason why an update is waiting into its status, since no task shows it.
-fn note_obstacle(draft: &mut Draft<'_>, service: &Service, obstacle: Option<String>) {
+fn set_blocked_reason(draft: &mut Draft<'_>, service: &Service, obstacle: Option<String>) {
     const WAITS: &str = "update waits: ";
     let Some(status) = &service.update_status else { return };
     let message = match obstacle {
@@ -248,7 +256,7 @@ fn note_obstacle(draft: &mut Draft<'_>, service: &Service, obstacle: Option<Stri
     });
 }
 
-fn too_many_failed<'a>(config: &UpdateConfig, progress: &Progress<'a>) -> Option<&'a Task> {
+fn failure_over_limit<'a>(config: &UpdateConfig, progress: &UpdateProgress<'a>) -> Option<&'a Task> {
     let total = (progress.done + progress.unsettled + progress.outdated.len()).max(1);
     let ratio = progress.failed.len() as f32 / total as f32;
     progress
@@ -267,7 +275,7 @@ fn apply_failure_action(draft: &mut Draft<'_>, service: &Service, config: &Updat
         FailureAction::Continue => false,
         // A rollback is never rolled back.
         FailureAction::Rollback if !rolling_back && service.previous_spec.is_some() => {
-            draft.done(|| format!("service {}: update rolled back {cause}", service.spec.name));
+            draft.record_action(|| format!("service {}: update rolled back {cause}", service.spec.name));
             draft.edit_service(service.id.as_str(), |service| {
                 if let Some(previous) = service.previous_spec.take() {
                     service.spec = *previous;
@@ -283,54 +291,56 @@ fn apply_failure_action(draft: &mut Draft<'_>, service: &Service, config: &Updat
             } else {
                 (UpdateState::Paused, "update paused")
             };
-            draft.done(|| format!("service {}: {what} {cause}", service.spec.name));
+            draft.record_action(|| format!("service {}: {what} {cause}", service.spec.name));
             set_status(draft, service, state, &format!("{what} {cause}"));
             true
         }
     }
 }
 
-fn replace(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, key: &SlotKey, slot: &Slot) {
+fn replace_slot_task(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, key: &SlotKey, slot: &Slot) {
     let old: Vec<&Arc<Task>> = wanted(slot).collect();
     let running = old.iter().rev().find(|task| task.status.state == TaskState::Running);
-    let running = running.filter(|running| !volumes::stops_first(service, running));
+    let running = running.filter(|running| !volumes::must_stop_first(service, running));
     if let (UpdateOrder::StartFirst, Some(running)) = (config.order, running) {
         let surplus = old.iter().filter(|task| task.id != running.id);
-        surplus.for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
+        surplus.for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
         // At most two tasks may run in a slot, so wait until the stop of the others is committed.
         let stored = slot.iter().filter_map(|task| draft.stored_task(task.id.as_str()));
         if stored.filter(|task| task.is_wanted()).count() == 1 {
-            draft.rely_on(&running.id);
-            start_beside(draft, service, key, slot);
+            draft.require_task_unchanged(&running.id);
+            start_new_task_first(draft, service, key, slot);
         }
         return;
     }
-    old.iter().for_each(|task| draft.desire(task.id.as_str(), TaskState::Shutdown));
-    fill(draft, service, key, old.last().map(|task| &***task));
+    old.iter().for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
+    fill_slot(draft, service, key, old.last().map(|task| &***task));
 }
 
 /// Starts a new task while the old one keeps running. After a failure, the next attempt is delayed like a restart.
-fn start_beside(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) {
+fn start_new_task_first(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) {
     let mut task = new_task(draft, service, key);
-    if let Some(failed) = failed_beside(service, slot) {
-        hold_back(draft, service, &mut task, failed);
+    if let Some(failed) = last_failed_replacement(service, slot) {
+        apply_restart_delay(draft, service, &mut task, failed);
     }
-    draft.done(|| format!("service {}: new task {} beside the old one", service.spec.name, task.id));
+    draft.record_action(|| format!("service {}: new task {} beside the old one", service.spec.name, task.id));
     draft.put_task(task);
 }
 
 /// Returns the slot's last new task that failed while the old one kept running.
-fn failed_beside<'a>(service: &Service, slot: &'a Slot) -> Option<&'a Task> {
+fn last_failed_replacement<'a>(service: &Service, slot: &'a Slot) -> Option<&'a Task> {
     let failed = |task: &&Arc<Task>| task.spec_version == service.spec_version && ended_by_itself(task);
     slot.iter().rev().find(failed).map(Arc::as_ref)
 }
 
 /// Completes an update whose slots are all replaced, once the monitoring period has passed.
-fn complete(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, last_done: Timestamp) {
+fn complete_update(draft: &mut Draft<'_>, service: &Service, config: &UpdateConfig, last_done: Timestamp) {
     let over_at = if last_done.is_set() { last_done.plus(config.monitor.max(config.delay)) } else { draft.now };
     if over_at > draft.now {
         draft.wake(over_at);
-        draft.waiting(|| format!("service {}: update is watched until {}", service.spec.name, over_at.to_rfc3339()));
+        draft.record_wait_reason(|| {
+            format!("service {}: update is watched until {}", service.spec.name, over_at.to_rfc3339())
+        });
         return;
     }
     let rolling_back = service.update_status.as_ref().is_some_and(|s| s.state == UpdateState::RollbackStarted);

@@ -1,6 +1,6 @@
 //! Tests of rolling updates that run into failures.
 
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::id::ServiceId;
 use skep_model::node::Availability;
 use skep_model::service::{ServiceMode, ServiceSpec, UpdateState};
@@ -10,17 +10,17 @@ fn with_image(image: &str) -> impl FnOnce(&mut ServiceSpec) {
     move |spec| spec.task.container.image = image.into()
 }
 
-fn state(world: &World, id: &ServiceId) -> UpdateState {
+fn state(world: &TestCluster, id: &ServiceId) -> UpdateState {
     world.store.service(id.as_str()).unwrap().update_status.as_ref().unwrap().state
 }
 
 /// Counts the running tasks with a given image.
-fn running(world: &World, id: &ServiceId, image: &str) -> usize {
+fn running(world: &TestCluster, id: &ServiceId, image: &str) -> usize {
     world.running(id).iter().filter(|task| task.spec.container.image == image).count()
 }
 
 /// Lets enough time pass for every delay.
-fn wait(world: &mut World) {
+fn wait(world: &mut TestCluster) {
     for _ in 0..8 {
         world.pass(6);
         world.work();
@@ -29,11 +29,11 @@ fn wait(world: &mut World) {
 
 #[test]
 fn a_paused_update_goes_on_when_it_is_asked_for_again() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let id = world.create(spec("web", 3));
     world.work();
     world.update(&id, with_image("v2"));
-    let fail = |world: &mut World| {
+    let fail = |world: &mut TestCluster| {
         world.pass(6);
         world.settle();
         let new =
@@ -60,7 +60,7 @@ fn a_paused_update_goes_on_when_it_is_asked_for_again() {
 
 #[test]
 fn a_paused_node_keeps_its_task_of_a_global_service_until_it_is_active() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     let id = world.create(ServiceSpec { mode: ServiceMode::Global, ..spec("agent", 0) });
     world.work();
     world.availability("n1", Availability::Pause);
@@ -75,7 +75,7 @@ fn a_paused_node_keeps_its_task_of_a_global_service_until_it_is_active() {
 
 #[test]
 fn a_new_replica_without_a_node_does_not_hold_up_the_others() {
-    let mut world = World::with_nodes(3);
+    let mut world = TestCluster::with_nodes(3);
     let mut web = spec("web", 3);
     web.task.placement.max_replicas_per_node = 1;
     let id = world.create(web);

@@ -1,7 +1,7 @@
 //! Explains what a service is waiting for: the planners' reports, its tasks' status, and the slots that are given up.
 
-use super::causes::causes;
-use super::slots::{Slot, SlotKey, Vacancy, iteration, slots, vacancy, wanted};
+use super::failure_causes::failure_causes;
+use super::slots::{RefillDecision, Slot, SlotKey, current_job_iteration, refill_decision, tasks_by_slot, wanted};
 use super::{Plan, plan, volume_affinity};
 use crate::command::{Key, Kind};
 use crate::ids::IdSource;
@@ -61,24 +61,26 @@ pub fn why(store: &Store, service: &Service, now: Timestamp) -> Why {
             || tasks.iter().any(|task| line.contains(task.id.as_str()))
     };
     let mut waiting: Vec<String> = report.iter().filter(about).cloned().collect();
-    waiting.extend(abandoned_slots(store, service, now));
+    waiting.extend(describe_abandoned_slots(store, service, now));
     waiting.dedup();
-    let mut reasons: Vec<TaskReason> = tasks.iter().filter_map(|task| reason(store, service, task, now)).collect();
+    let mut reasons: Vec<TaskReason> = tasks.iter().filter_map(|task| task_reason(store, service, task, now)).collect();
     reasons.sort_by(|a, b| (a.name.len(), &a.name, &a.task).cmp(&(b.name.len(), &b.name, &b.task)));
     Why {
         service: service.spec.name.clone(),
-        summary: summary(service, &tasks),
-        causes: [volume_affinity::advice(store, service), causes(store, service, now)].concat(),
+        summary: format_summary(service, &tasks),
+        causes: [volume_affinity::explain_volume_problems(store, service), failure_causes(store, service, now)]
+            .concat(),
         waiting,
         tasks: reasons,
     }
 }
 
-fn summary(service: &Service, tasks: &[&Arc<Task>]) -> String {
+fn format_summary(service: &Service, tasks: &[&Arc<Task>]) -> String {
     let running = tasks.iter().filter(|task| task.is_wanted() && task.status.state == TaskState::Running).count();
     let wanted = tasks.iter().filter(|task| task.is_wanted()).count();
-    let done =
-        |task: &&&Arc<Task>| task.status.state == TaskState::Complete && task.job_iteration == iteration(service);
+    let done = |task: &&&Arc<Task>| {
+        task.status.state == TaskState::Complete && task.job_iteration == current_job_iteration(service)
+    };
     let mut text = match service.spec.mode {
         ServiceMode::Replicated { replicas } => format!("{running} of {replicas} tasks run"),
         ServiceMode::Global => format!("{running} of {wanted} tasks run"),
@@ -102,21 +104,21 @@ fn summary(service: &Service, tasks: &[&Arc<Task>]) -> String {
 }
 
 /// Returns one line for every slot that is not being restarted.
-fn abandoned_slots(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
+fn describe_abandoned_slots(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
-    for (key, slot) in slots(store, service.id.as_str()) {
-        let result = slot.iter().any(|task| super::slots::is_result(service, task));
+    for (key, slot) in tasks_by_slot(store, service.id.as_str()) {
+        let result = slot.iter().any(|task| super::slots::is_current_job_result(service, task));
         if wanted(&slot).next().is_some() || result {
             continue;
         }
-        lines.extend(given_up_slot(service, &key, &slot, now));
+        lines.extend(describe_abandoned_slot(service, &key, &slot, now));
     }
     lines
 }
 
-fn given_up_slot(service: &Service, key: &SlotKey, slot: &Slot, now: Timestamp) -> Option<String> {
+fn describe_abandoned_slot(service: &Service, key: &SlotKey, slot: &Slot, now: Timestamp) -> Option<String> {
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove)?;
-    let Vacancy::Finished { until } = vacancy(service, key, slot, now) else { return None };
+    let RefillDecision::Finished { until } = refill_decision(service, key, slot, now) else { return None };
     let policy = &service.spec.task.restart;
     let cause = match (until, policy.condition) {
         (Some(at), _) => {
@@ -133,7 +135,7 @@ fn given_up_slot(service: &Service, key: &SlotKey, slot: &Slot, now: Timestamp) 
 }
 
 /// Explains why a task is not in its desired state; `None` when it is there, or is history.
-fn reason(store: &Store, service: &Service, task: &Task, now: Timestamp) -> Option<TaskReason> {
+fn task_reason(store: &Store, service: &Service, task: &Task, now: Timestamp) -> Option<TaskReason> {
     let stopping = task.desired_state > TaskState::Complete;
     let over = task.status.state.is_terminal() || (stopping && task.status.state < TaskState::Assigned);
     let there = task.status.state == TaskState::Running && !stopping;

@@ -1,17 +1,17 @@
 //! Invariant checks on every write, in release builds too, so that a planner bug is rejected instead of replicated.
 
 use super::index::{network_in_use_name, node_addresses, service_addresses, service_ports, task_addresses};
-use super::{Holder, Store};
+use super::{AddressOwner, Store};
 use crate::command::Object;
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, Service, UpdateState};
 use skep_model::task::{Task, TaskState};
 use std::net::IpAddr;
 
-type Check = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 impl Store {
-    pub(super) fn check_put(&self, old: Option<&Object>, new: &Object) -> Check {
+    pub(super) fn check_put(&self, old: Option<&Object>, new: &Object) -> CheckResult {
         match new {
             Object::Cluster(cluster) => {
                 let other = self.cluster().is_some_and(|present| present.id != cluster.id);
@@ -27,13 +27,13 @@ impl Store {
                 self.check_references(old, service)?;
                 let named = self.service_by_name(&service.spec.name).filter(|_| !service.pending_delete);
                 fail_if(named.is_some_and(|named| named.id != service.id), || {
-                    name_conflict("service", &service.spec.name)
+                    name_conflict_message("service", &service.spec.name)
                 })?;
                 for (protocol, port) in service_ports(service) {
                     let holder = self.port_holder(protocol, port).filter(|holder| *holder != id);
                     fail_if(holder.is_some(), || format!("port {port}/{} is taken", protocol.as_str()))?;
                 }
-                self.check_addresses(&service_addresses(service), &Holder::Service(id.into()))
+                self.check_addresses(&service_addresses(service), &AddressOwner::Service(id.into()))
             }
             Object::Task(task) => {
                 if let Some(Object::Task(old)) = old {
@@ -41,7 +41,7 @@ impl Store {
                 }
                 let changed = !matches!(old, Some(Object::Task(old)) if task_addresses(old) == task_addresses(task));
                 if changed {
-                    self.check_addresses(&task_addresses(task), &Holder::Task(task.id.as_str().into()))?;
+                    self.check_addresses(&task_addresses(task), &AddressOwner::Task(task.id.as_str().into()))?;
                 }
                 Ok(())
             }
@@ -54,30 +54,34 @@ impl Store {
             }
             Object::Secret(secret) => {
                 let named = self.secret_by_name(&secret.spec.name);
-                fail_if(named.is_some_and(|named| named.id != secret.id), || name_conflict("secret", &secret.spec.name))
+                fail_if(named.is_some_and(|named| named.id != secret.id), || {
+                    name_conflict_message("secret", &secret.spec.name)
+                })
             }
             Object::Config(config) => {
                 let named = self.config_by_name(&config.spec.name);
-                fail_if(named.is_some_and(|named| named.id != config.id), || name_conflict("config", &config.spec.name))
+                fail_if(named.is_some_and(|named| named.id != config.id), || {
+                    name_conflict_message("config", &config.spec.name)
+                })
             }
             Object::Volume(_) | Object::Unknown(_) => Ok(()),
         }
     }
 
     /// Rejects removing a task that may still be running, or an object that a service uses.
-    pub(super) fn check_remove(&self, old: &Object) -> Check {
+    pub(super) fn check_remove(&self, old: &Object) -> CheckResult {
         match old {
-            Object::Task(task) => self.check_task_over(task),
+            Object::Task(task) => self.check_task_stopped(task),
             Object::Network(network) if !network.pending_delete => self.check_network_unused(network),
             Object::Secret(secret) => {
                 let uses =
                     |service: &Service| service.spec.task.container.secrets.iter().any(|s| s.secret_id == secret.id);
-                fail_if(!self.services_where(uses).is_empty(), || format!("secret {} is in use", secret.spec.name))
+                fail_if(!self.service_names_where(uses).is_empty(), || format!("secret {} is in use", secret.spec.name))
             }
             Object::Config(config) => {
                 let uses =
                     |service: &Service| service.spec.task.container.configs.iter().any(|c| c.config_id == config.id);
-                fail_if(!self.services_where(uses).is_empty(), || format!("config {} is in use", config.spec.name))
+                fail_if(!self.service_names_where(uses).is_empty(), || format!("config {} is in use", config.spec.name))
             }
             Object::Network(_)
             | Object::Cluster(_)
@@ -90,7 +94,7 @@ impl Store {
 
     /// Rejects a certificate issued by a root that no longer signs. A manager with a lagging store could issue one, and
     /// this stops it before it is handed out.
-    fn check_certificate(&self, old: Option<&Object>, new: &Node) -> Check {
+    fn check_certificate(&self, old: Option<&Object>, new: &Node) -> CheckResult {
         let before = if let Some(Object::Node(old)) = old { old.certificate.issuer.as_str() } else { "" };
         let issuer = new.certificate.issuer.as_str();
         let signing = self.cluster().map_or("", |cluster| cluster.root_ca.signing_digest());
@@ -100,7 +104,7 @@ impl Store {
 
     /// Checks that the networks, secrets and configs of a service exist. Edits check this too, but can race. Rollbacks
     /// are exempt: if something is gone, their tasks wait and report it.
-    fn check_references(&self, old: Option<&Service>, new: &Service) -> Check {
+    fn check_references(&self, old: Option<&Service>, new: &Service) -> CheckResult {
         let status = new.update_status.as_ref().map(|status| status.state);
         let same = old.is_some_and(|old| old.spec.task == new.spec.task);
         if same || new.pending_delete || status == Some(UpdateState::RollbackStarted) {
@@ -117,32 +121,33 @@ impl Store {
         fail_if(config.is_some(), || format!("config not found: {}", config.map_or("", |c| &c.config_name)))
     }
 
-    fn check_network_unused(&self, network: &ClusterNetwork) -> Check {
+    fn check_network_unused(&self, network: &ClusterNetwork) -> CheckResult {
         let id = network.id.as_str();
-        let users = self.services_where(|service| service.spec.task.networks.iter().any(|config| config.target == id));
+        let users =
+            self.service_names_where(|service| service.spec.task.networks.iter().any(|config| config.target == id));
         fail_if(!users.is_empty(), || format!("network {id} is in use by service {}", users.join(", ")))?;
-        let container = self.container_on(id);
+        let container = self.describe_container_on(id);
         fail_if(container.is_some(), || format!("network {id} is in use by {}", container.unwrap_or_default()))
     }
 
-    fn check_task_over(&self, task: &Task) -> Check {
+    fn check_task_stopped(&self, task: &Task) -> CheckResult {
         let state = task.status.state;
         let may_run = state >= TaskState::Assigned && !state.is_terminal();
         let reachable = self.node(task.node_id.as_str()).is_some();
         fail_if(may_run && reachable, || format!("task {} may still run on its node", task.id))
     }
 
-    fn check_network(&self, network: &ClusterNetwork) -> Check {
+    fn check_network(&self, network: &ClusterNetwork) -> CheckResult {
         let id = network.id.as_str();
         if let Some(name) = network_in_use_name(network) {
             let named = self.network_by_name(name);
-            fail_if(named.is_some_and(|named| named.id != network.id), || name_conflict("network", name))?;
+            fail_if(named.is_some_and(|named| named.id != network.id), || name_conflict_message("network", name))?;
         }
         let holder = self.vni_holder(network.vni).filter(|holder| *holder != id);
         fail_if(holder.is_some(), || format!("VNI {} is taken", network.vni))
     }
 
-    fn check_addresses(&self, wanted: &[(String, IpAddr)], holder: &Holder) -> Check {
+    fn check_addresses(&self, wanted: &[(String, IpAddr)], holder: &AddressOwner) -> CheckResult {
         for (network, address) in wanted {
             let present = self.addresses(network).and_then(|used| used.get(address));
             if let Some(present) = present.filter(|present| *present != holder) {
@@ -154,7 +159,7 @@ impl Store {
 }
 
 /// Checks that a task's node, spec and addresses never change, and that its states only advance.
-fn check_task_change(old: &Task, new: &Task) -> Check {
+fn check_task_change(old: &Task, new: &Task) -> CheckResult {
     let id = &old.id;
     let moved = !old.node_id.is_empty() && old.node_id != new.node_id;
     fail_if(moved, || format!("task {id} must not change its node"))?;
@@ -166,11 +171,11 @@ fn check_task_change(old: &Task, new: &Task) -> Check {
     fail_if(readdressed, || format!("task {id} must not change its addresses"))
 }
 
-fn fail_if(broken: bool, text: impl FnOnce() -> String) -> Check {
+fn fail_if(broken: bool, text: impl FnOnce() -> String) -> CheckResult {
     if broken { Err(text()) } else { Ok(()) }
 }
 
-fn name_conflict(kind: &str, name: &str) -> String {
+fn name_conflict_message(kind: &str, name: &str) -> String {
     format!(
         "rpc error: code = AlreadyExists desc = name conflicts with an existing object: {kind} {name} already exists"
     )

@@ -1,7 +1,7 @@
 //! Indices of the tables: tasks by owner, objects by name, and holders of addresses, ports and VNIs. Never stored.
 
 use super::id::Id;
-use super::names::Names;
+use super::names::NameIndex;
 use super::table::Table;
 use crate::command::Object;
 use skep_model::network::Protocol;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The holder of an address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Holder {
+pub enum AddressOwner {
     Task(Arc<str>),
     /// A service, which uses the address as its VIP.
     Service(Arc<str>),
@@ -27,7 +27,7 @@ pub enum Holder {
     },
 }
 
-impl std::fmt::Display for Holder {
+impl std::fmt::Display for AddressOwner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Task(id) => write!(f, "task {id}"),
@@ -38,30 +38,30 @@ impl std::fmt::Display for Holder {
     }
 }
 
-type Group = Table<BTreeSet<Id>>;
-type Addresses = Arc<BTreeMap<Arc<str>, Arc<BTreeMap<IpAddr, Holder>>>>;
+type IdSetTable = Table<BTreeSet<Id>>;
+type AddressIndex = Arc<BTreeMap<Arc<str>, Arc<BTreeMap<IpAddr, AddressOwner>>>>;
 
 /// All indices. Every part is shared between clones and copied on write.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Indices {
     /// Task ids by service id.
-    pub(super) tasks_of_service: Group,
+    pub(super) tasks_of_service: IdSetTable,
     /// Task ids by node id. Unassigned tasks are under the empty id.
-    pub(super) tasks_of_node: Group,
+    pub(super) tasks_of_node: IdSetTable,
     /// Volume record ids by volume name.
-    pub(super) volumes_named: Group,
+    pub(super) volumes_named: IdSetTable,
     /// Volume record ids by the node that has the current copy.
-    pub(super) volumes_of_node: Group,
+    pub(super) volumes_of_node: IdSetTable,
     /// Ids of the nodes that are Raft members.
     pub(super) managers: Arc<BTreeSet<Arc<str>>>,
     /// Node ids by public key digest.
-    pub(super) node_keys: Names,
-    pub(super) service_names: Names,
-    pub(super) network_names: Names,
-    pub(super) secret_names: Names,
-    pub(super) config_names: Names,
+    pub(super) node_keys: NameIndex,
+    pub(super) service_names: NameIndex,
+    pub(super) network_names: NameIndex,
+    pub(super) secret_names: NameIndex,
+    pub(super) config_names: NameIndex,
     /// The addresses in use and their holders, by network id.
-    pub(super) addresses: Addresses,
+    pub(super) addresses: AddressIndex,
     pub(super) vnis: Arc<BTreeMap<u32, Arc<str>>>,
     /// Published ingress ports.
     pub(super) ports: Arc<BTreeMap<(Protocol, u16), Arc<str>>>,
@@ -93,8 +93,8 @@ impl Indices {
         let before = old.map(task_addresses).unwrap_or_default();
         let after = new.map(task_addresses).unwrap_or_default();
         if before != after {
-            self.release(&before);
-            self.hold(&after, &Holder::Task(any.id.as_str().into()));
+            self.remove_addresses(&before);
+            self.insert_addresses(&after, &AddressOwner::Task(any.id.as_str().into()));
         }
     }
 
@@ -106,9 +106,9 @@ impl Indices {
     }
 
     /// Updates the indices after a task's addresses changed from `before`.
-    pub(super) fn readdress_task(&mut self, task: &Task, before: &[(String, IpAddr)]) {
-        self.release(before);
-        self.hold(&task_addresses(task), &Holder::Task(task.id.as_str().into()));
+    pub(super) fn update_task_addresses(&mut self, task: &Task, before: &[(String, IpAddr)]) {
+        self.remove_addresses(before);
+        self.insert_addresses(&task_addresses(task), &AddressOwner::Task(task.id.as_str().into()));
     }
 
     fn update(&mut self, object: &Object, add: bool) {
@@ -139,7 +139,7 @@ impl Indices {
                     self.network_names.set(&network.spec.name, &id, add);
                 }
                 if network.vni != 0 {
-                    set(&mut self.vnis, network.vni, &id, add);
+                    set_index_entry(&mut self.vnis, network.vni, &id, add);
                 }
             }
             Object::Secret(secret) => {
@@ -165,21 +165,21 @@ impl Indices {
             self.service_names.set(&service.spec.name, &id, add);
         }
         for port in service_ports(service) {
-            set(&mut self.ports, port, &id, add);
+            set_index_entry(&mut self.ports, port, &id, add);
         }
         let held = service_addresses(service);
-        self.set_addresses(&held, &Holder::Service(id), add);
+        self.set_addresses(&held, &AddressOwner::Service(id), add);
     }
 
-    fn set_addresses(&mut self, held: &[(String, IpAddr)], holder: &Holder, add: bool) {
+    fn set_addresses(&mut self, held: &[(String, IpAddr)], holder: &AddressOwner, add: bool) {
         if add {
-            self.hold(held, holder);
+            self.insert_addresses(held, holder);
         } else {
-            self.release(held);
+            self.remove_addresses(held);
         }
     }
 
-    fn hold(&mut self, held: &[(String, IpAddr)], holder: &Holder) {
+    fn insert_addresses(&mut self, held: &[(String, IpAddr)], holder: &AddressOwner) {
         for (network, address) in held {
             let networks = Arc::make_mut(&mut self.addresses);
             let used = networks.entry(network.as_str().into()).or_default();
@@ -187,7 +187,7 @@ impl Indices {
         }
     }
 
-    fn release(&mut self, held: &[(String, IpAddr)]) {
+    fn remove_addresses(&mut self, held: &[(String, IpAddr)]) {
         for (network, address) in held {
             let networks = Arc::make_mut(&mut self.addresses);
             let Some(used) = networks.get_mut(network.as_str()) else { continue };
@@ -213,14 +213,14 @@ pub(super) fn service_addresses(service: &Service) -> Vec<(String, IpAddr)> {
 }
 
 /// Returns a node's load balancer addresses, and the addresses of each of its standalone containers.
-pub(super) fn node_addresses(node: &Node) -> impl Iterator<Item = (Holder, Vec<(String, IpAddr)>)> {
+pub(super) fn node_addresses(node: &Node) -> impl Iterator<Item = (AddressOwner, Vec<(String, IpAddr)>)> {
     let id: Arc<str> = node.id.as_str().into();
     let attachments = node.attachments.iter().chain(&node.attachments_ipv6);
     let own = attachments.map(|(network, net)| (network.0.clone(), net.addr())).collect();
-    let balancers = (Holder::Node(id.clone()), own);
+    let balancers = (AddressOwner::Node(id.clone()), own);
     let containers = node.container_attachments.iter().map(move |(attachment, leg)| {
         let held = leg.addresses.iter().map(|net| (leg.network.0.clone(), net.addr())).collect();
-        (Holder::Container { node: id.clone(), attachment: attachment.as_str().into() }, held)
+        (AddressOwner::Container { node: id.clone(), attachment: attachment.as_str().into() }, held)
     });
     std::iter::once(balancers).chain(containers)
 }
@@ -239,7 +239,7 @@ pub(super) fn node_key(task: &Task) -> &str {
     if task.status.state < TaskState::Assigned { "" } else { task.node_id.as_str() }
 }
 
-fn change_group(group: &mut Group, id: &Id, old: Option<Id>, new: Option<Id>) {
+fn change_group(group: &mut IdSetTable, id: &Id, old: Option<Id>, new: Option<Id>) {
     if old == new {
         return;
     }
@@ -256,7 +256,7 @@ fn change_group(group: &mut Group, id: &Id, old: Option<Id>, new: Option<Id>) {
     }
 }
 
-fn set<K: Ord + Clone>(map: &mut Arc<BTreeMap<K, Arc<str>>>, key: K, id: &Arc<str>, add: bool) {
+fn set_index_entry<K: Ord + Clone>(map: &mut Arc<BTreeMap<K, Arc<str>>>, key: K, id: &Arc<str>, add: bool) {
     let map = Arc::make_mut(map);
     if add {
         map.insert(key, Arc::clone(id));
@@ -266,7 +266,7 @@ fn set<K: Ord + Clone>(map: &mut Arc<BTreeMap<K, Arc<str>>>, key: K, id: &Arc<st
 }
 
 /// The VXLAN identifier a network has, if any.
-pub(super) fn network_claims(network: &ClusterNetwork) -> Option<u32> {
+pub(super) fn network_vni(network: &ClusterNetwork) -> Option<u32> {
     (network.vni != 0).then_some(network.vni)
 }
 

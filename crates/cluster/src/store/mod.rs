@@ -5,18 +5,18 @@ mod check;
 mod id;
 mod index;
 mod names;
-mod recent;
+mod recent_commands;
 mod snapshot;
 mod table;
 mod tables;
 mod user_changes;
-mod working;
+mod working_copy;
 
-pub use index::Holder;
+pub use index::AddressOwner;
 
 use crate::command::{Command, Key, Object, Write};
 use index::Indices;
-use recent::RecentCommands;
+use recent_commands::RecentCommands;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::cluster::Cluster;
@@ -133,9 +133,9 @@ impl Store {
                 if version != *expected {
                     return Err(Rejection::OutOfSequence(key));
                 }
-                let object = stamped(object.clone(), old.as_ref(), self.index, at);
-                verdict(self.check_put(old.as_ref(), &object), &object)?;
-                self.wishes.note(old.as_ref(), &object);
+                let object = with_version_and_times(object.clone(), old.as_ref(), self.index, at);
+                check_to_rejection(self.check_put(old.as_ref(), &object), &object)?;
+                self.wishes.record_change(old.as_ref(), &object);
                 self.replace(old.as_ref(), object);
             }
             Write::Remove { expected, .. } => {
@@ -143,7 +143,7 @@ impl Store {
                 if version != *expected {
                     return Err(Rejection::OutOfSequence(key));
                 }
-                verdict(self.check_remove(&old), &old)?;
+                check_to_rejection(self.check_remove(&old), &old)?;
                 self.forget(&old);
             }
         }
@@ -170,14 +170,14 @@ impl Store {
 
     fn replace(&mut self, old: Option<&Object>, mut new: Object) {
         if let Object::Task(task) = &mut new {
-            self.share_parts(Arc::make_mut(task));
+            self.share_spec_and_labels(Arc::make_mut(task));
         }
         self.indices.change(old, Some(&new));
         self.tables.insert(new);
     }
 
     /// Shares a decoded task's spec and labels with its previous version or a sibling task, if they are equal.
-    fn share_parts(&self, task: &mut Task) {
+    fn share_spec_and_labels(&self, task: &mut Task) {
         let before = self.task(task.id.as_str());
         let Some(known) = before.or_else(|| self.tasks_of_service(task.service_id.as_str()).next()) else { return };
         if known.spec.is_same(&task.spec) {
@@ -364,14 +364,14 @@ impl Store {
     }
 
     /// Returns the addresses in use on a network with their holders, or `None` if there are none.
-    pub fn addresses(&self, network: &str) -> Option<&BTreeMap<IpAddr, Holder>> {
+    pub fn addresses(&self, network: &str) -> Option<&BTreeMap<IpAddr, AddressOwner>> {
         self.indices.addresses.get(network).map(|used| &**used)
     }
 
     /// Describes a standalone container that has an address on the network, if there is one.
-    pub(crate) fn container_on(&self, network: &str) -> Option<String> {
+    pub(crate) fn describe_container_on(&self, network: &str) -> Option<String> {
         let mut holders = self.addresses(network)?.values();
-        holders.find(|holder| matches!(holder, Holder::Container { .. })).map(ToString::to_string)
+        holders.find(|holder| matches!(holder, AddressOwner::Container { .. })).map(ToString::to_string)
     }
 
     /// Id of the service that publishes a port through the mesh.
@@ -391,7 +391,7 @@ impl Store {
     }
 
     /// Returns the sorted names of the services for which `uses` holds, except those being removed.
-    pub(crate) fn services_where(&self, uses: impl Fn(&Service) -> bool) -> Vec<String> {
+    pub(crate) fn service_names_where(&self, uses: impl Fn(&Service) -> bool) -> Vec<String> {
         let users = self.services().filter(|service| !service.pending_delete && uses(service));
         let names: BTreeSet<String> = users.map(|service| service.spec.name.clone()).collect();
         names.into_iter().collect()
@@ -400,12 +400,12 @@ impl Store {
 
 /// Converts a check's result. A failure is ignored if the object has a variant from a newer version: the check saw only
 /// a default, and managers that know the variant accept the write.
-fn verdict(check: Result<(), String>, object: &Object) -> Result<(), Rejection> {
+fn check_to_rejection(check: Result<(), String>, object: &Object) -> Result<(), Rejection> {
     check.or_else(|reason| object.unknown_variant().map(drop).ok_or(Rejection::Invariant(reason)))
 }
 
 /// Sets the fields that the store owns: versions and timestamps.
-fn stamped(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) -> Object {
+fn with_version_and_times(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) -> Object {
     let created_at = old.map_or(at, |old| old.meta().created_at);
     let meta = object.meta_mut();
     meta.version = index;
@@ -419,7 +419,7 @@ fn stamped(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) 
         (Object::Service(service), _) => Arc::make_mut(service).spec_version = index,
         (Object::Task(task), old) => {
             let old = if let Some(Object::Task(old)) = old { Some(&**old) } else { None };
-            stamp_task(Arc::make_mut(task), old, index, at);
+            set_task_version(Arc::make_mut(task), old, index, at);
         }
         (Object::Node(node), Some(Object::Node(old))) if node.status.state == old.status.state => {
             Arc::make_mut(node).status.since = old.status.since;
@@ -430,7 +430,7 @@ fn stamped(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) 
     object
 }
 
-fn stamp_task(task: &mut Task, old: Option<&Task>, index: u64, at: Timestamp) {
+fn set_task_version(task: &mut Task, old: Option<&Task>, index: u64, at: Timestamp) {
     task.created_index = old.map_or(index, |old| old.created_index);
     let before = old.map_or(TaskState::New, |old| old.status.state);
     task.running_at = old.map_or(Timestamp::NEVER, |old| old.running_at);

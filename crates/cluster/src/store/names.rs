@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 /// A name-to-id map that, like the tables, is cheap to clone and to modify after cloning.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Names(Table<str>);
+pub(super) struct NameIndex(Table<str>);
 
-impl Names {
+impl NameIndex {
     /// Returns the id that has `name`.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(&key(name)).map(|id| &**id)
@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn a_name_is_taken_from_its_holder_alone() {
-        let (mut names, a, b): (Names, Arc<str>, Arc<str>) = (Names::default(), "a".into(), "b".into());
+        let (mut names, a, b): (NameIndex, Arc<str>, Arc<str>) = (NameIndex::default(), "a".into(), "b".into());
         names.set("web", &a, true);
         let before = names.clone();
         names.set("web", &b, false);

@@ -1,18 +1,18 @@
 use super::*;
 use crate::command::Kind;
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use skep_model::id::ServiceId;
 use skep_model::service::ServiceMode;
 use std::sync::Arc;
 
-fn running_world() -> (World, ServiceId) {
-    let mut world = World::with_nodes(3);
+fn running_world() -> (TestCluster, ServiceId) {
+    let mut world = TestCluster::with_nodes(3);
     let id = world.create(spec("web", 3));
     world.work();
     (world, id)
 }
 
-fn put_task(world: &mut World, change: impl FnOnce(&mut Task)) -> Result<Applied, Rejection> {
+fn put_task(world: &mut TestCluster, change: impl FnOnce(&mut Task)) -> Result<Applied, Rejection> {
     let mut task = (**world.store.tasks().next().unwrap()).clone();
     change(&mut task);
     world.apply(vec![Write::put(Object::Task(Arc::new(task)))])
@@ -127,7 +127,7 @@ fn indices_follow_every_change() {
 
 #[test]
 fn a_new_password_reaches_new_tasks_and_leaves_the_others_in_peace() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     let mut web = spec("web", 1);
     web.task.container.pull_auth.password = "old".into();
     let id = world.create(web);

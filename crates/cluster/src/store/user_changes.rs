@@ -22,9 +22,9 @@ impl PartialEq for UserChangeVersions {
 
 impl UserChangeVersions {
     /// Records the change from `old` to `new`.
-    pub(super) fn note(&mut self, old: Option<&Object>, new: &Object) {
+    pub(super) fn record_change(&mut self, old: Option<&Object>, new: &Object) {
         let Some(id) = id_of(new) else { return };
-        let unchanged_since = match old.filter(|old| same_user_input(old, new)) {
+        let unchanged_since = match old.filter(|old| has_same_user_fields(old, new)) {
             Some(_) if self.0.find(&id).is_some() => return,
             Some(old) => old.version(),
             None => new.version(),
@@ -54,7 +54,7 @@ fn id_of(object: &Object) -> Option<Id> {
     }
 }
 
-fn same_user_input(old: &Object, new: &Object) -> bool {
+fn has_same_user_fields(old: &Object, new: &Object) -> bool {
     match (old, new) {
         (Object::Node(old), Object::Node(new)) => old.spec == new.spec,
         // An update that changes nothing still counts: it reruns a job, and can be rolled back.

@@ -1,6 +1,9 @@
 //! Volume listings for the API and for the leader's maintenance jobs.
 
-use super::{Presence, binds, holds, is_arriving, is_current, is_stale, live_users, move_of, presence, record_on};
+use super::{
+    CopyPresence, copy_presence, find_record_on, find_volume_move, has_incoming_move, has_volume_affinity, is_current,
+    is_stale, live_users, node_has_volume,
+};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -68,12 +71,12 @@ pub fn list(store: &Store) -> Vec<ListedCopy> {
     }
     for record in store.volumes() {
         let node = store.node(record.node.as_str());
-        let status = match presence(store, record) {
-            Presence::NotCreated if node.is_some_and(|node| is_current(record, node)) => continue,
-            Presence::NotCreated if live_users(store, record).next().is_none() => continue,
-            Presence::NotCreated => CopyStatus::New,
-            Presence::NodeRemoved | Presence::Missing | Presence::Superseded => CopyStatus::Missing,
-            Presence::Present | Presence::NodeDown | Presence::Unmarking => continue,
+        let status = match copy_presence(store, record) {
+            CopyPresence::NotCreated if node.is_some_and(|node| is_current(record, node)) => continue,
+            CopyPresence::NotCreated if live_users(store, record).next().is_none() => continue,
+            CopyPresence::NotCreated => CopyStatus::New,
+            CopyPresence::NodeRemoved | CopyPresence::Missing | CopyPresence::Superseded => CopyStatus::Missing,
+            CopyPresence::Present | CopyPresence::NodeDown | CopyPresence::Unmarking => continue,
         };
         listed.push(ListedCopy {
             name: record.name.clone(),
@@ -92,16 +95,19 @@ pub fn list(store: &Store) -> Vec<ListedCopy> {
 
 fn listed_copy(store: &Store, node: &Node, name: &str) -> ListedCopy {
     let names = BTreeSet::from([name.to_owned()]);
-    let named = record_on(store, node, name).filter(|record| is_current(record, node));
-    let is_superseded = named.is_some_and(|record| presence(store, record) == Presence::Superseded);
+    let named = find_record_on(store, node, name).filter(|record| is_current(record, node));
+    let is_superseded = named.is_some_and(|record| copy_presence(store, record) == CopyPresence::Superseded);
     let record = named.filter(|_| !is_superseded);
     let binding = || store.volumes_named(name).filter(|other| other.is_binding);
     let is_lost = |other: &Arc<Volume>| {
-        matches!(presence(store, other), Presence::Missing | Presence::NodeRemoved | Presence::Superseded)
+        matches!(
+            copy_presence(store, other),
+            CopyPresence::Missing | CopyPresence::NodeRemoved | CopyPresence::Superseded
+        )
     };
     let status = match record {
         Some(_) => CopyStatus::Current,
-        None if is_arriving(store, node, &names) => CopyStatus::Arriving,
+        None if has_incoming_move(store, node, &names) => CopyStatus::Arriving,
         None if is_stale(store, node, name) || is_superseded => CopyStatus::Stale,
         // It may be the volume itself, moved after the backup from which the swarm was restored.
         None if binding().any(is_lost) => CopyStatus::Unknown,
@@ -117,18 +123,18 @@ fn listed_copy(store: &Store, node: &Node, name: &str) -> ListedCopy {
         record: record.cloned(),
         services: record.map(|record| service_names(store, record)).unwrap_or_default(),
         size_bytes: node.copies.get(name).and_then(|copy| copy.size_bytes).or_else(|| record?.size_bytes),
-        moving: move_of(node, &names).cloned(),
+        moving: find_volume_move(node, &names).cloned(),
     }
 }
 
 fn service_names(store: &Store, record: &Volume) -> BTreeSet<String> {
-    let users = live_users(store, record).filter(|(service, slot)| is_in_service(store, service, *slot));
+    let users = live_users(store, record).filter(|(service, slot)| service_has_slot(store, service, *slot));
     users.map(|(service, _)| service.spec.name.clone()).collect()
 }
 
 /// Whether a service has a slot, or had it when it was stopped. False for slots removed by scaling down.
-fn is_in_service(store: &Store, service: &Service, slot: u64) -> bool {
-    !binds(service)
+fn service_has_slot(store: &Store, service: &Service, slot: u64) -> bool {
+    !has_volume_affinity(service)
         || service.homes.is_empty()
         || service.homes.contains_key(&slot.to_string())
         || store.tasks_of_service(service.id.as_str()).any(|task| task.slot == slot && task.is_wanted())
@@ -155,23 +161,23 @@ pub fn backup_units(store: &Store, service: &Service) -> Vec<BackupUnit> {
         }
     }
     // A slot that was scaled away has not changed since its last backup, and its node may be gone for good.
-    let slots = by_slot.into_iter().filter(|((slot, _), _)| is_in_service(store, service, *slot));
+    let slots = by_slot.into_iter().filter(|((slot, _), _)| service_has_slot(store, service, *slot));
     slots.filter_map(|((slot, _), records)| backup_unit(store, service, slot, records)).collect()
 }
 
 fn backup_unit(store: &Store, service: &Service, slot: u64, mut volumes: Vec<Arc<Volume>>) -> Option<BackupUnit> {
-    volumes.retain(|record| presence(store, record) != Presence::NotCreated);
+    volumes.retain(|record| copy_presence(store, record) != CopyPresence::NotCreated);
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     let node = volumes.first()?.node.clone();
     let problem_of = |record: &Arc<Volume>| {
         let name = &record.name;
         let host = &record.hostname;
-        match presence(store, record) {
-            Presence::Present | Presence::Unmarking if record.node == node => None,
-            Presence::Present | Presence::Unmarking => {
+        match copy_presence(store, record) {
+            CopyPresence::Present | CopyPresence::Unmarking if record.node == node => None,
+            CopyPresence::Present | CopyPresence::Unmarking => {
                 Some(format!("volume {name} is not on the node of the other volumes"))
             }
-            Presence::NodeDown => Some(format!("volume {name} is on node {host}, which is down")),
+            CopyPresence::NodeDown => Some(format!("volume {name} is on node {host}, which is down")),
             _ => Some(format!("the current copy of volume {name}, last seen on node {host}, is missing")),
         }
     };
@@ -198,9 +204,9 @@ pub struct StaleMark {
 pub fn stale_marks(store: &Store) -> Vec<StaleMark> {
     let mut marks = Vec::new();
     for node in store.nodes().filter(|node| node.status.state == NodeState::Ready) {
-        for (name, copy) in node.copies.iter().filter(|(name, _)| holds(node, name)) {
-            let wanted = match record_on(store, node, name).filter(|record| is_current(record, node)) {
-                Some(record) => (presence(store, record) == Presence::Unmarking).then_some(Timestamp::NEVER),
+        for (name, copy) in node.copies.iter().filter(|(name, _)| node_has_volume(node, name)) {
+            let wanted = match find_record_on(store, node, name).filter(|record| is_current(record, node)) {
+                Some(record) => (copy_presence(store, record) == CopyPresence::Unmarking).then_some(Timestamp::NEVER),
                 None if copy.stale_since.is_set() => None,
                 None => {
                     let replacement =

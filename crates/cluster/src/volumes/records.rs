@@ -1,6 +1,6 @@
 //! Queries on the swarm's volume records, and updates shared by edits and planners.
 
-use super::{binds, holds, of_task_on};
+use super::{has_volume_affinity, node_has_volume, task_volumes_on};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::{Node, NodeState};
@@ -16,7 +16,7 @@ const SUPERSEDED_MAX: usize = 16;
 
 /// The state of a volume's current copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Presence {
+pub(crate) enum CopyPresence {
     /// The copy does not exist yet; the next task creates it empty.
     NotCreated,
     Present,
@@ -31,19 +31,19 @@ pub(crate) enum Presence {
     Superseded,
 }
 
-pub(crate) fn presence(store: &Store, record: &Volume) -> Presence {
+pub(crate) fn copy_presence(store: &Store, record: &Volume) -> CopyPresence {
     if record.state == VolumeState::Reserved {
-        return Presence::NotCreated;
+        return CopyPresence::NotCreated;
     }
-    let Some(node) = store.node(record.node.as_str()) else { return Presence::NodeRemoved };
+    let Some(node) = store.node(record.node.as_str()) else { return CopyPresence::NodeRemoved };
     if !is_current(record, node) {
-        return Presence::Missing;
+        return CopyPresence::Missing;
     }
     match stale_since(node, &record.name) {
-        marked if marked > record.chosen_at => Presence::Superseded,
-        _ if node.status.state == NodeState::Down => Presence::NodeDown,
-        marked if marked.is_set() => Presence::Unmarking,
-        _ => Presence::Present,
+        marked if marked > record.chosen_at => CopyPresence::Superseded,
+        _ if node.status.state == NodeState::Down => CopyPresence::NodeDown,
+        marked if marked.is_set() => CopyPresence::Unmarking,
+        _ => CopyPresence::Present,
     }
 }
 
@@ -51,16 +51,17 @@ pub(crate) fn presence(store: &Store, record: &Volume) -> Presence {
 pub(crate) fn is_current(record: &Volume, node: &Node) -> bool {
     let reported = node.copies.get(&record.name);
     record.node == node.id
-        && holds(node, &record.name)
+        && node_has_volume(node, &record.name)
         && (!record.copy.is_set() || reported.is_none_or(|copy| copy.created == record.copy))
 }
 
 /// Whether the copy on `node` is known to have been replaced by another.
 pub(crate) fn is_stale(store: &Store, node: &Node, name: &str) -> bool {
-    if !node.volumes.contains(name) || record_on(store, node, name).is_some_and(|record| is_current(record, node)) {
+    if !node.volumes.contains(name) || find_record_on(store, node, name).is_some_and(|record| is_current(record, node))
+    {
         return false;
     }
-    let Some(copy) = node.copies.get(name) else { return !holds(node, name) };
+    let Some(copy) = node.copies.get(name) else { return !node_has_volume(node, name) };
     copy.stale_since.is_set() || store.volumes_named(name).any(|record| record.superseded.contains(&copy.created))
 }
 
@@ -69,7 +70,7 @@ fn stale_since(node: &Node, name: &str) -> Timestamp {
 }
 
 /// Finds the record that has its current copy on `node`, or expects it there.
-pub(crate) fn record_on<'a>(store: &'a Store, node: &Node, name: &str) -> Option<&'a Arc<Volume>> {
+pub(crate) fn find_record_on<'a>(store: &'a Store, node: &Node, name: &str) -> Option<&'a Arc<Volume>> {
     store.volumes_at(node.id.as_str(), name).min_by_key(|record| !is_current(record, node))
 }
 
@@ -87,8 +88,8 @@ pub(crate) fn live_users<'a>(store: &'a Store, record: &'a Volume) -> impl Itera
 
 /// Extends `volumes` with all volumes on `node` that must move with them because a slot uses them together. Based on
 /// the records, so it also covers stopped and removed services and jobs between runs.
-pub(crate) fn unit(store: &Store, node: &Node, mut volumes: BTreeSet<String>) -> BTreeSet<String> {
-    let mut uses = uses_on(store, node);
+pub(crate) fn volumes_used_together(store: &Store, node: &Node, mut volumes: BTreeSet<String>) -> BTreeSet<String> {
+    let mut uses = volume_sets_on(store, node);
     while let Some(at) = uses.iter().position(|used| !used.is_disjoint(&volumes)) {
         volumes.append(&mut uses.swap_remove(at));
     }
@@ -96,13 +97,15 @@ pub(crate) fn unit(store: &Store, node: &Node, mut volumes: BTreeSet<String>) ->
 }
 
 /// Lists the sets of volumes that one slot or task uses on `node`.
-fn uses_on(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
+fn volume_sets_on(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
     let mut by_slot = BTreeMap::<(&str, u64), BTreeSet<String>>::new();
     for record in store.volumes_of_node(node.id.as_str()).filter(|record| is_current(record, node)) {
         for (name, slots) in &record.users {
             let service = store.service_by_name(name);
             let counts = |slot: u64| match service {
-                Some(service) => binds(service) && SlotMounts::of_service(service, slot).names().contains(&record.name),
+                Some(service) => {
+                    has_volume_affinity(service) && SlotMounts::of_service(service, slot).names().contains(&record.name)
+                }
                 None => slot > 0,
             };
             for slot in slots.iter().copied().filter(|slot| counts(*slot)) {
@@ -111,7 +114,7 @@ fn uses_on(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
         }
     }
     let tasks = store.tasks_of_node(node.id.as_str()).filter(|task| task.is_wanted());
-    by_slot.into_values().chain(tasks.map(|task| of_task_on(task, node))).collect()
+    by_slot.into_values().chain(tasks.map(|task| task_volumes_on(task, node))).collect()
 }
 
 /// Makes the copy on `node` the current one, and remembers the previous one as superseded.
@@ -129,11 +132,11 @@ pub(crate) fn choose_copy(record: &mut Volume, node: &Node, now: Timestamp) {
     record.node.clone_from(&node.id);
     record.copy = created;
     record.size_bytes = None;
-    note_report(record, node);
+    apply_node_report(record, node);
 }
 
 /// Updates a record from its node's report of the current copy.
-pub(crate) fn note_report(record: &mut Volume, node: &Node) {
+pub(crate) fn apply_node_report(record: &mut Volume, node: &Node) {
     record.hostname.clone_from(&node.description.hostname);
     if !is_current(record, node) {
         return;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Finds a task on `node` that is being stopped or removed and may still write to a volume of `task`. Returns it
 /// with that volume.
-pub(crate) fn stopping_writer<'a>(store: &'a Store, task: &Task, node: &str) -> Option<(&'a Arc<Task>, String)> {
+pub(crate) fn find_stopping_writer<'a>(store: &'a Store, task: &Task, node: &str) -> Option<(&'a Arc<Task>, String)> {
     if task.shares_volumes || node.is_empty() || !has_named_volume(&task.spec) {
         return None;
     }
@@ -25,7 +25,7 @@ pub(crate) fn stopping_writer<'a>(store: &'a Store, task: &Task, node: &str) -> 
 }
 
 /// Whether an update must stop `old` before its replacement starts, whatever order the service asks for.
-pub(crate) fn stops_first(service: &Service, old: &Task) -> bool {
+pub(crate) fn must_stop_first(service: &Service, old: &Task) -> bool {
     is_exclusive(&service.spec, service.has_single_writer)
         && SlotMounts::of_task(old).write_conflict_with(SlotMounts::of_service(service, old.slot)).is_some()
 }
@@ -66,8 +66,8 @@ fn overlapped_volume(spec: &ServiceSpec) -> Option<String> {
 /// Returns warnings if two tasks of `spec` would write to the same volume, stating what is done about it.
 pub fn writer_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
     let mut warnings = order_warnings(store, spec, before);
-    if before.is_none_or(|before| volume_of_replicas(&before.spec).is_none()) {
-        warnings.extend(volume_of_replicas(spec).map(|volume| {
+    if before.is_none_or(|before| volume_shared_by_replicas(&before.spec).is_none()) {
+        warnings.extend(volume_shared_by_replicas(spec).map(|volume| {
             format!(
                 "service {} has several replicas that name volume {volume}: those on one node write to it at once, \
                  which corrupts a database, and those on other nodes have separate data. Set --replicas-max-per-node \
@@ -80,7 +80,7 @@ pub fn writer_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Servic
 }
 
 /// Finds a volume that two replicas would write to if they ran on one node, unless the user has said that they may.
-fn volume_of_replicas(spec: &ServiceSpec) -> Option<String> {
+fn volume_shared_by_replicas(spec: &ServiceSpec) -> Option<String> {
     let has_several = matches!(spec.mode, ServiceMode::Replicated { replicas } if replicas > 1);
     if !has_several || spec.task.placement.max_replicas_per_node == 1 || is_shared(spec) {
         return None;
@@ -93,7 +93,7 @@ fn order_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -
     let Some(volume) = overlapped_volume(spec) else { return Vec::new() };
     let has_single_writer = has_single_writer(store, spec, before);
     if !is_exclusive(spec, has_single_writer) {
-        return risk(spec, &volume).into_iter().collect();
+        return describe_overlap_risk(spec, &volume).into_iter().collect();
     }
     // Scaling replaces no task, so it needs no reminder.
     let is_same = |before: &Service| {
@@ -114,10 +114,10 @@ fn order_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -
 /// Describes the risk of a service from before level 0.4 whose updates let two tasks write to one volume.
 pub fn overlap_risk(service: &Service) -> Option<String> {
     let volume = overlapped_volume(&service.spec).filter(|_| !service.has_single_writer)?;
-    risk(&service.spec, &volume)
+    describe_overlap_risk(&service.spec, &volume)
 }
 
-fn risk(spec: &ServiceSpec, volume: &str) -> Option<String> {
+fn describe_overlap_risk(spec: &ServiceSpec, volume: &str) -> Option<String> {
     let is_undecided = labels::volume_policy(&spec.labels).is_ok_and(|policy| policy.is_shared.is_none());
     is_undecided.then(|| {
         format!(

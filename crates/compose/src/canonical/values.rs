@@ -2,13 +2,13 @@
 
 use super::child_mut;
 use crate::error::Result;
-use crate::shape::Purpose;
-use crate::short::table;
+use crate::shape::DeploymentKind;
+use crate::short_syntax::mapping_node;
 use crate::tree::{Entry, Map, Merge, Node, Value};
 use crate::words;
 
 /// Converts `[A=b, C]` or `{A: b, C: null}` to a mapping of strings. A bare name maps to null.
-pub(super) fn pairs(node: &Node) -> Value {
+pub(super) fn to_string_map(node: &Node) -> Value {
     let entry = |at: &crate::error::Position, value| Entry { key_at: at.clone(), node: Node::new(at, value) };
     let text = |node: &Node| node.as_text().map_or(Value::Null, Value::Text);
     if let Some(map) = node.map() {
@@ -28,8 +28,8 @@ pub(super) fn pairs(node: &Node) -> Value {
 }
 
 /// Like `pairs`, but a bare name maps to an empty string.
-pub(super) fn labels(node: &Node) -> Value {
-    let mut all = Node::new(&node.at, pairs(node));
+pub(super) fn to_label_map(node: &Node) -> Value {
+    let mut all = Node::new(&node.at, to_string_map(node));
     for (_, entry) in all.map_mut().into_iter().flatten() {
         if entry.node.is_null() && entry.node.merge == Merge::Together {
             entry.node.value = Value::Text(String::new());
@@ -39,14 +39,14 @@ pub(super) fn labels(node: &Node) -> Value {
 }
 
 /// Converts a command, given as a string or a list, to a list of words.
-pub(super) fn words(node: &Node, purpose: Purpose) -> Result<Value> {
+pub(super) fn words(node: &Node, purpose: DeploymentKind) -> Result<Value> {
     let texts = match &node.value {
         Value::List(items) => {
             items.iter().map(|item| Node::text(&item.at, item.as_text().unwrap_or_default())).collect()
         }
         _ => {
             let line = node.as_text().unwrap_or_default();
-            let words = if purpose == Purpose::Local { words::split(&line) } else { shlex::split(&line) };
+            let words = if purpose == DeploymentKind::Local { words::split(&line) } else { shlex::split(&line) };
             let words = words.ok_or_else(|| node.error_here("a quote or parenthesis is opened and never closed"))?;
             words.into_iter().map(|word| Node::text(&node.at, word)).collect()
         }
@@ -54,7 +54,7 @@ pub(super) fn words(node: &Node, purpose: Purpose) -> Result<Value> {
     Ok(Value::List(texts))
 }
 
-pub(super) fn list(node: &Node) -> Value {
+pub(super) fn to_list(node: &Node) -> Value {
     match &node.value {
         Value::List(items) => Value::List(items.clone()),
         _ => Value::List(vec![Node::text(&node.at, node.as_text().unwrap_or_default())]),
@@ -62,7 +62,7 @@ pub(super) fn list(node: &Node) -> Value {
 }
 
 /// Converts a list of names to a mapping with null values.
-pub(super) fn named(node: &Node) -> Value {
+pub(super) fn names_to_map(node: &Node) -> Value {
     match &node.value {
         Value::List(items) => {
             let entry = |item: &Node| Entry { key_at: item.at.clone(), node: Node::new(&item.at, Value::Null) };
@@ -72,8 +72,8 @@ pub(super) fn named(node: &Node) -> Value {
     }
 }
 
-pub(super) fn dependencies(node: &Node) -> Value {
-    let Value::Map(mut map) = named(node) else { return Value::Null };
+pub(super) fn expand_dependencies(node: &Node) -> Value {
+    let Value::Map(mut map) = names_to_map(node) else { return Value::Null };
     for entry in map.values_mut() {
         let at = entry.node.at.clone();
         if entry.node.get("condition").is_none() {
@@ -91,21 +91,21 @@ pub(super) fn dependencies(node: &Node) -> Value {
 }
 
 /// Converts references to secrets or configs to the long syntax.
-pub(super) fn references(value: &Node) -> Result<Value> {
-    long_forms(value, |item| Ok(vec![table(&item.at, vec![("source", item.value.clone())])]))
+pub(super) fn expand_references(value: &Node) -> Result<Value> {
+    expand_short_syntax(value, |item| Ok(vec![mapping_node(&item.at, vec![("source", item.value.clone())])]))
 }
 
-pub(super) fn ulimits(node: &mut Node) {
+pub(super) fn expand_ulimits(node: &mut Node) {
     let limits = child_mut(node, "ulimits").and_then(Node::map_mut);
     for entry in limits.into_iter().flatten().map(|(_, entry)| entry) {
         if entry.node.is_scalar() && !entry.node.is_null() {
             let value = entry.node.value.clone();
-            entry.node.value = table(&entry.node.at, vec![("soft", value.clone()), ("hard", value)]).value;
+            entry.node.value = mapping_node(&entry.node.at, vec![("soft", value.clone()), ("hard", value)]).value;
         }
     }
 }
 
-pub(super) fn long_forms(node: &Node, long: impl Fn(&Node) -> Result<Vec<Node>>) -> Result<Value> {
+pub(super) fn expand_short_syntax(node: &Node, long: impl Fn(&Node) -> Result<Vec<Node>>) -> Result<Value> {
     let mut items = Vec::new();
     for item in node.items() {
         if item.is_scalar() {
@@ -117,7 +117,7 @@ pub(super) fn long_forms(node: &Node, long: impl Fn(&Node) -> Result<Vec<Node>>)
     Ok(Value::List(items))
 }
 
-pub(super) fn health_test(node: &Node) -> Value {
+pub(super) fn expand_health_test(node: &Node) -> Value {
     match &node.value {
         Value::List(items) => Value::List(items.clone()),
         _ => {

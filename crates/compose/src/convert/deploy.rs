@@ -1,7 +1,7 @@
 //! Converts `deploy` and its legacy equivalents: mode, resources, restart policy, update config and placement.
 
-use super::list;
-use super::set;
+use super::set_if_some;
+use super::string_list;
 use crate::error::Result;
 use crate::tree::Node;
 use crate::units;
@@ -33,7 +33,7 @@ pub(super) fn mode(service: &Node) -> Result<Json> {
 ///
 /// # Errors
 /// A size or count is malformed.
-pub(super) fn resources(service: &Node) -> Result<Json> {
+pub(super) fn convert_resources(service: &Node) -> Result<Json> {
     let group = |name: &str| service.get("deploy").and_then(|plan| plan.get("resources")).and_then(|all| all.get(name));
     let limits = group("limits");
     let reservations = group("reservations");
@@ -42,26 +42,26 @@ pub(super) fn resources(service: &Node) -> Result<Json> {
         group.and_then(|group| group.get(key)).or_else(|| service.get(older).filter(|_| !older.is_empty())).cloned()
     };
     let mut limit = json!({});
-    set(
+    set_if_some(
         &mut limit,
         "NanoCPUs",
         pick(limits, "cpus", "cpus").as_ref().map(units::nano_cpus).transpose()?.map(Json::from),
     );
-    set(
+    set_if_some(
         &mut limit,
         "MemoryBytes",
         pick(limits, "memory", "mem_limit").as_ref().map(units::bytes).transpose()?.map(Json::from),
     );
     let pids = pick(limits, "pids", "pids_limit").as_ref().map(Node::as_int).transpose()?;
     // Compose uses -1 for unlimited, and the swarm uses 0.
-    set(&mut limit, "Pids", pids.map(|count| count.max(0).into()));
+    set_if_some(&mut limit, "Pids", pids.map(|count| count.max(0).into()));
     let mut reservation = json!({});
-    set(
+    set_if_some(
         &mut reservation,
         "NanoCPUs",
         pick(reservations, "cpus", "").as_ref().map(units::nano_cpus).transpose()?.map(Json::from),
     );
-    set(
+    set_if_some(
         &mut reservation,
         "MemoryBytes",
         pick(reservations, "memory", "mem_reservation").as_ref().map(units::bytes).transpose()?.map(Json::from),
@@ -73,12 +73,12 @@ pub(super) fn resources(service: &Node) -> Result<Json> {
             generic.push(json!({"DiscreteResourceSpec": {"Kind": spec.text_of("kind"), "Value": value}}));
         }
     }
-    set(&mut reservation, "GenericResources", (!generic.is_empty()).then(|| generic.into()));
+    set_if_some(&mut reservation, "GenericResources", (!generic.is_empty()).then(|| generic.into()));
     let mut all = json!({});
     let given =
         |group: Option<&Node>, value: &Json| group.is_some() || value.as_object().is_some_and(|o| !o.is_empty());
-    set(&mut all, "Limits", given(limits, &limit).then_some(limit));
-    set(&mut all, "Reservations", given(reservations, &reservation).then_some(reservation));
+    set_if_some(&mut all, "Limits", given(limits, &limit).then_some(limit));
+    set_if_some(&mut all, "Reservations", given(reservations, &reservation).then_some(reservation));
     Ok(all)
 }
 
@@ -86,7 +86,7 @@ pub(super) fn resources(service: &Node) -> Result<Json> {
 ///
 /// # Errors
 /// A value is unknown or a duration is malformed.
-pub(super) fn restart_policy(service: &Node) -> Result<Option<Json>> {
+pub(super) fn convert_restart_policy(service: &Node) -> Result<Option<Json>> {
     if let Some(policy) = service.get("deploy").and_then(|plan| plan.get("restart_policy")) {
         let condition = policy.text_of("condition");
         if !matches!(condition.as_str(), "" | "none" | "on-failure" | "any") {
@@ -95,9 +95,13 @@ pub(super) fn restart_policy(service: &Node) -> Result<Option<Json>> {
             );
         }
         let mut wire = json!({ "Condition": condition });
-        set(&mut wire, "Delay", policy.get("delay").map(units::duration_ns).transpose()?.map(Json::from));
-        set(&mut wire, "MaxAttempts", policy.get("max_attempts").map(Node::as_count).transpose()?.map(Json::from));
-        set(&mut wire, "Window", policy.get("window").map(units::duration_ns).transpose()?.map(Json::from));
+        set_if_some(&mut wire, "Delay", policy.get("delay").map(units::duration_ns).transpose()?.map(Json::from));
+        set_if_some(
+            &mut wire,
+            "MaxAttempts",
+            policy.get("max_attempts").map(Node::as_count).transpose()?.map(Json::from),
+        );
+        set_if_some(&mut wire, "Window", policy.get("window").map(units::duration_ns).transpose()?.map(Json::from));
         return Ok(Some(wire));
     }
     let Some(node) = service.get("restart") else { return Ok(None) };
@@ -115,23 +119,23 @@ pub(super) fn restart_policy(service: &Node) -> Result<Option<Json>> {
         other => return Err(node.error_here(&format!("unknown restart policy: {other}"))),
     };
     let mut wire = json!({ "Condition": condition });
-    set(&mut wire, "MaxAttempts", attempts.filter(|count| *count > 0).map(Json::from));
+    set_if_some(&mut wire, "MaxAttempts", attempts.filter(|count| *count > 0).map(Json::from));
     Ok(Some(wire))
 }
 
-/// Converts an `update_config` or `rollback_config`.
+/// Converts an `convert_update_config` or `rollback_config`.
 ///
 /// # Errors
 /// A count, duration or ratio is malformed.
-pub(super) fn update_config(node: &Node) -> Result<Json> {
+pub(super) fn convert_update_config(node: &Node) -> Result<Json> {
     let mut wire = json!({
         "Parallelism": node.get("parallelism").map_or(Ok(1), Node::as_count)?,
         "FailureAction": node.text_of("failure_action"),
         "Order": node.text_of("order"),
         "MaxFailureRatio": node.get("max_failure_ratio").map_or(Ok(0.0), Node::as_float)?,
     });
-    set(&mut wire, "Delay", node.get("delay").map(units::duration_ns).transpose()?.map(Json::from));
-    set(&mut wire, "Monitor", node.get("monitor").map(units::duration_ns).transpose()?.map(Json::from));
+    set_if_some(&mut wire, "Delay", node.get("delay").map(units::duration_ns).transpose()?.map(Json::from));
+    set_if_some(&mut wire, "Monitor", node.get("monitor").map(units::duration_ns).transpose()?.map(Json::from));
     Ok(wire)
 }
 
@@ -139,7 +143,7 @@ pub(super) fn update_config(node: &Node) -> Result<Json> {
 ///
 /// # Errors
 /// The replica limit is malformed.
-pub(super) fn placement(service: &Node) -> Result<Json> {
+pub(super) fn convert_placement(service: &Node) -> Result<Json> {
     let Some(node) = service.get("deploy").and_then(|plan| plan.get("placement")) else { return Ok(json!({})) };
     let preferences: Vec<Json> = node
         .get("preferences")
@@ -148,7 +152,7 @@ pub(super) fn placement(service: &Node) -> Result<Json> {
         .map(|preference| json!({"Spread": {"SpreadDescriptor": preference.text_of("spread")}}))
         .collect();
     Ok(json!({
-        "Constraints": list(node.get("constraints")),
+        "Constraints": string_list(node.get("constraints")),
         "Preferences": preferences,
         "MaxReplicas": node.get("max_replicas_per_node").map_or(Ok(0), Node::as_count)?,
     }))

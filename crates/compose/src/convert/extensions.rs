@@ -1,6 +1,6 @@
 //! Converts a service's `x-skep` extension and its HTTPS ports to `skep.*` labels.
 
-use super::list;
+use super::string_list;
 use crate::error::Result;
 use crate::tree::Node;
 use serde_json::{Map, Value as Json};
@@ -42,7 +42,7 @@ pub(super) fn is_route(port: &Node) -> bool {
 ///
 /// # Errors
 /// A key is unknown, or a value is neither a scalar nor a list of scalars.
-pub(super) fn labels(service: &Node) -> Result<Map<String, Json>> {
+pub(super) fn extension_labels(service: &Node) -> Result<Map<String, Json>> {
     let mut labels = Map::new();
     let given = service.get("x-skep").filter(|own| !own.is_null());
     if let Some(own) = given.filter(|own| own.map().is_none()) {
@@ -57,7 +57,10 @@ pub(super) fn labels(service: &Node) -> Result<Map<String, Json>> {
         if value.map().is_some() || !value.items().iter().all(Node::is_scalar) {
             return Err(value.error_here(&format!("x-skep: {key} must be a value, or a list of values")));
         }
-        labels.insert(format!("skep.{name}"), value.as_text().unwrap_or_else(|| list(Some(value)).join(",")).into());
+        labels.insert(
+            format!("skep.{name}"),
+            value.as_text().unwrap_or_else(|| string_list(Some(value)).join(",")).into(),
+        );
     }
     let ports = service.get("ports").map_or(&[][..], Node::items).iter().filter(|port| is_route(port));
     let mut routes: Vec<String> =

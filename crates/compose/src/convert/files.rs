@@ -55,11 +55,11 @@ pub(super) fn convert(
         if node.flag("external")? {
             continue;
         }
-        let name = name_of(node, key, namespace);
+        let name = object_name(node, key, namespace);
         let mut body = json!({"Name": name, "Labels": namespace.labels(node.get("labels"))});
         let driver = node.text_of("driver");
         if driver.is_empty() {
-            let content = content(project, kind, key, node, files)?;
+            let content = read_content(project, kind, key, node, files)?;
             // In an update, empty data would mean "keep the existing content".
             if content.is_empty() {
                 return Err(node.error_here(&format!(
@@ -83,7 +83,7 @@ pub(super) fn convert(
     Ok(all)
 }
 
-fn content(project: &Project, kind: Kind, key: &str, node: &Node, files: &dyn Files) -> Result<Vec<u8>> {
+fn read_content(project: &Project, kind: Kind, key: &str, node: &Node, files: &dyn Files) -> Result<Vec<u8>> {
     let sources: Vec<&str> = ["file", "environment", "content"].into_iter().filter(|k| node.get(k).is_some()).collect();
     let what = format!("{} {key}", kind.word());
     match sources.as_slice() {
@@ -106,14 +106,14 @@ fn content(project: &Project, kind: Kind, key: &str, node: &Node, files: &dyn Fi
 pub(super) fn inline_content(project: &Project, section: &str, key: &str, node: &Node) -> Result<Vec<u8>> {
     let kind = if section == Kind::Secret.section() { Kind::Secret } else { Kind::Config };
     let nothing = crate::files::NoFiles;
-    content(project, kind, key, node, &nothing)
+    read_content(project, kind, key, node, &nothing)
 }
 
 /// Converts a service's secret or config references, sorted by name. The caller fills in the IDs.
 ///
 /// # Errors
 /// A reference is undefined, or two have the same target.
-pub(super) fn references(
+pub(super) fn convert_references(
     project: &Project,
     kind: Kind,
     service: &Node,
@@ -135,7 +135,7 @@ pub(super) fn references(
         }
         let mode = node.get("mode").map_or(Ok(MODE_DEFAULT), units::file_mode)?;
         let file = json!({"Name": target, "UID": or("uid", "0"), "GID": or("gid", "0"), "Mode": mode});
-        let name = name_of(defined, &source, namespace);
+        let name = object_name(defined, &source, namespace);
         let wire = match kind {
             Kind::Secret => json!({"File": file, "SecretID": "", "SecretName": name}),
             Kind::Config => json!({"File": file, "ConfigID": "", "ConfigName": name}),
@@ -146,7 +146,7 @@ pub(super) fn references(
     Ok(all.into_iter().map(|(_, wire)| wire).collect())
 }
 
-fn name_of(node: &Node, key: &str, namespace: &Namespace<'_>) -> String {
+fn object_name(node: &Node, key: &str, namespace: &Namespace<'_>) -> String {
     let name = node.text_of("name");
     if name.is_empty() { namespace.scope(key) } else { name }
 }

@@ -108,11 +108,11 @@ fn texts(node: Option<&crate::tree::Node>) -> Map<String, Json> {
 }
 
 /// Converts a list of scalars to strings.
-fn list(node: Option<&crate::tree::Node>) -> Vec<String> {
+fn string_list(node: Option<&crate::tree::Node>) -> Vec<String> {
     node.map_or(&[][..], crate::tree::Node::items).iter().filter_map(crate::tree::Node::as_text).collect()
 }
 
-fn set(object: &mut Json, field: &str, value: Option<Json>) {
+fn set_if_some(object: &mut Json, field: &str, value: Option<Json>) {
     if let Some(value) = value {
         object[field] = value;
     }

@@ -1,7 +1,7 @@
 //! Converts the mounts of a stack's service.
 
-use super::set;
-use super::{Namespace, list, texts};
+use super::set_if_some;
+use super::{Namespace, string_list, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -16,16 +16,16 @@ use serde_json::json;
 pub(super) fn convert(project: &Project, service: &Node, namespace: &Namespace<'_>) -> Result<Vec<Json>> {
     let mut mounts = Vec::new();
     for node in service.get("volumes").map_or(&[][..], Node::items) {
-        mounts.push(one(project, node, namespace)?);
+        mounts.push(convert_mount(project, node, namespace)?);
     }
-    for text in list(service.get("tmpfs")) {
-        mounts.push(tmpfs(service, &text)?);
+    for text in string_list(service.get("tmpfs")) {
+        mounts.push(convert_tmpfs(service, &text)?);
     }
     Ok(mounts)
 }
 
 /// Converts a tmpfs entry of the form `target[:option,key=value]`, with options as for `mount`.
-fn tmpfs(service: &Node, text: &str) -> Result<Json> {
+fn convert_tmpfs(service: &Node, text: &str) -> Result<Json> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     let mut mount = json!({"Type": "tmpfs", "Target": target});
     let mut wire = json!({});
@@ -39,14 +39,14 @@ fn tmpfs(service: &Node, text: &str) -> Result<Json> {
             None => others.push(json!([option])),
         }
     }
-    set(&mut wire, "Options", (!others.is_empty()).then(|| others.into()));
+    set_if_some(&mut wire, "Options", (!others.is_empty()).then(|| others.into()));
     if wire != json!({}) {
         mount["TmpfsOptions"] = wire;
     }
     Ok(mount)
 }
 
-fn one(project: &Project, node: &Node, namespace: &Namespace<'_>) -> Result<Json> {
+fn convert_mount(project: &Project, node: &Node, namespace: &Namespace<'_>) -> Result<Json> {
     let kind = match node.text_of("type").as_str() {
         "" => "volume".to_owned(),
         known @ ("volume" | "bind" | "tmpfs" | "npipe" | "cluster" | "image") => known.to_owned(),
@@ -62,15 +62,15 @@ fn one(project: &Project, node: &Node, namespace: &Namespace<'_>) -> Result<Json
         "ReadOnly": node.flag("read_only")?, "Consistency": node.text_of("consistency"),
     });
     match kind.as_str() {
-        "volume" => volume(project, node, namespace, &mut mount)?,
+        "volume" => apply_volume_options(project, node, namespace, &mut mount)?,
         "tmpfs" if !node.text_of("source").is_empty() => {
             return Err(node.error_here("invalid tmpfs source, source must be empty"));
         }
         "tmpfs" => {
             if let Some(options) = node.get("tmpfs") {
                 let mut wire = json!({});
-                set(&mut wire, "SizeBytes", options.get("size").map(units::bytes).transpose()?.map(Json::from));
-                set(&mut wire, "Mode", options.get("mode").map(units::file_mode).transpose()?.map(Json::from));
+                set_if_some(&mut wire, "SizeBytes", options.get("size").map(units::bytes).transpose()?.map(Json::from));
+                set_if_some(&mut wire, "Mode", options.get("mode").map(units::file_mode).transpose()?.map(Json::from));
                 mount["TmpfsOptions"] = wire;
             }
         }
@@ -91,7 +91,7 @@ fn one(project: &Project, node: &Node, namespace: &Namespace<'_>) -> Result<Json
     Ok(mount)
 }
 
-fn volume(project: &Project, node: &Node, namespace: &Namespace<'_>, mount: &mut Json) -> Result<()> {
+fn apply_volume_options(project: &Project, node: &Node, namespace: &Namespace<'_>, mount: &mut Json) -> Result<()> {
     let source = node.text_of("source");
     let options = node.get("volume");
     if source.is_empty() {
@@ -105,7 +105,7 @@ fn volume(project: &Project, node: &Node, namespace: &Namespace<'_>, mount: &mut
     let mut wire = json!({});
     if let Some(options) = options {
         wire["NoCopy"] = options.flag("nocopy")?.into();
-        set(&mut wire, "Subpath", options.get("subpath").and_then(Node::as_text).map(Json::from));
+        set_if_some(&mut wire, "Subpath", options.get("subpath").and_then(Node::as_text).map(Json::from));
     }
     if !defined.flag("external")? {
         let mut labels = texts(options.and_then(|options| options.get("labels")));

@@ -1,7 +1,7 @@
 //! Converts a stack's networks and its services' network attachments.
 
-use super::set;
-use super::{Namespace, list, texts};
+use super::set_if_some;
+use super::{Namespace, string_list, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -23,15 +23,15 @@ pub(super) type NetworksToCreate = Vec<(String, Json)>;
 /// # Errors
 /// A value is invalid.
 pub(super) fn convert(project: &Project, namespace: &Namespace<'_>) -> Result<(NetworksToCreate, Vec<String>)> {
-    let used: BTreeSet<String> = project.section("services").flat_map(|(_, service)| names(service)).collect();
+    let used: BTreeSet<String> = project.section("services").flat_map(|(_, service)| network_keys(service)).collect();
     let mut made = Vec::new();
     let mut external = Vec::new();
     for key in used {
         let node = project.object("networks", &key);
         if node.map_or(Ok(false), |node| node.flag("external"))? {
-            external.push(target(project, &key, namespace));
+            external.push(network_name(project, &key, namespace));
         } else {
-            made.push((target(project, &key, namespace), body(node, namespace)?));
+            made.push((network_name(project, &key, namespace), create_body(node, namespace)?));
         }
     }
     made.sort_by(|a, b| a.0.cmp(&b.0));
@@ -42,46 +42,46 @@ pub(super) fn convert(project: &Project, namespace: &Namespace<'_>) -> Result<(N
 ///
 /// # Errors
 /// A network is undefined.
-pub(super) fn attachments(
+pub(super) fn convert_attachments(
     project: &Project,
     key: &str,
     service: &Node,
     namespace: &Namespace<'_>,
 ) -> Result<Vec<Json>> {
     let mut all: Vec<(String, Json)> = Vec::new();
-    for name in names(service) {
+    for name in network_keys(service) {
         if name != DEFAULT && project.object("networks", &name).is_none() {
             return Err(service.error_here(&format!("service {key}: undefined network \"{name}\"")));
         }
         let given = service.get("networks").and_then(|networks| networks.get(&name));
-        let target = target(project, &name, namespace);
-        let mut aliases = list(given.and_then(|given| given.get("aliases")));
+        let target = network_name(project, &name, namespace);
+        let mut aliases = string_list(given.and_then(|given| given.get("aliases")));
         // The predefined node-local networks do not support aliases.
         if !matches!(target.as_str(), "host" | "bridge" | "none" | "default") {
             aliases.push(key.to_owned());
         }
         let mut wire = json!({"Target": target, "Aliases": aliases});
         let options = given.and_then(|given| given.get("driver_opts"));
-        set(&mut wire, "DriverOpts", options.map(|options| texts(Some(options)).into()));
+        set_if_some(&mut wire, "DriverOpts", options.map(|options| texts(Some(options)).into()));
         all.push((target, wire));
     }
     all.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(all.into_iter().map(|(_, wire)| wire).collect())
 }
 
-fn names(service: &Node) -> Vec<String> {
+fn network_keys(service: &Node) -> Vec<String> {
     let named: Vec<String> =
         service.get("networks").into_iter().flat_map(Node::entries).map(|(name, _)| name.clone()).collect();
     // A network without settings has a null value, and `entries` includes it.
     if named.is_empty() { vec![DEFAULT.to_owned()] } else { named }
 }
 
-fn target(project: &Project, key: &str, namespace: &Namespace<'_>) -> String {
+fn network_name(project: &Project, key: &str, namespace: &Namespace<'_>) -> String {
     let name = project.object("networks", key).map(|node| node.text_of("name")).unwrap_or_default();
     if name.is_empty() { namespace.scope(key) } else { name }
 }
 
-fn body(node: Option<&Node>, namespace: &Namespace<'_>) -> Result<Json> {
+fn create_body(node: Option<&Node>, namespace: &Namespace<'_>) -> Result<Json> {
     let text = |key: &str| node.map(|node| node.text_of(key)).unwrap_or_default();
     let flag = |key: &str| node.map_or(Ok(false), |node| node.flag(key));
     let driver = text("driver");
@@ -94,23 +94,23 @@ fn body(node: Option<&Node>, namespace: &Namespace<'_>) -> Result<Json> {
         "Attachable": flag("attachable")?,
         "EnableIPv6": flag("enable_ipv6")?,
     });
-    set(&mut body, "IPAM", node.and_then(|node| node.get("ipam")).map(ipam));
+    set_if_some(&mut body, "IPAM", node.and_then(|node| node.get("ipam")).map(ipam));
     Ok(body)
 }
 
 pub(super) fn ipam(ipam: &Node) -> Json {
-    let ranges: Vec<Json> = ipam.get("config").map_or(&[][..], Node::items).iter().map(range).collect();
+    let ranges: Vec<Json> = ipam.get("config").map_or(&[][..], Node::items).iter().map(convert_ipam_pool).collect();
     let mut wire = json!({"Driver": ipam.text_of("driver"), "Config": ranges});
-    set(&mut wire, "Options", ipam.get("options").map(|options| texts(Some(options)).into()));
+    set_if_some(&mut wire, "Options", ipam.get("options").map(|options| texts(Some(options)).into()));
     wire
 }
 
-fn range(node: &Node) -> Json {
+fn convert_ipam_pool(node: &Node) -> Json {
     let mut wire = json!({"Subnet": node.text_of("subnet")});
     for (key, field) in [("gateway", "Gateway"), ("ip_range", "IPRange")] {
-        set(&mut wire, field, node.get(key).and_then(Node::as_text).map(Json::from));
+        set_if_some(&mut wire, field, node.get(key).and_then(Node::as_text).map(Json::from));
     }
     let reserved = node.get("aux_addresses").map(|reserved| texts(Some(reserved)).into());
-    set(&mut wire, "AuxiliaryAddresses", reserved);
+    set_if_some(&mut wire, "AuxiliaryAddresses", reserved);
     wire
 }

@@ -1,6 +1,6 @@
 //! Converts a compose service to the API's `ServiceSpec`.
 
-use super::{IMAGE_LABEL, Namespace, Service, deploy, files, list, mounts, networks, set, texts};
+use super::{IMAGE_LABEL, Namespace, Service, deploy, files, mounts, networks, set_if_some, string_list, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -19,19 +19,19 @@ pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -
     let plan = node.get("deploy");
 
     let mut labels = namespace.labels(plan.and_then(|plan| plan.get("labels")));
-    labels.extend(super::extensions::labels(node)?);
+    labels.extend(super::extensions::extension_labels(node)?);
     labels.insert(IMAGE_LABEL.into(), image.clone().into());
 
     let health = node.get("healthcheck").map(health_check).transpose()?;
-    let has_health_check = has_test(health.as_ref());
+    let has_health_check = has_health_test(health.as_ref());
     let mut task = json!({
-        "ContainerSpec": container(project, node, namespace, health)?,
-        "Resources": deploy::resources(node)?,
-        "Placement": deploy::placement(node)?,
-        "Networks": networks::attachments(project, key, node, namespace)?,
+        "ContainerSpec": container_spec(project, node, namespace, health)?,
+        "Resources": deploy::convert_resources(node)?,
+        "Placement": deploy::convert_placement(node)?,
+        "Networks": networks::convert_attachments(project, key, node, namespace)?,
     });
-    set(&mut task, "RestartPolicy", deploy::restart_policy(node)?);
-    set(
+    set_if_some(&mut task, "RestartPolicy", deploy::convert_restart_policy(node)?);
+    set_if_some(
         &mut task,
         "LogDriver",
         node.get("logging")
@@ -45,12 +45,12 @@ pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -
         "Mode": deploy::mode(node)?,
         "EndpointSpec": {
             "Mode": plan.map(|plan| plan.text_of("endpoint_mode").to_lowercase()).unwrap_or_default(),
-            "Ports": ports(node)?,
+            "Ports": convert_ports(node)?,
         },
     });
     for (name, field) in [("update_config", "UpdateConfig"), ("rollback_config", "RollbackConfig")] {
         let config = plan.and_then(|plan| plan.get(name));
-        set(&mut spec, field, config.map(deploy::update_config).transpose()?);
+        set_if_some(&mut spec, field, config.map(deploy::convert_update_config).transpose()?);
     }
     Ok(Service {
         key: key.to_owned(),
@@ -62,48 +62,48 @@ pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -
     })
 }
 
-fn container(project: &Project, node: &Node, namespace: &Namespace<'_>, health: Option<Json>) -> Result<Json> {
+fn container_spec(project: &Project, node: &Node, namespace: &Namespace<'_>, health: Option<Json>) -> Result<Json> {
     let mut spec = json!({
         "Image": node.text_of("image"),
         "Labels": namespace.labels(node.get("labels")),
-        "Command": list(node.get("entrypoint")),
-        "Args": list(node.get("command")),
+        "Command": string_list(node.get("entrypoint")),
+        "Args": string_list(node.get("command")),
         "Hostname": node.text_of("hostname"),
         "Env": environment(node),
         "Dir": node.text_of("working_dir"),
         "User": node.text_of("user"),
-        "Groups": list(node.get("group_add")),
+        "Groups": string_list(node.get("group_add")),
         "StopSignal": node.text_of("stop_signal"),
         "TTY": node.flag("tty")?,
         "OpenStdin": node.flag("stdin_open")?,
         "ReadOnly": node.flag("read_only")?,
         "Mounts": mounts::convert(project, node, namespace)?,
-        "Hosts": hosts(node),
-        "Secrets": files::references(project, files::Kind::Secret, node, namespace)?,
-        "Configs": files::references(project, files::Kind::Config, node, namespace)?,
+        "Hosts": convert_extra_hosts(node),
+        "Secrets": files::convert_references(project, files::Kind::Secret, node, namespace)?,
+        "Configs": files::convert_references(project, files::Kind::Config, node, namespace)?,
         "Isolation": node.text_of("isolation"),
         "Sysctls": texts(node.get("sysctls")),
         "Ulimits": ulimits(node)?,
     });
-    let (add, drop) = capabilities(list(node.get("cap_add")), list(node.get("cap_drop")));
-    set(&mut spec, "CapabilityAdd", Some(add.into()));
-    set(&mut spec, "CapabilityDrop", Some(drop.into()));
-    set(&mut spec, "Init", node.get("init").map(Node::as_bool).transpose()?.map(Json::from));
-    set(&mut spec, "OomScoreAdj", node.get("oom_score_adj").map(Node::as_int).transpose()?.map(Json::from));
-    set(
+    let (add, drop) = normalize_capabilities(string_list(node.get("cap_add")), string_list(node.get("cap_drop")));
+    set_if_some(&mut spec, "CapabilityAdd", Some(add.into()));
+    set_if_some(&mut spec, "CapabilityDrop", Some(drop.into()));
+    set_if_some(&mut spec, "Init", node.get("init").map(Node::as_bool).transpose()?.map(Json::from));
+    set_if_some(&mut spec, "OomScoreAdj", node.get("oom_score_adj").map(Node::as_int).transpose()?.map(Json::from));
+    set_if_some(
         &mut spec,
         "StopGracePeriod",
         node.get("stop_grace_period").map(units::duration_ns).transpose()?.map(Json::from),
     );
-    set(&mut spec, "Healthcheck", health);
+    set_if_some(&mut spec, "Healthcheck", health);
     let dns = [("Nameservers", "dns"), ("Search", "dns_search"), ("Options", "dns_opt")];
     let dns: Map<String, Json> = dns
         .into_iter()
-        .map(|(field, key)| (field.to_owned(), list(node.get(key))))
+        .map(|(field, key)| (field.to_owned(), string_list(node.get(key))))
         .filter(|(_, list)| !list.is_empty())
         .map(|(field, list)| (field, list.into()))
         .collect();
-    set(&mut spec, "DNSConfig", (!dns.is_empty()).then_some(Json::Object(dns)));
+    set_if_some(&mut spec, "DNSConfig", (!dns.is_empty()).then_some(Json::Object(dns)));
     Ok(spec)
 }
 
@@ -119,19 +119,19 @@ pub(super) fn environment(node: &Node) -> Vec<String> {
 }
 
 /// Converts `extra_hosts` from `name:address` to the API's `address name`.
-fn hosts(node: &Node) -> Vec<String> {
+fn convert_extra_hosts(node: &Node) -> Vec<String> {
     let swap = |line: String| line.split_once(':').map(|(name, address)| format!("{address} {name}"));
-    list(node.get("extra_hosts")).into_iter().filter_map(swap).collect()
+    string_list(node.get("extra_hosts")).into_iter().filter_map(swap).collect()
 }
 
 /// Whether a health check has a test to run.
-pub(super) fn has_test(health: Option<&Json>) -> bool {
+pub(super) fn has_health_test(health: Option<&Json>) -> bool {
     let test = health.and_then(|health| health["Test"].as_array());
     test.is_some_and(|test| test.first().is_some_and(|first| first != "NONE"))
 }
 
 pub(super) fn health_check(node: &Node) -> Result<Json> {
-    let test = list(node.get("test"));
+    let test = string_list(node.get("test"));
     if node.flag("disable")? {
         if !test.is_empty() {
             return Err(node.error_here("test and disable can't be set at the same time"));
@@ -145,9 +145,9 @@ pub(super) fn health_check(node: &Node) -> Result<Json> {
         ("start_period", "StartPeriod"),
         ("start_interval", "StartInterval"),
     ] {
-        set(&mut check, field, node.get(key).map(units::duration_ns).transpose()?.map(Json::from));
+        set_if_some(&mut check, field, node.get(key).map(units::duration_ns).transpose()?.map(Json::from));
     }
-    set(&mut check, "Retries", node.get("retries").map(Node::as_count).transpose()?.map(Json::from));
+    set_if_some(&mut check, "Retries", node.get("retries").map(Node::as_count).transpose()?.map(Json::from));
     Ok(check)
 }
 
@@ -161,7 +161,7 @@ pub(super) fn ulimits(node: &Node) -> Result<Vec<Json>> {
 
 /// Normalizes capability lists to upper case with a `CAP_` prefix. A capability in both lists is added, and `ALL`
 /// replaces the rest of its list.
-fn capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
+fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
     let normal = |list: Vec<String>| {
         let one = |name: String| {
             let upper = name.trim().to_uppercase();
@@ -181,15 +181,15 @@ fn capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String
 }
 
 /// Converts a service's ports, sorted by published port as Docker does.
-fn ports(node: &Node) -> Result<Vec<Json>> {
+fn convert_ports(node: &Node) -> Result<Vec<Json>> {
     let mut ports = Vec::new();
     for port in node.get("ports").map_or(&[][..], Node::items).iter().filter(|port| !super::extensions::is_route(port))
     {
         let Some(target) = port.get("target") else {
             return Err(port.error_here("a port needs a target"));
         };
-        let target = number(target, target.as_int()?)?;
-        let published = published(port)?;
+        let target = to_port_number(target, target.as_int()?)?;
+        let published = parse_published_port(port)?;
         let protocol = match port.text_of("protocol").to_lowercase().as_str() {
             "" => "tcp".to_owned(),
             known @ ("tcp" | "udp" | "sctp") => known.to_owned(),
@@ -205,8 +205,8 @@ fn ports(node: &Node) -> Result<Vec<Json>> {
             return Err(port.error_here(&format!("hostip is not supported: {why}; {instead}")));
         }
         let mut one = json!({"Protocol": protocol, "TargetPort": target, "PublishMode": mode});
-        set(&mut one, "PublishedPort", (published > 0).then(|| published.into()));
-        set(&mut one, "Name", port.get("name").and_then(Node::as_text).map(Json::from));
+        set_if_some(&mut one, "PublishedPort", (published > 0).then(|| published.into()));
+        set_if_some(&mut one, "Name", port.get("name").and_then(Node::as_text).map(Json::from));
         ports.push(one);
     }
     ports.sort_by_key(|port| {
@@ -216,14 +216,14 @@ fn ports(node: &Node) -> Result<Vec<Json>> {
 }
 
 /// Returns the published port, or 0 to let the swarm choose.
-fn published(port: &Node) -> Result<u16> {
+fn parse_published_port(port: &Node) -> Result<u16> {
     match port.get("published") {
         None => Ok(0),
         Some(node) if node.as_text().is_some_and(|text| matches!(text.as_str(), "" | "0")) => Ok(0),
-        Some(node) => number(node, node.as_int()?),
+        Some(node) => to_port_number(node, node.as_int()?),
     }
 }
 
-pub(super) fn number(node: &Node, port: i64) -> Result<u16> {
+pub(super) fn to_port_number(node: &Node, port: i64) -> Result<u16> {
     u16::try_from(port).ok().filter(|port| *port > 0).ok_or_else(|| node.error_here(&format!("{port} is not a port")))
 }

@@ -12,13 +12,18 @@ const DEPTH_MAX: usize = 64;
 const COPIED_VALUES_MAX: usize = 200_000;
 
 /// Callback that loads another file in canonical form.
-pub(crate) type Open<'o, 'l> = &'o mut dyn FnMut(&mut Loader<'l>, &Path) -> Result<Node>;
+pub(crate) type FileOpener<'o, 'l> = &'o mut dyn FnMut(&mut Loader<'l>, &Path) -> Result<Node>;
 
 /// Replaces every service that uses `extends` with the merged result.
 ///
 /// # Errors
 /// A referenced service or file does not exist, or the references form a cycle.
-pub(crate) fn resolve<'l>(root: &mut Node, loader: &mut Loader<'l>, file: &Path, open: Open<'_, 'l>) -> Result<()> {
+pub(crate) fn resolve<'l>(
+    root: &mut Node,
+    loader: &mut Loader<'l>,
+    file: &Path,
+    open: FileOpener<'_, 'l>,
+) -> Result<()> {
     let Some(services) = root.get("services").and_then(Node::map) else { return Ok(()) };
     if !services.values().any(|entry| entry.node.get("extends").is_some()) {
         return Ok(());
@@ -41,7 +46,7 @@ fn resolve_service<'l>(
     asked_at: &Position,
     file: &Path,
     loader: &mut Loader<'l>,
-    open: Open<'_, 'l>,
+    open: FileOpener<'_, 'l>,
     chain: &mut Vec<(PathBuf, String)>,
 ) -> Result<Node> {
     let here = (file.to_owned(), name.to_owned());
@@ -75,7 +80,7 @@ fn resolve_service<'l>(
         resolve_service(services, &target, &extends.key_at, &path, loader, open, chain)?
     };
     chain.pop();
-    loader.copied += count(&base);
+    loader.copied += count_nodes(&base);
     if loader.copied > COPIED_VALUES_MAX {
         let message = format!("extends copies more than {COPIED_VALUES_MAX} values");
         return Err(Error::at(&extends.key_at, message));
@@ -83,6 +88,7 @@ fn resolve_service<'l>(
     merge_service(base, node)
 }
 
-fn count(node: &Node) -> usize {
-    1 + node.items().iter().map(count).sum::<usize>() + node.entries().map(|(_, child)| count(child)).sum::<usize>()
+fn count_nodes(node: &Node) -> usize {
+    1 + node.items().iter().map(count_nodes).sum::<usize>()
+        + node.entries().map(|(_, child)| count_nodes(child)).sum::<usize>()
 }

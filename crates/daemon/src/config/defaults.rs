@@ -1,7 +1,7 @@
 //! Parses the defaults for containers and networks in dockerd's formats: `name=value` on the command line, JSON in the
 //! file.
 
-use crate::options::Values;
+use crate::options::OptionValues;
 use anyhow::{Context, Result, ensure};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::Deserialize;
@@ -35,7 +35,7 @@ const LIMITS: [&str; 15] = [
 const BRIDGE: &str = "docker0";
 
 /// Reads the container and network defaults, and adds a warning for each unsupported setting.
-pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaults> {
+pub(super) fn read(values: &OptionValues, warnings: &mut Vec<String>) -> Result<Defaults> {
     let text = |name: &str| values.get(name).and_then(|given| given.last()).map(String::as_str);
     let list = |name: &str| values.get(name).map(Vec::as_slice).unwrap_or_default();
     let is = |name: &str, usual: bool| text(name).map_or(usual, |value| value == "true");
@@ -53,11 +53,12 @@ pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaul
             None => usual.publish_address,
         },
         mtu: number("mtu")?.filter(|mtu| *mtu != 0).unwrap_or(usual.mtu),
-        range: subnet("fixed-cidr", text("fixed-cidr"), IpNet::V4(Ipv4Net::default()))?.map(|range| range.trunc()),
+        range: parse_subnet("fixed-cidr", text("fixed-cidr"), IpNet::V4(Ipv4Net::default()))?
+            .map(|range| range.trunc()),
         ipv6: is("ipv6", usual.ipv6),
-        ipv6_address: match subnet("bip6", text("bip6"), IpNet::V6(Ipv6Net::default()))? {
+        ipv6_address: match parse_subnet("bip6", text("bip6"), IpNet::V6(Ipv6Net::default()))? {
             Some(address) => Some(address),
-            None => subnet("fixed-cidr-v6", text("fixed-cidr-v6"), IpNet::V6(Ipv6Net::default()))?,
+            None => parse_subnet("fixed-cidr-v6", text("fixed-cidr-v6"), IpNet::V6(Ipv6Net::default()))?,
         },
     };
     let relays_ports = !(is("iptables", true) && is("ip6tables", true));
@@ -73,16 +74,16 @@ pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaul
         init: is("init", false),
         shm_size: text("default-shm-size").map(parse_size).transpose()?.unwrap_or(0).unsigned_abs(),
         ulimits: list("default-ulimit").iter().map(|text| parse_limit(text)).collect::<Result<_>>()?,
-        log: log(text("log-driver"), list("log-opt"), warnings)?,
+        log: parse_log_config(text("log-driver"), list("log-opt"), warnings)?,
         cgroupns_mode: parse_choice("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
         ipc_mode: parse_choice("default-ipc-mode", text("default-ipc-mode"), &["private", "shareable"])?,
-        seccomp_profile: text("seccomp-profile").map(seccomp_profile).transpose()?.unwrap_or_default(),
+        seccomp_profile: text("seccomp-profile").map(load_seccomp_profile).transpose()?.unwrap_or_default(),
         // The daemon sets this later, because it may have to reserve an ID range.
         users: None,
-        host_gateways: list("host-gateway-ip").iter().map(|text| host_gateway(text)).collect::<Result<_>>()?,
+        host_gateways: list("host-gateway-ip").iter().map(|text| parse_host_gateway(text)).collect::<Result<_>>()?,
         device_folders: list("cdi-spec-dir").iter().filter(|text| !text.is_empty()).map(PathBuf::from).collect(),
         address_pools: list("default-address-pool").iter().map(|text| parse_pool(text)).collect::<Result<_>>()?,
-        network_options: network_options(list("default-network-opt"), warnings)?,
+        network_options: parse_network_options(list("default-network-opt"), warnings)?,
         bridge,
         leaves_forwarding: !is("ip-forward", true),
         forwards_all: is("ip-forward-no-drop", false),
@@ -91,7 +92,7 @@ pub(super) fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Defaul
 }
 
 /// Parses a subnet, which must have the same address family as `like`.
-fn subnet(option: &str, text: Option<&str>, like: IpNet) -> Result<Option<IpNet>> {
+fn parse_subnet(option: &str, text: Option<&str>, like: IpNet) -> Result<Option<IpNet>> {
     let family = if like.addr().is_ipv4() { "IPv4" } else { "IPv6" };
     let malformed = |text: &str| format!("invalid {option} \"{text}\": want an {family} subnet");
     let parse = |text: &str| -> Result<IpNet> {
@@ -108,12 +109,12 @@ fn parse_choice(option: &str, text: Option<&str>, known: &[&str]) -> Result<Stri
     Ok(text.to_owned())
 }
 
-fn host_gateway(text: &str) -> Result<IpAddr> {
+fn parse_host_gateway(text: &str) -> Result<IpAddr> {
     text.parse().with_context(|| format!("invalid host-gateway-ip \"{text}\": it is no address"))
 }
 
 /// Loads the default seccomp profile. `text` is `builtin`, `unconfined` or a file path.
-fn seccomp_profile(text: &str) -> Result<String> {
+fn load_seccomp_profile(text: &str) -> Result<String> {
     match text {
         "" | "builtin" => Ok(String::new()),
         "unconfined" => Ok(text.to_owned()),
@@ -126,7 +127,7 @@ fn seccomp_profile(text: &str) -> Result<String> {
     }
 }
 
-fn log(driver: Option<&str>, options: &[String], warnings: &mut Vec<String>) -> Result<LogConfig> {
+fn parse_log_config(driver: Option<&str>, options: &[String], warnings: &mut Vec<String>) -> Result<LogConfig> {
     let usual = LogConfig::default();
     let driver = driver.filter(|driver| !driver.is_empty()).unwrap_or(&usual.driver);
     if !LOG_DRIVERS.contains(&driver) {
@@ -134,15 +135,15 @@ fn log(driver: Option<&str>, options: &[String], warnings: &mut Vec<String>) -> 
             .push(format!("--log-driver {driver} is not supported yet and has no effect: {} is used", usual.driver));
         return Ok(usual);
     }
-    let options = options.iter().map(|text| pair(text, "log-opt")).collect::<Result<_>>()?;
+    let options = options.iter().map(|text| parse_key_value(text, "log-opt")).collect::<Result<_>>()?;
     Ok(LogConfig { driver: driver.to_owned(), options, unknown: Unknown::NONE })
 }
 
 /// Parses default network options of the form `bridge=KEY=VALUE` or `bridge={"KEY": "VALUE"}`.
-fn network_options(given: &[String], warnings: &mut Vec<String>) -> Result<BTreeMap<String, String>> {
+fn parse_network_options(given: &[String], warnings: &mut Vec<String>) -> Result<BTreeMap<String, String>> {
     let mut options = BTreeMap::new();
     for text in given {
-        let (driver, option) = pair(text, "default-network-opt")?;
+        let (driver, option) = parse_key_value(text, "default-network-opt")?;
         if driver != "bridge" {
             warnings
                 .push(format!("--default-network-opt for the driver {driver} is not supported yet and has no effect"));
@@ -151,13 +152,13 @@ fn network_options(given: &[String], warnings: &mut Vec<String>) -> Result<BTree
                 serde_json::from_str(&option).with_context(|| format!("invalid default-network-opt \"{text}\""))?;
             options.extend(map);
         } else {
-            options.extend([pair(&option, "default-network-opt")?]);
+            options.extend([parse_key_value(&option, "default-network-opt")?]);
         }
     }
     Ok(options)
 }
 
-fn pair(text: &str, option: &str) -> Result<(String, String)> {
+fn parse_key_value(text: &str, option: &str) -> Result<(String, String)> {
     let (key, value) = text.split_once('=').with_context(|| format!("invalid {option} \"{text}\": want NAME=VALUE"))?;
     Ok((key.to_owned(), value.to_owned()))
 }
@@ -196,7 +197,7 @@ fn parse_limit(text: &str) -> Result<Ulimit> {
         soft: i64,
         hard: i64,
     }
-    let (name, value) = pair(text, "default-ulimit")?;
+    let (name, value) = parse_key_value(text, "default-ulimit")?;
     ensure!(LIMITS.contains(&name.as_str()), "invalid default-ulimit \"{text}\": there is no limit {name}");
     let limit = if value.starts_with('{') { serde_json::from_str(&value)? } else { skep_cli::parse_ulimit(text)? };
     let Limit { soft, hard } = serde_json::from_value(limit)?;

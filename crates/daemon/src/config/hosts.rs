@@ -1,7 +1,7 @@
 //! Configuration of the API's listen addresses and of client authentication.
 
 use super::absolute;
-use crate::options::Values;
+use crate::options::OptionValues;
 use anyhow::{Context, Result, bail, ensure};
 use rustls::ServerConfig;
 use skep_tls::TlsIdentity;
@@ -32,11 +32,11 @@ pub(crate) struct Tls {
 }
 
 /// Reads the listen addresses and the TLS settings for TCP listeners.
-pub(super) fn read(values: &Values, exec_root: &Path) -> Result<(Vec<Host>, Option<Tls>)> {
+pub(super) fn read(values: &OptionValues, exec_root: &Path) -> Result<(Vec<Host>, Option<Tls>)> {
     let tls = read_tls(values)?;
     let hosts = match values.get("host") {
         Some(hosts) if !hosts.is_empty() => {
-            hosts.iter().map(|host| parse(host, exec_root, tls.as_ref())).collect::<Result<_>>()?
+            hosts.iter().map(|host| parse_host(host, exec_root, tls.as_ref())).collect::<Result<_>>()?
         }
         Some(_) | None => vec![Host::Unix(exec_root.join("skep.sock"))],
     };
@@ -44,7 +44,7 @@ pub(super) fn read(values: &Values, exec_root: &Path) -> Result<(Vec<Host>, Opti
 }
 
 /// Reads the TLS options. As in dockerd, clients must present a certificate unless `tlsverify` is false.
-fn read_tls(values: &Values) -> Result<Option<Tls>> {
+fn read_tls(values: &OptionValues) -> Result<Option<Tls>> {
     let text = |name: &str| values.get(name).and_then(|given| given.last()).map(String::as_str);
     let names_files = ["tlscacert", "tlscert", "tlskey"].into_iter().any(|name| text(name).is_some());
     let is_wanted = text("tls") == Some("true") || text("tlsverify") == Some("true");
@@ -67,7 +67,7 @@ fn read_tls(values: &Values) -> Result<Option<Tls>> {
 
 /// Parses a `--host` value. API access is equivalent to root on this host, so a non-loopback TCP address requires
 /// client certificates.
-fn parse(text: &str, exec_root: &Path, tls: Option<&Tls>) -> Result<Host> {
+fn parse_host(text: &str, exec_root: &Path, tls: Option<&Tls>) -> Result<Host> {
     let Some((scheme, rest)) = text.split_once("://") else {
         bail!("unable to parse host {text}: want unix://PATH, tcp://ADDRESS:PORT or fd://")
     };
@@ -76,7 +76,7 @@ fn parse(text: &str, exec_root: &Path, tls: Option<&Tls>) -> Result<Host> {
         "unix" => Ok(Host::Unix(absolute("host", rest)?)),
         "fd" => Ok(Host::Systemd(rest.trim_matches('*').to_owned())),
         "tcp" => {
-            let address = resolve(rest, if tls.is_some() { TLS_PORT } else { PORT })
+            let address = resolve_address(rest, if tls.is_some() { TLS_PORT } else { PORT })
                 .with_context(|| format!("unable to parse host {text}: want tcp://ADDRESS:PORT"))?;
             let is_guarded = tls.is_some_and(|tls| tls.checks_clients);
             ensure!(
@@ -91,7 +91,7 @@ fn parse(text: &str, exec_root: &Path, tls: Option<&Tls>) -> Result<Host> {
 }
 
 /// Parses `ADDRESS:PORT`, where either part may be missing, and resolves a host name.
-fn resolve(text: &str, port: u16) -> Result<SocketAddr> {
+fn resolve_address(text: &str, port: u16) -> Result<SocketAddr> {
     let text = text.trim_end_matches('/');
     if let Ok(address) = text.parse() {
         return Ok(address);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 const ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
-pub(super) fn allowed(given: &[String]) -> Result<BTreeSet<String>> {
+pub(super) fn parse_allowed_grants(given: &[String]) -> Result<BTreeSet<String>> {
     let words: BTreeSet<String> =
         given.iter().flat_map(|text| text.split(',')).map(|word| word.trim().to_owned()).collect();
     for word in &words {
@@ -21,12 +21,12 @@ pub(super) fn allowed(given: &[String]) -> Result<BTreeSet<String>> {
     Ok(words)
 }
 
-pub(super) fn percentage(text: &str) -> Result<u8> {
+pub(super) fn parse_percentage(text: &str) -> Result<u8> {
     let percent = text.trim_end_matches('%').trim().parse().ok().filter(|percent| (1..100).contains(percent));
     percent.with_context(|| format!("invalid prune-images-at {text:?}: want a percentage from 1 to 99"))
 }
 
-pub(super) fn acme<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<AcmeSettings> {
+pub(super) fn parse_acme_settings<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<AcmeSettings> {
     let directory = text("acme-directory").unwrap_or(ACME_DIRECTORY).to_owned();
     ensure!(
         directory.starts_with("https://"),

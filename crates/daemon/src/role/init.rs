@@ -1,9 +1,9 @@
 //! `swarm init`: creates a new swarm, restores one from a backup, or forces a new cluster with only this manager.
 
-use super::rules::{ALREADY_IN_SWARM, LOCKED, check_init, not_ready};
-use super::{Participant, Shared, State, on_runtime};
+use super::preconditions::{ALREADY_IN_SWARM, LOCKED, check_init, not_ready_error};
+use super::{Participant, RolesInner, State, run_on_runtime};
 use crate::address;
-use crate::facts;
+use crate::host_info;
 use crate::swarm_settings::{AddressFlags, SwarmSettings};
 use skep_api::backend::InitRequest;
 use skep_identity::Identity;
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Time that `swarm init` waits for the node's own agent session.
 const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Shared {
+impl RolesInner {
     pub(crate) async fn init_swarm(&self, request: InitRequest) -> Result<NodeId> {
         let participant = match self.state() {
             State::Outside => self.init_new_swarm(request).await?,
@@ -38,7 +38,7 @@ impl Shared {
 
     async fn init_new_swarm(&self, request: InitRequest) -> Result<Arc<Participant>> {
         check_init(&request)?;
-        let settings = self.founding(&request)?;
+        let settings = self.first_manager_settings(&request)?;
         self.set(State::Pending);
         let founded = self.try_init(request, settings).await;
         self.record_outcome(&founded)?;
@@ -55,7 +55,7 @@ impl Shared {
             data_path_port: request.data_path_port,
             data_path_address: settings.data_path_addr.clone(),
             availability: request.availability,
-            description: facts::node_description(system, &[]).await,
+            description: host_info::node_description(system, &[]).await,
         };
         let config = self.manager_config(&settings);
         let founding = async move {
@@ -64,7 +64,7 @@ impl Shared {
                 None => Manager::bootstrap(config, init).await,
             }
         };
-        let manager = on_runtime(&self.deps.manager_runtime, founding).await?;
+        let manager = run_on_runtime(&self.deps.manager_runtime, founding).await?;
         let identity = manager.identity().clone();
         self.start_roles(settings, identity, Some(manager)).await
     }
@@ -73,7 +73,7 @@ impl Shared {
     /// this manager is down, for example because the host's address has changed.
     async fn reinit_swarm(&self, former: &Participant, request: &InitRequest) -> Result<Arc<Participant>> {
         let settings = self.reinit_settings(&former.settings, request)?;
-        let Some(parts) = former.parts.lock().await.take() else { return Err(not_ready()) };
+        let Some(parts) = former.parts.lock().await.take() else { return Err(not_ready_error()) };
         self.set(State::Pending);
         let identity = parts.identity.clone();
         parts.shutdown().await;
@@ -93,7 +93,7 @@ impl Shared {
 
     async fn start_sole_manager(&self, settings: &SwarmSettings, identity: &Identity) -> Result<Manager> {
         let alone = Manager::force_new_cluster(self.manager_config(settings), identity.clone());
-        let manager = on_runtime(&self.deps.manager_runtime, alone).await?;
+        let manager = run_on_runtime(&self.deps.manager_runtime, alone).await?;
         match self.deps.store.save(settings) {
             Ok(()) => Ok(manager),
             Err(error) => {
@@ -111,22 +111,22 @@ impl Shared {
             && address::is_default_listen(&request.listen_addr)
             && !present.advertise_addr.is_empty();
         if !is_kept {
-            return self.founding(request);
+            return self.first_manager_settings(request);
         }
-        let data_path = address::data_path(&request.data_path_addr, &address::interfaces())?;
+        let data_path = address::parse_data_path_address(&request.data_path_addr, &address::interfaces())?;
         let data_path_addr = data_path.map_or_else(|| present.data_path_addr.clone(), |ip| ip.to_string());
         Ok(SwarmSettings { data_path_addr, managers: Vec::new(), moved_from: None, ..present.clone() })
     }
 
     /// Resolves the addresses of a new swarm's first manager.
-    fn founding(&self, request: &InitRequest) -> Result<SwarmSettings> {
+    fn first_manager_settings(&self, request: &InitRequest) -> Result<SwarmSettings> {
         let interfaces = address::interfaces();
         let ours = self.own_subnets();
         let default = &self.deps.default_advertise_addr;
-        let listen = address::listen(&request.listen_addr, &interfaces)?;
+        let listen = address::parse_listen_address(&request.listen_addr, &interfaces)?;
         let advertise = address::advertise(&request.advertise_addr, default, listen, &interfaces, &ours)?;
-        address::check_local(listen, advertise, &interfaces, &ours)?;
-        let data_path = address::data_path(&request.data_path_addr, &interfaces)?.unwrap_or(advertise.ip);
+        address::check_local_address(listen, advertise, &interfaces, &ours)?;
+        let data_path = address::parse_data_path_address(&request.data_path_addr, &interfaces)?.unwrap_or(advertise.ip);
         Ok(SwarmSettings {
             listen_addr: SocketAddr::new(listen.ip, listen.port),
             advertise_addr: advertise.to_string(),

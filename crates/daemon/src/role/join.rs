@@ -1,7 +1,7 @@
 //! `swarm join`: obtains a certificate first. The remaining steps may finish in the background.
 
-use super::rules::{ALREADY_IN_SWARM, JOIN_TIMEOUT};
-use super::{Participant, Shared, State};
+use super::preconditions::{ALREADY_IN_SWARM, JOIN_TIMEOUT};
+use super::{Participant, RolesInner, State};
 use crate::address::{self, Interface, source_address_towards};
 use crate::swarm_settings::{AddressFlags, SwarmSettings};
 use skep_api::backend::JoinRequest;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Time that a join request waits. A slower join continues in the background.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(20);
 
-impl Shared {
+impl RolesInner {
     pub(crate) async fn join(&self, request: JoinRequest) -> Result<()> {
         if !matches!(self.state(), State::Outside) {
             return Err(Error::unavailable(ALREADY_IN_SWARM));
@@ -43,10 +43,10 @@ impl Shared {
     async fn join_settings(&self, request: &JoinRequest) -> Result<SwarmSettings> {
         let interfaces = address::interfaces();
         let managers: Vec<String> =
-            request.remote_addrs.iter().map(|text| address::remote(text)).collect::<Result<_>>()?;
-        let listen = address::listen(&request.listen_addr, &interfaces)?;
+            request.remote_addrs.iter().map(|text| address::normalize_manager_address(text)).collect::<Result<_>>()?;
+        let listen = address::parse_listen_address(&request.listen_addr, &interfaces)?;
         let advertise = self.advertise_to(&request.advertise_addr, &managers, listen, &interfaces).await?;
-        let data_path = address::data_path(&request.data_path_addr, &interfaces)?;
+        let data_path = address::parse_data_path_address(&request.data_path_addr, &interfaces)?;
         let data_path = data_path.or_else(|| advertise.map(|endpoint| endpoint.ip));
         Ok(SwarmSettings {
             listen_addr: SocketAddr::new(listen.ip, listen.port),

@@ -1,20 +1,20 @@
 //! `swarm unlock`: unlocks a locked manager with its key.
 
-use super::rules::{not_in_swarm_error, not_ready, worker};
-use super::{Shared, State};
+use super::preconditions::{not_in_swarm_error, not_manager_error, not_ready_error};
+use super::{RolesInner, State};
 use crate::swarm_settings::SwarmSettings;
 use skep_identity::{IdentityError, UnlockKey};
 use skep_model::{Error, Result};
 
-impl Shared {
+impl RolesInner {
     /// Unlocks the manager and resumes the roles that were waiting for the key.
     pub(crate) async fn unlock(&self, key: &str) -> Result<()> {
         let settings = match self.state() {
             State::Locked(settings) => settings,
             State::Outside => return Err(not_in_swarm_error()),
-            State::Participant(participant) if !participant.is_manager() => return Err(worker()),
+            State::Participant(participant) if !participant.is_manager() => return Err(not_manager_error()),
             State::Participant(_) => return Err(Error::conflict("swarm is not locked")),
-            State::Pending | State::Broken(_) => return Err(not_ready()),
+            State::Pending | State::Broken(_) => return Err(not_ready_error()),
         };
         let key: UnlockKey = key.parse()?;
         let refused = |error: IdentityError| match error {

@@ -4,7 +4,7 @@ use super::cache;
 use super::cache_mounts::{CacheMounts, CacheRecord};
 use crate::build::StepContainers;
 use crate::image::ImageStore;
-use crate::image_usage::{Images, protecting};
+use crate::image_usage::{Images, treat_needed_as_in_use};
 use crate::shared::Shared;
 use crate::tasks::Tasks;
 use skep_model::{Error, Result, Timestamp};
@@ -38,7 +38,7 @@ pub struct PruneOptions {
 
 /// The ids and bytes that a prune removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Pruned {
+pub struct PruneReport {
     pub ids: Vec<String>,
     pub bytes: u64,
 }
@@ -85,7 +85,7 @@ impl Builds {
 }
 
 /// Removes build caches that are not in use. The `needed` images are kept.
-pub(crate) async fn prune(builds: Builds, options: PruneOptions, needed: BTreeSet<String>) -> Result<Pruned> {
+pub(crate) async fn prune(builds: Builds, options: PruneOptions, needed: BTreeSet<String>) -> Result<PruneReport> {
     tokio::task::spawn_blocking(move || {
         let mut pruned = prune_caches(&builds.caches, &options)?;
         if options.all && options.id.is_none() && options.unused_since.is_none() {
@@ -99,8 +99,8 @@ pub(crate) async fn prune(builds: Builds, options: PruneOptions, needed: BTreeSe
     .map_err(join_error)?
 }
 
-fn prune_caches(caches: &CacheMounts, options: &PruneOptions) -> Result<Pruned> {
-    let mut pruned = Pruned::default();
+fn prune_caches(caches: &CacheMounts, options: &PruneOptions) -> Result<PruneReport> {
+    let mut pruned = PruneReport::default();
     for record in select_for_pruning(&caches.list(), options) {
         let removed = caches
             .remove(&record.id)
@@ -131,11 +131,11 @@ fn select_for_pruning<'a>(records: &'a [CacheRecord], options: &PruneOptions) ->
 }
 
 /// Clears the step cache and removes its images that are untagged and unused.
-fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<Pruned> {
+fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<PruneReport> {
     let images = builds.images();
-    let known = cache::forget(images.root()).map_err(Error::from)?;
+    let known = cache::clear_step_cache(images.root()).map_err(Error::from)?;
     let before = images.layer_bytes();
-    let mut pruned = Pruned::default();
+    let mut pruned = PruneReport::default();
     for id in known {
         let Ok(image) = images.resolve(&id) else { continue };
         let is_used = builds.containers().registry().visible().iter().any(|container| container.image_id == image.id);
@@ -145,7 +145,7 @@ fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<Pruned> {
             && !is_used
             && builds
                 .images
-                .remove_with(|images, in_use| images.remove(&id, false, &protecting(needed, in_use)))
+                .remove_with(|images, in_use| images.remove(&id, false, &treat_needed_as_in_use(needed, in_use)))
                 .is_ok()
         {
             pruned.ids.push(id);

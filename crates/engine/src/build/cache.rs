@@ -48,7 +48,7 @@ pub(crate) struct Step<'a> {
 
 impl Cache {
     pub(crate) fn load(directory: &Path) -> Self {
-        let path = file_in(directory);
+        let path = cache_file_path(directory);
         let known = Arc::new(read(&path).entries.into_iter().collect());
         Self { path, known, learned: Vec::new() }
     }
@@ -84,15 +84,15 @@ impl Cache {
 }
 
 /// Clears the step cache and returns the IDs of the images it referenced.
-pub(crate) fn forget(directory: &Path) -> BuildResult<BTreeSet<String>> {
-    let path = file_in(directory);
+pub(crate) fn clear_step_cache(directory: &Path) -> BuildResult<BTreeSet<String>> {
+    let path = cache_file_path(directory);
     let _lock = lock(&path)?;
     let known = read_to_replace(&path)?.entries.into_iter().map(|(_, image)| image).collect();
     write(&path, File::default())?;
     Ok(known)
 }
 
-fn file_in(directory: &Path) -> PathBuf {
+fn cache_file_path(directory: &Path) -> PathBuf {
     directory.join("build-cache.json")
 }
 
@@ -139,7 +139,7 @@ fn read(path: &Path) -> File {
 fn read_to_replace(path: &Path) -> BuildResult<File> {
     let found = read_versioned(path);
     if let Err(error) = &found {
-        let aside = state_file::put_aside(path).map_err(BuildError::io(format!("rename {}", path.display())))?;
+        let aside = state_file::quarantine(path).map_err(BuildError::io(format!("rename {}", path.display())))?;
         tracing::warn!(%error, put_aside = %aside.display(), "builds begin without what earlier ones have learned");
     }
     Ok(found.ok().flatten().unwrap_or_default())

@@ -5,8 +5,8 @@
 //! startup.
 
 use super::error::{BuildError, BuildResult};
-use super::layered;
-use super::parse::Sharing;
+use super::layer_paths;
+use super::parse::CacheSharing;
 use crate::mutex::lock;
 use crate::state_file;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub(crate) struct CacheMountSpec {
     pub(crate) id: String,
     /// The mount target, used only for display.
     pub(crate) target: String,
-    pub(crate) sharing: Sharing,
+    pub(crate) sharing: CacheSharing,
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -57,7 +57,7 @@ pub struct CacheRecord {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Record {
+struct UsageRecord {
     id: String,
     target: String,
     created: Timestamp,
@@ -125,7 +125,7 @@ impl CacheMounts {
 
     /// Whether a step currently holds the lock on this cache.
     pub(crate) fn is_locked(&self, id: &str) -> bool {
-        self.state().locks.get(&name_of(id)).is_some_and(|lock| lock.try_lock().is_err())
+        self.state().locks.get(&cache_dir_name(id)).is_some_and(|lock| lock.try_lock().is_err())
     }
 
     /// Locks the caches with these IDs. Every step takes all its locks at once and in the same order, which prevents
@@ -133,7 +133,7 @@ impl CacheMounts {
     pub(crate) async fn lock(&self, ids: &BTreeSet<String>) -> CacheLocks {
         let mut held = Vec::new();
         for id in ids {
-            let lock = Arc::clone(self.state().locks.entry(name_of(id)).or_default());
+            let lock = Arc::clone(self.state().locks.entry(cache_dir_name(id)).or_default());
             held.push(lock.lock_owned().await);
         }
         CacheLocks(held)
@@ -162,8 +162,8 @@ impl CacheMounts {
         let mut number = 1;
         loop {
             let id = if number == 1 { wish.id.clone() } else { format!("{} #{number}", wish.id) };
-            let name = name_of(&id);
-            if wish.sharing != Sharing::Private || !state.users.contains_key(&name) {
+            let name = cache_dir_name(&id);
+            if wish.sharing != CacheSharing::Private || !state.users.contains_key(&name) {
                 *state.users.entry(name.clone()).or_default() += 1;
                 return (id, name);
             }
@@ -181,14 +181,15 @@ impl CacheMounts {
         let directory = self.root.join(name);
         let failed = || format!("prepare the cache {id}");
         let now = now();
-        let record = Record { id: id.to_owned(), target: wish.target.clone(), created: now, last_used: now, uses: 1 };
+        let record =
+            UsageRecord { id: id.to_owned(), target: wish.target.clone(), created: now, last_used: now, uses: 1 };
         if directory.exists() {
             // A damaged record is replaced.
             let known = read(&directory);
-            let record = known.map_or(record, |known| Record { last_used: now, uses: known.uses + 1, ..known });
+            let record = known.map_or(record, |known| UsageRecord { last_used: now, uses: known.uses + 1, ..known });
             return write(&directory, &record).map_err(BuildError::io(failed()));
         }
-        let new = self.root.join(format!(".new-{}", self.number()));
+        let new = self.root.join(format!(".new-{}", self.next_number()));
         let make = || -> std::io::Result<()> {
             std::fs::create_dir_all(new.join(DATA))?;
             std::fs::set_permissions(&new, Permissions::from_mode(0o700))?;
@@ -197,7 +198,7 @@ impl CacheMounts {
         };
         make().map_err(BuildError::io(failed()))?;
         if let Some((layers, path)) = initial_content {
-            populate(&layers, &path, &new.join(DATA))?;
+            populate_cache(&layers, &path, &new.join(DATA))?;
         }
         write(&new, &record).map_err(BuildError::io(failed()))?;
         match std::fs::rename(&new, &directory) {
@@ -217,7 +218,7 @@ impl CacheMounts {
                 let record = read(&entry.path()).unwrap_or_default();
                 let in_use = self.state().users.contains_key(&name);
                 let size = disk_size(&entry.path());
-                let Record { id, target, created, last_used, uses } = record;
+                let UsageRecord { id, target, created, last_used, uses } = record;
                 let description = format!("cached mount {target} from exec (id {id})");
                 Some(CacheRecord { id: name, description, created, last_used, uses, in_use, size })
             })
@@ -228,7 +229,7 @@ impl CacheMounts {
 
     /// Removes a cache. Returns `false` if a step is using it. Blocking.
     pub(crate) fn remove(&self, name: &str) -> std::io::Result<bool> {
-        let gone = self.root.join(format!(".gone-{}", self.number()));
+        let gone = self.root.join(format!(".gone-{}", self.next_number()));
         {
             // Holding the lock stops steps from starting to use the cache.
             let state = self.state();
@@ -241,7 +242,7 @@ impl CacheMounts {
         Ok(true)
     }
 
-    fn number(&self) -> u64 {
+    fn next_number(&self) -> u64 {
         let mut state = self.state();
         state.made += 1;
         state.made
@@ -253,33 +254,33 @@ impl CacheMounts {
     }
 }
 
-fn name_of(id: &str) -> String {
+fn cache_dir_name(id: &str) -> String {
     let mut name = hex::encode(Sha256::digest(id));
     name.truncate(NAME_LENGTH);
     name
 }
 
 /// Fills a new cache with the directory `path` of an image's layers.
-fn populate(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()> {
-    let layered::LayeredPath::Directories(lower) = layered::find(layers, path)? else {
+fn populate_cache(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()> {
+    let layer_paths::LayeredPath::Directories(lower) = layer_paths::find(layers, path)? else {
         return Err(BuildError::Instruction(format!("a cache cannot begin with a file: {path}")));
     };
     if lower.is_empty() {
         return Ok(());
     }
-    layered::copy(&lower, data)
+    layer_paths::copy(&lower, data)
 }
 
 /// Reads a cache's usage record. Returns `None` if it is unreadable, since it holds only statistics.
-fn read(directory: &Path) -> Option<Record> {
+fn read(directory: &Path) -> Option<UsageRecord> {
     let found = state_file::read(&directory.join(RECORD_FILE));
     found.inspect_err(|error| tracing::warn!(%error, "it is not known how a build cache was used")).ok().flatten()
 }
 
-fn write(directory: &Path, record: &Record) -> std::io::Result<()> {
+fn write(directory: &Path, record: &UsageRecord) -> std::io::Result<()> {
     let path = directory.join(RECORD_FILE);
-    if state_file::read::<Record>(&path).is_err() {
-        state_file::put_aside(&path)?;
+    if state_file::read::<UsageRecord>(&path).is_err() {
+        state_file::quarantine(&path)?;
     }
     // Several steps may use the cache concurrently.
     static WRITER: Mutex<()> = Mutex::new(());
@@ -297,7 +298,7 @@ pub(crate) fn disk_size(directory: &Path) -> u64 {
 mod tests {
     use super::*;
 
-    fn wish(id: &str, sharing: Sharing) -> CacheMountSpec {
+    fn wish(id: &str, sharing: CacheSharing) -> CacheMountSpec {
         CacheMountSpec { id: id.into(), target: "/c".into(), sharing, mode: 0o750, uid: 5, gid: 6 }
     }
 
@@ -310,17 +311,17 @@ mod tests {
     #[tokio::test]
     async fn a_cache_keeps_what_is_in_it_and_is_shared() {
         let (dir, caches) = caches();
-        let first = caches.take(wish("a", Sharing::Shared), None).await.unwrap();
+        let first = caches.take(wish("a", CacheSharing::Shared), None).await.unwrap();
         std::fs::write(first.path().join("x"), "1").unwrap();
         let metadata = first.path().metadata().unwrap();
         assert_eq!((metadata.uid(), metadata.gid(), metadata.mode() & 0o7777), (5, 6, 0o750));
-        let second = caches.take(wish("a", Sharing::Shared), None).await.unwrap();
+        let second = caches.take(wish("a", CacheSharing::Shared), None).await.unwrap();
         assert_eq!(first.path(), second.path());
         drop((first, second));
         std::fs::create_dir(dir.path().join("cache/.new-7")).unwrap();
         let again = Arc::new(CacheMounts::open(dir.path().join("cache")));
         assert!(!dir.path().join("cache/.new-7").exists());
-        let third = again.take(wish("a", Sharing::Shared), None).await.unwrap();
+        let third = again.take(wish("a", CacheSharing::Shared), None).await.unwrap();
         assert_eq!(std::fs::read_to_string(third.path().join("x")).unwrap(), "1");
         let records = again.list();
         assert_eq!((records.len(), records[0].uses, records[0].in_use), (1, 3, true));
@@ -329,14 +330,14 @@ mod tests {
     #[tokio::test]
     async fn a_damaged_record_costs_nothing_of_the_cache() {
         let (dir, caches) = caches();
-        let first = caches.take(wish("a", Sharing::Shared), None).await.unwrap();
+        let first = caches.take(wish("a", CacheSharing::Shared), None).await.unwrap();
         std::fs::write(first.path().join("x"), "1").unwrap();
         let record = first.path().parent().unwrap().join(RECORD_FILE);
         drop(first);
         std::fs::write(&record, "{\"id\":").unwrap();
         let again = Arc::new(CacheMounts::open(dir.path().join("cache")));
         assert_eq!(again.list().len(), 1, "it can be pruned");
-        let second = again.take(wish("a", Sharing::Shared), None).await.unwrap();
+        let second = again.take(wish("a", CacheSharing::Shared), None).await.unwrap();
         assert_eq!(std::fs::read_to_string(second.path().join("x")).unwrap(), "1");
         assert_eq!(again.list()[0].uses, 1);
         assert_eq!(std::fs::read_to_string(record.with_extension("json.damaged")).unwrap(), "{\"id\":");
@@ -345,8 +346,8 @@ mod tests {
     #[tokio::test]
     async fn private_ones_are_told_apart_and_locked_ones_wait() {
         let (_dir, caches) = caches();
-        let first = caches.take(wish("p", Sharing::Private), None).await.unwrap();
-        let second = caches.take(wish("p", Sharing::Private), None).await.unwrap();
+        let first = caches.take(wish("p", CacheSharing::Private), None).await.unwrap();
+        let second = caches.take(wish("p", CacheSharing::Private), None).await.unwrap();
         assert_ne!(first.path(), second.path());
         let ids = |ids: &[&str]| ids.iter().map(|&id| id.to_owned()).collect::<BTreeSet<_>>();
         let one = ids(&["l"]);
@@ -363,7 +364,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_used_cannot_be_removed() {
         let (_dir, caches) = caches();
-        let used = caches.take(wish("a", Sharing::Shared), None).await.unwrap();
+        let used = caches.take(wish("a", CacheSharing::Shared), None).await.unwrap();
         let name = caches.list()[0].id.clone();
         assert!(!caches.remove(&name).unwrap());
         drop(used);
@@ -378,7 +379,7 @@ mod tests {
         std::fs::create_dir_all(layer.join("sub")).unwrap();
         std::fs::write(layer.join("sub/x"), "from").unwrap();
         let initial_content = Some((vec![layer], "/sub".to_owned()));
-        let cache = caches.take(wish("a", Sharing::Shared), initial_content).await.unwrap();
+        let cache = caches.take(wish("a", CacheSharing::Shared), initial_content).await.unwrap();
         assert_eq!(std::fs::read_to_string(cache.path().join("x")).unwrap(), "from");
     }
 }

@@ -91,20 +91,20 @@ pub fn check(
 ) -> LintResult {
     let given = arguments.get(SETTINGS_ARGUMENT).and_then(Option::as_deref);
     let settings = given.or_else(|| check_directive(text)).unwrap_or_default();
-    let mut found = Findings::default();
+    let mut found = LintWarnings::default();
     let error = match parse::lines(text).and_then(|lines| Ok((lines, parse::parse(text, "Dockerfile")?))) {
         Ok(((lines, _), dockerfile)) => {
             found.lines(&lines);
-            found.bases(&dockerfile);
-            found.stages(&dockerfile, variables);
+            found.check_base_images(&dockerfile);
+            found.check_stages(&dockerfile, variables);
             None
         }
         Err(error) => Some((error.to_string(), error.line())),
     };
     let mut warnings = found.0;
-    warnings.retain(|warning| !setting(settings, "skip").any(|rule| rule == "all" || rule == warning.rule));
+    warnings.retain(|warning| !directive_values(settings, "skip").any(|rule| rule == "all" || rule == warning.rule));
     warnings.sort_by_key(|warning| warning.line);
-    LintResult { warnings, error, is_strict: setting(settings, "error").any(|value| value == "true") }
+    LintResult { warnings, error, is_strict: directive_values(settings, "error").any(|value| value == "true") }
 }
 
 /// Returns the value of a leading `# check=...` directive, such as `skip=A,B;error=true`.
@@ -113,15 +113,15 @@ fn check_directive(text: &str) -> Option<&str> {
     top.find_map(|line| line.strip_prefix("check="))
 }
 
-fn setting<'a>(settings: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+fn directive_values<'a>(settings: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = settings.split(';').filter_map(|setting| setting.trim().split_once('='));
     pairs.filter(move |(key, _)| *key == name).flat_map(|(_, values)| values.split(',')).map(str::trim)
 }
 
 #[derive(Default)]
-struct Findings(Vec<Warning>);
+struct LintWarnings(Vec<Warning>);
 
-impl Findings {
+impl LintWarnings {
     fn add(&mut self, line: usize, rule: &'static str, description: &'static str, detail: String) {
         self.0.push(Warning { rule, description, detail, line });
     }
@@ -173,7 +173,7 @@ impl Findings {
     }
 
     /// Checks the base of each `FROM`.
-    fn bases(&mut self, dockerfile: &Dockerfile) {
+    fn check_base_images(&mut self, dockerfile: &Dockerfile) {
         let mut args = BuildArgs::new(&std::collections::BTreeMap::new(), "");
         for step in &dockerfile.global_args {
             if let Instruction::Arg(pairs) = &step.instruction {
@@ -201,7 +201,7 @@ impl Findings {
                     format!("Default value for ARG {} results in empty or invalid base image name", stage.image),
                 );
             }
-            self.platform(stage);
+            self.check_platform(stage);
             if let Some(name) = stage.name.as_deref().filter(|name| RESERVED_NAMES.contains(name)) {
                 self.add(
                     line,
@@ -213,7 +213,7 @@ impl Findings {
         }
     }
 
-    fn platform(&mut self, stage: &Stage) {
+    fn check_platform(&mut self, stage: &Stage) {
         let Some(platform) = stage.platform.as_deref() else { return };
         if matches!(platform, "$TARGETPLATFORM" | "${TARGETPLATFORM}") {
             self.add(
@@ -237,25 +237,25 @@ impl Findings {
         }
     }
 
-    fn stages(&mut self, dockerfile: &Dockerfile, variables: &dyn Fn(&str) -> Option<Vec<String>>) {
+    fn check_stages(&mut self, dockerfile: &Dockerfile, variables: &dyn Fn(&str) -> Option<Vec<String>>) {
         let mut ends: Vec<StageState> = Vec::new();
         for (index, stage) in dockerfile.stages.iter().enumerate() {
-            let parent = super::stages::by_name(&dockerfile.stages, index, &stage.image);
+            let parent = super::stages::find_by_name(&dockerfile.stages, index, &stage.image);
             let mut known = match parent {
                 Some(parent) => ends[parent].clone(),
                 None if stage.image == SCRATCH => StageState { names: Some(BTreeSet::new()), ..StageState::default() },
                 None => {
                     let names = variables(&stage.image);
-                    let names = names.map(|names| names.iter().map(|entry| name_of(entry)).collect());
+                    let names = names.map(|names| names.iter().map(|entry| variable_name(entry)).collect());
                     StageState { names, ..StageState::default() }
                 }
             };
-            self.stage(stage, dockerfile.escape, &mut known);
+            self.check_stage(stage, dockerfile.escape, &mut known);
             ends.push(known);
         }
     }
 
-    fn stage(&mut self, stage: &Stage, escape: char, known: &mut StageState) {
+    fn check_stage(&mut self, stage: &Stage, escape: char, known: &mut StageState) {
         let mut last: [Option<usize>; 3] = [None; 3];
         let mut arguments: BTreeSet<String> = BTreeSet::new();
         for step in &stage.steps {
@@ -271,11 +271,11 @@ impl Findings {
             }
             let once = match &step.instruction {
                 Instruction::Cmd(command) => {
-                    self.shell_form(step, "CMD", command, known.has_shell);
+                    self.check_shell_form(step, "CMD", command, known.has_shell);
                     Some((0, "CMD"))
                 }
                 Instruction::Entrypoint(command) => {
-                    self.shell_form(step, "ENTRYPOINT", command, known.has_shell);
+                    self.check_shell_form(step, "ENTRYPOINT", command, known.has_shell);
                     Some((1, "ENTRYPOINT"))
                 }
                 Instruction::Healthcheck(_) => Some((2, "HEALTHCHECK")),
@@ -309,23 +309,23 @@ impl Findings {
                     format!("Relative workdir \"{path}\" can have unexpected results if the base image changes"),
                 ),
                 Instruction::Env(pairs) => {
-                    self.secrets(step, "ENV", pairs.iter().map(|(name, _)| name));
-                    self.legacy(step, "ENV");
+                    self.check_secret_names(step, "ENV", pairs.iter().map(|(name, _)| name));
+                    self.check_legacy_syntax(step, "ENV");
                     if let Some(names) = &mut known.names {
                         names.extend(pairs.iter().map(|(name, _)| name.clone()));
                     }
                 }
                 Instruction::Arg(pairs) => {
-                    self.secrets(step, "ARG", pairs.iter().map(|(name, _)| name));
+                    self.check_secret_names(step, "ARG", pairs.iter().map(|(name, _)| name));
                     arguments.extend(pairs.iter().map(|(name, _)| name.clone()));
                 }
-                Instruction::Label(_) => self.legacy(step, "LABEL"),
+                Instruction::Label(_) => self.check_legacy_syntax(step, "LABEL"),
                 _ => {}
             }
         }
     }
 
-    fn shell_form(&mut self, step: &Step, keyword: &str, command: &Command, has_shell: bool) {
+    fn check_shell_form(&mut self, step: &Step, keyword: &str, command: &Command, has_shell: bool) {
         if matches!(command, Command::Shell(_)) && !has_shell {
             self.add(
                 step.line,
@@ -338,7 +338,7 @@ impl Findings {
         }
     }
 
-    fn secrets<'a>(&mut self, step: &Step, keyword: &str, names: impl Iterator<Item = &'a String>) {
+    fn check_secret_names<'a>(&mut self, step: &Step, keyword: &str, names: impl Iterator<Item = &'a String>) {
         for name in names {
             let lower = name.to_lowercase();
             let mut parts = lower.split('_');
@@ -354,7 +354,7 @@ impl Findings {
     }
 
     /// Warns about the legacy `ENV name value` syntax.
-    fn legacy(&mut self, step: &Step, keyword: &str) {
+    fn check_legacy_syntax(&mut self, step: &Step, keyword: &str) {
         if step.text.split_whitespace().nth(1).is_some_and(|first| !first.contains('=')) {
             self.add(
                 step.line,
@@ -375,7 +375,7 @@ struct StageState {
     has_shell: bool,
 }
 
-fn name_of(entry: &str) -> String {
+fn variable_name(entry: &str) -> String {
     entry.split('=').next().unwrap_or_default().to_owned()
 }
 

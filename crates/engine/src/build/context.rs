@@ -2,10 +2,10 @@
 
 use super::copy::SourceTree;
 use super::error::{BuildError, BuildResult};
-use super::limited::LimitedReader;
+use super::limited_reader::LimitedReader;
 use super::parse::DOCKERFILE_BYTES_MAX;
+use crate::dedicated_thread;
 use crate::image::{compress, unpack};
-use crate::own_thread;
 use skep_model::Error;
 use skep_model::ignore::{IGNORE_BYTES_MAX, Ignore};
 use std::io::{self, Read};
@@ -22,7 +22,7 @@ pub(crate) async fn receive(
 ) -> BuildResult<SourceTree> {
     let target = directory.to_owned();
     let mut bridge = SyncIoBridge::new(stream);
-    let unpacking = own_thread::start("build-context", move || {
+    let unpacking = dedicated_thread::start("build-context", move || {
         unpack_all(&mut bridge, &target)?;
         SourceTree::open(&target, true)
     })

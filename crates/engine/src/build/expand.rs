@@ -31,14 +31,14 @@ pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// Expands variables and removes quotes and escapes.
 pub(crate) fn word(text: &str, escape: char, lookup: Lookup<'_>) -> Result<String, ExpandError> {
     let mut expander = Expander::new(text, escape, lookup);
-    expander.until(None)?;
+    expander.expand_until(None)?;
     Ok(expander.out.text)
 }
 
 /// Expands `text` and splits it into words at unquoted whitespace, including whitespace from variables.
 pub(crate) fn words(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Vec<String>, ExpandError> {
     let mut expander = Expander::new(text, escape, lookup);
-    expander.until(None)?;
+    expander.expand_until(None)?;
     expander.out.end_word();
     Ok(expander.out.words)
 }
@@ -48,12 +48,12 @@ pub(crate) fn text(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Strin
     let mut expander = Expander::new(text, escape, lookup);
     while let Some(c) = expander.peek(0) {
         match c {
-            '$' => expander.dollar(true)?,
+            '$' => expander.expand_variable(true)?,
             c if c == escape && matches!(expander.peek(1), Some(next) if next == '$' || next == escape) => {
                 expander.position += 1;
-                expander.literal()?;
+                expander.copy_literal()?;
             }
-            _ => expander.literal()?,
+            _ => expander.copy_literal()?,
         }
     }
     Ok(expander.out.text)
@@ -117,7 +117,7 @@ impl<'a> Expander<'a> {
     }
 
     /// Copies the next character to the output unchanged.
-    fn literal(&mut self) -> Result<(), ExpandError> {
+    fn copy_literal(&mut self) -> Result<(), ExpandError> {
         match self.next() {
             Some(c) => self.out.push(c.encode_utf8(&mut [0; 4]), true),
             None => Ok(()),
@@ -125,19 +125,19 @@ impl<'a> Expander<'a> {
     }
 
     /// Expands up to `stop`, which is consumed, or to the end.
-    fn until(&mut self, stop: Option<char>) -> Result<(), ExpandError> {
+    fn expand_until(&mut self, stop: Option<char>) -> Result<(), ExpandError> {
         while let Some(c) = self.peek(0) {
             match c {
                 c if Some(c) == stop => {
                     self.position += 1;
                     return Ok(());
                 }
-                '\'' => self.single_quoted()?,
-                '"' => self.double_quoted()?,
-                '$' => self.dollar(false)?,
+                '\'' => self.read_single_quoted()?,
+                '"' => self.read_double_quoted()?,
+                '$' => self.expand_variable(false)?,
                 c if c == self.escape => {
                     self.position += 1;
-                    self.literal()?;
+                    self.copy_literal()?;
                 }
                 c => {
                     self.position += 1;
@@ -148,13 +148,13 @@ impl<'a> Expander<'a> {
         if stop.is_some() { Err(ExpandError::MissingBrace) } else { Ok(()) }
     }
 
-    fn single_quoted(&mut self) -> Result<(), ExpandError> {
+    fn read_single_quoted(&mut self) -> Result<(), ExpandError> {
         self.position += 1;
         self.out.push("", true)?;
         loop {
             match self.peek(0) {
                 Some('\'') => break,
-                Some(_) => self.literal()?,
+                Some(_) => self.copy_literal()?,
                 None => return Err(ExpandError::Unterminated("single-quote")),
             }
         }
@@ -162,21 +162,21 @@ impl<'a> Expander<'a> {
         Ok(())
     }
 
-    fn double_quoted(&mut self) -> Result<(), ExpandError> {
+    fn read_double_quoted(&mut self) -> Result<(), ExpandError> {
         self.position += 1;
         self.out.push("", true)?;
         loop {
             match self.peek(0) {
                 Some('"') => break,
-                Some('$') => self.dollar(true)?,
+                Some('$') => self.expand_variable(true)?,
                 Some(c) if c == self.escape => {
                     // Inside double quotes, only `"`, `$` and the escape character can be escaped.
                     if self.peek(1).is_some_and(|next| matches!(next, '"' | '$') || next == self.escape) {
                         self.position += 1;
                     }
-                    self.literal()?;
+                    self.copy_literal()?;
                 }
-                Some(_) => self.literal()?,
+                Some(_) => self.copy_literal()?,
                 None => return Err(ExpandError::Unterminated("double-quote")),
             }
         }
@@ -184,14 +184,14 @@ impl<'a> Expander<'a> {
         Ok(())
     }
 
-    fn dollar(&mut self, quoted: bool) -> Result<(), ExpandError> {
+    fn expand_variable(&mut self, quoted: bool) -> Result<(), ExpandError> {
         self.position += 1;
         if self.peek(0) == Some('{') {
             self.position += 1;
-            let value = self.braces()?;
+            let value = self.expand_braces()?;
             return self.out.push(&value, quoted);
         }
-        let name = self.name();
+        let name = self.read_name();
         if name.is_empty() {
             return self.out.push("$", true);
         }
@@ -200,7 +200,7 @@ impl<'a> Expander<'a> {
     }
 
     /// Consumes a variable name: an identifier, a number or a special parameter such as `@`.
-    fn name(&mut self) -> String {
+    fn read_name(&mut self) -> String {
         let Some(first) = self.peek(0) else { return String::new() };
         if "@*#?-!$".contains(first) {
             self.position += 1;
@@ -220,31 +220,31 @@ impl<'a> Expander<'a> {
     }
 
     /// Expands `${...}`. The opening `${` has already been consumed.
-    fn braces(&mut self) -> Result<String, ExpandError> {
+    fn expand_braces(&mut self) -> Result<String, ExpandError> {
         match self.peek(0) {
             None => return Err(ExpandError::MissingBrace),
             Some('{' | '}' | ':') => return Err(ExpandError::BadSubstitution),
             Some(_) => {}
         }
-        let name = self.name();
+        let name = self.read_name();
         let value = (self.lookup)(&name);
         let Some(operator) = self.next() else { return Err(ExpandError::MissingBrace) };
         match operator {
             '}' => Ok(value.unwrap_or_default()),
             ':' => match self.next() {
                 Some(modifier @ ('-' | '+' | '?')) => {
-                    self.alternative(&name, value.filter(|v| !v.is_empty()), modifier)
+                    self.apply_modifier(&name, value.filter(|v| !v.is_empty()), modifier)
                 }
                 Some(other) => Err(ExpandError::Modifier(format!(":{other}"))),
                 None => Err(ExpandError::MissingBrace),
             },
-            '-' | '+' | '?' => self.alternative(&name, value, operator),
+            '-' | '+' | '?' => self.apply_modifier(&name, value, operator),
             '#' | '%' => {
                 let longest = self.peek(0) == Some(operator);
                 if longest {
                     self.position += 1;
                 }
-                let pattern = self.pattern(None)?;
+                let pattern = self.parse_pattern(None)?;
                 Ok(trim(&value.unwrap_or_default(), &pattern, operator == '#', longest))
             }
             '/' => {
@@ -252,16 +252,16 @@ impl<'a> Expander<'a> {
                 if all {
                     self.position += 1;
                 }
-                let pattern = self.pattern(Some('/'))?;
-                let replacement = self.nested()?;
+                let pattern = self.parse_pattern(Some('/'))?;
+                let replacement = self.expand_nested()?;
                 Ok(replace(&value.unwrap_or_default(), &pattern, &replacement, all))
             }
             other => Err(ExpandError::Modifier(other.to_string())),
         }
     }
 
-    fn alternative(&mut self, name: &str, value: Option<String>, modifier: char) -> Result<String, ExpandError> {
-        let word = self.nested()?;
+    fn apply_modifier(&mut self, name: &str, value: Option<String>, modifier: char) -> Result<String, ExpandError> {
+        let word = self.expand_nested()?;
         match (modifier, value) {
             ('+', Some(_)) => Ok(word),
             ('+', None) => Ok(String::new()),
@@ -275,70 +275,70 @@ impl<'a> Expander<'a> {
     }
 
     /// Expands up to the closing brace and returns the result without adding it to the output.
-    fn nested(&mut self) -> Result<String, ExpandError> {
+    fn expand_nested(&mut self) -> Result<String, ExpandError> {
         if self.depth == DEPTH_MAX {
             return Err(ExpandError::TooDeep);
         }
         self.depth += 1;
         let outer = std::mem::take(&mut self.out);
-        let result = self.until(Some('}'));
+        let result = self.expand_until(Some('}'));
         self.depth -= 1;
         let inner = std::mem::replace(&mut self.out, outer);
         result.map(|()| inner.text)
     }
 
     /// Parses a shell pattern up to the closing brace, or up to `stop`.
-    fn pattern(&mut self, stop: Option<char>) -> Result<Vec<Token>, ExpandError> {
+    fn parse_pattern(&mut self, stop: Option<char>) -> Result<Vec<PatternToken>, ExpandError> {
         let mut tokens = Vec::new();
         loop {
             match self.next().ok_or(ExpandError::MissingBrace)? {
                 c if Some(c) == stop => return Ok(tokens),
                 '}' if stop.is_none() => return Ok(tokens),
                 '}' => return Err(ExpandError::BadSubstitution),
-                '*' => tokens.push(Token::Any),
-                '?' => tokens.push(Token::One),
+                '*' => tokens.push(PatternToken::Any),
+                '?' => tokens.push(PatternToken::One),
                 c if c == self.escape => {
-                    tokens.push(Token::Literal(self.next().ok_or(ExpandError::MissingBrace)?));
+                    tokens.push(PatternToken::Literal(self.next().ok_or(ExpandError::MissingBrace)?));
                 }
                 '$' => {
                     self.position -= 1;
                     let outer = std::mem::take(&mut self.out);
-                    let result = self.dollar(true);
+                    let result = self.expand_variable(true);
                     let inner = std::mem::replace(&mut self.out, outer);
                     result?;
                     tokens.extend(inner.text.chars().map(|c| match c {
-                        '*' => Token::Any,
-                        '?' => Token::One,
-                        c => Token::Literal(c),
+                        '*' => PatternToken::Any,
+                        '?' => PatternToken::One,
+                        c => PatternToken::Literal(c),
                     }));
                 }
-                c => tokens.push(Token::Literal(c)),
+                c => tokens.push(PatternToken::Literal(c)),
             }
         }
     }
 }
 
-enum Token {
+enum PatternToken {
     Literal(char),
     One,
     Any,
 }
 
 /// Returns the lengths, in characters and ascending, of the prefixes of `text` that match the pattern.
-fn prefix_matches(text: &[char], pattern: &[Token]) -> Vec<usize> {
+fn prefix_matches(text: &[char], pattern: &[PatternToken]) -> Vec<usize> {
     let mut reachable = vec![false; text.len() + 1];
     reachable[0] = true;
     for token in pattern {
         let mut next = vec![false; text.len() + 1];
         for (at, _) in reachable.iter().enumerate().filter(|(_, yes)| **yes) {
             match token {
-                Token::Any => {
+                PatternToken::Any => {
                     next[at..].fill(true);
                     break;
                 }
-                Token::One if at < text.len() => next[at + 1] = true,
-                Token::Literal(c) if text.get(at) == Some(c) => next[at + 1] = true,
-                Token::One | Token::Literal(_) => {}
+                PatternToken::One if at < text.len() => next[at + 1] = true,
+                PatternToken::Literal(c) if text.get(at) == Some(c) => next[at + 1] = true,
+                PatternToken::One | PatternToken::Literal(_) => {}
             }
         }
         reachable = next;
@@ -346,7 +346,7 @@ fn prefix_matches(text: &[char], pattern: &[Token]) -> Vec<usize> {
     reachable.iter().enumerate().filter(|(_, yes)| **yes).map(|(end, _)| end).collect()
 }
 
-fn trim(value: &str, pattern: &[Token], at_start: bool, longest: bool) -> String {
+fn trim(value: &str, pattern: &[PatternToken], at_start: bool, longest: bool) -> String {
     let characters: Vec<char> = value.chars().collect();
     let kept = if at_start {
         let ends = prefix_matches(&characters, pattern);
@@ -361,7 +361,7 @@ fn trim(value: &str, pattern: &[Token], at_start: bool, longest: bool) -> String
     kept.iter().collect()
 }
 
-fn replace(value: &str, pattern: &[Token], replacement: &str, all: bool) -> String {
+fn replace(value: &str, pattern: &[PatternToken], replacement: &str, all: bool) -> String {
     if pattern.is_empty() {
         return format!("{replacement}{value}");
     }

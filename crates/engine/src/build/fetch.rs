@@ -22,7 +22,7 @@ pub(crate) const CONTENT: &str = "content";
 
 /// A downloaded file, stored as [`CONTENT`] in a source tree of its own.
 #[derive(Debug)]
-pub(crate) struct Fetched {
+pub(crate) struct DownloadedFile {
     pub(crate) tree: SourceTree,
     /// The last segment of the URL's path; empty if there is none.
     pub(crate) name: String,
@@ -34,7 +34,7 @@ pub(crate) fn is_url(source: &str) -> bool {
 }
 
 /// Creates `directory` and downloads `url` into it. `checksum` is the expected `sha256:` digest of the content.
-pub(crate) async fn fetch(url: &str, directory: &Path, checksum: Option<&str>) -> BuildResult<Fetched> {
+pub(crate) async fn fetch(url: &str, directory: &Path, checksum: Option<&str>) -> BuildResult<DownloadedFile> {
     let failed = |what: String| BuildError::Instruction(format!("ADD failed: {what}"));
     let parsed = url::Url::parse(url).map_err(|error| failed(format!("parse {url:?}: {error}")))?;
     if let Some(checksum) = checksum {
@@ -61,7 +61,7 @@ pub(crate) async fn fetch(url: &str, directory: &Path, checksum: Option<&str>) -
     let tree = tokio::task::spawn_blocking(finish)
         .await
         .map_err(|error| BuildError::io("keep the file of ADD")(std::io::Error::other(error)))??;
-    Ok(Fetched { tree, name })
+    Ok(DownloadedFile { tree, name })
 }
 
 /// Returns the percent-decoded last segment of the URL's path.

@@ -52,42 +52,42 @@ pub(crate) async fn clone(
 ) -> BuildResult<SourceTree> {
     let Repository { remote, reference, directory: wanted } = repository;
     std::fs::create_dir(directory).map_err(BuildError::io("create a directory for ADD"))?;
-    git(directory, &["init", "--quiet", "."]).await?;
+    run_git(directory, &["init", "--quiet", "."]).await?;
     let reference = if reference.is_empty() { "HEAD" } else { reference };
     // A leading dash would be parsed as an option.
     if reference.starts_with('-') || remote.starts_with('-') {
-        return Err(failed(remote, "invalid reference"));
+        return Err(git_error(remote, "invalid reference"));
     }
-    git(directory, &["remote", "add", "origin", remote]).await?;
-    let shallow = git(directory, &["fetch", "--quiet", "--depth=1", "origin", reference]).await;
+    run_git(directory, &["remote", "add", "origin", remote]).await?;
+    let shallow = run_git(directory, &["fetch", "--quiet", "--depth=1", "origin", reference]).await;
     if let Err(error) = shallow {
         // Not every server allows fetching a commit by hash, so fall back to a full fetch.
         let is_commit = reference.len() >= COMMIT_LENGTH_MIN && reference.bytes().all(|b| b.is_ascii_hexdigit());
         if !is_commit {
             return Err(error);
         }
-        git(directory, &["fetch", "--quiet", "--tags", "origin"]).await?;
-        git(directory, &["checkout", "--quiet", "--detach", reference]).await?;
+        run_git(directory, &["fetch", "--quiet", "--tags", "origin"]).await?;
+        run_git(directory, &["checkout", "--quiet", "--detach", reference]).await?;
     } else {
-        git(directory, &["checkout", "--quiet", "--detach", "FETCH_HEAD"]).await?;
+        run_git(directory, &["checkout", "--quiet", "--detach", "FETCH_HEAD"]).await?;
     }
-    let commit = git(directory, &["rev-parse", "HEAD"]).await?;
+    let commit = run_git(directory, &["rev-parse", "HEAD"]).await?;
     if let Some(expected) = checksum
         && !(expected.len() >= COMMIT_LENGTH_MIN && commit.trim().starts_with(expected))
     {
-        return Err(failed(remote, &format!("expected checksum to match {expected}, got {}", commit.trim())));
+        return Err(git_error(remote, &format!("expected checksum to match {expected}, got {}", commit.trim())));
     }
-    git(directory, &["submodule", "--quiet", "update", "--init", "--recursive", "--depth=1"]).await?;
+    run_git(directory, &["submodule", "--quiet", "update", "--init", "--recursive", "--depth=1"]).await?;
     let directory = directory.to_owned();
     let wanted = wanted.clone();
     let remote = remote.clone();
-    let finish = move || finish(&directory, &wanted, keep_git_dir, &remote);
+    let finish = move || finish_checkout(&directory, &wanted, keep_git_dir, &remote);
     tokio::task::spawn_blocking(finish)
         .await
         .map_err(|error| BuildError::io("keep a repository")(std::io::Error::other(error)))?
 }
 
-fn finish(directory: &Path, wanted: &str, keep_git_dir: bool, remote: &str) -> BuildResult<SourceTree> {
+fn finish_checkout(directory: &Path, wanted: &str, keep_git_dir: bool, remote: &str) -> BuildResult<SourceTree> {
     if !keep_git_dir {
         for found in walkdir::WalkDir::new(directory).into_iter().flatten().filter(|entry| entry.file_name() == ".git")
         {
@@ -108,12 +108,12 @@ fn finish(directory: &Path, wanted: &str, keep_git_dir: bool, remote: &str) -> B
     }
     match tree.resolve(Path::new(wanted.trim_start_matches('/')))? {
         Some(inside) if directory.join(&inside).is_dir() => SourceTree::open(&directory.join(inside), false),
-        _ => Err(failed(remote, &format!("no directory {wanted} in the repository"))),
+        _ => Err(git_error(remote, &format!("no directory {wanted} in the repository"))),
     }
 }
 
 /// Runs `git` non-interactively, ignoring the host's system and global configuration.
-async fn git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
+async fn run_git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
     let mut command = Command::new("git");
     command
         .args(arguments)
@@ -137,17 +137,17 @@ async fn git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
             return Err(BuildError::Instruction(message.to_owned()));
         }
         Ok(Err(error)) => return Err(BuildError::io(format!("run git {}", text()))(error)),
-        Err(_) => return Err(failed(&text(), "git took too long")),
+        Err(_) => return Err(git_error(&text(), "git took too long")),
     };
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let mut words = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     words.truncate(words.floor_char_boundary(ERROR_BYTES_MAX));
-    Err(failed(&format!("git {}", text()), &words))
+    Err(git_error(&format!("git {}", text()), &words))
 }
 
-fn failed(what: &str, why: &str) -> BuildError {
+fn git_error(what: &str, why: &str) -> BuildError {
     BuildError::Instruction(format!("ADD failed: {what}: {why}"))
 }
 

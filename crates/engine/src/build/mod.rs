@@ -1,9 +1,9 @@
 //! Builds an image from a Dockerfile and a context.
 //!
-//! [`parse`], [`expand`], [`args`] and [`stages`] are pure. [`given`], [`context`], [`fetch`], [`git`], [`copy`],
-//! [`layered`] and [`mount_namespace`] work on files. [`cache`] and [`cache_mounts`] hold the caches, and [`execute`] runs the
-//! stages. Temporary files live in one directory of the image store, which is removed at the end. Each `RUN` step
-//! removes its own container.
+//! [`parse`], [`expand`], [`args`] and [`stages`] are pure. [`context_sources`], [`context`], [`fetch`], [`git`],
+//! [`copy`], [`layer_paths`] and [`mount_namespace`] work on files. [`cache`] and [`cache_mounts`] hold the caches, and
+//! [`execute`] runs the stages. Temporary files live in one directory of the image store, which is removed at the end.
+//! Each `RUN` step removes its own container.
 
 mod args;
 mod builds;
@@ -12,36 +12,36 @@ mod cache_mounts;
 mod check;
 mod client;
 mod context;
+mod context_sources;
 mod copy;
 mod error;
 mod execute;
 mod expand;
 mod fetch;
-mod forward;
 mod git;
-mod given;
-mod layered;
-mod limited;
+mod layer_paths;
+mod limited_reader;
 mod mount_namespace;
 mod output;
 mod parse;
+mod ssh_agent;
 mod stages;
 mod step_containers;
 
-use crate::image::{ImageStore, Platform, Temporary, foreign_platform};
+use crate::image::{ImageStore, Platform, TemporaryPath, foreign_platform};
 pub use crate::progress::BuildEvent;
 use crate::progress::ProgressSender;
 pub(crate) use builds::prune;
-pub use builds::{Builds, PruneOptions, Pruned};
+pub use builds::{Builds, PruneOptions, PruneReport};
 pub use cache_mounts::CacheRecord;
 pub use check::{LintResult, Target, Warning, check, targets};
 pub use client::{AgentStream, BuildClient, SECRET_BYTES_MAX, StaticClient};
+pub use context_sources::{Context, NamedContext};
 use error::{BuildError, BuildResult};
 use execute::Files;
 pub(crate) use execute::run::remove_leftovers;
 pub use execute::settings::change_config;
 use futures_util::future::BoxFuture;
-pub use given::{Context, NamedContext};
 use output::Printer;
 pub use output::Style;
 use parse::Dockerfile;
@@ -74,7 +74,7 @@ impl BuildInput {
 
 /// Selects which of Docker's two builders to imitate where they interpret a Dockerfile differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Rules {
+pub enum BuilderRules {
     #[default]
     Classic,
     /// BuildKit semantics: `RUN` sees a `VOLUME` as a plain directory, `WORKDIR` is owned by the current user, a user
@@ -85,7 +85,7 @@ pub enum Rules {
 /// The options of a build.
 #[derive(Debug, Clone, Default)]
 pub struct BuildOptions {
-    pub rules: Rules,
+    pub rules: BuilderRules,
     /// Path of the Dockerfile inside the context; empty means `Dockerfile`.
     pub dockerfile: String,
     pub tags: Vec<String>,
@@ -160,7 +160,7 @@ async fn build_in_temporary(
     options: BuildOptions,
     printer: &mut Printer,
 ) -> BuildResult<Built> {
-    let tags = options.tags.iter().map(|tag| tag_name(tag)).collect::<BuildResult<Vec<_>>>()?;
+    let tags = options.tags.iter().map(|tag| parse_tag(tag)).collect::<BuildResult<Vec<_>>>()?;
     let temporary = builds.images().temporary();
     let result = async {
         let built = receive_and_run(&builds, input, options, &temporary, printer).await?;
@@ -185,21 +185,21 @@ async fn receive_and_run(
     builds: &Builds,
     input: BuildInput,
     options: BuildOptions,
-    temporary: &Temporary,
+    temporary: &TemporaryPath,
     printer: &mut Printer,
 ) -> BuildResult<Built> {
     let directory = temporary.path();
     // Mode 0700 keeps a context's setuid files away from other users.
     std::fs::DirBuilder::new().mode(0o700).create(directory).map_err(BuildError::io("create a build directory"))?;
     let client = input.client.clone();
-    let platforms = platforms(&options.platform)?;
+    let platforms = parse_platforms(&options.platform)?;
     let (dockerfile, files) = receive(builds, input, &options, directory).await?;
     let files = Arc::new(files);
     let mut images = Vec::new();
     let mut runs_here = 0;
     for (number, platform) in platforms.iter().enumerate() {
         if platforms.len() > 1 {
-            printer.name_platform(platform);
+            printer.set_platform_label(platform);
             printer.print(format!("Building for {platform}\n")).await?;
         }
         if foreign_platform(platform)?.is_empty() {
@@ -222,11 +222,11 @@ async fn receive_and_run(
 /// # Errors
 /// A platform is unknown.
 pub fn check_platforms(list: &str) -> Result<()> {
-    platforms(list).map(drop)
+    parse_platforms(list).map(drop)
 }
 
 /// Parses a comma-separated platform list, normalized and deduplicated. An empty list means the host's platform.
-fn platforms(list: &str) -> Result<Vec<String>> {
+fn parse_platforms(list: &str) -> Result<Vec<String>> {
     let mut platforms: Vec<String> = Vec::new();
     for platform in list.split(',').map(str::trim).filter(|platform| !platform.is_empty()) {
         let platform = Platform::parse(platform)?.to_string();
@@ -251,8 +251,8 @@ async fn receive(
     let strict =
         LintingParser { images: builds.images().clone(), arguments: options.build_args.clone(), rules: options.rules };
     let dockerfile = input.dockerfile.map(|text| strict.parse(&text, &name)).transpose()?;
-    let received = given::receive(input.context, &directory.join("context")).await?;
-    let named = given::receive_named(input.named, &received.tree, directory).await?;
+    let received = context_sources::receive(input.context, &directory.join("context")).await?;
+    let named = context_sources::receive_named(input.named, &received.tree, directory).await?;
     let context = received.tree;
     if let Some(dockerfile) = dockerfile {
         return Ok((dockerfile, Files { context, named }));
@@ -275,13 +275,13 @@ async fn receive(
 struct LintingParser {
     images: ImageStore,
     arguments: BTreeMap<String, Option<String>>,
-    rules: Rules,
+    rules: BuilderRules,
 }
 
 impl LintingParser {
     fn parse(&self, text: &str, name: &str) -> BuildResult<Dockerfile> {
         let dockerfile = parse::parse(text, name)?;
-        if self.rules == Rules::Classic {
+        if self.rules == BuilderRules::Classic {
             return Ok(dockerfile);
         }
         let variables = |image: &str| self.images.resolve(image).ok().map(|image| image.config.env);
@@ -295,7 +295,7 @@ impl LintingParser {
     }
 }
 
-fn tag_name(tag: &str) -> BuildResult<Reference> {
+fn parse_tag(tag: &str) -> BuildResult<Reference> {
     let reference = Reference::parse(tag)?;
     if reference.digest.is_some() {
         return Err(Error::invalid("refusing to create a tag with a digest reference").into());
@@ -325,10 +325,10 @@ mod tests {
 
     #[test]
     fn platforms_are_told_apart_by_what_they_are() {
-        let check = |list: &str, expect: &[&str]| assert_eq!(platforms(list).unwrap(), expect, "{list}");
+        let check = |list: &str, expect: &[&str]| assert_eq!(parse_platforms(list).unwrap(), expect, "{list}");
         check("", &[""]);
         check("linux/amd64, linux/x86_64,arm64/v8", &["linux/amd64", "linux/arm64"]);
         check("linux/arm,linux/arm/v6", &["linux/arm/v7", "linux/arm/v6"]);
-        assert!(platforms("linux/amd64,windows/amd64").is_err());
+        assert!(parse_platforms("linux/amd64,windows/amd64").is_err());
     }
 }

@@ -104,13 +104,13 @@ impl Printer {
     }
 
     /// Labels the following steps with this platform.
-    pub(crate) fn name_platform(&mut self, platform: &str) {
+    pub(crate) fn set_platform_label(&mut self, platform: &str) {
         self.platform = format!("{platform} ");
     }
 
     /// Creates outputs for `count` stages and the receivers to pass to [`Printer::relay`]. `stopped` cancels all of
     /// them.
-    pub(crate) fn lanes(
+    pub(crate) fn stage_outputs(
         &self,
         count: usize,
         stopped: &CancellationToken,
@@ -314,7 +314,7 @@ mod tests {
     async fn stages_that_run_side_by_side_are_told_in_order() {
         let (sender, mut told) = mpsc::channel(16);
         let mut printer = Printer::new(sender, Style::Text);
-        let (mut outputs, lanes) = printer.lanes(2, &CancellationToken::new());
+        let (mut outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
         let second = outputs.pop().unwrap();
         let first = outputs.pop().unwrap();
         second.print("second").await.unwrap();
@@ -328,7 +328,7 @@ mod tests {
     async fn a_stage_never_waits_for_those_before_it() {
         let (sender, mut told) = mpsc::channel(1);
         let mut printer = Printer::new(sender, Style::Text);
-        let (mut outputs, lanes) = printer.lanes(2, &CancellationToken::new());
+        let (mut outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
         let second = outputs.pop().unwrap();
         let first = outputs.pop().unwrap();
         let (release, released) = tokio::sync::oneshot::channel();
@@ -383,7 +383,7 @@ mod tests {
     async fn a_client_that_left_ends_every_stage() {
         let (sender, told) = mpsc::channel(1);
         let mut printer = Printer::new(sender, Style::Text);
-        let (outputs, lanes) = printer.lanes(2, &CancellationToken::new());
+        let (outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
         outputs[0].print("x").await.unwrap();
         // The client reads the first message and disconnects while the stages are silent.
         let leaving = async move {

@@ -19,7 +19,7 @@ pub(crate) fn required_stages(stages: &[Stage], images: &[String], target: &str)
         if !wanted[index] {
             continue;
         }
-        if let Some(base) = by_name(stages, index, &images[index]) {
+        if let Some(base) = find_by_name(stages, index, &images[index]) {
             wanted[base] = true;
         }
         for step in &stages[index].steps {
@@ -37,14 +37,14 @@ pub(crate) fn required_stages(stages: &[Stage], images: &[String], target: &str)
 }
 
 /// Finds a stage before `end` by name, as `FROM` does.
-pub(crate) fn by_name(stages: &[Stage], end: usize, name: &str) -> Option<usize> {
+pub(crate) fn find_by_name(stages: &[Stage], end: usize, name: &str) -> Option<usize> {
     let name = name.to_lowercase();
     stages[..end].iter().position(|stage| stage.name.as_deref() == Some(name.as_str()))
 }
 
 /// Finds a stage before `end` by name or index, as `COPY --from` and `--target` do.
 pub(crate) fn find(stages: &[Stage], end: usize, name: &str) -> Option<usize> {
-    by_name(stages, end, name).or_else(|| name.parse().ok().filter(|index| *index < end))
+    find_by_name(stages, end, name).or_else(|| name.parse().ok().filter(|index| *index < end))
 }
 
 #[cfg(test)]

@@ -80,7 +80,7 @@ impl AppArmor {
     }
 
     /// Returns the profile that `inspect` shows for a container configured with `profile`.
-    pub(crate) fn shown<'a>(&self, profile: &'a str) -> &'a str {
+    pub(crate) fn displayed_profile<'a>(&self, profile: &'a str) -> &'a str {
         match self.status() {
             AppArmorStatus::Disabled => "",
             AppArmorStatus::Unavailable(_) if is_default(profile) => "",
@@ -91,7 +91,7 @@ impl AppArmor {
     /// Loads missing default profiles. A loaded one is kept, since it may be Docker's or the operator's version.
     fn load_defaults(&self) {
         let mut missing = [DEFAULT, DEFAULT_WITH_MOUNT].into_iter().filter(|name| !is_loaded(name));
-        let loaded = missing.try_for_each(|name| load(&profile_text(name, Path::new(ABI_FILE).exists())));
+        let loaded = missing.try_for_each(|name| load_profile(&profile_text(name, Path::new(ABI_FILE).exists())));
         let status = match loaded {
             Ok(()) if is_loaded(DEFAULT) => AppArmorStatus::Ready,
             Ok(()) => AppArmorStatus::Unavailable(format!("{LOADED_PROFILES} does not list it")),
@@ -108,11 +108,11 @@ impl AppArmor {
 ///
 /// # Errors
 /// Invalid security options or capabilities.
-pub(super) fn choose(host: &HostConfig, kernel: &Kernel) -> Result<String> {
+pub(super) fn choose_profile(host: &HostConfig, kernel: &Kernel) -> Result<String> {
     if let Some(named) = confinement::security_options(&host.security_opt)?.apparmor_profile {
         return Ok(named);
     }
-    let may_mount = capabilities::wanted(host, &kernel.capabilities)?.contains("CAP_SYS_ADMIN");
+    let may_mount = capabilities::effective_capabilities(host, &kernel.capabilities)?.contains("CAP_SYS_ADMIN");
     let profile = match (host.privileged, may_mount) {
         (true, _) => UNCONFINED,
         (false, true) => DEFAULT_WITH_MOUNT,
@@ -140,7 +140,7 @@ fn profile_text(name: &str, has_abi: bool) -> String {
 }
 
 /// Compiles a profile and loads it into the kernel. The error is the reason for the failure.
-fn load(text: &str) -> Result<(), String> {
+fn load_profile(text: &str) -> Result<(), String> {
     let run = |program: &Path| {
         let mut parser = Command::new(program);
         parser.args(["--replace", "--skip-cache"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -173,7 +173,7 @@ mod tests {
             let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
             let cap_add = owned(cap_add);
             let security_opt = owned(security_opt);
-            choose(&HostConfig { privileged, cap_add, security_opt, ..HostConfig::default() }, &kernel).unwrap()
+            choose_profile(&HostConfig { privileged, cap_add, security_opt, ..HostConfig::default() }, &kernel).unwrap()
         };
         assert_eq!(chosen(false, &[], &[]), DEFAULT);
         assert_eq!(chosen(false, &["sys_admin"], &[]), DEFAULT_WITH_MOUNT);
@@ -186,11 +186,11 @@ mod tests {
     #[test]
     fn a_profile_that_is_not_applied_is_not_shown() {
         let with = |status| AppArmor { status: Mutex::new(status) };
-        assert_eq!(with(AppArmorStatus::Disabled).shown("own"), "");
+        assert_eq!(with(AppArmorStatus::Disabled).displayed_profile("own"), "");
         assert_eq!(with(AppArmorStatus::Disabled).prepare("own"), Ok(None));
         let unavailable = with(AppArmorStatus::Unavailable("no parser".into()));
-        assert_eq!((unavailable.shown(DEFAULT), unavailable.shown("own")), ("", "own"));
+        assert_eq!((unavailable.displayed_profile(DEFAULT), unavailable.displayed_profile("own")), ("", "own"));
         assert!(unavailable.prepare("no-such-profile").unwrap_err().message.contains("is not loaded"));
-        assert_eq!(with(AppArmorStatus::Ready).shown(DEFAULT), DEFAULT);
+        assert_eq!(with(AppArmorStatus::Ready).displayed_profile(DEFAULT), DEFAULT);
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn inject(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<BindF
     let dir = run_dir.join(DIRECTORY);
     std::fs::create_dir_all(&dir)?;
     std::fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
-    mount_memory(&dir)?;
+    mount_memory_fs(&dir)?;
     let mut out = Vec::new();
     for (number, file) in files.iter().enumerate() {
         user::check_ids([file.uid, file.gid]).map_err(|error| error.context(format!("owner of {}", file.target)))?;
@@ -40,7 +40,7 @@ pub(crate) fn inject(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<BindF
 }
 
 /// Formats a secret that is injected as an environment variable as `NAME=value`.
-pub(crate) fn variable(file: &InjectedFile) -> Result<String> {
+pub(crate) fn format_env_variable(file: &InjectedFile) -> Result<String> {
     let name = file.variable.as_deref().unwrap_or_default();
     match std::str::from_utf8(&file.data) {
         Ok(text) if !text.contains('\0') => Ok(format!("{name}={text}")),
@@ -49,7 +49,7 @@ pub(crate) fn variable(file: &InjectedFile) -> Result<String> {
 }
 
 /// Mounts the `/dev/shm` tmpfs that a container shares with others.
-pub(crate) fn share_memory(run_dir: &Path, bytes: u64) -> Result<PathBuf> {
+pub(crate) fn mount_shared_memory(run_dir: &Path, bytes: u64) -> Result<PathBuf> {
     let dir = run_dir.join(SHARED_MEMORY);
     std::fs::create_dir_all(&dir)?;
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
@@ -71,7 +71,7 @@ pub(crate) fn unmount(run_dir: &Path) {
     }
 }
 
-fn mount_memory(dir: &Path) -> Result<()> {
+fn mount_memory_fs(dir: &Path) -> Result<()> {
     let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
     // `noswap` requires Linux 6.4.
     let mounted = mount(Some("skep-files"), dir, Some("tmpfs"), flags, Some("mode=700,noswap"));

@@ -13,7 +13,7 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 const STATE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Freezes or thaws a cgroup and waits for the change. Returns `false` if the cgroup no longer exists.
-pub(crate) async fn set(kernel: &Kernel, cgroup_path: &str, frozen: bool) -> Result<bool> {
+pub(crate) async fn set_frozen(kernel: &Kernel, cgroup_path: &str, frozen: bool) -> Result<bool> {
     let dir = kernel.cgroup_dir("freezer", cgroup_path);
     let done = async { if kernel.cgroup_v2 { set_v2(&dir, frozen).await } else { set_v1(&dir, frozen).await } };
     match tokio::time::timeout(FREEZE_TIMEOUT, done).await {

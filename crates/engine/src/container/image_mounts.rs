@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// The image or the subpath does not exist.
-pub(super) fn image_point(store: &ImageStore, request: MountRequest) -> Result<MountPoint> {
+pub(super) fn resolve_image_mount(store: &ImageStore, request: MountRequest) -> Result<MountPoint> {
     let image = store.resolve(&request.source)?;
     let tree = Tree::of_layers(&store.layer_dirs(&image.id)?)?;
     let path = tree.real_path(&request.subpath).map_err(|error| {
@@ -33,10 +33,10 @@ pub(super) fn image_point(store: &ImageStore, request: MountRequest) -> Result<M
 /// Returns the images for the shim to mount, and creates their mount points.
 pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) -> Result<Vec<ImageMount>> {
     let mut mounts = Vec::new();
-    for (number, (point, image)) in images(info).enumerate() {
+    for (number, (point, image)) in image_mount_points(info).enumerate() {
         let lower = store.layer_dirs(&image.id);
         let mut lower = lower.map_err(|error| error.context(format!("mount image {}", point.source)))?;
-        let target = directory(run_dir, number);
+        let target = image_mount_dir(run_dir, number);
         std::fs::create_dir_all(&target)?;
         // Overlayfs needs at least two lower layers, so add an empty one.
         lower.push(target.clone());
@@ -46,8 +46,8 @@ pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) 
 }
 
 /// Returns `info` with image mounts replaced by bind mounts of the shim's directories, for building the OCI spec.
-pub(super) fn shown<'a>(info: &'a ContainerInfo, run_dir: &Path) -> Cow<'a, ContainerInfo> {
-    if images(info).next().is_none() {
+pub(super) fn with_bind_mounts<'a>(info: &'a ContainerInfo, run_dir: &Path) -> Cow<'a, ContainerInfo> {
+    if image_mount_points(info).next().is_none() {
         return Cow::Borrowed(info);
     }
     let mut shown = info.clone();
@@ -55,15 +55,15 @@ pub(super) fn shown<'a>(info: &'a ContainerInfo, run_dir: &Path) -> Cow<'a, Cont
     for (number, point) in points.enumerate() {
         let path = point.image.take().map(|image| image.path).unwrap_or_default();
         point.kind = MountKind::Bind;
-        point.source = directory(run_dir, number).join(path).to_string_lossy().into_owned();
+        point.source = image_mount_dir(run_dir, number).join(path).to_string_lossy().into_owned();
     }
     Cow::Owned(shown)
 }
 
-fn images(info: &ContainerInfo) -> impl Iterator<Item = (&MountPoint, &ImagePart)> {
+fn image_mount_points(info: &ContainerInfo) -> impl Iterator<Item = (&MountPoint, &ImagePart)> {
     info.mounts.iter().filter_map(|point| Some((point, point.image.as_ref()?)))
 }
 
-fn directory(run_dir: &Path, number: usize) -> PathBuf {
+fn image_mount_dir(run_dir: &Path, number: usize) -> PathBuf {
     run_dir.join("images").join(number.to_string())
 }

@@ -5,13 +5,13 @@ use crate::container::registry::Container;
 use crate::container::spec::{self, BindFile, Namespace, Namespaces, confinement};
 use crate::container::subpaths::Subpaths;
 use crate::container::{AppArmor, Overlays, Registry, files, image_mounts, log_driver, shim, sysctls};
-use crate::network::endpoints::Plan;
+use crate::network::endpoints::NetworkPlan;
 use crate::network::link_variables;
 use crate::paths::Paths;
-use crate::roots;
+use crate::root_dirs;
 use crate::shared::Shared;
 use crate::sys::kernel::Kernel;
-use crate::sys::process::Program;
+use crate::sys::process::ShimBinary;
 use skep_model::container::ContainerInfo;
 use skep_model::shim::{SeccompProfile, ShimConfig, ShimLog, ShimTarget, ShimUsers, Started};
 use skep_model::{Error, Result};
@@ -26,7 +26,7 @@ const USERS_DIR: &str = "users";
 
 /// Launches the shims of containers and execs.
 pub(crate) struct Launcher {
-    program: Program,
+    program: ShimBinary,
     apparmor: Arc<AppArmor>,
     registry: Arc<Registry>,
     overlays: Arc<Overlays>,
@@ -38,7 +38,7 @@ pub(crate) struct Launcher {
 impl Launcher {
     pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, overlays: Arc<Overlays>) -> Self {
         Self {
-            program: Program::open(&shared.config.program, shared.config.monitor),
+            program: ShimBinary::open(&shared.config.program, shared.config.monitor),
             apparmor: Arc::new(AppArmor::open()),
             registry,
             overlays,
@@ -60,7 +60,7 @@ impl Launcher {
         prepared.map_err(|error| Error::internal(error.to_string()))?
     }
 
-    pub(super) async fn spawn(&self, run_dir: &Path, config: &ShimConfig) -> Result<shim::Starting> {
+    pub(super) async fn spawn(&self, run_dir: &Path, config: &ShimConfig) -> Result<shim::ReadyShim> {
         shim::spawn(&self.program, run_dir, config).await
     }
 
@@ -69,7 +69,7 @@ impl Launcher {
         &self,
         container: &Container,
         info: &ContainerInfo,
-        plan: &Plan,
+        plan: &NetworkPlan,
         subpaths: &Subpaths,
     ) -> Result<ShimConfig> {
         // Read these before their PIDs go into the spec, so that the shim notices an exit in between.
@@ -97,7 +97,7 @@ impl Launcher {
         &self,
         container: &Container,
         info: &ContainerInfo,
-        plan: &Plan,
+        plan: &NetworkPlan,
         subpaths: &Subpaths,
         run_dir: &Path,
     ) -> Result<()> {
@@ -108,15 +108,15 @@ impl Launcher {
         let (variables, given): (Vec<_>, Vec<_>) =
             container.files()?.into_iter().partition(|file| file.variable.is_some());
         shown.extend(files::inject(run_dir, &given)?);
-        let mut variables = variables.iter().map(files::variable).collect::<Result<Vec<_>>>()?;
+        let mut variables = variables.iter().map(files::format_env_variable).collect::<Result<Vec<_>>>()?;
         variables.extend(link_variables(&|name| self.registry.info(name), info));
         let user = self.overlays.user_of(info)?;
         let namespaces = self.namespaces_of(info)?;
         let shared_memory = self.shared_memory(info, run_dir)?;
         let covered_modes = self.overlays.covered_modes(info)?;
         let hostname = &info.config.hostname;
-        let (spec, _) = spec::build(&spec::Input {
-            info: &subpaths.apply(image_mounts::shown(info, run_dir)),
+        let (spec, _) = spec::build(&spec::SpecInput {
+            info: &subpaths.apply(image_mounts::with_bind_mounts(info, run_dir)),
             user: &user,
             kernel: &self.kernel,
             namespaces: &namespaces,
@@ -132,12 +132,12 @@ impl Launcher {
         shim::write_json(&run_dir.join("config.json"), &spec)
     }
 
-    async fn shim_config(&self, info: &ContainerInfo, plan: &Plan) -> Result<ShimConfig> {
+    async fn shim_config(&self, info: &ContainerInfo, plan: &NetworkPlan) -> Result<ShimConfig> {
         let log = if info.host.log_config.driver == "none" {
             None
         } else {
-            let (max_size_bytes, max_files) = log_driver::limits(&info.host.log_config)?;
-            let forward = log_driver::forward(info).await?;
+            let (max_size_bytes, max_files) = log_driver::rotation_limits(&info.host.log_config)?;
+            let forward = log_driver::forwarding_config(info).await?;
             let details = log_driver::log_details(info);
             Some(ShimLog { path: self.paths.log_path(info), max_size_bytes, max_files, details, forward })
         };
@@ -179,7 +179,7 @@ impl Launcher {
             return Ok(None);
         };
         let place = self.config.exec_root.join(USERS_DIR);
-        roots::make(&place)?;
+        root_dirs::make(&place)?;
         // Joining another container's namespaces requires being in the user namespace that owns them.
         let other = joined_containers(info).next();
         let other = other.map(|other| self.registry.find(other).map(|other| other.info().state.pid)).transpose()?;
@@ -222,7 +222,7 @@ impl Launcher {
             return Ok(shared.is_dir().then_some(shared));
         }
         let offers = info.host.ipc_mode == "shareable";
-        offers.then(|| files::share_memory(run_dir, info.host.shm_size)).transpose()
+        offers.then(|| files::mount_shared_memory(run_dir, info.host.shm_size)).transpose()
     }
 
     /// Rejects `--ipc container:NAME` unless that container's IPC namespace is shareable.
@@ -237,7 +237,7 @@ impl Launcher {
     }
 
     /// Writes `hostname`, `hosts` and `resolv.conf` and returns their bind mounts.
-    fn write_network_files(&self, info: &ContainerInfo, plan: &Plan) -> Result<Vec<BindFile>> {
+    fn write_network_files(&self, info: &ContainerInfo, plan: &NetworkPlan) -> Result<Vec<BindFile>> {
         let readonly = info.host.readonly_rootfs;
         let hostname = format!("{}\n", info.config.hostname);
         let files = [
@@ -270,7 +270,7 @@ pub(crate) fn clear_run_dir(run_dir: &Path) {
     }
 }
 
-pub(crate) fn read_plan(run_dir: &Path) -> Result<Plan> {
+pub(crate) fn read_plan(run_dir: &Path) -> Result<NetworkPlan> {
     let bytes = std::fs::read(run_dir.join(PLAN))?;
     serde_json::from_slice(&bytes).map_err(|error| Error::internal(format!("{PLAN}: {error}")))
 }

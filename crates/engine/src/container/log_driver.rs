@@ -1,8 +1,10 @@
 //! Log drivers and their options. Every driver except `none` writes a file that `logs` reads. External log services
-//! also receive each line: from the shim if they accept datagrams, otherwise through `shipping`.
+//! also receive each line: from the shim if they accept datagrams, otherwise through `log_shipping`.
 
-use super::log_options::{facility, option, pattern, selected_attributes, short_id, split_address, syslog_format, tag};
-use super::shipping::Service;
+use super::log_options::{
+    option, parse_facility, parse_regex, render_tag, selected_attributes, short_id, split_address, syslog_format,
+};
+use super::log_shipping::LogService;
 use skep_model::container::{ContainerInfo, HostConfig, LogConfig};
 use skep_model::shim::{LogAddress, LogForward};
 use skep_model::{Error, Result};
@@ -29,26 +31,26 @@ pub(crate) fn check(config: &LogConfig) -> Result<()> {
     if !LOG_DRIVERS.contains(&config.driver.as_str()) {
         return Err(Error::invalid(format!("logger: no log driver named '{}' is registered", config.driver)));
     }
-    limits(config)?;
-    pattern(option(config, "labels-regex"))?;
-    pattern(option(config, "env-regex"))?;
+    rotation_limits(config)?;
+    parse_regex(option(config, "labels-regex"))?;
+    parse_regex(option(config, "env-regex"))?;
     if !matches!(option(config, "mode"), "" | "blocking" | "non-blocking") {
         return Err(Error::invalid(format!("logger: logging mode not supported: {}", option(config, "mode"))));
     }
     if config.driver == "syslog" {
-        facility(option(config, "syslog-facility"))?;
+        parse_facility(option(config, "syslog-facility"))?;
         syslog_format(option(config, "syslog-format"), true)?;
     }
-    tag(option(config, "tag"), &ContainerInfo::default())?;
+    render_tag(option(config, "tag"), &ContainerInfo::default())?;
     let host = HostConfig { log_config: config.clone(), ..HostConfig::default() };
-    Service::of(&ContainerInfo { host, ..ContainerInfo::default() }).map(drop)
+    LogService::of(&ContainerInfo { host, ..ContainerInfo::default() }).map(drop)
 }
 
 /// Returns the size at which the log is rotated (0 for never) and the number of files to keep.
 ///
 /// # Errors
 /// An option is unknown to the driver or cannot be parsed.
-pub(crate) fn limits(config: &LogConfig) -> Result<(u64, u32)> {
+pub(crate) fn rotation_limits(config: &LogConfig) -> Result<(u64, u32)> {
     let (mut size, mut files) =
         if config.driver == "json-file" { (0, FILES_DEFAULT) } else { (ROTATED_BYTES, ROTATED_FILES) };
     let is_file = matches!(config.driver.as_str(), "json-file" | "local");
@@ -56,9 +58,9 @@ pub(crate) fn limits(config: &LogConfig) -> Result<(u64, u32)> {
         match key.as_str() {
             "max-size" | "cache-max-size" if value == "-1" => size = 0,
             "max-size" if is_file => size = parse_size(value)?,
-            "max-file" if is_file => files = parse_files(value)?,
+            "max-file" if is_file => files = parse_max_files(value)?,
             "cache-max-size" if !is_file => size = parse_size(value)?,
-            "cache-max-file" if !is_file => files = parse_files(value)?,
+            "cache-max-file" if !is_file => files = parse_max_files(value)?,
             "compress" | "cache-compress" | "cache-disabled" => {}
             "labels" | "labels-regex" | "env" | "env-regex" | "tag" | "mode" | "max-buffer-size" => {}
             key if service_options(&config.driver).contains(&key) => {}
@@ -110,14 +112,14 @@ fn service_options(driver: &str) -> &'static [&'static str] {
 ///
 /// # Errors
 /// The service is unreachable. The message matches Docker's.
-pub(crate) async fn forward(info: &ContainerInfo) -> Result<Option<LogForward>> {
+pub(crate) async fn forwarding_config(info: &ContainerInfo) -> Result<Option<LogForward>> {
     let config = &info.host.log_config;
     let failed = |why: String| {
         Error::internal(format!("failed to create task for container: failed to initialize logging driver: {why}"))
     };
-    let tag = tag(option(config, "tag"), info)?;
+    let tag = render_tag(option(config, "tag"), info)?;
     match config.driver.as_str() {
-        "syslog" | "gelf" | "fluentd" if Service::of(info).map_err(|error| failed(error.message))?.is_some() => {
+        "syslog" | "gelf" | "fluentd" if LogService::of(info).map_err(|error| failed(error.message))?.is_some() => {
             Ok(None)
         }
         "syslog" => {
@@ -126,7 +128,7 @@ pub(crate) async fn forward(info: &ContainerInfo) -> Result<Option<LogForward>> 
                 check_listening(path).map_err(|_| failed("Unix syslog delivery error".into()))?;
             }
             let format = syslog_format(option(config, "syslog-format"), matches!(to, LogAddress::Unix(_)))?;
-            let facility = facility(option(config, "syslog-facility"))?;
+            let facility = parse_facility(option(config, "syslog-facility"))?;
             let hostname =
                 nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
             Ok(Some(LogForward::Syslog { to, format, facility, hostname, tag }))
@@ -163,7 +165,7 @@ fn journal_fields(info: &ContainerInfo, tag: String) -> BTreeMap<String, String>
 pub fn log_details(info: &ContainerInfo) -> BTreeMap<String, String> {
     let mut details = selected_attributes(info);
     let template = option(&info.host.log_config, "tag");
-    if let Some(tag) = tag(template, info).ok().filter(|_| !template.is_empty()) {
+    if let Some(tag) = render_tag(template, info).ok().filter(|_| !template.is_empty()) {
         details.insert("tag".into(), tag);
     }
     details
@@ -190,7 +192,7 @@ async fn syslog_address(given: &str) -> Result<LogAddress> {
     found.map(LogAddress::Udp).ok_or_else(|| Error::invalid(format!("syslog-address {given} leads nowhere")))
 }
 
-fn parse_files(text: &str) -> Result<u32> {
+fn parse_max_files(text: &str) -> Result<u32> {
     let files = text.parse().ok().filter(|files| *files > 0);
     files.ok_or_else(|| Error::invalid("max-file cannot be less than 1"))
 }
@@ -216,9 +218,12 @@ mod tests {
 
     #[test]
     fn options_parse_or_are_refused() {
-        assert_eq!(limits(&config("json-file", &[("max-size", "10m"), ("max-file", "3")])).unwrap(), (10 << 20, 3));
-        assert_eq!(limits(&config("json-file", &[])).unwrap(), (0, 1));
-        assert_eq!(limits(&config("syslog", &[("cache-max-file", "2")])).unwrap(), (20 << 20, 2));
+        assert_eq!(
+            rotation_limits(&config("json-file", &[("max-size", "10m"), ("max-file", "3")])).unwrap(),
+            (10 << 20, 3)
+        );
+        assert_eq!(rotation_limits(&config("json-file", &[])).unwrap(), (0, 1));
+        assert_eq!(rotation_limits(&config("syslog", &[("cache-max-file", "2")])).unwrap(), (20 << 20, 2));
         for (driver, key, value) in [
             ("json-file", "max-size", "ten"),
             ("json-file", "nonsense", "1"),
@@ -262,9 +267,12 @@ mod tests {
         assert_eq!(syslog_address("unixgram:///x").await.unwrap(), LogAddress::Unix("/x".into()));
         let mut info = ContainerInfo { name: "web".into(), ..ContainerInfo::default() };
         info.id.0 = "0123456789abcdef".into();
-        assert_eq!(tag("", &info).unwrap(), "0123456789ab");
-        assert_eq!(tag("{{.Name}}/{{.FullID}}", &info).unwrap(), "web/0123456789abcdef");
-        assert_eq!((facility("").unwrap(), facility("local0").unwrap(), facility("4").unwrap()), (3, 16, 4));
+        assert_eq!(render_tag("", &info).unwrap(), "0123456789ab");
+        assert_eq!(render_tag("{{.Name}}/{{.FullID}}", &info).unwrap(), "web/0123456789abcdef");
+        assert_eq!(
+            (parse_facility("").unwrap(), parse_facility("local0").unwrap(), parse_facility("4").unwrap()),
+            (3, 16, 4)
+        );
         assert_eq!(field_name("_com.x-y"), "COM_X_Y");
     }
 }

@@ -1,7 +1,7 @@
 //! Reads a container's json-file log, including rotated files, with support for `--tail` and `--follow`.
 
 use crate::container::{LogLine, LogOptions, Stream};
-use crate::own_thread;
+use crate::dedicated_thread;
 use bytes::Bytes;
 use serde::Deserialize;
 use skep_model::Timestamp;
@@ -23,14 +23,14 @@ const BLOCK_LENGTH: u64 = 64 * 1024;
 const ENTRY_LENGTH_MAX: usize = 256 * 1024;
 
 #[derive(Deserialize)]
-struct Entry {
+struct LogEntry {
     log: String,
     stream: String,
     time: String,
 }
 
 /// A read position in the log: the open file and any incomplete last line.
-pub(super) struct Position {
+pub(super) struct LogPosition {
     file: File,
     rest: Vec<u8>,
 }
@@ -41,7 +41,7 @@ pub(super) async fn read_existing(
     path: &Path,
     options: LogOptions,
     sender: &mpsc::Sender<LogLine>,
-) -> std::io::Result<Option<Position>> {
+) -> std::io::Result<Option<LogPosition>> {
     let path = path.to_owned();
     let sender = sender.clone();
     let work = move || {
@@ -63,7 +63,7 @@ pub(super) async fn read_existing(
         };
         send_from(&files, current, end, skip, options, &sender)
     };
-    own_thread::start("log", work)?.await.map_err(std::io::Error::other)?
+    dedicated_thread::start("log", work)?.await.map_err(std::io::Error::other)?
 }
 
 /// Opens the log, creating an empty one if it does not exist yet.
@@ -109,7 +109,7 @@ fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64
         let found = loop {
             line.clear();
             let length = reader.read_until(b'\n', &mut line)? as u64;
-            match parse(&line) {
+            match parse_log_line(&line) {
                 _ if length == 0 || start >= high => break None,
                 Some(found) => break Some((found.at, start + length)),
                 None => start += length,
@@ -174,7 +174,7 @@ fn tail_offset(file: &mut File, part: Range<u64>, count: u64, options: LogOption
         while line_end > first {
             let before = &block[first..line_end - 1];
             let line_start = before.iter().rposition(|&b| b == b'\n').map_or(first, |i| first + i + 1);
-            if parse(&block[line_start..line_end]).is_some_and(|line| is_wanted(&line, options)) {
+            if parse_log_line(&block[line_start..line_end]).is_some_and(|line| matches_options(&line, options)) {
                 found += 1;
                 if found == count {
                     return Ok((start + line_start as u64, found));
@@ -199,7 +199,7 @@ fn send_from(
     (first, offset): (usize, u64),
     options: LogOptions,
     sender: &mpsc::Sender<LogLine>,
-) -> std::io::Result<Option<Position>> {
+) -> std::io::Result<Option<LogPosition>> {
     for (index, path) in files.iter().enumerate().skip(first) {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(if index == first { offset } else { 0 }))?;
@@ -216,7 +216,7 @@ fn send_from(
     if send_lines(&mut reader, &mut rest, options, &mut LineSender::all(sender))? == SendOutcome::Enough {
         return Ok(None);
     }
-    Ok(Some(Position { file: reader.into_inner().into_inner(), rest }))
+    Ok(Some(LogPosition { file: reader.into_inner().into_inner(), rest }))
 }
 
 /// Sends log lines to a client, optionally up to a limit.
@@ -257,11 +257,11 @@ fn send_lines(
         if reader.read_until(b'\n', rest)? == 0 || !rest.ends_with(b"\n") {
             return Ok(SendOutcome::All);
         }
-        if let Some(line) = parse(rest) {
+        if let Some(line) = parse_log_line(rest) {
             if options.until.is_some_and(|until| line.at > until) {
                 return Ok(SendOutcome::Enough);
             }
-            if is_wanted(&line, options) {
+            if matches_options(&line, options) {
                 if lines.sender.blocking_send(line).is_err() {
                     return Ok(SendOutcome::Enough);
                 }
@@ -272,13 +272,13 @@ fn send_lines(
     }
 }
 
-fn parse(bytes: &[u8]) -> Option<LogLine> {
-    let entry: Entry = serde_json::from_slice(bytes).ok()?;
+fn parse_log_line(bytes: &[u8]) -> Option<LogLine> {
+    let entry: LogEntry = serde_json::from_slice(bytes).ok()?;
     let stream = if entry.stream == "stderr" { Stream::Stderr } else { Stream::Stdout };
     Some(LogLine { stream, at: Timestamp::parse_rfc3339(&entry.time)?, data: Bytes::from(entry.log) })
 }
 
-fn is_wanted(line: &LogLine, options: LogOptions) -> bool {
+fn matches_options(line: &LogLine, options: LogOptions) -> bool {
     let stream = match line.stream {
         Stream::Stdout => options.stdout,
         Stream::Stderr => options.stderr,
@@ -289,7 +289,7 @@ fn is_wanted(line: &LogLine, options: LogOptions) -> bool {
 /// Streams new log lines, across rotations, until the container exits.
 pub(super) async fn follow(
     path: &Path,
-    mut position: Position,
+    mut position: LogPosition,
     options: LogOptions,
     sender: &mpsc::Sender<LogLine>,
     ended: impl Future<Output = ()>,
@@ -312,7 +312,7 @@ pub(super) async fn follow(
         let sender_now = sender.clone();
         let step = tokio::task::spawn_blocking(move || {
             let room = Some(sender_now.capacity());
-            catch_up(&moved, position, options_now, &mut LineSender { sender: &sender_now, room })
+            send_new_lines(&moved, position, options_now, &mut LineSender { sender: &sender_now, room })
         });
         let Some((reached, is_all)) = step.await.map_err(std::io::Error::other)?? else { return Ok(()) };
         position = reached;
@@ -334,12 +334,12 @@ pub(super) async fn follow(
 }
 
 /// Sends as many new lines as fit. Returns the new position and whether the end was reached.
-fn catch_up(
+fn send_new_lines(
     path: &Path,
-    mut position: Position,
+    mut position: LogPosition,
     options: LogOptions,
     lines: &mut LineSender<'_>,
-) -> std::io::Result<Option<(Position, bool)>> {
+) -> std::io::Result<Option<(LogPosition, bool)>> {
     if position.file.metadata()?.len() < position.file.stream_position()? {
         // The file was truncated, which is how a single-file log rotates.
         position.file.seek(SeekFrom::Start(0))?;
@@ -351,22 +351,22 @@ fn catch_up(
     if !is_all || !is_rotated {
         return Ok(Some((position, is_all)));
     }
-    advance(Position { file: File::open(path)?, rest: Vec::new() }, options, lines)
+    advance(LogPosition { file: File::open(path)?, rest: Vec::new() }, options, lines)
 }
 
 fn advance(
-    position: Position,
+    position: LogPosition,
     options: LogOptions,
     lines: &mut LineSender<'_>,
-) -> std::io::Result<Option<(Position, bool)>> {
-    let Position { file, mut rest } = position;
+) -> std::io::Result<Option<(LogPosition, bool)>> {
+    let LogPosition { file, mut rest } = position;
     let mut reader = BufReader::new(file);
     let sent = send_lines(&mut reader, &mut rest, options, lines)?;
     // Rewind past the data that was buffered but not consumed.
     let at = reader.stream_position()?;
     let mut file = reader.into_inner();
     file.seek(SeekFrom::Start(at))?;
-    Ok((sent != SendOutcome::Enough).then_some((Position { file, rest }, sent == SendOutcome::All)))
+    Ok((sent != SendOutcome::Enough).then_some((LogPosition { file, rest }, sent == SendOutcome::All)))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub(super) fn selected_attributes(info: &ContainerInfo) -> BTreeMap<String, Stri
     let options = &info.host.log_config;
     let wanted = |list: &str, regex: &str| {
         let names: Vec<String> = option(options, list).split(',').map(|name| name.trim().to_owned()).collect();
-        let pattern = pattern(option(options, regex)).ok().flatten();
+        let pattern = parse_regex(option(options, regex)).ok().flatten();
         move |name: &str| {
             names.iter().any(|known| known == name) || pattern.as_ref().is_some_and(|pattern| pattern.is_match(name))
         }
@@ -37,7 +37,7 @@ pub(super) fn selected_attributes(info: &ContainerInfo) -> BTreeMap<String, Stri
     all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-pub(super) fn pattern(text: &str) -> Result<Option<Regex>> {
+pub(super) fn parse_regex(text: &str) -> Result<Option<Regex>> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -46,7 +46,7 @@ pub(super) fn pattern(text: &str) -> Result<Option<Regex>> {
 }
 
 /// Renders a log tag template such as `{{.Name}}/{{.ID}}`. An empty template yields the short ID.
-pub(super) fn tag(template: &str, info: &ContainerInfo) -> Result<String> {
+pub(super) fn render_tag(template: &str, info: &ContainerInfo) -> Result<String> {
     if template.is_empty() {
         return Ok(short_id(info));
     }
@@ -75,7 +75,7 @@ pub(super) fn short_id(info: &ContainerInfo) -> String {
     info.id.0.chars().take(SHORT_ID_LENGTH).collect()
 }
 
-pub(super) fn facility(name: &str) -> Result<u8> {
+pub(super) fn parse_facility(name: &str) -> Result<u8> {
     if name.is_empty() {
         return Ok(FACILITY_DEFAULT);
     }

@@ -19,7 +19,7 @@ pub(crate) fn with_image(mut user: ContainerConfig, image: &ContainerConfig) -> 
     for (key, value) in &image.labels {
         user.labels.entry(key.clone()).or_insert_with(|| value.clone());
     }
-    user.env = environment(&user.env, &image.env);
+    user.env = merge_env(&user.env, &image.env);
     if user.entrypoint.is_none() {
         if user.cmd.as_ref().is_none_or(Vec::is_empty) {
             user.cmd.clone_from(&image.cmd);
@@ -42,7 +42,7 @@ pub(crate) fn with_image(mut user: ContainerConfig, image: &ContainerConfig) -> 
     if user.stop_timeout_s.is_none() {
         user.stop_timeout_s = image.stop_timeout_s;
     }
-    user.healthcheck = health(user.healthcheck.take(), image.healthcheck.as_ref());
+    user.healthcheck = merge_healthcheck(user.healthcheck.take(), image.healthcheck.as_ref());
     user
 }
 
@@ -63,12 +63,12 @@ fn key(entry: &str) -> &str {
 
 /// Returns the user's variables followed by the image's other ones. A name without a value is kept, because it also
 /// unsets the default variables.
-fn environment(user: &[String], image: &[String]) -> Vec<String> {
+fn merge_env(user: &[String], image: &[String]) -> Vec<String> {
     let inherited = image.iter().filter(|entry| !user.iter().any(|own| key(own) == key(entry)));
     user.iter().chain(inherited).cloned().collect()
 }
 
-fn health(user: Option<HealthConfig>, image: Option<&HealthConfig>) -> Option<HealthConfig> {
+fn merge_healthcheck(user: Option<HealthConfig>, image: Option<&HealthConfig>) -> Option<HealthConfig> {
     let Some(mut own) = user else { return image.cloned() };
     let Some(image) = image else { return Some(own) };
     if own.test.is_empty() {
@@ -127,6 +127,6 @@ mod tests {
     #[test]
     fn environment_merges_by_key_and_bare_keys_remove() {
         let text = |list: &[&str]| list.iter().map(|&entry| entry.to_owned()).collect::<Vec<_>>();
-        assert_eq!(environment(&text(&["A=1", "B"]), &text(&["A=0", "B=2", "C=3"])), text(&["A=1", "B", "C=3"]));
+        assert_eq!(merge_env(&text(&["A=1", "B"]), &text(&["A=0", "B=2", "C=3"])), text(&["A=1", "B", "C=3"]));
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn check(info: &ContainerInfo) -> Result<()> {
         let is_below_another = mounts.iter().any(|(_, other)| place != other && place.starts_with(other));
         let why = match is_below_another {
             true => None,
-            false => reason(source, place),
+            false => rejection_reason(source, place),
         };
         if let Some(why) = why {
             let place = place.display();
@@ -46,7 +46,7 @@ pub(super) fn check(info: &ContainerInfo) -> Result<()> {
     Ok(())
 }
 
-fn reason(source: &str, place: &Path) -> Option<String> {
+fn rejection_reason(source: &str, place: &Path) -> Option<String> {
     let is_proc = || rustix::fs::statfs(source).is_ok_and(|found| found.f_type == rustix::fs::PROC_SUPER_MAGIC);
     if place == Path::new("/proc") {
         // Programs cannot start without a real procfs.

@@ -20,12 +20,12 @@ pub(crate) fn save(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()
         return state_file::write(&path, &bytes, Durability::Volatile);
     }
     state_file::write(&path, &bytes, Durability::Whole)?;
-    let kept = keep(dir).and_then(|()| File::open(dir)?.sync_all());
+    let kept = link_backup(dir).and_then(|()| File::open(dir)?.sync_all());
     kept.map_err(|error| Error::from(error).context(path.display()))
 }
 
 /// Hard-links the record to its backup name, which non-durable saves do not replace.
-fn keep(dir: &Path) -> std::io::Result<()> {
+fn link_backup(dir: &Path) -> std::io::Result<()> {
     let temporary = dir.join(format!("{ACKNOWLEDGED}.tmp"));
     let _ = fs::remove_file(&temporary);
     fs::hard_link(dir.join(RECORD), &temporary)?;

@@ -2,7 +2,7 @@
 
 use crate::state_file::{self, Unreadable};
 use crate::sys::mounts::Tree;
-use crate::sys::process::{self, Program};
+use crate::sys::process::{self, ShimBinary};
 use skep_model::container::ContainerInfo;
 use skep_model::shim::{ExitRecord, ShimConfig, ShimReply, ShimRequest, StartCommand, StartReport, Started};
 use skep_model::{Error, Result};
@@ -24,24 +24,24 @@ const LINE_LENGTH_MAX: u64 = 256 * 1024;
 const EXIT_CODE_LOST: i32 = 137;
 
 /// A shim that is ready but has not been told to start its process. Dropping this makes the shim exit.
-pub(crate) struct Starting {
+pub(crate) struct ReadyShim {
     pub(crate) pid: u32,
     channel: BufReader<UnixStream>,
 }
 
 /// The result of a start.
-pub(crate) enum Outcome {
+pub(crate) enum StartOutcome {
     Started(Started),
     Failed(ExitRecord),
 }
 
 /// Warms up the kernel's cgroup migration lock for a shim that is about to start a container.
-pub(crate) fn expect_start() {
+pub(crate) fn warm_up_cgroup_lock() {
     drop(tokio::task::spawn_blocking(skep_cgroup::warm_up_migration_lock));
 }
 
 /// Writes the configuration and spawns a shim in `run_dir`; returns when it is ready.
-pub(crate) async fn spawn(program: &Program, run_dir: &Path, config: &ShimConfig) -> Result<Starting> {
+pub(crate) async fn spawn(program: &ShimBinary, run_dir: &Path, config: &ShimConfig) -> Result<ReadyShim> {
     write_json(&run_dir.join("shim.json"), config)?;
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
@@ -57,20 +57,20 @@ pub(crate) async fn spawn(program: &Program, run_dir: &Path, config: &ShimConfig
     });
     let mut channel = BufReader::new(UnixStream::from_std(ours)?);
     match read_report(&mut channel).await? {
-        Some(StartReport::Ready { pid }) => Ok(Starting { pid, channel }),
+        Some(StartReport::Ready { pid }) => Ok(ReadyShim { pid, channel }),
         _ => Err(Error::internal(format!("failed to create shim task: {}", read_shim_stderr(run_dir)))),
     }
 }
 
-impl Starting {
+impl ReadyShim {
     /// Tells the shim to start the process and waits for the outcome.
-    pub(crate) async fn go(mut self, run_dir: &Path) -> Result<Outcome> {
+    pub(crate) async fn start_process(mut self, run_dir: &Path) -> Result<StartOutcome> {
         let mut line = serde_json::to_vec(&StartCommand::Go).map_err(|e| Error::internal(e.to_string()))?;
         line.push(b'\n');
         self.channel.get_mut().write_all(&line).await?;
         match read_report(&mut self.channel).await? {
-            Some(StartReport::Started(started)) => Ok(Outcome::Started(started)),
-            Some(StartReport::Failed(record)) => Ok(Outcome::Failed(record)),
+            Some(StartReport::Started(started)) => Ok(StartOutcome::Started(started)),
+            Some(StartReport::Failed(record)) => Ok(StartOutcome::Failed(record)),
             Some(StartReport::Ready { .. }) | None => {
                 Err(Error::internal(format!("failed to create shim task: {}", read_shim_stderr(run_dir))))
             }

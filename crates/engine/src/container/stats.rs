@@ -83,53 +83,53 @@ pub(crate) fn stats(info: &ContainerInfo, kernel: &Kernel, paths: &Paths) -> Sta
     if stats.memory.limit_bytes == 0 || stats.memory.limit_bytes > machine {
         stats.memory.limit_bytes = machine;
     }
-    stats.cpu.machine_ns = machine_cpu_ns(&text(Path::new("/proc/stat")));
+    stats.cpu.machine_ns = machine_cpu_ns(&read_text(Path::new("/proc/stat")));
     stats.cpu.online = u32::try_from(kernel.cpus).unwrap_or(u32::MAX);
-    stats.interfaces = parse_interfaces(&text(Path::new(&format!("/proc/{}/net/dev", info.state.pid))));
+    stats.interfaces = parse_interfaces(&read_text(Path::new(&format!("/proc/{}/net/dev", info.state.pid))));
     stats
 }
 
-fn text(path: &Path) -> String {
+fn read_text(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
 /// Reads a file that holds one number. `max` and invalid content yield 0.
-fn number(path: &Path) -> u64 {
-    text(path).trim().parse().unwrap_or(0)
+fn read_number(path: &Path) -> u64 {
+    read_text(path).trim().parse().unwrap_or(0)
 }
 
 /// Reads a file of `name number` lines.
-fn table(path: &Path) -> BTreeMap<String, u64> {
+fn read_counters(path: &Path) -> BTreeMap<String, u64> {
     let parse = |line: &str| {
         let (name, value) = line.split_once(' ')?;
         Some((name.to_owned(), value.trim().parse().ok()?))
     };
-    text(path).lines().filter_map(parse).collect()
+    read_text(path).lines().filter_map(parse).collect()
 }
 
-fn field(table: &BTreeMap<String, u64>, name: &str) -> u64 {
+fn counter_value(table: &BTreeMap<String, u64>, name: &str) -> u64 {
     table.get(name).copied().unwrap_or(0)
 }
 
 fn read_v1(dir: &dyn Fn(&str) -> std::path::PathBuf, stats: &mut Stats) {
     let accounting = dir("cpuacct");
-    stats.cpu.total_ns = number(&accounting.join("cpuacct.usage"));
-    let split = table(&accounting.join("cpuacct.stat"));
-    stats.cpu.user_ns = field(&split, "user") * NANOSECONDS_PER_TICK;
-    stats.cpu.system_ns = field(&split, "system") * NANOSECONDS_PER_TICK;
-    let throttle = table(&dir("cpu").join("cpu.stat"));
-    stats.cpu.periods = field(&throttle, "nr_periods");
-    stats.cpu.throttled_periods = field(&throttle, "nr_throttled");
-    stats.cpu.throttled_ns = field(&throttle, "throttled_time");
+    stats.cpu.total_ns = read_number(&accounting.join("cpuacct.usage"));
+    let split = read_counters(&accounting.join("cpuacct.stat"));
+    stats.cpu.user_ns = counter_value(&split, "user") * NANOSECONDS_PER_TICK;
+    stats.cpu.system_ns = counter_value(&split, "system") * NANOSECONDS_PER_TICK;
+    let throttle = read_counters(&dir("cpu").join("cpu.stat"));
+    stats.cpu.periods = counter_value(&throttle, "nr_periods");
+    stats.cpu.throttled_periods = counter_value(&throttle, "nr_throttled");
+    stats.cpu.throttled_ns = counter_value(&throttle, "throttled_time");
     let memory = dir("memory");
-    stats.memory.usage_bytes = number(&memory.join("memory.usage_in_bytes"));
-    stats.memory.max_usage_bytes = number(&memory.join("memory.max_usage_in_bytes"));
-    stats.memory.limit_bytes = number(&memory.join("memory.limit_in_bytes"));
-    stats.memory.detail = table(&memory.join("memory.stat"));
-    stats.memory.inactive_file_bytes = field(&stats.memory.detail, "total_inactive_file");
-    stats.pids = number(&dir("pids").join("pids.current"));
-    stats.pids_limit = number(&dir("pids").join("pids.max"));
-    for line in text(&dir("blkio").join("blkio.throttle.io_service_bytes")).lines() {
+    stats.memory.usage_bytes = read_number(&memory.join("memory.usage_in_bytes"));
+    stats.memory.max_usage_bytes = read_number(&memory.join("memory.max_usage_in_bytes"));
+    stats.memory.limit_bytes = read_number(&memory.join("memory.limit_in_bytes"));
+    stats.memory.detail = read_counters(&memory.join("memory.stat"));
+    stats.memory.inactive_file_bytes = counter_value(&stats.memory.detail, "total_inactive_file");
+    stats.pids = read_number(&dir("pids").join("pids.current"));
+    stats.pids_limit = read_number(&dir("pids").join("pids.max"));
+    for line in read_text(&dir("blkio").join("blkio.throttle.io_service_bytes")).lines() {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         if let [_, kind, bytes] = fields[..] {
             let bytes = bytes.parse().unwrap_or(0);
@@ -143,21 +143,21 @@ fn read_v1(dir: &dyn Fn(&str) -> std::path::PathBuf, stats: &mut Stats) {
 }
 
 fn read_v2(dir: &Path, stats: &mut Stats) {
-    let cpu = table(&dir.join("cpu.stat"));
-    stats.cpu.total_ns = field(&cpu, "usage_usec") * 1000;
-    stats.cpu.user_ns = field(&cpu, "user_usec") * 1000;
-    stats.cpu.system_ns = field(&cpu, "system_usec") * 1000;
-    stats.cpu.periods = field(&cpu, "nr_periods");
-    stats.cpu.throttled_periods = field(&cpu, "nr_throttled");
-    stats.cpu.throttled_ns = field(&cpu, "throttled_usec") * 1000;
-    stats.memory.usage_bytes = number(&dir.join("memory.current"));
-    stats.memory.max_usage_bytes = number(&dir.join("memory.peak"));
-    stats.memory.limit_bytes = number(&dir.join("memory.max"));
-    stats.memory.detail = table(&dir.join("memory.stat"));
-    stats.memory.inactive_file_bytes = field(&stats.memory.detail, "inactive_file");
-    stats.pids = number(&dir.join("pids.current"));
-    stats.pids_limit = number(&dir.join("pids.max"));
-    for word in text(&dir.join("io.stat")).split_ascii_whitespace() {
+    let cpu = read_counters(&dir.join("cpu.stat"));
+    stats.cpu.total_ns = counter_value(&cpu, "usage_usec") * 1000;
+    stats.cpu.user_ns = counter_value(&cpu, "user_usec") * 1000;
+    stats.cpu.system_ns = counter_value(&cpu, "system_usec") * 1000;
+    stats.cpu.periods = counter_value(&cpu, "nr_periods");
+    stats.cpu.throttled_periods = counter_value(&cpu, "nr_throttled");
+    stats.cpu.throttled_ns = counter_value(&cpu, "throttled_usec") * 1000;
+    stats.memory.usage_bytes = read_number(&dir.join("memory.current"));
+    stats.memory.max_usage_bytes = read_number(&dir.join("memory.peak"));
+    stats.memory.limit_bytes = read_number(&dir.join("memory.max"));
+    stats.memory.detail = read_counters(&dir.join("memory.stat"));
+    stats.memory.inactive_file_bytes = counter_value(&stats.memory.detail, "inactive_file");
+    stats.pids = read_number(&dir.join("pids.current"));
+    stats.pids_limit = read_number(&dir.join("pids.max"));
+    for word in read_text(&dir.join("io.stat")).split_ascii_whitespace() {
         match word.split_once('=') {
             Some(("rbytes", bytes)) => stats.block.read_bytes += bytes.parse::<u64>().unwrap_or(0),
             Some(("wbytes", bytes)) => stats.block.write_bytes += bytes.parse::<u64>().unwrap_or(0),

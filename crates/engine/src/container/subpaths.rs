@@ -2,7 +2,7 @@
 //! a symlink to host files, so the recorded path is never opened: each use resolves the subpath inside the volume and
 //! works on the descriptor.
 
-use crate::own_thread;
+use crate::dedicated_thread;
 use crate::volume::Volumes;
 use skep_model::container::{ContainerInfo, MountKind, MountPoint};
 use skep_model::shim::SubpathMount;
@@ -68,7 +68,9 @@ impl VolumeSource {
     /// The source is missing or resolves to a path outside the volume.
     pub(crate) async fn open(&self, volume: &str) -> Result<OwnedFd> {
         let Self { root, subpath } = self.clone();
-        let opened = own_thread::within(OPEN_TIMEOUT, "mount", move || skep_os::open_subpath(&root, &subpath)).await?;
+        let opened =
+            dedicated_thread::run_with_timeout(OPEN_TIMEOUT, "mount", move || skep_os::open_subpath(&root, &subpath))
+                .await?;
         opened.map_err(|error| {
             Error::invalid(format!("cannot access path {} of volume {volume}: {error}", self.subpath.display()))
         })

@@ -37,14 +37,14 @@ pub(super) fn check(host: &HostConfig) -> Result<()> {
 
 /// Returns the sysctls that the shim sets in the network namespace it creates.
 pub(super) fn for_new_network_namespace(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
-    let mut out = defaults(info, is_new);
+    let mut out = default_sysctls(info, is_new);
     let own = info.host.sysctls.iter().filter(|(name, _)| is_new && name.starts_with("net."));
     out.extend(own.map(|(name, value)| (name.clone(), value.clone())));
     out
 }
 
 /// Returns Docker's sysctls for new network namespaces, which let any user listen on port 80 and ping.
-fn defaults(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
+fn default_sysctls(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     let ports = ("net.ipv4.ip_unprivileged_port_start", "0");
     let ping = ("net.ipv4.ping_group_range", "0 2147483647");
     let wanted = match info.host.network_mode.as_str() {

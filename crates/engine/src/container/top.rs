@@ -14,7 +14,7 @@ const TITLES: [&str; 8] = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "C
 const TICKS_PER_SECOND: u64 = 100;
 
 /// One process's data from `/proc`.
-struct Row {
+struct ProcessRow {
     uid: u32,
     pid: u32,
     parent: u32,
@@ -39,13 +39,13 @@ pub(crate) fn top(
     if !info.state.status.is_running() || info.state.pid == 0 {
         return Err(Error::conflict(format!("Container {} is not running", info.id)));
     }
-    let columns = columns(ps_args)?;
+    let columns = parse_ps_columns(ps_args)?;
     events.emit_container(info, "top", &[]);
-    let users = users();
+    let users = host_user_names();
     let boot_s = boot_time_s();
     let rows = pids_of(kernel, &paths.cgroup_path(info)).into_iter().filter_map(|pid| read_row(pid, boot_s));
-    let rows = rows.map(|row| columns.iter().map(|column| cell(&row, column, &users)).collect()).collect();
-    Ok((columns.iter().map(|column| title(column)).collect(), rows))
+    let rows = rows.map(|row| columns.iter().map(|column| format_cell(&row, column, &users)).collect()).collect();
+    Ok((columns.iter().map(|column| column_title(column)).collect(), rows))
 }
 
 /// Returns the PIDs in a cgroup and its descendants.
@@ -64,7 +64,7 @@ fn pids_of(kernel: &Kernel, cgroup_path: &str) -> Vec<u32> {
 }
 
 /// Returns the columns for common `ps` arguments: `-ef` (the default), `aux` and `-o a,b`.
-fn columns(ps_args: &str) -> Result<Vec<String>> {
+fn parse_ps_columns(ps_args: &str) -> Result<Vec<String>> {
     let words: Vec<&str> = ps_args.split_whitespace().collect();
     let own = |list: &[&str]| list.iter().map(|&name| name.to_owned()).collect();
     match words.as_slice() {
@@ -93,7 +93,7 @@ fn columns(ps_args: &str) -> Result<Vec<String>> {
     }
 }
 
-fn title(column: &str) -> String {
+fn column_title(column: &str) -> String {
     match column {
         "args" => "COMMAND".into(),
         "comm" => "COMMAND".into(),
@@ -103,16 +103,16 @@ fn title(column: &str) -> String {
     }
 }
 
-fn cell(row: &Row, column: &str, users: &BTreeMap<u32, String>) -> String {
+fn format_cell(row: &ProcessRow, column: &str, users: &BTreeMap<u32, String>) -> String {
     let user = || users.get(&row.uid).cloned().unwrap_or_else(|| row.uid.to_string());
     match column {
         "uid" | "user" | "euser" => user(),
         "pid" => row.pid.to_string(),
         "ppid" => row.parent.to_string(),
-        "c" => percent(row).to_string(),
-        "%cpu" | "pcpu" => format!("{}.0", percent(row)),
+        "c" => cpu_percent(row).to_string(),
+        "%cpu" | "pcpu" => format!("{}.0", cpu_percent(row)),
         "%mem" | "pmem" => "0.0".into(),
-        "stime" | "start" => start_text(row.start_s),
+        "stime" | "start" => format_start_time(row.start_s),
         "tty" => row.terminal.clone(),
         "time" => format_hms(row.cpu_s),
         "etime" => format_hms(u64::try_from(row.run_s).unwrap_or(0)),
@@ -125,7 +125,7 @@ fn cell(row: &Row, column: &str, users: &BTreeMap<u32, String>) -> String {
     }
 }
 
-fn percent(row: &Row) -> u64 {
+fn cpu_percent(row: &ProcessRow) -> u64 {
     let run = u64::try_from(row.run_s).unwrap_or(0).max(1);
     row.cpu_s * 100 / run
 }
@@ -135,13 +135,13 @@ fn format_hms(seconds: u64) -> String {
 }
 
 /// Formats a start time as the time of day if it is today, otherwise as the date.
-fn start_text(start_s: i64) -> String {
+fn format_start_time(start_s: i64) -> String {
     let Some(start) = Local.timestamp_opt(start_s, 0).single() else { return "?".into() };
     let today = Local::now().date_naive() == start.date_naive();
     start.format(if today { "%H:%M" } else { "%b%d" }).to_string()
 }
 
-fn read_row(pid: u32, boot_s: i64) -> Option<Row> {
+fn read_row(pid: u32, boot_s: i64) -> Option<ProcessRow> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let (head, tail) = stat.rsplit_once(')')?;
@@ -156,7 +156,7 @@ fn read_row(pid: u32, boot_s: i64) -> Option<Row> {
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let command = String::from_utf8_lossy(&command).trim_end_matches('\0').replace('\0', " ");
     let start_s = boot_s + i64::try_from(number(19)? / TICKS_PER_SECOND).ok()?;
-    Some(Row {
+    Some(ProcessRow {
         uid: uid.split_ascii_whitespace().next()?.parse().ok()?,
         pid,
         parent: u32::try_from(number(1)?).ok()?,
@@ -188,7 +188,7 @@ fn boot_time_s() -> i64 {
 }
 
 /// Returns the host's user names by UID, as `ps` on the host shows them.
-fn users() -> BTreeMap<u32, String> {
+fn host_user_names() -> BTreeMap<u32, String> {
     let text = fs::read("/etc/passwd").unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let parse = |line: &str| {
@@ -205,10 +205,10 @@ mod tests {
 
     #[test]
     fn known_ps_arguments_choose_columns() {
-        assert_eq!(columns("").unwrap().iter().map(|name| title(name)).collect::<Vec<_>>(), TITLES);
-        assert_eq!(columns("-o pid,comm").unwrap(), ["pid", "comm"]);
-        assert!(columns("-o comm").is_err());
-        assert!(columns("--nonsense").is_err());
+        assert_eq!(parse_ps_columns("").unwrap().iter().map(|name| column_title(name)).collect::<Vec<_>>(), TITLES);
+        assert_eq!(parse_ps_columns("-o pid,comm").unwrap(), ["pid", "comm"]);
+        assert!(parse_ps_columns("-o comm").is_err());
+        assert!(parse_ps_columns("--nonsense").is_err());
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! The engine's image operations that involve containers or events.
 
 use super::Engine;
-use crate::build::{self, PruneOptions, Pruned};
-use crate::image::{ImageStore, InUse, NewImage, Removed};
-use crate::image_usage::protecting;
+use crate::build::{self, PruneOptions, PruneReport};
+use crate::dedicated_thread;
+use crate::image::{ImageStore, ImageUsersLookup, NewImage, Removed};
+use crate::image_usage::treat_needed_as_in_use;
 use crate::mutex::lock;
-use crate::own_thread;
 use async_trait::async_trait;
 use skep_model::image::ImageInfo;
 use skep_model::{Error, Result};
@@ -38,14 +38,14 @@ impl Engine {
     pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<Removed>> {
         let needed = self.images_needed(&self.with_untagged_parents(&names)).await;
         names.retain(|name| !self.images().resolve(name).is_ok_and(|image| needed.contains(&image.id)));
-        self.image_change(move |images, in_use| images.prune(&names, &protecting(&needed, in_use))).await
+        self.image_change(move |images, in_use| images.prune(&names, &treat_needed_as_in_use(&needed, in_use))).await
     }
 
     /// Removes the build caches that are not in use.
     ///
     /// # Errors
     /// A cache cannot be removed. Those before it are already gone.
-    pub async fn build_prune(&self, options: PruneOptions) -> Result<Pruned> {
+    pub async fn build_prune(&self, options: PruneOptions) -> Result<PruneReport> {
         let mut unnamed = self.images().list();
         unnamed.retain(|image| options.all && image.repo_tags.is_empty());
         build::prune(self.builds().clone(), options, self.images_needed(&unnamed).await).await
@@ -70,7 +70,7 @@ impl Engine {
     }
 
     /// Makes every prune consult `guard` until the guard is dropped.
-    pub fn guard_images(&self, guard: Weak<dyn ImageGuard>) {
+    pub fn set_image_guard(&self, guard: Weak<dyn ImageGuard>) {
         *lock(&self.guard) = Some(guard);
     }
 
@@ -85,11 +85,11 @@ impl Engine {
 
     async fn image_change(
         &self,
-        remove: impl FnOnce(&ImageStore, InUse<'_>) -> Result<Vec<Removed>> + Send + 'static,
+        remove: impl FnOnce(&ImageStore, ImageUsersLookup<'_>) -> Result<Vec<Removed>> + Send + 'static,
     ) -> Result<Vec<Removed>> {
         let images = self.images.clone();
         // Layers may have millions of files.
-        let removing = own_thread::start("image", move || images.remove_with(remove))?;
+        let removing = dedicated_thread::start("image", move || images.remove_with(remove))?;
         removing.await.map_err(|_| Error::internal("the removal of images was broken off"))?
     }
 

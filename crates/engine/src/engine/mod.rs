@@ -14,7 +14,7 @@ mod volumes;
 
 use crate::build::Builds;
 use crate::config::EngineConfig;
-use crate::container::{AppArmor, AppArmorStatus, Archives, Containers, Execs, Logs, Registry, Shipper, Stdio};
+use crate::container::{AppArmor, AppArmorStatus, Archives, Containers, Execs, LogShipper, Logs, Registry, Stdio};
 use crate::events::Events;
 use crate::image::ImageStore;
 use crate::image_usage::Images;
@@ -47,7 +47,7 @@ pub struct Engine {
     archives: Arc<Archives>,
     logs: Arc<Logs>,
     stdio: Arc<Stdio>,
-    shipper: Arc<Shipper>,
+    shipper: Arc<LogShipper>,
     plugins: Arc<PluginManager>,
     builds: Arc<Builds>,
     apparmor: Arc<AppArmor>,
@@ -113,7 +113,7 @@ impl Engine {
 
     /// Returns the AppArmor profile applied to a container's processes on this host; empty for none.
     pub fn apparmor_profile<'a>(&self, info: &'a ContainerInfo) -> &'a str {
-        self.apparmor.shown(&info.apparmor_profile)
+        self.apparmor.displayed_profile(&info.apparmor_profile)
     }
 
     /// Stops accepting work and waits for operations in progress. Containers keep running.

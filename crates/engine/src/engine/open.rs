@@ -3,14 +3,14 @@
 use super::Engine;
 use crate::build::{self, Builds, StepContainers};
 use crate::config::EngineConfig;
-use crate::container::{Archives, Containers, Execs, Launcher, Logs, Overlays, Processes, Registry, Shipper, Stdio};
+use crate::container::{Archives, Containers, Execs, Launcher, LogShipper, Logs, Overlays, Processes, Registry, Stdio};
 use crate::image::ImageStore;
 use crate::image_usage::Images;
 use crate::netd::Netd;
 use crate::network::{self, Networks};
 use crate::plugin::InstalledPlugins;
 use crate::plugin_manager::PluginManager;
-use crate::roots;
+use crate::root_dirs;
 use crate::shared::Shared;
 use crate::volume::Volumes;
 use skep_model::Result;
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 impl Engine {
     /// Creates the components bottom-up. Each holds only earlier ones, so there are no reference cycles.
     pub(super) async fn assemble(config: EngineConfig, netd: Arc<dyn Netd>) -> Result<Self> {
-        roots::prepare(&config.data_root, &config.exec_root)?;
+        root_dirs::prepare(&config.data_root, &config.exec_root)?;
         network::repair(&config.data_root)?;
         let store = ImageStore::open(&config).await?;
         let shared = Arc::new(Shared::new(config));
@@ -36,7 +36,7 @@ impl Engine {
         let archives = Arc::new(Archives::new(&shared, registry.clone(), overlays, volumes.clone()));
         let logs = Arc::new(Logs::new(&shared, registry.clone()));
         let stdio = Arc::new(Stdio::new(&shared, registry.clone(), logs.clone()));
-        let shipper = Arc::new(Shipper::new(&shared, registry.clone(), logs.clone()));
+        let shipper = Arc::new(LogShipper::new(&shared, registry.clone(), logs.clone()));
         let processes = Processes { launcher, execs: execs.clone(), shipper: shipper.clone() };
         let containers = Arc::new(Containers::new(
             &shared,

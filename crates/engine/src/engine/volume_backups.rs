@@ -2,10 +2,10 @@
 
 use super::Engine;
 use crate::container::BackupPause;
+use crate::dedicated_thread;
 use crate::image::archive_stream::{self, ArchiveStream};
 use crate::image::{ImageError, ImageResult};
-use crate::own_thread;
-use crate::sys::disk_space::{DiskSpace, ReserveGuard};
+use crate::sys::disk_space::{DiskSpace, FreeSpaceGuard};
 use crate::timeout_stream::IDLE_TIMEOUT;
 use crate::volume::archive;
 use crate::volume::backup_frames::FrameWriter;
@@ -43,14 +43,14 @@ pub struct BackupRequest {
 
 /// A backup in progress. Dropping it resumes its containers and unlocks its volumes.
 struct Backup {
-    sources: Vec<Source>,
+    sources: Vec<BackupSource>,
     /// Notifies the supervising task of each write.
     progress: watch::Sender<()>,
     /// Tokens that are cancelled when the volumes may have changed, each with a description of the cause.
     hazards: Vec<(CancellationToken, String)>,
 }
 
-struct Source {
+struct BackupSource {
     name: String,
     directory: PathBuf,
     device: u64,
@@ -70,7 +70,7 @@ impl Engine {
     /// Writes each volume's archive to the corresponding file and syncs it to disk.
     pub async fn volumes_backup_to_files(&self, request: BackupRequest, files: Vec<File>) -> Result<()> {
         let backup = self.begin_backup(request).await?;
-        own_thread::run("volume", move || backup.write_files(&files)).await
+        dedicated_thread::run("volume", move || backup.write_files(&files)).await
     }
 
     /// Streams the archives of the volumes for [`crate::volume::backup_frames::read_frame`]. Also returns the size of
@@ -89,9 +89,9 @@ impl Engine {
             .inspect_err(|error| tracing::warn!(%error, "a backup is sent without a temporary file"));
         let stream: ArchiveStream = match spool {
             // Spooling makes the pause independent of the upload speed.
-            Ok(Some(file)) => {
-                Box::new(tokio::fs::File::from_std(own_thread::run("volume", move || backup.spool(file)).await?))
-            }
+            Ok(Some(file)) => Box::new(tokio::fs::File::from_std(
+                dedicated_thread::run("volume", move || backup.spool_to_file(file)).await?,
+            )),
             Ok(None) | Err(_) => archive_stream::stream(move |out| backup.send(out))?,
         };
         Ok((bytes, stream))
@@ -112,27 +112,28 @@ impl Engine {
 
     async fn prepare_backup(&self, request: &BackupRequest) -> Result<Backup> {
         let names: BTreeSet<String> = request.volumes.iter().cloned().collect();
-        let (lock, is_dumped) = match self.dump(request, &names).await? {
+        let (lock, is_dumped) = match self.run_dump_command(request, &names).await? {
             Some(lock) => (lock, true),
             None => (self.volumes.locks.acquire(LockPurpose::Snapshot, names.clone()).await, false),
         };
         let stalled = CancellationToken::new();
         let hazards = vec![(stalled.clone(), "the backup was not read for a minute".to_owned())];
         let (progress, written) = watch::channel(());
-        let mut backup = Backup { sources: self.sources(&request.volumes).await?, progress, hazards };
+        let mut backup = Backup { sources: self.backup_sources(&request.volumes).await?, progress, hazards };
         let mut pauses = Vec::new();
-        let paused = if is_dumped { Ok(()) } else { self.pause_users(&names, &mut backup, &mut pauses).await };
-        tokio::spawn(self.clone().supervise(lock, pauses, written, stalled));
+        let paused =
+            if is_dumped { Ok(()) } else { self.pause_containers_using(&names, &mut backup, &mut pauses).await };
+        tokio::spawn(self.clone().supervise_backup(lock, pauses, written, stalled));
         paused.map(|()| backup)
     }
 
     /// Runs the request's command. Returns `None` if it has none, or if no container can run it.
-    async fn dump(&self, request: &BackupRequest, names: &BTreeSet<String>) -> Result<Option<VolumeLock>> {
+    async fn run_dump_command(&self, request: &BackupRequest, names: &BTreeSet<String>) -> Result<Option<VolumeLock>> {
         if request.command.is_empty() {
             return Ok(None);
         }
         let lock = self.volumes.locks.acquire(LockPurpose::Dump, names.clone()).await;
-        for user in self.running_users(names) {
+        for user in self.running_containers_using(names) {
             if !user.name.trim_start_matches('/').starts_with(&request.container_prefix) {
                 continue;
             }
@@ -181,24 +182,24 @@ impl Engine {
         }
     }
 
-    async fn sources(&self, names: &[String]) -> Result<Vec<Source>> {
+    async fn backup_sources(&self, names: &[String]) -> Result<Vec<BackupSource>> {
         let mut sources = Vec::new();
         for name in names {
-            let directory = PathBuf::from(self.volume_on_disk(name).await?.mountpoint);
+            let directory = PathBuf::from(self.require_local_volume(name).await?.mountpoint);
             let metadata = directory.metadata().map_err(ImageError::file("reading", &directory))?;
-            sources.push(Source { name: name.clone(), directory, device: metadata.dev(), inode: metadata.ino() });
+            sources.push(BackupSource { name: name.clone(), directory, device: metadata.dev(), inode: metadata.ino() });
         }
         Ok(sources)
     }
 
     /// Pauses the containers that use the volumes. Fills `pauses` even on failure, so that the caller can end them.
-    async fn pause_users(
+    async fn pause_containers_using(
         &self,
         names: &BTreeSet<String>,
         backup: &mut Backup,
         pauses: &mut Vec<BackupPause>,
     ) -> Result<()> {
-        for user in self.running_users(names) {
+        for user in self.running_containers_using(names) {
             let name = user.name.trim_start_matches('/');
             // A container that was removed meanwhile cannot write.
             let Ok(container) = self.registry.find(user.id.as_str()) else { continue };
@@ -213,7 +214,7 @@ impl Engine {
     }
 
     /// Ends the pauses and releases the lock when the backup is dropped, or when it stalls while blocking others.
-    async fn supervise(
+    async fn supervise_backup(
         self,
         lock: VolumeLock,
         pauses: Vec<BackupPause>,
@@ -224,7 +225,7 @@ impl Engine {
             match tokio::time::timeout(IDLE_TIMEOUT, written.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_dropped)) => break,
-                Err(_) if pauses.is_empty() && !lock.is_awaited() => {}
+                Err(_) if pauses.is_empty() && !lock.has_waiters() => {}
                 Err(_) => {
                     stalled.cancel();
                     break;
@@ -236,7 +237,7 @@ impl Engine {
         }
     }
 
-    pub(super) async fn volume_on_disk(&self, name: &str) -> Result<VolumeInfo> {
+    pub(super) async fn require_local_volume(&self, name: &str) -> Result<VolumeInfo> {
         let volume = self.volume_inspect(name).await?;
         if volume.is_on_this_disk() {
             return Ok(volume);
@@ -247,7 +248,7 @@ impl Engine {
     }
 
     /// Lists the containers that mount one of the volumes and are not stopped.
-    pub(super) fn running_users(&self, volumes: &BTreeSet<String>) -> Vec<Arc<ContainerInfo>> {
+    pub(super) fn running_containers_using(&self, volumes: &BTreeSet<String>) -> Vec<Arc<ContainerInfo>> {
         let uses = |info: &Arc<ContainerInfo>| {
             info.state.status.is_running() && info.mounts.iter().any(|mount| volumes.contains(&mount.name))
         };
@@ -256,7 +257,7 @@ impl Engine {
 }
 
 impl Backup {
-    fn write<W: Write>(&self, source: &Source, out: W) -> ImageResult<W> {
+    fn write<W: Write>(&self, source: &BackupSource, out: W) -> ImageResult<W> {
         let mut watched = ConsistencyWriter { out, backup: self, source, failure: None };
         let written = archive::write(&source.directory, archive::Options::default(), &mut watched).map(|_| ());
         // Prefer the writer's failure; the packer's error would blame the file being written.
@@ -271,7 +272,7 @@ impl Backup {
     fn write_files(self, files: &[File]) -> Result<()> {
         for (source, file) in self.sources.iter().zip(files) {
             // Keep free space in reserve only on the volume's own disk; a dedicated backup disk may be filled.
-            let reserve = (file.metadata()?.dev() == source.device).then(ReserveGuard::default);
+            let reserve = (file.metadata()?.dev() == source.device).then(FreeSpaceGuard::default);
             self.write(source, GuardedFile { file, reserve })?;
         }
         // Resume the containers before syncing to disk.
@@ -286,8 +287,8 @@ impl Backup {
         Ok(())
     }
 
-    fn spool(self, file: File) -> Result<File> {
-        let guarded = GuardedFile { file: &file, reserve: Some(ReserveGuard::default()) };
+    fn spool_to_file(self, file: File) -> Result<File> {
+        let guarded = GuardedFile { file: &file, reserve: Some(FreeSpaceGuard::default()) };
         let mut frames = FrameWriter(BufWriter::new(guarded));
         self.write_frames(&mut frames)?;
         frames.flush()?;
@@ -310,7 +311,7 @@ impl Backup {
 struct ConsistencyWriter<'a, W> {
     out: W,
     backup: &'a Backup,
-    source: &'a Source,
+    source: &'a BackupSource,
     failure: Option<String>,
 }
 
@@ -345,13 +346,13 @@ impl<W: Write> Write for ConsistencyWriter<'_, W> {
 /// A file writer that fails instead of using up the disk's reserved free space.
 struct GuardedFile<'a> {
     file: &'a File,
-    reserve: Option<ReserveGuard>,
+    reserve: Option<FreeSpaceGuard>,
 }
 
 impl Write for GuardedFile<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         if let Some(reserve) = &mut self.reserve {
-            reserve.admit(self.file, data.len())?;
+            reserve.check_write(self.file, data.len())?;
         }
         self.file.write(data)
     }

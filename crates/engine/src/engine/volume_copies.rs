@@ -1,14 +1,14 @@
 //! The engine's operations that copy a volume's content to or from this node: restores and both ends of a move.
 
 use super::Engine;
+use crate::dedicated_thread;
 use crate::image::archive_stream::{self, ArchiveStream};
-use crate::own_thread;
 use crate::sys::disk_space::DiskSpace;
 use crate::timeout_stream::TimeoutStream;
-use crate::volume::archive::{Pass, Preamble};
+use crate::volume::archive::{MovePass, MovePassHeader};
+use crate::volume::disk_usage::size_on_disk;
 use crate::volume::driver::check_volume_name;
 use crate::volume::locks::LockPurpose;
-use crate::volume::space::size_on_disk;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,8 +51,8 @@ impl Engine {
         let name = name.to_owned();
         let tar = TimeoutStream::new(tar);
         let replaces = if force { ReplacePolicy::Anything } else { ReplacePolicy::EmptyVolume };
-        own_thread::run("volume", move || {
-            engine.volumes.copies.exclusively(&name, || engine.restore(&name, replaces, tar))
+        dedicated_thread::run("volume", move || {
+            engine.volumes.copies.run_exclusively(&name, || engine.restore(&name, replaces, tar))
         })
         .await
     }
@@ -64,12 +64,12 @@ impl Engine {
         let unpacked =
             unpacked.map_err(|error| Error::from(error).context(format!("volume {name} was not restored")))?;
         let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [name.to_owned()].into()));
-        let restored = self.destination(name, replaces, BTreeMap::new()).and_then(|data| {
+        let restored = self.destination_data_dir(name, replaces, BTreeMap::new()).and_then(|data| {
             if !unpacked.has_root {
-                copies.adopt_root(name, &data)?;
+                copies.copy_root_attributes(name, &data)?;
             }
             // Record this before the swap: a spurious timestamp only keeps some backups longer.
-            let created = block_on(self.volume_on_disk(name))?.created;
+            let created = block_on(self.require_local_volume(name))?.created;
             let volume = self.volumes.edit(name, created, |volume| volume.restored_at = skep_os::now())?;
             let kept = self.swap_and_keep(name, &data)?;
             block_on(self.announce_volume(&volume));
@@ -86,7 +86,7 @@ impl Engine {
             copies.swap_in(name, data)?;
             return Ok(None);
         }
-        let kept = self.name_for_replaced(name);
+        let kept = self.replaced_volume_name(name);
         let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [kept.clone()].into()));
         let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
         let replaced = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
@@ -99,7 +99,7 @@ impl Engine {
         Ok(Some(kept))
     }
 
-    fn name_for_replaced(&self, name: &str) -> String {
+    fn replaced_volume_name(&self, name: &str) -> String {
         let taken: BTreeSet<String> = self.volume_list().into_iter().map(|volume| volume.name).collect();
         let first = format!("{name}-replaced-{}", skep_os::now().to_chrono().format("%Y%m%dT%H%M%SZ"));
         let mut candidate = first.clone();
@@ -113,26 +113,26 @@ impl Engine {
 
     /// Returns a volume's disk usage in bytes.
     pub async fn volume_size_on_disk(&self, name: &str) -> Result<u64> {
-        let directory = PathBuf::from(self.volume_on_disk(name).await?.mountpoint);
-        own_thread::run("volume", move || Ok(size_on_disk(&directory)?)).await
+        let directory = PathBuf::from(self.require_local_volume(name).await?.mountpoint);
+        dedicated_thread::run("volume", move || Ok(size_on_disk(&directory)?)).await
     }
 
     /// Returns the disk space available for moving these volumes here. Leftovers of an earlier attempt count as free.
     pub async fn space_for_volumes(&self, names: Vec<String>) -> Result<DiskSpace> {
         names.iter().try_for_each(|name| check_volume_name(name))?;
         let volumes = self.volumes.clone();
-        own_thread::run("volume", move || Ok(volumes.copies.space_for(&names)?)).await
+        dedicated_thread::run("volume", move || Ok(volumes.copies.space_for(&names)?)).await
     }
 
     /// Streams one pass of a volume move. The last pass requires that no running container uses the volume.
-    pub async fn volume_send(&self, name: &str, pass: Pass) -> Result<ArchiveStream> {
-        let VolumeInfo { name, mountpoint, labels, .. } = self.volume_on_disk(name).await?;
+    pub async fn volume_send(&self, name: &str, pass: MovePass) -> Result<ArchiveStream> {
+        let VolumeInfo { name, mountpoint, labels, .. } = self.require_local_volume(name).await?;
         if pass.is_last {
             self.check_not_in_use(&name)?;
         }
         let volumes = self.volumes.clone();
         archive_stream::stream(move |out| {
-            volumes.copies.send((&name, Path::new(&mountpoint)), &Preamble { labels }, &pass, out)
+            volumes.copies.send((&name, Path::new(&mountpoint)), &MovePassHeader { labels }, &pass, out)
         })
     }
 
@@ -140,20 +140,20 @@ impl Engine {
     pub async fn volume_receive(
         &self,
         name: &str,
-        pass: Pass,
+        pass: MovePass,
         stream: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<()> {
         check_volume_name(name)?;
         let engine = self.clone();
         let name = name.to_owned();
         let stream = TimeoutStream::new(stream);
-        own_thread::run("volume", move || {
-            engine.volumes.copies.exclusively(&name, || engine.receive(&name, &pass, stream))
+        dedicated_thread::run("volume", move || {
+            engine.volumes.copies.run_exclusively(&name, || engine.receive(&name, &pass, stream))
         })
         .await
     }
 
-    fn receive(&self, name: &str, pass: &Pass, stream: impl Read) -> Result<()> {
+    fn receive(&self, name: &str, pass: &MovePass, stream: impl Read) -> Result<()> {
         let copies = &self.volumes.copies;
         let replaces = ReplacePolicy::SameMove(&pass.move_id);
         self.check_replaceable(name, replaces)?;
@@ -163,7 +163,8 @@ impl Engine {
         }
         labels.insert(MOVE_LABEL.to_owned(), pass.move_id.clone());
         let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [name.to_owned()].into()));
-        let received = self.destination(name, replaces, labels).and_then(|data| Ok(copies.swap_in(name, &data)?));
+        let received =
+            self.destination_data_dir(name, replaces, labels).and_then(|data| Ok(copies.swap_in(name, &data)?));
         received.inspect_err(|_| copies.discard(name))
     }
 
@@ -173,13 +174,13 @@ impl Engine {
         let volumes = self.volumes.clone();
         let own = name.to_owned();
         let discard = move || {
-            volumes.copies.exclusively(&own, || {
+            volumes.copies.run_exclusively(&own, || {
                 volumes.copies.discard(&own);
                 Ok(())
             })
         };
-        own_thread::run("volume", discard).await?;
-        match self.volume_on_disk(name).await {
+        dedicated_thread::run("volume", discard).await?;
+        match self.require_local_volume(name).await {
             Ok(volume) if volume.labels.get(MOVE_LABEL).is_some_and(|by| by == id) => {
                 self.volume_remove(name, false).await
             }
@@ -189,7 +190,7 @@ impl Engine {
 
     /// Returns the data directory of the destination volume. An existing volume keeps its record and creation time;
     /// otherwise one is created with `labels`.
-    fn destination(
+    fn destination_data_dir(
         &self,
         name: &str,
         replaces: ReplacePolicy<'_>,
@@ -201,7 +202,7 @@ impl Engine {
     }
 
     fn check_replaceable(&self, name: &str, replaces: ReplacePolicy<'_>) -> Result<()> {
-        let volume = match block_on(self.volume_on_disk(name)) {
+        let volume = match block_on(self.require_local_volume(name)) {
             Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
             other => other?,
         };
@@ -217,7 +218,7 @@ impl Engine {
     }
 
     fn check_not_in_use(&self, volume: &str) -> Result<()> {
-        match self.running_users(&[volume.to_owned()].into()).first() {
+        match self.running_containers_using(&[volume.to_owned()].into()).first() {
             None => Ok(()),
             Some(user) => {
                 let name = user.name.trim_start_matches('/');
@@ -233,7 +234,7 @@ fn is_empty(directory: &Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_none())
 }
 
-/// Waits for a future on a thread of [`own_thread::run`].
+/// Waits for a future on a thread of [`dedicated_thread::run`].
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     Handle::current().block_on(future)
 }

@@ -1,7 +1,7 @@
 //! Streams a tar archive from the thread that packs it.
 
+use crate::dedicated_thread;
 use crate::image::{ImageError, ImageResult};
-use crate::own_thread;
 use skep_model::Result;
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -29,7 +29,7 @@ pub(crate) fn stream(
     let end = writer.try_clone()?;
     let failure = Arc::new(OnceLock::new());
     let told = Arc::clone(&failure);
-    own_thread::start("archive", move || {
+    dedicated_thread::start("archive", move || {
         let produced = produce(BufWriter::with_capacity(CHUNK_BYTES, writer));
         let written = produced.and_then(|mut writer| writer.flush().map_err(ImageError::io("writing an archive")));
         if let Err(error) = written {

@@ -22,16 +22,16 @@ pub(crate) struct Attributes {
     pub(crate) default_acl: Option<Vec<u8>>,
 }
 
-pub(crate) fn attributes(header: &tar::Header, extended: &[(Vec<u8>, Vec<u8>)]) -> io::Result<Attributes> {
+pub(crate) fn parse_attributes(header: &tar::Header, extended: &[(Vec<u8>, Vec<u8>)]) -> io::Result<Attributes> {
     let id = |value: u64, what: &str| {
         // The all-ones id means "leave unchanged" to chown.
         u32::try_from(value).ok().filter(|v| *v != u32::MAX).ok_or_else(|| io::Error::other(format!("{what} {value}")))
     };
     let fields = header.as_old();
-    let mode = Mode::from_raw_mode(number(&fields.mode, || header.mode().map(u64::from))? as u32 & 0o7777);
-    let uid = Uid::from_raw(id(number(&fields.uid, || header.uid())?, "illegal user id")?);
-    let gid = Gid::from_raw(id(number(&fields.gid, || header.gid())?, "illegal group id")?);
-    let seconds = number(&fields.mtime, || header.mtime())?;
+    let mode = Mode::from_raw_mode(read_numeric_field(&fields.mode, || header.mode().map(u64::from))? as u32 & 0o7777);
+    let uid = Uid::from_raw(id(read_numeric_field(&fields.uid, || header.uid())?, "illegal user id")?);
+    let gid = Gid::from_raw(id(read_numeric_field(&fields.gid, || header.gid())?, "illegal group id")?);
+    let seconds = read_numeric_field(&fields.mtime, || header.mtime())?;
     // GNU tar writes times before 1970 as negative numbers, which are read as huge ones.
     let mut modified = Timespec { tv_sec: i64::try_from(seconds).unwrap_or(0), tv_nsec: 0 };
     let mut xattrs = Vec::new();
@@ -53,7 +53,7 @@ pub(crate) fn attributes(header: &tar::Header, extended: &[(Vec<u8>, Vec<u8>)]) 
 }
 
 /// Reads a numeric header field. An empty field counts as zero, as in other tar readers.
-pub(crate) fn number(field: &[u8], read: impl FnOnce() -> io::Result<u64>) -> io::Result<u64> {
+pub(crate) fn read_numeric_field(field: &[u8], read: impl FnOnce() -> io::Result<u64>) -> io::Result<u64> {
     if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(0) } else { read() }
 }
 
@@ -93,12 +93,12 @@ pub(crate) fn set_xattr(fd: BorrowedFd<'_>, name: &OsStr, value: &[u8]) -> io::R
     }
 }
 
-pub(crate) fn times(modified: Timespec) -> Timestamps {
+pub(crate) fn to_timestamps(modified: Timespec) -> Timestamps {
     Timestamps { last_access: modified, last_modification: modified }
 }
 
 pub(crate) fn set_times(fd: impl AsFd, modified: Timespec) -> io::Result<()> {
-    Ok(rustix::fs::futimens(fd, &times(modified))?)
+    Ok(rustix::fs::futimens(fd, &to_timestamps(modified))?)
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ pub(crate) struct RunConfig {
     #[serde(deserialize_with = "null_is_default", skip_serializing_if = "Vec::is_empty")]
     env: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    cmd: Option<Words>,
+    cmd: Option<StringOrList>,
     #[serde(skip_serializing_if = "Option::is_none")]
     healthcheck: Option<Healthcheck>,
     #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
@@ -98,7 +98,7 @@ pub(crate) struct RunConfig {
     #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
     working_dir: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    entrypoint: Option<Words>,
+    entrypoint: Option<StringOrList>,
     #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
     network_disabled: bool,
     #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
@@ -112,18 +112,18 @@ pub(crate) struct RunConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     stop_timeout: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    shell: Option<Words>,
+    shell: Option<StringOrList>,
 }
 
 /// A command: usually a list, in very old images one string.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
-enum Words {
+enum StringOrList {
     List(Vec<String>),
     One(String),
 }
 
-impl Words {
+impl StringOrList {
     fn to_list(&self) -> Vec<String> {
         match self {
             Self::List(list) => list.clone(),
@@ -184,8 +184,8 @@ impl RunConfig {
             open_stdin: self.open_stdin,
             stdin_once: self.stdin_once,
             env: self.env.clone(),
-            cmd: self.cmd.as_ref().map(Words::to_list),
-            entrypoint: self.entrypoint.as_ref().map(Words::to_list),
+            cmd: self.cmd.as_ref().map(StringOrList::to_list),
+            entrypoint: self.entrypoint.as_ref().map(StringOrList::to_list),
             image: self.image.clone(),
             volumes: self.volumes.keys().cloned().collect(),
             working_dir: self.working_dir.clone(),
@@ -193,7 +193,7 @@ impl RunConfig {
             stop_signal: self.stop_signal.clone(),
             stop_timeout_s: self.stop_timeout,
             healthcheck: self.healthcheck.as_ref().map(Healthcheck::to_model),
-            shell: self.shell.as_ref().map(Words::to_list),
+            shell: self.shell.as_ref().map(StringOrList::to_list),
             on_build: self.on_build.clone(),
             network_disabled: self.network_disabled,
             mac_address: self.mac_address.clone(),
@@ -215,19 +215,19 @@ impl RunConfig {
             open_stdin: config.open_stdin,
             stdin_once: config.stdin_once,
             env: config.env.clone(),
-            cmd: config.cmd.clone().map(Words::List),
+            cmd: config.cmd.clone().map(StringOrList::List),
             healthcheck: config.healthcheck.as_ref().map(Healthcheck::from_model),
             image: config.image.clone(),
             volumes: set(config.volumes.iter().cloned().collect()),
             working_dir: config.working_dir.clone(),
-            entrypoint: config.entrypoint.clone().map(Words::List),
+            entrypoint: config.entrypoint.clone().map(StringOrList::List),
             network_disabled: config.network_disabled,
             mac_address: config.mac_address.clone(),
             on_build: config.on_build.clone(),
             labels: config.labels.clone(),
             stop_signal: config.stop_signal.clone(),
             stop_timeout: config.stop_timeout_s,
-            shell: config.shell.clone().map(Words::List),
+            shell: config.shell.clone().map(StringOrList::List),
         }
     }
 }

@@ -19,7 +19,7 @@ pub(super) const ROOTFS_KIND: &str = "layers";
 const DIGEST_ALGORITHMS: [&str; 3] = ["sha256", "sha384", "sha512"];
 
 /// Parses the name for tagging an image. It gets a tag and must not have a digest.
-pub(crate) fn tag_name(text: &str) -> Result<Reference, Error> {
+pub(crate) fn parse_tag(text: &str) -> Result<Reference, Error> {
     let reference = Reference::parse(text)?;
     if reference.digest.is_some() {
         return Err(Error::invalid("refusing to create a tag with a digest reference"));
@@ -63,8 +63,8 @@ pub(crate) fn import(
 pub(crate) fn commit(store: &Arc<Store>, change: &NewImage) -> ImageResult<String> {
     let index = store.index();
     let parent = change.parent.as_deref().map(|id| index.find(id)).transpose()?;
-    let mut image = start(parent, &change.platform)?;
-    apply(&mut image, change);
+    let mut image = base_config(parent, &change.platform)?;
+    apply_change(&mut image, change);
     let held =
         change.layer.as_ref().map(|layer| add_pinned_layer(&mut image, parent.and_then(|p| p.chain.last()), layer));
     let held = held.transpose()?;
@@ -101,20 +101,20 @@ pub(crate) fn commit_chain(store: &Arc<Store>, changes: &[NewImage]) -> ImageRes
     let index = store.index();
     let parent = changes.first().and_then(|change| change.parent.as_deref());
     let parent = parent.map(|id| index.find(id)).transpose()?;
-    let mut image = start(parent, changes.first().map_or("", |change| &change.platform))?;
+    let mut image = base_config(parent, changes.first().map_or("", |change| &change.platform))?;
     let mut blobs = Vec::new();
     for change in changes {
         if change.layer.is_some() {
             return Err(ImageError::Config("a chain of settings has no layers".to_owned()));
         }
-        apply(&mut image, change);
+        apply_change(&mut image, change);
         blobs.push(image.to_blob()?);
     }
     let ids = store.add_image_chain(&blobs, parent.map(|parent| parent.id.clone()))?;
     Ok(ids.iter().map(Digest::to_string).collect())
 }
 
-fn start(parent: Option<&Arc<Image>>, platform: &str) -> ImageResult<ImageConfig> {
+fn base_config(parent: Option<&Arc<Image>>, platform: &str) -> ImageResult<ImageConfig> {
     if let Some(parent) = parent {
         return Ok((*parent.config).clone());
     }
@@ -129,7 +129,7 @@ fn start(parent: Option<&Arc<Image>>, platform: &str) -> ImageResult<ImageConfig
 }
 
 /// Applies a change's config and history entry, but not its layer.
-fn apply(image: &mut ImageConfig, change: &NewImage) {
+fn apply_change(image: &mut ImageConfig, change: &NewImage) {
     let created = Some(change.created.to_rfc3339());
     image.config = RunConfig::from_model(&change.config);
     image.author.clone_from(&change.author);

@@ -79,14 +79,14 @@ pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
 }
 
 /// A reader or writer that hashes and counts the bytes passing through it.
-pub(crate) struct Hashing<T> {
+pub(crate) struct HashingStream<T> {
     inner: T,
     /// Uses `ring`, whose assembly is twice as fast as `sha2` on CPUs without SHA extensions.
     hasher: Context,
     bytes: u64,
 }
 
-impl<T> Hashing<T> {
+impl<T> HashingStream<T> {
     pub(crate) fn new(inner: T) -> Self {
         Self { inner, hasher: Context::new(&SHA256), bytes: 0 }
     }
@@ -112,7 +112,7 @@ impl<T> Hashing<T> {
     }
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingStream<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.record(&buffer[..count]);
@@ -120,7 +120,7 @@ impl<R: Read> Read for Hashing<R> {
     }
 }
 
-impl<W: Write> Write for Hashing<W> {
+impl<W: Write> Write for HashingStream<W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let count = self.inner.write(data)?;
         self.record(&data[..count]);
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn hashing_sees_every_byte_once() {
-        let mut reader = Hashing::new(&b"hello"[..]);
+        let mut reader = HashingStream::new(&b"hello"[..]);
         let mut text = String::new();
         reader.read_to_string(&mut text).unwrap();
         let (_, digest, bytes) = reader.finish();

@@ -13,10 +13,10 @@ use std::path::PathBuf;
 /// The merged file systems of one or more images. The mounts are private to this value and disappear when it is
 /// dropped.
 #[derive(Debug)]
-pub struct ImageFiles(Vec<Part>);
+pub struct ImageFiles(Vec<MountedImage>);
 
 #[derive(Debug)]
-struct Part {
+struct MountedImage {
     /// The subdirectory for this platform, such as `linux_arm64`; empty if there is only one image.
     folder: String,
     _tree: Tree,
@@ -34,7 +34,7 @@ impl ImageStore {
             let folder = if images.len() > 1 { platform.to_string().replace('/', "_") } else { String::new() };
             let tree = Tree::of_layers(&self.layer_dirs(image)?)?;
             let root = tree.open("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
-            Ok(Part { folder, _tree: tree, root })
+            Ok(MountedImage { folder, _tree: tree, root })
         };
         let mut parts = images.iter().map(part).collect::<Result<Vec<_>>>()?;
         parts.sort_by(|one, other| one.folder.cmp(&other.folder));
@@ -55,7 +55,7 @@ impl ImageFiles {
     /// The packing thread cannot be started.
     pub fn tar(self) -> Result<ArchiveStream> {
         stream(move |writer| {
-            let files = |part: &Part| Files {
+            let files = |part: &MountedImage| Files {
                 name: (&part.folder).into(),
                 place: "/".into(),
                 without_mounts: false,

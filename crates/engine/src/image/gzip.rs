@@ -1,6 +1,6 @@
 //! Writes a layer's gzip blob and hashes it at the same time.
 
-use super::digest::Hashing;
+use super::digest::HashingStream;
 use super::error::{ImageError, ImageResult};
 use flate2::write::GzEncoder;
 use std::fs::File;
@@ -11,9 +11,9 @@ use std::path::Path;
 pub(crate) const GZIP_LEVEL: u32 = 1;
 
 /// A gzip file being written, hashed as it goes.
-pub(crate) type Gzip = GzEncoder<Hashing<BufWriter<File>>>;
+pub(crate) type Gzip = GzEncoder<HashingStream<BufWriter<File>>>;
 
 pub(crate) fn encoder(path: &Path) -> ImageResult<Gzip> {
     let file = File::create(path).map_err(ImageError::file("making", path))?;
-    Ok(GzEncoder::new(Hashing::new(BufWriter::new(file)), flate2::Compression::new(GZIP_LEVEL)))
+    Ok(GzEncoder::new(HashingStream::new(BufWriter::new(file)), flate2::Compression::new(GZIP_LEVEL)))
 }

@@ -91,7 +91,7 @@ impl IndexFile {
     }
 
     /// Rebuilds a damaged index file from rediscovered images, recovering names from the lines that are still intact.
-    pub(crate) fn found(images: Vec<(Digest, ImageRecord)>, damaged: &[u8]) -> Self {
+    pub(crate) fn from_recovered_images(images: Vec<(Digest, ImageRecord)>, damaged: &[u8]) -> Self {
         let images: BTreeMap<Digest, ImageRecord> = images.into_iter().collect();
         let mut references = BTreeMap::new();
         for line in damaged.split(|byte| *byte == b'\n') {
@@ -99,7 +99,7 @@ impl IndexFile {
             let pair = format!("{{{}}}", text.trim().trim_end_matches(','));
             for (name, id) in serde_json::from_str::<BTreeMap<String, Digest>>(&pair).unwrap_or_default() {
                 if images.contains_key(&id)
-                    && Reference::from_canonical(&name).is_some_and(|full| canonical(&full) == name)
+                    && Reference::from_canonical(&name).is_some_and(|full| format_canonical(&full) == name)
                 {
                     references.insert(name, id);
                 }
@@ -136,7 +136,7 @@ impl Index {
         IndexFile {
             version: FILE_VERSION,
             images: self.images.iter().map(|(id, image)| (id.clone(), image.record.clone())).collect(),
-            references: self.references.iter().map(|(name, id)| (canonical(name), id.clone())).collect(),
+            references: self.references.iter().map(|(name, id)| (format_canonical(name), id.clone())).collect(),
         }
     }
 
@@ -185,10 +185,10 @@ impl Index {
 
     /// Returns the image if its config is readable and all its layers are present.
     pub(crate) fn complete_image(&self, id: &Digest) -> Option<&Arc<Image>> {
-        self.images.get(id).filter(|image| self.is_whole(image))
+        self.images.get(id).filter(|image| self.is_complete(image))
     }
 
-    fn is_whole(&self, image: &Image) -> bool {
+    fn is_complete(&self, image: &Image) -> bool {
         !image.is_unreadable && image.chain.iter().all(|layer| self.layers.contains_key(layer))
     }
 
@@ -198,7 +198,7 @@ impl Index {
 
     /// Logs an error for each image that is missing a layer.
     pub(crate) fn log_incomplete_images(&self) {
-        for image in self.images.values().filter(|image| !image.is_unreadable && !self.is_whole(image)) {
+        for image in self.images.values().filter(|image| !image.is_unreadable && !self.is_complete(image)) {
             tracing::error!(image = %image.id, names = ?image.names, "an image lacks a layer: pull or load it again");
         }
     }
@@ -266,7 +266,7 @@ impl Index {
     /// again.
     pub(crate) fn find(&self, name: &str) -> Result<&Arc<Image>> {
         let image = self.find_any(name)?;
-        if self.is_whole(image) { Ok(image) } else { Err(Error::not_found(format!("No such image: {name}"))) }
+        if self.is_complete(image) { Ok(image) } else { Err(Error::not_found(format!("No such image: {name}"))) }
     }
 
     /// Finds an image by reference, ID, `sha256:id` or unique ID prefix, even if it is damaged.
@@ -387,7 +387,7 @@ pub(crate) fn normalize_reference(reference: Reference) -> Reference {
 }
 
 /// Formats a reference in full, with registry, repository and tag or digest.
-pub(crate) fn canonical(reference: &Reference) -> String {
+pub(crate) fn format_canonical(reference: &Reference) -> String {
     let mut text = format!("{}/{}", reference.registry, reference.repository);
     if let Some(tag) = &reference.tag {
         text.push(':');

@@ -1,12 +1,12 @@
 //! Creates a layer from a tar stream, hashing, unpacking and optionally compressing it in one pass.
 
 use super::compress::{self, Compression};
-use super::digest::{Digest, Hashing};
+use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::gzip::{Gzip, encoder};
 use super::index::{BlobRecord, LayerRecord};
-use super::store::{self, Pin, Store, Temporary};
-use super::tar_split::{self, Recorder, WHOLE_FILE_NAME};
+use super::store::{self, Pin, Store, TemporaryPath};
+use super::tar_split::{self, TarRecorder, WHOLE_FILE_NAME};
 use super::{pack, unpack};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -30,8 +30,8 @@ pub(crate) enum TarRetention {
 }
 
 /// An unpacked layer whose parent is not known yet. Its files are removed on drop.
-pub(crate) struct Unpacked {
-    directory: Temporary,
+pub(crate) struct UnpackedLayer {
+    directory: TemporaryPath,
     pub(crate) diff_id: Digest,
     pub(crate) tar_size: u64,
     size: u64,
@@ -58,21 +58,21 @@ impl Store {
         expected: Option<&Digest>,
         keep: TarRetention,
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
-        self.place(self.unpack_tar(tar, keep)?, parent, expected)
+        self.add_unpacked_layer(self.unpack_tar(tar, keep)?, parent, expected)
     }
 
-    /// Unpacks an uncompressed tar for [`Store::place`]. Blocking.
-    pub(crate) fn unpack_tar(&self, tar: impl Read, keep: TarRetention) -> ImageResult<Unpacked> {
+    /// Unpacks an uncompressed tar for [`Store::add_unpacked_layer`]. Blocking.
+    pub(crate) fn unpack_tar(&self, tar: impl Read, keep: TarRetention) -> ImageResult<UnpackedLayer> {
         let directory = self.temporary();
         let diff = directory.path().join("diff");
         std::fs::create_dir_all(&diff).map_err(ImageError::file("making", &diff))?;
         store::make_world_readable(&diff)?;
         let recorder = match keep {
             TarRetention::Directory | TarRetention::Blob(_) => None,
-            TarRetention::Compress => Some(Recorder::whole(directory.path())?),
-            TarRetention::Split => Some(Recorder::split(directory.path())?),
+            TarRetention::Compress => Some(TarRecorder::whole(directory.path())?),
+            TarRetention::Split => Some(TarRecorder::split(directory.path())?),
         };
-        let mut reader = Hashing::new(tar);
+        let mut reader = HashingStream::new(tar);
         let unpacked = unpack::unpack_recorded(&mut reader, &diff, recorder.as_ref())?;
         let (_, diff_id, tar_size) = reader.finish();
         let kept = match (keep, recorder) {
@@ -83,17 +83,17 @@ impl Store {
                 Some(whole) => RetainedTar::Whole(finish_blob(whole, &directory.path().join(WHOLE_FILE_NAME))?),
             },
         };
-        Ok(Unpacked { directory, diff_id, tar_size, size: unpacked.size, kept })
+        Ok(UnpackedLayer { directory, diff_id, tar_size, size: unpacked.size, kept })
     }
 
     /// Adds an unpacked tar to the store as the layer on top of `parent`; see [`Store::add_tar`]. Blocking.
-    pub(crate) fn place(
+    pub(crate) fn add_unpacked_layer(
         self: &Arc<Self>,
-        unpacked: Unpacked,
+        unpacked: UnpackedLayer,
         parent: Option<&Digest>,
         expected: Option<&Digest>,
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
-        let Unpacked { directory, diff_id, tar_size, size, kept } = unpacked;
+        let UnpackedLayer { directory, diff_id, tar_size, size, kept } = unpacked;
         if let Some(expected) = expected.filter(|expected| **expected != diff_id) {
             return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: diff_id.to_string() });
         }
@@ -105,13 +105,13 @@ impl Store {
             RetainedTar::Blob(blob) => (Some(blob), false),
             RetainedTar::Whole(blob) => {
                 blob_pin = Some(self.pin(&blob.digest));
-                self.keep_blob(&directory.path().join(WHOLE_FILE_NAME), &blob.digest)?;
+                self.move_blob_into_store(&directory.path().join(WHOLE_FILE_NAME), &blob.digest)?;
                 (Some(blob), false)
             }
         };
         let pin = self.pin(&chain_id);
         let layer = LayerRecord { chain_id: chain_id.clone(), diff_id, size, tar_size, blob, tar_split };
-        self.keep_layer(directory.path(), layer)?;
+        self.move_layer_into_store(directory.path(), layer)?;
         drop(blob_pin);
         let layer = self.index().layer(&chain_id).cloned();
         layer.map(|layer| (layer, pin)).ok_or_else(|| ImageError::Config(format!("layer {chain_id} disappeared")))
@@ -153,7 +153,7 @@ impl Store {
         without: BTreeSet<PathBuf>,
         parent: Option<&Digest>,
     ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
-        piped(
+        pipe_between_threads(
             |out| pack::pack_without(upper, without, out).map(drop),
             |tar| self.add_tar(tar, parent, None, TarRetention::Directory),
         )
@@ -181,11 +181,14 @@ impl Store {
             Some(blob) => TarRetention::Blob(blob.clone()),
             None => TarRetention::Directory,
         };
-        piped(|out| self.write_tar(layer, out), |tar| self.add_tar(tar, parent, Some(&layer.diff_id), keep))
+        pipe_between_threads(
+            |out| self.write_tar(layer, out),
+            |tar| self.add_tar(tar, parent, Some(&layer.diff_id), keep),
+        )
     }
 
     /// Returns a layer's compressed blob, creating and storing it if needed. Blocking.
-    pub(crate) fn compressed(self: &Arc<Self>, layer: &LayerRecord) -> ImageResult<(BlobRecord, Pin)> {
+    pub(crate) fn ensure_compressed_blob(self: &Arc<Self>, layer: &LayerRecord) -> ImageResult<(BlobRecord, Pin)> {
         if let Some(blob) = &layer.blob {
             return Ok((blob.clone(), self.pin(&blob.digest)));
         }
@@ -194,14 +197,14 @@ impl Store {
         self.write_tar(layer, &mut encoder)?;
         let blob = finish_blob(encoder, temporary.path())?;
         let pin = self.pin(&blob.digest);
-        self.keep_blob(temporary.path(), &blob.digest)?;
+        self.move_blob_into_store(temporary.path(), &blob.digest)?;
         self.update_layer(LayerRecord { blob: Some(blob.clone()), ..layer.clone() })?;
         Ok((blob, pin))
     }
 
     /// Writes a layer's uncompressed tar (`tar_size` bytes) and verifies its digest. Blocking.
     pub(crate) fn write_tar(&self, layer: &LayerRecord, out: impl Write) -> ImageResult<()> {
-        let (_, diff_id, _) = self.write_unchecked_tar(layer, Hashing::new(out))?.finish();
+        let (_, diff_id, _) = self.write_unchecked_tar(layer, HashingStream::new(out))?.finish();
         check_unchanged(layer, diff_id)
     }
 
@@ -240,7 +243,7 @@ fn check_unchanged(layer: &LayerRecord, actual: Digest) -> ImageResult<()> {
 }
 
 /// Runs `write` on another thread and pipes its output to `read`.
-fn piped<T>(
+fn pipe_between_threads<T>(
     write: impl FnOnce(&mut BufWriter<io::PipeWriter>) -> ImageResult<()> + Send,
     read: impl FnOnce(&mut dyn Read) -> ImageResult<T>,
 ) -> ImageResult<T> {

@@ -6,15 +6,16 @@
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
-use super::digest::{Digest, Hashing};
+use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::index::{self, LayerRecord};
-use super::layer::{TarRetention, Unpacked};
+use super::layer::{TarRetention, UnpackedLayer};
 use super::manifest::{
-    self, ArchiveImage, Descriptor, Document, ImageList, Manifest, NAME_ANNOTATION, Platform, REF_NAME_ANNOTATION,
+    self, ArchiveImage, Descriptor, ImageList, Manifest, ManifestDocument, NAME_ANNOTATION, Platform,
+    REF_NAME_ANNOTATION,
 };
-use super::meter::Metered;
-use super::store::{self, JSON_BYTES_MAX, Pin, Store, Temporary};
+use super::metadata_limit::MetadataLimitedReader;
+use super::store::{self, JSON_BYTES_MAX, Pin, Store, TemporaryPath};
 use crate::progress::{Progress, ProgressSender};
 use skep_model::Timestamp;
 use skep_model::image::Reference;
@@ -70,7 +71,7 @@ pub(crate) fn load(
 struct Archive {
     /// Entries by normalized name.
     files: HashMap<PathBuf, ArchiveEntry>,
-    _directory: Temporary,
+    _directory: TemporaryPath,
 }
 
 enum ArchiveEntry {
@@ -86,7 +87,7 @@ enum Content {
     /// An unpacked layer that no image has claimed yet.
     Layer {
         diff_id: Digest,
-        unpacked: Cell<Option<Unpacked>>,
+        unpacked: Cell<Option<UnpackedLayer>>,
     },
     /// A layer whose content is already in the store, on any parent.
     Known {
@@ -108,7 +109,7 @@ impl Archive {
         let directory = store.temporary();
         std::fs::create_dir(directory.path()).map_err(ImageError::file("making", directory.path()))?;
         let (compression, stream) = compress::detect(stream)?;
-        let (stream, meter) = Metered::new(compress::decoder(compression, stream)?);
+        let (stream, meter) = MetadataLimitedReader::new(compress::decoder(compression, stream)?);
         let mut tar = tar::Archive::new(stream);
         let mut files = HashMap::new();
         meter.expect_metadata();
@@ -118,7 +119,7 @@ impl Archive {
             if files.len() == ENTRIES_MAX {
                 return Err(ImageError::Limit(format!("the archive has more than {ENTRIES_MAX} files")));
             }
-            let name = key(&entry.path().map_err(ImageError::Tar)?)?;
+            let name = normalize_entry_name(&entry.path().map_err(ImageError::Tar)?)?;
             let stored = match entry.header().entry_type() {
                 tar::EntryType::Regular | tar::EntryType::Continuous => {
                     let path = directory.path().join(files.len().to_string());
@@ -132,7 +133,7 @@ impl Archive {
                     let target = entry.link_name().map_err(ImageError::Tar)?.unwrap_or_default();
                     let base = name.parent().filter(|_| kind == tar::EntryType::Symlink);
                     let target = base.map_or_else(|| target.to_path_buf(), |base| base.join(&target));
-                    Some(ArchiveEntry::Link(key(&target)?))
+                    Some(ArchiveEntry::Link(normalize_entry_name(&target)?))
                 }
                 _ => None,
             };
@@ -157,7 +158,7 @@ impl Archive {
         Err(ImageError::Archive(format!("\"{}\" is a link to a link, too often", name.display())))
     }
 
-    fn json(&self, name: &Path) -> ImageResult<Vec<u8>> {
+    fn read_json(&self, name: &Path) -> ImageResult<Vec<u8>> {
         let Content::File { path, .. } = self.find(name)? else {
             return Err(ImageError::Archive(format!("\"{}\" is a tar", name.display())));
         };
@@ -171,13 +172,13 @@ impl Archive {
         let oci = Path::new("index.json");
         if self.files.contains_key(docker) {
             let bad = |e: serde_json::Error| ImageError::Archive(format!("manifest.json: {e}"));
-            let images: Vec<ArchiveImage> = serde_json::from_slice(&self.json(docker)?).map_err(bad)?;
+            let images: Vec<ArchiveImage> = serde_json::from_slice(&self.read_json(docker)?).map_err(bad)?;
             return images.into_iter().map(docker_image).collect();
         }
         if !self.files.contains_key(oci) {
             return Err(ImageError::Archive("it has neither a manifest.json nor an index.json".into()));
         }
-        let Document::List(list) = manifest::parse(&self.json(oci)?)? else {
+        let ManifestDocument::List(list) = manifest::parse(&self.read_json(oci)?)? else {
             return Err(ImageError::Archive("index.json is not an index".into()));
         };
         let mut wanted = Vec::new();
@@ -203,9 +204,9 @@ impl Archive {
     fn oci_manifest(&self, descriptor: &Descriptor) -> ImageResult<Option<Manifest>> {
         let mut at = descriptor.clone();
         for _ in 0..NESTING_MAX {
-            match manifest::parse(&self.json(&blob_name(&at.digest))?)? {
-                Document::Image(manifest) => return Ok(is_image(&manifest).then_some(manifest)),
-                Document::List(list) => match self.choose(&list)? {
+            match manifest::parse(&self.read_json(&blob_name(&at.digest))?)? {
+                ManifestDocument::Image(manifest) => return Ok(is_image(&manifest).then_some(manifest)),
+                ManifestDocument::List(list) => match self.choose(&list)? {
                     Some(chosen) => at = chosen.clone(),
                     None => return Ok(None),
                 },
@@ -230,8 +231,8 @@ fn is_image(manifest: &Manifest) -> bool {
 
 fn docker_image(image: ArchiveImage) -> ImageResult<ImageEntry> {
     Ok(ImageEntry {
-        config: key(Path::new(&image.config))?,
-        layers: image.layers.iter().map(|layer| key(Path::new(layer))).collect::<ImageResult<_>>()?,
+        config: normalize_entry_name(Path::new(&image.config))?,
+        layers: image.layers.iter().map(|layer| normalize_entry_name(Path::new(layer))).collect::<ImageResult<_>>()?,
         names: image.repo_tags,
         parent: image.parent.and_then(|id| Digest::parse(&id).ok()),
     })
@@ -242,7 +243,7 @@ fn blob_name(digest: &Digest) -> PathBuf {
 }
 
 /// Normalizes an entry's name by resolving `.` and `..`.
-fn key(name: &Path) -> ImageResult<PathBuf> {
+fn normalize_entry_name(name: &Path) -> ImageResult<PathBuf> {
     let mut clean = PathBuf::new();
     for component in name.components() {
         match component {
@@ -286,7 +287,7 @@ fn store_entry(store: &Arc<Store>, entry: &mut tar::Entry<'_, impl Read>, path: 
 
 fn store_file(mut stream: impl Read, path: PathBuf) -> ImageResult<(Content, u64)> {
     let file = File::create(&path).map_err(ImageError::file("making", &path))?;
-    let mut out = Hashing::new(BufWriter::with_capacity(128 * 1024, file));
+    let mut out = HashingStream::new(BufWriter::with_capacity(128 * 1024, file));
     io::copy(&mut stream, &mut out).map_err(ImageError::Tar)?;
     let (mut file, digest, count) = out.finish();
     file.flush().map_err(ImageError::file("writing", &path))?;
@@ -305,7 +306,7 @@ struct Loader<'a> {
 impl Loader<'_> {
     /// Loads one image and returns its names, or its ID if it has none.
     fn image(&mut self, wanted: &ImageEntry) -> ImageResult<Vec<String>> {
-        let blob = self.archive.json(&wanted.config)?;
+        let blob = self.archive.read_json(&wanted.config)?;
         let config = ImageConfig::parse(&blob)?;
         let expected = config.rootfs.diff_ids.len();
         let got = wanted.layers.len();
@@ -347,7 +348,7 @@ impl Loader<'_> {
         let (layer, pin) = match self.archive.find(name)? {
             Content::File { path, digest } => self.file(path, digest, diff_id, parent)?,
             Content::Layer { diff_id: actual, unpacked } => match unpacked.take() {
-                Some(unpacked) => self.store.place(unpacked, parent, Some(diff_id))?,
+                Some(unpacked) => self.store.add_unpacked_layer(unpacked, parent, Some(diff_id))?,
                 None => self.copy(actual, diff_id, parent)?,
             },
             Content::Known { diff_id: actual, .. } => self.copy(actual, diff_id, parent)?,
@@ -394,7 +395,7 @@ impl Loader<'_> {
         }
         let link = self.store.temporary();
         std::fs::hard_link(path, link.path()).map_err(ImageError::file("linking", path))?;
-        self.store.keep_blob(link.path(), digest)
+        self.store.move_blob_into_store(link.path(), digest)
     }
 
     fn report_renamed(&self, names: &[Reference], id: &Digest) -> ImageResult<()> {

@@ -83,32 +83,32 @@ pub(crate) struct ImageList {
 
 /// A parsed manifest body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Document {
+pub(crate) enum ManifestDocument {
     Image(Manifest),
     List(ImageList),
 }
 
 /// Parses a manifest or a manifest list, distinguishing them by their fields.
-pub(crate) fn parse(body: &[u8]) -> ImageResult<Document> {
+pub(crate) fn parse(body: &[u8]) -> ImageResult<ManifestDocument> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Shape {
+    struct ManifestFields {
         #[serde(default)]
         schema_version: u32,
         #[serde(default)]
         manifests: Option<serde::de::IgnoredAny>,
     }
     let bad = |e: serde_json::Error| ImageError::Archive(format!("manifest: {e}"));
-    let shape: Shape = serde_json::from_slice(body).map_err(bad)?;
+    let shape: ManifestFields = serde_json::from_slice(body).map_err(bad)?;
     if shape.schema_version == 1 {
         return Err(ImageError::Archive(
             "manifest: schema version 1 is not supported; the image must be pushed again by a newer client".into(),
         ));
     }
     if shape.manifests.is_some() {
-        return serde_json::from_slice(body).map(Document::List).map_err(bad);
+        return serde_json::from_slice(body).map(ManifestDocument::List).map_err(bad);
     }
-    serde_json::from_slice(body).map(Document::Image).map_err(bad)
+    serde_json::from_slice(body).map(ManifestDocument::Image).map_err(bad)
 }
 
 impl ImageList {
@@ -222,7 +222,7 @@ pub(crate) fn foreign_platform(text: &str) -> Result<String, skep_model::Error> 
 
 /// Whether the image matches the platform `os/architecture`.
 #[must_use]
-pub fn is_for(image: &ImageInfo, platform: &str) -> bool {
+pub fn matches_platform(image: &ImageInfo, platform: &str) -> bool {
     let architecture = image.architecture.clone();
     let os = image.os.clone();
     let variant = image.variant.clone();
@@ -303,10 +303,10 @@ mod tests {
 
     #[test]
     fn lists_and_images_are_told_apart_and_old_ones_refused() {
-        assert!(matches!(parse(br#"{"schemaVersion":2,"manifests":[]}"#).unwrap(), Document::List(_)));
+        assert!(matches!(parse(br#"{"schemaVersion":2,"manifests":[]}"#).unwrap(), ManifestDocument::List(_)));
         let digest = Digest::of(b"x");
         let image = format!(r#"{{"schemaVersion":2,"config":{{"digest":"{digest}","size":1}},"layers":null}}"#);
-        assert!(matches!(parse(image.as_bytes()).unwrap(), Document::Image(_)));
+        assert!(matches!(parse(image.as_bytes()).unwrap(), ManifestDocument::Image(_)));
         assert!(parse(br#"{"schemaVersion":1,"fsLayers":[]}"#).unwrap_err().to_string().contains("version 1"));
         assert!(parse(b"{}").is_err());
     }

@@ -23,13 +23,13 @@ mod index;
 mod layer;
 mod load;
 mod manifest;
-pub(crate) mod meter;
+pub(crate) mod metadata_limit;
 mod open;
 pub(crate) mod pack;
 mod pack_header;
 mod pack_io;
 mod pack_sparse;
-mod partial;
+mod partial_downloads;
 mod peer;
 mod registry;
 mod remove;
@@ -43,17 +43,17 @@ pub(crate) mod unpack_volume;
 pub(crate) mod whiteout;
 
 use crate::config::EngineConfig;
-use crate::own_thread;
+use crate::dedicated_thread;
 use crate::progress::ProgressSender;
 pub(crate) use error::{ImageError, ImageResult};
 pub use files::ImageFiles;
-pub use manifest::is_for;
+pub use manifest::matches_platform;
 pub(crate) use manifest::{Platform, foreign_platform};
 pub(crate) use pack::is_opaque;
 pub use peer::{Duplex, ImageDescription, ImageGrant, LayerSource, OfferedImage};
 use registry::Registries;
 pub(crate) use registry::plugin::PulledPlugin;
-pub use remove::InUse;
+pub use remove::ImageUsersLookup;
 use skep_model::container::ContainerConfig;
 use skep_model::image::{HistoryEntry, ImageInfo, Reference};
 use skep_model::{Error, Result, Timestamp};
@@ -62,7 +62,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use store::Store;
-pub(crate) use store::Temporary;
+pub(crate) use store::TemporaryPath;
 use tokio::io::AsyncRead;
 use tokio_util::io::SyncIoBridge;
 
@@ -126,7 +126,7 @@ impl ImageStore {
     pub async fn open(config: &EngineConfig) -> Result<Self> {
         let root = config.data_root.join("image");
         let store = blocking(move || {
-            partial::purge(&root, std::time::SystemTime::now());
+            partial_downloads::remove_expired(&root, std::time::SystemTime::now());
             Store::open(root)
         })
         .await?;
@@ -153,7 +153,7 @@ impl ImageStore {
     }
 
     /// Returns a unique path in `tmp/` for a file or directory, which is removed when the handle is dropped.
-    pub(crate) fn temporary(&self) -> Temporary {
+    pub(crate) fn temporary(&self) -> TemporaryPath {
         self.store.temporary()
     }
 
@@ -218,22 +218,22 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
-        self.pull_as(reference, platform, true, None, auth, progress).await
+        self.pull_with_options(reference, platform, true, None, auth, progress).await
     }
 
     /// Pulls an image, downloading only the layers that `nearer` does not provide.
-    pub async fn pull_rest(
+    pub async fn pull_missing_layers(
         &self,
         reference: &str,
         nearer: Option<&dyn LayerSource>,
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
-        self.pull_as(reference, None, true, nearer, auth, progress).await
+        self.pull_with_options(reference, None, true, nearer, auth, progress).await
     }
 
     /// Pulls an image with all options. Unless `is_named`, the reference keeps pointing to its current local image.
-    pub(crate) async fn pull_as(
+    pub(crate) async fn pull_with_options(
         &self,
         reference: &str,
         platform: Option<&str>,
@@ -330,7 +330,7 @@ impl ImageStore {
         platform: Option<&str>,
     ) -> Result<String> {
         let platform = Platform::parse(platform.unwrap_or_default())?;
-        let name = reference.map(create::tag_name).transpose()?;
+        let name = reference.map(create::parse_tag).transpose()?;
         let store = Arc::clone(&self.store);
         let reader = SyncIoBridge::new(tar);
         let message = message.to_owned();
@@ -360,15 +360,15 @@ impl ImageStore {
     /// Saves an image under the given `names` instead of its local ones. Several images are saved as one multi-platform
     /// image.
     pub async fn save_as(&self, images: &[String], names: &[String]) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
-        let names = names.iter().map(|name| create::tag_name(name)).collect::<Result<_>>()?;
+        let names = names.iter().map(|name| create::parse_tag(name)).collect::<Result<_>>()?;
         let plan = save::plan(&self.store, images)?;
-        let plan = if images.len() > 1 { plan.into_manifest_list(names)? } else { plan.named(names) };
+        let plan = if images.len() > 1 { plan.into_manifest_list(names)? } else { plan.with_names(names) };
         Ok(save::stream(Arc::clone(&self.store), plan))
     }
 
     /// Adds a tag to an image, moving it from another image if necessary. Blocks briefly.
     pub fn tag(&self, name: &str, target: &str) -> Result<()> {
-        let target = create::tag_name(target)?;
+        let target = create::parse_tag(target)?;
         self.store.change(|index| {
             let id = index.find_any(name)?.id.clone();
             index.set_reference(target, &id, now());
@@ -388,12 +388,17 @@ impl ImageStore {
     }
 
     /// Removes an image like [`ImageStore::remove`], but keeps its untagged parents.
-    pub(crate) fn remove_keep_parents(&self, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
+    pub(crate) fn remove_keep_parents(
+        &self,
+        name: &str,
+        force: bool,
+        in_use: ImageUsersLookup<'_>,
+    ) -> Result<Vec<Removed>> {
         remove::remove_keep_parents(&self.store, name, force, in_use)
     }
 
     /// Removes the named images, skipping those that cannot be removed.
-    pub(crate) fn prune(&self, names: &[String], in_use: InUse<'_>) -> Result<Vec<Removed>> {
+    pub(crate) fn prune(&self, names: &[String], in_use: ImageUsersLookup<'_>) -> Result<Vec<Removed>> {
         remove::prune(&self.store, names, in_use)
     }
 
@@ -446,7 +451,7 @@ impl ImageStore {
 
 /// Runs store work that reads from a client on a dedicated thread.
 async fn on_client_thread<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
-    match own_thread::start("image", work)?.await {
+    match dedicated_thread::start("image", work)?.await {
         Ok(outcome) => outcome.map_err(Error::from),
         Err(_) => Err(Error::internal("the image store's work was stopped")),
     }
@@ -472,7 +477,7 @@ pub struct RemoteDescriptor {
 
 #[cfg(fuzzing)]
 pub(crate) fn fuzz_documents(bytes: &[u8]) {
-    if let Ok(manifest::Document::List(list)) = manifest::parse(bytes) {
+    if let Ok(manifest::ManifestDocument::List(list)) = manifest::parse(bytes) {
         let _ = manifest::Platform::parse("linux/arm64/v8").map(|wanted| list.choose(&wanted).is_some());
     }
     let _ = config::ImageConfig::parse(bytes);

@@ -5,11 +5,11 @@
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
-use super::digest::{self, Digest, Hashing};
+use super::digest::{self, Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::index::{BlobRecord, ImageRecord, Index, IndexFile, LayerRecord};
 use super::store::{JSON_BYTES_MAX, LAYER_FILE, Store, make_world_readable, write_layer_file};
-use super::{create, partial, tar_split, tree};
+use super::{create, partial_downloads, tar_split, tree};
 use crate::state_file::{self, Unreadable, take};
 use serde_json::{Map, Value};
 use skep_os::Durability;
@@ -48,7 +48,7 @@ impl Store {
     /// Loads the layer records. Returns the directories with an unreadable record, and whether the listing was
     /// complete.
     fn load_layers(&self, index: &mut Index) -> (Vec<PathBuf>, bool) {
-        let (folders, complete) = children(&self.root().join("layers"));
+        let (folders, complete) = list_directory(&self.root().join("layers"));
         let mut unreadable = Vec::new();
         for path in folders {
             match state_file::read::<LayerRecord>(&path.join(LAYER_FILE)) {
@@ -69,10 +69,10 @@ impl Store {
             Ok(file) => Ok(file),
             Err(error) => Err(Unreadable::new(&path, error, bytes)),
         };
-        let aside = state_file::was_put_aside(&path);
+        let aside = state_file::find_quarantined(&path);
         let file = match state_file::read_bytes(&path).and_then(|bytes| bytes.map(parse).transpose()) {
             Ok(Some(file)) => file,
-            Ok(None) if children(&self.root().join("layers")).0.is_empty() => return Ok(true),
+            Ok(None) if list_directory(&self.root().join("layers")).0.is_empty() => return Ok(true),
             Ok(None) => {
                 let bytes = aside.and_then(|aside| std::fs::read(aside).ok()).unwrap_or_default();
                 self.rebuild_index(index, &Unreadable::new(&path, "it is missing", bytes))?;
@@ -83,7 +83,7 @@ impl Store {
                 return Ok(false);
             }
         };
-        self.add_listed(index, &file);
+        self.add_listed_images(index, &file);
         if let Some(aside) = &aside {
             tracing::warn!(
                 file = %aside.display(),
@@ -93,7 +93,7 @@ impl Store {
         Ok(aside.is_none())
     }
 
-    fn add_listed(&self, index: &mut Index, file: &IndexFile) {
+    fn add_listed_images(&self, index: &mut Index, file: &IndexFile) {
         for (id, record) in file.images() {
             match self.read_json_blob(id).and_then(|blob| ImageConfig::parse(&blob)) {
                 Ok(config) => index.add_image(id, Arc::new(config), record.clone()),
@@ -108,9 +108,9 @@ impl Store {
 
     /// Rebuilds a damaged image index from the stored configs and renames the damaged file aside.
     fn rebuild_index(&self, index: &mut Index, error: &Unreadable) -> ImageResult<()> {
-        let file = IndexFile::found(self.find_configs(index, &error.bytes), &error.bytes);
-        self.add_listed(index, &file);
-        let aside = match state_file::put_aside(&error.path) {
+        let file = IndexFile::from_recovered_images(self.find_configs(index, &error.bytes), &error.bytes);
+        self.add_listed_images(index, &file);
+        let aside = match state_file::quarantine(&error.path) {
             Err(failed) if failed.kind() == std::io::ErrorKind::NotFound => None,
             other => Some(other.map_err(ImageError::file("renaming", &error.path))?),
         };
@@ -132,9 +132,9 @@ impl Store {
 
     /// Finds images by scanning the blobs for configs whose layers all exist.
     fn find_configs(&self, index: &Index, bytes: &[u8]) -> Vec<(Digest, ImageRecord)> {
-        let mut known: Map<String, Value> = take(&mut state_file::fields(bytes), "images");
+        let mut known: Map<String, Value> = take(&mut state_file::recover_fields(bytes), "images");
         let compressed = index.used_blobs();
-        let (blobs, _) = children(&self.root().join("blobs/sha256"));
+        let (blobs, _) = list_directory(&self.root().join("blobs/sha256"));
         let is_small = |path: &PathBuf| path.metadata().is_ok_and(|metadata| metadata.len() <= JSON_BYTES_MAX);
         let digests = blobs.iter().filter(|path| is_small(path)).filter_map(|path| digest_of(path));
         let is_image = |id: &Digest| {
@@ -172,17 +172,17 @@ impl Store {
     fn repair_layer(&self, index: &Index, path: &Path, chain_id: Digest, diff_id: Digest) -> ImageResult<LayerRecord> {
         tracing::warn!(path = %path.display(), "the record of a layer is damaged, and is made anew");
         let size = tree::size(&self.diff_path(&chain_id))?;
-        let tar_split = tar_split::is_in(path);
+        let tar_split = tar_split::has_split_data(path);
         let mut layer = LayerRecord { chain_id, diff_id, size, tar_size: 0, blob: None, tar_split };
-        let mut tar = Hashing::new(std::io::sink());
+        let mut tar = HashingStream::new(std::io::sink());
         if self.write_tar(&layer, &mut tar).is_err() {
             layer.blob = self.find_compressed(index, &layer.diff_id);
-            tar = Hashing::new(std::io::sink());
+            tar = HashingStream::new(std::io::sink());
             // A layer whose tar cannot be reproduced still works for containers; a push will report the mismatch.
             let _ = self.write_tar(&layer, &mut tar);
         }
         layer.tar_size = tar.bytes();
-        match state_file::put_aside(&path.join(LAYER_FILE)) {
+        match state_file::quarantine(&path.join(LAYER_FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(ImageError::file("renaming", path)(error));
             }
@@ -198,11 +198,11 @@ impl Store {
         let content = |path: &Path| -> Option<(Digest, bool)> {
             let (compression, stream) = compress::detect(std::fs::File::open(path).ok()?).ok()?;
             let is_zstd = matches!(compression, Compression::Zstd);
-            let mut tar = Hashing::new(compress::decoder(compression, stream).ok()?);
+            let mut tar = HashingStream::new(compress::decoder(compression, stream).ok()?);
             std::io::copy(&mut tar, &mut std::io::sink()).ok()?;
             Some((tar.finish().1, is_zstd))
         };
-        children(&self.root().join("blobs/sha256")).0.iter().find_map(|path| {
+        list_directory(&self.root().join("blobs/sha256")).0.iter().find_map(|path| {
             let digest = digest_of(path).filter(|digest| !used.contains(digest))?;
             let (_, zstd) = content(path).filter(|(found, _)| found == diff_id)?;
             Some(BlobRecord { digest, size: path.metadata().ok()?.len(), zstd })
@@ -217,8 +217,8 @@ impl Store {
             }
         }
         let used: BTreeSet<PathBuf> = index.used_blobs().iter().map(|digest| self.blob_path(digest)).collect();
-        for path in children(&self.root().join("blobs/sha256")).0.iter().filter(|path| !used.contains(*path)) {
-            if let Err(error) = partial::keep(self.root(), path) {
+        for path in list_directory(&self.root().join("blobs/sha256")).0.iter().filter(|path| !used.contains(*path)) {
+            if let Err(error) = partial_downloads::keep_for_resume(self.root(), path) {
                 tracing::warn!(%error, "an unused blob stays");
             }
         }
@@ -228,7 +228,7 @@ impl Store {
     fn pin_unused(&self, index: &Index) {
         index.clone().take_unused_layers(|_| false).iter().for_each(|layer| self.hold(&layer.chain_id));
         let used = index.used_blobs();
-        let blobs = children(&self.root().join("blobs/sha256")).0;
+        let blobs = list_directory(&self.root().join("blobs/sha256")).0;
         blobs.iter().filter_map(|path| digest_of(path)).filter(|blob| !used.contains(blob)).for_each(|b| self.hold(&b));
     }
 }
@@ -239,7 +239,7 @@ fn digest_of(path: &Path) -> Option<Digest> {
 }
 
 /// Lists a directory, and returns whether the list is complete.
-fn children(folder: &Path) -> (Vec<PathBuf>, bool) {
+fn list_directory(folder: &Path) -> (Vec<PathBuf>, bool) {
     let mut complete = true;
     let mut note = |error: std::io::Error| {
         tracing::error!(folder = %folder.display(), %error, "cannot be listed: nothing there counts as unused");

@@ -8,7 +8,7 @@
 //! growing files are cut at the size in their header.
 
 use super::error::{ImageError, ImageResult};
-use super::pack_header::{fill, fill_header, header, pre_epoch_mtime_record};
+use super::pack_header::{fill_field, fill_header, header, pre_epoch_mtime_record};
 use super::pack_io::{AbortableWriter, ExactSizeReader};
 use super::pack_sparse::{self, SparseContent};
 use super::tree::{self, Node};
@@ -115,7 +115,7 @@ pub(crate) fn pack_trees<'a, W: Write>(trees: impl Iterator<Item = (&'a OwnedFd,
         if !name.is_empty() {
             name.push(if name == "/" { "" } else { "/" });
             let header = header(&stat, EntryType::Directory);
-            packer.entry(Path::new(&name), header, None, &pre_epoch_mtime_record(&stat), std::io::empty())?;
+            packer.write_entry(Path::new(&name), header, None, &pre_epoch_mtime_record(&stat), std::io::empty())?;
         }
         packer.pack_contents(directory.as_fd())?;
     }
@@ -129,7 +129,7 @@ pub(crate) fn pack_volume<W: Write>(directory: &Path, options: VolumeOptions, ou
     let parent = root.as_fd();
     let stat = rustix::fs::fstat(&root).map_err(|e| ImageError::file("reading", directory)(e.into()))?;
     let mut packer = Packer::new(Content::Volume(options), out);
-    packer.directory(&Node { path: Path::new(name), parent, name, stat })?;
+    packer.pack_directory(&Node { path: Path::new(name), parent, name, stat })?;
     packer.pack_contents(parent)?;
     packer.finish()
 }
@@ -139,7 +139,7 @@ pub(crate) fn pack_file<W: Write>(parent: &OwnedFd, base: &OsStr, files: Files, 
     let stat = rustix::fs::statat(parent, base, AtFlags::SYMLINK_NOFOLLOW);
     let stat = stat.map_err(|e| ImageError::file("reading", &files.place)(e.into()))?;
     let mut packer = Packer::new(Content::Container(files), out);
-    packer.node(&Node { path: Path::new(""), parent: parent.as_fd(), name: base, stat })?;
+    packer.pack_node(&Node { path: Path::new(""), parent: parent.as_fd(), name: base, stat })?;
     packer.finish()
 }
 
@@ -168,7 +168,7 @@ impl<W: Write> Packer<W> {
             root,
             reasons,
             |path, fd| packer.borrow_mut().enter(path, fd),
-            |node| packer.borrow_mut().node(node),
+            |node| packer.borrow_mut().pack_node(node),
         );
         // Stop the builder from writing an end marker after an incomplete archive.
         self.builder.get_mut().is_broken = walked.is_err();
@@ -190,26 +190,26 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    fn node(&mut self, node: &Node<'_>) -> ImageResult<()> {
+    fn pack_node(&mut self, node: &Node<'_>) -> ImageResult<()> {
         if let Content::Layer { without } = &self.content {
             if without.contains(node.path) {
                 return Ok(());
             }
             if node.is_whiteout() {
-                return self.mark(&node.path.with_file_name(whiteout::name_for(node.name)));
+                return self.mark(&node.path.with_file_name(whiteout::whiteout_name(node.name)));
             }
             if whiteout::mark(node.name).is_some() {
-                return Err(failed(node, "names starting with .wh. mean deletion in a layer"));
+                return Err(pack_error(node, "names starting with .wh. mean deletion in a layer"));
             }
         }
         let is_special = !matches!(node.file_type(), FileType::RegularFile | FileType::Directory | FileType::Socket);
-        if is_special && matches!(self.content, Content::Volume(_)) && self.link(node.path, &node.stat)? {
+        if is_special && matches!(self.content, Content::Volume(_)) && self.try_pack_hard_link(node.path, &node.stat)? {
             return Ok(());
         }
         let kind = match node.file_type() {
             FileType::RegularFile => return self.file(node),
-            FileType::Directory => return self.directory(node),
-            FileType::Symlink => return self.symlink(node),
+            FileType::Directory => return self.pack_directory(node),
+            FileType::Symlink => return self.pack_symlink(node),
             FileType::CharacterDevice => EntryType::Char,
             FileType::BlockDevice => EntryType::Block,
             FileType::Fifo => EntryType::Fifo,
@@ -221,8 +221,8 @@ impl<W: Write> Packer<W> {
             header.set_device_major(rustix::fs::major(node.stat.st_rdev))?;
             header.set_device_minor(rustix::fs::minor(node.stat.st_rdev))
         };
-        set_device(&mut header).map_err(|e| failed(node, e))?;
-        self.entry(&self.name_of(node), header, None, &self.time(node), std::io::empty())
+        set_device(&mut header).map_err(|e| pack_error(node, e))?;
+        self.write_entry(&self.name_of(node), header, None, &self.mtime_records(node), std::io::empty())
     }
 
     /// Returns a node's name in the archive.
@@ -234,9 +234,9 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    /// Returns the pax `mtime` record for a node, if any (see [`pre_epoch_mtime_record`]). Layers get none, because their bytes must
-    /// stay the same across versions.
-    fn time(&self, node: &Node<'_>) -> Vec<(String, Vec<u8>)> {
+    /// Returns the pax `mtime` record for a node, if any (see [`pre_epoch_mtime_record`]). Layers get none, because
+    /// their bytes must stay the same across versions.
+    fn mtime_records(&self, node: &Node<'_>) -> Vec<(String, Vec<u8>)> {
         match (&self.content, node.stat.st_mtime, node.stat.st_mtime_nsec) {
             (Content::Layer { .. }, ..) => Vec::new(),
             (Content::Volume(_), seconds @ 0.., nanos) => {
@@ -255,24 +255,30 @@ impl<W: Write> Packer<W> {
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(0);
-        self.entry(path, header, None, &[], std::io::empty())
+        self.write_entry(path, header, None, &[], std::io::empty())
     }
 
-    fn directory(&mut self, node: &Node<'_>) -> ImageResult<()> {
+    fn pack_directory(&mut self, node: &Node<'_>) -> ImageResult<()> {
         let Some(fd) = self.open(node, OFlags::DIRECTORY)? else { return Ok(()) };
         let xattrs = self.xattrs(node, &fd)?;
         let mut path = self.name_of(node).into_os_string();
         path.push("/");
-        self.entry(Path::new(&path), header(&node.stat, EntryType::Directory), None, &xattrs, std::io::empty())
+        self.write_entry(Path::new(&path), header(&node.stat, EntryType::Directory), None, &xattrs, std::io::empty())
     }
 
-    fn symlink(&mut self, node: &Node<'_>) -> ImageResult<()> {
+    fn pack_symlink(&mut self, node: &Node<'_>) -> ImageResult<()> {
         let target = match rustix::fs::readlinkat(node.parent, node.name, Vec::new()) {
             Err(Errno::NOENT | Errno::INVAL) if self.is_live() => return Ok(()),
-            other => other.map_err(|e| failed(node, e))?,
+            other => other.map_err(|e| pack_error(node, e))?,
         };
         let header = header(&node.stat, EntryType::Symlink);
-        self.entry(&self.name_of(node), header, Some(target.to_bytes()), &self.time(node), std::io::empty())
+        self.write_entry(
+            &self.name_of(node),
+            header,
+            Some(target.to_bytes()),
+            &self.mtime_records(node),
+            std::io::empty(),
+        )
     }
 
     fn file(&mut self, node: &Node<'_>) -> ImageResult<()> {
@@ -286,22 +292,22 @@ impl<W: Write> Packer<W> {
         if let Content::Container(Files { without_mounts: true, .. }) = &self.content
             && is_mount(node.parent, Path::new(node.name)).unwrap_or(false)
         {
-            return self.entry(&name, header(&node.stat, EntryType::Regular), None, &[], std::io::empty());
+            return self.write_entry(&name, header(&node.stat, EntryType::Regular), None, &[], std::io::empty());
         }
         let Some(fd) = self.open(node, OFlags::PATH)? else { return Ok(()) };
-        let stat = rustix::fs::fstat(&fd).map_err(|e| failed(node, e))?;
+        let stat = rustix::fs::fstat(&fd).map_err(|e| pack_error(node, e))?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
-            return if self.is_live() { Ok(()) } else { Err(failed(node, "it changed while being read")) };
+            return if self.is_live() { Ok(()) } else { Err(pack_error(node, "it changed while being read")) };
         }
         let mut xattrs = self.xattrs(node, &fd)?;
-        if self.link(&name, &stat)? {
+        if self.try_pack_hard_link(&name, &stat)? {
             return Ok(());
         }
         let file = File::from(fd);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         if let Content::Volume(options) = &mut self.content
             && size <= options.sparse_bytes_max
-            && let Some(pieces) = pack_sparse::data_ranges(&file, &stat).map_err(|e| failed(node, e))?
+            && let Some(pieces) = pack_sparse::data_ranges(&file, &stat).map_err(|e| pack_error(node, e))?
         {
             options.sparse_bytes_max -= size;
             let content = SparseContent::new(file, size, pieces);
@@ -309,16 +315,16 @@ impl<W: Write> Packer<W> {
             // GNU tar looks for these records only before a POSIX header.
             let mut header = fill_header(Header::new_ustar(), &stat, EntryType::Regular);
             header.set_size(content.stored_bytes());
-            return self.entry(Path::new(pack_sparse::PLACEHOLDER_NAME), header, None, &xattrs, content);
+            return self.write_entry(Path::new(pack_sparse::PLACEHOLDER_NAME), header, None, &xattrs, content);
         }
         let mut header = header(&stat, EntryType::Regular);
         header.set_size(size);
         let mut content = ExactSizeReader { file, left: size, may_shrink: self.is_live() };
-        self.entry(&name, header, None, &xattrs, &mut content)
+        self.write_entry(&name, header, None, &xattrs, &mut content)
     }
 
     /// Writes a hard link if the archive already has this inode under another name. Returns whether it did.
-    fn link(&mut self, name: &Path, stat: &Stat) -> ImageResult<bool> {
+    fn try_pack_hard_link(&mut self, name: &Path, stat: &Stat) -> ImageResult<bool> {
         if stat.st_nlink <= 1 {
             return Ok(false);
         }
@@ -328,7 +334,7 @@ impl<W: Write> Packer<W> {
             return Ok(false);
         };
         let target = first.as_os_str().as_bytes();
-        self.entry(name, header(stat, EntryType::Link), Some(target), &[], std::io::empty())?;
+        self.write_entry(name, header(stat, EntryType::Link), Some(target), &[], std::io::empty())?;
         Ok(true)
     }
 
@@ -356,7 +362,7 @@ impl<W: Write> Packer<W> {
                 tracing::warn!(path = %self.name_of(node).display(), %error, "left out of an archive");
                 Ok(None)
             }
-            Err(e) => Err(failed(node, e)),
+            Err(e) => Err(pack_error(node, e)),
         }
     }
 
@@ -365,7 +371,7 @@ impl<W: Write> Packer<W> {
         let mut buffer = vec![0_u8; XATTR_BYTES_MAX];
         if self.is_container() {
             // Keep only file capabilities, which a binary needs. The unpacker may not be allowed to set others.
-            let mut records = self.time(node);
+            let mut records = self.mtime_records(node);
             if let Ok(length) = rustix::fs::fgetxattr(fd, CAPABILITY_XATTR, &mut buffer[..]) {
                 records.push((format!("SCHILY.xattr.{CAPABILITY_XATTR}"), buffer[..length].to_vec()));
             }
@@ -373,15 +379,15 @@ impl<W: Write> Packer<W> {
         }
         let length = match rustix::fs::flistxattr(fd, &mut buffer[..]) {
             Ok(length) => length,
-            Err(Errno::NOTSUP) => return Ok(self.time(node)),
-            Err(e) => return Err(failed(node, e)),
+            Err(Errno::NOTSUP) => return Ok(self.mtime_records(node)),
+            Err(e) => return Err(pack_error(node, e)),
         };
         let mut names: Vec<Vec<u8>> = buffer[..length].split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();
         names.sort_unstable();
-        let mut xattrs = self.time(node);
+        let mut xattrs = self.mtime_records(node);
         for name in names {
             if !self.is_live() && is_redirect_or_metacopy(&name) {
-                return Err(failed(
+                return Err(pack_error(
                     node,
                     "overlayfs keeps a part of it in the layers below (redirect_dir or metacopy)",
                 ));
@@ -394,7 +400,7 @@ impl<W: Write> Packer<W> {
             let length = match rustix::fs::fgetxattr(fd, key.as_str(), &mut buffer[..]) {
                 Ok(length) => length,
                 Err(Errno::NODATA) => continue,
-                Err(e) => return Err(failed(node, e)),
+                Err(e) => return Err(pack_error(node, e)),
             };
             if !key.contains('=') {
                 xattrs.push((format!("SCHILY.xattr.{key}"), buffer[..length].to_vec()));
@@ -403,7 +409,7 @@ impl<W: Write> Packer<W> {
         Ok(xattrs)
     }
 
-    fn entry(
+    fn write_entry(
         &mut self,
         path: &Path,
         mut header: Header,
@@ -426,11 +432,11 @@ impl<W: Write> Packer<W> {
             }
             let name = path.as_os_str().as_bytes();
             if let Some(link) = link {
-                self.long(EntryType::GNULongLink, link)?;
-                fill(&mut header.as_old_mut().linkname, link);
+                self.write_long_name(EntryType::GNULongLink, link)?;
+                fill_field(&mut header.as_old_mut().linkname, link);
             }
-            self.long(EntryType::GNULongName, name)?;
-            fill(&mut header.as_old_mut().name, name);
+            self.write_long_name(EntryType::GNULongName, name)?;
+            fill_field(&mut header.as_old_mut().name, name);
             header.set_cksum();
             self.builder.append(&header, content)
         };
@@ -438,12 +444,12 @@ impl<W: Write> Packer<W> {
     }
 
     /// Writes a GNU long-name entry if `name` does not fit into the header.
-    fn long(&mut self, kind: EntryType, name: &[u8]) -> std::io::Result<()> {
+    fn write_long_name(&mut self, kind: EntryType, name: &[u8]) -> std::io::Result<()> {
         if name.len() <= HEADER_NAME_BYTES_MAX {
             return Ok(());
         }
         let mut header = Header::new_gnu();
-        fill(&mut header.as_old_mut().name, b"././@LongLink");
+        fill_field(&mut header.as_old_mut().name, b"././@LongLink");
         header.set_mode(0o644);
         header.set_uid(0);
         header.set_gid(0);
@@ -455,7 +461,7 @@ impl<W: Write> Packer<W> {
     }
 }
 
-fn failed(node: &Node<'_>, why: impl ToString) -> ImageError {
+fn pack_error(node: &Node<'_>, why: impl ToString) -> ImageError {
     ImageError::Pack { name: node.path.display().to_string(), why: why.to_string() }
 }
 

@@ -18,7 +18,7 @@ pub(super) fn fill_header(mut header: Header, stat: &Stat, kind: EntryType) -> H
 }
 
 /// Copies as many bytes as fit into a header field. The rest of the field stays zero.
-pub(super) fn fill(field: &mut [u8], bytes: &[u8]) {
+pub(super) fn fill_field(field: &mut [u8], bytes: &[u8]) {
     let length = bytes.len().min(field.len());
     field[..length].copy_from_slice(&bytes[..length]);
 }

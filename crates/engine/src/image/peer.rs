@@ -12,7 +12,7 @@ use super::digest::{Digest, chain_ids};
 use super::error::{ImageError, ImageResult};
 use super::index::{Image, Index, LayerRecord, normalize_reference};
 use super::layer::TarRetention;
-use super::manifest::{self, Document, Platform};
+use super::manifest::{self, ManifestDocument, Platform};
 use super::store::{JSON_BYTES_MAX, Store};
 use super::{ImageStore, PLUGIN_COMMENT, compress, frames, on_client_thread, save};
 use crate::timeout_stream::TimeoutStream;
@@ -69,19 +69,19 @@ pub struct ImageDescription {
 #[async_trait]
 pub trait LayerSource: Send + Sync {
     /// Fetches as many layers as it can through [`ImageStore::receive_layers`]. The pull downloads the rest.
-    async fn bring(&self, image: &ImageDescription);
+    async fn fetch_layers(&self, image: &ImageDescription);
 }
 
 impl ImageStore {
     /// Lists all layers, including those of pulls in progress.
     pub fn layer_keys(&self) -> Vec<LayerKey> {
-        self.store.index().chain_ids().map(key).collect()
+        self.store.index().chain_ids().map(layer_key).collect()
     }
 
     /// Lists the layers of an image that are not in the store, bottom first.
     pub fn missing_layers(&self, image: &ImageDescription) -> Vec<LayerKey> {
         let index = self.store.index();
-        chain_ids(&image.diff_ids).iter().filter(|chain_id| index.layer(chain_id).is_none()).map(key).collect()
+        chain_ids(&image.diff_ids).iter().filter(|chain_id| index.layer(chain_id).is_none()).map(layer_key).collect()
     }
 
     /// Lists the complete images in the store, in the form reported to the swarm's leader.
@@ -167,7 +167,7 @@ fn transfer_error(error: io::Error) -> ImageError {
     ImageError::Io { what: "the transfer broke off", source: error }
 }
 
-fn key(chain_id: &Digest) -> LayerKey {
+fn layer_key(chain_id: &Digest) -> LayerKey {
     LayerKey::from_str_radix(&chain_id.hex()[..16], 16).expect("a digest is hexadecimal")
 }
 
@@ -253,7 +253,7 @@ fn receive(store: &Arc<Store>, offered: &OfferedImage, mut stream: impl Read + W
     let _pins: Vec<_> = chain_ids(&diff_ids).iter().map(|chain_id| store.pin(chain_id)).collect();
     fetch_missing_layers(store, &diff_ids, &mut stream)?;
     store.add_image(&config, None, Vec::new(), Timestamp::NEVER)?;
-    store.keep_manifests(&id, &manifests, |index| name_copy(index, &id, name))
+    store.store_manifests(&id, &manifests, |index| tag_copied_image(index, &id, name))
 }
 
 /// Receives an image's missing layers up to `top`. The calling pull has already pinned them.
@@ -264,7 +264,7 @@ fn receive_layers(
     mut stream: impl Read + Write,
 ) -> ImageResult<()> {
     write_description(&mut stream, &image.config, &image.manifests)?;
-    let end = chain_ids(&image.diff_ids).iter().position(|chain_id| key(chain_id) == top);
+    let end = chain_ids(&image.diff_ids).iter().position(|chain_id| layer_key(chain_id) == top);
     let end = end.ok_or_else(|| ImageError::Config("the sender's layer is none of this image".into()))?;
     fetch_missing_layers(store, &image.diff_ids[..=end], &mut stream)
 }
@@ -293,15 +293,17 @@ fn resolves_to(manifests: &[Vec<u8>], top: &Digest, id: &Digest) -> bool {
         manifests.iter().find(|body| Digest::of(body) == *digest).and_then(|body| manifest::parse(body).ok())
     };
     let document = match find(top) {
-        Some(Document::List(list)) => Platform::parse("").ok().and_then(|here| find(&list.choose(&here)?.digest)),
+        Some(ManifestDocument::List(list)) => {
+            Platform::parse("").ok().and_then(|here| find(&list.choose(&here)?.digest))
+        }
         other => other,
     };
-    matches!(document, Some(Document::Image(manifest)) if manifest.config.digest == *id)
+    matches!(document, Some(ManifestDocument::Image(manifest)) if manifest.config.digest == *id)
 }
 
 /// Names an image copied from another node. It never takes a tag from an image built, loaded or pulled here, and gets
 /// no tag time, which is how the swarm distinguishes copies from builds.
-fn name_copy(index: &mut Index, id: &Digest, name: Reference) {
+fn tag_copied_image(index: &mut Index, id: &Digest, name: Reference) {
     let name = normalize_reference(name);
     let holder = index.reference(&name).and_then(|holder| index.image(holder));
     if name.digest.is_some() || !holder.is_some_and(|holder| holder.record.last_tag_time.is_set()) {

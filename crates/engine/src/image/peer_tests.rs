@@ -43,7 +43,7 @@ fn import(store: &Arc<Store>, text: &[u8]) -> Digest {
     header.set_mode(0o644);
     tar.append_data(&mut header, "file", text).unwrap();
     let tar = tar.into_inner().unwrap();
-    let name = create::tag_name("web").ok();
+    let name = create::parse_tag("web").ok();
     let settings = (&Default::default(), &Platform::parse("").unwrap());
     Digest::parse(&create::import(store, &tar[..], name, String::new(), settings, Timestamp(1), Timestamp(1)).unwrap())
         .unwrap()
@@ -56,7 +56,7 @@ fn sent() -> (Digest, Digest, Vec<u8>) {
     let config = descriptor(OCI_CONFIG, &id, 1);
     let manifest = Manifest { schema_version: 2, media_type: OCI_MANIFEST.into(), config, layers: Vec::new() };
     let manifest = serde_json::to_vec(&manifest).unwrap();
-    store.keep_manifests(&id, std::slice::from_ref(&manifest), |_| {}).unwrap();
+    store.store_manifests(&id, std::slice::from_ref(&manifest), |_| {}).unwrap();
     store.collect().unwrap();
     let mut stream = hearing(&0_u32.to_be_bytes());
     send(&store, &id, &mut stream).unwrap();
@@ -126,7 +126,7 @@ fn layers_go_only_to_a_node_that_proves_them_to_be_of_its_image() {
     let manifest = serde_json::to_vec(&manifest).unwrap();
     let diff_ids = ImageConfig::parse(&config).unwrap().rootfs.diff_ids;
     let digest = Digest::of(&manifest);
-    let top = key(&diff_ids[0]);
+    let top = layer_key(&diff_ids[0]);
     let image = ImageDescription { config, manifests: vec![manifest], diff_ids };
     let mut asking = hearing(&[]);
     assert!(receive_layers(&puller, &image, top, &mut asking).is_err());

@@ -13,12 +13,12 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 /// Returns the containers, as (ID, is running), that use an image ID.
-pub type InUse<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
+pub type ImageUsersLookup<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
 
 /// A removal, planned on a copy of the index and applied as one change.
-struct Removal<'a> {
+struct ImageRemoval<'a> {
     index: &'a mut Index,
-    in_use: InUse<'a>,
+    in_use: ImageUsersLookup<'a>,
     done: Vec<Removed>,
     /// The removed images, whose layers may now be unused.
     gone: Vec<Arc<Image>>,
@@ -28,7 +28,7 @@ struct Removal<'a> {
 
 /// Which conflicts block a removal: remaining names, stopped containers, or both.
 #[derive(Clone, Copy)]
-struct Checks {
+struct ConflictChecks {
     names: bool,
     stopped: bool,
 }
@@ -41,17 +41,22 @@ struct Conflict {
 }
 
 /// Removes a name or an image, along with unused parents and layers. Blocking.
-pub(crate) fn remove(store: &Store, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
+pub(crate) fn remove(store: &Store, name: &str, force: bool, in_use: ImageUsersLookup<'_>) -> Result<Vec<Removed>> {
     run(store, true, in_use, |removal| removal.run(name, force))
 }
 
 /// Removes a name or an image like [`remove`], but keeps untagged parents. Blocking.
-pub(crate) fn remove_keep_parents(store: &Store, name: &str, force: bool, in_use: InUse<'_>) -> Result<Vec<Removed>> {
+pub(crate) fn remove_keep_parents(
+    store: &Store,
+    name: &str,
+    force: bool,
+    in_use: ImageUsersLookup<'_>,
+) -> Result<Vec<Removed>> {
     run(store, false, in_use, |removal| removal.run(name, force))
 }
 
 /// Removes the named images in one index change, skipping those with conflicts. Blocking.
-pub(crate) fn prune(store: &Store, names: &[String], in_use: InUse<'_>) -> Result<Vec<Removed>> {
+pub(crate) fn prune(store: &Store, names: &[String], in_use: ImageUsersLookup<'_>) -> Result<Vec<Removed>> {
     run(store, true, in_use, |removal| {
         for name in names {
             // An image that others depend on stays; that is not an error.
@@ -64,20 +69,20 @@ pub(crate) fn prune(store: &Store, names: &[String], in_use: InUse<'_>) -> Resul
 fn run(
     store: &Store,
     with_parents: bool,
-    in_use: InUse<'_>,
-    work: impl Fn(&mut Removal<'_>) -> Result<()>,
+    in_use: ImageUsersLookup<'_>,
+    work: impl Fn(&mut ImageRemoval<'_>) -> Result<()>,
 ) -> Result<Vec<Removed>> {
     let (mut done, gone) = store.change(|index| {
-        let mut removal = Removal { index, in_use, done: Vec::new(), gone: Vec::new(), with_parents };
+        let mut removal = ImageRemoval { index, in_use, done: Vec::new(), gone: Vec::new(), with_parents };
         work(&mut removal)?;
         Ok::<_, Error>((removal.done, removal.gone))
     })?;
-    done.extend(collect(store, &gone)?);
+    done.extend(collect_garbage(store, &gone)?);
     Ok(done)
 }
 
 /// Garbage-collects the content of removed images. Returns the deleted layers, topmost first.
-fn collect(store: &Store, gone: &[Arc<Image>]) -> ImageResult<Vec<Removed>> {
+fn collect_garbage(store: &Store, gone: &[Arc<Image>]) -> ImageResult<Vec<Removed>> {
     let removed: HashSet<Digest> = store.collect()?.into_iter().collect();
     let mut told = HashSet::new();
     let layers = gone.iter().flat_map(|image| image.chain.iter().rev());
@@ -85,12 +90,12 @@ fn collect(store: &Store, gone: &[Arc<Image>]) -> ImageResult<Vec<Removed>> {
     Ok(layers.map(|chain_id| Removed::Deleted(chain_id.to_string())).collect())
 }
 
-impl Removal<'_> {
+impl ImageRemoval<'_> {
     fn run(&mut self, name: &str, force: bool) -> Result<()> {
         let image = Arc::clone(self.index.find_any(name)?);
         if Index::is_id_prefix(&image, name) {
             if is_one_repository(&image.names) {
-                self.check(&image, Checks { names: false, stopped: !force }).map_err(Error::from)?;
+                self.check(&image, ConflictChecks { names: false, stopped: !force }).map_err(Error::from)?;
                 for reference in &image.names {
                     self.untag(reference);
                 }
@@ -139,7 +144,7 @@ impl Removal<'_> {
     /// kept without an error.
     fn delete(&mut self, image: &Arc<Image>, force: bool, quiet: bool) -> Result<()> {
         let Some(current) = self.index.image(&image.id).cloned() else { return Ok(()) };
-        if let Err(conflict) = self.check(&current, Checks { names: !force, stopped: !force }) {
+        if let Err(conflict) = self.check(&current, ConflictChecks { names: !force, stopped: !force }) {
             let is_dangling = current.names.is_empty() && !self.index.has_children(&current.id);
             return if quiet && (!is_dangling || conflict.used) { Ok(()) } else { Err(conflict.into()) };
         }
@@ -147,7 +152,7 @@ impl Removal<'_> {
         // A build's intermediate images are removed with the last image based on them.
         let mut parent = current.record.parent.clone().filter(|_| self.with_parents);
         while let Some(image) = parent.and_then(|id| self.index.image(&id).cloned()) {
-            if self.check(&image, Checks { names: true, stopped: true }).is_err() {
+            if self.check(&image, ConflictChecks { names: true, stopped: true }).is_err() {
                 break;
             }
             self.drop_image(&image);
@@ -165,7 +170,7 @@ impl Removal<'_> {
         self.gone.push(Arc::clone(image));
     }
 
-    fn check(&self, image: &Image, checks: Checks) -> std::result::Result<(), Conflict> {
+    fn check(&self, image: &Image, checks: ConflictChecks) -> std::result::Result<(), Conflict> {
         let conflict = |must: &str, why: &str, used: bool| {
             let message = format!("conflict: unable to delete {} ({must}) - {why}", image.id.short());
             Err(Conflict { message, used })

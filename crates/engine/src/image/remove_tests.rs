@@ -20,7 +20,7 @@ impl Scratch {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
         let tar = tar_of(&[("file", "content")]);
-        let name = Some(create::tag_name("one").unwrap());
+        let name = Some(create::parse_tag("one").unwrap());
         let config = ContainerConfig::default();
         let platform = super::super::manifest::Platform::parse("").unwrap();
         let one =

@@ -10,7 +10,7 @@ use super::manifest::{
     Platform, REF_NAME_ANNOTATION, descriptor,
 };
 use super::store::{Pin, Store};
-use crate::own_thread;
+use crate::dedicated_thread;
 use bytes::Bytes;
 use serde::Serialize;
 use skep_model::image::Reference;
@@ -29,7 +29,7 @@ const CHUNKS_AHEAD: usize = 8;
 const LAYOUT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
 /// The images and layers to save, pinned against removal.
-pub(crate) struct Plan {
+pub(crate) struct SavePlan {
     images: Vec<(Arc<Image>, BTreeSet<Reference>)>,
     layers: BTreeMap<Digest, Arc<LayerRecord>>,
     /// If set, the images are saved as one multi-platform image with these names.
@@ -38,11 +38,11 @@ pub(crate) struct Plan {
 }
 
 /// Resolves the names to save. A repository without a tag means all of its tags.
-pub(crate) fn plan(store: &Arc<Store>, names: &[String]) -> Result<Plan> {
+pub(crate) fn plan(store: &Arc<Store>, names: &[String]) -> Result<SavePlan> {
     let index = store.index();
     let mut images: Vec<(Arc<Image>, BTreeSet<Reference>)> = Vec::new();
     for name in names {
-        for (image, tag) in find(&index, name)? {
+        for (image, tag) in find_images(&index, name)? {
             let at = images.iter().position(|(known, _)| known.id == image.id).unwrap_or_else(|| {
                 images.push((image, BTreeSet::new()));
                 images.len() - 1
@@ -62,12 +62,12 @@ pub(crate) fn plan(store: &Arc<Store>, names: &[String]) -> Result<Plan> {
             layers.insert(layer.diff_id.clone(), layer);
         }
     }
-    Ok(Plan { images, layers, list: None, _pins: pins })
+    Ok(SavePlan { images, layers, list: None, _pins: pins })
 }
 
-impl Plan {
+impl SavePlan {
     /// Replaces the names of the plan's only image.
-    pub(crate) fn named(mut self, names: BTreeSet<Reference>) -> Self {
+    pub(crate) fn with_names(mut self, names: BTreeSet<Reference>) -> Self {
         if let [(_, own)] = self.images.as_mut_slice() {
             *own = names;
         }
@@ -86,7 +86,7 @@ impl Plan {
     }
 }
 
-fn find(index: &Index, name: &str) -> Result<Vec<(Arc<Image>, Option<Reference>)>> {
+fn find_images(index: &Index, name: &str) -> Result<Vec<(Arc<Image>, Option<Reference>)>> {
     let reference = Reference::parse(name).ok();
     if let Some(repository) = reference.as_ref().filter(|r| r.tag.is_none() && r.digest.is_none()) {
         let same = |tag: &&Reference| {
@@ -106,10 +106,10 @@ fn find(index: &Index, name: &str) -> Result<Vec<(Arc<Image>, Option<Reference>)
 }
 
 /// Starts writing the archive and returns its reader. A failure surfaces as a read error.
-pub(crate) fn stream(store: Arc<Store>, plan: Plan) -> Box<dyn AsyncRead + Send + Unpin> {
+pub(crate) fn stream(store: Arc<Store>, plan: SavePlan) -> Box<dyn AsyncRead + Send + Unpin> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let failed = sender.clone();
-    let started = own_thread::start("image", move || {
+    let started = dedicated_thread::start("image", move || {
         let out = BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(sender.clone()));
         if let Err(error) = write(&store, &plan, out) {
             // Sending fails only if the reader is gone, which is then the error itself.
@@ -137,7 +137,7 @@ impl Write for ChannelWriter {
     }
 }
 
-fn write(store: &Store, plan: &Plan, out: impl Write) -> ImageResult<()> {
+fn write(store: &Store, plan: &SavePlan, out: impl Write) -> ImageResult<()> {
     let mut archive = Writer { tar: tar::Builder::new(out) };
     for (diff_id, layer) in &plan.layers {
         archive.layer(store, diff_id, layer)?;
@@ -146,11 +146,11 @@ fn write(store: &Store, plan: &Plan, out: impl Write) -> ImageResult<()> {
     let mut images = Vec::new();
     for (image, tags) in &plan.images {
         let config = store.read_json_blob(&image.id)?;
-        archive.file(&blob_name(&image.id), &config)?;
+        archive.write_file(&blob_name(&image.id), &config)?;
         let manifest = oci_manifest(plan, image, config.len() as u64);
-        let body = json(&manifest)?;
+        let body = to_json(&manifest)?;
         let digest = Digest::of(&body);
-        archive.file(&blob_name(&digest), &body)?;
+        archive.write_file(&blob_name(&digest), &body)?;
         let found = descriptor(OCI_MANIFEST, &digest, body.len() as u64);
         if plan.list.is_some() {
             list.manifests.push(Descriptor { platform: Some(Platform::of(&image.config)), ..found });
@@ -168,20 +168,20 @@ fn write(store: &Store, plan: &Plan, out: impl Write) -> ImageResult<()> {
         });
     }
     if let Some(names) = &plan.list {
-        let body = json(&list)?;
+        let body = to_json(&list)?;
         let digest = Digest::of(&body);
-        archive.file(&blob_name(&digest), &body)?;
+        archive.write_file(&blob_name(&digest), &body)?;
         list.manifests = oci_entries(&descriptor(OCI_INDEX, &digest, body.len() as u64), names);
     }
-    archive.file("index.json", &json(&list)?)?;
-    archive.file("manifest.json", &json(&images)?)?;
-    archive.file("oci-layout", LAYOUT)?;
+    archive.write_file("index.json", &to_json(&list)?)?;
+    archive.write_file("manifest.json", &to_json(&images)?)?;
+    archive.write_file("oci-layout", LAYOUT)?;
     let failed = ImageError::io("writing the archive");
     let mut out = archive.tar.into_inner().map_err(failed)?;
     out.flush().map_err(ImageError::io("writing the archive"))
 }
 
-fn oci_manifest(plan: &Plan, image: &Image, config_size: u64) -> Manifest {
+fn oci_manifest(plan: &SavePlan, image: &Image, config_size: u64) -> Manifest {
     let size = |diff_id| plan.layers.get(diff_id).map_or(0, |layer| layer.tar_size);
     let diff_ids = image.config.rootfs.diff_ids.iter();
     Manifest {
@@ -199,7 +199,7 @@ fn oci_entries(found: &Descriptor, tags: &BTreeSet<Reference>) -> Vec<Descriptor
         return vec![entry(BTreeMap::new())];
     }
     let named = |tag: &Reference| {
-        let whole = super::index::canonical(tag);
+        let whole = super::index::format_canonical(tag);
         let short = tag.tag.clone().unwrap_or_default();
         entry([(NAME_ANNOTATION.to_owned(), whole), (REF_NAME_ANNOTATION.to_owned(), short)].into())
     };
@@ -210,7 +210,7 @@ fn blob_name(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
 }
 
-fn json(value: &impl Serialize) -> ImageResult<Vec<u8>> {
+fn to_json(value: &impl Serialize) -> ImageResult<Vec<u8>> {
     serde_json::to_vec(value).map_err(|e| ImageError::Archive(e.to_string()))
 }
 
@@ -219,14 +219,14 @@ struct Writer<W: Write> {
 }
 
 impl<W: Write> Writer<W> {
-    fn file(&mut self, name: &str, content: &[u8]) -> ImageResult<()> {
-        let mut header = header(content.len() as u64);
+    fn write_file(&mut self, name: &str, content: &[u8]) -> ImageResult<()> {
+        let mut header = tar_header(content.len() as u64);
         self.tar.append_data(&mut header, name, content).map_err(ImageError::io("writing the archive"))
     }
 
     fn layer(&mut self, store: &Store, diff_id: &Digest, layer: &LayerRecord) -> ImageResult<()> {
         let failed = || ImageError::io::<io::Error>("writing the archive");
-        let mut header = header(layer.tar_size);
+        let mut header = tar_header(layer.tar_size);
         header.set_path(blob_name(diff_id)).map_err(failed())?;
         header.set_cksum();
         // The builder needs a reader but our content comes from a writer, so it gets only the header.
@@ -238,7 +238,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-fn header(size: u64) -> tar::Header {
+fn tar_header(size: u64) -> tar::Header {
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::Regular);
     header.set_size(size);

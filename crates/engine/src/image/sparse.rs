@@ -12,7 +12,7 @@ const LINE_BYTES_MAX: usize = 21;
 
 /// The description of a sparse file in a PAX header.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sparse {
+pub(crate) struct SparseFile {
     /// The file's real name. The entry's own name is a placeholder.
     pub(crate) name: Option<Vec<u8>>,
     /// The file's size, including holes.
@@ -21,7 +21,7 @@ pub(crate) struct Sparse {
     map: Option<Vec<(u64, u64)>>,
 }
 
-impl Sparse {
+impl SparseFile {
     /// Parses the sparse records of a pax header. Returns `None` if the entry is not sparse.
     pub(crate) fn of(extended: &[(Vec<u8>, Vec<u8>)]) -> io::Result<Option<Self>> {
         let mut sparse = Self::default();
@@ -33,15 +33,15 @@ impl Sparse {
             match key {
                 b"major" => is_first = value != b"0",
                 b"name" => sparse.name = Some(value.clone()),
-                b"size" | b"realsize" => size = Some(number(value)?),
-                b"offset" | b"numbytes" => offsets.push(number(value)?),
-                b"map" => offsets = value.split(|byte| *byte == b',').map(number).collect::<io::Result<_>>()?,
+                b"size" | b"realsize" => size = Some(parse_number(value)?),
+                b"offset" | b"numbytes" => offsets.push(parse_number(value)?),
+                b"map" => offsets = value.split(|byte| *byte == b',').map(parse_number).collect::<io::Result<_>>()?,
                 _ => {}
             }
         }
         let Some(size) = size else { return Ok(None) };
         sparse.size = size;
-        sparse.map = (!is_first).then(|| pairs(&offsets)).transpose()?;
+        sparse.map = (!is_first).then(|| offset_length_pairs(&offsets)).transpose()?;
         Ok(Some(sparse))
     }
 
@@ -74,8 +74,8 @@ fn read_map(content: &mut impl Read) -> io::Result<Vec<(u64, u64)>> {
             content.read_exact(&mut byte)?;
             read += 1;
             match byte {
-                [b'\n'] => return number(&text),
-                _ if text.len() == LINE_BYTES_MAX => return Err(malformed()),
+                [b'\n'] => return parse_number(&text),
+                _ if text.len() == LINE_BYTES_MAX => return Err(malformed_map_error()),
                 [byte] => text.push(byte),
             }
         }
@@ -90,23 +90,23 @@ fn read_map(content: &mut impl Read) -> io::Result<Vec<(u64, u64)>> {
     }
     let padding = read.next_multiple_of(BLOCK_BYTES) - read;
     io::copy(&mut content.take(padding), &mut io::sink())?;
-    pairs(&numbers)
+    offset_length_pairs(&numbers)
 }
 
-fn pairs(numbers: &[u64]) -> io::Result<Vec<(u64, u64)>> {
+fn offset_length_pairs(numbers: &[u64]) -> io::Result<Vec<(u64, u64)>> {
     let (pairs, rest) = numbers.as_chunks::<2>();
     if rest.is_empty() {
         Ok(pairs.iter().map(|[offset, length]| (*offset, *length)).collect())
     } else {
-        Err(malformed())
+        Err(malformed_map_error())
     }
 }
 
-fn number(text: impl AsRef<[u8]>) -> io::Result<u64> {
-    std::str::from_utf8(text.as_ref()).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed)
+fn parse_number(text: impl AsRef<[u8]>) -> io::Result<u64> {
+    std::str::from_utf8(text.as_ref()).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed_map_error)
 }
 
-fn malformed() -> io::Error {
+fn malformed_map_error() -> io::Error {
     io::Error::other("the map of a sparse file is malformed")
 }
 
@@ -118,7 +118,7 @@ mod tests {
         let extended = extended.iter().map(|(key, value)| (format!("GNU.sparse.{key}").into(), (*value).into()));
         let extended: Vec<(Vec<u8>, Vec<u8>)> = extended.collect();
         let mut file = io::Cursor::new(vec![b'.'; 6]);
-        let written = Sparse::of(&extended).map(Option::unwrap).and_then(|sparse| {
+        let written = SparseFile::of(&extended).map(Option::unwrap).and_then(|sparse| {
             assert_eq!(sparse.size, 6);
             sparse.write(&mut content.as_bytes(), &mut file)
         });
@@ -142,6 +142,6 @@ mod tests {
         check(&[("size", "6"), ("map", "5,2")], "ab", Err("the map of a sparse file leads beyond its end"));
         check(&[("size", "6"), ("map", "1")], "", Err("the map of a sparse file is malformed"));
         check(&[("size", "6"), ("map", "1,2")], "a", Err("the archive ends in the middle of the file"));
-        assert_eq!(Sparse::of(&[(b"mtime".into(), b"1".into())]).unwrap(), None);
+        assert_eq!(SparseFile::of(&[(b"mtime".into(), b"1".into())]).unwrap(), None);
     }
 }

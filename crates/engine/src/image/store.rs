@@ -5,7 +5,7 @@
 //! content that work in progress needs.
 
 use super::config::ImageConfig;
-use super::digest::{Digest, Hashing};
+use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::index::{ImageRecord, Index, LayerRecord};
 use super::tree;
@@ -58,15 +58,15 @@ impl Drop for Pin {
 
 /// A file or directory in `tmp/`, removed unless moved elsewhere.
 #[derive(Debug)]
-pub(crate) struct Temporary(PathBuf);
+pub(crate) struct TemporaryPath(PathBuf);
 
-impl Temporary {
+impl TemporaryPath {
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryPath {
     fn drop(&mut self) {
         if let Err(error) = tree::remove_path(&self.0) {
             // The next start empties tmp/.
@@ -119,9 +119,9 @@ impl Store {
     }
 
     /// Returns an unused path in `tmp/`.
-    pub(crate) fn temporary(&self) -> Temporary {
+    pub(crate) fn temporary(&self) -> TemporaryPath {
         let number = self.temporary.fetch_add(1, Ordering::Relaxed);
-        Temporary(self.root.join("tmp").join(number.to_string()))
+        TemporaryPath(self.root.join("tmp").join(number.to_string()))
     }
 
     // --- the index ---
@@ -215,7 +215,7 @@ impl Store {
     }
 
     /// Stores the manifests that an image was pulled with, and applies `name` in the same index change. Blocking.
-    pub(crate) fn keep_manifests(
+    pub(crate) fn store_manifests(
         self: &Arc<Self>,
         id: &Digest,
         manifests: &[Vec<u8>],
@@ -262,7 +262,7 @@ impl Store {
     }
 
     /// Moves a completed file into the blob store.
-    pub(crate) fn keep_blob(&self, from: &Path, digest: &Digest) -> ImageResult<()> {
+    pub(crate) fn move_blob_into_store(&self, from: &Path, digest: &Digest) -> ImageResult<()> {
         let path = self.blob_path(digest);
         std::fs::rename(from, &path).map_err(ImageError::file("storing", &path))?;
         self.written.fetch_add(1, Ordering::AcqRel);
@@ -273,7 +273,7 @@ impl Store {
     pub(crate) fn read_json_blob(&self, digest: &Digest) -> ImageResult<Vec<u8>> {
         let path = self.blob_path(digest);
         let file = File::open(&path).map_err(ImageError::file("opening", &path))?;
-        let mut reader = Hashing::new(file);
+        let mut reader = HashingStream::new(file);
         let bytes = read_limited(&mut reader, JSON_BYTES_MAX).map_err(ImageError::file("reading", &path))?;
         let (_, actual, _) = reader.finish();
         if actual != *digest {
@@ -286,7 +286,7 @@ impl Store {
 
     /// Moves a completed layer directory (containing `diff/`) into the store. If the layer was added concurrently, the
     /// existing one is kept.
-    pub(crate) fn keep_layer(&self, from: &Path, layer: LayerRecord) -> ImageResult<()> {
+    pub(crate) fn move_layer_into_store(&self, from: &Path, layer: LayerRecord) -> ImageResult<()> {
         write_layer_file(from, &layer)?;
         let path = self.layer_path(&layer.chain_id);
         match std::fs::rename(from, &path) {
@@ -355,7 +355,7 @@ impl Store {
             }
             let kept: BTreeSet<PathBuf> =
                 next.used_blobs().iter().chain(pins.keys()).map(|digest| self.blob_path(digest)).collect();
-            for path in children(&self.root.join("blobs/sha256"))? {
+            for path in list_directory(&self.root.join("blobs/sha256"))? {
                 if !kept.contains(&path) {
                     waste.push(self.move_to_temporary(&path)?);
                 }
@@ -367,7 +367,7 @@ impl Store {
         Ok(removed)
     }
 
-    fn move_to_temporary(&self, path: &Path) -> ImageResult<Temporary> {
+    fn move_to_temporary(&self, path: &Path) -> ImageResult<TemporaryPath> {
         let temporary = self.temporary();
         std::fs::rename(path, temporary.path()).map_err(ImageError::file("removing", path))?;
         Ok(temporary)
@@ -411,7 +411,7 @@ pub(crate) fn make_world_readable(path: &Path) -> ImageResult<()> {
         .map_err(ImageError::file("setting the mode of", path))
 }
 
-fn children(directory: &Path) -> ImageResult<Vec<PathBuf>> {
+fn list_directory(directory: &Path) -> ImageResult<Vec<PathBuf>> {
     let failed = |e| ImageError::file("listing", directory)(e);
     std::fs::read_dir(directory).map_err(failed)?.map(|entry| Ok(entry.map_err(failed)?.path())).collect()
 }

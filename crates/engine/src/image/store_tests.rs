@@ -20,7 +20,7 @@ pub(crate) fn open(dir: &tempfile::TempDir) -> Arc<Store> {
 
 pub(crate) fn import(store: &Arc<Store>, name: &str, content: &str) -> ImageResult<String> {
     let tar = tar_of(&[("file", content)]);
-    let name = Some(create::tag_name(name).unwrap());
+    let name = Some(create::parse_tag(name).unwrap());
     create::import(
         store,
         &tar[..],

@@ -27,7 +27,7 @@ const NAME_BYTES_MAX: u32 = 1024 * 1024;
 ///
 /// If the tar removes one of its own earlier entries, the whole tar is compressed instead, because the removed content
 /// could not be read back.
-pub(crate) struct Recorder {
+pub(crate) struct TarRecorder {
     directory: PathBuf,
     split: RefCell<Option<Split>>,
     whole: RefCell<Option<Gzip>>,
@@ -41,7 +41,7 @@ struct Split {
     content_left: u64,
 }
 
-impl Recorder {
+impl TarRecorder {
     /// Creates a recorder that stores only what the unpacked files lack.
     pub(crate) fn split(directory: &Path) -> ImageResult<Self> {
         let path = directory.join(FILE_NAME);
@@ -117,13 +117,13 @@ impl Split {
     }
 }
 
-/// A reader that passes its data to an optional [`Recorder`].
-pub(crate) struct Recorded<'a, R> {
+/// A reader that passes its data to an optional [`TarRecorder`].
+pub(crate) struct RecordingReader<'a, R> {
     pub(crate) inner: R,
-    pub(crate) recorder: Option<&'a Recorder>,
+    pub(crate) recorder: Option<&'a TarRecorder>,
 }
 
-impl<R: Read> Read for Recorded<'_, R> {
+impl<R: Read> Read for RecordingReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.recorder.map_or(Ok(()), |recorder| recorder.passed(&buffer[..count]))?;
@@ -132,7 +132,7 @@ impl<R: Read> Read for Recorded<'_, R> {
 }
 
 /// Whether a layer's directory contains tar-split data.
-pub(crate) fn is_in(directory: &Path) -> bool {
+pub(crate) fn has_split_data(directory: &Path) -> bool {
     directory.join(FILE_NAME).exists()
 }
 

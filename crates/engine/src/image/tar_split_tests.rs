@@ -29,7 +29,7 @@ fn check(tar: &[u8], split: bool) {
     store.write_tar(&layer, &mut again).unwrap();
     assert!(again == tar, "{} bytes became {}", tar.len(), again.len());
     // Also check the pushed blob and a copy on another parent.
-    let (blob, _pin) = store.compressed(&layer).unwrap();
+    let (blob, _pin) = store.ensure_compressed_blob(&layer).unwrap();
     let blob = std::fs::File::open(store.blob_path(&blob.digest)).unwrap();
     let mut inflated = Vec::new();
     flate2::read::GzDecoder::new(blob).read_to_end(&mut inflated).unwrap();

@@ -4,15 +4,15 @@
 //! so a symlink planted by an earlier entry resolves inside the root, as it would in the container. The last component
 //! of a name is never followed.
 
-use super::attributes::{Attributes, DEFAULT_ACL_XATTR, apply, attributes, set_times, set_xattr, times};
+use super::attributes::{Attributes, DEFAULT_ACL_XATTR, apply, parse_attributes, set_times, set_xattr, to_timestamps};
 use super::error::{ImageError, ImageResult};
-use super::meter::Metered;
-use super::sparse::Sparse;
-use super::tar_split::{Recorded, Recorder};
+use super::metadata_limit::MetadataLimitedReader;
+use super::sparse::SparseFile;
+use super::tar_split::{RecordingReader, TarRecorder};
 use super::tree::{self, open_in_root};
 use super::unpack_volume::{self, DISK_BLOCK_BYTES, TRAILER_BYTES_MAX, VolumeFile, WRITEBACK_BYTES};
 use super::whiteout::{self, Mark};
-use crate::sys::disk_space::ReserveGuard;
+use crate::sys::disk_space::FreeSpaceGuard;
 use crate::sys::writeback;
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timespec, XattrFlags};
@@ -33,7 +33,7 @@ const IMPLIED_DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// A summary of the unpacked content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Unpacked {
+pub(crate) struct UnpackSummary {
     /// Total size of the regular files, in bytes.
     pub(crate) size: u64,
     pub(crate) entries: u64,
@@ -45,35 +45,39 @@ pub(crate) struct Unpacked {
 ///
 /// Whiteouts are converted to overlayfs form: character devices 0/0 and the opaque attribute. Reads to the end of the
 /// stream. On error the directory is left partly filled, so callers unpack into a temporary one.
-pub(crate) fn unpack(stream: impl Read, root: &Path) -> ImageResult<Unpacked> {
+pub(crate) fn unpack(stream: impl Read, root: &Path) -> ImageResult<UnpackSummary> {
     unpack_recorded(stream, root, None)
 }
 
 /// Unpacks a layer like [`unpack`], while `recorder` records the tar for later reassembly.
-pub(crate) fn unpack_recorded(stream: impl Read, root: &Path, recorder: Option<&Recorder>) -> ImageResult<Unpacked> {
+pub(crate) fn unpack_recorded(
+    stream: impl Read,
+    root: &Path,
+    recorder: Option<&TarRecorder>,
+) -> ImageResult<UnpackSummary> {
     unpack_with(Unpacker::new(root, recorder)?, stream)
 }
 
 /// Unpacks a volume archive. Unlike a layer, it has no whiteouts, no size limit except the disk, and must have its end
 /// marker.
-pub(crate) fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<Unpacked> {
+pub(crate) fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<UnpackSummary> {
     unpack_with(Unpacker { is_volume: true, ..Unpacker::new(root, None)? }, stream)
 }
 
-fn unpack_with(mut unpacker: Unpacker<'_>, stream: impl Read) -> ImageResult<Unpacked> {
+fn unpack_with(mut unpacker: Unpacker<'_>, stream: impl Read) -> ImageResult<UnpackSummary> {
     let recorder = unpacker.recorder;
-    let (stream, meter) = Metered::new(Recorded { inner: stream, recorder });
+    let (stream, meter) = MetadataLimitedReader::new(RecordingReader { inner: stream, recorder });
     let mut archive = tar::Archive::new(stream);
     meter.expect_metadata();
     for entry in archive.entries().map_err(ImageError::Tar)? {
         let mut entry = entry.map_err(ImageError::Tar)?;
-        unpacker.entry(&mut entry, &meter.expect_content())?;
+        unpacker.unpack_entry(&mut entry, &meter.expect_content())?;
         drain(&mut entry, u64::MAX).map_err(ImageError::Tar)?;
         meter.expect_metadata();
     }
     meter.expect_content();
     if unpacker.is_volume {
-        unpack_volume::check_end(archive.into_inner())?;
+        unpack_volume::check_end_marker(archive.into_inner())?;
     } else {
         // The digest of a layer covers what follows the end marker.
         drain(&mut archive.into_inner(), TRAILER_BYTES_MAX).map_err(ImageError::Tar)?;
@@ -92,37 +96,41 @@ fn drain(reader: &mut impl Read, limit: u64) -> io::Result<()> {
 
 struct Unpacker<'a> {
     root: OwnedFd,
-    recorder: Option<&'a Recorder>,
+    recorder: Option<&'a TarRecorder>,
     /// The previous entry's open parent directory, cached because most entries share it.
     parent: Option<(PathBuf, OwnedFd)>,
     /// Directory times and default ACLs, applied last: writing into a directory changes its time, and a default ACL
     /// would affect the files created in it.
     directories: Vec<(PathBuf, Timespec, Option<Vec<u8>>)>,
-    done: Unpacked,
+    done: UnpackSummary,
     bytes: u64,
     sparse_bytes: u64,
     is_volume: bool,
-    reserve: ReserveGuard,
+    reserve: FreeSpaceGuard,
     buffer: Vec<u8>,
 }
 
 impl<'a> Unpacker<'a> {
-    fn new(root: &Path, recorder: Option<&'a Recorder>) -> ImageResult<Self> {
+    fn new(root: &Path, recorder: Option<&'a TarRecorder>) -> ImageResult<Self> {
         Ok(Self {
             root: tree::open_root(root)?,
             recorder,
             parent: None,
             directories: Vec::new(),
-            done: Unpacked::default(),
+            done: UnpackSummary::default(),
             bytes: 0,
             sparse_bytes: 0,
             is_volume: false,
-            reserve: ReserveGuard::default(),
+            reserve: FreeSpaceGuard::default(),
             buffer: vec![0; COPY_BUFFER_BYTES],
         })
     }
 
-    fn entry(&mut self, entry: &mut tar::Entry<'_, impl Read>, extended: &[(Vec<u8>, Vec<u8>)]) -> ImageResult<()> {
+    fn unpack_entry(
+        &mut self,
+        entry: &mut tar::Entry<'_, impl Read>,
+        extended: &[(Vec<u8>, Vec<u8>)],
+    ) -> ImageResult<()> {
         let kind = entry.header().entry_type();
         if kind.is_pax_global_extensions() {
             return Ok(());
@@ -131,20 +139,20 @@ impl<'a> Unpacker<'a> {
         if self.done.entries > tree::TREE_ENTRIES_MAX {
             return Err(ImageError::Limit(format!("the archive has more than {} entries", tree::TREE_ENTRIES_MAX)));
         }
-        let sparse = Sparse::of(extended).map_err(ImageError::Tar)?;
+        let sparse = SparseFile::of(extended).map_err(ImageError::Tar)?;
         let named = sparse.as_ref().and_then(|sparse| sparse.name.clone());
         let path = clean_name(&named.unwrap_or_else(|| entry.path_bytes().into_owned()))?;
         let name = display(&path);
-        let mut attributes =
-            attributes(entry.header(), extended).map_err(|source| ImageError::Entry { name: name.clone(), source })?;
+        let mut attributes = parse_attributes(entry.header(), extended)
+            .map_err(|source| ImageError::Entry { name: name.clone(), source })?;
         if self.is_volume {
-            self.reserve.admit(&self.root, DISK_BLOCK_BYTES).map_err(ImageError::io("unpacking"))?;
+            self.reserve.check_write(&self.root, DISK_BLOCK_BYTES).map_err(ImageError::io("unpacking"))?;
             let xattrs = extended.iter().filter_map(|(key, value)| Some((key.strip_prefix(b"SCHILY.xattr.")?, value)));
             let marks = xattrs.filter(|(name, _)| whiteout::is_overlay_xattr(name));
             attributes.xattrs.extend(marks.map(|(name, value)| (OsStr::from_bytes(name).to_owned(), value.clone())));
         }
         let Some(base) = path.file_name() else {
-            return self.root_attributes(kind, &attributes).map_err(|source| ImageError::Entry { name, source });
+            return self.apply_root_attributes(kind, &attributes).map_err(|source| ImageError::Entry { name, source });
         };
         let directory = path.parent().unwrap_or_else(|| Path::new(""));
         self.open_parent(directory).map_err(|source| ImageError::Entry { name: name.clone(), source })?;
@@ -152,15 +160,15 @@ impl<'a> Unpacker<'a> {
             Some(Mark::Opaque) => self.make_opaque(),
             Some(Mark::Metadata) => Ok(()),
             Some(Mark::Illegal) => return Err(ImageError::BadEntry { name, why: "not a legal whiteout" }),
-            Some(Mark::Whiteout(hidden)) => self.whiteout(hidden),
-            None if kind.is_hard_link() => return self.hard_link(entry, base, name),
+            Some(Mark::Whiteout(hidden)) => self.create_whiteout(hidden),
+            None if kind.is_hard_link() => return self.create_hard_link(entry, base, name),
             None => self.create(entry, (kind, sparse), &path, base, &attributes),
         }
         .map_err(|source| ImageError::Entry { name, source })
     }
 
     /// Applies the attributes of the root's own entry (`./`).
-    fn root_attributes(&mut self, kind: EntryType, attributes: &Attributes) -> io::Result<()> {
+    fn apply_root_attributes(&mut self, kind: EntryType, attributes: &Attributes) -> io::Result<()> {
         if !kind.is_dir() {
             return Err(io::Error::other("the root must be a directory"));
         }
@@ -213,9 +221,9 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Hides the name `hidden` in lower layers. This layer's own entry of that name is kept.
-    fn whiteout(&self, hidden: &OsStr) -> io::Result<()> {
+    fn create_whiteout(&self, hidden: &OsStr) -> io::Result<()> {
         let parent = self.parent()?;
-        match existing(parent, hidden)? {
+        match stat_if_exists(parent, hidden)? {
             None => Ok(rustix::fs::mknodat(parent, hidden, FileType::CharacterDevice, Mode::empty(), 0)?),
             Some(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Directory => {
                 set_opaque(open_nofollow(parent, hidden)?.as_fd())
@@ -224,7 +232,7 @@ impl<'a> Unpacker<'a> {
         }
     }
 
-    fn hard_link(&self, entry: &tar::Entry<'_, impl Read>, base: &OsStr, name: String) -> ImageResult<()> {
+    fn create_hard_link(&self, entry: &tar::Entry<'_, impl Read>, base: &OsStr, name: String) -> ImageResult<()> {
         let target = entry.link_name_bytes().unwrap_or_default();
         let target = clean_name(&target)?;
         let Some(target_base) = target.file_name() else {
@@ -244,14 +252,14 @@ impl<'a> Unpacker<'a> {
     fn create(
         &mut self,
         entry: &mut tar::Entry<'_, impl Read>,
-        (kind, sparse): (EntryType, Option<Sparse>),
+        (kind, sparse): (EntryType, Option<SparseFile>),
         path: &Path,
         base: &OsStr,
         attributes: &Attributes,
     ) -> io::Result<()> {
         let room = self.remove_existing(base, kind.is_dir())?;
         match kind {
-            EntryType::Directory => return self.directory(path, base, attributes, room),
+            EntryType::Directory => return self.create_directory(path, base, attributes, room),
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 return self.file(entry, sparse, path, base, attributes);
             }
@@ -260,9 +268,9 @@ impl<'a> Unpacker<'a> {
                 rustix::fs::symlinkat(OsStr::from_bytes(&target), self.parent()?, base)?;
                 return self.apply_to_name(base, attributes, false);
             }
-            EntryType::Char => self.node(entry, FileType::CharacterDevice, base, attributes)?,
-            EntryType::Block => self.node(entry, FileType::BlockDevice, base, attributes)?,
-            EntryType::Fifo => self.node(entry, FileType::Fifo, base, attributes)?,
+            EntryType::Char => self.create_special_file(entry, FileType::CharacterDevice, base, attributes)?,
+            EntryType::Block => self.create_special_file(entry, FileType::BlockDevice, base, attributes)?,
+            EntryType::Fifo => self.create_special_file(entry, FileType::Fifo, base, attributes)?,
             other => return Err(io::Error::other(format!("unknown entry type {:?}", char::from(other.as_byte())))),
         }
         self.apply_to_name(base, attributes, true)
@@ -271,18 +279,24 @@ impl<'a> Unpacker<'a> {
     /// Removes any existing entry at `base`, except a directory if `keep_directory` is set.
     fn remove_existing(&self, base: &OsStr, keep_directory: bool) -> io::Result<PreviousEntry> {
         let parent = self.parent()?;
-        let Some(stat) = existing(parent, base)? else { return Ok(PreviousEntry::Free) };
+        let Some(stat) = stat_if_exists(parent, base)? else { return Ok(PreviousEntry::Free) };
         let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         if is_directory && keep_directory {
             return Ok(PreviousEntry::Directory);
         }
-        self.recorder.map_or(Ok(()), Recorder::expect_removal)?;
+        self.recorder.map_or(Ok(()), TarRecorder::expect_removal)?;
         tree::remove_tree(parent, base)?;
         let hidden = FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0;
         Ok(if hidden { PreviousEntry::Whiteout } else { PreviousEntry::Free })
     }
 
-    fn directory(&mut self, path: &Path, base: &OsStr, attributes: &Attributes, room: PreviousEntry) -> io::Result<()> {
+    fn create_directory(
+        &mut self,
+        path: &Path,
+        base: &OsStr,
+        attributes: &Attributes,
+        room: PreviousEntry,
+    ) -> io::Result<()> {
         let parent = self.parent()?;
         if room != PreviousEntry::Directory {
             rustix::fs::mkdirat(parent, base, IMPLIED_DIRECTORY_MODE)?;
@@ -299,7 +313,7 @@ impl<'a> Unpacker<'a> {
     fn file(
         &mut self,
         entry: &mut tar::Entry<'_, impl Read>,
-        mapped: Option<Sparse>,
+        mapped: Option<SparseFile>,
         path: &Path,
         base: &OsStr,
         attributes: &Attributes,
@@ -337,7 +351,7 @@ impl<'a> Unpacker<'a> {
         set_times(&file, attributes.modified)
     }
 
-    fn node(
+    fn create_special_file(
         &mut self,
         entry: &tar::Entry<'_, impl Read>,
         file_type: FileType,
@@ -364,10 +378,10 @@ impl<'a> Unpacker<'a> {
             // We just created this entry and it is not a symlink, so nothing can be followed.
             rustix::fs::chmodat(parent, base, attributes.mode, AtFlags::empty())?;
         }
-        Ok(rustix::fs::utimensat(parent, base, &times(attributes.modified), nofollow)?)
+        Ok(rustix::fs::utimensat(parent, base, &to_timestamps(attributes.modified), nofollow)?)
     }
 
-    fn finish(self) -> ImageResult<Unpacked> {
+    fn finish(self) -> ImageResult<UnpackSummary> {
         for (path, modified, default_acl) in self.directories.iter().rev() {
             // A later entry may have replaced the directory.
             if let Ok(fd) = open_in_root(&self.root, path) {
@@ -416,7 +430,7 @@ fn open_nofollow(parent: BorrowedFd<'_>, base: &OsStr) -> io::Result<OwnedFd> {
     Ok(rustix::fs::openat(parent, base, flags, Mode::empty())?)
 }
 
-fn existing(parent: BorrowedFd<'_>, base: &OsStr) -> io::Result<Option<rustix::fs::Stat>> {
+fn stat_if_exists(parent: BorrowedFd<'_>, base: &OsStr) -> io::Result<Option<rustix::fs::Stat>> {
     match rustix::fs::statat(parent, base, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) => Ok(Some(stat)),
         Err(Errno::NOENT) => Ok(None),

@@ -68,7 +68,7 @@ impl Scratch {
         self.dir.path().join("root").join(path)
     }
 
-    fn unpack(&self, tar: Tar) -> ImageResult<Unpacked> {
+    fn unpack(&self, tar: Tar) -> ImageResult<UnpackSummary> {
         let result = unpack(&tar.bytes()[..], &self.at(""));
         let outside: Vec<_> = std::fs::read_dir(self.dir.path().join("outside")).unwrap().collect();
         assert_eq!(outside.len(), 1, "something was written outside of the root");
@@ -295,8 +295,8 @@ fn later_entries_replace_earlier_ones() {
 #[test]
 fn an_empty_archive_is_an_empty_layer() {
     let scratch = Scratch::new();
-    assert_eq!(scratch.unpack(Tar::new()).unwrap(), Unpacked::default());
-    assert_eq!(unpack(&b""[..], &scratch.at("")).unwrap(), Unpacked::default());
+    assert_eq!(scratch.unpack(Tar::new()).unwrap(), UnpackSummary::default());
+    assert_eq!(unpack(&b""[..], &scratch.at("")).unwrap(), UnpackSummary::default());
 }
 
 mod random {

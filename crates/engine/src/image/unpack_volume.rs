@@ -2,7 +2,7 @@
 //! disk must not fill up.
 
 use super::error::{ImageError, ImageResult};
-use crate::sys::disk_space::ReserveGuard;
+use crate::sys::disk_space::FreeSpaceGuard;
 use crate::sys::writeback;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -17,12 +17,12 @@ pub(super) const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Checks that the archive has a complete end marker and nothing else after it. The tar reader has stopped at the first
 /// of the two zero blocks or at EOF. Reading to the end also makes a decompressor verify its checksum.
-pub(super) fn check_end(rest: impl Read) -> ImageResult<()> {
+pub(super) fn check_end_marker(rest: impl Read) -> ImageResult<()> {
     let mut rest = rest.take(TRAILER_BYTES_MAX);
     let mut buffer = [0; DISK_BLOCK_BYTES];
     let mut total = 0;
     loop {
-        let count = fill(&mut rest, &mut buffer).map_err(ImageError::Tar)?;
+        let count = fill_buffer(&mut rest, &mut buffer).map_err(ImageError::Tar)?;
         if count == 0 {
             break;
         }
@@ -55,7 +55,7 @@ pub(crate) fn explain_full_disk(error: ImageError) -> ImageError {
 /// Writes a new file of a volume. Blocks of zeros become holes, so the caller must set the file's length at the end.
 pub(super) struct VolumeFile<'a> {
     pub(super) file: &'a mut File,
-    pub(super) reserve: &'a mut ReserveGuard,
+    pub(super) reserve: &'a mut FreeSpaceGuard,
 }
 
 impl VolumeFile<'_> {
@@ -64,7 +64,7 @@ impl VolumeFile<'_> {
         let mut total = 0;
         loop {
             // Full buffers keep the writes aligned with the blocks of the disk.
-            let count = fill(content, buffer)?;
+            let count = fill_buffer(content, buffer)?;
             if count == 0 {
                 self.file.set_len(total)?;
                 return Ok(total);
@@ -87,7 +87,7 @@ impl Write for VolumeFile<'_> {
         if is_hole {
             self.file.seek(SeekFrom::Current(count as i64))?;
         } else {
-            self.reserve.admit(&*self.file, count)?;
+            self.reserve.check_write(&*self.file, count)?;
             self.file.write_all(&data[..count])?;
         }
         Ok(count)
@@ -110,7 +110,7 @@ fn is_zero(block: &[u8]) -> bool {
 }
 
 /// Reads until `buffer` is full or the stream has ended.
-fn fill(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
+fn fill_buffer(reader: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match reader.read(&mut buffer[filled..]) {

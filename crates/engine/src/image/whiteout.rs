@@ -43,7 +43,7 @@ pub(crate) fn mark(name: &OsStr) -> Option<Mark<'_>> {
 }
 
 /// Returns the tar entry name that deletes `hidden`.
-pub(crate) fn name_for(hidden: &OsStr) -> OsString {
+pub(crate) fn whiteout_name(hidden: &OsStr) -> OsString {
     OsString::from_vec([PREFIX, hidden.as_bytes()].concat())
 }
 
@@ -77,7 +77,7 @@ mod tests {
         check(".wh...", Some(Mark::Illegal));
         check(".wh.", Some(Mark::Illegal));
         check(".wha", None);
-        assert_eq!(name_for(OsStr::new("x")), ".wh.x");
+        assert_eq!(whiteout_name(OsStr::new("x")), ".wh.x");
     }
 
     #[test]

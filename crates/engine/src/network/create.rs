@@ -5,7 +5,7 @@ use crate::id::new_id;
 use crate::network::{
     GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, Networks, OPTION_BRIDGE_NAME, OPTION_GATEWAY_MODE,
     OPTION_GATEWAY_MODE_IPV6, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PARENT, PREDEFINED, State,
-    desired, direct_mode, ipam,
+    desired_network, direct_mode, ipam,
 };
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
@@ -28,7 +28,7 @@ impl Networks {
         let id = NetworkId(new_id());
         let info = {
             let mut state = self.lock();
-            let info = complete(spec, id.clone(), &state, &routes, pools)?;
+            let info = fill_in_defaults(spec, id.clone(), &state, &routes, pools)?;
             state.insert(info.clone());
             if let Err(error) = self.save(&state) {
                 state.remove(&id);
@@ -36,7 +36,7 @@ impl Networks {
             }
             info
         };
-        if let Some(network) = desired(&info)
+        if let Some(network) = desired_network(&info)
             && let Err(error) = self.netd.put_network(network).await
         {
             self.forget_network(&id)?;
@@ -92,7 +92,7 @@ impl Networks {
             state.remove(&info.id);
             self.save(&state)?;
         }
-        if desired(&info).is_some() {
+        if desired_network(&info).is_some() {
             self.netd.remove_network(&info.id).await?;
         }
         self.events.emit_object(
@@ -243,7 +243,7 @@ fn check_ipam(config: &IpamConfig) -> Result<()> {
 }
 
 /// Fills in a new network's unspecified subnet, gateway and bridge name.
-fn complete(
+fn fill_in_defaults(
     mut spec: NetworkSpec,
     id: NetworkId,
     state: &State,
@@ -352,7 +352,7 @@ mod tests {
     }
 
     fn make(state: &mut State, spec: NetworkSpec) -> Result<NetworkInfo> {
-        let info = complete(check(spec)?, NetworkId(new_id()), state, &[], &[])?;
+        let info = fill_in_defaults(check(spec)?, NetworkId(new_id()), state, &[], &[])?;
         state.insert(info.clone());
         Ok(info)
     }
@@ -406,7 +406,7 @@ mod tests {
             assert!(error.contains(text), "{error}");
         }
         let made = make(&mut state, direct("ipvlan", &[("parent", "eth0"), ("ipvlan_mode", "l3")])).unwrap();
-        let kind = desired(&made).unwrap().kind;
+        let kind = desired_network(&made).unwrap().kind;
         assert_eq!(kind, NetworkKind::Direct { parent: "eth0".into(), mode: DirectMode::IpvlanL3 });
     }
 
@@ -448,7 +448,7 @@ mod tests {
         let mut state = State::default();
         let only = NetworkSpec { config_only: true, ..spec("like", vec![config("10.9.0.0/24", None)]) };
         let made = make(&mut state, only).unwrap();
-        assert!(desired(&made).is_none() && made.bridge.is_empty());
+        assert!(desired_network(&made).is_none() && made.bridge.is_empty());
         make(&mut state, spec("one", vec![config("10.9.0.0/24", None)])).unwrap();
     }
 

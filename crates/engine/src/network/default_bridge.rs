@@ -41,18 +41,18 @@ pub(super) fn reconcile(state: &mut State, config: &EngineConfig) -> Result<()> 
             );
             present
         }
-        _ => choose(state, config)?,
+        _ => choose_ipam_config(state, config)?,
     };
     let present_ipv6 = known.as_ref().and_then(|known| known.spec.ipam.iter().find(|config| is_ipv6(config)).cloned());
     let (id, created) = known.map_or_else(|| (NetworkId(new_id()), now()), |known| (known.id, known.created));
     let ipv6 = bridge.ipv6.then(|| choose_ipv6(bridge, present_ipv6, state, config, &id));
-    let spec = spec(bridge, [addresses].into_iter().chain(ipv6).collect());
+    let spec = bridge_spec(bridge, [addresses].into_iter().chain(ipv6).collect());
     let link = bridge.link.as_deref().unwrap_or(LINK).to_owned();
     state.insert(NetworkInfo { id, created, spec, bridge: link, ..NetworkInfo::default() });
     Ok(())
 }
 
-fn spec(bridge: &DefaultBridge, ipam: Vec<IpamConfig>) -> NetworkSpec {
+fn bridge_spec(bridge: &DefaultBridge, ipam: Vec<IpamConfig>) -> NetworkSpec {
     let options = [
         ("com.docker.network.bridge.default_bridge", "true".to_owned()),
         (OPTION_INTER_CONTAINER, bridge.inter_container.to_string()),
@@ -89,7 +89,7 @@ fn matches_config(present: &IpamConfig, config: &EngineConfig) -> bool {
     }
 }
 
-fn choose(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
+fn choose_ipam_config(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
     let range = config.defaults.bridge.range;
     let chosen = choose_subnet(state, config)?;
     let is_inside = |range: &IpNet| chosen.subnet.is_some_and(|subnet| subnet.contains(range));

@@ -45,7 +45,7 @@ pub(crate) fn requested_endpoints(
     for (network, config) in legs {
         check_address(&network, &config)?;
         let name = &network.spec.name;
-        let before = out.insert(name.clone(), leg(&network, config));
+        let before = out.insert(name.clone(), new_endpoint(&network, config));
         // A swarm network and a local one may share a name, but a container's endpoints are keyed by name.
         if before.is_some_and(|other| other.network_id != network.id) {
             return Err(Error::invalid(format!("a container cannot be on two networks that are both called {name}")));
@@ -57,7 +57,7 @@ pub(crate) fn requested_endpoints(
     Ok(out)
 }
 
-fn leg(network: &NetworkInfo, config: EndpointConfig) -> EndpointInfo {
+fn new_endpoint(network: &NetworkInfo, config: EndpointConfig) -> EndpointInfo {
     EndpointInfo { network_id: network.id.clone(), config, ..EndpointInfo::default() }
 }
 

@@ -2,9 +2,9 @@
 //! when it exits.
 
 use crate::network::endpoint_config::{has_endpoints, interface_of};
+use crate::network::etc_files::{self, DnsSettings, QueryOrigin};
 use crate::network::ports::PortBindings;
-use crate::network::primary_endpoint::{interface_order, primary_endpoint, publishes};
-use crate::network::text::{self, DnsSettings, QueryOrigin};
+use crate::network::primary_endpoint::{can_publish_ports, interface_order, primary_endpoint};
 use crate::network::{FindContainer, Networks, OPTION_PUBLISH_ADDRESS, State, host_resolv_conf, links};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use std::sync::Once;
 
 /// The reserved addresses and ports, and the network files, for one run of a container.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub(crate) struct Plan {
+pub(crate) struct NetworkPlan {
     pub(crate) new_namespace: bool,
     pub(crate) endpoints: BTreeMap<String, EndpointInfo>,
     pub(crate) ports: BTreeMap<PortKey, Vec<PortBinding>>,
@@ -32,9 +32,10 @@ pub(crate) struct Plan {
 
 impl Networks {
     /// Reserves a container's addresses and ports, and generates its `resolv.conf` and `hosts`.
-    pub(crate) fn plan(&self, info: &ContainerInfo, find: FindContainer<'_>) -> Result<Plan> {
+    pub(crate) fn plan(&self, info: &ContainerInfo, find: FindContainer<'_>) -> Result<NetworkPlan> {
         let mode = info.host.network_mode.as_str();
-        let mut plan = Plan { new_namespace: mode != "host" && !mode.starts_with("container:"), ..Plan::default() };
+        let mut plan =
+            NetworkPlan { new_namespace: mode != "host" && !mode.starts_with("container:"), ..NetworkPlan::default() };
         if has_endpoints(mode) && !info.config.network_disabled {
             self.reserve(info, &mut plan)?;
         }
@@ -42,10 +43,10 @@ impl Networks {
         let settings = self.resolver_settings(info);
         let host_file = host_resolv_conf();
         plan.resolv_conf = if with_dns {
-            text::resolv_conf_embedded(&host_file, &settings)
+            etc_files::resolv_conf_embedded(&host_file, &settings)
         } else {
             let from = query_origin(mode, &plan.endpoints);
-            if !plan.endpoints.is_empty() && text::uses_public_dns(&host_file, &settings, from) {
+            if !plan.endpoints.is_empty() && etc_files::uses_public_dns(&host_file, &settings, from) {
                 static TOLD: Once = Once::new();
                 TOLD.call_once(|| {
                     tracing::warn!(
@@ -54,7 +55,7 @@ impl Networks {
                     );
                 });
             }
-            text::resolv_conf_of_host(&host_file, &settings, from)
+            etc_files::resolv_conf_of_host(&host_file, &settings, from)
         };
         plan.hosts = self.hosts_of(info, &plan, find);
         if let Some(other) = mode.strip_prefix("container:") {
@@ -66,21 +67,21 @@ impl Networks {
             plan.hosts = text(&other.hosts_path).unwrap_or(plan.hosts);
         } else if mode == "host" {
             plan.hosts = String::from_utf8_lossy(&std::fs::read("/etc/hosts").unwrap_or_default()).into_owned();
-            for (name, address) in text::extra_hosts(&info.host, &self.host_gateways()) {
+            for (name, address) in etc_files::extra_hosts(&info.host, &self.host_gateways()) {
                 plan.hosts.push_str(&format!("{address}\t{name}\n"));
             }
         }
         Ok(plan)
     }
 
-    fn reserve(&self, info: &ContainerInfo, plan: &mut Plan) -> Result<()> {
+    fn reserve(&self, info: &ContainerInfo, plan: &mut NetworkPlan) -> Result<()> {
         let mut state = self.lock();
         let mut reserve_all = || -> Result<()> {
             for (name, wish) in &info.endpoints {
                 let leg = state.reserve_endpoint(info, name, wish)?;
                 plan.endpoints.insert(name.clone(), leg);
             }
-            if publishes(&state, info, &plan.endpoints) {
+            if can_publish_ports(&state, info, &plan.endpoints) {
                 plan.ports = reserve_ports(&mut state, info, &plan.endpoints)?;
             }
             Ok(())
@@ -105,11 +106,14 @@ impl Networks {
     }
 
     /// Returns a container's `resolv.conf` in two variants: with the host's DNS servers and with the embedded resolver.
-    pub(crate) fn resolver_texts(&self, info: &ContainerInfo) -> (String, String) {
+    pub(crate) fn resolv_conf_variants(&self, info: &ContainerInfo) -> (String, String) {
         let settings = self.resolver_settings(info);
         let host_file = host_resolv_conf();
         let from = query_origin(&info.host.network_mode, &info.endpoints);
-        (text::resolv_conf_of_host(&host_file, &settings, from), text::resolv_conf_embedded(&host_file, &settings))
+        (
+            etc_files::resolv_conf_of_host(&host_file, &settings, from),
+            etc_files::resolv_conf_embedded(&host_file, &settings),
+        )
     }
 
     /// Returns the addresses of `host-gateway`.
@@ -121,11 +125,11 @@ impl Networks {
         bridge.spec.ipam.first().and_then(|config| config.gateway).into_iter().collect()
     }
 
-    fn hosts_of(&self, info: &ContainerInfo, plan: &Plan, find: FindContainer<'_>) -> String {
-        let mut extra = text::extra_hosts(&info.host, &self.host_gateways());
+    fn hosts_of(&self, info: &ContainerInfo, plan: &NetworkPlan, find: FindContainer<'_>) -> String {
+        let mut extra = etc_files::extra_hosts(&info.host, &self.host_gateways());
         for leg in info.endpoints.values() {
             for link in &leg.config.links {
-                let (name, alias) = links::parts(link);
+                let (name, alias) = links::split_link(link);
                 let Ok(other) = find(name) else { continue };
                 let address =
                     other.endpoints.values().find(|l| l.network_id == leg.network_id).and_then(|l| l.ip_address);
@@ -136,11 +140,11 @@ impl Networks {
         }
         let own: Vec<IpAddr> =
             plan.endpoints.values().flat_map(|leg| leg.ip_address.into_iter().chain(leg.ipv6_address)).collect();
-        text::hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
+        etc_files::render_hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
     }
 
     /// Connects the planned endpoints to the shim's network namespace.
-    pub(crate) async fn connect(&self, info: &ContainerInfo, plan: &Plan, shim_pid: u32) -> Result<()> {
+    pub(crate) async fn connect(&self, info: &ContainerInfo, plan: &NetworkPlan, shim_pid: u32) -> Result<()> {
         if plan.endpoints.is_empty() {
             return Ok(());
         }
@@ -149,7 +153,7 @@ impl Networks {
         with_plan.ports.clone_from(&plan.ports);
         let request = self.connect_request(&with_plan, Path::new(&namespace_of(shim_pid)));
         self.netd.connect(request).await.map_err(|error| match error.kind {
-            ErrorKind::Conflict => cannot_publish(&self.lock(), info, &plan.endpoints, &error.message),
+            ErrorKind::Conflict => publish_error(&self.lock(), info, &plan.endpoints, &error.message),
             _ => error,
         })?;
         for leg in plan.endpoints.values() {
@@ -192,7 +196,7 @@ impl Networks {
             links: info
                 .endpoints
                 .values()
-                .flat_map(|leg| leg.config.links.iter().map(|link| links::parts(link)))
+                .flat_map(|leg| leg.config.links.iter().map(|link| links::split_link(link)))
                 .map(|(name, alias)| (alias.to_ascii_lowercase(), name.trim_start_matches('/').to_ascii_lowercase()))
                 .collect(),
         });
@@ -200,7 +204,7 @@ impl Networks {
     }
 
     /// Disconnects and releases a plan's endpoints after a failed start.
-    pub(crate) async fn undo(&self, info: &ContainerInfo, plan: &Plan) {
+    pub(crate) async fn roll_back_plan(&self, info: &ContainerInfo, plan: &NetworkPlan) {
         if !plan.endpoints.is_empty()
             && let Err(error) = self.netd.disconnect(&info.id).await
         {
@@ -249,10 +253,10 @@ pub(super) fn reserve_ports(
     legs: &BTreeMap<String, EndpointInfo>,
 ) -> Result<PortBindings> {
     let usual = publish_address(state, info, legs);
-    state.ports.reserve(info, usual, &is_free).map_err(|taken| cannot_publish(state, info, legs, &taken.0))
+    state.ports.reserve(info, usual, &is_free).map_err(|taken| publish_error(state, info, legs, &taken.0))
 }
 
-fn cannot_publish(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>, reason: &str) -> Error {
+fn publish_error(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>, reason: &str) -> Error {
     let endpoint = primary_endpoint(state, info, legs).map(|(_, leg)| leg.endpoint_id.as_str()).unwrap_or_default();
     let name = &info.name;
     Error::internal(format!(

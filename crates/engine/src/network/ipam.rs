@@ -40,11 +40,11 @@ impl Pool {
 
     /// Allocates the next free address, or returns `None` if there is none.
     pub(crate) fn allocate(&mut self) -> Option<IpAddr> {
-        let first = number(self.range.network());
-        let size = number(self.range.broadcast()).saturating_sub(first).saturating_add(1);
-        let start = self.last.map_or(0, |last| number(last).saturating_sub(first).saturating_add(1));
+        let first = address_to_number(self.range.network());
+        let size = address_to_number(self.range.broadcast()).saturating_sub(first).saturating_add(1);
+        let start = self.last.map_or(0, |last| address_to_number(last).saturating_sub(first).saturating_add(1));
         for step in 0..size.min(SCAN_MAX) {
-            let candidate = address(first + (start + step) % size, self.net);
+            let candidate = number_to_address(first + (start + step) % size, self.net);
             if self.used.insert(candidate) {
                 self.last = Some(candidate);
                 return Some(candidate);
@@ -63,14 +63,14 @@ impl Pool {
     }
 }
 
-fn number(address: IpAddr) -> u128 {
+fn address_to_number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => u128::from(u32::from(v4)),
         IpAddr::V6(v6) => u128::from(v6),
     }
 }
 
-fn address(number: u128, like: IpNet) -> IpAddr {
+fn number_to_address(number: u128, like: IpNet) -> IpAddr {
     match like {
         // An address from an IPv4 pool always fits.
         IpNet::V4(_) => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
@@ -93,17 +93,17 @@ const SUBNETS_MAX: usize = 1 << 16;
 pub(crate) fn choose_subnet(pools: &[AddressPool], taken: &[IpNet]) -> Option<IpNet> {
     let is_ipv4 = |pool: &&AddressPool| pool.base.addr().is_ipv4();
     if pools.iter().any(|pool| is_ipv4(&pool)) {
-        return choose(pools.iter().filter(is_ipv4), taken);
+        return first_free_subnet(pools.iter().filter(is_ipv4), taken);
     }
-    choose(default_pools().iter(), taken)
+    first_free_subnet(default_pools().iter(), taken)
 }
 
 /// Returns the first IPv6 subnet of the pools that overlaps nothing in `taken`. IPv6 has no default pools.
 pub(crate) fn choose_subnet_ipv6(pools: &[AddressPool], taken: &[IpNet]) -> Option<IpNet> {
-    choose(pools.iter().filter(|pool| pool.base.addr().is_ipv6()), taken)
+    first_free_subnet(pools.iter().filter(|pool| pool.base.addr().is_ipv6()), taken)
 }
 
-fn choose<'a>(pools: impl Iterator<Item = &'a AddressPool>, taken: &[IpNet]) -> Option<IpNet> {
+fn first_free_subnet<'a>(pools: impl Iterator<Item = &'a AddressPool>, taken: &[IpNet]) -> Option<IpNet> {
     let subnets = |pool: &AddressPool| pool.base.subnets(pool.size).into_iter().flatten().take(SUBNETS_MAX);
     pools.flat_map(subnets).find(|candidate| !taken.iter().any(|other| overlaps(*candidate, *other)))
 }
@@ -115,7 +115,7 @@ pub(crate) fn overlaps(a: IpNet, b: IpNet) -> bool {
 
 /// Returns a subnet's first host address, which Docker uses as the gateway.
 pub(crate) fn default_gateway(net: IpNet) -> IpAddr {
-    address(number(net.network()) + 1, net)
+    number_to_address(address_to_number(net.network()) + 1, net)
 }
 
 /// Parses the route destinations in `/proc/net/route`, skipping the default route.

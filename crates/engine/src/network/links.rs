@@ -13,7 +13,7 @@ const DEFAULT_BRIDGE: &str = "bridge";
 const STANDARD_VARIABLES: [&str; 3] = ["PATH", "HOME", "HOSTNAME"];
 
 /// Splits a link of the form `name:alias` or `name` into name and alias.
-pub fn parts(link: &str) -> (&str, &str) {
+pub fn split_link(link: &str) -> (&str, &str) {
     let (name, alias) = link.split_once(':').unwrap_or((link, link));
     (name, alias.rsplit('/').next().unwrap_or(alias))
 }
@@ -24,7 +24,7 @@ pub fn parts(link: &str) -> (&str, &str) {
 /// A linked container does not exist.
 pub(crate) fn check_links(find: FindContainer<'_>, legs: &BTreeMap<String, EndpointInfo>) -> Result<()> {
     legs.get(DEFAULT_BRIDGE).map_or(Ok(()), |leg| {
-        leg.config.links.iter().map(|link| parts(link).0).try_for_each(|name| {
+        leg.config.links.iter().map(|link| split_link(link).0).try_for_each(|name| {
             let found = find(name).map(drop);
             found.map_err(|error| Error::invalid(format!("could not get container for {name}: {error}")))
         })
@@ -35,16 +35,16 @@ pub(crate) fn check_links(find: FindContainer<'_>, legs: &BTreeMap<String, Endpo
 pub(crate) fn link_variables(find: FindContainer<'_>, info: &ContainerInfo) -> Vec<String> {
     let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|leg| &leg.config.links);
     let of_link = |link: &String| {
-        let (name, alias) = parts(link);
+        let (name, alias) = split_link(link);
         let other = find(name).ok()?;
         let address = other.endpoints.get(DEFAULT_BRIDGE)?.ip_address?;
-        Some(variables(&info.name, alias, &other, address))
+        Some(variables_for_link(&info.name, alias, &other, address))
     };
     links.filter_map(of_link).flatten().collect()
 }
 
 /// Returns the variables that describe `other` to the container `name`, which links to it as `alias`. Pure.
-fn variables(name: &str, alias: &str, other: &ContainerInfo, address: IpAddr) -> Vec<String> {
+fn variables_for_link(name: &str, alias: &str, other: &ContainerInfo, address: IpAddr) -> Vec<String> {
     let prefix = alias.to_uppercase().replace('-', "_");
     let mut out = vec![format!("{prefix}_NAME=/{name}/{alias}")];
     let url = |port: &PortKey| format!("{}://{address}:{}", port.protocol.as_str(), port.port);
@@ -80,7 +80,7 @@ mod tests {
             ..ContainerConfig::default()
         };
         let other = ContainerInfo { config, ..ContainerInfo::default() };
-        let found = variables("web", "my-db", &other, "172.17.0.2".parse().unwrap());
+        let found = variables_for_link("web", "my-db", &other, "172.17.0.2".parse().unwrap());
         let expect = [
             "MY_DB_NAME=/web/my-db",
             "MY_DB_PORT=tcp://172.17.0.2:5432",
@@ -91,6 +91,9 @@ mod tests {
             "MY_DB_ENV_MODE=a=b",
         ];
         assert_eq!(found, expect);
-        assert_eq!((parts("db"), parts("db:x"), parts("/db:/web/x")), (("db", "db"), ("db", "x"), ("/db", "x")));
+        assert_eq!(
+            (split_link("db"), split_link("db:x"), split_link("/db:/web/x")),
+            (("db", "db"), ("db", "x"), ("/db", "x"))
+        );
     }
 }

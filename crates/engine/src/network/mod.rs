@@ -5,17 +5,17 @@ mod create;
 mod default_bridge;
 pub(crate) mod endpoint_config;
 pub(crate) mod endpoints;
+mod etc_files;
 mod ipam;
 mod links;
-mod live;
+mod live_endpoints;
 mod ports;
 mod primary_endpoint;
 mod repair;
-mod text;
 
 pub use create::host_has_ipv6;
 pub use endpoint_config::dns_names;
-pub use links::parts as link_parts;
+pub use links::split_link as link_parts;
 pub(crate) use links::{check_links, link_variables};
 pub(crate) use repair::repair;
 pub use skep_model::netstate::GATEWAY_NETWORK;
@@ -118,7 +118,7 @@ impl Networks {
             default_bridge::reconcile(&mut state, config)?;
             for name in PREDEFINED.into_iter().filter(|name| *name != default_bridge::NAME) {
                 if !state.records.values().any(|record| record.spec.name == name) {
-                    state.insert(predefined(name));
+                    state.insert(predefined_network(name));
                 }
             }
             networks.save(&state)?;
@@ -152,7 +152,7 @@ impl Networks {
     /// Sends the complete desired state of local networks and endpoints to netd.
     pub(crate) async fn sync(&self, containers: &[Arc<ContainerInfo>]) -> Result<()> {
         let mut state = LocalNetState {
-            networks: self.list().iter().filter_map(desired).collect(),
+            networks: self.list().iter().filter_map(desired_network).collect(),
             leaves_forwarding: self.config.defaults.leaves_forwarding,
             forwards_all: self.config.defaults.forwards_all,
             // `"iptables": false` implies both settings.
@@ -252,7 +252,7 @@ fn pool_of(config: &IpamConfig) -> Option<Pool> {
     Some(Pool::new(config.subnet?, config.ip_range, reserved))
 }
 
-fn predefined(name: &str) -> NetworkInfo {
+fn predefined_network(name: &str) -> NetworkInfo {
     let driver = if name == "none" { "null" } else { name };
     let spec = NetworkSpec {
         name: name.to_owned(),
@@ -264,7 +264,7 @@ fn predefined(name: &str) -> NetworkInfo {
 }
 
 /// Returns a network's desired state for netd; `None` if there is nothing to create here.
-pub(crate) fn desired(info: &NetworkInfo) -> Option<DesiredNetwork> {
+pub(crate) fn desired_network(info: &NetworkInfo) -> Option<DesiredNetwork> {
     let option = |key: &str| info.spec.options.get(key).map(String::as_str);
     let enabled = |key: &str| !matches!(option(key), Some("false" | "0"));
     let kind = match direct_mode(&info.spec) {

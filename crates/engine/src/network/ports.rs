@@ -31,7 +31,7 @@ pub(crate) struct PortTable {
 
 /// The error for a host port in use, such as `Bind for 0.0.0.0:8080 failed: port is already allocated`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PortTaken(pub(crate) String);
+pub(crate) struct PortInUseError(pub(crate) String);
 
 impl PortTable {
     /// Reserves all of a container's host ports, or none. Bindings without an address get `usual`. `is_free` checks
@@ -41,9 +41,9 @@ impl PortTable {
         info: &ContainerInfo,
         usual: Option<IpAddr>,
         is_free: &dyn Fn(u16, Protocol) -> bool,
-    ) -> Result<PortBindings, PortTaken> {
+    ) -> Result<PortBindings, PortInUseError> {
         let mut bound = PortBindings::new();
-        for (key, bindings) in wanted(info) {
+        for (key, bindings) in requested_bindings(info) {
             for mut binding in bindings {
                 binding.host_ip = binding.host_ip.or(usual);
                 match self.take(&info.id, key, &binding, is_free) {
@@ -82,22 +82,22 @@ impl PortTable {
         key: PortKey,
         binding: &PortBinding,
         is_free: &dyn Fn(u16, Protocol) -> bool,
-    ) -> Result<u16, PortTaken> {
+    ) -> Result<u16, PortInUseError> {
         let free = |table: &Self, port: u16| !table.is_held(port, key.protocol, binding.host_ip);
         let chosen = match (binding.host_port, binding.host_port_end) {
-            (0, _) => self.ephemeral(|table, port| free(table, port) && is_free(port, key.protocol)),
+            (0, _) => self.next_ephemeral_port(|table, port| free(table, port) && is_free(port, key.protocol)),
             (port, 0) => Some(port).filter(|&port| free(self, port)),
             (first, last) => (first..=last).find(|&port| free(self, port)),
         };
         let port = chosen.ok_or_else(|| {
             let address = binding.host_ip.map_or_else(|| "0.0.0.0".to_owned(), |address| address.to_string());
-            PortTaken(format!("Bind for {address}:{} failed: port is already allocated", binding.host_port))
+            PortInUseError(format!("Bind for {address}:{} failed: port is already allocated", binding.host_port))
         })?;
         self.hold(container, port, key.protocol, binding.host_ip);
         Ok(port)
     }
 
-    fn ephemeral(&mut self, fits: impl Fn(&Self, u16) -> bool) -> Option<u16> {
+    fn next_ephemeral_port(&mut self, fits: impl Fn(&Self, u16) -> bool) -> Option<u16> {
         let behind = self.last_ephemeral.saturating_add(1).max(*EPHEMERAL.start());
         let found = (behind..=*EPHEMERAL.end()).chain(*EPHEMERAL.start()..behind).find(|&port| fits(self, port))?;
         self.last_ephemeral = found;
@@ -117,7 +117,7 @@ impl PortTable {
 }
 
 /// Returns the requested bindings by container port. `-P` adds one for each exposed port that has none.
-fn wanted(info: &ContainerInfo) -> PortBindings {
+fn requested_bindings(info: &ContainerInfo) -> PortBindings {
     let mut wanted = info.host.port_bindings.clone();
     for bindings in wanted.values_mut() {
         if bindings.is_empty() {

@@ -37,7 +37,7 @@ pub(super) fn has_external_connectivity(state: &State, legs: &EndpointMap) -> bo
 
 /// Whether a container's ports are published. On a macvlan or ipvlan network they are not, because all ports are
 /// directly reachable.
-pub(super) fn publishes(state: &State, info: &ContainerInfo, legs: &EndpointMap) -> bool {
+pub(super) fn can_publish_ports(state: &State, info: &ContainerInfo, legs: &EndpointMap) -> bool {
     let network = primary_endpoint(state, info, legs).and_then(|(_, leg)| state.records.get(&leg.network_id));
     has_external_connectivity(state, legs) && network.is_some_and(|network| direct_mode(&network.spec).is_none())
 }

@@ -10,9 +10,9 @@ use std::path::Path;
 pub(crate) fn repair(data_root: &Path) -> Result<()> {
     let path = &data_root.join(super::RECORDS);
     let Err(error) = state_file::read::<Vec<NetworkInfo>>(path) else { return Ok(()) };
-    let mut whole: Vec<NetworkInfo> = state_file::items(&error.bytes);
+    let mut whole: Vec<NetworkInfo> = state_file::recover_items(&error.bytes);
     whole.retain(|network| !network.id.is_empty() && !network.spec.name.is_empty());
-    let aside = state_file::put_aside(path)?;
+    let aside = state_file::quarantine(path)?;
     tracing::error!(
         file = %path.display(), reason = error.why, put_aside = %aside.display(), kept = whole.len(),
         "the list of networks is damaged: those that are missing now must be created again, under their names"

@@ -35,7 +35,7 @@ pub(crate) struct Plugin {
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Activated {
+struct ActivateResponse {
     implements: Option<Vec<String>>,
 }
 
@@ -45,7 +45,7 @@ impl Plugin {
     /// # Errors
     /// The plugin gives no valid response.
     pub(crate) async fn implements(&self, subsystem: &str) -> Result<bool> {
-        let told: Activated = self.call("Plugin.Activate", &json!({}), HANDSHAKE_TIMEOUT).await?;
+        let told: ActivateResponse = self.call("Plugin.Activate", &json!({}), HANDSHAKE_TIMEOUT).await?;
         Ok(told.implements.unwrap_or_default().iter().any(|name| name == subsystem))
     }
 
@@ -53,7 +53,7 @@ impl Plugin {
     ///
     /// # Errors
     /// The path is outside the plugin's propagated mount.
-    pub(crate) fn outside(&self, path: PathBuf) -> Result<PathBuf> {
+    pub(crate) fn to_host_path(&self, path: PathBuf) -> Result<PathBuf> {
         let Some((inside, place)) = &self.mounts else { return Ok(path) };
         match path.strip_prefix(inside) {
             Ok(rest) if !inside.as_os_str().is_empty() => Ok(place.join(rest)),
@@ -75,16 +75,17 @@ impl Plugin {
         request: &impl Serialize,
         limit: Duration,
     ) -> Result<T> {
-        let asked = tokio::time::timeout(limit, self.ask(method, request)).await;
-        let answer = asked.map_err(|_| self.failed(method, &format!("no answer within {} s", limit.as_secs())))??;
+        let asked = tokio::time::timeout(limit, self.send_request(method, request)).await;
+        let answer =
+            asked.map_err(|_| self.call_error(method, &format!("no answer within {} s", limit.as_secs())))??;
         if let Some(error) = answer.get("Err").and_then(Value::as_str).filter(|text| !text.is_empty()) {
             return Err(Error::internal(format!("{method}: {error}")));
         }
-        serde_json::from_value(answer).map_err(|error| self.failed(method, &format!("malformed answer: {error}")))
+        serde_json::from_value(answer).map_err(|error| self.call_error(method, &format!("malformed answer: {error}")))
     }
 
-    async fn ask(&self, method: &str, request: &impl Serialize) -> Result<Value> {
-        let failed = |error: &dyn std::error::Error| self.failed(method, &innermost(error));
+    async fn send_request(&self, method: &str, request: &impl Serialize) -> Result<Value> {
+        let failed = |error: &dyn std::error::Error| self.call_error(method, &innermost_cause(error));
         if rustls::crypto::CryptoProvider::get_default().is_none() {
             // If another thread installed a provider first, that is fine.
             let _ = rustls::crypto::ring::default_provider().install_default();
@@ -106,7 +107,7 @@ impl Plugin {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| failed(&error))? {
             if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
-                return Err(self.failed(method, &format!("an answer of more than {RESPONSE_BYTES_MAX} bytes")));
+                return Err(self.call_error(method, &format!("an answer of more than {RESPONSE_BYTES_MAX} bytes")));
             }
             body.extend_from_slice(&chunk);
         }
@@ -114,17 +115,17 @@ impl Plugin {
         match answer {
             // An error may come with any status.
             Some(answer) if status.is_success() || answer.get("Err").is_some() => Ok(answer),
-            _ => Err(self.failed(method, &format!("unexpected answer with status {status}"))),
+            _ => Err(self.call_error(method, &format!("unexpected answer with status {status}"))),
         }
     }
 
-    fn failed(&self, method: &str, why: &str) -> Error {
+    fn call_error(&self, method: &str, why: &str) -> Error {
         Error::unavailable(format!("plugin \"{}\" cannot be asked for {method}: {why}", self.name))
     }
 }
 
 /// Returns an error's innermost cause, which is the one a user can act on.
-fn innermost(error: &dyn std::error::Error) -> String {
+fn innermost_cause(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(cause) = error.source() {
         error = cause;

@@ -146,16 +146,16 @@ pub struct Privilege {
 /// The JSON is malformed or a value has the wrong type.
 pub(crate) fn read<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let bad = |error: serde_json::Error| Error::invalid(format!("invalid plugin config: {error}"));
-    serde_json::from_value(fold(serde_json::from_slice(bytes).map_err(bad)?)).map_err(bad)
+    serde_json::from_value(normalize_json_keys(serde_json::from_slice(bytes).map_err(bad)?)).map_err(bad)
 }
 
-fn fold(value: Value) -> Value {
+fn normalize_json_keys(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
             let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
-            Value::Object(fields.map(|(name, value)| (name.to_lowercase(), fold(value))).collect())
+            Value::Object(fields.map(|(name, value)| (name.to_lowercase(), normalize_json_keys(value))).collect())
         }
-        Value::Array(items) => Value::Array(items.into_iter().map(fold).collect()),
+        Value::Array(items) => Value::Array(items.into_iter().map(normalize_json_keys).collect()),
         other => other,
     }
 }

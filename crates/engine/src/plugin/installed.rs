@@ -50,7 +50,7 @@ impl InstalledPlugins {
     pub(crate) fn open(shared: &Shared) -> Result<Self> {
         let root = shared.config.data_root.join("plugins");
         let paths = shared.paths.clone();
-        crate::roots::make(&root)?;
+        crate::root_dirs::make(&root)?;
         let mut table = BTreeMap::new();
         let mut unreadable = BTreeSet::new();
         let (names, complete) = subdirectories(&root);
@@ -84,9 +84,9 @@ impl InstalledPlugins {
     }
 
     /// Returns the IDs of plugin directories without a record: the install was interrupted or the record was lost.
-    pub(crate) fn without_record(&self) -> Vec<String> {
+    pub(crate) fn ids_without_record(&self) -> Vec<String> {
         let unreadable = lock(&self.unreadable);
-        unreadable.iter().filter(|id| !id.is_empty() && !self.folder(id).join(RECORD).exists()).cloned().collect()
+        unreadable.iter().filter(|id| !id.is_empty() && !self.plugin_dir(id).join(RECORD).exists()).cloned().collect()
     }
 
     pub(crate) fn list(&self) -> Vec<PluginInfo> {
@@ -106,13 +106,13 @@ impl InstalledPlugins {
         found.cloned().ok_or_else(|| Error::not_found(format!("plugin \"{name}\" not found")))
     }
 
-    pub(crate) fn folder(&self, id: &str) -> PathBuf {
+    pub(crate) fn plugin_dir(&self, id: &str) -> PathBuf {
         self.root.join(id)
     }
 
     pub(crate) fn save(&self, plugin: PluginInfo) -> Result<()> {
         let bytes = serde_json::to_vec(&plugin).map_err(|error| Error::internal(error.to_string()))?;
-        state_file::write(&self.folder(&plugin.id).join(RECORD), &bytes, Durability::Durable)?;
+        state_file::write(&self.plugin_dir(&plugin.id).join(RECORD), &bytes, Durability::Durable)?;
         lock(&self.table).insert(plugin.id.clone(), plugin);
         Ok(())
     }
@@ -120,7 +120,7 @@ impl InstalledPlugins {
     pub(crate) fn forget(&self, id: &str) -> Result<()> {
         lock(&self.table).remove(id);
         lock(&self.unreadable).remove(id);
-        delete_tree(&self.folder(id))
+        delete_tree(&self.plugin_dir(id))
     }
 
     /// Returns the managed plugin that a volume driver name refers to, if any.
@@ -132,15 +132,15 @@ impl InstalledPlugins {
         if !plugin.enabled {
             return Err(Error::conflict(format!("plugin {} found but disabled", plugin.name)));
         }
-        Ok(Some(self.callable(&plugin)))
+        Ok(Some(self.plugin_handle(&plugin)))
     }
 
     /// Returns handles for all enabled plugins.
     pub(crate) fn enabled_plugins(&self) -> Vec<Plugin> {
-        self.list().iter().filter(|plugin| plugin.enabled).map(|plugin| self.callable(plugin)).collect()
+        self.list().iter().filter(|plugin| plugin.enabled).map(|plugin| self.plugin_handle(plugin)).collect()
     }
 
-    pub(crate) fn callable(&self, plugin: &PluginInfo) -> Plugin {
+    pub(crate) fn plugin_handle(&self, plugin: &PluginInfo) -> Plugin {
         let dir = self.paths.plugin_run_dir(&plugin.id);
         Plugin {
             name: plugin.name.clone(),

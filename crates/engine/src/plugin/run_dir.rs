@@ -10,7 +10,7 @@ use std::path::PathBuf;
 ///
 /// # Errors
 /// The directories or the shared mount cannot be created.
-pub(crate) fn make(paths: &Paths, id: &str) -> Result<()> {
+pub(crate) fn create_dirs(paths: &Paths, id: &str) -> Result<()> {
     let dir = paths.plugin_run_dir(id);
     let shared = dir.join("m");
     for folder in [&shared, &dir.join("s")] {
@@ -41,7 +41,7 @@ pub(crate) fn prepare(paths: &Paths, info: &ContainerInfo) -> Result<()> {
     if info.plugin.is_empty() {
         return Ok(());
     }
-    make(paths, &info.plugin)?;
+    create_dirs(paths, &info.plugin)?;
     // Remove the previous run's stale socket, which would block the new one.
     let sockets = paths.plugin_run_dir(&info.plugin).join("s");
     for entry in std::fs::read_dir(sockets)?.flatten() {

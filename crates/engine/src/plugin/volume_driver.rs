@@ -63,32 +63,32 @@ struct Scope {
 
 /// Asks a plugin to create a volume.
 pub(crate) async fn create(plugin: &Plugin, name: &str, options: &BTreeMap<String, String>) -> Result<()> {
-    let _: Value = ask(plugin, "Create", &json!({"Name": name, "Opts": options}), WORK_TIMEOUT).await?;
+    let _: Value = call_driver(plugin, "Create", &json!({"Name": name, "Opts": options}), WORK_TIMEOUT).await?;
     Ok(())
 }
 
 pub(crate) async fn remove(plugin: &Plugin, name: &str) -> Result<()> {
-    let _: Value = ask(plugin, "Remove", &json!({"Name": name}), WORK_TIMEOUT).await?;
+    let _: Value = call_driver(plugin, "Remove", &json!({"Name": name}), WORK_TIMEOUT).await?;
     Ok(())
 }
 
 /// Mounts a volume on behalf of `id`, which must unmount it later. Returns the host path of its content.
 pub(crate) async fn mount(plugin: &Plugin, name: &str, id: &str) -> Result<PathBuf> {
-    let told: Mountpoint = ask(plugin, "Mount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
+    let told: Mountpoint = call_driver(plugin, "Mount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
     match told.mountpoint.filter(|path| path.starts_with('/')) {
-        Some(path) => plugin.outside(path.into()),
+        Some(path) => plugin.to_host_path(path.into()),
         None => Err(Error::internal(format!("plugin \"{}\" mounted volume {name} nowhere", plugin.name))),
     }
 }
 
 pub(crate) async fn unmount(plugin: &Plugin, name: &str, id: &str) -> Result<()> {
-    let _: Value = ask(plugin, "Unmount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
+    let _: Value = call_driver(plugin, "Unmount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
     Ok(())
 }
 
 /// Looks up a volume. Returns `None` if the plugin does not have it, which plugins report as an error.
 pub(crate) async fn get(plugin: &Plugin, name: &str) -> Result<Option<PluginVolume>> {
-    match ask::<GetResponse>(plugin, "Get", &json!({"Name": name}), QUERY_TIMEOUT).await {
+    match call_driver::<GetResponse>(plugin, "Get", &json!({"Name": name}), QUERY_TIMEOUT).await {
         Ok(told) => Ok(told.volume.filter(|volume| volume.name == name)),
         Err(error) if error.kind == skep_model::ErrorKind::Unavailable => Err(error),
         Err(_) => Ok(None),
@@ -96,18 +96,18 @@ pub(crate) async fn get(plugin: &Plugin, name: &str) -> Result<Option<PluginVolu
 }
 
 pub(crate) async fn list(plugin: &Plugin) -> Result<Vec<PluginVolume>> {
-    let told: ListResponse = ask(plugin, "List", &json!({}), QUERY_TIMEOUT).await?;
+    let told: ListResponse = call_driver(plugin, "List", &json!({}), QUERY_TIMEOUT).await?;
     Ok(told.volumes.unwrap_or_default())
 }
 
 /// Whether the plugin's volumes have global scope, meaning the same on every host. Old plugins lack this call and count
 /// as local.
 pub(crate) async fn is_global(plugin: &Plugin) -> bool {
-    let told = ask::<Capabilities>(plugin, "Capabilities", &json!({}), QUERY_TIMEOUT).await;
+    let told = call_driver::<Capabilities>(plugin, "Capabilities", &json!({}), QUERY_TIMEOUT).await;
     told.is_ok_and(|told| told.capabilities.scope == "global")
 }
 
-async fn ask<T: serde::de::DeserializeOwned>(
+async fn call_driver<T: serde::de::DeserializeOwned>(
     plugin: &Plugin,
     method: &str,
     request: &impl Serialize,

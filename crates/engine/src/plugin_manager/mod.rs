@@ -16,7 +16,7 @@ use crate::progress::ProgressSender;
 use crate::shared::Shared;
 use crate::tasks::Tasks;
 use crate::volume::Volumes;
-use crate::{own_thread, state_file};
+use crate::{dedicated_thread, state_file};
 use serde_json::{Value, json};
 use skep_model::container::ContainerConfig;
 use skep_model::id::ContainerId;
@@ -146,7 +146,7 @@ impl PluginManager {
         let old_image = self.registry.info(before.container.as_str())?.image_id.clone();
         plugin.container = self.containers.create(self.plugin_container(&plugin, &material.image)?).await?.0;
         // Once the record is saved, the old container is orphaned and can be swept.
-        state_file::write(&self.installed.folder(&plugin.id).join(CONFIG), &material.config, Durability::Durable)?;
+        state_file::write(&self.installed.plugin_dir(&plugin.id).join(CONFIG), &material.config, Durability::Durable)?;
         self.installed.save(plugin.clone())?;
         self.discard_plugin(&before.container, &old_image).await;
         self.events.emit_object("plugin", "upgrade", &plugin.name, &[("name", &plugin.name)]);
@@ -171,7 +171,7 @@ impl PluginManager {
         let folder = self.images.store().temporary();
         let path = folder.path().to_owned();
         let bridge = SyncIoBridge::new(archive);
-        let read = own_thread::start("plugin", move || unpack_plugin(bridge, &path))?;
+        let read = dedicated_thread::start("plugin", move || unpack_plugin(bridge, &path))?;
         let config = read.await.map_err(|error| Error::internal(error.to_string()))??;
         config::read::<PluginConfig>(&config)?.check()?;
         let layer = self.images.store().commit_dir(None, &folder.path().join("rootfs")).await?;
@@ -225,7 +225,7 @@ impl PluginManager {
         };
         let saved = made.and_then(|(id, _)| {
             plugin.container = id;
-            let folder = self.installed.folder(&plugin.id);
+            let folder = self.installed.plugin_dir(&plugin.id);
             std::fs::create_dir_all(&folder)?;
             state_file::write(&folder.join(CONFIG), &material.config, Durability::Durable)?;
             self.installed.save(plugin.clone())
@@ -290,7 +290,7 @@ impl PluginManager {
     pub(crate) async fn push(&self, name: &str, auth: Option<RegistryAuth>, progress: ProgressSender) -> Result<()> {
         let plugin = self.installed.get(name)?;
         let reference = Reference::parse(&plugin.name)?;
-        let config = std::fs::read(self.installed.folder(&plugin.id).join(CONFIG))?;
+        let config = std::fs::read(self.installed.plugin_dir(&plugin.id).join(CONFIG))?;
         let image = self.registry.info(plugin.container.as_str())?.image_id.clone();
         self.images.store().push_plugin(&reference, (&image, config), auth.as_ref(), &progress).await
     }

@@ -49,7 +49,7 @@ impl PluginManager {
         for own in &settings.mounts {
             wanted.extend(read_mount(own)?);
         }
-        run_dir::make(&self.paths, &plugin.id)?;
+        run_dir::create_dirs(&self.paths, &plugin.id)?;
         let device = |device: &config::Device| {
             let path = device.path.clone().filter(|path| !path.is_empty())?;
             Some(DeviceMapping {
@@ -121,7 +121,7 @@ impl PluginManager {
     }
 
     async fn wait_until_ready(&self, plugin: &PluginInfo, limit: Duration) -> Result<()> {
-        let callable = self.installed.callable(plugin);
+        let callable = self.installed.plugin_handle(plugin);
         let container = self.registry.find(plugin.container.as_str())?;
         let restarts = container.info().restart_count;
         let wait = async {
@@ -179,11 +179,11 @@ impl PluginManager {
         let plugins = self.installed.list();
         let known: BTreeSet<&str> = plugins.iter().map(|plugin| plugin.container.as_str()).collect();
         let containers = self.registry.all();
-        for id in self.installed.without_record() {
+        for id in self.installed.ids_without_record() {
             let mut own = containers.iter().map(|container| container.info()).filter(|info| info.plugin == id);
             // An interrupted install never started its container, so a started one means a lost record.
             if own.any(|info| info.state.started_at.is_set()) {
-                log_unreadable_record(&self.installed.folder(&id), "it is missing");
+                log_unreadable_record(&self.installed.plugin_dir(&id), "it is missing");
             } else if let Err(error) = self.installed.forget(&id) {
                 tracing::warn!(plugin = id, %error, "what an install left that was cut off stays");
             }

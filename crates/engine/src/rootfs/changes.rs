@@ -26,7 +26,7 @@ pub struct Change {
 }
 
 pub(super) fn changes(upper: &Path, lower: &[PathBuf]) -> ImageResult<Vec<Change>> {
-    let lower = Lower::open(lower)?;
+    let lower = LowerLayers::open(lower)?;
     let root = tree::open_root(upper)?;
     let changes = std::cell::RefCell::new(Vec::new());
     let add = |path: &Path, kind| changes.borrow_mut().push(Change { path: format!("/{}", path.display()), kind });
@@ -66,7 +66,7 @@ fn names(directory: std::io::Result<OwnedFd>, path: &Path) -> ImageResult<Vec<Os
 }
 
 /// A merged view of the lower layers.
-struct Lower {
+struct LowerLayers {
     /// The layers' root directories, topmost first.
     roots: Vec<OwnedFd>,
 }
@@ -82,7 +82,7 @@ enum LayerLookup {
     Hidden,
 }
 
-impl Lower {
+impl LowerLayers {
     fn open(layers: &[PathBuf]) -> ImageResult<Self> {
         Ok(Self { roots: layers.iter().map(|path| tree::open_root(path)).collect::<ImageResult<_>>()? })
     }

@@ -9,7 +9,7 @@ pub(crate) mod mount_points;
 
 pub use changes::{Change, ChangeKind};
 pub(crate) use mount::OverlayOptions;
-pub use mount::{Mounted, mount_layers};
+pub use mount::{DetachedMount, mount_layers};
 
 use crate::image::tree;
 pub use crate::image::tree::size;
@@ -35,7 +35,7 @@ pub struct Rootfs {
 impl Rootfs {
     /// Returns a container's overlay paths, whether or not they exist.
     pub fn at(data_root: &Path, container_id: &str) -> Self {
-        let base = base(data_root, container_id);
+        let base = container_overlay_dir(data_root, container_id);
         Self { upper: base.join("diff"), work: base.join("work"), merged: base.join("merged") }
     }
 
@@ -45,18 +45,18 @@ impl Rootfs {
     /// They already exist, or the data root is on overlayfs, which cannot hold another overlay's upper layer.
     pub fn create(data_root: &Path, container_id: &str) -> Result<Self> {
         let rootfs = Self::at(data_root, container_id);
-        let base = base(data_root, container_id);
+        let base = container_overlay_dir(data_root, container_id);
         let make = |path: &Path, mode: u32| {
-            std::fs::DirBuilder::new().mode(mode).create(path).map_err(|e| failed("making", path, &e))
+            std::fs::DirBuilder::new().mode(mode).create(path).map_err(|e| path_error("making", path, &e))
         };
         let all = base.parent().unwrap_or(data_root);
-        std::fs::create_dir_all(all).map_err(|e| failed("making", all, &e))?;
+        std::fs::create_dir_all(all).map_err(|e| path_error("making", all, &e))?;
         refuse_overlay(all)?;
         make(&base, 0o710)?;
         make(&rootfs.upper, 0o755)?;
         // This is the container's root directory, so the daemon's umask must not restrict it.
         std::fs::set_permissions(&rootfs.upper, std::fs::Permissions::from_mode(0o755))
-            .map_err(|e| failed("setting the mode of", &rootfs.upper, &e))?;
+            .map_err(|e| path_error("setting the mode of", &rootfs.upper, &e))?;
         make(&rootfs.work, 0o700)?;
         make(&rootfs.merged, 0o700)?;
         Ok(rootfs)
@@ -66,7 +66,7 @@ impl Rootfs {
     /// Blocking.
     pub fn remove(data_root: &Path, container_id: &str) -> Result<()> {
         mount::detach(&Self::at(data_root, container_id).merged)?;
-        tree::remove_path(&base(data_root, container_id)).map_err(Error::from)
+        tree::remove_path(&container_overlay_dir(data_root, container_id)).map_err(Error::from)
     }
 
     /// Returns the overlay for the shim to mount. `lower` lists the layers topmost first.
@@ -95,12 +95,12 @@ impl Rootfs {
     }
 }
 
-fn base(data_root: &Path, container_id: &str) -> PathBuf {
+fn container_overlay_dir(data_root: &Path, container_id: &str) -> PathBuf {
     data_root.join("overlay").join(container_id)
 }
 
 fn refuse_overlay(directory: &Path) -> Result<()> {
-    let stat = rustix::fs::statfs(directory).map_err(|e| failed("looking at", directory, &e.into()))?;
+    let stat = rustix::fs::statfs(directory).map_err(|e| path_error("looking at", directory, &e.into()))?;
     if stat.f_type == OVERLAYFS_MAGIC {
         return Err(Error::internal(format!(
             "{} is on overlayfs, which cannot hold the writable layers of containers: \
@@ -111,7 +111,7 @@ fn refuse_overlay(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-fn failed(what: &str, path: &Path, error: &std::io::Error) -> Error {
+fn path_error(what: &str, path: &Path, error: &std::io::Error) -> Error {
     Error::internal(format!("{what} {}: {error}", path.display()))
 }
 

@@ -1,6 +1,6 @@
 //! The engine's own short-lived overlay mounts.
 
-use super::{failed, refuse_overlay};
+use super::{path_error, refuse_overlay};
 use rustix::fd::{AsRawFd, OwnedFd};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
@@ -16,13 +16,13 @@ const OPTIONS_BYTES_MAX: usize = 4095;
 
 /// A detached mount of a root file system, which exists only as long as this value.
 #[derive(Debug)]
-pub struct Mounted {
+pub struct DetachedMount {
     // Keeps the mount alive: closing the last descriptor of a detached mount destroys it.
     _root: OwnedFd,
     path: PathBuf,
 }
 
-impl Mounted {
+impl DetachedMount {
     /// Returns a path to the mount's root, valid in this process until `self` is dropped.
     pub fn path(&self) -> &Path {
         &self.path
@@ -33,7 +33,7 @@ impl Mounted {
 ///
 /// # Errors
 /// There are no layers, or the mount fails.
-pub fn mount_layers(lower: &[PathBuf], at: &Path) -> Result<Mounted> {
+pub fn mount_layers(lower: &[PathBuf], at: &Path) -> Result<DetachedMount> {
     match lower {
         [] => Err(Error::internal("no layers to mount")),
         // Overlayfs needs at least two layers; a single one can be used directly.
@@ -42,7 +42,7 @@ pub fn mount_layers(lower: &[PathBuf], at: &Path) -> Result<Mounted> {
     }
 }
 
-pub(super) fn mount_overlay(overlay: &OverlayMount, at: &Path) -> Result<Mounted> {
+pub(super) fn mount_overlay(overlay: &OverlayMount, at: &Path) -> Result<DetachedMount> {
     refuse_overlay(&overlay.upper)?;
     mount(&overlay.lower, Some((&overlay.upper, &overlay.work)), at)
 }
@@ -59,14 +59,15 @@ impl OverlayOptions {
     pub(crate) fn new(lower: &[PathBuf], upper: Option<(&Path, &Path)>) -> Result<Self> {
         let mut more = String::new();
         if let Some((upper, work)) = upper {
-            more = format!(",upperdir={},workdir={}", escaped(upper)?, escaped(work)?);
+            more = format!(",upperdir={},workdir={}", escape_path(upper)?, escape_path(work)?);
         }
         let mut layers = Vec::new();
-        let mut options = options(lower.iter().map(|path| escaped(path)).collect::<Result<Vec<_>>>()?, &more);
+        let mut options =
+            format_options(lower.iter().map(|path| escape_path(path)).collect::<Result<Vec<_>>>()?, &more);
         if options.len() > OPTIONS_BYTES_MAX {
             // With many layers, use the shorter `/proc/self/fd` paths.
             layers = lower.iter().map(|path| open_path(path)).collect::<Result<_>>()?;
-            options = self::options(layers.iter().map(|fd| fd_path(fd).display().to_string()).collect(), &more);
+            options = self::format_options(layers.iter().map(|fd| fd_path(fd).display().to_string()).collect(), &more);
         }
         if options.len() > OPTIONS_BYTES_MAX {
             return Err(Error::invalid(format!("{} layers are more than can be mounted", lower.len())));
@@ -77,9 +78,9 @@ impl OverlayOptions {
 }
 
 /// Mounts an overlay on `at` and detaches it immediately. The returned descriptor keeps it alive.
-fn mount(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<Mounted> {
+fn mount(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<DetachedMount> {
     let stack = OverlayOptions::new(lower, upper)?;
-    let refused = |e: Errno| failed("mounting overlayfs on", at, &e.into());
+    let refused = |e: Errno| path_error("mounting overlayfs on", at, &e.into());
     rustix::mount::mount("overlay", at, "overlay", MountFlags::empty(), stack.options.as_c_str()).map_err(refused)?;
     let mounted = open_mounted(at);
     detach(at)?;
@@ -88,7 +89,7 @@ fn mount(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<
 
 /// Formats the overlay options. `redirect_dir=off` makes directory renames copy, so that the upper directory is a
 /// complete layer.
-fn options(lower: Vec<String>, more: &str) -> String {
+fn format_options(lower: Vec<String>, more: &str) -> String {
     format!("lowerdir={}{more},redirect_dir=off,metacopy=off,index=off", lower.join(":"))
 }
 
@@ -96,19 +97,19 @@ fn options(lower: Vec<String>, more: &str) -> String {
 pub(super) fn detach(at: &Path) -> Result<()> {
     match rustix::mount::unmount(at, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
         Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
-        Err(e) => Err(failed("unmounting", at, &e.into())),
+        Err(e) => Err(path_error("unmounting", at, &e.into())),
     }
 }
 
-fn open_mounted(path: &Path) -> Result<Mounted> {
+fn open_mounted(path: &Path) -> Result<DetachedMount> {
     let root = open_path(path)?;
     let path = fd_path(&root);
-    Ok(Mounted { _root: root, path })
+    Ok(DetachedMount { _root: root, path })
 }
 
 fn open_path(path: &Path) -> Result<OwnedFd> {
     rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
-        .map_err(|e| failed("opening", path, &e.into()))
+        .map_err(|e| path_error("opening", path, &e.into()))
 }
 
 fn fd_path(fd: &OwnedFd) -> PathBuf {
@@ -116,7 +117,7 @@ fn fd_path(fd: &OwnedFd) -> PathBuf {
 }
 
 /// Escapes the commas and colons in a path, which would otherwise separate options and layers.
-fn escaped(path: &Path) -> Result<String> {
+fn escape_path(path: &Path) -> Result<String> {
     let text = std::str::from_utf8(path.as_os_str().as_bytes())
         .map_err(|_| Error::invalid(format!("{} is not valid text", path.display())))?;
     Ok(text.replace('\\', "\\\\").replace(',', "\\,").replace(':', "\\:"))

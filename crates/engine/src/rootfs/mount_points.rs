@@ -12,16 +12,17 @@ const STANDARD_MOUNT_POINTS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "et
 
 /// Returns the empty mount points that were created in `upper`, relative to it. `layers` are the image's, topmost
 /// first; `mounts` are additional absolute mount points.
-pub(crate) fn made(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
+pub(crate) fn find_created(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
     let mut made = BTreeSet::new();
     for path in with_parents(mounts).iter().map(String::as_str).chain(STANDARD_MOUNT_POINTS) {
         let Ok(found) = upper.join(path).symlink_metadata() else { continue };
         let is_empty = match found.is_dir() {
-            true => holds_only(&upper.join(path), |name| made.contains(&Path::new(path).join(name))),
+            true => contains_only(&upper.join(path), |name| made.contains(&Path::new(path).join(name))),
             false => found.is_file() && found.len() == 0,
         };
         // A directory that the image also has counts as a change only if its mode or owner differs.
-        let is_new = below(layers, path).is_none_or(|below| found.is_dir() && same_directory(&found, &below));
+        let is_new =
+            metadata_in_image(layers, path).is_none_or(|below| found.is_dir() && same_directory(&found, &below));
         if is_empty && is_new {
             made.insert(path.into());
         }
@@ -29,7 +30,7 @@ pub(crate) fn made(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTree
     made
 }
 
-fn holds_only(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> bool {
+fn contains_only(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> bool {
     let names = std::fs::read_dir(directory);
     names.is_ok_and(|mut names| names.all(|entry| entry.is_ok_and(|entry| is_known(&entry.file_name()))))
 }
@@ -50,7 +51,7 @@ fn with_parents(mounts: &[String]) -> Vec<String> {
 }
 
 /// Returns the metadata of a path in the image.
-fn below(layers: &[PathBuf], path: &str) -> Option<Metadata> {
+fn metadata_in_image(layers: &[PathBuf], path: &str) -> Option<Metadata> {
     let found = layers.iter().find_map(|layer| layer.join(path).symlink_metadata().ok())?;
     let is_whiteout = found.file_type().is_char_device() && found.rdev() == 0;
     (!is_whiteout).then_some(found)
@@ -79,7 +80,7 @@ mod tests {
         fs::write(upper.join("etc/resolv.conf"), "written by the command").unwrap();
         fs::write(upper.join("dev/node"), "").unwrap();
         let check = |mounts: &[String], expect: &[&str]| {
-            let made = made(&upper, std::slice::from_ref(&layer), mounts);
+            let made = find_created(&upper, std::slice::from_ref(&layer), mounts);
             assert_eq!(made.iter().map(|path| path.to_str().unwrap()).collect::<Vec<_>>(), expect);
         };
         check(&["/data/deep/er".to_owned()], &["data", "data/deep", "data/deep/er", "etc/hosts", "proc"]);

@@ -1,6 +1,6 @@
 //! A file system's free space, and the reserve that volume copies must leave for everything else.
 
-use skep_units::size::binary;
+use skep_units::size::format_binary;
 use std::io;
 use std::os::fd::AsFd;
 
@@ -38,16 +38,16 @@ impl DiskSpace {
 
 /// Stops a copy before it uses the disk's reserved space.
 #[derive(Debug, Default)]
-pub(crate) struct ReserveGuard {
+pub(crate) struct FreeSpaceGuard {
     unchecked_bytes: u64,
 }
 
-impl ReserveGuard {
+impl FreeSpaceGuard {
     /// Accounts for `bytes` that are about to be written to the file system of `file`.
     ///
     /// # Errors
     /// [`io::ErrorKind::StorageFull`] when only the reserve is left.
-    pub(crate) fn admit(&mut self, file: impl AsFd, bytes: usize) -> io::Result<()> {
+    pub(crate) fn check_write(&mut self, file: impl AsFd, bytes: usize) -> io::Result<()> {
         self.unchecked_bytes += bytes as u64;
         if self.unchecked_bytes < CHECK_BYTES {
             return Ok(());
@@ -57,7 +57,7 @@ impl ReserveGuard {
         if space.has_room_for(CHECK_BYTES) {
             return Ok(());
         }
-        let reserve = binary(space.reserve_bytes as f64);
+        let reserve = format_binary(space.reserve_bytes as f64);
         Err(io::Error::new(io::ErrorKind::StorageFull, format!("No space left on device but a reserve of {reserve}")))
     }
 }

@@ -1,6 +1,6 @@
 //! The kernel's features and our privileges, probed once when the engine opens.
 
-use skep_cgroup::Processors;
+use skep_cgroup::ProcessorSet;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub struct Kernel {
     pub controllers: BTreeSet<String>,
     pub swap_limit: bool,
     /// The CPUs available to containers; `cpus` is their count.
-    pub processors: Processors,
+    pub processors: ProcessorSet,
     pub cpus: usize,
     pub memory_bytes: u64,
     /// The sysfs directories of CPU thermal throttling counters, which are a side channel on other workloads.
@@ -49,7 +49,7 @@ pub fn check_release() -> skep_model::Result<()> {
 
 /// Counts the CPUs available to containers, regardless of the daemon's own affinity.
 pub fn processor_count() -> usize {
-    Processors::available().count()
+    ProcessorSet::available().count()
 }
 
 impl Kernel {
@@ -63,7 +63,7 @@ impl Kernel {
         } else {
             Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists()
         };
-        let processors = Processors::available();
+        let processors = ProcessorSet::available();
         Self {
             sys_resource: capabilities.contains("CAP_SYS_RESOURCE"),
             capabilities,

@@ -3,11 +3,11 @@
 
 pub mod disk_space;
 pub mod kernel;
+mod legacy_overlay;
 pub(crate) mod mounts;
-mod old_overlay;
 pub(crate) mod process;
 pub(crate) mod propagation;
 pub(crate) mod remount;
 pub(crate) mod resolve;
-pub(crate) mod stopped;
+pub(crate) mod stopped_rootfs;
 pub(crate) mod writeback;

@@ -29,13 +29,13 @@ impl Tree {
         match lower {
             [] => Err(std::io::Error::new(std::io::ErrorKind::NotFound, "the image has no layers")),
             [only] => Self::of_directory(only),
-            many => overlay(many, None),
+            many => mount_overlay(many, None),
         }
     }
 
     /// Mounts a stopped container's root file system, writable.
     pub(crate) fn of_overlay(lower: &[PathBuf], upper: &Path, work: &Path) -> std::io::Result<Self> {
-        overlay(lower, Some((upper, work)))
+        mount_overlay(lower, Some((upper, work)))
     }
 
     /// Opens an existing directory, such as `/proc/<pid>/root`, as a tree.
@@ -200,12 +200,12 @@ pub(crate) fn fd_path(fd: &impl AsFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", fd.as_fd().as_raw_fd()))
 }
 
-fn overlay(lower: &[PathBuf], writable: Option<(&Path, &Path)>) -> std::io::Result<Tree> {
+fn mount_overlay(lower: &[PathBuf], writable: Option<(&Path, &Path)>) -> std::io::Result<Tree> {
     let release = rustix::system::uname();
     if supports_lowerdir_append(&release.release().to_string_lossy()) {
         overlay_by_layer(lower, writable)
     } else {
-        super::old_overlay::mount(lower, writable).map(|root| Tree { root })
+        super::legacy_overlay::mount(lower, writable).map(|root| Tree { root })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Process helpers: running the shim without exposing our binary to containers, and handling PID reuse.
 
-use super::{mounts, old_overlay};
+use super::{legacy_overlay, mounts};
 use rustix::mount::{MountFlags, OpenTreeFlags, mount_bind, mount_remount, open_tree};
 use std::fs;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 ///
 /// A process inside a container can open `/proc/1/exe` just before the container's own program is executed. The binary
 /// is therefore run from a detached read-only mount, so that such a process cannot write to it.
-pub(crate) struct Program {
+pub(crate) struct ShimBinary {
     path: PathBuf,
     readonly: Option<OwnedFd>,
     monitor_bytes: &'static [u8],
@@ -20,7 +20,7 @@ pub(crate) struct Program {
     monitor: OnceLock<Option<fs::File>>,
 }
 
-impl Program {
+impl ShimBinary {
     /// Opens the binary at `path`. Falls back to the plain file if mounting is not permitted.
     pub(crate) fn open(path: &Path, monitor_bytes: &'static [u8]) -> Self {
         let readonly = detach_readonly(path)
@@ -67,7 +67,7 @@ fn copy_of_mount(path: &Path) -> std::io::Result<OwnedFd> {
 /// and cloning the result.
 fn detach_readonly_by_thread(path: &Path) -> std::io::Result<OwnedFd> {
     let work = || {
-        old_overlay::enter_own_namespace()?;
+        legacy_overlay::enter_own_namespace()?;
         mount_bind(path, path)?;
         mount_remount(path, MountFlags::BIND | MountFlags::RDONLY, c"")?;
         copy_of_mount(path)

@@ -1,7 +1,7 @@
 //! Replaces the mount of a socket inside a running container.
 
 use super::mounts::{Tree, has_mount_setattr, is_mount, set_readonly};
-use super::stopped::attach;
+use super::stopped_rootfs::attach;
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::mount::{OpenTreeFlags, UnmountFlags, open_tree, unmount};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};

@@ -1,12 +1,12 @@
 //! Volume archives (zstd-compressed tars) for backups and two-pass moves.
 //!
-//! A move pass starts with a [`Preamble`] and the paths of files that the receiver should keep from the previous pass;
-//! the tar holds everything else. Content is unpacked next to the volume and swapped in with one rename.
+//! A move pass starts with a [`MovePassHeader`] and the paths of files that the receiver should keep from the previous
+//! pass; the tar holds everything else. Content is unpacked next to the volume and swapped in with one rename.
 
-use super::space::size_on_disk;
+use super::disk_usage::size_on_disk;
 pub(crate) use crate::image::pack::VolumeOptions as Options;
 use crate::image::pack::pack_volume;
-use crate::image::unpack::{Unpacked, unpack_volume};
+use crate::image::unpack::{UnpackSummary, unpack_volume};
 use crate::image::unpack_volume::explain_full_disk;
 use crate::image::{ImageError, ImageResult, compress, frames, tree};
 use crate::mutex::lock;
@@ -34,12 +34,12 @@ const CLOCK_TICK_S: i64 = 1;
 const OLD_RECEIVER_SPARSE_BYTES_MAX: u64 = 64 << 30;
 
 /// A file's inode number and ctime. If both are unchanged, so is its content.
-type Stamp = (u64, i64, u64);
-type Stamps = BTreeMap<PathBuf, Stamp>;
+type FileVersion = (u64, i64, u64);
+type FileVersions = BTreeMap<PathBuf, FileVersion>;
 
 /// One of the two passes of a volume move.
 #[derive(Debug, Clone)]
-pub struct Pass {
+pub struct MovePass {
     pub move_id: String,
     pub is_last: bool,
     /// Whether the receiver is known to accept sparse files of any size.
@@ -49,36 +49,36 @@ pub struct Pass {
 /// The metadata at the start of a move pass.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Preamble {
+pub(crate) struct MovePassHeader {
     pub(crate) labels: BTreeMap<String, String>,
 }
 
 /// The state of volume restores and moves in progress.
-pub(crate) struct Copies {
+pub(crate) struct VolumeTransfers {
     incoming: PathBuf,
     /// The move ID and file stamps of each volume's first pass. Without them, the second pass sends everything.
-    sent: Mutex<BTreeMap<String, (String, Stamps)>>,
+    sent: Mutex<BTreeMap<String, (String, FileVersions)>>,
     /// Volumes whose content is being received.
     receiving: Mutex<BTreeSet<String>>,
 }
 
-fn failed(error: io::Error) -> ImageError {
+fn archive_error(error: io::Error) -> ImageError {
     ImageError::Io { what: "copying the volume", source: error }
 }
 
-fn stamp(stat: &Stat) -> Stamp {
+fn file_version(stat: &Stat) -> FileVersion {
     (stat.st_ino, stat.st_ctime, stat.st_ctime_nsec)
 }
 
 /// Writes a volume's content as a zstd-compressed tar.
 pub(crate) fn write<W: Write>(data: &Path, options: Options, out: W) -> ImageResult<W> {
-    let mut encoder = zstd::stream::write::Encoder::new(out, ZSTD_LEVEL).map_err(failed)?;
-    encoder.include_checksum(true).map_err(failed)?;
+    let mut encoder = zstd::stream::write::Encoder::new(out, ZSTD_LEVEL).map_err(archive_error)?;
+    encoder.include_checksum(true).map_err(archive_error)?;
     let buffered = pack_volume(data, options, BufWriter::with_capacity(BUFFER_BYTES, encoder))?;
-    buffered.into_inner().map_err(|error| failed(error.into_error()))?.finish().map_err(failed)
+    buffered.into_inner().map_err(|error| archive_error(error.into_error()))?.finish().map_err(archive_error)
 }
 
-impl Copies {
+impl VolumeTransfers {
     pub(super) fn new(volumes: PathBuf) -> Self {
         Self { incoming: volumes.join(INCOMING), sent: Mutex::default(), receiving: Mutex::default() }
     }
@@ -87,8 +87,8 @@ impl Copies {
     pub(crate) fn send<W: Write>(
         &self,
         (volume, data): (&str, &Path),
-        preamble: &Preamble,
-        pass: &Pass,
+        preamble: &MovePassHeader,
+        pass: &MovePass,
         mut out: W,
     ) -> ImageResult<W> {
         let id = &pass.move_id;
@@ -102,26 +102,28 @@ impl Copies {
                 root.as_fd(),
                 |_, _| Ok::<_, ImageError>(true),
                 |node| {
-                    kept.extend((before.get(node.path) == Some(&stamp(&node.stat))).then(|| node.path.to_owned()));
+                    kept.extend(
+                        (before.get(node.path) == Some(&file_version(&node.stat))).then(|| node.path.to_owned()),
+                    );
                     Ok(())
                 },
             )?;
         }
-        frames::write(&mut out, &serde_json::to_vec(preamble).map_err(io::Error::other).map_err(failed)?)
-            .map_err(failed)?;
+        frames::write(&mut out, &serde_json::to_vec(preamble).map_err(io::Error::other).map_err(archive_error)?)
+            .map_err(archive_error)?;
         let paths = kept.iter().map(|path| path.as_os_str().as_bytes()).chain([&[][..]]);
-        paths.into_iter().try_for_each(|path| frames::write(&mut out, path)).map_err(failed)?;
+        paths.into_iter().try_for_each(|path| frames::write(&mut out, path)).map_err(archive_error)?;
         if is_last {
             let skip = Box::new(move |path: &Path, _: &Stat| kept.contains(path));
             return write(data, Options { skip, sparse_bytes_max }, out);
         }
         // A write through `mmap` updates ctime only if the page was clean, so sync to make all pages clean.
         let settled_s = skep_os::now().as_secs() - CLOCK_TICK_S;
-        rustix::fs::syncfs(&root).map_err(|errno| failed(errno.into()))?;
-        let stamps = Arc::new(Mutex::new(Stamps::new()));
+        rustix::fs::syncfs(&root).map_err(|errno| archive_error(errno.into()))?;
+        let stamps = Arc::new(Mutex::new(FileVersions::new()));
         let noted = Arc::clone(&stamps);
         let note = move |path: &Path, stat: &Stat| {
-            lock(&noted).extend((stat.st_ctime < settled_s).then(|| (path.to_owned(), stamp(stat))));
+            lock(&noted).extend((stat.st_ctime < settled_s).then(|| (path.to_owned(), file_version(stat))));
             false
         };
         let out = write(data, Options { skip: Box::new(note), sparse_bytes_max }, out)?;
@@ -130,34 +132,39 @@ impl Copies {
     }
 
     /// Unpacks a move pass into the staging directory, on top of the files kept from the previous pass.
-    pub(crate) fn receive(&self, volume: &str, stream: impl Read) -> ImageResult<Preamble> {
+    pub(crate) fn receive(&self, volume: &str, stream: impl Read) -> ImageResult<MovePassHeader> {
         let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
-        let preamble = serde_json::from_slice(&frames::read(&mut stream, FRAME_BYTES_MAX).map_err(failed)?);
+        let preamble = serde_json::from_slice(&frames::read(&mut stream, FRAME_BYTES_MAX).map_err(archive_error)?);
         let mut kept = BTreeSet::new();
         loop {
-            match frames::read(&mut stream, FRAME_BYTES_MAX).map_err(failed)? {
+            match frames::read(&mut stream, FRAME_BYTES_MAX).map_err(archive_error)? {
                 end if end.is_empty() => break,
                 path => kept.insert(PathBuf::from(OsStr::from_bytes(&path))),
             };
         }
         self.unpack(volume, &kept, stream)?;
-        preamble.map_err(io::Error::other).map_err(failed)
+        preamble.map_err(io::Error::other).map_err(archive_error)
     }
 
     /// Unpacks an optionally compressed tar into the volume's staging directory, which is removed on failure.
-    pub(crate) fn unpack(&self, volume: &str, kept: &BTreeSet<PathBuf>, stream: impl Read) -> ImageResult<Unpacked> {
+    pub(crate) fn unpack(
+        &self,
+        volume: &str,
+        kept: &BTreeSet<PathBuf>,
+        stream: impl Read,
+    ) -> ImageResult<UnpackSummary> {
         let place = self.incoming.join(volume);
         let unpacked = || {
             if kept.is_empty() {
                 tree::remove_path(&place)?;
             }
             // Use mode 0700, because the content may include setuid files.
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.incoming).map_err(failed)?;
-            std::fs::create_dir_all(&place).map_err(failed)?;
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.incoming).map_err(archive_error)?;
+            std::fs::create_dir_all(&place).map_err(archive_error)?;
             keep_only(&place, kept)?;
             let (compression, stream) = compress::detect(stream)?;
             match unpack_volume(compress::decoder(compression, stream)?, &place)? {
-                Unpacked { entries: 0, .. } => Err(ImageError::Archive("it is empty".into())),
+                UnpackSummary { entries: 0, .. } => Err(ImageError::Archive("it is empty".into())),
                 unpacked => Ok(unpacked),
             }
         };
@@ -165,7 +172,7 @@ impl Copies {
     }
 
     /// Gives the root of the unpacked content the owner, mode and extended attributes of the volume's directory.
-    pub(crate) fn adopt_root(&self, volume: &str, data: &Path) -> ImageResult<()> {
+    pub(crate) fn copy_root_attributes(&self, volume: &str, data: &Path) -> ImageResult<()> {
         copy_attributes(data, &self.incoming.join(volume)).map_err(ImageError::file("copying the attributes of", data))
     }
 
@@ -206,7 +213,7 @@ impl Copies {
     }
 
     /// Runs `work` exclusively for this volume. Fails if it is already being restored or moved here.
-    pub(crate) fn exclusively<T>(
+    pub(crate) fn run_exclusively<T>(
         &self,
         volume: &str,
         work: impl FnOnce() -> skep_model::Result<T>,
@@ -256,7 +263,7 @@ fn keep_only(place: &Path, kept: &BTreeSet<PathBuf>) -> ImageResult<()> {
         },
     )?;
     if found != kept.len() {
-        return Err(failed(io::Error::other("the first pass is not here any more")));
+        return Err(archive_error(io::Error::other("the first pass is not here any more")));
     }
     // The walk follows no symlinks, so these paths contain none.
     others.iter().try_for_each(|path| tree::remove_path(&place.join(path)))

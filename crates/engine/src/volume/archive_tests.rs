@@ -28,10 +28,10 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
     while skep_os::now().as_secs() - CLOCK_TICK_S <= changed_s + 1 {
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
-    let copies = Copies::new(folder.path().to_owned());
+    let copies = VolumeTransfers::new(folder.path().to_owned());
     let pass = |is_last| {
-        let pass = Pass { move_id: "move".into(), is_last, has_no_sparse_limit: true };
-        copies.send(("v", &from), &Preamble::default(), &pass, Vec::new()).unwrap()
+        let pass = MovePass { move_id: "move".into(), is_last, has_no_sparse_limit: true };
+        copies.send(("v", &from), &MovePassHeader::default(), &pass, Vec::new()).unwrap()
     };
     copies.receive("v", &pass(false)[..]).unwrap();
     shell(
@@ -51,13 +51,13 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
     assert_eq!(fs::read_dir(&copies.incoming).unwrap().count(), 0);
 }
 
-/// Creates a directory with a volume `from` and a `Copies` next to it.
-fn volume_with(script: &str) -> (tempfile::TempDir, PathBuf, Copies) {
+/// Creates a directory with a volume `from` and a `VolumeTransfers` next to it.
+fn volume_with(script: &str) -> (tempfile::TempDir, PathBuf, VolumeTransfers) {
     let directory = tempfile::tempdir().unwrap();
     let from = directory.path().join("from");
     fs::create_dir(&from).unwrap();
     shell(&from, script);
-    let copies = Copies::new(directory.path().to_owned());
+    let copies = VolumeTransfers::new(directory.path().to_owned());
     (directory, from, copies)
 }
 
@@ -101,7 +101,7 @@ fn an_archive_without_a_root_entry_leaves_the_root_as_it_was() {
     let tar = |names: &str| Command::new("tar").args(["-c", names]).current_dir(&from).output().unwrap().stdout;
     assert!(copies.unpack("v", &BTreeSet::new(), &tar(".")[..]).unwrap().has_root);
     assert!(!copies.unpack("v", &BTreeSet::new(), &tar("a")[..]).unwrap().has_root);
-    copies.adopt_root("v", &from).unwrap();
+    copies.copy_root_attributes("v", &from).unwrap();
     copies.swap_in("v", &from).unwrap();
     assert_eq!(shell(&from, "stat -c '%u:%g %a' ."), "999:998 2700\n");
     assert_eq!(xattr::get(&from, "trusted.kept").unwrap().unwrap(), b"yes");

@@ -66,7 +66,7 @@ impl Volumes {
 
     /// Returns the driver of an existing volume.
     pub(crate) fn driver_of(&self, volume: &VolumeInfo) -> Result<Driver> {
-        if let Some(refusal) = self.records.refusal(volume) {
+        if let Some(refusal) = self.records.damaged_record_error(volume) {
             return Err(refusal);
         }
         // A plugin with the built-in driver's name may have been installed since.
@@ -106,10 +106,10 @@ impl Volumes {
         let _turn;
         match self.driver_named(&volume.driver)? {
             Driver::Local => {
-                let system = filesystem::read(&wanted.options)?;
+                let system = filesystem::parse_options(&wanted.options)?;
                 volume.mountpoint = match system {
                     Some(_) => self.records.mount_dirs.of(&volume.name),
-                    None => self.records.data(&volume.name),
+                    None => self.records.data_dir(&volume.name),
                 }
                 .to_string_lossy()
                 .into_owned();
@@ -119,7 +119,7 @@ impl Volumes {
                 volume.mountpoint = self.records.mount_dirs.of(&volume.name).to_string_lossy().into_owned();
             }
             Driver::Plugin(plugin) => {
-                _turn = self.records.mount_dirs.turn(&volume.name).await;
+                _turn = self.records.mount_dirs.lock_volume(&volume.name).await;
                 volume.mountpoint = create_with(&plugin, &volume.name, &wanted.options).await?;
                 volume.global = volume_driver::is_global(&plugin).await;
             }
@@ -180,7 +180,7 @@ impl Volumes {
             Err(_) if force => return Ok(()),
             Err(error) => return Err(error),
         };
-        let _turn = self.records.mount_dirs.turn(name).await;
+        let _turn = self.records.mount_dirs.lock_volume(name).await;
         let users = users.volume_users(&volume.name);
         if !users.is_empty() {
             return Err(Error::conflict(format!("remove {name}: volume is in use - [{}]", users.join(", "))));

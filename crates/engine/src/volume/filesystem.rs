@@ -53,7 +53,7 @@ pub(crate) fn is_directory(options: &Options) -> bool {
 ///
 /// # Errors
 /// An option is unknown or missing.
-pub(crate) fn read(options: &Options) -> Result<Option<FileSystem>> {
+pub(crate) fn parse_options(options: &Options) -> Result<Option<FileSystem>> {
     if let Some(key) = options.keys().find(|key| !matches!(key.as_str(), "type" | "o" | "device")) {
         let hint = if key == "size" { ": sizes of directories cannot be limited; use type=tmpfs" } else { "" };
         return Err(Error::invalid(format!("create: invalid option: \"{key}\"{hint}")));
@@ -145,31 +145,32 @@ mod tests {
     #[test]
     fn words_become_flags_or_go_to_the_file_system() {
         let given = options(&[("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=1m,uid=1000,noexec,ro,rw")]);
-        let system = read(&given).unwrap().unwrap();
+        let system = parse_options(&given).unwrap().unwrap();
         assert_eq!(system.flags, MsFlags::MS_NOEXEC);
         assert_eq!(system.data, ["size=1m", "uid=1000"]);
     }
 
     #[test]
     fn directories_need_no_mount_and_incomplete_options_are_refused() {
-        assert_eq!(read(&options(&[])).unwrap(), None);
-        assert_eq!(read(&options(&[("type", ""), ("o", ""), ("device", "")])).unwrap(), None);
-        assert_eq!(read(&options(&[("type", "none"), ("o", "bind"), ("device", "/srv")])).unwrap(), None);
+        assert_eq!(parse_options(&options(&[])).unwrap(), None);
+        assert_eq!(parse_options(&options(&[("type", ""), ("o", ""), ("device", "")])).unwrap(), None);
+        assert_eq!(parse_options(&options(&[("type", "none"), ("o", "bind"), ("device", "/srv")])).unwrap(), None);
         for (pairs, text) in [
             (&[("type", "nfs")][..], "missing required option: \"device\""),
             (&[("device", "/dev/sda1")], "missing required option: \"type\""),
             (&[("o", "bind"), ("device", "srv")], "absolute path"),
             (&[("size", "10g")], "invalid option: \"size\""),
         ] {
-            let error = read(&options(pairs)).unwrap_err();
+            let error = parse_options(&options(pairs)).unwrap_err();
             assert!(error.message.contains(text), "{}", error.message);
         }
     }
 
     #[tokio::test]
     async fn network_file_systems_get_an_address() {
-        let system =
-            |device: &str, o: &str| read(&options(&[("type", "nfs"), ("device", device), ("o", o)])).unwrap().unwrap();
+        let system = |device: &str, o: &str| {
+            parse_options(&options(&[("type", "nfs"), ("device", device), ("o", o)])).unwrap().unwrap()
+        };
         let resolved = system(":/x", "vers=4,addr=localhost").resolve().await.unwrap();
         assert!(matches!(resolved.data[0].as_str(), "addr=127.0.0.1" | "addr=::1"), "{:?}", resolved.data);
         let resolved = system("127.0.0.1:/x", "").resolve().await.unwrap();

@@ -20,12 +20,12 @@ pub(crate) enum LockPurpose {
 }
 
 #[derive(Debug)]
-struct Request {
+struct LockRequest {
     purpose: LockPurpose,
     volumes: BTreeSet<String>,
 }
 
-impl Request {
+impl LockRequest {
     fn conflicts_with(&self, other: &Self) -> bool {
         use LockPurpose::{Dump, Snapshot, Start};
         let can_share =
@@ -35,7 +35,7 @@ impl Request {
 }
 
 /// Granted and waiting requests, oldest first.
-type Queue = watch::Sender<Vec<Arc<Request>>>;
+type Queue = watch::Sender<Vec<Arc<LockRequest>>>;
 
 /// The locks on all volumes of this host.
 #[derive(Default)]
@@ -46,13 +46,13 @@ pub(crate) struct Locks {
 /// A lock on a set of volumes, released on drop.
 pub(crate) struct VolumeLock {
     queue: Queue,
-    request: Arc<Request>,
+    request: Arc<LockRequest>,
 }
 
 impl Locks {
     /// Locks the volumes, waiting until all earlier conflicting requests are released.
     pub(crate) async fn acquire(&self, purpose: LockPurpose, volumes: BTreeSet<String>) -> VolumeLock {
-        let lock = VolumeLock { queue: self.queue.clone(), request: Arc::new(Request { purpose, volumes }) };
+        let lock = VolumeLock { queue: self.queue.clone(), request: Arc::new(LockRequest { purpose, volumes }) };
         self.queue.send_modify(|queue| queue.push(Arc::clone(&lock.request)));
         let mut changes = self.queue.subscribe();
         changes.wait_for(|queue| lock.is_granted(queue)).await.expect("the lock holds a sender");
@@ -61,13 +61,13 @@ impl Locks {
 }
 
 impl VolumeLock {
-    fn is_granted(&self, queue: &[Arc<Request>]) -> bool {
+    fn is_granted(&self, queue: &[Arc<LockRequest>]) -> bool {
         let mut earlier = queue.iter().take_while(|other| !Arc::ptr_eq(other, &self.request));
         !earlier.any(|other| other.conflicts_with(&self.request))
     }
 
     /// Whether another request waits for this lock.
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         let queue = self.queue.borrow();
         queue.iter().any(|other| !Arc::ptr_eq(other, &self.request) && other.conflicts_with(&self.request))
     }
@@ -107,10 +107,10 @@ mod tests {
         let locks = Locks::default();
         let first = try_acquire(&locks, Snapshot, &["data"]).unwrap();
         let second = try_acquire(&locks, Snapshot, &["data"]).unwrap();
-        assert!(!second.is_awaited());
+        assert!(!second.has_waiters());
         let mut start = Box::pin(locks.acquire(Start, ["data".to_owned()].into()));
         assert!(start.as_mut().now_or_never().is_none());
-        assert!(second.is_awaited());
+        assert!(second.has_waiters());
         assert!(try_acquire(&locks, Snapshot, &["data"]).is_none());
         drop(first);
         assert!(start.as_mut().now_or_never().is_none());

@@ -4,6 +4,7 @@
 pub(crate) mod archive;
 pub mod backup_frames;
 pub(crate) mod copy;
+pub(crate) mod disk_usage;
 pub(crate) mod driver;
 mod filesystem;
 pub(crate) mod locks;
@@ -11,14 +12,13 @@ mod mount_dirs;
 mod mounted;
 mod records;
 mod secrets;
-pub(crate) mod space;
 mod sshfs;
 
 use crate::events::Events;
 use crate::plugin::{InstalledPlugins, SearchPath};
 use crate::shared::Shared;
 use crate::tasks::Tasks;
-pub use archive::Pass;
+pub use archive::MovePass;
 use driver::VolumeRequest;
 use records::Records;
 use skep_model::volume::VolumeInfo;
@@ -43,7 +43,7 @@ pub(crate) struct Volumes {
     search_path: SearchPath,
     events: Arc<Events>,
     tasks: Arc<Tasks>,
-    pub(crate) copies: archive::Copies,
+    pub(crate) copies: archive::VolumeTransfers,
     pub(crate) locks: locks::Locks,
 }
 
@@ -56,7 +56,7 @@ impl Volumes {
             search_path: SearchPath::new(&config.exec_root),
             events: shared.events.clone(),
             tasks: shared.tasks.clone(),
-            copies: archive::Copies::new(config.data_root.join(DIRECTORY)),
+            copies: archive::VolumeTransfers::new(config.data_root.join(DIRECTORY)),
             locks: locks::Locks::default(),
         })
     }
@@ -102,20 +102,21 @@ impl Volumes {
 
     /// Returns the directory that holds a volume's content. Without a readable record, that is the default one.
     pub(crate) fn root_of(&self, name: &str) -> PathBuf {
-        match self.records.find(name).filter(|volume| self.records.refusal(volume).is_none()) {
+        match self.records.find(name).filter(|volume| self.records.damaged_record_error(volume).is_none()) {
             Some(volume) => self.mount_source(&volume).into(),
-            None => self.records.data(name),
+            None => self.records.data_dir(name),
         }
     }
 
     /// Returns the new path of a mount's `source` if it points into this volume under a previous data root.
     pub(crate) fn moved_source(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
-        let data = self.records.data(name);
+        let data = self.records.data_dir(name);
         // A subpath's source is stored with symlinks resolved, so it may not start with the configured root.
         if source.starts_with(&data) || data.canonicalize().is_ok_and(|real| source.starts_with(real)) {
             return None;
         }
-        let is_ours = match self.records.find(name).filter(|volume| self.records.refusal(volume).is_none()) {
+        let is_ours = match self.records.find(name).filter(|volume| self.records.damaged_record_error(volume).is_none())
+        {
             // A `device` option is the user's own path and is never rewritten.
             Some(volume) => volume.driver == "local" && volume.options.is_empty(),
             None => source.starts_with(old_root),

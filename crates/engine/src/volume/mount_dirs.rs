@@ -27,7 +27,7 @@ impl MountDirs {
     }
 
     /// Acquires the lock that serializes mounting, unmounting and removing this volume.
-    pub(super) async fn turn(&self, name: &str) -> OwnedMutexGuard<()> {
+    pub(super) async fn lock_volume(&self, name: &str) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = lock(&self.turns);
             turns.retain(|_, held| held.strong_count() > 0);

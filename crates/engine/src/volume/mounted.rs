@@ -7,7 +7,7 @@
 use super::Volumes;
 use super::driver::Driver;
 use super::records::Records;
-use crate::own_thread;
+use crate::dedicated_thread;
 use crate::plugin::volume_driver;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -42,10 +42,10 @@ impl Volumes {
     pub(crate) async fn acquire_all(&self, info: &ContainerInfo) -> Result<()> {
         // A volume with a damaged record is still usable if the container's record points into its data directory.
         let is_here = |name: &str| {
-            let of_volume = |source: &str| Path::new(source).starts_with(self.records.data(name));
+            let of_volume = |source: &str| Path::new(source).starts_with(self.records.data_dir(name));
             info.mounts.iter().any(|point| point.name == name && of_volume(&point.source))
         };
-        for name in names_of(info).into_iter().filter(|name| !is_here(name)) {
+        for name in volume_names(info).into_iter().filter(|name| !is_here(name)) {
             if let Err(error) = self.acquire(name, &info.id).await {
                 self.release_all(info).await;
                 return Err(error);
@@ -56,7 +56,7 @@ impl Volumes {
 
     /// Releases all volumes of a container that is no longer running.
     pub(crate) async fn release_all(&self, info: &ContainerInfo) {
-        for name in names_of(info) {
+        for name in volume_names(info) {
             self.release(name, &info.id.0).await;
         }
     }
@@ -64,7 +64,7 @@ impl Volumes {
     /// Registers a container as a volume's user and mounts the volume if necessary.
     pub(crate) async fn acquire(&self, name: &str, user: &ContainerId) -> Result<()> {
         let Some(volume) = self.records.find(name).filter(Records::needs_mount) else { return Ok(()) };
-        let turn = self.records.mount_dirs.turn(name).await;
+        let turn = self.records.mount_dirs.lock_volume(name).await;
         self.records.mount_dirs.add(name, user)?;
         let mounted = self.mount_volume(&volume).await;
         drop(turn);
@@ -79,7 +79,7 @@ impl Volumes {
         if !self.records.find(name).is_none_or(|volume| Records::needs_mount(&volume)) {
             return;
         }
-        let turn = self.records.mount_dirs.turn(name).await;
+        let turn = self.records.mount_dirs.lock_volume(name).await;
         if self.records.mount_dirs.remove_user(name, user) {
             self.unmount_volume(name, turn).await;
         }
@@ -88,7 +88,7 @@ impl Volumes {
     /// At engine startup, removes users that are not running and unmounts volumes without users.
     pub(crate) async fn release_stray(&self, running: &BTreeSet<String>) {
         for name in self.records.mount_dirs.names() {
-            let turn = self.records.mount_dirs.turn(&name).await;
+            let turn = self.records.mount_dirs.lock_volume(&name).await;
             for user in self.records.mount_dirs.users(&name).iter().flatten().filter(|user| !running.contains(*user)) {
                 self.records.mount_dirs.remove_user(&name, user);
             }
@@ -101,7 +101,7 @@ impl Volumes {
     /// Unmounts a volume and only logs failures: the container has ended anyway, and the next use or start
     /// tries again.
     async fn unmount_volume(&self, name: &str, turn: OwnedMutexGuard<()>) {
-        if let Err(error) = clear(&self.records.mount_dirs.of(name)).await {
+        if let Err(error) = unmount_all(&self.records.mount_dirs.of(name)).await {
             tracing::warn!(volume = name, %error, "a volume stays mounted");
             return;
         }
@@ -122,19 +122,19 @@ impl Volumes {
         let at = self.records.mount_dirs.of(&volume.name);
         match mount_state(&at).await? {
             MountState::Mounted => return Ok(()),
-            MountState::Dead => clear(&at).await?,
+            MountState::Dead => unmount_all(&at).await?,
             MountState::Free => {}
         }
         match self.driver_of(volume)? {
             Driver::Local => {
                 let options = self.records.secret_options(&volume.name)?;
-                let Some(system) = super::filesystem::read(&options)? else { return Ok(()) };
+                let Some(system) = super::filesystem::parse_options(&options)? else { return Ok(()) };
                 let system = system.resolve().await?;
-                own_thread::within(MOUNT_TIMEOUT, "mount", move || system.mount(&at)).await?
+                dedicated_thread::run_with_timeout(MOUNT_TIMEOUT, "mount", move || system.mount(&at)).await?
             }
             Driver::Sshfs => {
                 let options = self.records.secret_options(&volume.name)?;
-                super::sshfs::mount(&options, &at, &self.records.folder(&volume.name)).await
+                super::sshfs::mount(&options, &at, &self.records.record_dir(&volume.name)).await
             }
             Driver::Plugin(plugin) => {
                 let from = volume_driver::mount(&plugin, &volume.name, &mount_id(volume)).await?;
@@ -147,7 +147,7 @@ impl Volumes {
 
     /// Unmounts a volume before its removal, which would otherwise delete the mounted content too.
     pub(crate) async fn clear_mount(&self, name: &str) -> Result<()> {
-        clear(&self.records.mount_dirs.of(name)).await?;
+        unmount_all(&self.records.mount_dirs.of(name)).await?;
         self.records.mount_dirs.forget(name);
         Ok(())
     }
@@ -159,13 +159,13 @@ fn mount_id(volume: &VolumeInfo) -> String {
     hex::encode(Sha256::digest(format!("{}/{}", volume.name, volume.created.0)))
 }
 
-fn names_of(info: &ContainerInfo) -> BTreeSet<&str> {
+fn volume_names(info: &ContainerInfo) -> BTreeSet<&str> {
     info.mounts.iter().map(|point| point.name.as_str()).filter(|name| !name.is_empty()).collect()
 }
 
 async fn mount_state(at: &Path) -> Result<MountState> {
     let path = at.to_owned();
-    let looked = own_thread::within(UNMOUNT_TIMEOUT, "mount", move || {
+    let looked = dedicated_thread::run_with_timeout(UNMOUNT_TIMEOUT, "mount", move || {
         rustix::fs::statx(rustix::fs::CWD, &path, AtFlags::empty(), StatxFlags::TYPE)
     });
     match looked.await? {
@@ -176,11 +176,13 @@ async fn mount_state(at: &Path) -> Result<MountState> {
 }
 
 /// Unmounts everything at `at`. A busy or hung mount is detached lazily.
-async fn clear(at: &Path) -> Result<()> {
+async fn unmount_all(at: &Path) -> Result<()> {
     loop {
         let path = at.to_owned();
-        let plain =
-            own_thread::within(UNMOUNT_TIMEOUT, "mount", move || umount2(&path, MntFlags::UMOUNT_NOFOLLOW)).await;
+        let plain = dedicated_thread::run_with_timeout(UNMOUNT_TIMEOUT, "mount", move || {
+            umount2(&path, MntFlags::UMOUNT_NOFOLLOW)
+        })
+        .await;
         let outcome = match plain {
             Ok(Err(Errno::EINVAL | Errno::ENOENT)) => return Ok(()),
             Ok(Ok(())) => Ok(()),

@@ -21,9 +21,9 @@ const SECRET_WORDS: [&str; 4] = ["passw", "secret", "token", "credential"];
 pub(crate) type Options = BTreeMap<String, String>;
 
 /// Returns the options with secret values masked.
-pub(crate) fn hide(options: &Options) -> Options {
+pub(crate) fn mask_secrets(options: &Options) -> Options {
     let hide = |(key, value): (&String, &String)| {
-        let value = if is_secret(key) && !value.is_empty() { HIDDEN.to_owned() } else { hide_parts(value) };
+        let value = if is_secret(key) && !value.is_empty() { HIDDEN.to_owned() } else { mask_secret_parts(value) };
         (key.clone(), value)
     };
     options.iter().map(hide).collect()
@@ -35,7 +35,7 @@ fn is_secret(name: &str) -> bool {
 }
 
 /// Masks secrets inside a comma-separated value, such as the `local` driver's `username=a,password=b`.
-fn hide_parts(value: &str) -> String {
+fn mask_secret_parts(value: &str) -> String {
     let parts = value.split(',').map(|part| match part.split_once('=') {
         Some((key, _)) if is_secret(key) => format!("{key}={HIDDEN}"),
         _ => part.to_owned(),
@@ -130,7 +130,7 @@ mod tests {
         let given = options(&[("password", "p"), ("sshcmd", "u@h:/x"), ("o", "addr=h,username=u,password=p,ro")]);
         let shown =
             options(&[("password", "********"), ("sshcmd", "u@h:/x"), ("o", "addr=h,username=u,password=********,ro")]);
-        assert_eq!(hide(&given), shown);
+        assert_eq!(mask_secrets(&given), shown);
     }
 
     #[test]

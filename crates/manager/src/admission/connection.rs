@@ -1,6 +1,6 @@
 //! An accepted TLS connection with its peer's identity and its lifetime limit.
 
-use super::connections::Entry;
+use super::connections::ConnectionRegistration;
 use super::quota::QuotaPermit;
 use crate::caller::Caller;
 use skep_identity::Peer;
@@ -21,19 +21,19 @@ use tonic::transport::server::Connected;
 const GUEST_LIFETIME_MAX: Duration = Duration::from_secs(30);
 
 /// Resolves when the connection must end.
-type End = Pin<Box<dyn Future<Output = ()> + Send>>;
+type CloseSignal = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A connection's caller, and the permits that it holds while it is open.
-pub(crate) struct Limits {
+pub(crate) struct ConnectionLimits {
     caller: Caller,
-    end: End,
-    _entry: Option<Entry>,
+    end: CloseSignal,
+    _entry: Option<ConnectionRegistration>,
     _guest_permit: Option<QuotaPermit>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Limits {
-    pub(super) fn node(address: SocketAddr, peer: Peer, entry: Entry) -> Self {
+impl ConnectionLimits {
+    pub(super) fn node(address: SocketAddr, peer: Peer, entry: ConnectionRegistration) -> Self {
         let caller = Caller { peer: Some(peer), address };
         let end = Box::pin(entry.cut.clone().cancelled_owned());
         Self { caller, end, _entry: Some(entry), _guest_permit: None, _permit: None }
@@ -54,12 +54,12 @@ impl Limits {
 /// A TLS connection that fails once its node is removed or its guest time is up.
 pub(crate) struct Connection {
     stream: TlsStream<TcpStream>,
-    limits: Limits,
+    limits: ConnectionLimits,
     over: bool,
 }
 
 impl Connection {
-    pub(super) fn new(stream: TlsStream<TcpStream>, limits: Limits) -> Self {
+    pub(super) fn new(stream: TlsStream<TcpStream>, limits: ConnectionLimits) -> Self {
         Self { stream, limits, over: false }
     }
 

@@ -8,17 +8,17 @@ use tokio_util::sync::CancellationToken;
 /// The open connections of members, by node and a serial number.
 #[derive(Clone, Default)]
 pub(super) struct Connections {
-    table: Arc<Mutex<Table>>,
+    table: Arc<Mutex<ConnectionTable>>,
 }
 
 #[derive(Default)]
-struct Table {
+struct ConnectionTable {
     serial: u64,
     open: BTreeMap<(NodeId, u64), CancellationToken>,
 }
 
 /// Registration of one open connection, removed from the table when dropped.
-pub(crate) struct Entry {
+pub(crate) struct ConnectionRegistration {
     connections: Connections,
     key: (NodeId, u64),
     /// Cancelled when the connection is to end.
@@ -26,13 +26,13 @@ pub(crate) struct Entry {
 }
 
 impl Connections {
-    pub(super) fn enter(&self, node: &NodeId) -> Entry {
+    pub(super) fn register(&self, node: &NodeId) -> ConnectionRegistration {
         let mut table = self.table();
         table.serial += 1;
         let key = (node.clone(), table.serial);
         let cut = CancellationToken::new();
         table.open.insert(key.clone(), cut.clone());
-        Entry { connections: self.clone(), key, cut }
+        ConnectionRegistration { connections: self.clone(), key, cut }
     }
 
     /// Ends all connections of these nodes.
@@ -45,12 +45,12 @@ impl Connections {
         }
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, ConnectionTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Entry {
+impl Drop for ConnectionRegistration {
     fn drop(&mut self) {
         self.connections.table().open.remove(&self.key);
     }
@@ -64,7 +64,8 @@ mod tests {
     fn only_the_named_nodes_are_put_out() {
         let connections = Connections::default();
         let names = ["a", "b", "b", "c"];
-        let entries: Vec<Entry> = names.iter().map(|name| connections.enter(&(*name).into())).collect();
+        let entries: Vec<ConnectionRegistration> =
+            names.iter().map(|name| connections.register(&(*name).into())).collect();
         connections.cut([NodeId::from("b"), NodeId::from("x")].iter());
         let cut: Vec<bool> = entries.iter().map(|entry| entry.cut.is_cancelled()).collect();
         assert_eq!(cut, [false, true, true, false]);

@@ -5,20 +5,20 @@
 mod connection;
 mod connections;
 mod quota;
-mod refusals;
+mod rejection_log;
 
 pub(crate) use connection::Connection;
-pub(crate) use refusals::Refusals;
+pub(crate) use rejection_log::RejectionLog;
 
 use crate::store_handle::{Changes, StoreHandle};
-use connection::Limits;
+use connection::ConnectionLimits;
 use connections::Connections;
-use quota::{Quota, QuotaPermit};
+use quota::{ConnectionQuota, QuotaPermit};
 use skep_cluster::command::Kind;
 use skep_cluster::edit::is_locked_out;
 use skep_identity::net::{TcpListener, TcpStream};
 use skep_identity::{Identity, Peer};
-use skep_recurring::Recurring;
+use skep_recurring::LogLimiter;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -48,16 +48,16 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Acceptor {
     identity: Identity,
     store: StoreHandle,
-    refusals: Arc<Refusals>,
+    refusals: Arc<RejectionLog>,
     connections: Connections,
-    handshakes: Quota,
-    guests: Quota,
+    handshakes: ConnectionQuota,
+    guests: ConnectionQuota,
 }
 
 impl Acceptor {
-    pub(crate) fn new(identity: Identity, store: StoreHandle, refusals: Arc<Refusals>) -> Arc<Self> {
-        let handshakes = Quota::new(HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX);
-        let guests = Quota::new(GUESTS_MAX, GUESTS_PER_ADDRESS_MAX);
+    pub(crate) fn new(identity: Identity, store: StoreHandle, refusals: Arc<RejectionLog>) -> Arc<Self> {
+        let handshakes = ConnectionQuota::new(HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX);
+        let guests = ConnectionQuota::new(GUESTS_MAX, GUESTS_PER_ADDRESS_MAX);
         Arc::new(Self { identity, store, refusals, connections: Connections::default(), handshakes, guests })
     }
 
@@ -70,7 +70,7 @@ impl Acceptor {
     ) {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let tasks = TaskTracker::new();
-        let troubles = Recurring::default();
+        let troubles = LogLimiter::default();
         loop {
             let connection = async {
                 // The semaphore is never closed.
@@ -116,7 +116,7 @@ impl Acceptor {
         &self,
         stream: TcpStream,
         address: SocketAddr,
-    ) -> Result<(tokio_rustls::server::TlsStream<TcpStream>, Limits), String> {
+    ) -> Result<(tokio_rustls::server::TlsStream<TcpStream>, ConnectionLimits), String> {
         stream.set_nodelay(true).map_err(|e| e.to_string())?;
         let acceptor = TlsAcceptor::from(self.identity.server_config());
         let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
@@ -124,13 +124,15 @@ impl Acceptor {
         let stream = stream.map_err(|e| format!("TLS handshake failed: {e}"))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let peer = certificate.map(|der| Peer::from_der(der)).transpose().map_err(|e| e.to_string())?;
-        let Some(peer) = peer else { return Ok((stream, Limits::guest(address, None, self.guest(address)?))) };
-        let entry = self.connections.enter(&peer.node_id);
+        let Some(peer) = peer else {
+            return Ok((stream, ConnectionLimits::guest(address, None, self.guest(address)?)));
+        };
+        let entry = self.connections.register(&peer.node_id);
         // Check after registering the connection, so that any later removal finds it.
         if is_locked_out(&self.store.snapshot(), &peer.node_id) {
-            return Ok((stream, Limits::guest(address, Some(peer), self.guest(address)?)));
+            return Ok((stream, ConnectionLimits::guest(address, Some(peer), self.guest(address)?)));
         }
-        Ok((stream, Limits::node(address, peer, entry)))
+        Ok((stream, ConnectionLimits::node(address, peer, entry)))
     }
 
     fn guest(&self, address: SocketAddr) -> Result<QuotaPermit, String> {

@@ -6,25 +6,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A pool of permits with a total and a per-address limit.
 #[derive(Clone)]
-pub(super) struct Quota {
+pub(super) struct ConnectionQuota {
     max: usize,
     max_per_address: usize,
-    counts: Arc<Mutex<Counts>>,
+    counts: Arc<Mutex<PermitsInUse>>,
 }
 
 #[derive(Default)]
-struct Counts {
+struct PermitsInUse {
     all: usize,
     by_address: BTreeMap<IpAddr, usize>,
 }
 
 /// A permit that is released when dropped.
 pub(super) struct QuotaPermit {
-    counts: Arc<Mutex<Counts>>,
+    counts: Arc<Mutex<PermitsInUse>>,
     address: IpAddr,
 }
 
-impl Quota {
+impl ConnectionQuota {
     pub(super) fn new(max: usize, max_per_address: usize) -> Self {
         Self { max, max_per_address, counts: Arc::default() }
     }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn no_address_gets_every_place() {
-        let quota = Quota::new(8, 5);
+        let quota = ConnectionQuota::new(8, 5);
         let mut of_one: Vec<_> = (0..5).map(|_| quota.take(address(1)).unwrap()).collect();
         assert!(quota.take(address(1)).is_none());
         let of_another = quota.take(address(2));
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn all_together_have_a_limit_and_leave_no_trace() {
-        let quota = Quota::new(8, 5);
+        let quota = ConnectionQuota::new(8, 5);
         let many: Vec<_> = (0..8).map(|n| quota.take(address(n)).unwrap()).collect();
         assert!(quota.take(address(250)).is_none());
         drop(many);

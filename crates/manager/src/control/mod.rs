@@ -8,14 +8,14 @@ mod changes;
 mod names;
 mod orchestrate;
 mod raft_view;
-mod reach;
 mod swarm;
+mod task_lookup;
 mod upkeep;
 mod volume_records;
 
+use crate::autolock::LockStatus;
 use crate::dispatch::Inventories;
 use crate::external_ca::ExternalSigner;
-use crate::lock::LockStatus;
 use crate::raft::{Member, Replicator, edit};
 use names::{resolve, resolve_exact};
 use skep_cluster::command::Write;
@@ -105,12 +105,12 @@ impl Control {
 
     /// Finds a task. A slot (`web.1`) means its running task, else the newest that is meant to run.
     pub fn task(&self, name: &str) -> Result<Arc<Task>> {
-        reach::find_task(&self.store(), name, reach::rank_current).cloned()
+        task_lookup::find_task(&self.store(), name, task_lookup::rank_current).cloned()
     }
 
     /// Like [`Control::task`], but for a slot prefers a task that has been started over one that has not.
     pub fn started_task(&self, name: &str) -> Result<Arc<Task>> {
-        reach::find_task(&self.store(), name, reach::started).cloned()
+        task_lookup::find_task(&self.store(), name, task_lookup::rank_started).cloned()
     }
 
     /// Whether a task matches its service's current spec, including tasks that an update did not need to replace.
@@ -121,18 +121,18 @@ impl Control {
 
     pub fn nodes(&self) -> Vec<Arc<Node>> {
         let seen = self.raft_view();
-        self.store().nodes().map(|node| seen.correct(node)).collect()
+        self.store().nodes().map(|node| seen.with_live_status(node)).collect()
     }
 
     /// Finds a node. The name `self` means this node.
     pub fn node(&self, name: &str) -> Result<Arc<Node>> {
         let store = self.store();
-        self.find_node(&store, name).map(|node| self.raft_view().correct(node))
+        self.find_node(&store, name).map(|node| self.raft_view().with_live_status(node))
     }
 
     pub async fn update_node(&self, name: &str, version: u64, spec: NodeSpec) -> Result<()> {
         if spec.role == Role::Worker {
-            crate::raft::manager_status::refresh(&self.replicator).await;
+            crate::raft::manager_status::refresh_manager_status(&self.replicator).await;
         }
         self.edit(|store, _, _| {
             let id = self.find_node(store, name)?.id.clone();
@@ -142,7 +142,7 @@ impl Control {
     }
 
     pub async fn remove_node(&self, name: &str, force: bool) -> Result<()> {
-        crate::raft::manager_status::refresh(&self.replicator).await;
+        crate::raft::manager_status::refresh_manager_status(&self.replicator).await;
         self.edit(|store, now, _| {
             let id = self.find_node(store, name)?.id.clone();
             let mut writes = decide::remove_node(store, &id, force)?;
@@ -154,7 +154,7 @@ impl Control {
 
     /// Lists networks, except removed ones whose tasks are still stopping.
     pub fn networks(&self) -> Vec<Arc<ClusterNetwork>> {
-        present_networks(&self.store()).cloned().collect()
+        visible_networks(&self.store()).cloned().collect()
     }
 
     pub fn network(&self, name: &str) -> Result<Arc<ClusterNetwork>> {
@@ -176,7 +176,7 @@ impl Control {
     /// Lists secrets without their data, which is only ever sent to tasks.
     pub fn secrets(&self) -> Vec<Arc<Secret>> {
         let store = self.store();
-        present_secrets(&store).map(|secret| Arc::new(without_data(secret))).collect()
+        visible_secrets(&store).map(|secret| Arc::new(without_data(secret))).collect()
     }
 
     /// Finds a secret and returns it without its data.
@@ -197,7 +197,7 @@ impl Control {
     }
 
     pub fn configs(&self) -> Vec<Arc<Config>> {
-        present_configs(&self.store()).cloned().collect()
+        visible_configs(&self.store()).cloned().collect()
     }
 
     pub fn config(&self, name: &str) -> Result<Arc<Config>> {
@@ -275,20 +275,20 @@ fn find_network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<ClusterNetwo
         return resolve_exact;
     }
     let named = |network: &Arc<ClusterNetwork>, name: &str| network.spec.name == name;
-    resolve("network", name, present_networks(store), |network| network.id.as_str(), named)
+    resolve("network", name, visible_networks(store), |network| network.id.as_str(), named)
 }
 
-fn present_networks(store: &Store) -> impl Iterator<Item = &Arc<ClusterNetwork>> {
+fn visible_networks(store: &Store) -> impl Iterator<Item = &Arc<ClusterNetwork>> {
     store.networks().filter(|network| !network.pending_delete)
 }
 
 /// Iterates over the secrets, except previous versions kept for rollbacks.
-fn present_secrets(store: &Store) -> impl Iterator<Item = &Arc<Secret>> {
+fn visible_secrets(store: &Store) -> impl Iterator<Item = &Arc<Secret>> {
     store.secrets().filter(|secret| secret.former_of.is_none())
 }
 
 /// Iterates over the configs, except previous versions kept for rollbacks.
-fn present_configs(store: &Store) -> impl Iterator<Item = &Arc<Config>> {
+fn visible_configs(store: &Store) -> impl Iterator<Item = &Arc<Config>> {
     store.configs().filter(|config| config.former_of.is_none())
 }
 
@@ -298,7 +298,7 @@ fn find_secret<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Secret>> {
         return resolve_exact;
     }
     let named = |secret: &Arc<Secret>, name: &str| secret.spec.name == name;
-    resolve("secret", name, present_secrets(store), |secret| secret.id.as_str(), named)
+    resolve("secret", name, visible_secrets(store), |secret| secret.id.as_str(), named)
 }
 
 fn find_config<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Config>> {
@@ -307,7 +307,7 @@ fn find_config<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Config>> {
         return resolve_exact;
     }
     let named = |config: &Arc<Config>, name: &str| config.spec.name == name;
-    resolve("config", name, present_configs(store), |config| config.id.as_str(), named)
+    resolve("config", name, visible_configs(store), |config| config.id.as_str(), named)
 }
 
 fn without_data(secret: &Secret) -> Secret {
@@ -348,6 +348,6 @@ mod tests {
         assert!(find_network(&store, "app_default").is_err() && find_network(&store, "old").is_err());
         store.apply(2, &Command { id: "2".into(), writes: vec![network("new", false)], ..Command::default() }).unwrap();
         assert_eq!(find_network(&store, "app_default").map(|network| network.id.as_str()), Ok("new"));
-        assert_eq!(present_networks(&store).count(), 1);
+        assert_eq!(visible_networks(&store).count(), 1);
     }
 }

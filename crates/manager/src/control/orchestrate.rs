@@ -1,6 +1,6 @@
 //! User requests to rebalance and explain services, and to update secrets and configs.
 
-use super::{Control, find_config, find_secret, find_service, reach};
+use super::{Control, find_config, find_secret, find_service, task_lookup};
 use skep_cluster::edit as decide;
 use skep_cluster::plan;
 use skep_model::secret::{ConfigSpec, SecretSpec};
@@ -41,7 +41,7 @@ impl Control {
     /// Like [`Control::why`] for a task's service, but lists only that task's reason.
     pub fn why_task(&self, name: &str) -> Result<Why> {
         let store = self.store();
-        let task = reach::find_task(&store, name, reach::rank_current)?;
+        let task = task_lookup::find_task(&store, name, task_lookup::rank_current)?;
         let owner: Option<&Arc<Service>> = store.service(task.service_id.as_str());
         let Some(service) = owner else {
             return Err(Error::not_found(format!("service {} not found", task.service_id)));

@@ -18,7 +18,7 @@ pub(super) struct RaftView {
 
 impl RaftView {
     /// Returns the node with its manager status updated from this view.
-    pub(super) fn correct(&self, node: &Arc<Node>) -> Arc<Node> {
+    pub(super) fn with_live_status(&self, node: &Arc<Node>) -> Arc<Node> {
         let Some(stored) = &node.manager_status else { return node.clone() };
         let leader = self.leader.as_ref() == Some(&node.id);
         let answers = self.reachable.as_ref().map_or(stored.reachable, |seen| seen.contains(&stored.raft_id));
@@ -74,6 +74,6 @@ impl Control {
 
     pub(super) fn raft_view(&self) -> RaftView {
         let leader = self.replicator.leader().map(|leader| leader.node_id);
-        RaftView { leader, reachable: self.replicator.reachable_here() }
+        RaftView { leader, reachable: self.replicator.reachable_members() }
     }
 }

@@ -2,8 +2,8 @@
 
 use super::Control;
 use crate::blocking::blocking;
-use crate::root::fresh_token;
-use crate::{backup, lock, rotation};
+use crate::root_certificate::new_join_token;
+use crate::{autolock, backup, rotation};
 use skep_cluster::command::{Object, Write};
 use skep_cluster::edit as decide;
 use skep_identity::{IdentityError, Issuer};
@@ -52,7 +52,7 @@ impl Control {
 
     /// Returns the unlock key as text, or `None` if autolock is off. The key is secret.
     pub fn unlock_key(&self) -> Result<Option<String>> {
-        Ok(lock::unlock_key_of(&*self.full_cluster()?)?.map(|key| key.to_text()))
+        Ok(autolock::unlock_key_of(&*self.full_cluster()?)?.map(|key| key.to_text()))
     }
 
     /// Creates a backup of the replicated state, encrypted with the passphrase or else the swarm's unlock key.
@@ -93,15 +93,15 @@ impl Control {
                     if let Write::Put { object: Object::Cluster(cluster), .. } = write {
                         let cluster = std::sync::Arc::make_mut(cluster);
                         rotate_tokens(&mut cluster.root_ca, rotate)?;
-                        lock::update_unlock_key(cluster, rotate.unlock_key)?;
-                        rotation::begin(cluster, &signing_key, vouched.as_ref(), now())?;
+                        autolock::update_unlock_key(cluster, rotate.unlock_key)?;
+                        rotation::start_rotation(cluster, &signing_key, vouched.as_ref(), now())?;
                         lock_version = cluster.unlock_key_version;
                     }
                 }
                 Ok((lock_version, writes))
             })
             .await?;
-        lock::wait_for_lock_version(&self.locks, lock_version).await
+        autolock::wait_for_lock_version(&self.locks, lock_version).await
     }
 
     fn full_cluster(&self) -> Result<Arc<Cluster>> {
@@ -112,10 +112,10 @@ impl Control {
 /// Replaces the selected join tokens with new ones for the current root.
 fn rotate_tokens(root_ca: &mut RootCa, rotate: RotateFlags) -> Result<()> {
     if rotate.worker_token {
-        root_ca.worker_token = fresh_token(&root_ca.cert_pem)?;
+        root_ca.worker_token = new_join_token(&root_ca.cert_pem)?;
     }
     if rotate.manager_token {
-        root_ca.manager_token = fresh_token(&root_ca.cert_pem)?;
+        root_ca.manager_token = new_join_token(&root_ca.cert_pem)?;
     }
     Ok(())
 }

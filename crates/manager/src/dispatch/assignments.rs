@@ -2,7 +2,7 @@
 //! at most one delta is pending.
 
 use super::Inner;
-use super::session::ended;
+use super::session::wait_for_session_end;
 use super::sessions::Session;
 use skep_cluster::assign::{Assignments, assignments, networks_of_interest};
 use skep_model::id::NodeId;
@@ -34,12 +34,12 @@ pub(crate) async fn stream(
     names: bool,
     sender: mpsc::Sender<Result<AssignmentsMessage, Status>>,
 ) {
-    feed(inner, node, session, names, &sender).await;
+    send_assignments(inner, node, session, names, &sender).await;
     // The last wake-up may have been meant for a later stream of the same session, so pass it on.
     session.wakers.assignments.notify_one();
 }
 
-async fn feed(
+async fn send_assignments(
     inner: &Inner,
     node: &NodeId,
     session: &Session,
@@ -54,13 +54,13 @@ async fn feed(
         // Reserve queue space first, so that the message is computed as late as possible.
         let permit = tokio::select! {
             permit = sender.reserve() => permit,
-            () = ended(inner, session) => return,
+            () = wait_for_session_end(inner, session) => return,
         };
         let Ok(permit) = permit else { return };
         let store = inner.replicator.store().snapshot();
         let wanted = assignments(&store, node);
         let interests = networks_of_interest(&store, node);
-        let is_late = inner.routes.interested(node, session, interests, store.index());
+        let is_late = inner.routes.set_watched_networks(node, session, interests, store.index());
         let network_differs = complete || wanted.network != sent.set.network;
         if let Some(message) = sent.message(wanted, store.index(), complete) {
             if network_differs {
@@ -69,14 +69,14 @@ async fn feed(
             permit.send(Ok(message));
             complete = false;
         }
-        inner.routes.looked_at(node, session, store.index());
+        inner.routes.record_sent_up_to(node, session, store.index());
         drop(store);
         if is_late {
             continue;
         }
         tokio::select! {
             () = sender.closed() => return,
-            () = ended(inner, session) => return,
+            () = wait_for_session_end(inner, session) => return,
             () = session.wakers.assignments.notified() => {}
         }
     }
@@ -106,7 +106,7 @@ impl InlineBudget {
         Self { left, whole_max }
     }
 
-    fn takes(&mut self, bytes: usize) -> bool {
+    fn try_reserve(&mut self, bytes: usize) -> bool {
         let takes = bytes <= self.whole_max && bytes <= self.left;
         if takes {
             self.left -= bytes;
@@ -127,8 +127,12 @@ impl SentAssignments {
             }
         });
         let nothing = Assignments::default();
-        let changes =
-            difference(if complete { &nothing } else { &self.set }, &wanted, network, InlineBudget::of(self.names));
+        let changes = diff_assignments(
+            if complete { &nothing } else { &self.set },
+            &wanted,
+            network,
+            InlineBudget::of(self.names),
+        );
         if is_network_told {
             self.network = index;
         }
@@ -149,23 +153,23 @@ impl SentAssignments {
 }
 
 /// Lists the changes between two sets. Dependencies are added before the tasks that need them, and removed after them.
-fn difference(
+fn diff_assignments(
     before: &Assignments,
     after: &Assignments,
     network: Option<Item>,
     mut room: InlineBudget,
 ) -> Vec<AssignmentChange> {
     let mut changes = Vec::new();
-    let secret_item = |secret: &Secret| match room.takes(secret.spec.data.len()) {
+    let secret_item = |secret: &Secret| match room.try_reserve(secret.spec.data.len()) {
         true => Item::Secret(encode(secret)),
         false => Item::SecretContent(Content { id: secret.id.0.clone(), version: secret.meta.version }),
     };
-    update(&before.secrets, &after.secrets, PartialEq::eq, secret_item, &mut changes);
-    let config_item = |config: &Config| match room.takes(config.spec.data.len()) {
+    push_updates(&before.secrets, &after.secrets, PartialEq::eq, secret_item, &mut changes);
+    let config_item = |config: &Config| match room.try_reserve(config.spec.data.len()) {
         true => Item::Config(encode(config)),
         false => Item::ConfigContent(Content { id: config.id.0.clone(), version: config.meta.version }),
     };
-    update(&before.configs, &after.configs, PartialEq::eq, config_item, &mut changes);
+    push_updates(&before.configs, &after.configs, PartialEq::eq, config_item, &mut changes);
     changes.extend(network.map(|item| AssignmentChange { action: Action::Update.into(), item: Some(item) }));
     if before.proxy != after.proxy {
         changes.push(AssignmentChange {
@@ -173,27 +177,27 @@ fn difference(
             item: Some(Item::ProxyTable(encode(&after.proxy))),
         });
     }
-    update(&before.tasks, &after.tasks, same_task, |task| Item::Task(encode(task)), &mut changes);
-    remove(&before.tasks, &after.tasks, |task| Item::Task(encode(task)), &mut changes);
+    push_updates(&before.tasks, &after.tasks, is_same_assignment, |task| Item::Task(encode(task)), &mut changes);
+    push_removals(&before.tasks, &after.tasks, |task| Item::Task(encode(task)), &mut changes);
     // The receiver needs only the id of a removed object, so a secret's data is not sent again.
     let secret_name = |secret: &Secret| {
         let mut bare = Secret { id: secret.id.clone(), ..Default::default() };
         bare.spec.name.clone_from(&secret.spec.name);
         Item::Secret(encode(&bare))
     };
-    remove(&before.secrets, &after.secrets, secret_name, &mut changes);
+    push_removals(&before.secrets, &after.secrets, secret_name, &mut changes);
     let config_name = |config: &Config| {
         let mut bare = Config { id: config.id.clone(), ..Default::default() };
         bare.spec.name.clone_from(&config.spec.name);
         Item::Config(encode(&bare))
     };
-    remove(&before.configs, &after.configs, config_name, &mut changes);
+    push_removals(&before.configs, &after.configs, config_name, &mut changes);
     changes
 }
 
 type Objects<T> = BTreeMap<String, Arc<T>>;
 
-fn update<T>(
+fn push_updates<T>(
     before: &Objects<T>,
     after: &Objects<T>,
     same: fn(&T, &T) -> bool,
@@ -208,7 +212,12 @@ fn update<T>(
     }
 }
 
-fn remove<T>(before: &Objects<T>, after: &Objects<T>, item: impl Fn(&T) -> Item, changes: &mut Vec<AssignmentChange>) {
+fn push_removals<T>(
+    before: &Objects<T>,
+    after: &Objects<T>,
+    item: impl Fn(&T) -> Item,
+    changes: &mut Vec<AssignmentChange>,
+) {
     for (_, gone) in before.iter().filter(|(id, _)| !after.contains_key(*id)) {
         changes.push(AssignmentChange { action: Action::Remove.into(), item: Some(item(gone)) });
     }
@@ -216,7 +225,7 @@ fn remove<T>(before: &Objects<T>, after: &Objects<T>, item: impl Fn(&T) -> Item,
 
 /// Whether two tasks are equal apart from the status, which the agent reported itself. The `draining` flag does count:
 /// it tells the agent that the accompanying or earlier network state reflects the drain.
-fn same_task(known: &Task, wanted: &Task) -> bool {
+fn is_same_assignment(known: &Task, wanted: &Task) -> bool {
     let status = |task: &Task| TaskStatus { draining: task.status.draining, ..TaskStatus::default() };
     let blank = |task: &Task| Task { meta: Default::default(), status: status(task), ..task.clone() };
     known.desired_state == wanted.desired_state && blank(known) == blank(wanted)

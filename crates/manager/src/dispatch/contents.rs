@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::{Request, Streaming};
 
-pub(crate) type Pieces = Pin<Box<dyn Stream<Item = Result<ContentPiece, Status>> + Send>>;
+pub(crate) type ContentChunks = Pin<Box<dyn Stream<Item = Result<ContentPiece, Status>> + Send>>;
 
 /// The state of one agent's content stream.
 struct ContentStream {
@@ -27,7 +27,10 @@ struct ContentStream {
     sent_at: Instant,
 }
 
-pub(super) fn pieces(inner: Arc<Inner>, request: Request<Streaming<ContentRequest>>) -> Result<Pieces, Status> {
+pub(super) fn stream_chunks(
+    inner: Arc<Inner>,
+    request: Request<Streaming<ContentRequest>>,
+) -> Result<ContentChunks, Status> {
     let (node, caller) = caller_of(&request)?;
     let requests = request.into_inner();
     let size = ChunkSize::default();
@@ -38,17 +41,17 @@ pub(super) fn pieces(inner: Arc<Inner>, request: Request<Streaming<ContentReques
             () = sending.inner.stop.cancelled() => None,
         };
         let Some(request) = request else { return Ok(None) };
-        let piece = sending.answer(&request)?;
+        let piece = sending.read_chunk(&request)?;
         Ok(Some((piece, sending)))
     })))
 }
 
 impl ContentStream {
-    fn answer(&mut self, request: &ContentRequest) -> Result<ContentPiece, Status> {
+    fn read_chunk(&mut self, request: &ContentRequest) -> Result<ContentPiece, Status> {
         self.inner.check_leader()?;
         let session = self.inner.session_of(&self.node, &self.caller, &request.session_id)?;
         // A chunk request counts as a heartbeat, since real heartbeats may be queued behind the chunks.
-        self.inner.sessions.beat(
+        self.inner.sessions.record_heartbeat(
             &self.node,
             &session.id,
             super::heartbeat::period(&self.inner.replicator),
@@ -60,7 +63,7 @@ impl ContentStream {
             };
             self.whole = whole;
         } else {
-            self.size.arrived(self.sent_at.elapsed());
+            self.size.record_transfer_time(self.sent_at.elapsed());
         }
         let has = usize::try_from(request.offset).unwrap_or(usize::MAX);
         let rest = self.whole.get(has..).ok_or_else(|| Status::out_of_range("there is no more of it"))?;

@@ -44,13 +44,13 @@ pub(crate) async fn run(replicator: &Replicator, sessions: &Sessions, stop: &Can
                 if !leads {
                     sessions.clear();
                 } else {
-                    expect_nodes(replicator, sessions).await;
+                    mark_nodes_unknown(replicator, sessions).await;
                 }
             }
             Event::Expired => {
                 let expired = sessions.expire(period(replicator), Instant::now());
                 if leads {
-                    record(replicator, sessions, &expired, NodeState::Down, "heartbeat failure").await;
+                    record_absent_nodes(replicator, sessions, &expired, NodeState::Down, "heartbeat failure").await;
                 }
             }
         }
@@ -58,23 +58,23 @@ pub(crate) async fn run(replicator: &Replicator, sessions: &Sessions, stop: &Can
 }
 
 /// After a leader change, marks all nodes that are not down as unknown until they open a session.
-async fn expect_nodes(replicator: &Replicator, sessions: &Sessions) {
+async fn mark_nodes_unknown(replicator: &Replicator, sessions: &Sessions) {
     let store = replicator.store().snapshot();
     let alive = store.nodes().filter(|node| node.status.state != NodeState::Down);
     let missing = sessions.expect(alive.map(|node| node.id.clone()).collect(), period(replicator), Instant::now());
-    record(replicator, sessions, &missing, NodeState::Unknown, "").await;
+    record_absent_nodes(replicator, sessions, &missing, NodeState::Unknown, "").await;
 }
 
 /// Records an absent state for nodes that have no session. Rechecks afterwards, since a node that reconnects during the
 /// write still sees its old READY state and writes nothing.
-pub(super) async fn record(
+pub(super) async fn record_absent_nodes(
     replicator: &Replicator,
     sessions: &Sessions,
     nodes: &[NodeId],
     state: NodeState,
     message: &str,
 ) {
-    write_states(replicator, sessions, nodes, state, message, |node, _| !sessions.is_open(node)).await;
+    write_node_states(replicator, sessions, nodes, state, message, |node, _| !sessions.is_open(node)).await;
     mark_connected_ready(replicator, sessions, nodes).await;
 }
 
@@ -82,10 +82,10 @@ pub(super) async fn record(
 /// after the node is back, even if that write returned an error.
 pub(super) async fn mark_connected_ready(replicator: &Replicator, sessions: &Sessions, nodes: &[NodeId]) {
     let is_wrong = |node: &NodeId, present| present != NodeState::Ready && sessions.is_open(node);
-    write_states(replicator, sessions, nodes, NodeState::Ready, "", is_wrong).await;
+    write_node_states(replicator, sessions, nodes, NodeState::Ready, "", is_wrong).await;
 }
 
-async fn write_states(
+async fn write_node_states(
     replicator: &Replicator,
     sessions: &Sessions,
     nodes: &[NodeId],
@@ -137,7 +137,8 @@ mod tests {
 
         // The write was reported as failed, yet was committed after the node had come back.
         let nodes = std::slice::from_ref(&node);
-        write_states(manager.replicator(), &Sessions::default(), nodes, NodeState::Disconnected, "", |_, _| true).await;
+        write_node_states(manager.replicator(), &Sessions::default(), nodes, NodeState::Disconnected, "", |_, _| true)
+            .await;
         assert_eq!(state(), NodeState::Disconnected);
         client.heartbeat(HeartbeatRequest { session_id }).await.unwrap();
         assert_eq!(state(), NodeState::Ready);

@@ -51,7 +51,7 @@ pub(super) enum FetchDecision {
 }
 
 /// Lists the images of a task, each with its pin.
-fn images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<&ImagePin>)> {
+fn task_images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<&ImagePin>)> {
     let mounted = container.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
     [(container.image.as_str(), container.image_pin.as_ref())]
         .into_iter()
@@ -59,7 +59,7 @@ fn images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<&Imag
 }
 
 /// Checks that a node requests an image of one of its own tasks, and returns that image's pin.
-pub(super) fn authorise(store: &Store, node: &NodeId, wish: &ImageRequest) -> Result<Option<ImagePin>> {
+pub(super) fn authorise_image_request(store: &Store, node: &NodeId, wish: &ImageRequest) -> Result<Option<ImagePin>> {
     let task = store.task(wish.task.as_str()).filter(|task| task.node_id == *node && task.is_wanted());
     let asked = Reference::parse(&wish.image)?.with_default_tag();
     let is_it = |image: &str| {
@@ -70,12 +70,12 @@ pub(super) fn authorise(store: &Store, node: &NodeId, wish: &ImageRequest) -> Re
             false => own == asked && own.digest.is_some(),
         })
     };
-    let found = task.and_then(|task| images(&task.spec.container).find(|(image, _)| is_it(image)));
+    let found = task.and_then(|task| task_images(&task.spec.container).find(|(image, _)| is_it(image)));
     found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("that is no image of a task of this node"))
 }
 
 /// Whether a node can be asked to send an image. An older node would serve its HTTP API in the tunnel instead.
-fn can_send(node: &Node) -> bool {
+fn can_send_images(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.level() >= Some(Level::INVENTORIES)
 }
 
@@ -99,7 +99,7 @@ impl ImageInventory {
     }
 
     /// Lists the other nodes that are up and have an image, each with its copy.
-    fn holders<'a>(
+    fn nodes_with_image<'a>(
         &'a self,
         store: &'a Store,
         but: &NodeId,
@@ -114,11 +114,11 @@ impl ImageInventory {
         let copies = others.filter_map(|(node, images)| {
             Some((&**store.node(node.as_str())?, images.iter().find(matches_task_image)?))
         });
-        copies.filter(|(node, _)| can_send(node)).collect()
+        copies.filter(|(node, _)| can_send_images(node)).collect()
     }
 
     /// Returns the id of the image that a manager built, loaded or pulled last under a tag.
-    fn named_by_managers(&self, store: &Store, image: &str) -> Option<&str> {
+    fn manager_image_id(&self, store: &Store, image: &str) -> Option<&str> {
         let (node, held) = most_recently_tagged(&self.holdings, image, |node| is_manager(store, node))?;
         is_manager(store, node).then_some(held.id.as_str())
     }
@@ -132,14 +132,14 @@ impl ImageInventory {
         may_wait: bool,
     ) -> FetchDecision {
         if !wish.layers.is_empty() {
-            return self.begin_layers(store, node, wish, may_wait);
+            return self.choose_layer_source(store, node, wish, may_wait);
         }
-        let mut holders = self.holders(store, node, &wish.image, pin);
+        let mut holders = self.nodes_with_image(store, node, &wish.image, pin);
         holders.retain(|(holder, _)| !wish.failed.contains(&holder.id));
         // Managers define what a bare tag means. A worker may relay that image, since the receiver checks its id.
         let is_bare = is_bare_tag(&wish.image, pin);
         if is_bare {
-            let meant = self.named_by_managers(store, &wish.image);
+            let meant = self.manager_image_id(store, &wish.image);
             if meant.is_none() && !wish.may_pull {
                 return FetchDecision::Undefined;
             }
@@ -177,12 +177,18 @@ impl ImageInventory {
 
     /// Decides where a pulling node gets its lowest missing layers, preferring the node that has most of them. A node
     /// only waits for one that is downloading, which itself never waits.
-    fn begin_layers(&mut self, store: &Store, node: &NodeId, wish: &ImageRequest, may_wait: bool) -> FetchDecision {
+    fn choose_layer_source(
+        &mut self,
+        store: &Store,
+        node: &NodeId,
+        wish: &ImageRequest,
+        may_wait: bool,
+    ) -> FetchDecision {
         let others = self.layers.iter().filter(|(other, _)| *other != node && !wish.failed.contains(*other));
         let holders = others.filter_map(|(other, own)| {
             let top = wish.layers.iter().take_while(|layer| own.contains(layer)).count().checked_sub(1)?;
             let sends = self.sending.get(other).copied().unwrap_or(0);
-            Some((store.node(other.as_str()).filter(|other| can_send(other))?, top, sends))
+            Some((store.node(other.as_str()).filter(|other| can_send_images(other))?, top, sends))
         });
         let is_coming = |(other, layers): &(NodeId, Vec<LayerKey>)| {
             other != node && !wish.failed.contains(other) && layers.contains(&wish.layers[0])
@@ -228,11 +234,11 @@ impl ImageInventory {
     ) -> BTreeSet<String> {
         let specs =
             store.services().flat_map(|service| [Some(&service.spec), service.previous_spec.as_deref()]).flatten();
-        let named: Vec<_> = specs.flat_map(|spec| images(&spec.task.container)).collect();
+        let named: Vec<_> = specs.flat_map(|spec| task_images(&spec.task.container)).collect();
         let tasks = store.tasks_of_node(node.as_str()).filter(|task| task.is_wanted());
-        let used: Vec<_> = tasks.flat_map(|task| images(&task.spec.container)).collect();
+        let used: Vec<_> = tasks.flat_map(|task| task_images(&task.spec.container)).collect();
         let is_last = |held: &InventoryImage, image: &str, pin: Option<&ImagePin>| {
-            let holders = self.holders(store, node, image, pin);
+            let holders = self.nodes_with_image(store, node, image, pin);
             // Copies cannot replace the manager's image that defines a bare tag.
             let defines = |node: &NodeId, held: &InventoryImage| {
                 is_bare_tag(image, pin) && is_manager(store, node) && held.named_at.is_set()
@@ -266,7 +272,7 @@ impl ImageInventory {
             (is_original, is_original && is_manager(store, node))
         };
         let replaces = |other: &Node, copy: &InventoryImage| {
-            can_send(other)
+            can_send_images(other)
                 && other.level() >= Some(KEEPS_LAST_COPY)
                 && own.names.iter().all(|name| copy.names.contains(name))
                 && standing(&other.id, copy) >= standing(node, own)
@@ -302,7 +308,8 @@ mod tests {
         InventoryImage { id: id.into(), named_at: skep_model::Timestamp(named_at), ..image() }
     }
 
-    /// Nodes `n1` to `n6`, of which `n1` is the manager and `n6` is old, and a service of `web` with the task `t` on `n5`.
+    /// Nodes `n1` to `n6`, of which `n1` is the manager and `n6` is old, and a service of `web` with the task `t` on
+    /// `n5`.
     fn swarm() -> Store {
         let node = |number| {
             let mut node = Node { id: format!("n{number}").into(), ..Node::default() };
@@ -334,7 +341,7 @@ mod tests {
     #[test]
     fn a_node_gets_only_the_images_of_its_own_tasks() {
         let store = swarm();
-        let may = |node: &str, image: &str| authorise(&store, &node.into(), &wish(image)).is_ok();
+        let may = |node: &str, image: &str| authorise_image_request(&store, &node.into(), &wish(image)).is_ok();
         let digest = format!("sha256:{}", "a".repeat(64));
         assert!(may("n5", "web:latest") && may("n5", &format!("web:latest@{digest}")));
         assert!(!may("n4", "web") && !may("n5", "web:2") && !may("n5", &format!("other@{digest}")));
@@ -388,7 +395,7 @@ mod tests {
         known.end(&"n1".into(), &of(&[1, 2, 3]), &ImageSource::default());
         assert_eq!(begin(&mut known, "n4", &[3]), download());
         let made_up = ImageRequest { image: format!("web:latest@sha256:{}", "a".repeat(64)), ..of(&[1]) };
-        assert!([made_up, of(&[1])].iter().all(|wish| authorise(&store, &"n5".into(), wish).is_err()));
+        assert!([made_up, of(&[1])].iter().all(|wish| authorise_image_request(&store, &"n5".into(), wish).is_err()));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Serves nodes' inventory reports and image requests. Only the leader does this.
 
 use super::caller_of;
-use super::image_inventory::{FetchDecision, ImageInventory, authorise};
+use super::image_inventory::{FetchDecision, ImageInventory, authorise_image_request};
 use super::tunnels::Tunnels;
 use crate::grpc_status::status_of;
 use crate::raft::{Replicator, edit};
@@ -36,7 +36,7 @@ const PULL_WAIT_MAX: Duration = Duration::from_secs(300);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LIST_BYTES_MAX: usize = 256 << 20;
 
-type Pieces = mpsc::Sender<Result<TunnelPiece, Status>>;
+type ChunkSender = mpsc::Sender<Result<TunnelPiece, Status>>;
 
 /// The `Inventories` gRPC service. Cheap to clone.
 #[derive(Clone)]
@@ -49,14 +49,14 @@ pub(crate) struct Inventories {
 }
 
 /// A guard that counts a transfer or pull as in progress until dropped.
-struct Lease<'a> {
+struct TransferGuard<'a> {
     known: &'a watch::Sender<ImageInventory>,
     node: &'a NodeId,
     wish: &'a ImageRequest,
     source: ImageSource,
 }
 
-impl Drop for Lease<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
         self.known.send_modify(|known| known.end(self.node, self.wish, &self.source));
     }
@@ -142,7 +142,11 @@ impl Inventories {
     }
 
     /// Waits until a source for the node's image request is available.
-    async fn await_turn<'a>(&'a self, node: &'a NodeId, wish: &'a ImageRequest) -> Result<Lease<'a>, Status> {
+    async fn wait_for_image_source<'a>(
+        &'a self,
+        node: &'a NodeId,
+        wish: &'a ImageRequest,
+    ) -> Result<TransferGuard<'a>, Status> {
         self.await_first_reports().await;
         let mut changes = self.known.subscribe();
         let patient_until = Instant::now() + PULL_WAIT_MAX;
@@ -150,14 +154,14 @@ impl Inventories {
             self.check_leader()?;
             let store = self.replicator.store().snapshot();
             let mut turn = FetchDecision::Nowhere;
-            let pin = authorise(&store, node, wish).map_err(status_of)?;
+            let pin = authorise_image_request(&store, node, wish).map_err(status_of)?;
             self.known.send_if_modified(|known| {
                 turn = known.begin(&store, node, (wish, pin.as_ref()), Instant::now() < patient_until);
                 false
             });
             drop(store);
             match turn {
-                FetchDecision::Take(source) => return Ok(Lease { known: &self.known, node, wish, source }),
+                FetchDecision::Take(source) => return Ok(TransferGuard { known: &self.known, node, wish, source }),
                 FetchDecision::Nowhere => return Err(Status::not_found("no node that is up has it")),
                 FetchDecision::Undefined => {
                     return Err(Status::permission_denied("no manager has that tag: build it on one, or push it"));
@@ -170,13 +174,18 @@ impl Inventories {
     }
 
     /// Serves one call of `Fetch` to its end.
-    async fn serve(&self, node: NodeId, mut incoming: Streaming<TunnelPiece>, outgoing: Pieces) -> Result<(), Status> {
+    async fn serve(
+        &self,
+        node: NodeId,
+        mut incoming: Streaming<TunnelPiece>,
+        outgoing: ChunkSender,
+    ) -> Result<(), Status> {
         let first = timeout(CALL_TIMEOUT, incoming.message())
             .await
             .map_err(|_| Status::deadline_exceeded("no wish came"))??;
         let wish: ImageRequest = decode(&first.unwrap_or_default().data)?;
         let lease = tokio::select! {
-            lease = self.await_turn(&node, &wish) => lease?,
+            lease = self.wait_for_image_source(&node, &wish) => lease?,
             () = outgoing.closed() => return Ok(()),
         };
         let source = &lease.source;

@@ -12,12 +12,12 @@ mod sessions;
 mod status;
 mod tunnels;
 
-use crate::admission::Refusals;
+use crate::admission::RejectionLog;
 use crate::caller::Caller;
 use crate::config::host_of;
 use crate::grpc_status::status_of;
 use crate::raft::{Replicator, edit};
-use routes::Routes;
+use routes::ChangeRouter;
 use sessions::{Session, Sessions};
 use skep_cluster::edit::{node_ready, set_attachments};
 use skep_model::id::NodeId;
@@ -32,7 +32,7 @@ use skep_proto::dispatcher::{
     ReportNetworkResponse, SessionMessage, SessionRequest, TunnelPiece, TunnelRequest, TunnelRequestsRequest,
     UpdateTaskStatusRequest, UpdateTaskStatusResponse,
 };
-use status::Report;
+use status::TaskStatusReport;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,19 +65,19 @@ struct Inner {
     replicator: Replicator,
     sessions: Sessions,
     tunnels: Tunnels,
-    routes: Routes,
-    reports: mpsc::Sender<Report>,
+    routes: ChangeRouter,
+    reports: mpsc::Sender<TaskStatusReport>,
     streams: TaskTracker,
     stop: CancellationToken,
     /// This manager's address, sent to agents while the store lists no managers.
     own_address: String,
-    refusals: Arc<Refusals>,
+    refusals: Arc<RejectionLog>,
 }
 
 /// The dispatcher's loop that the manager must run.
 pub(crate) struct DispatcherLoop {
     inner: Arc<Inner>,
-    reports: mpsc::Receiver<Report>,
+    reports: mpsc::Receiver<TaskStatusReport>,
 }
 
 /// Creates the dispatcher service and its background loop.
@@ -85,7 +85,7 @@ pub(crate) fn new(
     replicator: Replicator,
     tunnels: Tunnels,
     own_address: String,
-    refusals: Arc<Refusals>,
+    refusals: Arc<RejectionLog>,
     stop: CancellationToken,
 ) -> (Dispatcher, DispatcherLoop) {
     let (sender, reports) = mpsc::channel(REPORTS_QUEUE_MAX);
@@ -93,7 +93,7 @@ pub(crate) fn new(
         replicator,
         sessions: Sessions::default(),
         tunnels,
-        routes: Routes::default(),
+        routes: ChangeRouter::default(),
         reports: sender,
         streams: TaskTracker::new(),
         stop,
@@ -134,7 +134,7 @@ impl Inner {
         caller: &Caller,
         data_path: &str,
     ) -> ModelResult<()> {
-        let address = address_of(caller.address.ip(), &self.own_address);
+        let address = node_address(caller.address.ip(), &self.own_address);
         // If the node gives no data path address, use the address it connects from.
         let data_path = if data_path.is_empty() { &address } else { data_path };
         edit(&self.replicator, |store, _, _| {
@@ -146,7 +146,7 @@ impl Inner {
     /// Returns the session with this id, if it belongs to the calling node.
     fn session_of(&self, node: &NodeId, caller: &Caller, id: &str) -> Result<Session, Status> {
         self.sessions.get(node, id).inspect_err(|_| {
-            if self.sessions.is_of_other(node, id) {
+            if self.sessions.belongs_to_other_node(node, id) {
                 self.refusals.note(caller.address.ip(), format_args!("node {node} names the session of another node"));
             }
         })
@@ -157,7 +157,7 @@ impl Inner {
         let was_present = self.sessions.close(node, session);
         if was_present && !self.stop.is_cancelled() && self.replicator.is_leader() {
             let nodes = std::slice::from_ref(node);
-            heartbeat::record(&self.replicator, &self.sessions, nodes, NodeState::Disconnected, "").await;
+            heartbeat::record_absent_nodes(&self.replicator, &self.sessions, nodes, NodeState::Disconnected, "").await;
         }
     }
 
@@ -187,7 +187,7 @@ impl Inner {
     /// Fails unless this manager is the leader. The error carries the leader's address, if known.
     fn check_leader(&self) -> Result<(), Status> {
         if self.stop.is_cancelled() {
-            return Err(stopping());
+            return Err(shutting_down_status());
         }
         if self.replicator.is_leader() {
             return Ok(());
@@ -201,7 +201,7 @@ impl Inner {
     }
 }
 
-fn stopping() -> Status {
+fn shutting_down_status() -> Status {
     Status::unavailable("this manager is stopping")
 }
 
@@ -209,7 +209,7 @@ fn stopping() -> Status {
 impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
     type SessionStream = ReceiverStream<Result<SessionMessage, Status>>;
     type AssignmentsStream = ReceiverStream<Result<AssignmentsMessage, Status>>;
-    type ContentsStream = contents::Pieces;
+    type ContentsStream = contents::ContentChunks;
     type TunnelRequestsStream = ReceiverStream<Result<TunnelRequest, Status>>;
     type OpenTunnelStream = ReceiverStream<Result<TunnelPiece, Status>>;
     type ReachNodeStream = ReceiverStream<Result<TunnelPiece, Status>>;
@@ -242,7 +242,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
             }
             inner.session_closed(&node, &opened).await;
         });
-        ready.await.map_err(|_| stopping())?.map_err(status_of)?;
+        ready.await.map_err(|_| shutting_down_status())?.map_err(status_of)?;
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
@@ -252,7 +252,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (node, caller) = caller_of(&request)?;
         let period = heartbeat::period(&inner.replicator);
         let session = inner.session_of(&node, &caller, &request.into_inner().session_id)?;
-        inner.sessions.beat(&node, &session.id, period, Instant::now())?;
+        inner.sessions.record_heartbeat(&node, &session.id, period, Instant::now())?;
         heartbeat::mark_connected_ready(&inner.replicator, &inner.sessions, std::slice::from_ref(&node)).await;
         Ok(Response::new(HeartbeatResponse { period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX) }))
     }
@@ -273,8 +273,8 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
             updates.push((update.task_id, decode_known(&update.status)?));
         }
         let (done, answer) = oneshot::channel();
-        self.inner.reports.send(Report { node, updates, done }).await.map_err(|_| stopping())?;
-        answer.await.map_err(|_| stopping())?.map_err(status_of)?;
+        self.inner.reports.send(TaskStatusReport { node, updates, done }).await.map_err(|_| shutting_down_status())?;
+        answer.await.map_err(|_| shutting_down_status())?.map_err(status_of)?;
         Ok(Response::new(UpdateTaskStatusResponse {}))
     }
 
@@ -296,9 +296,9 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
     async fn contents(
         &self,
         request: Request<Streaming<ContentRequest>>,
-    ) -> Result<Response<contents::Pieces>, Status> {
+    ) -> Result<Response<contents::ContentChunks>, Status> {
         self.inner.check_leader()?;
-        contents::pieces(self.inner.clone(), request).map(Response::new)
+        contents::stream_chunks(self.inner.clone(), request).map(Response::new)
     }
 
     async fn tunnel_requests(
@@ -314,7 +314,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         self.inner.streams.spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
-                () = session::ended(&inner, &session) => {}
+                () = session::wait_for_session_end(&inner, &session) => {}
             }
             inner.tunnels.unlisten(&node, &sender);
         });
@@ -326,7 +326,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         request: Request<Streaming<TunnelPiece>>,
     ) -> Result<Response<Self::OpenTunnelStream>, Status> {
         let (node, _) = caller_of(&request)?;
-        self.inner.tunnels.opened(&node, request.into_inner()).await.map(Response::new)
+        self.inner.tunnels.accept_opened_tunnel(&node, request.into_inner()).await.map(Response::new)
     }
 
     async fn reach_node(
@@ -345,7 +345,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (node, caller) = caller_of(&request)?;
         let request = request.into_inner();
         let session = self.inner.session_of(&node, &caller, &request.session_id)?;
-        self.inner.routes.applied(&node, &session, request.generation);
+        self.inner.routes.record_applied(&node, &session, request.generation);
         Ok(Response::new(ReportNetworkResponse {}))
     }
 
@@ -359,7 +359,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let session = self.inner.session_of(&node, &caller, &request.session_id)?;
         let reached = tokio::select! {
             reached = self.inner.wait_for_network_applied(request.generation) => reached,
-            () = session::ended(&self.inner, &session) => return Err(Status::unavailable("the session has ended")),
+            () = session::wait_for_session_end(&self.inner, &session) => return Err(Status::unavailable("the session has ended")),
         };
         Ok(Response::new(AwaitNetworkResponse { reached }))
     }
@@ -382,7 +382,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
 
 /// Returns the address of a node that connects from `seen`. The local agent connects over loopback and gets this
 /// manager's address; IPv4-mapped addresses from a dual-stack socket are unmapped.
-fn address_of(seen: IpAddr, own_address: &str) -> String {
+fn node_address(seen: IpAddr, own_address: &str) -> String {
     match seen.to_canonical() {
         seen if seen.is_loopback() => host_of(own_address),
         seen => seen.to_string(),
@@ -436,7 +436,7 @@ mod tests {
     #[test]
     fn a_node_has_the_address_that_others_know_it_by() {
         let check = |seen: &str, expect: &str| {
-            assert_eq!(address_of(seen.parse().unwrap(), "[fd00::1]:2377"), expect, "{seen}");
+            assert_eq!(node_address(seen.parse().unwrap(), "[fd00::1]:2377"), expect, "{seen}");
         };
         check("192.0.2.7", "192.0.2.7");
         check("::ffff:192.0.2.7", "192.0.2.7");

@@ -1,9 +1,9 @@
 //! Routes store changes to the affected agents' streams, and tracks which network generation each node has applied. In
 //! memory only: a new leader rebuilds it from reports, and waiters time out meanwhile.
 
-use super::sessions::{Session, Wakers};
+use super::sessions::{Session, StreamWakers};
 use crate::store_handle::{Changes, StoreHandle};
-use skep_cluster::audience::Audience;
+use skep_cluster::audience::AffectedNodes;
 use skep_model::Error;
 use skep_model::id::{NetworkId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,26 +13,26 @@ use tokio::sync::watch;
 
 /// The routing table, with at most one entry per node.
 #[derive(Default)]
-pub(crate) struct Routes {
-    table: Mutex<Table>,
+pub(crate) struct ChangeRouter {
+    table: Mutex<RouteTable>,
     /// A counter that is incremented on every change to the table.
     reports: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct Table {
+struct RouteTable {
     /// Raft index up to which all affected nodes have been notified.
     routed: u64,
-    nodes: BTreeMap<NodeId, Entry>,
+    nodes: BTreeMap<NodeId, NodeRoute>,
     /// The nodes that are interested in each network.
     users: BTreeMap<NetworkId, BTreeSet<NodeId>>,
 }
 
 #[derive(Default)]
-struct Entry {
+struct NodeRoute {
     /// Number of the session that this entry belongs to.
     session: u64,
-    wakers: Wakers,
+    wakers: StreamWakers,
     networks: BTreeSet<NetworkId>,
     /// Raft index of the last change that affects the node's assignments.
     concerned: u64,
@@ -45,37 +45,39 @@ struct Entry {
 }
 
 /// Routes the store's changes for as long as the store exists.
-pub(crate) async fn run(store: &StoreHandle, routes: &Routes) -> Result<(), Error> {
+pub(crate) async fn run(store: &StoreHandle, routes: &ChangeRouter) -> Result<(), Error> {
     let mut changes = store.changes();
     // Cover the changes from before the subscription.
-    routes.route(store.snapshot().index(), &Audience::all());
+    routes.route(store.snapshot().index(), &AffectedNodes::all());
     loop {
         match changes.recv().await {
             Ok(Changes::Keys(index, _, audience)) => routes.route(index, &audience),
-            Ok(Changes::All) | Err(RecvError::Lagged(_)) => routes.route(store.snapshot().index(), &Audience::all()),
+            Ok(Changes::All) | Err(RecvError::Lagged(_)) => {
+                routes.route(store.snapshot().index(), &AffectedNodes::all())
+            }
             Err(RecvError::Closed) => return Err(Error::internal("the store is gone")),
         }
     }
 }
 
-impl Routes {
+impl ChangeRouter {
     /// Registers a session's streams for wake-ups, discarding the state of the node's earlier session.
     pub(crate) fn open(&self, node: &NodeId, session: &Session) {
         self.update(node, session, |_| {});
     }
 
     /// Wakes the streams of the nodes affected by the change at `index`.
-    fn route(&self, index: u64, audience: &Audience) {
+    fn route(&self, index: u64, audience: &AffectedNodes) {
         let mut table = self.table();
         table.routed = table.routed.max(index);
-        let Table { nodes, users, .. } = &mut *table;
+        let RouteTable { nodes, users, .. } = &mut *table;
         let of_networks = audience.networks.iter().filter_map(|network| users.get(network)).flatten();
         let concerned: BTreeSet<&NodeId> = of_networks.chain(&audience.nodes).collect();
         if audience.everyone {
-            nodes.values_mut().for_each(|entry| entry.concern(index));
+            nodes.values_mut().for_each(|entry| entry.mark_affected(index));
         } else {
             for node in concerned {
-                nodes.get_mut(node).into_iter().for_each(|entry| entry.concern(index));
+                nodes.get_mut(node).into_iter().for_each(|entry| entry.mark_affected(index));
             }
         }
         if audience.all_sessions {
@@ -91,7 +93,7 @@ impl Routes {
     /// Sets the networks that a node is interested in as of `index`. Returns true if a newly added network may have
     /// changed since, so that the assignments must be recomputed.
     #[must_use]
-    pub(crate) fn interested(
+    pub(crate) fn set_watched_networks(
         &self,
         node: &NodeId,
         session: &Session,
@@ -103,7 +105,7 @@ impl Routes {
         let Some(entry) = table.entry(node, session) else { return false };
         let before = std::mem::replace(&mut entry.networks, networks.clone());
         for gone in before.difference(&networks) {
-            table.forget_user(gone, node);
+            table.remove_network_watcher(gone, node);
         }
         let mut is_late = false;
         for new in networks.difference(&before) {
@@ -119,12 +121,12 @@ impl Routes {
     }
 
     /// Records that all changes up to `index` that affect the node have been sent.
-    pub(crate) fn looked_at(&self, node: &NodeId, session: &Session, index: u64) {
+    pub(crate) fn record_sent_up_to(&self, node: &NodeId, session: &Session, index: u64) {
         self.update(node, session, |entry| entry.looked_at = entry.looked_at.max(index));
     }
 
     /// Records that the node has applied the network state of `generation`.
-    pub(crate) fn applied(&self, node: &NodeId, session: &Session, generation: u64) {
+    pub(crate) fn record_applied(&self, node: &NodeId, session: &Session, generation: u64) {
         self.update(node, session, |entry| entry.applied = generation);
     }
 
@@ -139,7 +141,7 @@ impl Routes {
         self.reports.subscribe()
     }
 
-    fn update(&self, node: &NodeId, session: &Session, change: impl FnMut(&mut Entry)) {
+    fn update(&self, node: &NodeId, session: &Session, change: impl FnMut(&mut NodeRoute)) {
         self.table().entry(node, session).into_iter().for_each(change);
         self.count();
     }
@@ -148,29 +150,29 @@ impl Routes {
         self.reports.send_modify(|count| *count = count.wrapping_add(1));
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, RouteTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Table {
+impl RouteTable {
     /// Returns the node's entry, resetting it for a newer session. Returns `None` for a superseded session.
-    fn entry(&mut self, node: &NodeId, session: &Session) -> Option<&mut Entry> {
+    fn entry(&mut self, node: &NodeId, session: &Session) -> Option<&mut NodeRoute> {
         let known = self.nodes.get(node).map_or(0, |entry| entry.session);
         if known > session.number {
             return None;
         }
         if known < session.number {
-            let fresh = Entry { session: session.number, wakers: session.wakers.clone(), ..Entry::default() };
+            let fresh = NodeRoute { session: session.number, wakers: session.wakers.clone(), ..NodeRoute::default() };
             let before = self.nodes.insert(node.clone(), fresh).unwrap_or_default();
             for network in &before.networks {
-                self.forget_user(network, node);
+                self.remove_network_watcher(network, node);
             }
         }
         self.nodes.get_mut(node)
     }
 
-    fn forget_user(&mut self, network: &NetworkId, node: &NodeId) {
+    fn remove_network_watcher(&mut self, network: &NetworkId, node: &NodeId) {
         if let Some(users) = self.users.get_mut(network) {
             users.remove(node);
             if users.is_empty() {
@@ -180,8 +182,8 @@ impl Table {
     }
 }
 
-impl Entry {
-    fn concern(&mut self, index: u64) {
+impl NodeRoute {
+    fn mark_affected(&mut self, index: u64) {
         self.concerned = index;
         self.wakers.assignments.notify_one();
     }
@@ -200,23 +202,23 @@ mod tests {
         Session { number, ..Session::default() }
     }
 
-    fn has(routes: &Routes, node: &NodeId, index: u64) -> bool {
+    fn has(routes: &ChangeRouter, node: &NodeId, index: u64) -> bool {
         routes.all_have(std::iter::once(node), index)
     }
 
-    fn concerning(node: &NodeId) -> Audience {
-        Audience { nodes: [node.clone()].into(), ..Audience::default() }
+    fn concerning(node: &NodeId) -> AffectedNodes {
+        AffectedNodes { nodes: [node.clone()].into(), ..AffectedNodes::default() }
     }
 
     #[test]
     fn a_node_has_what_it_was_sent_and_acknowledged() {
-        let routes = Routes::default();
+        let routes = ChangeRouter::default();
         let node = NodeId::from("n");
         assert!(!has(&routes, &node, 0), "nothing is known of it");
         routes.sent(&node, &session(1), 5);
-        routes.looked_at(&node, &session(1), 5);
+        routes.record_sent_up_to(&node, &session(1), 5);
         assert!(!has(&routes, &node, 5), "sent is not applied");
-        routes.applied(&node, &session(1), 5);
+        routes.record_applied(&node, &session(1), 5);
         assert!(has(&routes, &node, 5) && !has(&routes, &node, 6));
         // A change that does not concern it.
         routes.route(8, &concerning(&"other".into()));
@@ -224,21 +226,21 @@ mod tests {
         routes.route(9, &concerning(&node));
         assert!(!has(&routes, &node, 9) && has(&routes, &node, 5), "the later change was not looked at");
         routes.sent(&node, &session(1), 9);
-        routes.looked_at(&node, &session(1), 9);
+        routes.record_sent_up_to(&node, &session(1), 9);
         assert!(!has(&routes, &node, 8), "the later state is not there yet");
-        routes.applied(&node, &session(1), 9);
+        routes.record_applied(&node, &session(1), 9);
         assert!(has(&routes, &node, 9));
         routes.open(&node, &session(2));
         assert!(!has(&routes, &node, 9), "what an earlier session said counts no more");
         routes.sent(&node, &session(1), 9);
-        routes.looked_at(&node, &session(1), 9);
-        routes.applied(&node, &session(1), 9);
+        routes.record_sent_up_to(&node, &session(1), 9);
+        routes.record_applied(&node, &session(1), 9);
         assert!(!has(&routes, &node, 9), "nor what it says late");
     }
 
     #[tokio::test]
     async fn only_the_streams_that_a_change_concerns_are_woken() {
-        let routes = Routes::default();
+        let routes = ChangeRouter::default();
         let nodes = ["a", "b", "c"].map(NodeId::from);
         let sessions = nodes.clone().map(|node| {
             let session = session(1);
@@ -246,11 +248,11 @@ mod tests {
             session
         });
         let network = NetworkId::from("net");
-        assert!(!routes.interested(&nodes[1], &sessions[1], [network.clone()].into(), 0));
+        assert!(!routes.set_watched_networks(&nodes[1], &sessions[1], [network.clone()].into(), 0));
         let woken = async |notify: &tokio::sync::Notify| {
             tokio::time::timeout(std::time::Duration::ZERO, notify.notified()).await.is_ok()
         };
-        let check = async |audience: Audience, assignments: [bool; 3], members: [bool; 3]| {
+        let check = async |audience: AffectedNodes, assignments: [bool; 3], members: [bool; 3]| {
             routes.route(1, &audience);
             for (at, session) in sessions.iter().enumerate() {
                 let wakers = &session.wakers;
@@ -258,25 +260,25 @@ mod tests {
                 assert_eq!(woken(&wakers.session).await, members[at], "{audience:?}: session of {at}");
             }
         };
-        check(Audience::default(), [false; 3], [false; 3]).await;
+        check(AffectedNodes::default(), [false; 3], [false; 3]).await;
         check(concerning(&nodes[0]), [true, false, false], [false; 3]).await;
-        let on_network = Audience { networks: [network.clone()].into(), ..Audience::default() };
+        let on_network = AffectedNodes { networks: [network.clone()].into(), ..AffectedNodes::default() };
         check(on_network.clone(), [false, true, false], [false; 3]).await;
-        let itself = Audience { sessions: [nodes[2].clone()].into(), ..Audience::default() };
+        let itself = AffectedNodes { sessions: [nodes[2].clone()].into(), ..AffectedNodes::default() };
         check(itself, [false; 3], [false, false, true]).await;
-        check(Audience::all(), [true; 3], [true; 3]).await;
-        assert!(!routes.interested(&nodes[1], &sessions[1], BTreeSet::new(), 1));
+        check(AffectedNodes::all(), [true; 3], [true; 3]).await;
+        assert!(!routes.set_watched_networks(&nodes[1], &sessions[1], BTreeSet::new(), 1));
         check(on_network, [false; 3], [false; 3]).await;
     }
 
     #[test]
     fn who_learns_of_a_network_late_looks_again() {
-        let routes = Routes::default();
+        let routes = ChangeRouter::default();
         let node = NodeId::from("n");
-        routes.route(7, &Audience::default());
+        routes.route(7, &AffectedNodes::default());
         let interests: BTreeSet<NetworkId> = [NetworkId::from("net")].into();
-        assert!(routes.interested(&node, &session(1), interests.clone(), 6));
-        assert!(!routes.interested(&node, &session(1), interests.clone(), 6), "it is registered by now");
-        assert!(!routes.interested(&node, &session(2), interests, 7));
+        assert!(routes.set_watched_networks(&node, &session(1), interests.clone(), 6));
+        assert!(!routes.set_watched_networks(&node, &session(1), interests.clone(), 6), "it is registered by now");
+        assert!(!routes.set_watched_networks(&node, &session(2), interests, 7));
     }
 }

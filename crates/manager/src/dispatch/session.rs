@@ -26,7 +26,7 @@ pub(crate) async fn stream(
     inner.routes.open(node, session);
     let mut last = None;
     loop {
-        let message = message(inner, &inner.replicator.store().snapshot(), node, session);
+        let message = session_message(inner, &inner.replicator.store().snapshot(), node, session);
         if message.is_none() {
             // Removed from the swarm.
             session.ended.cancel();
@@ -35,7 +35,7 @@ pub(crate) async fn stream(
             last = message.clone();
             let sent = tokio::select! {
                 sent = sender.send(Ok(message.unwrap_or_default())) => sent.is_ok(),
-                () = ended(inner, session) => false,
+                () = wait_for_session_end(inner, session) => false,
             };
             if !sent {
                 return;
@@ -43,14 +43,14 @@ pub(crate) async fn stream(
         }
         tokio::select! {
             () = sender.closed() => return,
-            () = ended(inner, session) => return,
+            () = wait_for_session_end(inner, session) => return,
             () = session.wakers.session.notified() => {}
         }
     }
 }
 
 /// Waits until the session ends or the manager stops.
-pub(crate) async fn ended(inner: &Inner, session: &Session) {
+pub(crate) async fn wait_for_session_end(inner: &Inner, session: &Session) {
     tokio::select! {
         () = session.ended.cancelled() => {}
         () = inner.stop.cancelled() => {}
@@ -58,12 +58,12 @@ pub(crate) async fn ended(inner: &Inner, session: &Session) {
 }
 
 /// Builds the session message, or returns `None` if the node is no longer in the swarm.
-fn message(inner: &Inner, store: &Store, node: &NodeId, session: &Session) -> Option<SessionMessage> {
+fn session_message(inner: &Inner, store: &Store, node: &NodeId, session: &Session) -> Option<SessionMessage> {
     let node = store.node(node.as_str())?;
     let cluster = store.cluster()?;
     let mut managers: Vec<Manager> = store
         .managers()
-        .filter_map(|node| node.manager_status.as_ref().map(|status| manager(&node.id, status)))
+        .filter_map(|node| node.manager_status.as_ref().map(|status| manager_entry(&node.id, status)))
         .collect();
     if managers.is_empty() {
         managers.push(Manager { node_id: String::new(), address: inner.own_address.clone(), weight: LEADER_WEIGHT });
@@ -77,7 +77,7 @@ fn message(inner: &Inner, store: &Store, node: &NodeId, session: &Session) -> Op
     })
 }
 
-fn manager(node: &NodeId, status: &ManagerStatus) -> Manager {
+fn manager_entry(node: &NodeId, status: &ManagerStatus) -> Manager {
     let weight = match (status.leader, status.reachable) {
         (true, _) => LEADER_WEIGHT,
         (false, true) => FOLLOWER_WEIGHT,

@@ -3,7 +3,7 @@
 use crate::ids::RandomIds;
 use skep_cluster::ids::IdSource;
 use skep_model::id::NodeId;
-use skep_recurring::Recurring;
+use skep_recurring::LogLimiter;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,23 +20,23 @@ const PERIODS_OF_GRACE: u32 = 6;
 /// The table of sessions.
 #[derive(Default)]
 pub(crate) struct Sessions {
-    table: Mutex<Table>,
+    table: Mutex<SessionTable>,
     /// Notified when a deadline earlier than the awaited one is added.
     changed: Notify,
     /// Rate-limits the logging of failed node state writes, which are retried at each heartbeat.
-    pub(super) troubles: Recurring,
+    pub(super) troubles: LogLimiter,
 }
 
 #[derive(Default)]
-struct Table {
-    nodes: BTreeMap<NodeId, Entry>,
+struct SessionTable {
+    nodes: BTreeMap<NodeId, SessionEntry>,
     /// Number of sessions opened so far.
     opened: u64,
     /// The deadline that `next_expiry` is waiting for.
     watched: Option<Instant>,
 }
 
-struct Entry {
+struct SessionEntry {
     /// The node's session, or `None` if it is only expected to connect.
     session: Option<Session>,
     /// Whether the agent has closed its stream. It may resume the session until the deadline.
@@ -53,12 +53,12 @@ pub(crate) struct Session {
     /// Increases with each new session of a node.
     pub(crate) number: u64,
     pub(crate) ended: CancellationToken,
-    pub(crate) wakers: Wakers,
+    pub(crate) wakers: StreamWakers,
 }
 
 /// Signals that make the streams of a session look at the store again.
 #[derive(Clone, Default)]
-pub(crate) struct Wakers {
+pub(crate) struct StreamWakers {
     pub(crate) session: Arc<Notify>,
     pub(crate) assignments: Arc<Notify>,
 }
@@ -78,7 +78,7 @@ impl Sessions {
         };
         table.opened += 1;
         let session = Session { id, number: table.opened, ..Session::default() };
-        let entry = Entry { session: Some(session.clone()), is_closed: false, last_heard: now, deadline };
+        let entry = SessionEntry { session: Some(session.clone()), is_closed: false, last_heard: now, deadline };
         table.nodes.insert(node.clone(), entry);
         let is_earliest = table.is_earliest(deadline);
         drop(table);
@@ -89,9 +89,19 @@ impl Sessions {
     }
 
     /// Records a heartbeat, which extends the node's deadline.
-    pub(crate) fn beat(&self, node: &NodeId, session_id: &str, period: Duration, now: Instant) -> Result<(), Status> {
+    pub(crate) fn record_heartbeat(
+        &self,
+        node: &NodeId,
+        session_id: &str,
+        period: Duration,
+        now: Instant,
+    ) -> Result<(), Status> {
         let mut table = self.table();
-        let entry = table.nodes.get_mut(node).filter(|entry| entry.is(session_id)).ok_or_else(unknown)?;
+        let entry = table
+            .nodes
+            .get_mut(node)
+            .filter(|entry| entry.has_session_id(session_id))
+            .ok_or_else(unknown_session_status)?;
         entry.last_heard = now;
         entry.deadline = now + period * MISSED_HEARTBEATS_MAX;
         Ok(())
@@ -100,19 +110,20 @@ impl Sessions {
     /// The node's present session, if it has that id.
     pub(crate) fn get(&self, node: &NodeId, session_id: &str) -> Result<Session, Status> {
         let table = self.table();
-        let entry = table.nodes.get(node).filter(|entry| entry.is(session_id));
-        entry.and_then(|entry| entry.session.clone()).ok_or_else(unknown)
+        let entry = table.nodes.get(node).filter(|entry| entry.has_session_id(session_id));
+        entry.and_then(|entry| entry.session.clone()).ok_or_else(unknown_session_status)
     }
 
     /// Whether another node has a session with that id.
-    pub(crate) fn is_of_other(&self, node: &NodeId, session_id: &str) -> bool {
-        self.table().nodes.iter().any(|(other, entry)| other != node && entry.is(session_id))
+    pub(crate) fn belongs_to_other_node(&self, node: &NodeId, session_id: &str) -> bool {
+        self.table().nodes.iter().any(|(other, entry)| other != node && entry.has_session_id(session_id))
     }
 
     /// Marks a session's stream as closed by its agent. Returns whether it was the node's current session.
     pub(crate) fn close(&self, node: &NodeId, session: &Session) -> bool {
         let mut table = self.table();
-        let is_it = |entry: &&mut Entry| entry.session.as_ref().is_some_and(|known| known.number == session.number);
+        let is_it =
+            |entry: &&mut SessionEntry| entry.session.as_ref().is_some_and(|known| known.number == session.number);
         table.nodes.get_mut(node).filter(is_it).map(|entry| entry.is_closed = true).is_some()
     }
 
@@ -127,7 +138,9 @@ impl Sessions {
         let mut table = self.table();
         let missing: Vec<NodeId> = nodes.into_iter().filter(|node| !table.nodes.contains_key(node)).collect();
         for node in &missing {
-            table.nodes.insert(node.clone(), Entry { session: None, is_closed: false, last_heard: now, deadline });
+            table
+                .nodes
+                .insert(node.clone(), SessionEntry { session: None, is_closed: false, last_heard: now, deadline });
         }
         let is_earliest = table.is_earliest(deadline);
         drop(table);
@@ -149,7 +162,7 @@ impl Sessions {
         let expired: Vec<NodeId> =
             table.nodes.iter().filter(|(_, entry)| entry.deadline <= now).map(|(node, _)| node.clone()).collect();
         for node in &expired {
-            if let Some(Entry { session: Some(session), .. }) = table.nodes.remove(node) {
+            if let Some(SessionEntry { session: Some(session), .. }) = table.nodes.remove(node) {
                 session.ended.cancel();
             }
         }
@@ -191,25 +204,25 @@ impl Sessions {
         }
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, SessionTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Table {
+impl SessionTable {
     /// Whether `deadline` is earlier than the one being waited for.
     fn is_earliest(&self, deadline: Instant) -> bool {
         self.watched.is_none_or(|watched| deadline < watched)
     }
 }
 
-impl Entry {
-    fn is(&self, session_id: &str) -> bool {
+impl SessionEntry {
+    fn has_session_id(&self, session_id: &str) -> bool {
         self.session.as_ref().is_some_and(|session| session.id == session_id)
     }
 }
 
-fn unknown() -> Status {
+fn unknown_session_status() -> Status {
     Status::not_found("the session is not known: open a new one")
 }
 
@@ -232,11 +245,11 @@ mod tests {
         let sessions = Sessions::default();
         let start = Instant::now();
         let session = sessions.open(&node("a"), "", PERIOD, start);
-        sessions.beat(&node("a"), &session.id, PERIOD, after(start, 14)).unwrap();
+        sessions.record_heartbeat(&node("a"), &session.id, PERIOD, after(start, 14)).unwrap();
         assert!(sessions.expire(PERIOD, after(start, 28)).is_empty());
         assert_eq!(sessions.expire(PERIOD, after(start, 29)), [node("a")]);
         assert!(session.ended.is_cancelled());
-        assert!(sessions.beat(&node("a"), &session.id, PERIOD, after(start, 30)).is_err());
+        assert!(sessions.record_heartbeat(&node("a"), &session.id, PERIOD, after(start, 30)).is_err());
     }
 
     #[test]
@@ -264,7 +277,7 @@ mod tests {
         assert!(sessions.get(&node("a"), &first.id).is_err());
         assert!(sessions.get(&node("a"), &other.id).is_ok());
         assert!(sessions.get(&node("b"), &other.id).is_err());
-        assert_eq!(["a", "b"].map(|name| sessions.is_of_other(&node(name), &other.id)), [false, true]);
+        assert_eq!(["a", "b"].map(|name| sessions.belongs_to_other_node(&node(name), &other.id)), [false, true]);
     }
 
     #[test]

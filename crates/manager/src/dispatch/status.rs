@@ -1,7 +1,7 @@
 //! Batches task statuses from all agents into few commands. Reports that arrive while one command is being committed
 //! form the next.
 
-use crate::event_log::Failures;
+use crate::event_log::TaskFailureLog;
 use crate::raft::Replicator;
 use skep_cluster::Store;
 use skep_cluster::command::{Key, Kind, Object, WRITES_PER_COMMAND_MAX, Write};
@@ -20,22 +20,22 @@ const REPORTS_PER_ROUND_MAX: usize = 1000;
 const TRIES_MAX: usize = 16;
 
 /// The statuses from one `UpdateTaskStatus` call.
-pub(crate) struct Report {
+pub(crate) struct TaskStatusReport {
     pub(crate) node: NodeId,
     pub(crate) updates: Vec<(String, TaskStatus)>,
     /// Receives the result once the statuses are committed.
     pub(crate) done: oneshot::Sender<Result<(), Error>>,
 }
 
-type Updates = BTreeMap<NodeId, BTreeMap<String, TaskStatus>>;
+type StatusesByNode = BTreeMap<NodeId, BTreeMap<String, TaskStatus>>;
 
 /// Commits status reports until `stop` is cancelled.
 pub(crate) async fn run(
     replicator: &Replicator,
-    mut reports: mpsc::Receiver<Report>,
+    mut reports: mpsc::Receiver<TaskStatusReport>,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
-    let mut failures = Failures::default();
+    let mut failures = TaskFailureLog::default();
     loop {
         let first = tokio::select! {
             () = stop.cancelled() => return Ok(()),
@@ -48,16 +48,16 @@ pub(crate) async fn run(
         {
             round.push(report);
         }
-        record(replicator, round, &mut failures).await;
+        commit_reports(replicator, round, &mut failures).await;
     }
 }
 
-async fn record(replicator: &Replicator, round: Vec<Report>, failures: &mut Failures) {
+async fn commit_reports(replicator: &Replicator, round: Vec<TaskStatusReport>, failures: &mut TaskFailureLog) {
     let mut failed: BTreeMap<NodeId, Error> = BTreeMap::new();
-    let mut updates = merge(&round);
+    let mut updates = merge_reports(&round);
     for _ in 0..TRIES_MAX {
         let store = replicator.store().snapshot();
-        let writes = decide(&store, &updates, &mut failed);
+        let writes = status_writes(&store, &updates, &mut failed);
         let ended = failed_tasks(&writes);
         let dropped = match propose(replicator, writes).await {
             Ok(dropped) => dropped,
@@ -67,7 +67,7 @@ async fn record(replicator: &Replicator, round: Vec<Report>, failures: &mut Fail
             }
         };
         let ended = ended.iter().filter(|task| !dropped.contains(task.id.as_str()));
-        ended.for_each(|task| failures.tell(&store, task));
+        ended.for_each(|task| failures.log_failure(&store, task));
         // These tasks were changed concurrently, so rebuild their writes.
         for tasks in updates.values_mut() {
             tasks.retain(|task, _| dropped.contains(task));
@@ -88,8 +88,8 @@ async fn record(replicator: &Replicator, round: Vec<Report>, failures: &mut Fail
 }
 
 /// Merges reports into one status per task: the most advanced state, and among equals the latest.
-fn merge(round: &[Report]) -> Updates {
-    let mut updates = Updates::new();
+fn merge_reports(round: &[TaskStatusReport]) -> StatusesByNode {
+    let mut updates = StatusesByNode::new();
     for report in round {
         let tasks = updates.entry(report.node.clone()).or_default();
         for (task, status) in &report.updates {
@@ -102,7 +102,7 @@ fn merge(round: &[Report]) -> Updates {
     updates
 }
 
-fn decide(store: &Store, updates: &Updates, failed: &mut BTreeMap<NodeId, Error>) -> Vec<Write> {
+fn status_writes(store: &Store, updates: &StatusesByNode, failed: &mut BTreeMap<NodeId, Error>) -> Vec<Write> {
     let mut writes = Vec::new();
     for (node, tasks) in updates {
         let tasks: Vec<(String, TaskStatus)> = tasks.iter().map(|(id, status)| (id.clone(), status.clone())).collect();
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn the_furthest_status_of_a_task_wins() {
         let status = |state, message: &str| TaskStatus { state, message: message.into(), ..TaskStatus::default() };
-        let report = |node: &str, updates| Report { node: node.into(), updates, done: oneshot::channel().0 };
+        let report = |node: &str, updates| TaskStatusReport { node: node.into(), updates, done: oneshot::channel().0 };
         let round = [
             report("a", vec![("t".to_owned(), status(TaskState::Running, "1"))]),
             report("a", vec![("t".to_owned(), status(TaskState::Starting, "2"))]),
@@ -149,7 +149,7 @@ mod tests {
             report("a", vec![("u".to_owned(), status(TaskState::Running, "4"))]),
             report("b", vec![("t".to_owned(), status(TaskState::Failed, "5"))]),
         ];
-        let merged = merge(&round);
+        let merged = merge_reports(&round);
         assert_eq!(merged[&NodeId::from("a")]["t"].message, "1");
         assert_eq!(merged[&NodeId::from("a")]["u"].message, "4");
         assert_eq!(merged[&NodeId::from("b")]["t"].message, "5");

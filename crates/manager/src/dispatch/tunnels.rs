@@ -34,8 +34,8 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry interval when the presumed leader responds that it is not the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-type Pieces = mpsc::Sender<Result<TunnelPiece, Status>>;
-type Requests = mpsc::Sender<Result<TunnelRequest, Status>>;
+type ChunkSender = mpsc::Sender<Result<TunnelPiece, Status>>;
+type TunnelRequestSender = mpsc::Sender<Result<TunnelRequest, Status>>;
 
 /// All tunnels of this manager; cheap to clone.
 #[derive(Clone)]
@@ -47,7 +47,7 @@ struct Shared {
     replicator: Replicator,
     identity: Identity,
     /// The tunnel request channel of each connected agent.
-    listening: watch::Sender<BTreeMap<NodeId, Requests>>,
+    listening: watch::Sender<BTreeMap<NodeId, TunnelRequestSender>>,
     state: Mutex<State>,
     carriers: TaskTracker,
     stop: CancellationToken,
@@ -69,7 +69,7 @@ struct PendingTunnel {
 /// A tunnel that the node has opened.
 struct OpenedTunnel {
     incoming: Streaming<TunnelPiece>,
-    outgoing: Pieces,
+    outgoing: ChunkSender,
 }
 
 impl Tunnels {
@@ -93,7 +93,7 @@ impl Tunnels {
             let leader = leadership.borrow_and_update().clone();
             let reached = match &leader {
                 Leadership::Us => return self.ask(node, TunnelRequest::default()).await,
-                Leadership::Other(leader) => self.ask_leader(leader, node).await,
+                Leadership::Other(leader) => self.open_via_leader(leader, node).await,
                 Leadership::Nobody { .. } => Err(Error::unavailable("the swarm does not have a leader at present")),
             };
             if reached.is_ok() || !self.is_ready(node) || Instant::now() >= give_up {
@@ -110,24 +110,24 @@ impl Tunnels {
 
     /// Asks a node to open a tunnel for `purpose`, assigning the tunnel's id. Only works on the leader.
     pub(super) async fn ask(&self, node: &NodeId, purpose: TunnelRequest) -> Result<DuplexStream> {
-        let slot = self.slot(node)?;
+        let slot = self.acquire_permit(node)?;
         let tunnel_id = hex::encode(rand::random::<[u8; 16]>());
         let (opened, answer) = oneshot::channel();
-        let requests = self.listener(node).await?;
+        let requests = self.wait_for_listener(node).await?;
         self.shared.state().awaited.insert(tunnel_id.clone(), PendingTunnel { node: node.clone(), opened });
         // Also cleans up if the caller is cancelled.
         let _forget = PendingTunnelGuard { shared: &self.shared, tunnel_id: &tunnel_id };
         let request = TunnelRequest { tunnel_id: tunnel_id.clone(), ..purpose };
-        requests.try_send(Ok(request)).map_err(|_| not_connected())?;
+        requests.try_send(Ok(request)).map_err(|_| not_connected_error())?;
         match tokio::time::timeout(OPEN_TIMEOUT, answer).await {
             Ok(Ok(tunnel)) => Ok(self.relayed_stream(tunnel.incoming, tunnel.outgoing, Ok, Some(slot))),
-            Ok(Err(_)) => Err(not_connected()),
+            Ok(Err(_)) => Err(not_connected_error()),
             Err(_) => Err(Error::unavailable(format!("it did not open a stream within {OPEN_TIMEOUT:?}"))),
         }
     }
 
     /// Returns the request channel of the node's agent, waiting briefly if the agent is reconnecting.
-    async fn listener(&self, node: &NodeId) -> Result<Requests> {
+    async fn wait_for_listener(&self, node: &NodeId) -> Result<TunnelRequestSender> {
         let mut listening = self.shared.listening.subscribe();
         let found = async {
             loop {
@@ -139,7 +139,7 @@ impl Tunnels {
                 }
             }
         };
-        tokio::time::timeout(REACH_TIMEOUT, found).await.ok().flatten().ok_or_else(not_connected)
+        tokio::time::timeout(REACH_TIMEOUT, found).await.ok().flatten().ok_or_else(not_connected_error)
     }
 
     fn is_ready(&self, node: &NodeId) -> bool {
@@ -147,7 +147,7 @@ impl Tunnels {
         store.node(node.as_str()).is_some_and(|node| node.status.state == NodeState::Ready)
     }
 
-    fn slot(&self, node: &NodeId) -> Result<OwnedSemaphorePermit> {
+    fn acquire_permit(&self, node: &NodeId) -> Result<OwnedSemaphorePermit> {
         let slots = {
             let mut state = self.shared.state();
             // Drop the entries of nodes without open tunnels, so that removed nodes do not leak.
@@ -161,14 +161,14 @@ impl Tunnels {
     }
 
     /// Opens a tunnel from a follower through the leader, to which the nodes are connected.
-    async fn ask_leader(&self, leader: &Member, node: &NodeId) -> Result<DuplexStream> {
+    async fn open_via_leader(&self, leader: &Member, node: &NodeId) -> Result<DuplexStream> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         // Cannot fail: the queue is empty.
         let _ = outgoing.try_send(opening(node.as_str()));
         let reached = async {
             let channel = self.shared.identity.connect(&leader.address).await?;
             let mut client = DispatcherClient::new(channel);
-            client.reach_node(ReceiverStream::new(pieces)).await.map_err(|status| error_of(&status))
+            client.reach_node(ReceiverStream::new(pieces)).await.map_err(|status| status_to_error(&status))
         };
         let answer = tokio::time::timeout(FORWARD_MAX, reached).await;
         let answer = answer.map_err(|_| Error::unavailable("the leader does not answer"))??;
@@ -180,7 +180,7 @@ impl Tunnels {
         &self,
         mut incoming: Streaming<TunnelPiece>,
     ) -> Result<ReceiverStream<Result<TunnelPiece, Status>>, Status> {
-        let node = NodeId::from(first_target(&mut incoming).await?.as_str());
+        let node = NodeId::from(read_tunnel_target(&mut incoming).await?.as_str());
         let towards_node = self.ask(&node, TunnelRequest::default()).await.map_err(crate::grpc_status::status_of)?;
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         self.carry(towards_node, incoming, outgoing, Ok, None);
@@ -188,12 +188,12 @@ impl Tunnels {
     }
 
     /// Accepts a tunnel that an agent opens in response to a request.
-    pub(crate) async fn opened(
+    pub(crate) async fn accept_opened_tunnel(
         &self,
         node: &NodeId,
         mut incoming: Streaming<TunnelPiece>,
     ) -> Result<ReceiverStream<Result<TunnelPiece, Status>>, Status> {
-        let tunnel_id = first_target(&mut incoming).await?;
+        let tunnel_id = read_tunnel_target(&mut incoming).await?;
         let awaited = {
             let mut state = self.shared.state();
             let asked = state.awaited.get(&tunnel_id).is_some_and(|awaited| awaited.node == *node);
@@ -207,12 +207,12 @@ impl Tunnels {
     }
 
     /// Registers the channel on which a node's agent receives tunnel requests, until [`Tunnels::unlisten`].
-    pub(crate) fn listen(&self, node: &NodeId, requests: Requests) {
+    pub(crate) fn listen(&self, node: &NodeId, requests: TunnelRequestSender) {
         self.shared.listening.send_modify(|listening| drop(listening.insert(node.clone(), requests)));
     }
 
     /// Unregisters an agent's request channel, unless a newer one has replaced it.
-    pub(crate) fn unlisten(&self, node: &NodeId, requests: &Requests) {
+    pub(crate) fn unlisten(&self, node: &NodeId, requests: &TunnelRequestSender) {
         self.shared.listening.send_if_modified(|listening| {
             let is_it = listening.get(node).is_some_and(|known| known.same_channel(requests));
             is_it && listening.remove(node).is_some()
@@ -272,18 +272,18 @@ impl Drop for PendingTunnelGuard<'_> {
     }
 }
 
-async fn first_target(incoming: &mut Streaming<TunnelPiece>) -> Result<String, Status> {
+async fn read_tunnel_target(incoming: &mut Streaming<TunnelPiece>) -> Result<String, Status> {
     let first = tokio::time::timeout(OPEN_TIMEOUT, incoming.message()).await;
     let first = first.map_err(|_| Status::deadline_exceeded("the tunnel was not named in time"))??;
     first.map(|piece| piece.target).ok_or_else(|| Status::invalid_argument("an empty tunnel"))
 }
 
 /// Returns the error for a disconnected node. The caller adds the node's name.
-fn not_connected() -> Error {
+fn not_connected_error() -> Error {
     Error::unavailable("it is not connected to the leader")
 }
 
-fn error_of(status: &Status) -> Error {
+fn status_to_error(status: &Status) -> Error {
     let kind = if status.code() == Code::NotFound { ErrorKind::NotFound } else { ErrorKind::Unavailable };
     Error::new(kind, status.message())
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-struct Address {
+struct MemberAddress {
     /// The address in the Raft membership.
     recorded: String,
     /// An address that the member announced itself. It takes precedence, since committing it may need that member's own
@@ -12,9 +12,9 @@ struct Address {
 }
 
 #[derive(Default)]
-pub(super) struct Addresses(BTreeMap<u64, Address>);
+pub(super) struct MemberAddresses(BTreeMap<u64, MemberAddress>);
 
-impl Addresses {
+impl MemberAddresses {
     pub(super) fn get(&self, member: u64) -> Option<String> {
         self.0.get(&member).map(|address| address.announced.as_ref().unwrap_or(&address.recorded).clone())
     }
@@ -22,7 +22,7 @@ impl Addresses {
     /// Records a member's address from the membership. Only a changed address replaces an announced one.
     pub(super) fn record(&mut self, member: u64, address: &str) {
         if self.0.get(&member).is_none_or(|known| known.recorded != address) {
-            self.0.insert(member, Address { recorded: address.to_owned(), announced: None });
+            self.0.insert(member, MemberAddress { recorded: address.to_owned(), announced: None });
         }
     }
 
@@ -35,7 +35,7 @@ impl Addresses {
 
     /// Drops an announced address after a call to it failed. A member that is back at its recorded address announces
     /// nothing; any other announces its address again.
-    pub(super) fn fail(&mut self, member: u64, address: &str) {
+    pub(super) fn drop_failed_address(&mut self, member: u64, address: &str) {
         if let Some(known) = self.0.get_mut(&member) {
             known.announced.take_if(|announced| announced == address);
         }
@@ -48,14 +48,14 @@ mod tests {
 
     #[test]
     fn an_announced_address_holds_until_it_fails_or_another_is_recorded() {
-        let mut addresses = Addresses::default();
+        let mut addresses = MemberAddresses::default();
         addresses.record(1, "old");
         addresses.announce(1, "new");
         // As at each election, and by a call that was on its way.
         addresses.record(1, "old");
-        addresses.fail(1, "old");
+        addresses.drop_failed_address(1, "old");
         assert_eq!(addresses.get(1).unwrap(), "new");
-        addresses.fail(1, "new");
+        addresses.drop_failed_address(1, "new");
         assert_eq!(addresses.get(1).unwrap(), "old");
         addresses.announce(1, "new");
         addresses.record(1, "newer");

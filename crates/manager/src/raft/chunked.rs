@@ -28,7 +28,7 @@ const BYTES_A_SECOND_MIN: usize = 32 * 1024;
 const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Returns the extra time allowed for `bytes` when there are no progress acknowledgements.
-pub(super) fn time_for(bytes: usize) -> Duration {
+pub(super) fn transfer_time_allowance(bytes: usize) -> Duration {
     Duration::from_secs((bytes / BYTES_A_SECOND_MIN) as u64)
 }
 
@@ -54,9 +54,13 @@ pub(super) async fn append_entries(
     message: RaftMessage,
     moved: impl Fn() + Send + Sync,
 ) -> Result<Response<RaftMessage>, Status> {
-    match carry(client.clone(), Purpose::AppendEntries, &message, &message.body, moved).await {
+    match send_chunked(client.clone(), Purpose::AppendEntries, &message, &message.body, moved).await {
         Err(status) if status.code() == Code::Unimplemented => {
-            with_timeout(UNCHUNKED_TIMEOUT + time_for(message.body.len()), client.append_entries(message)).await
+            with_timeout(
+                UNCHUNKED_TIMEOUT + transfer_time_allowance(message.body.len()),
+                client.append_entries(message),
+            )
+            .await
         }
         carried => carried,
     }
@@ -69,9 +73,9 @@ pub(super) async fn propose(
     if message.body.len() <= UNCHUNKED_BYTES_MAX {
         return with_timeout(FORWARD_TIMEOUT, client.propose(message)).await;
     }
-    match carry(client.clone(), Purpose::Propose, &message, &message.body, || ()).await {
+    match send_chunked(client.clone(), Purpose::Propose, &message, &message.body, || ()).await {
         Err(status) if status.code() == Code::Unimplemented => {
-            with_timeout(UNCHUNKED_TIMEOUT + time_for(message.body.len()), client.propose(message)).await
+            with_timeout(UNCHUNKED_TIMEOUT + transfer_time_allowance(message.body.len()), client.propose(message)).await
         }
         carried => carried,
     }
@@ -84,10 +88,10 @@ pub(super) async fn install_snapshot(
     data: Vec<u8>,
     moved: impl Fn() + Send + Sync,
 ) -> Result<Response<RaftMessage>, Status> {
-    match carry(client.clone(), Purpose::InstallSnapshot, &message, &data, moved).await {
+    match send_chunked(client.clone(), Purpose::InstallSnapshot, &message, &data, moved).await {
         Err(status) if status.code() == Code::Unimplemented => {
-            let limit = UNCHUNKED_TIMEOUT + time_for(data.len());
-            with_timeout(limit, client.install_snapshot(chunks(message.body, data))).await
+            let limit = UNCHUNKED_TIMEOUT + transfer_time_allowance(data.len());
+            with_timeout(limit, client.install_snapshot(snapshot_chunks(message.body, data))).await
         }
         carried => carried,
     }
@@ -99,7 +103,7 @@ async fn with_timeout<T>(limit: Duration, call: impl Future<Output = Result<T, S
 }
 
 /// Sends `data` in chunks in place of the message's body. A snapshot keeps its body as the header.
-async fn carry(
+async fn send_chunked(
     mut client: RaftClient<Channel>,
     purpose: Purpose,
     message: &RaftMessage,
@@ -113,7 +117,7 @@ async fn carry(
     let mut sent_at = Instant::now();
     let (parts, receiver) = mpsc::channel(1);
     let part = CarriedPart { purpose: purpose.into(), head: Some(head), data: first.to_vec() };
-    parts.send(part).await.map_err(|_| closed())?;
+    parts.send(part).await.map_err(|_| stream_closed_status())?;
     let receiver = ReceiverStream::new(receiver);
     let call = async {
         match purpose {
@@ -124,8 +128,8 @@ async fn carry(
     let mut answers = with_timeout(CHUNK_TIMEOUT, call).await?.into_inner();
     loop {
         // Each chunk is acknowledged.
-        with_timeout(CHUNK_TIMEOUT, answers.message()).await?.ok_or_else(closed)?;
-        size.arrived(sent_at.elapsed());
+        with_timeout(CHUNK_TIMEOUT, answers.message()).await?.ok_or_else(stream_closed_status)?;
+        size.record_transfer_time(sent_at.elapsed());
         moved();
         if rest.is_empty() {
             break;
@@ -134,20 +138,20 @@ async fn carry(
         rest = left;
         sent_at = Instant::now();
         if parts.send(CarriedPart { data: next.to_vec(), ..CarriedPart::default() }).await.is_err() {
-            return Err(answers.message().await.err().unwrap_or_else(closed));
+            return Err(answers.message().await.err().unwrap_or_else(stream_closed_status));
         }
     }
     drop(parts);
-    let last = with_timeout(RESPONSE_TIMEOUT, answers.message()).await?.ok_or_else(closed)?;
-    last.answer.map(Response::new).ok_or_else(closed)
+    let last = with_timeout(RESPONSE_TIMEOUT, answers.message()).await?.ok_or_else(stream_closed_status)?;
+    last.answer.map(Response::new).ok_or_else(stream_closed_status)
 }
 
-fn closed() -> Status {
+fn stream_closed_status() -> Status {
     Status::unavailable("the other manager stopped listening")
 }
 
 /// Splits a snapshot into the stream that older managers accept.
-fn chunks(header: Vec<u8>, data: Vec<u8>) -> impl futures_util::Stream<Item = SnapshotChunk> + Send + 'static {
+fn snapshot_chunks(header: Vec<u8>, data: Vec<u8>) -> impl futures_util::Stream<Item = SnapshotChunk> + Send + 'static {
     let first = SnapshotChunk { header, data: Vec::new() };
     let starts = (0..data.len()).step_by(CHUNK_BYTES);
     let rest = starts.map(move |start| {

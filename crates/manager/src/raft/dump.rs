@@ -1,7 +1,7 @@
 //! Dumps a stopped manager's Raft directory as JSON lines: the snapshot's objects, then the log's entries. Secrets,
 //! keys and tokens are omitted. Every record is decrypted, which also verifies its integrity.
 
-use super::Seal;
+use super::RecordCipher;
 use super::log::LogStore;
 use super::snapshot::SnapshotFile;
 use super::types::Entry;
@@ -35,7 +35,7 @@ pub(crate) async fn dump(dir: &Path, vault: &Vault, out: &mut (dyn Write + Send)
     if !dir.join("log").exists() || vault.data_key()?.is_none() {
         return Err(Error::not_found(format!("there is no manager state in {}", dir.display())));
     }
-    let seal = Seal::of(vault)?;
+    let seal = RecordCipher::of(vault)?;
     let mut summary = DumpSummary::default();
     let mut line = |value: Value| writeln!(out, "{value}").map_err(Error::from);
     match SnapshotFile::new(dir, seal.clone()).read() {
@@ -64,10 +64,10 @@ pub(crate) async fn dump(dir: &Path, vault: &Vault, out: &mut (dyn Write + Send)
     let mut log = LogStore::open(&dir.join("log"), seal).map_err(|e| Error::internal(e.to_string()))?;
     let vote = log.read_vote().await.map_err(failed)?;
     line(json!({"type": "vote", "vote": vote}))?;
-    log.each(|index, entry| match entry {
+    log.for_each_entry(|index, entry| match entry {
         Ok(entry) => {
             summary.entries += 1;
-            line(entry_line(&entry))
+            line(entry_to_json(&entry))
         }
         Err(error) => {
             summary.damaged += 1;
@@ -79,14 +79,14 @@ pub(crate) async fn dump(dir: &Path, vault: &Vault, out: &mut (dyn Write + Send)
     Ok(summary)
 }
 
-fn entry_line(entry: &Entry) -> Value {
+fn entry_to_json(entry: &Entry) -> Value {
     let mut line = json!({"type": "entry", "index": entry.log_id.index, "log_id": entry.log_id});
     match &entry.payload {
         EntryPayload::Blank => line["blank"] = true.into(),
         EntryPayload::Membership(membership) => line["membership"] = json!(membership),
         EntryPayload::Normal(proposal) => {
             let command = &proposal.0;
-            let writes: Vec<Value> = command.writes.iter().map(write_line).collect();
+            let writes: Vec<Value> = command.writes.iter().map(change_to_json).collect();
             line["command"] = json!({
                 "id": command.id, "at": command.at.to_rfc3339(), "independent": command.independent, "writes": writes
             });
@@ -95,7 +95,7 @@ fn entry_line(entry: &Entry) -> Value {
     line
 }
 
-fn write_line(write: &Change) -> Value {
+fn change_to_json(write: &Change) -> Value {
     match write {
         Change::Put { object, expected } => json!({"put": without_secrets(object.clone()), "expected": expected}),
         Change::Remove { key, expected } => json!({"remove": key, "expected": expected}),

@@ -1,8 +1,8 @@
 //! Election timing and voting rules. openraft has fixed timeouts, so its lease is configured for the most distant
 //! managers, and these rules end it earlier according to the latency measured by [`AdaptiveTimeouts`].
 
+use super::adaptive_timeouts::AdaptiveTimeouts;
 use super::network::Network;
-use super::pace::AdaptiveTimeouts;
 use super::types::{Member, TypeConfig, Vote};
 use super::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, Replicator};
 use futures_util::future::BoxFuture;
@@ -34,17 +34,17 @@ impl ElectionTimer {
 
     /// Returns when the election timeout expires: not before the leader's lease has ended, nor while votes may be in
     /// flight.
-    fn ends(&self, pace: &AdaptiveTimeouts) -> Instant {
+    fn expires_at(&self, pace: &AdaptiveTimeouts) -> Instant {
         let span = ELECTION_TIMEOUT_MAX.saturating_sub(ELECTION_TIMEOUT_MIN);
-        let timeout = pace.stretch(ELECTION_TIMEOUT_MIN + span.mul_f64(self.dice));
+        let timeout = pace.scale_timeout(ELECTION_TIMEOUT_MIN + span.mul_f64(self.dice));
         let after_vote = self.voted + 2 * pace.round_trip() + timeout;
-        self.heard.map_or(after_vote, |heard| after_vote.max(heard + lease(pace) + timeout))
+        self.heard.map_or(after_vote, |heard| after_vote.max(heard + leader_lease(pace) + timeout))
     }
 }
 
 /// Returns the leader's lease: how long after hearing from it no other candidate gets a vote.
-fn lease(pace: &AdaptiveTimeouts) -> Duration {
-    pace.stretch(ELECTION_TIMEOUT_MAX)
+fn leader_lease(pace: &AdaptiveTimeouts) -> Duration {
+    pace.scale_timeout(ELECTION_TIMEOUT_MAX)
 }
 
 /// A round of Raft pre-votes. They are not binding, so a candidate that cannot win does not disrupt the leader.
@@ -63,7 +63,7 @@ struct PreVoteRound {
 impl PreVoteRound {
     /// Sends a pre-vote request to each voter that has none pending. Late responses still count, since on a busy host
     /// all are late.
-    fn ask<'a>(
+    fn send_pre_votes<'a>(
         &mut self,
         network: &Network,
         others: impl Iterator<Item = (&'a u64, &'a Member)>,
@@ -82,7 +82,7 @@ impl PreVoteRound {
         }
     }
 
-    fn note(&mut self, (member, answer): (u64, Option<VoteResponse<TypeConfig>>)) {
+    fn record_response(&mut self, (member, answer): (u64, Option<VoteResponse<TypeConfig>>)) {
         self.pending.remove(&member);
         let Some(answer) = answer else { return };
         self.term = self.term.max(answer.vote.leader_id.term);
@@ -101,7 +101,7 @@ impl PreVoteRound {
 impl Replicator {
     /// Whether an election is ruled out, because this manager is the leader or the leader's lease has not ended.
     fn has_leader(&self) -> bool {
-        self.is_leader() || self.contact.last().is_some_and(|at| at.elapsed() < lease(self.network.pace()))
+        self.is_leader() || self.contact.last().is_some_and(|at| at.elapsed() < leader_lease(self.network.pace()))
     }
 
     /// Responds to a pre-vote request with how this manager would vote.
@@ -119,7 +119,7 @@ impl Replicator {
 
     async fn log_end(&self) -> Result<(Vote, Option<super::types::LogId>, u64), Error> {
         let end = self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
-        let (vote, last_log_id) = end.await.map_err(|_| stopped())?;
+        let (vote, last_log_id) = end.await.map_err(|_| raft_stopped_error())?;
         Ok((vote, last_log_id, vote.leader_id.term))
     }
 
@@ -145,29 +145,29 @@ impl Replicator {
                 canvass.granted.clear();
             }
             silence.heard = heard;
-            let mut ends = silence.ends(self.network.pace());
+            let mut ends = silence.expires_at(self.network.pace());
             if may_stand && ends <= Instant::now() {
                 let (_, last_log_id, term) = self.log_end().await?;
                 let term = canvass.term.max(term) + 1;
                 let request = VoteRequest::new(Vote::new(term, self.raft_id()), last_log_id);
                 let is_other_voter =
                     |id: &u64| *id != self.raft_id() && voters.iter().any(|voters| voters.contains(id));
-                canvass.ask(&self.network, members.nodes().filter(|(id, _)| is_other_voter(id)), &request);
+                canvass.send_pre_votes(&self.network, members.nodes().filter(|(id, _)| is_other_voter(id)), &request);
                 silence = ElectionTimer { heard, ..ElectionTimer::begin() };
-                ends = silence.ends(self.network.pace());
+                ends = silence.expires_at(self.network.pace());
                 if canvass.is_won(self.raft_id(), voters) {
                     canvass.granted.clear();
-                    self.raft.trigger().elect(false).await.map_err(|_| stopped())?;
+                    self.raft.trigger().elect(false).await.map_err(|_| raft_stopped_error())?;
                 }
             }
             tokio::select! {
-                changed = metrics.changed() => changed.map_err(|_| stopped())?,
+                changed = metrics.changed() => changed.map_err(|_| raft_stopped_error())?,
                 () = tokio::time::sleep_until(ends), if may_stand => {}
                 Some(answer) = canvass.asked.next(), if may_stand => {
-                    canvass.note(answer);
+                    canvass.record_response(answer);
                     if canvass.is_won(self.raft_id(), voters) {
                         canvass.granted.clear();
-                        self.raft.trigger().elect(false).await.map_err(|_| stopped())?;
+                        self.raft.trigger().elect(false).await.map_err(|_| raft_stopped_error())?;
                     }
                 }
             }
@@ -175,7 +175,7 @@ impl Replicator {
     }
 }
 
-fn stopped() -> Error {
+fn raft_stopped_error() -> Error {
     Error::internal("Raft has stopped")
 }
 
@@ -188,7 +188,7 @@ mod tests {
         let begin = Instant::now();
         let after = |heard: Option<u64>, voted: u64, dice: f64, pace: &AdaptiveTimeouts| {
             let at = |ms| begin + Duration::from_millis(ms);
-            (ElectionTimer { heard: heard.map(at), voted: at(voted), dice }.ends(pace) - begin).as_millis()
+            (ElectionTimer { heard: heard.map(at), voted: at(voted), dice }.expires_at(pace) - begin).as_millis()
         };
         let near = AdaptiveTimeouts::default();
         assert_eq!(after(None, 0, 0.0, &near), 100);

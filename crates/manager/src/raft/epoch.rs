@@ -1,7 +1,7 @@
 //! The Raft epoch, which identifies an incarnation of the swarm's Raft cluster. `--force-new-cluster` starts a new
 //! epoch, so that managers of the old one, which may still have a quorum among themselves, are ignored.
 
-use super::member_id::damaged;
+use super::member_id::corrupt_file_error;
 use skep_os::AtomicFile;
 use std::fs;
 use std::io;
@@ -26,7 +26,7 @@ impl Epoch {
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join("epoch");
         let value = match fs::read_to_string(&path) {
-            Ok(text) => text.trim().parse().map_err(|_| damaged(&path))?,
+            Ok(text) => text.trim().parse().map_err(|_| corrupt_file_error(&path))?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => NONE,
             Err(e) => return Err(e),
         };

@@ -2,12 +2,12 @@
 //! Operates on the files of a stopped manager.
 
 use super::epoch::Epoch;
-use super::machine::Machine;
 use super::member_id::own_raft_id;
-use super::retired;
-use super::seal::Seal;
+use super::retirement;
+use super::seal::RecordCipher;
 use super::seed::first_index_of_new_epoch;
 use super::snapshot::SnapshotFile;
+use super::state_machine::StateMachine;
 use super::types::{LogId, Member, Membership, Vote};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, RaftSnapshotBuilder};
@@ -20,16 +20,16 @@ use std::path::Path;
 ///
 /// All log entries are applied, not only those known to be committed, since the lost leader may have acknowledged the
 /// last ones.
-pub(super) async fn reset_to_single_member(dir: &Path, seal: Seal, own: Member) -> io::Result<()> {
+pub(super) async fn reset_to_single_member(dir: &Path, seal: RecordCipher, own: Member) -> io::Result<()> {
     let raft_id = own_raft_id(dir, 0)?;
     // A new epoch, so that messages from the old swarm are rejected from now on.
     Epoch::open(dir)?.set(rand::random::<u64>().max(super::epoch::FIRST + 1))?;
-    let mut log = retired::open_log(dir, seal.clone())?;
+    let mut log = retirement::open_log(dir, seal.clone())?;
     let mut closed = log.closed();
-    let (mut machine, _) = Machine::open(SnapshotFile::new(dir, seal))?;
+    let (mut machine, _) = StateMachine::open(SnapshotFile::new(dir, seal))?;
     let (applied, _) = machine.applied_state().await?;
     let mut rest = Vec::new();
-    log.each_from(applied.map_or(0, |id| id.index + 1), |entry| rest.push(Ok((entry, None)))).await?;
+    log.for_each_entry_from(applied.map_or(0, |id| id.index + 1), |entry| rest.push(Ok((entry, None)))).await?;
     machine.apply(tokio_stream::iter(rest)).await?;
     let (applied, _) = machine.applied_state().await?;
     let Some(last) = applied else {

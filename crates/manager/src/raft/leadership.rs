@@ -6,7 +6,7 @@ use super::types::Member;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ServerState};
 use skep_model::Error;
-use skep_recurring::Recurring;
+use skep_recurring::LogLimiter;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -62,14 +62,14 @@ impl ElectedAt {
     }
 
     /// Whether this manager became leader less than `age` ago.
-    pub(crate) fn lately(&self, age: Duration) -> bool {
+    pub(crate) fn is_within(&self, age: Duration) -> bool {
         let won_at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         won_at.is_some_and(|at| at.elapsed() < age)
     }
 }
 
 /// The leader according to Raft, after applying the silence timeout.
-enum Claim {
+enum LeaderClaim {
     /// This manager is the leader. `alone` means that it is the only member.
     Us {
         alone: bool,
@@ -114,29 +114,29 @@ impl Replicator {
 
     async fn follow_leadership(&self, stop: &CancellationToken) -> Result<(), Error> {
         let mut metrics = self.raft.server_metrics();
-        let troubles = Recurring::default();
+        let troubles = LogLimiter::default();
         loop {
             metrics.borrow_and_update();
             let claim = self.claim();
-            let alone = matches!(claim, Claim::Us { alone: true });
+            let alone = matches!(claim, LeaderClaim::Us { alone: true });
             self.raft.runtime_config().tick(!alone);
             let settled = match claim {
-                Claim::Us { .. } if self.is_leader() => alone,
-                Claim::Us { .. } => {
+                LeaderClaim::Us { .. } if self.is_leader() => alone,
+                LeaderClaim::Us { .. } => {
                     let applied = self.catch_up().await;
                     if let Err(error) = &applied
                         && troubles.failed(error, std::time::Instant::now()).is_some()
                     {
                         tracing::info!(%error, "a new leader does not have everything yet");
                     }
-                    self.publish(applied.map_or_else(|_| nobody(), |()| Leadership::Us));
+                    self.publish(applied.map_or_else(|_| no_leader(), |()| Leadership::Us));
                     alone && self.is_leader()
                 }
-                Claim::Other(member) => {
+                LeaderClaim::Other(member) => {
                     self.publish(Leadership::Other(member));
                     false
                 }
-                Claim::Nobody { since } => {
+                LeaderClaim::Nobody { since } => {
                     self.publish(Leadership::Nobody { since });
                     false
                 }
@@ -149,7 +149,7 @@ impl Replicator {
         }
     }
 
-    fn claim(&self) -> Claim {
+    fn claim(&self) -> LeaderClaim {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
@@ -158,31 +158,31 @@ impl Replicator {
             let leader = metrics.current_leader.filter(|leader| *leader != self.raft_id());
             let leader = leader.and_then(|leader| membership.get_node(&leader));
             return match leader {
-                Some(leader) if self.heard_leader_recently() => Claim::Other(leader.clone()),
-                Some(_) | None => Claim::Nobody { since: Instant::now() },
+                Some(leader) if self.heard_leader_recently() => LeaderClaim::Other(leader.clone()),
+                Some(_) | None => LeaderClaim::Nobody { since: Instant::now() },
             };
         }
         let membership = metrics.membership_config.membership();
         if membership.nodes().all(|(id, _)| *id == self.raft_id()) {
             // Reset the timer, so that the first member to join has time to respond.
             self.won.forget();
-            return Claim::Us { alone: true };
+            return LeaderClaim::Us { alone: true };
         }
         let won_since = self.won.since().elapsed();
         let acked = metrics.last_quorum_acked.map_or(Duration::MAX, |at| at.elapsed());
         let silence = acked.min(won_since);
-        let silence_max = self.network.pace().stretch(SILENCE_MAX);
+        let silence_max = self.network.pace().scale_timeout(SILENCE_MAX);
         if silence < silence_max {
-            return Claim::Us { alone: false };
+            return LeaderClaim::Us { alone: false };
         }
         // Backdate by the detection time, so that a leader without quorum rejects writes soon.
         let now = Instant::now();
-        Claim::Nobody { since: now.checked_sub(silence_max).unwrap_or(now) }
+        LeaderClaim::Nobody { since: now.checked_sub(silence_max).unwrap_or(now) }
     }
 
     /// Whether a leader was heard from recently enough to be presumed alive.
     pub(super) fn heard_leader_recently(&self) -> bool {
-        self.contact.last().is_some_and(|at| at.elapsed() < self.network.pace().stretch(SILENCE_MAX))
+        self.contact.last().is_some_and(|at| at.elapsed() < self.network.pace().scale_timeout(SILENCE_MAX))
     }
 
     fn publish(&self, leadership: Leadership) {
@@ -203,7 +203,7 @@ impl Replicator {
     /// Waits until everything committed before now is applied here. Fails when not the leader.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let read = self.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
-        match tokio::time::timeout(self.network.pace().stretch(CATCH_UP_TIMEOUT), read).await {
+        match tokio::time::timeout(self.network.pace().scale_timeout(CATCH_UP_TIMEOUT), read).await {
             Ok(read) => read.map(|_| ()).map_err(|e| Error::unavailable(e.to_string())),
             Err(_) => Err(Error::unavailable("no majority answers")),
         }
@@ -211,7 +211,7 @@ impl Replicator {
 
     /// Returns the reachable members, including this one: on the leader from heartbeats, and without a leader from vote
     /// requests. Returns `None` on a follower, since the leader knows better.
-    pub(crate) fn reachable_here(&self) -> Option<BTreeSet<u64>> {
+    pub(crate) fn reachable_members(&self) -> Option<BTreeSet<u64>> {
         let leadership = self.leadership.borrow().clone();
         match leadership {
             Leadership::Us => Some(self.reachable()),
@@ -225,6 +225,6 @@ impl Replicator {
     }
 }
 
-pub(super) fn nobody() -> Leadership {
+pub(super) fn no_leader() -> Leadership {
     Leadership::Nobody { since: Instant::now() }
 }

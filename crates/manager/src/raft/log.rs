@@ -5,7 +5,7 @@
 //!
 //! The first chunk of an entry is written last and removed first, so an entry torn by a crash lacks its first chunk.
 
-use super::seal::Seal;
+use super::seal::RecordCipher;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::blocking::blocking;
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -58,19 +58,19 @@ pub(crate) struct LogStore {
 struct Inner {
     /// Chunks of the encrypted entries, keyed by big-endian index and chunk number.
     records: Records,
-    seal: Seal,
-    recent: Mutex<Recent>,
+    seal: RecordCipher,
+    recent: Mutex<EntryCache>,
 }
 
 #[derive(Default)]
-struct Recent {
+struct EntryCache {
     entries: BTreeMap<u64, (Entry, usize)>,
     bytes: usize,
 }
 
 impl LogStore {
     /// Opens or creates the log in the directory `path`.
-    pub(crate) fn open(path: &Path, seal: Seal) -> Result<Self, OpenError> {
+    pub(crate) fn open(path: &Path, seal: RecordCipher) -> Result<Self, OpenError> {
         let settings = Settings {
             tables: &["entries", "meta"],
             cache_bytes: SLED_CACHE_BYTES,
@@ -87,18 +87,18 @@ impl LogStore {
 
     /// Calls `show` with the index of every unpurged entry on disk, and the entry or its read error. Stops at the first
     /// error that `show` returns.
-    pub(crate) async fn each<E>(
+    pub(crate) async fn for_each_entry<E>(
         &self,
         mut show: impl FnMut(u64, io::Result<Entry>) -> Result<(), E>,
     ) -> io::Result<Result<(), E>> {
         // Skip purged entries, which may be partly deleted.
         let mut next = self.inner.get_meta::<LogId>(PURGED).await?.map_or(0, |id| id.index.saturating_add(1));
         loop {
-            let records = self.inner.on_disk(next, u64::MAX, BATCH_BYTES_MAX).await?;
+            let records = self.inner.read_encrypted(next, u64::MAX, BATCH_BYTES_MAX).await?;
             let Some((last, _)) = records.last() else { return Ok(Ok(())) };
             next = last.saturating_add(1);
             for (index, record) in &records {
-                if let Err(error) = show(*index, entry_of(&self.inner.seal, *index, record)) {
+                if let Err(error) = show(*index, decrypt_entry(&self.inner.seal, *index, record)) {
                     return Ok(Err(error));
                 }
             }
@@ -106,7 +106,7 @@ impl LogStore {
     }
 
     /// Calls `show` with each entry from `start` on, stopping at the first that is missing or unreadable.
-    pub(crate) async fn each_from(&self, start: u64, mut show: impl FnMut(Entry)) -> io::Result<()> {
+    pub(crate) async fn for_each_entry_from(&self, start: u64, mut show: impl FnMut(Entry)) -> io::Result<()> {
         let mut next = start;
         loop {
             let entries = match self.inner.read(next, u64::MAX, BATCH_BYTES_MAX).await {
@@ -137,7 +137,7 @@ impl LogStore {
         let purged = self.inner.get_meta::<LogId>(PURGED).await?;
         let first = self.inner.records.read(move |view| first_index(view, purged)).await?;
         let mut newest = purged;
-        self.each_from(first, |entry| newest = Some(entry.log_id)).await?;
+        self.for_each_entry_from(first, |entry| newest = Some(entry.log_id)).await?;
         let on_disk = self.inner.records.read(last_index).await?;
         let appended = self.inner.get_meta::<LogId>(LAST).await?;
         let has_vote = self.inner.get_meta::<Vote>(VOTE).await?.is_some();
@@ -155,7 +155,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let (start, end) = half_open(&range);
+        let (start, end) = to_half_open_range(&range);
         self.inner.read(start, end, usize::MAX).await
     }
 
@@ -212,12 +212,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        entries.iter().for_each(|entry| self.inner.recent().insert(entry.clone()));
+        entries.iter().for_each(|entry| self.inner.entry_cache().insert(entry.clone()));
         let seal = self.inner.seal.clone();
         // Encrypt inside the closure, off this task: a large entry takes long, and Raft must keep sending heartbeats.
         let plan = move |view: &View<'_>| {
-            let mut changes = changes_of(&seal, &entries)?;
-            let old = purged_chunks(view, &seal, 2 * changes.len() + PURGED_CHUNKS_A_WRITE)?;
+            let mut changes = append_changes(&seal, &entries)?;
+            let old = remove_purged_chunks(view, &seal, 2 * changes.len() + PURGED_CHUNKS_A_WRITE)?;
             changes.extend(old);
             Ok(changes)
         };
@@ -232,17 +232,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         let first = last_log_id.map_or(0, |id| id.index.saturating_add(1));
-        self.inner.recent().remove(first, u64::MAX);
+        self.inner.entry_cache().remove(first, u64::MAX);
         let last = match last_log_id {
             Some(last) => self.inner.meta(LAST, &last)?,
             None => Change::Remove { table: META, key: LAST.into() },
         };
-        self.inner.records.write(move |view| Ok([vec![last], chunks_from(view, first)?].concat())).await
+        self.inner.records.write(move |view| Ok([vec![last], remove_chunks_from(view, first)?].concat())).await
     }
 
     /// Records the purge point, which hides the entries. Their chunks are deleted by later writes.
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        self.inner.recent().remove(0, log_id.index.saturating_add(1));
+        self.inner.entry_cache().remove(0, log_id.index.saturating_add(1));
         let change = self.inner.meta(PURGED, &log_id)?;
         self.inner.records.submit(move |_| Ok(vec![change]), None).await;
         Ok(())
@@ -252,25 +252,25 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 impl Inner {
     /// Reads a range of entries, limited to about `bytes_max` but including at least one if any exists.
     async fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        if let Some(entries) = self.recent().get(start, end, bytes_max) {
+        if let Some(entries) = self.entry_cache().get(start, end, bytes_max) {
             return Ok(entries);
         }
         let purged = self.get_meta::<LogId>(PURGED).await?.map_or(0, |id| id.index.saturating_add(1));
-        let records = self.on_disk(start.max(purged), end, bytes_max).await?;
+        let records = self.read_encrypted(start.max(purged), end, bytes_max).await?;
         let is_large = records.iter().map(|(_, record)| record.len()).sum::<usize>() > INLINE_BYTES_MAX;
         let seal = self.seal.clone();
-        let decode = move || records.iter().map(|(index, record)| entry_of(&seal, *index, record)).collect();
+        let decode = move || records.iter().map(|(index, record)| decrypt_entry(&seal, *index, record)).collect();
         if is_large { blocking(decode).await.map_err(io::Error::other)? } else { decode() }
     }
 
     /// Reads a range of encrypted entries with their indices, limited like `read`.
-    async fn on_disk(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<(u64, Vec<u8>)>> {
+    async fn read_encrypted(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<(u64, Vec<u8>)>> {
         let look = move |view: &View<'_>| {
             let mut records: Vec<(u64, Vec<u8>)> = Vec::new();
             let mut bytes = 0;
             for item in view.range(ENTRIES, &chunk_key(start, 0), &chunk_key(end.max(start), 0))? {
                 let (key, chunk) = item?;
-                let index = index_of(&key)?;
+                let index = index_from_key(&key)?;
                 match records.last_mut() {
                     Some((current, record)) if *current == index => record.extend_from_slice(&chunk),
                     Some(_) if bytes >= bytes_max => break,
@@ -285,25 +285,25 @@ impl Inner {
 
     async fn get_meta<T: DeserializeOwned + Send + 'static>(&self, key: &'static [u8]) -> io::Result<Option<T>> {
         let seal = self.seal.clone();
-        self.records.read(move |view| meta_of(view, &seal, key)).await
+        self.records.read(move |view| read_meta(view, &seal, key)).await
     }
 
     fn meta<T: Serialize>(&self, key: &[u8], value: &T) -> io::Result<Change> {
-        sealed_meta(&self.seal, key, value)
+        encrypt_meta(&self.seal, key, value)
     }
 
-    fn recent(&self) -> MutexGuard<'_, Recent> {
+    fn entry_cache(&self) -> MutexGuard<'_, EntryCache> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn entry_of(seal: &Seal, index: u64, record: &[u8]) -> io::Result<Entry> {
+fn decrypt_entry(seal: &RecordCipher, index: u64, record: &[u8]) -> io::Result<Entry> {
     let bytes = seal.open(&index.to_be_bytes(), record)?;
     skep_proto::codec::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
 /// Builds the changes that store new entries as chunks and record the last entry's id.
-fn changes_of(seal: &Seal, entries: &[Entry]) -> io::Result<Vec<Change>> {
+fn append_changes(seal: &RecordCipher, entries: &[Entry]) -> io::Result<Vec<Change>> {
     let mut changes = Vec::new();
     for entry in entries {
         let index = entry.log_id.index;
@@ -314,16 +314,16 @@ fn changes_of(seal: &Seal, entries: &[Entry]) -> io::Result<Vec<Change>> {
         }
         changes[first..].reverse();
     }
-    changes.extend(entries.last().map(|entry| sealed_meta(seal, LAST, &entry.log_id)).transpose()?);
+    changes.extend(entries.last().map(|entry| encrypt_meta(seal, LAST, &entry.log_id)).transpose()?);
     Ok(changes)
 }
 
-fn sealed_meta<T: Serialize>(seal: &Seal, key: &[u8], value: &T) -> io::Result<Change> {
+fn encrypt_meta<T: Serialize>(seal: &RecordCipher, key: &[u8], value: &T) -> io::Result<Change> {
     let value = seal.seal(key, &skep_proto::codec::encode(value))?;
     Ok(Change::Put { table: META, key: key.to_vec(), value })
 }
 
-fn meta_of<T: DeserializeOwned>(view: &View<'_>, seal: &Seal, key: &[u8]) -> io::Result<Option<T>> {
+fn read_meta<T: DeserializeOwned>(view: &View<'_>, seal: &RecordCipher, key: &[u8]) -> io::Result<Option<T>> {
     let Some(record) = view.get(META, key)? else { return Ok(None) };
     let bytes = seal.open(key, &record)?;
     let value = skep_proto::codec::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
@@ -336,12 +336,12 @@ fn first_index(view: &View<'_>, purged: Option<LogId>) -> io::Result<u64> {
         return Ok(purged.index.saturating_add(1));
     }
     let first = view.range(ENTRIES, &[], &chunk_key(2, 0))?.next().transpose()?;
-    first.map_or(Ok(0), |(key, _)| index_of(&key))
+    first.map_or(Ok(0), |(key, _)| index_from_key(&key))
 }
 
 fn last_index(view: &View<'_>) -> io::Result<Option<u64>> {
     let last = view.range(ENTRIES, &[], &chunk_key(u64::MAX, 0))?.next_back().transpose()?;
-    last.map(|(key, _)| index_of(&key)).transpose()
+    last.map(|(key, _)| index_from_key(&key)).transpose()
 }
 
 /// Removes the chunks of torn entries at the end of the log, which lack their first chunk.
@@ -349,7 +349,7 @@ fn remove_torn_entries(view: &View<'_>) -> io::Result<Vec<Change>> {
     let mut end = chunk_key(u64::MAX, 0);
     let mut changes = Vec::new();
     while let Some((key, _)) = view.range(ENTRIES, &[], &end)?.next_back().transpose()? {
-        let index = index_of(&key)?;
+        let index = index_from_key(&key)?;
         let first = chunk_key(index, 0);
         if view.get(ENTRIES, &first)?.is_some() {
             break;
@@ -363,29 +363,29 @@ fn remove_torn_entries(view: &View<'_>) -> io::Result<Vec<Change>> {
 }
 
 /// Removes the entries from `first` on, the newest first, so that the log never has a hole.
-fn chunks_from(view: &View<'_>, first: u64) -> io::Result<Vec<Change>> {
+fn remove_chunks_from(view: &View<'_>, first: u64) -> io::Result<Vec<Change>> {
     let mut entries: BTreeMap<u64, Vec<Change>> = BTreeMap::new();
     for item in view.range(ENTRIES, &chunk_key(first, 0), &chunk_key(u64::MAX, 0))? {
         let (key, _) = item?;
-        entries.entry(index_of(&key)?).or_default().push(Change::Remove { table: ENTRIES, key });
+        entries.entry(index_from_key(&key)?).or_default().push(Change::Remove { table: ENTRIES, key });
     }
     Ok(entries.into_values().rev().flatten().collect())
 }
 
 /// Removes up to `count` chunks of purged entries.
-fn purged_chunks(view: &View<'_>, seal: &Seal, count: usize) -> io::Result<Vec<Change>> {
-    let Some(purged) = meta_of::<LogId>(view, seal, PURGED)? else { return Ok(Vec::new()) };
+fn remove_purged_chunks(view: &View<'_>, seal: &RecordCipher, count: usize) -> io::Result<Vec<Change>> {
+    let Some(purged) = read_meta::<LogId>(view, seal, PURGED)? else { return Ok(Vec::new()) };
     let old = view.range(ENTRIES, &[], &chunk_key(purged.index.saturating_add(1), 0))?.take(count);
     old.map(|item| Ok(Change::Remove { table: ENTRIES, key: item?.0 })).collect()
 }
 
 /// Estimates the encoded size of entries.
-pub(super) fn weight_of(entries: &[Entry]) -> usize {
-    entries.iter().map(weight).sum()
+pub(super) fn estimate_entries_size(entries: &[Entry]) -> usize {
+    entries.iter().map(estimate_entry_size).sum()
 }
 
 /// Estimates an entry's encoded size without the cost of encoding it.
-fn weight(entry: &Entry) -> usize {
+fn estimate_entry_size(entry: &Entry) -> usize {
     let EntryPayload::Normal(proposal) = &entry.payload else { return WRITE_BYTES };
     let contents = proposal.0.writes.iter().map(|write| match write {
         Write::Put { object: Object::Secret(secret), .. } => secret.spec.data.len(),
@@ -395,9 +395,9 @@ fn weight(entry: &Entry) -> usize {
     proposal.0.id.len() + contents.map(|bytes| bytes + WRITE_BYTES).sum::<usize>()
 }
 
-impl Recent {
+impl EntryCache {
     fn insert(&mut self, entry: Entry) {
-        let bytes = weight(&entry);
+        let bytes = estimate_entry_size(&entry);
         self.bytes += bytes;
         if let Some((_, replaced)) = self.entries.insert(entry.log_id.index, (entry, bytes)) {
             self.bytes -= replaced;
@@ -437,7 +437,7 @@ impl Recent {
     }
 }
 
-fn half_open<RB: RangeBounds<u64>>(range: &RB) -> (u64, u64) {
+fn to_half_open_range<RB: RangeBounds<u64>>(range: &RB) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(index) => *index,
         Bound::Excluded(index) => index.saturating_add(1),
@@ -455,7 +455,7 @@ fn chunk_key(index: u64, number: u32) -> Vec<u8> {
     [index.to_be_bytes().as_slice(), &number.to_be_bytes()].concat()
 }
 
-fn index_of(key: &[u8]) -> io::Result<u64> {
+fn index_from_key(key: &[u8]) -> io::Result<u64> {
     let bytes =
         key.first_chunk::<8>().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "malformed log key"))?;
     Ok(u64::from_be_bytes(*bytes))

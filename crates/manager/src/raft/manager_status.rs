@@ -5,7 +5,7 @@ use skep_cluster::Store;
 use skep_cluster::command::{Object, Write};
 use skep_model::node::{ManagerStatus, Node, Role};
 use skep_model::stored::Unknown;
-use skep_recurring::Recurring;
+use skep_recurring::LogLimiter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,9 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Brings the managers' status up to date before a decision that depends on it. The leader records it; a follower waits
 /// until the leader has recorded the current voters.
-pub(crate) async fn refresh(replicator: &Replicator) {
+pub(crate) async fn refresh_manager_status(replicator: &Replicator) {
     if replicator.is_leader() {
-        return record(replicator, &replicator.members(), &Recurring::default()).await;
+        return record_manager_status(replicator, &replicator.members(), &LogLimiter::default()).await;
     }
     let mut version = replicator.store().version();
     let recorded = async {
@@ -44,9 +44,9 @@ fn votes_are_recorded(store: &Store, members: &Members) -> bool {
 }
 
 /// Writes the members' status to their node objects. Runs on the leader.
-pub(crate) async fn record(replicator: &Replicator, members: &Members, troubles: &Recurring) {
+pub(crate) async fn record_manager_status(replicator: &Replicator, members: &Members, troubles: &LogLimiter) {
     let reachable = replicator.reachable();
-    let recorded = edit(replicator, |store, _, _| Ok(((), outdated(store, members, &reachable))));
+    let recorded = edit(replicator, |store, _, _| Ok(((), status_corrections(store, members, &reachable))));
     if let Err(error) = recorded.await
         && troubles.failed(&error, std::time::Instant::now()).is_some()
     {
@@ -55,7 +55,7 @@ pub(crate) async fn record(replicator: &Replicator, members: &Members, troubles:
 }
 
 /// Returns the writes that correct outdated manager statuses.
-fn outdated(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<Write> {
+fn status_corrections(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<Write> {
     let status_of = |node: &Node| {
         let (id, member) = members.all().find(|(_, member)| member.node_id == node.id)?;
         Some(ManagerStatus {

@@ -18,9 +18,11 @@ pub(super) const MEMBER_ID_FILE: &str = "member-id";
 pub(super) fn own_raft_id(dir: &Path, new_id: u64) -> io::Result<u64> {
     let path = dir.join(MEMBER_ID_FILE);
     match fs::read_to_string(&path) {
-        Ok(text) => text.trim().parse().map_err(|_| damaged(&path)),
+        Ok(text) => text.trim().parse().map_err(|_| corrupt_file_error(&path)),
         // A joined member must never take a new id, which could be another member's.
-        Err(e) if e.kind() == io::ErrorKind::NotFound && dir.join(JOINED_FILE).exists() => Err(damaged(&path)),
+        Err(e) if e.kind() == io::ErrorKind::NotFound && dir.join(JOINED_FILE).exists() => {
+            Err(corrupt_file_error(&path))
+        }
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
             AtomicFile::new(&path).write(new_id.to_string().as_bytes())?;
             Ok(new_id)
@@ -30,7 +32,7 @@ pub(super) fn own_raft_id(dir: &Path, new_id: u64) -> io::Result<u64> {
 }
 
 /// Builds the error for a corrupt, irreplaceable file in the Raft directory.
-pub(super) fn damaged(path: &Path) -> io::Error {
+pub(super) fn corrupt_file_error(path: &Path) -> io::Error {
     let way_out = "put it back from a backup, or make this node leave (\"skep swarm leave --force\") and join again";
     io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged: {way_out}", path.display()))
 }

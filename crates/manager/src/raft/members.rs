@@ -5,7 +5,7 @@ use super::network::{ANY_MEMBER, response_from};
 use super::types::{Member, Members, TypeConfig};
 use super::{Error, Leadership, Replicator, edit};
 use crate::grpc_status::status_of;
-use crate::node_name::name_of;
+use crate::node_name::node_name_by_id;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
@@ -46,9 +46,10 @@ pub(crate) struct Join {
 }
 
 /// Raft's response to a membership change.
-type Changed = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+type MembershipChangeResult =
+    Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
-pub(crate) enum NotAdmitted {
+pub(crate) enum MembershipError {
     NotLeader(Option<Member>),
     Refused(Status),
 }
@@ -74,12 +75,12 @@ impl Replicator {
     }
 
     /// Updates the addresses used for calls to the members.
-    pub(crate) fn follow_addresses(&self, members: &Members) {
+    pub(crate) fn update_member_addresses(&self, members: &Members) {
         self.network.follow(members);
     }
 
     /// Waits until the membership differs from `seen`. Fails if Raft has stopped.
-    pub(crate) async fn members_change(&self, seen: &Members) -> Result<(), Error> {
+    pub(crate) async fn wait_for_members_change(&self, seen: &Members) -> Result<(), Error> {
         let mut metrics = self.raft.server_metrics();
         loop {
             metrics.borrow_and_update();
@@ -93,9 +94,9 @@ impl Replicator {
     /// Returns the members that responded to this leader recently, including itself. A new leader also counts members
     /// it has not heard from yet.
     pub(crate) fn reachable(&self) -> BTreeSet<u64> {
-        let within = self.network.pace().stretch(REACHABLE_WITHIN);
-        let mut reachable = self.answered_within(within);
-        if self.won.lately(within) {
+        let within = self.network.pace().scale_timeout(REACHABLE_WITHIN);
+        let mut reachable = self.members_responding_within(within);
+        if self.won.is_within(within) {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let unheard = metrics.heartbeat.iter().flatten().filter(|(_, at)| at.is_none());
@@ -109,7 +110,7 @@ impl Replicator {
         self.network.heard_by()
     }
 
-    fn answered_within(&self, age: Duration) -> BTreeSet<u64> {
+    fn members_responding_within(&self, age: Duration) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let answered = metrics.heartbeat.iter().flatten();
@@ -121,7 +122,7 @@ impl Replicator {
     /// the retired member `former`.
     pub(crate) async fn join(&self, target: u64, address: &str, own: Member, former: Option<u64>) -> Result<(), Error> {
         let mut client = self.network.client(address)?;
-        let join = Join { replaces: former, ..self.own_change(own) };
+        let join = Join { replaces: former, ..self.own_membership_request(own) };
         let message = self.network.message(target, &join);
         let answer = with_progress_timeout(JOIN_TIMEOUT, || self.contact.last(), client.join(message)).await;
         let answer = answer.unwrap_or_else(|| Err(Status::deadline_exceeded("no answer in time")));
@@ -142,31 +143,31 @@ impl Replicator {
                 self.transfer_target().ok_or_else(|| Error::unavailable("no other manager can lead"))?;
             self.transfer_leadership(transfer_target).await?;
         }
-        let leader = self.other_leader().await.ok_or_else(|| Error::unavailable(super::NO_LEADER))?;
+        let leader = self.wait_for_other_leader().await.ok_or_else(|| Error::unavailable(super::NO_LEADER))?;
         let mut client = self.network.client(&leader.address)?;
         let target = self.raft_id_of(&leader);
-        let message = self.network.message(target, &self.own_change(own));
+        let message = self.network.message(target, &self.own_membership_request(own));
         let answer = tokio::time::timeout(CHANGE_TIMEOUT, client.leave(message)).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
         answer.and_then(|answer| response_from(target, answer)).map(drop).map_err(refused)
     }
 
-    pub(super) fn own_change(&self, own: Member) -> Join {
+    pub(super) fn own_membership_request(&self, own: Member) -> Join {
         Join { raft_id: self.raft_id(), member: own, forwarded: false, replaces: None, leaves: false }
     }
 
     /// Commits the leader's own new address to the membership.
     pub(crate) async fn set_own_address(&self, own: Member) -> Result<(), Error> {
-        let join = Join { forwarded: true, ..self.own_change(own) };
+        let join = Join { forwarded: true, ..self.own_membership_request(own) };
         match self.admit(&join).await {
-            Ok(()) | Err(NotAdmitted::NotLeader(_)) => Ok(()),
-            Err(NotAdmitted::Refused(status)) => Err(Error::unavailable(status.message())),
+            Ok(()) | Err(MembershipError::NotLeader(_)) => Ok(()),
+            Err(MembershipError::Refused(status)) => Err(Error::unavailable(status.message())),
         }
     }
 
     /// Picks the target of a leadership transfer: the reachable voter with the longest log that is not being demoted.
     pub(crate) fn transfer_target(&self) -> Option<u64> {
-        let reachable = self.answered_within(self.network.pace().stretch(TRANSFER_TARGET_SEEN_WITHIN));
+        let reachable = self.members_responding_within(self.network.pace().scale_timeout(TRANSFER_TARGET_SEEN_WITHIN));
         let store = self.store.snapshot();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -183,17 +184,17 @@ impl Replicator {
     /// Transfers leadership to the voter `heir`, and waits until another manager is the leader.
     pub(crate) async fn transfer_leadership(&self, transfer_target: u64) -> Result<(), Error> {
         if let Some((_, member)) = self.members().all().find(|(id, _)| **id == transfer_target) {
-            let transfer_target = name_of(&self.store.snapshot(), &member.node_id);
+            let transfer_target = node_name_by_id(&self.store.snapshot(), &member.node_id);
             tracing::info!(transfer_target, address = member.address, "handing leadership over");
         }
         let triggered = self.raft.trigger().transfer_leader(transfer_target).await;
         triggered.map_err(|e| Error::internal(format!("Raft has stopped: {e}")))?;
-        let taken = self.other_leader().await;
+        let taken = self.wait_for_other_leader().await;
         taken.map(drop).ok_or_else(|| Error::unavailable("nobody took leadership over"))
     }
 
     /// Briefly waits until another manager is the leader, and returns it.
-    async fn other_leader(&self) -> Option<Member> {
+    async fn wait_for_other_leader(&self) -> Option<Member> {
         let mut leadership = self.leadership();
         let other = async {
             let led = leadership.wait_for(|now| matches!(now, Leadership::Other(_))).await;
@@ -202,19 +203,19 @@ impl Replicator {
                 Ok(_) | Err(_) => None,
             }
         };
-        tokio::time::timeout(self.network.pace().stretch(LEADER_TRANSFER_TIMEOUT), other).await.ok().flatten()
+        tokio::time::timeout(self.network.pace().scale_timeout(LEADER_TRANSFER_TIMEOUT), other).await.ok().flatten()
     }
 
     /// Adds a node as a voter once it has caught up, or records its new address. Rejects nodes whose desired role in
     /// the store is not manager. Runs on the leader.
-    pub(crate) async fn admit(&self, join: &Join) -> Result<(), NotAdmitted> {
-        self.check_leads().await?;
+    pub(crate) async fn admit(&self, join: &Join) -> Result<(), MembershipError> {
+        self.check_is_leader().await?;
         let membership = self.raft.server_metrics().borrow_watched().membership_config.membership().clone();
         let mut others = membership.nodes().filter(|(id, _)| **id != join.raft_id);
         if let Some((former, _)) = others.find(|(_, member)| member.node_id == join.member.node_id) {
             if join.replaces != Some(*former) {
                 let status = Status::failed_precondition("the node is a member already, with other data");
-                return Err(NotAdmitted::Refused(status));
+                return Err(MembershipError::Refused(status));
             }
             self.remove_member(*former).await?;
         }
@@ -231,7 +232,7 @@ impl Replicator {
         }
         let admitted =
             edit(self, |store, _, _| Ok(((), decide::admit_manager(store, node_id, join.raft_id, address)?)));
-        admitted.await.map_err(|error| NotAdmitted::Refused(status_of(error)))?;
+        admitted.await.map_err(|error| MembershipError::Refused(status_of(error)))?;
         let known = membership.get_node(&join.raft_id);
         if known.is_some_and(|known| *known != join.member) {
             let nodes = BTreeMap::from([(join.raft_id, join.member.clone())]);
@@ -243,19 +244,19 @@ impl Replicator {
         self.add_learner(join).await?;
         self.wait_caught_up(join.raft_id).await?;
         self.change(ChangeMembers::AddVoterIds([join.raft_id].into()), true).await?;
-        let name = name_of(&self.store.snapshot(), &join.member.node_id);
+        let name = node_name_by_id(&self.store.snapshot(), &join.member.node_id);
         tracing::info!(manager = name, address = join.member.address, "a manager has joined");
         Ok(())
     }
 
-    async fn add_learner(&self, join: &Join) -> Result<(), NotAdmitted> {
+    async fn add_learner(&self, join: &Join) -> Result<(), MembershipError> {
         let _changing = self.changing.lock().await;
-        let added = self.while_leading(|| self.raft.add_learner(join.raft_id, join.member.clone(), false));
-        changed(tokio::time::timeout(CHANGE_TIMEOUT, added).await.map_err(|_| change_timed_out())?)
+        let added = self.retry_while_leader(|| self.raft.add_learner(join.raft_id, join.member.clone(), false));
+        map_change_result(tokio::time::timeout(CHANGE_TIMEOUT, added).await.map_err(|_| change_timeout_error())?)
     }
 
     /// Waits until a learner has all entries that are currently in the log.
-    async fn wait_caught_up(&self, learner: u64) -> Result<(), NotAdmitted> {
+    async fn wait_caught_up(&self, learner: u64) -> Result<(), MembershipError> {
         let goal = self.raft.metrics().borrow_watched().last_log_index;
         let progress = |m: &RaftMetrics<TypeConfig>| {
             let replication = m.replication.as_ref()?;
@@ -264,30 +265,30 @@ impl Replicator {
         };
         let waiting = self.raft.wait(None);
         let caught_up = waiting.metrics(|m| progress(m) != Some(false), "the learner has caught up");
-        let seen = with_progress_timeout(CATCH_UP_TIMEOUT, || self.network.moved(learner), caught_up).await;
+        let seen = with_progress_timeout(CATCH_UP_TIMEOUT, || self.network.last_chunk_ack(learner), caught_up).await;
         let seen = seen.and_then(Result::ok).ok_or_else(|| refused("the new manager did not catch up in time"))?;
-        progress(&seen).map(drop).ok_or(NotAdmitted::NotLeader(None))
+        progress(&seen).map(drop).ok_or(MembershipError::NotLeader(None))
     }
 
     /// Demotes a node at its own request and waits until it is removed from Raft. Runs on the leader.
-    pub(crate) async fn dismiss(&self, leave: &Join) -> Result<(), NotAdmitted> {
-        self.check_leads().await?;
-        super::manager_status::refresh(self).await;
+    pub(crate) async fn dismiss(&self, leave: &Join) -> Result<(), MembershipError> {
+        self.check_is_leader().await?;
+        super::manager_status::refresh_manager_status(self).await;
         let id = &leave.member.node_id;
         let demoted = edit(self, |store, _, _| {
             let Some(node) = store.node(id.as_str()) else { return Ok(((), Vec::new())) };
             let spec = NodeSpec { role: Role::Worker, ..node.spec.clone() };
             Ok(((), decide::update_node(store, id, node.meta.version, spec)?))
         });
-        demoted.await.map_err(|error| NotAdmitted::Refused(status_of(error)))?;
+        demoted.await.map_err(|error| MembershipError::Refused(status_of(error)))?;
         // The membership loop sees the demotion and removes the member.
         let waiting = self.raft.wait(Some(CHANGE_TIMEOUT));
         let is_gone = |m: &RaftMetrics<TypeConfig>| m.membership_config.membership().get_node(&leave.raft_id).is_none();
-        waiting.metrics(is_gone, "the manager is out").await.map(drop).map_err(|_| change_timed_out())
+        waiting.metrics(is_gone, "the manager is out").await.map(drop).map_err(|_| change_timeout_error())
     }
 
     /// Removes a voter or learner from Raft. Runs on the leader.
-    pub(crate) async fn remove_member(&self, id: u64) -> Result<(), NotAdmitted> {
+    pub(crate) async fn remove_member(&self, id: u64) -> Result<(), MembershipError> {
         let members = self.members();
         if members.voters.contains_key(&id) {
             self.change(ChangeMembers::RemoveVoters([id].into()), false).await?;
@@ -295,14 +296,14 @@ impl Replicator {
             self.change(ChangeMembers::RemoveNodes([id].into()), false).await?;
         }
         if let Some((_, member)) = members.all().find(|(other, _)| **other == id) {
-            let name = name_of(&self.store.snapshot(), &member.node_id);
+            let name = node_name_by_id(&self.store.snapshot(), &member.node_id);
             tracing::info!(manager = name, address = member.address, "a manager has left");
         }
         Ok(())
     }
 
     /// Completes a joint-consensus membership change that a previous leader left unfinished.
-    pub(crate) async fn finish_change(&self) -> Result<(), NotAdmitted> {
+    pub(crate) async fn finish_joint_consensus(&self) -> Result<(), MembershipError> {
         let half_way = self.raft.server_metrics().borrow_watched().membership_config.get_joint_config().len() > 1;
         if half_way && self.changing.try_lock().is_ok() {
             self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await?;
@@ -311,27 +312,30 @@ impl Replicator {
     }
 
     /// Fails unless this manager is the leader. During an election, briefly waits for the result.
-    async fn check_leads(&self) -> Result<(), NotAdmitted> {
+    async fn check_is_leader(&self) -> Result<(), MembershipError> {
         let mut leadership = self.leadership();
         let somebody = leadership.wait_for(|now| !matches!(now, Leadership::Nobody { .. }));
-        let timeout = self.network.pace().stretch(LEADER_TRANSFER_TIMEOUT);
+        let timeout = self.network.pace().scale_timeout(LEADER_TRANSFER_TIMEOUT);
         let _ = tokio::time::timeout(timeout, async { somebody.await.is_ok() }).await;
         match &*self.leadership.borrow() {
             Leadership::Us => Ok(()),
-            Leadership::Other(leader) => Err(NotAdmitted::NotLeader(Some(leader.clone()))),
-            Leadership::Nobody { .. } => Err(NotAdmitted::NotLeader(None)),
+            Leadership::Other(leader) => Err(MembershipError::NotLeader(Some(leader.clone()))),
+            Leadership::Nobody { .. } => Err(MembershipError::NotLeader(None)),
         }
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), NotAdmitted> {
+    async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), MembershipError> {
         let _changing = self.changing.lock().await;
-        let made = self.while_leading(|| self.raft.change_membership(change.clone(), retain));
-        changed(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| change_timed_out())?)
+        let made = self.retry_while_leader(|| self.raft.change_membership(change.clone(), retain));
+        map_change_result(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| change_timeout_error())?)
     }
 
     /// Retries `change` while Raft reports no leader although this manager leads. That happens when its lease expires
     /// before distant managers have responded to the next heartbeat.
-    async fn while_leading<F: Future<Output = Changed>>(&self, change: impl Fn() -> F) -> Changed {
+    async fn retry_while_leader<F: Future<Output = MembershipChangeResult>>(
+        &self,
+        change: impl Fn() -> F,
+    ) -> MembershipChangeResult {
         loop {
             match change().await {
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))
@@ -345,18 +349,20 @@ impl Replicator {
     }
 }
 
-fn change_timed_out() -> NotAdmitted {
+fn change_timeout_error() -> MembershipError {
     refused("the change of the managers was not committed in time")
 }
 
-fn changed(result: Changed) -> Result<(), NotAdmitted> {
+fn map_change_result(result: MembershipChangeResult) -> Result<(), MembershipError> {
     match result {
         Ok(_) => Ok(()),
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => Err(NotAdmitted::NotLeader(to.leader_node)),
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to))) => {
+            Err(MembershipError::NotLeader(to.leader_node))
+        }
         Err(e) => Err(refused(&e.to_string())),
     }
 }
 
-fn refused(reason: &str) -> NotAdmitted {
-    NotAdmitted::Refused(Status::unavailable(reason))
+fn refused(reason: &str) -> MembershipError {
+    MembershipError::Refused(Status::unavailable(reason))
 }

@@ -1,30 +1,30 @@
 //! Replication: opens the log, runs openraft, and is the only place that proposes.
 
+mod adaptive_timeouts;
 mod addresses;
 mod chunked;
-mod compact;
-mod compare;
+mod compaction;
+mod divergence;
 mod dump;
 mod edit;
 mod election;
 mod epoch;
 mod force_new_cluster;
 mod leadership;
-mod links;
 mod log;
-mod machine;
 pub(crate) mod manager_status;
+mod member_connections;
 pub(crate) mod member_id;
 mod members;
 mod network;
-mod pace;
-pub(crate) mod retired;
+pub(crate) mod retirement;
 mod runtime;
 mod seal;
 mod seed;
 mod service;
 mod snapshot;
 mod state;
+mod state_machine;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -33,14 +33,13 @@ use crate::ids::RandomIds;
 use crate::store_handle::StoreHandle;
 use epoch::Epoch;
 use futures_util::future::BoxFuture;
-use leadership::{ElectedAt, LeaderContact, nobody};
-use machine::{Machine, RaftHandle};
+use leadership::{ElectedAt, LeaderContact, no_leader};
 use network::{Network, raft_client, response_from};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, RaftLogReader, SnapshotPolicy};
-use seal::Seal;
+use seal::RecordCipher;
 use service::Proposed;
 use skep_cluster::command::{Command, Write};
 use skep_cluster::ids::IdSource;
@@ -51,6 +50,7 @@ use skep_model::id::NodeId;
 use skep_model::stored::Unknown;
 use skep_os::now;
 use snapshot::SnapshotFile;
+use state_machine::{RaftHandle, StateMachine};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ pub use dump::DumpSummary;
 pub(crate) use dump::dump;
 pub(crate) use edit::edit;
 pub(crate) use leadership::Leadership;
-pub(crate) use members::NotAdmitted;
+pub(crate) use members::MembershipError;
 pub(crate) use network::{ANY_MEMBER, RAFT_MESSAGE_BYTES_MAX};
 pub(crate) use service::RaftService;
 pub use state::RaftState;
@@ -71,13 +71,13 @@ pub(crate) use types::{Member, Members};
 
 /// Heartbeat and election timeouts for managers in one data centre, which give a new leader within a second. The
 /// longest timeout is also the leader's lease, during which no election starts; the wide range avoids split votes.
-/// [`pace`] scales them for distant managers.
+/// [`adaptive_timeouts`] scales them for distant managers.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(60);
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(350);
 /// Timeout for sending a whole snapshot.
 const SNAPSHOT_TIMEOUT_MS: u64 = 60_000;
-/// Disables openraft's own purging; [`compact`] does it according to the swarm's settings.
+/// Disables openraft's own purging; [`compaction`] does it according to the swarm's settings.
 const PURGE_NOTHING: u64 = u64::MAX;
 /// Maximum number of entries per message. The log reader limits their size.
 const APPEND_ENTRIES_MAX: u64 = 300;
@@ -145,22 +145,22 @@ impl Replicator {
     pub(crate) async fn open(dir: &Path, vault: &Vault, new_raft_id: u64, identity: Identity) -> Result<Self, Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot open the Raft log in {}: {e}", dir.display()));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
-        let seal = Seal::of(vault)?;
-        let mut log = retired::open_log(dir, seal.clone()).map_err(failed)?;
+        let seal = RecordCipher::of(vault)?;
+        let mut log = retirement::open_log(dir, seal.clone()).map_err(failed)?;
         // Fail early on a wrong data key, which would otherwise look like corruption.
         log.read_vote().await.map_err(failed)?;
         let log_closed = log.closed();
         let raft_id = member_id::own_raft_id(dir, new_raft_id).map_err(failed)?;
         let snapshot_file = SnapshotFile::new(dir, seal);
-        let machine = Machine::open(snapshot_file.clone());
-        let (mut machine, store) = machine.map_err(|error| retired::without_snapshot(dir, &error))?;
+        let machine = StateMachine::open(snapshot_file.clone());
+        let (mut machine, store) = machine.map_err(|error| retirement::unreadable_snapshot_error(dir, &error))?;
         let (_, membership) = machine.applied_state().await.map_err(failed)?;
-        retired::check_log_intact(dir, &log, raft_id, &membership).await?;
+        retirement::check_log_intact(dir, &log, raft_id, &membership).await?;
         let network = Network::new(identity, Epoch::open(dir).map_err(failed)?, raft_id);
         let config = Arc::new(config().validate().map_err(|e| Error::internal(e.to_string()))?);
         let raft = RaftHandle::new(raft_id, config, network.clone(), log, machine).await;
         let raft = raft.map_err(|e| Error::internal(format!("cannot start Raft: {e}")))?;
-        let leadership = watch::Sender::new(nobody());
+        let leadership = watch::Sender::new(no_leader());
         let changing = Arc::new(Mutex::new(()));
         let contact = LeaderContact::default();
         let won = ElectedAt::default();
@@ -171,7 +171,7 @@ impl Replicator {
     /// Makes the stopped manager in `dir` the only member of its swarm.
     pub(crate) async fn reset_to_single_member(dir: &Path, vault: &Vault, own: Member) -> Result<(), Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot make the swarm anew: {e}"));
-        force_new_cluster::reset_to_single_member(dir, Seal::of(vault)?, own).await.map_err(failed)
+        force_new_cluster::reset_to_single_member(dir, RecordCipher::of(vault)?, own).await.map_err(failed)
     }
 
     /// Initialises Raft with this manager as the only member.
@@ -254,7 +254,7 @@ impl Replicator {
                 return Err(ProposeError::TooLarge(bytes));
             }
             let command = Arc::new(command);
-            let timeout = PROPOSE_TIMEOUT + chunked::time_for(bytes);
+            let timeout = PROPOSE_TIMEOUT + chunked::transfer_time_allowance(bytes);
             let proposed = tokio::time::timeout(timeout, self.propose_with_retry(&command)).await;
             match proposed.unwrap_or(Err(ProposeError::NoLeader))? {
                 Outcome::Applied(applied) => Ok(applied),
@@ -275,7 +275,7 @@ impl Replicator {
                     Leadership::Us => self.propose_here(command).await,
                     Leadership::Other(leader) => Ok(self.forward(leader, command).await),
                     Leadership::Nobody { since } => {
-                        tokio::time::sleep_until(*since + self.network.pace().stretch(NO_LEADER_TIMEOUT)).await;
+                        tokio::time::sleep_until(*since + self.network.pace().scale_timeout(NO_LEADER_TIMEOUT)).await;
                         Err(ProposeError::NoLeader)
                     }
                 }
@@ -392,7 +392,7 @@ fn config() -> Config {
         heartbeat_interval: millis(HEARTBEAT_INTERVAL),
         election_timeout_min: millis(ELECTION_TIMEOUT_MIN),
         // This is the leader's maximum lease; [`election`] ends it earlier.
-        election_timeout_max: millis(ELECTION_TIMEOUT_MAX * pace::STRETCH_MAX),
+        election_timeout_max: millis(ELECTION_TIMEOUT_MAX * adaptive_timeouts::STRETCH_MAX),
         install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: PURGE_NOTHING,

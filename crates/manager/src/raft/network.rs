@@ -1,11 +1,11 @@
 //! The client side of the Raft RPCs to other managers.
 
-use super::addresses::Addresses;
+use super::adaptive_timeouts::AdaptiveTimeouts;
+use super::addresses::MemberAddresses;
 use super::chunked;
 use super::epoch::Epoch;
-use super::links::{self, Lane, Links};
-use super::log::weight_of;
-use super::pace::AdaptiveTimeouts;
+use super::log::estimate_entries_size;
+use super::member_connections::{self, MemberConnections, TrafficClass};
 use super::types::{Member, Members, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::blocking::blocking;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -35,7 +35,7 @@ pub(crate) const RAFT_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Timeout for any response except to a snapshot. Entries must be synced to disk first, and openraft's own timeouts
 /// (one heartbeat, the shortest election) are too short for distant managers, slow disks and busy hosts.
-const RPC_TIMEOUT: Duration = links::SILENCE_MAX;
+const RPC_TIMEOUT: Duration = member_connections::SILENCE_MAX;
 /// Overall timeout of a chunked transfer. Each chunk has its own, shorter timeout.
 const CHUNKED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A member that responded within this time counts as reachable.
@@ -56,7 +56,7 @@ pub(crate) struct SnapshotHeader {
 }
 
 /// The store digest that each member reported last.
-pub(super) type Digests = BTreeMap<u64, StoreDigest>;
+pub(super) type StoreDigests = BTreeMap<u64, StoreDigest>;
 
 /// A cached channel and its address.
 type CachedChannel = (String, Channel);
@@ -69,8 +69,8 @@ pub(crate) struct Network {
     own: u64,
     /// Cached connection for requests forwarded to the leader.
     to_leader: Arc<Mutex<Option<CachedChannel>>>,
-    addresses: Arc<Mutex<Addresses>>,
-    links: Links,
+    addresses: Arc<Mutex<MemberAddresses>>,
+    links: MemberConnections,
     pace: AdaptiveTimeouts,
     /// Each member's last response.
     answers: Arc<Mutex<BTreeMap<u64, LastResponse>>>,
@@ -82,7 +82,7 @@ pub(crate) struct Network {
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
     epoch: Epoch,
     /// Store digests, this manager's included.
-    digests: Arc<Mutex<Digests>>,
+    digests: Arc<Mutex<StoreDigests>>,
     #[cfg(test)]
     cut: Arc<std::sync::atomic::AtomicBool>,
     #[cfg(test)]
@@ -105,7 +105,7 @@ impl Network {
             own,
             to_leader: Arc::default(),
             addresses: Arc::default(),
-            links: Links::new(pace.clone()),
+            links: MemberConnections::new(pace.clone()),
             pace,
             answers: Arc::default(),
             moved: Arc::default(),
@@ -139,15 +139,15 @@ impl Network {
         *self.round_trip.lock().unwrap() = time;
     }
 
-    fn passes_to(&self, _member: u64) -> bool {
+    fn can_send_to(&self, _member: u64) -> bool {
         #[cfg(test)]
-        return self.passes() && !self.cut_to.lock().unwrap().contains(&_member);
+        return self.is_connected() && !self.cut_to.lock().unwrap().contains(&_member);
         #[cfg(not(test))]
-        self.passes()
+        self.is_connected()
     }
 
     /// Whether messages can be sent and received. Always true except in partition tests.
-    pub(crate) fn passes(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         #[cfg(test)]
         return !self.cut.load(std::sync::atomic::Ordering::Relaxed);
         #[cfg(not(test))]
@@ -173,7 +173,7 @@ impl Network {
 
     fn message_of(&self, target: u64, body: Vec<u8>) -> RaftMessage {
         let cut_off = self.cut_off.lock().unwrap_or_else(PoisonError::into_inner);
-        let within = self.pace.stretch(ANSWERED_WITHIN);
+        let within = self.pace.scale_timeout(ANSWERED_WITHIN);
         let lately = cut_off.iter().filter(|(_, at)| at.elapsed() < within).map(|(member, _)| *member);
         RaftMessage {
             body,
@@ -185,16 +185,16 @@ impl Network {
         }
     }
 
-    pub(crate) fn digests(&self) -> Digests {
+    pub(crate) fn digests(&self) -> StoreDigests {
         self.digests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn note_own_digest(&self, digest: StoreDigest) {
-        self.note_digest(self.own, Some(digest));
+    pub(crate) fn record_own_digest(&self, digest: StoreDigest) {
+        self.record_digest(self.own, Some(digest));
     }
 
     /// Records the store digest from a member's message.
-    pub(crate) fn note_digest(&self, sender: u64, digest: Option<StoreDigest>) {
+    pub(crate) fn record_digest(&self, sender: u64, digest: Option<StoreDigest>) {
         if let Some(digest) = digest.filter(|_| sender != ANY_MEMBER) {
             self.digests.lock().unwrap_or_else(PoisonError::into_inner).insert(sender, digest);
         }
@@ -229,7 +229,7 @@ pub(super) fn raft_client(channel: Channel) -> RaftClient<Channel> {
 
 impl Network {
     /// Notes the address that a member announces.
-    pub(crate) fn note_address(&self, member: u64, address: &str) {
+    pub(crate) fn record_address(&self, member: u64, address: &str) {
         self.addresses().announce(member, address);
     }
 
@@ -245,7 +245,7 @@ impl Network {
     /// Returns the members that responded to this manager recently.
     pub(crate) fn responded_recently(&self) -> BTreeSet<u64> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        let within = self.pace.stretch(ANSWERED_WITHIN);
+        let within = self.pace.scale_timeout(ANSWERED_WITHIN);
         answers.iter().filter(|(_, answer)| answer.at.elapsed() < within).map(|(id, _)| *id).collect()
     }
 
@@ -268,16 +268,16 @@ impl Network {
         present.any(|(_, reason)| reason.to_lowercase().contains("certificate"))
     }
 
-    fn note_moved(&self, member: u64) {
+    fn record_chunk_ack(&self, member: u64) {
         self.moved.lock().unwrap_or_else(PoisonError::into_inner).insert(member, Instant::now());
     }
 
     /// Returns when a member last acknowledged a chunk of a large transfer.
-    pub(crate) fn moved(&self, member: u64) -> Option<Instant> {
+    pub(crate) fn last_chunk_ack(&self, member: u64) -> Option<Instant> {
         self.moved.lock().unwrap_or_else(PoisonError::into_inner).get(&member).copied()
     }
 
-    fn note_failure(&self, member: u64, reason: &str) {
+    fn record_failure(&self, member: u64, reason: &str) {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).insert(member, reason.to_owned());
     }
 
@@ -287,11 +287,11 @@ impl Network {
     }
 
     /// Records that `member` cannot hear the leader that this manager hears.
-    pub(crate) fn note_cut_off(&self, member: u64) {
+    pub(crate) fn record_cut_off(&self, member: u64) {
         self.cut_off.lock().unwrap_or_else(PoisonError::into_inner).insert(member, Instant::now());
     }
 
-    fn addresses(&self) -> MutexGuard<'_, Addresses> {
+    fn addresses(&self) -> MutexGuard<'_, MemberAddresses> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -332,7 +332,7 @@ impl MemberClient {
     /// Calls the member at its current address.
     async fn call<T, E, F>(
         &self,
-        lane: Lane,
+        lane: TrafficClass,
         timeout: Duration,
         send: impl FnOnce(RaftClient<Channel>) -> F,
     ) -> Result<T, E>
@@ -344,30 +344,31 @@ impl MemberClient {
         let present = self.network.addresses().get(self.target);
         let address = present.as_ref().unwrap_or(&self.address);
         let client = self.network.links.call((self.target, lane), address, |address| self.network.client(address));
-        let (client, connects) = client.map_err(unreachable)?;
-        if !self.network.passes_to(self.target) {
-            return Err(unreachable("cut off").into());
+        let (client, connects) = client.map_err(unreachable_error)?;
+        if !self.network.can_send_to(self.target) {
+            return Err(unreachable_error("cut off").into());
         }
         #[cfg(test)]
         let round_trip = *self.network.round_trip.lock().unwrap();
         let asked_at = Instant::now();
-        let answer = tokio::time::timeout(connects + self.network.pace.stretch_to(self.target, timeout), async {
-            #[cfg(test)]
-            tokio::time::sleep(round_trip).await;
-            send(client).await
-        });
+        let answer =
+            tokio::time::timeout(connects + self.network.pace.scale_timeout_for(self.target, timeout), async {
+                #[cfg(test)]
+                tokio::time::sleep(round_trip).await;
+                send(client).await
+            });
         let answer = answer.await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
         let answer = answer.and_then(|answer| response_from(self.target, answer)).map_err(|status| {
             let reason = innermost(&status);
-            self.network.note_failure(self.target, &reason);
-            self.network.addresses().fail(self.target, address);
-            unreachable(reason)
+            self.network.record_failure(self.target, &reason);
+            self.network.addresses().drop_failed_address(self.target, address);
+            unreachable_error(reason)
         })?;
         self.network.links.record_response(self.target, lane, asked_at.elapsed());
-        self.network.note_digest(answer.sender, answer.store);
+        self.network.record_digest(answer.sender, answer.store);
         self.network.record_response(self.target, answer.cut_off);
-        skep_proto::codec::decode(&answer.body).map_err(|e| unreachable(e).into())
+        skep_proto::codec::decode(&answer.body).map_err(|e| unreachable_error(e).into())
     }
 }
 
@@ -379,16 +380,16 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let lane = if rpc.entries.is_empty() { Lane::Control } else { Lane::Data };
+        let lane = if rpc.entries.is_empty() { TrafficClass::Control } else { TrafficClass::Data };
         // Encode large entries on a blocking thread, so that heartbeats are not delayed.
-        let request = if weight_of(&rpc.entries) > chunked::UNCHUNKED_BYTES_MAX {
-            let body = blocking(move || skep_proto::codec::encode(&rpc)).await.map_err(unreachable)?;
+        let request = if estimate_entries_size(&rpc.entries) > chunked::UNCHUNKED_BYTES_MAX {
+            let body = blocking(move || skep_proto::codec::encode(&rpc)).await.map_err(unreachable_error)?;
             self.network.message_of(self.target, body)
         } else {
             self.network.message(self.target, &rpc)
         };
         if request.body.len() > chunked::UNCHUNKED_BYTES_MAX {
-            let moved = || self.network.note_moved(self.target);
+            let moved = || self.network.record_chunk_ack(self.target);
             return self
                 .call(lane, CHUNKED_TRANSFER_TIMEOUT, |client| chunked::append_entries(client, request, moved))
                 .await;
@@ -402,7 +403,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = self.network.message(self.target, &rpc);
-        self.call(Lane::Control, RPC_TIMEOUT, |mut client| async move { client.vote(request).await }).await
+        self.call(TrafficClass::Control, RPC_TIMEOUT, |mut client| async move { client.vote(request).await }).await
     }
 
     async fn pre_vote(
@@ -411,7 +412,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = self.network.message(self.target, &rpc);
-        self.call(Lane::Control, RPC_TIMEOUT, |mut client| async move { client.pre_vote(request).await }).await
+        self.call(TrafficClass::Control, RPC_TIMEOUT, |mut client| async move { client.pre_vote(request).await }).await
     }
 
     async fn transfer_leader(
@@ -420,7 +421,8 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let request = self.network.message(self.target, &rpc);
-        self.call(Lane::Control, RPC_TIMEOUT, |mut client| async move { client.transfer_leader(request).await }).await
+        self.call(TrafficClass::Control, RPC_TIMEOUT, |mut client| async move { client.transfer_leader(request).await })
+            .await
     }
 
     async fn full_snapshot(
@@ -432,8 +434,8 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let header = SnapshotHeader { vote, meta: snapshot.meta, epoch: self.network.epoch.get(), target: self.target };
         let message = self.network.message(self.target, &header);
-        let moved = || self.network.note_moved(self.target);
-        let sending = self.call(Lane::Data, CHUNKED_TRANSFER_TIMEOUT, |client| {
+        let moved = || self.network.record_chunk_ack(self.target);
+        let sending = self.call(TrafficClass::Data, CHUNKED_TRANSFER_TIMEOUT, |client| {
             chunked::install_snapshot(client, message, snapshot.snapshot, moved)
         });
         tokio::select! {
@@ -460,6 +462,6 @@ fn innermost(status: &Status) -> String {
     std::error::Error::source(status).map_or_else(|| status.message().to_owned(), root_cause_message)
 }
 
-fn unreachable(reason: impl Display) -> Unreachable<TypeConfig> {
+fn unreachable_error(reason: impl Display) -> Unreachable<TypeConfig> {
     Unreachable::from_string(reason)
 }

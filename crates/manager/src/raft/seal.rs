@@ -10,11 +10,11 @@ use zeroize::Zeroizing;
 
 /// Encrypts and decrypts records with this manager's data key.
 #[derive(Clone)]
-pub(crate) struct Seal {
+pub(crate) struct RecordCipher {
     key: Arc<Zeroizing<[u8; 32]>>,
 }
 
-impl Seal {
+impl RecordCipher {
     /// Uses the vault's data key, creating it if there is none. A corrupt key file is an error and is never replaced,
     /// since all existing data would be lost.
     pub(crate) fn of(vault: &Vault) -> Result<Self, skep_identity::IdentityError> {
@@ -41,13 +41,13 @@ mod tests {
     fn only_the_same_key_and_place_open_a_record() {
         let dir = tempfile::tempdir().unwrap();
         let vault = |name: &str| Vault::new(dir.path().join(name));
-        let seal = Seal::of(&vault("a.key")).unwrap();
+        let seal = RecordCipher::of(&vault("a.key")).unwrap();
         let record = seal.seal(b"1", b"hello").unwrap();
         assert!(!record.windows(5).any(|window| window == b"hello"));
-        let again = Seal::of(&vault("a.key")).unwrap();
+        let again = RecordCipher::of(&vault("a.key")).unwrap();
         assert_eq!(again.open(b"1", &record).unwrap(), b"hello");
         assert!(again.open(b"2", &record).is_err());
-        let other = Seal::of(&vault("b.key")).unwrap();
+        let other = RecordCipher::of(&vault("b.key")).unwrap();
         assert!(other.open(b"1", &record).is_err());
         for record in [&b""[..], b"short", &[0u8; 100]] {
             assert!(seal.open(b"1", record).is_err());

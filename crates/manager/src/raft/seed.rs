@@ -3,7 +3,7 @@
 use super::epoch::{Epoch, FIRST};
 use super::snapshot::SnapshotFile;
 use super::types::{LogId, Member, Membership, SnapshotMeta};
-use super::{Replicator, Seal, member_id};
+use super::{RecordCipher, Replicator, member_id};
 use openraft::impls::leader_id_adv::LeaderId;
 use skep_cluster::Store;
 use skep_identity::Vault;
@@ -22,7 +22,7 @@ impl Replicator {
         member_id::own_raft_id(dir, raft_id).map_err(failed)?;
         // A new epoch, so that the managers of the store's original swarm are ignored.
         Epoch::open(dir).and_then(|epoch| epoch.set(rand::random::<u64>().max(FIRST + 1))).map_err(failed)?;
-        let seal = Seal::of(vault)?;
+        let seal = RecordCipher::of(vault)?;
         store.skip_to(first_index_of_new_epoch(store.index(), now()));
         let log_id = LogId::new(LeaderId { term: 0, node_id: 0 }, store.index());
         let voters = openraft::Membership::new(vec![BTreeSet::from([raft_id])], BTreeMap::from([(raft_id, own)]))

@@ -1,11 +1,11 @@
 //! The server side of the Raft RPCs from other managers.
 
 use crate::caller::Caller;
-use crate::node_name::name_of;
+use crate::node_name::node_name_by_id;
 mod chunk_receiver;
 
 use super::chunked::{Purpose, UNCHUNKED_BYTES_MAX};
-use super::members::{Join, NotAdmitted};
+use super::members::{Join, MembershipError};
 use super::network::{ANY_MEMBER, SnapshotHeader, response_from};
 use super::types::{Member, Outcome, Proposal, Snapshot, TypeConfig};
 use super::{HEARTBEAT_INTERVAL, Replicator};
@@ -51,7 +51,7 @@ impl RaftService {
     }
 
     /// Like `open`, but decodes large messages on a blocking thread so that heartbeats are not delayed.
-    async fn open_large<T>(&self, request: Request<RaftMessage>, adopt: bool) -> Result<T, Status>
+    async fn decode_large<T>(&self, request: Request<RaftMessage>, adopt: bool) -> Result<T, Status>
     where
         T: DeserializeOwned + Send + 'static,
     {
@@ -59,17 +59,17 @@ impl RaftService {
         if body.len() <= UNCHUNKED_BYTES_MAX {
             return Ok(decode(&body)?);
         }
-        Ok(blocking(move || decode(&body)).await.map_err(stopped)??)
+        Ok(blocking(move || decode(&body)).await.map_err(raft_stopped_status)??)
     }
 
     fn body_of(&self, request: Request<RaftMessage>, adopt: bool) -> Result<Vec<u8>, Status> {
-        if !self.replicator.network.passes() {
+        if !self.replicator.network.is_connected() {
             return Err(Status::unavailable("cut off"));
         }
         let request = request.into_inner();
         self.check_target(request.target)?;
         self.replicator.network.epoch().check(request.epoch, adopt)?;
-        self.replicator.network.note_digest(request.sender, request.store);
+        self.replicator.network.record_digest(request.sender, request.store);
         Ok(request.body)
     }
 
@@ -77,19 +77,19 @@ impl RaftService {
         if self.replicator.network.is_for_us(target) {
             return Ok(());
         }
-        let own = name_of(&self.replicator.store().snapshot(), &self.replicator.node_id());
+        let own = node_name_by_id(&self.replicator.store().snapshot(), &self.replicator.node_id());
         Err(Status::failed_precondition(format!("the manager at its address is {own}")))
     }
 
-    fn answer<T: Serialize>(&self, answer: Result<T, impl Display>) -> Result<Response<RaftMessage>, Status> {
-        Ok(Response::new(self.replicator.network.message(ANY_MEMBER, &answer.map_err(stopped)?)))
+    fn encode_response<T: Serialize>(&self, answer: Result<T, impl Display>) -> Result<Response<RaftMessage>, Status> {
+        Ok(Response::new(self.replicator.network.message(ANY_MEMBER, &answer.map_err(raft_stopped_status)?)))
     }
 
     /// Handles a join or leave request. A follower forwards it to the leader, at most once.
     async fn admit(&self, join: Join) -> Result<(), Status> {
         let is_voter = |known: &Member| known.node_id == join.member.node_id;
         if !join.leaves && self.replicator.members().voters.get(&join.raft_id).is_some_and(is_voter) {
-            self.replicator.network.note_address(join.raft_id, &join.member.address);
+            self.replicator.network.record_address(join.raft_id, &join.member.address);
         }
         let result = match join.leaves {
             false => self.replicator.admit(&join).await,
@@ -97,11 +97,11 @@ impl RaftService {
         };
         let leader = match result {
             Ok(()) => return Ok(()),
-            Err(NotAdmitted::Refused(status)) => return Err(status),
-            Err(NotAdmitted::NotLeader(leader)) => leader.filter(|_| !join.forwarded),
+            Err(MembershipError::Refused(status)) => return Err(status),
+            Err(MembershipError::NotLeader(leader)) => leader.filter(|_| !join.forwarded),
         };
         let leader: Member = leader.ok_or_else(|| Status::unavailable(super::NO_LEADER))?;
-        let mut client = self.replicator.network.client(&leader.address).map_err(stopped)?;
+        let mut client = self.replicator.network.client(&leader.address).map_err(raft_stopped_status)?;
         let leaves = join.leaves;
         let target = self.replicator.raft_id_of(&leader);
         let message = self.replicator.network.message(target, &Join { forwarded: true, ..join });
@@ -113,13 +113,13 @@ impl RaftService {
 #[tonic::async_trait]
 impl Raft for RaftService {
     async fn append_entries(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let entries: AppendEntriesRequest<TypeConfig> = self.open_large(request, true).await?;
+        let entries: AppendEntriesRequest<TypeConfig> = self.decode_large(request, true).await?;
         let vote = entries.vote;
         let is_heartbeat = entries.entries.is_empty();
         let raft = &self.replicator.raft;
         let follows = raft.metrics().borrow_watched().vote == vote;
         if follows {
-            self.note_leader(is_heartbeat.then_some(vote.leader_id.term));
+            self.record_leader_contact(is_heartbeat.then_some(vote.leader_id.term));
         }
         let answer = if follows && is_heartbeat {
             // Raft responds only when all earlier entries are durable, which is slow for large ones. A heartbeat only
@@ -130,29 +130,29 @@ impl Raft for RaftService {
             raft.append_entries(entries).await
         };
         if !follows && answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
-            self.note_leader(None);
+            self.record_leader_contact(None);
         }
-        self.answer(answer)
+        self.encode_response(answer)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let candidate = self.replicator.with_own_lease(self.open(request, false)?);
         let answer = self.replicator.raft.vote(candidate).await;
-        self.answer(answer)
+        self.encode_response(answer)
     }
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let candidate: VoteRequest<TypeConfig> = self.open(request, false)?;
         if self.replicator.heard_leader_recently() {
-            self.replicator.network.note_cut_off(candidate.vote.leader_id.node_id);
+            self.replicator.network.record_cut_off(candidate.vote.leader_id.node_id);
         }
         let answer = self.replicator.pre_vote(candidate).await;
-        self.answer(answer)
+        self.encode_response(answer)
     }
 
     async fn transfer_leader(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let answer = self.replicator.raft.handle_transfer_leader(self.open(request, false)?).await;
-        self.answer(answer)
+        self.encode_response(answer)
     }
 
     async fn install_snapshot(
@@ -161,7 +161,7 @@ impl Raft for RaftService {
     ) -> Result<Response<RaftMessage>, Status> {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("empty snapshot stream"))?;
-        let header = self.open_header(&first.header)?;
+        let header = self.decode_snapshot_header(&first.header)?;
         let mut snapshot = first.data;
         while let Some(chunk) = chunks.message().await? {
             if snapshot.len() + chunk.data.len() > SNAPSHOT_BYTES_MAX {
@@ -176,53 +176,53 @@ impl Raft for RaftService {
 
     async fn carry(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<ChunkResponses>, Status> {
         let purposes = &[Purpose::AppendEntries, Purpose::InstallSnapshot];
-        Ok(Response::new(chunk_receiver::answers(self.clone(), request.into_inner(), purposes)))
+        Ok(Response::new(chunk_receiver::receive_chunks(self.clone(), request.into_inner(), purposes)))
     }
 
     type CarryWriteStream = ChunkResponses;
 
     async fn carry_write(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<ChunkResponses>, Status> {
-        Ok(Response::new(chunk_receiver::answers(self.clone(), request.into_inner(), &[Purpose::Propose])))
+        Ok(Response::new(chunk_receiver::receive_chunks(self.clone(), request.into_inner(), &[Purpose::Propose])))
     }
 
     async fn join(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let join = self.open_change(request, false)?;
+        let join = self.decode_membership_request(request, false)?;
         self.admit(join).await?;
-        self.answer(Ok::<_, Status>(()))
+        self.encode_response(Ok::<_, Status>(()))
     }
 
     async fn leave(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let join = self.open_change(request, true)?;
+        let join = self.decode_membership_request(request, true)?;
         self.admit(join).await?;
-        self.answer(Ok::<_, Status>(()))
+        self.encode_response(Ok::<_, Status>(()))
     }
 
     async fn begin_anew(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let join = self.open_change(request, false)?;
+        let join = self.decode_membership_request(request, false)?;
         match self.replicator.release(join.raft_id).await {
-            Ok(()) => self.answer(Ok::<_, Status>(())),
-            Err(NotAdmitted::Refused(status)) => Err(status),
-            Err(NotAdmitted::NotLeader(_)) => Err(Status::unavailable("not the leader")),
+            Ok(()) => self.encode_response(Ok::<_, Status>(())),
+            Err(MembershipError::Refused(status)) => Err(status),
+            Err(MembershipError::NotLeader(_)) => Err(Status::unavailable("not the leader")),
         }
     }
 
     async fn propose(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let command: Command = self.open_large(request, false).await?;
+        let command: Command = self.decode_large(request, false).await?;
         match self.replicator.raft.client_write(Proposal(Arc::new(command))).await {
             Ok(written) => {
-                self.answer(Ok::<_, Status>(Proposed { index: written.log_id.index, outcome: written.data }))
+                self.encode_response(Ok::<_, Status>(Proposed { index: written.log_id.index, outcome: written.data }))
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_))) => {
                 Err(Status::failed_precondition("not the leader"))
             }
-            Err(e) => Err(stopped(e)),
+            Err(e) => Err(raft_stopped_status(e)),
         }
     }
 }
 
 impl RaftService {
     /// Decodes a snapshot's header, and checks its target and epoch.
-    fn open_header(&self, header: &[u8]) -> Result<SnapshotHeader, Status> {
+    fn decode_snapshot_header(&self, header: &[u8]) -> Result<SnapshotHeader, Status> {
         let header: SnapshotHeader = decode(header)?;
         self.check_target(header.target)?;
         self.replicator.network.epoch().check(header.epoch, true)?;
@@ -232,11 +232,11 @@ impl RaftService {
     async fn install(&self, header: SnapshotHeader, snapshot: Vec<u8>) -> Result<Response<RaftMessage>, Status> {
         let snapshot = Snapshot { meta: header.meta, snapshot };
         let answer = self.replicator.raft.install_full_snapshot(header.vote, snapshot).await;
-        self.answer(answer)
+        self.encode_response(answer)
     }
 
     /// Records contact with the leader. `heartbeat_of` is the leader's term if the message was a heartbeat.
-    fn note_leader(&self, heartbeat_of: Option<u64>) {
+    fn record_leader_contact(&self, heartbeat_of: Option<u64>) {
         self.replicator.contact.note();
         if let Some(term) = heartbeat_of {
             self.replicator.network.pace().heartbeat(term);
@@ -244,14 +244,14 @@ impl RaftService {
     }
 
     /// Records that a chunk arrived from `sender`, which counts as contact if it is the leader.
-    fn note_bytes(&self, sender: u64) {
+    fn record_chunk_received(&self, sender: u64) {
         if sender != ANY_MEMBER && self.replicator.raft.metrics().borrow_watched().current_leader == Some(sender) {
             self.replicator.contact.note();
         }
     }
 
     /// Decodes a membership request, which must come from the node itself or be forwarded by a manager.
-    fn open_change(&self, request: Request<RaftMessage>, leaves: bool) -> Result<Join, Status> {
+    fn decode_membership_request(&self, request: Request<RaftMessage>, leaves: bool) -> Result<Join, Status> {
         let caller = request.extensions().get::<Caller>().and_then(|caller| caller.peer.clone());
         let request = request.into_inner();
         self.check_target(request.target)?;
@@ -268,6 +268,6 @@ impl RaftService {
     }
 }
 
-fn stopped(error: impl Display) -> Status {
+fn raft_stopped_status(error: impl Display) -> Status {
     Status::unavailable(error.to_string())
 }

@@ -1,6 +1,6 @@
 //! The newest Raft snapshot, stored as one encrypted file.
 
-use super::seal::Seal;
+use super::seal::RecordCipher;
 use super::types::SnapshotMeta;
 use skep_os::AtomicFile;
 use std::collections::BTreeSet;
@@ -18,11 +18,11 @@ const COPY_PREFIX: &str = "snapshot-";
 #[derive(Clone)]
 pub(crate) struct SnapshotFile {
     path: PathBuf,
-    seal: Seal,
+    seal: RecordCipher,
 }
 
 impl SnapshotFile {
-    pub(crate) fn new(dir: &Path, seal: Seal) -> Self {
+    pub(crate) fn new(dir: &Path, seal: RecordCipher) -> Self {
         Self { path: dir.join("snapshot"), seal }
     }
 
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn as_many_old_snapshots_stay_as_are_wanted() {
         let dir = tempfile::tempdir().unwrap();
-        let seal = Seal::of(&skep_identity::Vault::new(dir.path().join("data.key"))).unwrap();
+        let seal = RecordCipher::of(&skep_identity::Vault::new(dir.path().join("data.key"))).unwrap();
         let file = SnapshotFile::new(dir.path(), seal);
         let check = |index: u64, kept: usize, expect: &[u64]| {
             file.write(&SnapshotMeta::default(), b"store").unwrap();

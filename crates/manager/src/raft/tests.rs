@@ -1,9 +1,9 @@
 //! Tests the log and state machine with openraft's own suite, and against being killed.
 
 use super::log::LogStore;
-use super::machine::Machine;
-use super::seal::Seal;
+use super::seal::RecordCipher;
 use super::snapshot::SnapshotFile;
+use super::state_machine::StateMachine;
 use super::types::{Entry, LogId, Proposal, TypeConfig, Vote};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -15,22 +15,22 @@ use tempfile::TempDir;
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, Machine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let (log, machine) = open(dir.path());
         Ok((dir, log, machine))
     }
 }
 
-fn seal(dir: &Path) -> Seal {
-    Seal::of(&skep_identity::Vault::new(dir.join("data.key"))).unwrap()
+fn seal(dir: &Path) -> RecordCipher {
+    RecordCipher::of(&skep_identity::Vault::new(dir.join("data.key"))).unwrap()
 }
 
-fn open(dir: &Path) -> (LogStore, Machine) {
+fn open(dir: &Path) -> (LogStore, StateMachine) {
     let seal = seal(dir);
     let log = LogStore::open(&dir.join("log"), seal.clone()).unwrap();
-    let (machine, _) = Machine::open(SnapshotFile::new(dir, seal)).unwrap();
+    let (machine, _) = StateMachine::open(SnapshotFile::new(dir, seal)).unwrap();
     (log, machine)
 }
 
@@ -98,9 +98,9 @@ async fn a_log_that_has_lost_something_knows_it() {
         let _ = closed.changed().await;
         let file = std::fs::OpenOptions::new().write(true).open(dir.path().join("log/db")).unwrap();
         file.set_len(file.metadata().unwrap().len() * tenths / 10).unwrap();
-        let log = super::retired::open_log(dir.path(), seal(dir.path())).unwrap();
+        let log = super::retirement::open_log(dir.path(), seal(dir.path())).unwrap();
         let mut entries = Vec::new();
-        log.each_from(51, |entry| entries.push(entry.log_id)).await.unwrap();
+        log.for_each_entry_from(51, |entry| entries.push(entry.log_id)).await.unwrap();
         let is_there = entries.len() == 101 && entries.last() == Some(&log_id(200, 151));
         assert!(is_there || !log.is_intact().await.unwrap(), "{tenths} tenths: {} entries", entries.len());
         assert!(is_there || tenths < 10, "nothing was lost");

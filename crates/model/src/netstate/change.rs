@@ -248,7 +248,7 @@ impl ClusterNetChange {
         Self {
             applies_to: before.generation,
             results_in: after.generation,
-            frame: (!before.has_same_frame(after)).then(|| after.frame()),
+            frame: (!before.eq_ignoring_lists(after)).then(|| after.without_lists()),
             node_addresses: ListChange::between(&before.node_addresses, &after.node_addresses),
             remotes: remotes.collect(),
             services: BalancedChange::between(&before.services, &after.services),
@@ -310,7 +310,7 @@ impl ClusterNetState {
     }
 
     /// Returns a copy without the lists that deltas are computed for.
-    fn frame(&self) -> Self {
+    fn without_lists(&self) -> Self {
         Self {
             generation: self.generation,
             data_path_address: self.data_path_address,
@@ -322,7 +322,7 @@ impl ClusterNetState {
         }
     }
 
-    fn has_same_frame(&self, other: &Self) -> bool {
+    fn eq_ignoring_lists(&self, other: &Self) -> bool {
         self.data_path_address == other.data_path_address
             && self.networks == other.networks
             && self.load_balancer_addresses == other.load_balancer_addresses

@@ -73,7 +73,7 @@ impl<'de, T: Fields> Visitor<'de> for StructVisitor<T> {
         let mut value = T::default();
         value.read(&mut Reader {
             map,
-            lookup: Lookup { names: T::NAMES, at: 0 },
+            lookup: FieldIndexLookup { names: T::NAMES, at: 0 },
             keeps_variants: self.keeps_variants,
         })?;
         Ok(value)
@@ -83,7 +83,7 @@ impl<'de, T: Fields> Visitor<'de> for StructVisitor<T> {
 /// Deserializes the fields of a stored struct.
 pub struct Reader<A> {
     map: A,
-    lookup: Lookup,
+    lookup: FieldIndexLookup,
     keeps_variants: bool,
 }
 
@@ -94,7 +94,7 @@ impl<'de, A: MapAccess<'de>> Reader<A> {
         loop {
             match self.map.next_key_seed(self.lookup)? {
                 None => return Ok(None),
-                Some(Err(name)) => unknown.keep_field(name, self.map.next_value()?),
+                Some(Err(name)) => unknown.insert_unknown_field(name, self.map.next_value()?),
                 Some(Ok(index)) => {
                     self.lookup.at = index;
                     return Ok(Some(index));
@@ -112,7 +112,7 @@ impl<'de, A: MapAccess<'de>> Reader<A> {
         *field = if T::HAS_VARIANTS && self.keeps_variants {
             let raw: Raw = self.map.next_value()?;
             raw.parse().unwrap_or_else(|| {
-                unknown.keep_variant(self.lookup.names[self.lookup.at], raw);
+                unknown.insert_unknown_variant(self.lookup.names[self.lookup.at], raw);
                 T::default()
             })
         } else {
@@ -124,12 +124,12 @@ impl<'de, A: MapAccess<'de>> Reader<A> {
 
 /// Looks up a field name's index. Fields usually arrive in order, so the next index is tried first.
 #[derive(Clone, Copy)]
-struct Lookup {
+struct FieldIndexLookup {
     names: &'static [&'static str],
     at: usize,
 }
 
-impl<'de> DeserializeSeed<'de> for Lookup {
+impl<'de> DeserializeSeed<'de> for FieldIndexLookup {
     type Value = Result<usize, String>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
@@ -137,7 +137,7 @@ impl<'de> DeserializeSeed<'de> for Lookup {
     }
 }
 
-impl Visitor<'_> for Lookup {
+impl Visitor<'_> for FieldIndexLookup {
     type Value = Result<usize, String>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -59,7 +59,7 @@ enum Token<'de> {
 impl Token<'_> {
     /// Builds a type mismatch error. It names the kind of token but never the value, which may be a secret.
     #[cold]
-    fn refuse(self, expected: &dyn Expected) -> ReadError {
+    fn type_mismatch_error(self, expected: &dyn Expected) -> ReadError {
         let found = match self {
             Self::Nil => "nil",
             Self::Bool(_) => "boolean",
@@ -119,11 +119,11 @@ impl<'de> Reader<'de> {
     }
 
     fn take(&mut self, length: u32) -> Result<&'de [u8]> {
-        self.rest.split_off(..length as usize).ok_or_else(too_short)
+        self.rest.split_off(..length as usize).ok_or_else(unexpected_eof_error)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let (first, rest) = self.rest.split_first_chunk().ok_or_else(too_short)?;
+        let (first, rest) = self.rest.split_first_chunk().ok_or_else(unexpected_eof_error)?;
         self.rest = rest;
         Ok(*first)
     }
@@ -160,7 +160,7 @@ impl<'de> Reader<'de> {
     fn enter_array(&mut self, expected: &dyn Expected) -> Result<Items<'_, 'de>> {
         match self.token()? {
             Token::Array(length) => self.enter(length),
-            other => Err(other.refuse(expected)),
+            other => Err(other.type_mismatch_error(expected)),
         }
     }
 
@@ -168,7 +168,7 @@ impl<'de> Reader<'de> {
     fn enter_map(&mut self, expected: &dyn Expected) -> Result<Items<'_, 'de>> {
         match self.token()? {
             Token::Map(length) => self.enter(length),
-            other => Err(other.refuse(expected)),
+            other => Err(other.type_mismatch_error(expected)),
         }
     }
 
@@ -186,12 +186,12 @@ impl<'de> Reader<'de> {
     fn name(&mut self, expected: &dyn Expected) -> Result<&'de str> {
         match self.token()? {
             Token::Str(name) => Ok(name),
-            other => Err(other.refuse(expected)),
+            other => Err(other.type_mismatch_error(expected)),
         }
     }
 }
 
-fn too_short() -> ReadError {
+fn unexpected_eof_error() -> ReadError {
     de::Error::custom("unexpected end of the bytes")
 }
 
@@ -228,7 +228,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &'static str, visitor: V) -> Result<V::Value> {
         match self.token()? {
             Token::Nil | Token::Array(0) => visitor.visit_unit(),
-            other => Err(other.refuse(&visitor)),
+            other => Err(other.type_mismatch_error(&visitor)),
         }
     }
 

@@ -38,11 +38,11 @@ impl Unknown {
         self.0.as_ref().map_or(EMPTY, |kept| &kept.fields)
     }
 
-    pub(super) fn keep_field(&mut self, name: String, value: Raw) {
+    pub(super) fn insert_unknown_field(&mut self, name: String, value: Raw) {
         self.0.get_or_insert_default().fields.insert(name, value);
     }
 
-    pub(super) fn keep_variant(&mut self, name: &'static str, value: Raw) {
+    pub(super) fn insert_unknown_variant(&mut self, name: &'static str, value: Raw) {
         self.0.get_or_insert_default().variants.insert(name, value);
     }
 }

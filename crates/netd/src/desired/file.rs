@@ -1,7 +1,7 @@
 //! Persistence of the desired state: one file for the local section, one for the cluster section, and a journal of
 //! cluster deltas so that a small change is a small write.
 
-use super::Desired;
+use super::DesiredState;
 use skep_model::netstate::ClusterNetState;
 use skep_model::netstate::change::ClusterNetChange;
 use skep_os::AtomicFile;
@@ -25,7 +25,7 @@ pub struct LostSections {
 
 /// Reads and writes netd's state files.
 #[derive(Debug)]
-pub struct Files {
+pub struct StateFiles {
     local: PathBuf,
     cluster: PathBuf,
     changes: PathBuf,
@@ -34,23 +34,23 @@ pub struct Files {
     lost: LostSections,
 }
 
-impl Files {
+impl StateFiles {
     /// Reads the stored state.
     ///
     /// # Errors
-    /// An I/O error. A file that is corrupt or from a newer version is not an error; see [`Files::lost`].
-    pub fn open(path: &Path) -> io::Result<(Self, Desired)> {
+    /// An I/O error. A file that is corrupt or from a newer version is not an error; see [`StateFiles::lost`].
+    pub fn open(path: &Path) -> io::Result<(Self, DesiredState)> {
         let cluster = path.with_extension("cluster");
         let changes = path.with_extension("changes");
-        let local = read::<Desired>(path)?;
+        let local = read::<DesiredState>(path)?;
         let state = read::<ClusterNetState>(&cluster)?;
-        let noted = changes_in(&read_bytes(&changes)?.unwrap_or_default());
+        let noted = decode_journal(&read_bytes(&changes)?.unwrap_or_default());
         let lost = LostSections {
-            local: matches!(local, Stored::Malformed),
-            cluster: matches!(state, Stored::Malformed) || noted.is_none(),
+            local: matches!(local, StateFileContent::Malformed),
+            cluster: matches!(state, StateFileContent::Malformed) || noted.is_none(),
         };
-        let mut desired = if let Stored::Read(desired) = local { desired } else { Desired::default() };
-        if let Stored::Read(state) = state {
+        let mut desired = if let StateFileContent::Read(desired) = local { desired } else { DesiredState::default() };
+        if let StateFileContent::Read(state) = state {
             desired.cluster = state;
         }
         for change in noted.unwrap_or_default() {
@@ -79,20 +79,20 @@ impl Files {
     ///
     /// # Errors
     /// The write failed.
-    pub fn save_local(&self, desired: &Desired) -> io::Result<()> {
+    pub fn save_local(&self, desired: &DesiredState) -> io::Result<()> {
         if self.lost.local {
             return Ok(());
         }
-        replace(&self.local, &codec::encode(desired))
+        replace_file(&self.local, &codec::encode(desired))
     }
 
     /// Writes the cluster section, which then no longer counts as lost.
     ///
     /// # Errors
     /// The write failed.
-    pub fn save_cluster(&mut self, desired: &Desired) -> io::Result<()> {
+    pub fn save_cluster(&mut self, desired: &DesiredState) -> io::Result<()> {
         let bytes = codec::encode(&desired.cluster);
-        replace(&self.cluster, &bytes)?;
+        replace_file(&self.cluster, &bytes)?;
         self.lost.cluster = false;
         self.cluster_bytes = bytes.len() as u64;
         self.changes_bytes = 0;
@@ -106,7 +106,7 @@ impl Files {
     ///
     /// # Errors
     /// The write failed.
-    pub fn note(&mut self, change: &ClusterNetChange, desired: &Desired) -> io::Result<()> {
+    pub fn note(&mut self, change: &ClusterNetChange, desired: &DesiredState) -> io::Result<()> {
         if self.changes_bytes > self.cluster_bytes.max(CHANGES_BYTES_MIN) {
             return self.save_cluster(desired);
         }
@@ -121,7 +121,7 @@ impl Files {
 }
 
 /// Decodes the journal up to a torn entry. Returns `None` if a complete entry is malformed.
-fn changes_in(mut bytes: &[u8]) -> Option<Vec<ClusterNetChange>> {
+fn decode_journal(mut bytes: &[u8]) -> Option<Vec<ClusterNetChange>> {
     let mut changes = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() {
         let length = u32::from_le_bytes(*length) as usize;
@@ -140,21 +140,21 @@ fn read_bytes(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-enum Stored<T> {
+enum StateFileContent<T> {
     Absent,
     Malformed,
     Read(T),
 }
 
-fn read<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Stored<T>> {
-    let Some(bytes) = read_bytes(path)? else { return Ok(Stored::Absent) };
+fn read<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<StateFileContent<T>> {
+    let Some(bytes) = read_bytes(path)? else { return Ok(StateFileContent::Absent) };
     let decoded = codec::decode(&bytes)
         .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "a state file is malformed"));
-    Ok(decoded.map_or(Stored::Malformed, Stored::Read))
+    Ok(decoded.map_or(StateFileContent::Malformed, StateFileContent::Read))
 }
 
 /// Replaces a file atomically.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     AtomicFile::new(path).mode(0o666).write(bytes)
 }
 
@@ -172,7 +172,7 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("skep-netd-files-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
         let path = directory.join("netd.state");
-        let (mut files, mut desired) = Files::open(&path).unwrap();
+        let (mut files, mut desired) = StateFiles::open(&path).unwrap();
         desired.cluster = state(1, 1);
         files.save_cluster(&desired).unwrap();
         for generation in 2..=4 {
@@ -181,14 +181,14 @@ mod tests {
             desired.cluster.change(&change).unwrap();
             files.note(&change, &desired).unwrap();
         }
-        assert_eq!(Files::open(&path).unwrap().1.cluster, state(4, 4));
+        assert_eq!(StateFiles::open(&path).unwrap().1.cluster, state(4, 4));
         // As the process that was killed had it.
         let change = ClusterNetChange::between(&state(4, 4), &state(5, 5));
         files.note(&change, &desired).unwrap();
         let mut bytes = fs::read(&files.changes).unwrap();
         bytes.extend_from_slice(&[9, 0, 0, 0, 1, 2]);
         fs::write(&files.changes, bytes).unwrap();
-        assert_eq!(Files::open(&path).unwrap().1.cluster, state(5, 5));
+        assert_eq!(StateFiles::open(&path).unwrap().1.cluster, state(5, 5));
         assert!(!files.changes.exists(), "the rest would never be read again");
         fs::remove_dir_all(directory).unwrap();
     }

@@ -51,18 +51,18 @@ pub enum Upstream {
 pub async fn forward(query: &[u8], upstream: &Upstream, transport: Transport) -> Vec<u8> {
     let Some((number, question)) = query.split_first_chunk::<2>() else { return server_failure(query) };
     let key = (upstream.clone(), transport, question.to_vec());
-    match IN_FLIGHT.ask(key, ask(query, upstream, transport)).await {
+    match IN_FLIGHT.ask(key, query_upstreams(query, upstream, transport)).await {
         Some(reply) => [number, reply.get(2..).unwrap_or_default()].concat(),
         None => server_failure(query),
     }
 }
 
 /// Queries the upstream servers. Returns the first successful response, or else a refusal.
-async fn ask(query: &[u8], upstream: &Upstream, transport: Transport) -> Option<Vec<u8>> {
+async fn query_upstreams(query: &[u8], upstream: &Upstream, transport: Transport) -> Option<Vec<u8>> {
     let under_way = if *upstream == Upstream::Host { &TO_HOST_SERVERS } else { &TO_OTHERS };
     let _permit = under_way.try_acquire().ok()?;
     let (servers, namespace) = match upstream {
-        Upstream::Host => (host_servers(), None),
+        Upstream::Host => (host_name_servers(), None),
         Upstream::Container { servers, namespace } => {
             (servers.iter().map(|server| SocketAddr::new(*server, PORT)).collect(), Some(Arc::new(namespace.clone())))
         }
@@ -74,7 +74,7 @@ async fn ask(query: &[u8], upstream: &Upstream, transport: Transport) -> Option<
     let end = Instant::now() + QUERY_TIMEOUT;
     while Instant::now() < end {
         if let Some(server) = servers.next() {
-            asked.spawn(ask_one(query.clone(), server, namespace.clone(), transport));
+            asked.spawn(query_server(query.clone(), server, namespace.clone(), transport));
         }
         let until = if servers.peek().is_some() { end.min(Instant::now() + RETRY_INTERVAL) } else { end };
         match timeout_at(until, asked.join_next()).await {
@@ -89,7 +89,7 @@ async fn ask(query: &[u8], upstream: &Upstream, transport: Transport) -> Option<
     refusal
 }
 
-async fn ask_one(
+async fn query_server(
     query: Arc<[u8]>,
     server: SocketAddr,
     namespace: Option<Arc<PathBuf>>,
@@ -97,8 +97,8 @@ async fn ask_one(
 ) -> Option<Vec<u8>> {
     let namespace = namespace.as_ref().map(|path| path.as_path());
     let reply = match transport {
-        Transport::Udp => ask_udp(&query, server, namespace).await,
-        Transport::Tcp => ask_tcp(&query, server, namespace).await,
+        Transport::Udp => query_udp(&query, server, namespace).await,
+        Transport::Tcp => query_tcp(&query, server, namespace).await,
     };
     reply.inspect_err(|error| tracing::debug!(%server, %error, "upstream name server failed")).ok()
 }
@@ -108,17 +108,17 @@ fn is_refusal(reply: &[u8]) -> bool {
 }
 
 /// Returns the host's name servers.
-fn host_servers() -> Vec<SocketAddr> {
+fn host_name_servers() -> Vec<SocketAddr> {
     static UNREADABLE: Once = Once::new();
     let file = std::fs::read(HOST_CONFIGURATION).unwrap_or_else(|error| {
         UNREADABLE.call_once(|| tracing::warn!(%error, "cannot read {HOST_CONFIGURATION}"));
         Vec::new()
     });
-    servers_of(&ResolvConf::parse(&file), |zone| nix::net::if_::if_nametoindex(zone).ok())
+    name_server_addresses(&ResolvConf::parse(&file), |zone| nix::net::if_::if_nametoindex(zone).ok())
 }
 
 /// Returns the socket addresses of the servers in `file`. `number_of` maps an interface name to its index.
-fn servers_of(file: &ResolvConf, number_of: impl Fn(&str) -> Option<u32>) -> Vec<SocketAddr> {
+fn name_server_addresses(file: &ResolvConf, number_of: impl Fn(&str) -> Option<u32>) -> Vec<SocketAddr> {
     if file.servers.is_empty() {
         // Default to localhost, like the C library.
         return vec![SocketAddr::new(Ipv4Addr::LOCALHOST.into(), PORT)];
@@ -134,7 +134,7 @@ fn servers_of(file: &ResolvConf, number_of: impl Fn(&str) -> Option<u32>) -> Vec
 }
 
 /// Creates a socket inside `namespace`. A socket stays in the namespace it was created in.
-fn socket_in<T>(namespace: Option<&Path>, make: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn socket_in_namespace<T>(namespace: Option<&Path>, make: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match namespace {
         Some(path) => Namespace::open(path)?.ok_or(io::ErrorKind::NotFound)?.run(make),
         None => make(),
@@ -142,9 +142,10 @@ fn socket_in<T>(namespace: Option<&Path>, make: impl FnOnce() -> io::Result<T>) 
 }
 
 /// Sends a query over UDP. Each query uses a new socket, whose random port guards against spoofed responses.
-async fn ask_udp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> io::Result<Vec<u8>> {
+async fn query_udp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> io::Result<Vec<u8>> {
     let any = if server.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-    let socket = socket_in(namespace, || sockets::bound(Protocol::Udp, SocketAddr::new(any, 0), None))?;
+    let socket =
+        socket_in_namespace(namespace, || sockets::bind_exclusive(Protocol::Udp, SocketAddr::new(any, 0), None))?;
     let socket = UdpSocket::from_std(socket.into())?;
     socket.connect(server).await?;
     let mut repeat = interval(RETRY_INTERVAL);
@@ -171,9 +172,9 @@ async fn ask_udp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> 
     }
 }
 
-async fn ask_tcp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> io::Result<Vec<u8>> {
+async fn query_tcp(query: &[u8], server: SocketAddr, namespace: Option<&Path>) -> io::Result<Vec<u8>> {
     let make = if server.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
-    let mut stream = socket_in(namespace, make)?.connect(server).await?;
+    let mut stream = socket_in_namespace(namespace, make)?.connect(server).await?;
     let length = u16::try_from(query.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
     let mut reply = vec![0; usize::from(stream.read_u16().await?)];
@@ -189,7 +190,10 @@ mod tests {
     fn a_link_local_server_is_asked_by_its_link() {
         let servers = |file: &str| -> Vec<String> {
             let number_of = |name: &str| (name == "eth0").then_some(7);
-            servers_of(&ResolvConf::parse(file.as_bytes()), number_of).iter().map(ToString::to_string).collect()
+            name_server_addresses(&ResolvConf::parse(file.as_bytes()), number_of)
+                .iter()
+                .map(ToString::to_string)
+                .collect()
         };
         let file = "nameserver fe80::1%eth0\nnameserver fe80::1%gone\nnameserver fe80::2%3\nnameserver 1.1.1.1 # x\n";
         assert_eq!(servers(file), ["[fe80::1%7]:53", "[fe80::2%3]:53", "1.1.1.1:53"]);

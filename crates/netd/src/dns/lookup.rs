@@ -1,6 +1,6 @@
 //! Looks up a name for one namespace: a pure function of the desired state.
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use skep_model::netstate::{Backend, DesiredEndpoint, DesiredNetwork, DesiredService, NetworkKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -25,19 +25,25 @@ pub enum LookupResult {
 }
 
 /// Looks up a name, which must be in lower case and without the trailing dot.
-pub fn lookup(desired: &Desired, namespace: &Path, name: &str) -> LookupResult {
+pub fn lookup(desired: &DesiredState, namespace: &Path, name: &str) -> LookupResult {
     let networks = networks_of(desired, namespace);
     let linked = desired.local.resolvers.get(namespace).and_then(|resolver| resolver.links.get(name));
     let name = linked.map_or(name, String::as_str);
-    if let Some(address) = reverse_address(name) {
-        return reverse(desired, &networks, address).unwrap_or_else(|| unknown(desired, namespace, &networks, name));
+    if let Some(address) = parse_reverse_name(name) {
+        return reverse_lookup(desired, &networks, address)
+            .unwrap_or_else(|| unknown_name_result(desired, namespace, &networks, name));
     }
-    let exact = networks.iter().find_map(|network| on_network(desired, network, name));
-    let found = exact.or_else(|| qualified(desired, &networks, name));
-    found.map_or_else(|| unknown(desired, namespace, &networks, name), LookupResult::Addresses)
+    let exact = networks.iter().find_map(|network| lookup_on_network(desired, network, name));
+    let found = exact.or_else(|| lookup_qualified(desired, &networks, name));
+    found.map_or_else(|| unknown_name_result(desired, namespace, &networks, name), LookupResult::Addresses)
 }
 
-fn unknown(desired: &Desired, namespace: &Path, networks: &[&DesiredNetwork], name: &str) -> LookupResult {
+fn unknown_name_result(
+    desired: &DesiredState,
+    namespace: &Path,
+    networks: &[&DesiredNetwork],
+    name: &str,
+) -> LookupResult {
     // A container's own name server may be on one of its internal networks.
     let has_servers = desired.local.resolvers.get(namespace).is_some_and(|resolver| !resolver.upstream.is_empty());
     if !has_servers && !networks.is_empty() && networks.iter().all(|network| network.internal) {
@@ -57,7 +63,7 @@ fn may_be_of_swarm(networks: &[&DesiredNetwork], name: &str) -> bool {
 }
 
 /// Returns the namespace's networks that have DNS, swarm networks first.
-fn networks_of<'a>(desired: &'a Desired, namespace: &Path) -> Vec<&'a DesiredNetwork> {
+fn networks_of<'a>(desired: &'a DesiredState, namespace: &Path) -> Vec<&'a DesiredNetwork> {
     let legs = desired.local.endpoints.iter().filter(|endpoint| endpoint.netns == namespace);
     let mut networks: Vec<_> =
         legs.filter_map(|leg| desired.network(&leg.network)).filter(|network| network.dns).collect();
@@ -66,25 +72,25 @@ fn networks_of<'a>(desired: &'a Desired, namespace: &Path) -> Vec<&'a DesiredNet
 }
 
 /// Looks up a name of the form `NAME.NETWORK`, where both parts may contain dots.
-fn qualified(desired: &Desired, networks: &[&DesiredNetwork], name: &str) -> Option<Vec<IpAddr>> {
+fn lookup_qualified(desired: &DesiredState, networks: &[&DesiredNetwork], name: &str) -> Option<Vec<IpAddr>> {
     name.match_indices('.').find_map(|(dot, _)| {
         let host = &name[..dot];
         let network_name = &name[dot + 1..];
         networks
             .iter()
             .filter(|network| network.name.eq_ignore_ascii_case(network_name))
-            .find_map(|network| on_network(desired, network, host))
+            .find_map(|network| lookup_on_network(desired, network, host))
     })
 }
 
-fn on_network(desired: &Desired, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
+fn lookup_on_network(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
     if name.is_empty() {
         return None;
     }
     service_addresses(desired, network, name).or_else(|| endpoint_addresses(desired, network, name))
 }
 
-fn service_addresses(desired: &Desired, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
+fn service_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
     let services = || services_on(desired, network);
     let is_called = |service: &DesiredService, name: &str| {
         service.name.eq_ignore_ascii_case(name) || service.aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
@@ -94,7 +100,7 @@ fn service_addresses(desired: &Desired, network: &DesiredNetwork, name: &str) ->
     for service in services().filter(|service| is_called(service, name)) {
         is_known = true;
         if service.vips().next().is_none() {
-            called.extend(running(service));
+            called.extend(running_task_addresses(service));
         }
         called.extend(service.vips());
     }
@@ -104,7 +110,7 @@ fn service_addresses(desired: &Desired, network: &DesiredNetwork, name: &str) ->
     if let Some(service) = name.strip_prefix(TASKS_PREFIX)
         && services().any(|other| is_called(other, service))
     {
-        return Some(services().filter(|other| is_called(other, service)).flat_map(running).collect());
+        return Some(services().filter(|other| is_called(other, service)).flat_map(running_task_addresses).collect());
     }
     let has_name = |backend: &&Backend| {
         let mut own = std::iter::once(&backend.name).chain(&backend.aliases);
@@ -117,16 +123,16 @@ fn service_addresses(desired: &Desired, network: &DesiredNetwork, name: &str) ->
     (!tasks.is_empty()).then(|| meant.map(|task| task.address).collect())
 }
 
-fn services_on<'a>(desired: &'a Desired, network: &'a DesiredNetwork) -> impl Iterator<Item = &'a DesiredService> {
+fn services_on<'a>(desired: &'a DesiredState, network: &'a DesiredNetwork) -> impl Iterator<Item = &'a DesiredService> {
     desired.cluster.services.iter().filter(move |service| service.network == network.id)
 }
 
 /// The addresses of the tasks that take new connections.
-fn running(service: &DesiredService) -> impl Iterator<Item = IpAddr> {
+fn running_task_addresses(service: &DesiredService) -> impl Iterator<Item = IpAddr> {
     service.backends.iter().filter(|backend: &&Backend| backend.weight > 0).map(|backend| backend.address)
 }
 
-fn endpoint_addresses(desired: &Desired, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
+fn endpoint_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
     let is_called = |endpoint: &&DesiredEndpoint| {
         endpoint.network == network.id && endpoint.dns_names.iter().any(|other| other.eq_ignore_ascii_case(name))
     };
@@ -135,7 +141,7 @@ fn endpoint_addresses(desired: &Desired, network: &DesiredNetwork, name: &str) -
     Some(found.flat_map(|endpoint| &endpoint.addresses).map(ipnet::IpNet::addr).collect())
 }
 
-fn reverse(desired: &Desired, networks: &[&DesiredNetwork], address: IpAddr) -> Option<LookupResult> {
+fn reverse_lookup(desired: &DesiredState, networks: &[&DesiredNetwork], address: IpAddr) -> Option<LookupResult> {
     let name_on = |network: &&DesiredNetwork| {
         let endpoint = desired.local.endpoints.iter().find(|endpoint| {
             endpoint.network == network.id && endpoint.addresses.iter().any(|other| other.addr() == address)
@@ -162,7 +168,7 @@ fn reverse(desired: &Desired, networks: &[&DesiredNetwork], address: IpAddr) -> 
 }
 
 /// Parses the address in a reverse name, such as `4.3.2.1.in-addr.arpa` or the `ip6.arpa` form.
-fn reverse_address(name: &str) -> Option<IpAddr> {
+fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     if let Some(labels) = name.strip_suffix(".in-addr.arpa") {
         let octets: Vec<u8> = labels.split('.').rev().map(|label| label.parse().ok()).collect::<Option<_>>()?;
         return <[u8; 4]>::try_from(octets).ok().map(|octets| Ipv4Addr::from(octets).into());
@@ -180,16 +186,16 @@ mod tests {
     use super::*;
     use crate::dns::testing;
 
-    fn world() -> Desired {
+    fn world() -> DesiredState {
         let (local, cluster) = testing::world();
-        Desired { local, cluster, ..Desired::default() }
+        DesiredState { local, cluster, ..DesiredState::default() }
     }
 
     fn check(namespace: &str, name: &str, expect: &str) {
         check_in(&world(), namespace, name, expect);
     }
 
-    fn check_in(world: &Desired, namespace: &str, name: &str, expect: &str) {
+    fn check_in(world: &DesiredState, namespace: &str, name: &str, expect: &str) {
         let text = match lookup(world, Path::new(namespace), name) {
             LookupResult::Addresses(list) => list.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
             LookupResult::Name(name) => name,
@@ -200,7 +206,7 @@ mod tests {
 
     #[test]
     fn while_managers_are_silent_a_name_of_the_swarm_may_be_new() {
-        let silent = Desired { managers_are_silent: true, ..world() };
+        let silent = DesiredState { managers_are_silent: true, ..world() };
         for name in ["new", "tasks.new", "new.mesh", "tasks.new.mesh"] {
             check("/task", name, "Foreign");
             check_in(&silent, "/task", name, "Unsure");

@@ -1,7 +1,7 @@
 //! DNS message handling: turns a query's bytes into a response, or a decision to forward it. Handles arbitrary input.
 
 use super::lookup::{LookupResult, lookup};
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{A, AAAA, OPT, PTR, RData};
 use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, ResourceRecord, TYPE};
@@ -31,7 +31,7 @@ pub enum Transport {
 
 /// How to handle a DNS query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum QueryOutcome {
     Reply(Vec<u8>),
     /// Forward the query upstream. With `may_be_ours`, the name may exist in the swarm even if upstream denies it.
     Forward {
@@ -42,49 +42,49 @@ pub enum Outcome {
 }
 
 /// Handles a query from a container's namespace.
-pub fn answer(desired: &Desired, namespace: &Path, query: &[u8], transport: Transport) -> Outcome {
+pub fn answer(desired: &DesiredState, namespace: &Path, query: &[u8], transport: Transport) -> QueryOutcome {
     let is_query = query.get(2).is_some_and(|flags| flags & 0x80 == 0);
     if query.len() < HEADER_LENGTH || !is_query {
-        return Outcome::Ignore;
+        return QueryOutcome::Ignore;
     }
     let Ok(packet) = Packet::parse(query) else {
         return handle_unparsed(query);
     };
     let [question] = packet.questions.as_slice() else {
-        return reply(&packet, RCODE::FormatError, Vec::new(), transport);
+        return build_reply(&packet, RCODE::FormatError, Vec::new(), transport);
     };
     if packet.opcode() != OPCODE::StandardQuery {
-        return reply(&packet, RCODE::NotImplemented, Vec::new(), transport);
+        return build_reply(&packet, RCODE::NotImplemented, Vec::new(), transport);
     }
     if !matches!(question.qclass, QCLASS::CLASS(CLASS::IN) | QCLASS::ANY) {
-        return Outcome::Forward { may_be_ours: false };
+        return QueryOutcome::Forward { may_be_ours: false };
     }
     let name = question.qname.to_string().to_ascii_lowercase();
     match lookup(desired, namespace, name.trim_end_matches('.')) {
         LookupResult::Addresses(mut addresses) => {
             addresses.shuffle(&mut rand::rng());
             let records = addresses.into_iter().filter_map(|address| address_record(question, address));
-            reply(&packet, RCODE::NoError, records.collect(), transport)
+            build_reply(&packet, RCODE::NoError, records.collect(), transport)
         }
         LookupResult::Name(name) => {
-            let records = if asks_for(question, TYPE::PTR) { name_record(question, &name) } else { None };
-            reply(&packet, RCODE::NoError, records.into_iter().collect(), transport)
+            let records = if is_question_type(question, TYPE::PTR) { ptr_record(question, &name) } else { None };
+            build_reply(&packet, RCODE::NoError, records.into_iter().collect(), transport)
         }
-        LookupResult::NoSuchName => reply(&packet, RCODE::NameError, Vec::new(), transport),
-        LookupResult::Unreachable => reply(&packet, RCODE::ServerFailure, Vec::new(), transport),
-        LookupResult::Foreign => Outcome::Forward { may_be_ours: false },
-        LookupResult::Unsure => Outcome::Forward { may_be_ours: true },
+        LookupResult::NoSuchName => build_reply(&packet, RCODE::NameError, Vec::new(), transport),
+        LookupResult::Unreachable => build_reply(&packet, RCODE::ServerFailure, Vec::new(), transport),
+        LookupResult::Foreign => QueryOutcome::Forward { may_be_ours: false },
+        LookupResult::Unsure => QueryOutcome::Forward { may_be_ours: true },
     }
 }
 
 /// Handles a query that cannot be parsed. It is forwarded if it starts like a question, since upstream may know its
 /// type; otherwise it is ignored.
-fn handle_unparsed(query: &[u8]) -> Outcome {
+fn handle_unparsed(query: &[u8]) -> QueryOutcome {
     let operation = query[2] & 0x78;
     let questions = &query[4..6];
     let begins_with_name = query.get(HEADER_LENGTH).is_some_and(|length| *length <= LABEL_LENGTH_MAX);
     let is_question = operation == 0 && questions == [0, 1] && begins_with_name;
-    if is_question { Outcome::Forward { may_be_ours: false } } else { Outcome::Ignore }
+    if is_question { QueryOutcome::Forward { may_be_ours: false } } else { QueryOutcome::Ignore }
 }
 
 /// Whether a response is NXDOMAIN.
@@ -101,33 +101,38 @@ pub fn server_failure(query: &[u8]) -> Vec<u8> {
     failure[3] = 0x80 | 2;
     failure[4..].fill(0);
     match Packet::parse(query) {
-        Ok(packet) => match reply(&packet, RCODE::ServerFailure, Vec::new(), Transport::Udp) {
-            Outcome::Reply(bytes) => bytes,
+        Ok(packet) => match build_reply(&packet, RCODE::ServerFailure, Vec::new(), Transport::Udp) {
+            QueryOutcome::Reply(bytes) => bytes,
             _ => failure,
         },
         Err(_) => failure,
     }
 }
 
-fn asks_for(question: &Question<'_>, kind: TYPE) -> bool {
+fn is_question_type(question: &Question<'_>, kind: TYPE) -> bool {
     question.qtype == QTYPE::TYPE(kind) || question.qtype == QTYPE::ANY
 }
 
 fn address_record<'a>(question: &Question<'a>, address: IpAddr) -> Option<ResourceRecord<'a>> {
     let data = match address {
-        IpAddr::V4(v4) if asks_for(question, TYPE::A) => RData::A(A { address: v4.into() }),
-        IpAddr::V6(v6) if asks_for(question, TYPE::AAAA) => RData::AAAA(AAAA { address: v6.into() }),
+        IpAddr::V4(v4) if is_question_type(question, TYPE::A) => RData::A(A { address: v4.into() }),
+        IpAddr::V6(v6) if is_question_type(question, TYPE::AAAA) => RData::AAAA(AAAA { address: v6.into() }),
         _ => return None,
     };
     Some(ResourceRecord::new(question.qname.clone(), CLASS::IN, TTL_SECONDS, data))
 }
 
-fn name_record<'a>(question: &Question<'a>, name: &str) -> Option<ResourceRecord<'a>> {
+fn ptr_record<'a>(question: &Question<'a>, name: &str) -> Option<ResourceRecord<'a>> {
     let name = Name::new(name).ok()?.into_owned();
     Some(ResourceRecord::new(question.qname.clone(), CLASS::IN, TTL_SECONDS, RData::PTR(PTR(name))))
 }
 
-fn reply(query: &Packet<'_>, code: RCODE, mut records: Vec<ResourceRecord<'_>>, transport: Transport) -> Outcome {
+fn build_reply(
+    query: &Packet<'_>,
+    code: RCODE,
+    mut records: Vec<ResourceRecord<'_>>,
+    transport: Transport,
+) -> QueryOutcome {
     let limit = match (transport, query.opt()) {
         (Transport::Tcp, _) => usize::from(u16::MAX),
         (Transport::Udp, None) => UDP_LENGTH_DEFAULT,
@@ -137,20 +142,31 @@ fn reply(query: &Packet<'_>, code: RCODE, mut records: Vec<ResourceRecord<'_>>, 
     };
     // One record more than can fit is enough to trigger truncation.
     records.truncate(limit / RECORD_LENGTH_MIN + 1);
-    let full = build(query, code, &records, false);
-    let reply =
-        full.and_then(|bytes| if bytes.len() <= limit { Some(bytes) } else { truncated(query, code, &records, limit) });
-    reply.map_or(Outcome::Ignore, Outcome::Reply)
+    let full = encode_response(query, code, &records, false);
+    let reply = full.and_then(|bytes| {
+        if bytes.len() <= limit { Some(bytes) } else { build_truncated_response(query, code, &records, limit) }
+    });
+    reply.map_or(QueryOutcome::Ignore, QueryOutcome::Reply)
 }
 
 /// Builds a truncated response with as many records as fit, since not every client retries over TCP.
-fn truncated(query: &Packet<'_>, code: RCODE, records: &[ResourceRecord<'_>], limit: usize) -> Option<Vec<u8>> {
-    let with = |count: usize| build(query, code, &records[..count], true);
+fn build_truncated_response(
+    query: &Packet<'_>,
+    code: RCODE,
+    records: &[ResourceRecord<'_>],
+    limit: usize,
+) -> Option<Vec<u8>> {
+    let with = |count: usize| encode_response(query, code, &records[..count], true);
     let counts: Vec<usize> = (1..=records.len()).collect();
     with(counts.partition_point(|count| with(*count).is_some_and(|bytes| bytes.len() <= limit)))
 }
 
-fn build(query: &Packet<'_>, code: RCODE, records: &[ResourceRecord<'_>], truncated: bool) -> Option<Vec<u8>> {
+fn encode_response(
+    query: &Packet<'_>,
+    code: RCODE,
+    records: &[ResourceRecord<'_>],
+    truncated: bool,
+) -> Option<Vec<u8>> {
     let mut packet = Packet::new_reply(query.id());
     packet.set_flags(PacketFlag::RECURSION_AVAILABLE);
     if query.has_flags(PacketFlag::RECURSION_DESIRED) {
@@ -177,8 +193,8 @@ mod tests {
     use skep_model::id::{ContainerId, EndpointId, NetworkId};
     use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, NetworkKind};
 
-    fn world(count: u8) -> Desired {
-        let mut desired = Desired::default();
+    fn world(count: u8) -> DesiredState {
+        let mut desired = DesiredState::default();
         desired.local.networks = vec![DesiredNetwork {
             id: NetworkId("a".into()),
             name: "net".into(),
@@ -214,12 +230,14 @@ mod tests {
         packet.build_bytes_vec().unwrap()
     }
 
-    fn ask(desired: &Desired, query: &[u8], transport: Transport) -> Outcome {
+    fn ask(desired: &DesiredState, query: &[u8], transport: Transport) -> QueryOutcome {
         answer(desired, Path::new("/one"), query, transport)
     }
 
     fn check(count: u8, name: &str, kind: TYPE, expect: (RCODE, usize, bool)) {
-        let Outcome::Reply(bytes) = ask(&world(count), &query(name, kind), Transport::Udp) else { panic!("no reply") };
+        let QueryOutcome::Reply(bytes) = ask(&world(count), &query(name, kind), Transport::Udp) else {
+            panic!("no reply")
+        };
         let packet = Packet::parse(&bytes).unwrap();
         assert_eq!(packet.id(), 7);
         assert_eq!((packet.rcode(), packet.answers.len(), packet.has_flags(PacketFlag::TRUNCATION)), expect);
@@ -233,7 +251,7 @@ mod tests {
         check(1, "one", TYPE::MX, (RCODE::NoError, 0, false));
         check(1, "1.0.0.10.in-addr.arpa", TYPE::PTR, (RCODE::NoError, 1, false));
         let foreign = ask(&world(1), &query("example.com", TYPE::A), Transport::Udp);
-        assert_eq!(foreign, Outcome::Forward { may_be_ours: false });
+        assert_eq!(foreign, QueryOutcome::Forward { may_be_ours: false });
     }
 
     #[test]
@@ -241,7 +259,7 @@ mod tests {
         check(30, "one", TYPE::A, (RCODE::NoError, 30, false));
         check(31, "one", TYPE::A, (RCODE::NoError, 30, true));
         check(100, "one", TYPE::A, (RCODE::NoError, 30, true));
-        let Outcome::Reply(bytes) = ask(&world(100), &query("one", TYPE::A), Transport::Tcp) else {
+        let QueryOutcome::Reply(bytes) = ask(&world(100), &query("one", TYPE::A), Transport::Tcp) else {
             panic!("no reply")
         };
         assert_eq!(Packet::parse(&bytes).unwrap().answers.len(), 100);
@@ -252,7 +270,9 @@ mod tests {
         let query = query("x", TYPE::A);
         let query = Packet::parse(&query).unwrap();
         for (code, expect) in [(RCODE::NameError, true), (RCODE::NoError, false), (RCODE::ServerFailure, false)] {
-            let Outcome::Reply(bytes) = reply(&query, code, Vec::new(), Transport::Udp) else { panic!("no reply") };
+            let QueryOutcome::Reply(bytes) = build_reply(&query, code, Vec::new(), Transport::Udp) else {
+                panic!("no reply")
+            };
             assert_eq!(is_nxdomain(&bytes), expect);
         }
     }

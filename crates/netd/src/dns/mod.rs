@@ -9,7 +9,7 @@ mod serve;
 #[cfg(test)]
 mod testing;
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::kernel::netns::Namespace;
 use crate::rules::resolver::ADDRESS;
 use crate::sockets;
@@ -32,14 +32,14 @@ const PORT_ATTEMPTS_MAX: usize = 16;
 /// The running DNS resolvers, one per container namespace.
 pub struct Resolvers {
     runtime: Handle,
-    desired: Arc<RwLock<Desired>>,
+    desired: Arc<RwLock<DesiredState>>,
     open: BTreeMap<PathBuf, ResolverTask>,
-    counters: Arc<Counters>,
+    counters: Arc<QueryCounters>,
 }
 
 /// Query counts of all resolvers.
 #[derive(Debug, Default)]
-struct Counters {
+struct QueryCounters {
     queries: AtomicU64,
     malformed: AtomicU64,
     dropped: AtomicU64,
@@ -55,7 +55,7 @@ impl Drop for ResolverTask {
 }
 
 impl Resolvers {
-    pub fn new(runtime: Handle, desired: Arc<RwLock<Desired>>) -> Self {
+    pub fn new(runtime: Handle, desired: Arc<RwLock<DesiredState>>) -> Self {
         Self { runtime, desired, open: BTreeMap::new(), counters: Arc::default() }
     }
 
@@ -81,11 +81,11 @@ impl Resolvers {
         let namespace = Namespace::open(path)?.ok_or(io::ErrorKind::NotFound)?;
         let (udp, tcp) = namespace.run(|| {
             // A socket bound while loopback is down would respond from another address.
-            crate::kernel::place::loopback_up()?;
+            crate::kernel::namespace_handle::loopback_up()?;
             listen(preferred)
         })?;
         let port = udp.local_addr()?.port();
-        let view = serve::View::new(self.desired.clone(), path.to_owned(), self.counters.clone());
+        let view = serve::ResolverContext::new(self.desired.clone(), path.to_owned(), self.counters.clone());
         let task = self.runtime.spawn(serve::serve(view, udp, tcp));
         self.open.insert(path.to_owned(), ResolverTask(task));
         Ok(port)
@@ -115,8 +115,8 @@ fn listen(preferred: Option<u16>) -> io::Result<(UdpSocket, TcpListener)> {
 
 fn listen_on(port: u16) -> io::Result<(UdpSocket, TcpListener)> {
     let address = |port| SocketAddr::new(ADDRESS.into(), port);
-    let udp = UdpSocket::from(sockets::bound(Protocol::Udp, address(port), None)?);
+    let udp = UdpSocket::from(sockets::bind_exclusive(Protocol::Udp, address(port), None)?);
     let port = udp.local_addr()?.port();
-    let tcp = TcpListener::from(sockets::bound(Protocol::Tcp, address(port), Some(TCP_BACKLOG))?);
+    let tcp = TcpListener::from(sockets::bind_exclusive(Protocol::Tcp, address(port), Some(TCP_BACKLOG))?);
     Ok((udp, tcp))
 }

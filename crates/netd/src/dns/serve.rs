@@ -1,9 +1,9 @@
 //! The DNS server of one namespace, which answers known names and forwards the rest.
 
-use super::Counters;
+use super::QueryCounters;
 use super::forward::{Upstream, forward};
-use super::message::{Outcome, Transport, answer, is_nxdomain, server_failure};
-use crate::desired::Desired;
+use super::message::{QueryOutcome, Transport, answer, is_nxdomain, server_failure};
+use crate::desired::DesiredState;
 use crate::rules::resolver::ADDRESS;
 use std::future::pending;
 use std::io;
@@ -31,16 +31,16 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
 /// A resolver's namespace and its view of the desired state.
 #[derive(Clone)]
-pub(super) struct View {
-    desired: Arc<RwLock<Desired>>,
+pub(super) struct ResolverContext {
+    desired: Arc<RwLock<DesiredState>>,
     namespace: PathBuf,
-    counters: Arc<Counters>,
+    counters: Arc<QueryCounters>,
     share: Arc<Mutex<TokenBucket>>,
     is_slowed: Arc<AtomicBool>,
 }
 
-impl View {
-    pub(super) fn new(desired: Arc<RwLock<Desired>>, namespace: PathBuf, counters: Arc<Counters>) -> Self {
+impl ResolverContext {
+    pub(super) fn new(desired: Arc<RwLock<DesiredState>>, namespace: PathBuf, counters: Arc<QueryCounters>) -> Self {
         let share = Arc::new(Mutex::new(TokenBucket::full(Instant::now())));
         Self { desired, namespace, counters, share, is_slowed: Arc::default() }
     }
@@ -56,17 +56,17 @@ impl View {
         }
     }
 
-    fn answer(&self, query: &[u8], transport: Transport) -> Outcome {
+    fn answer(&self, query: &[u8], transport: Transport) -> QueryOutcome {
         let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
         let outcome = answer(&desired, &self.namespace, query, transport);
         self.counters.queries.fetch_add(1, Ordering::Relaxed);
-        if outcome == Outcome::Ignore {
+        if outcome == QueryOutcome::Ignore {
             self.counters.malformed.fetch_add(1, Ordering::Relaxed);
         }
         outcome
     }
 
-    fn note_dropped(&self) {
+    fn count_dropped_query(&self) {
         self.counters.dropped.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -81,7 +81,7 @@ impl View {
         Upstream::Container { servers, namespace: self.namespace.clone() }
     }
 
-    async fn ask_upstream(&self, query: &[u8], may_be_ours: bool, transport: Transport) -> Vec<u8> {
+    async fn query_upstream(&self, query: &[u8], may_be_ours: bool, transport: Transport) -> Vec<u8> {
         let reply = forward(query, &self.upstream(), transport).await;
         // Turn NXDOMAIN into SERVFAIL: clients retry after a failure but trust a denial.
         if may_be_ours && is_nxdomain(&reply) { server_failure(query) } else { reply }
@@ -89,7 +89,7 @@ impl View {
 }
 
 /// Serves DNS until aborted, which also aborts all its subtasks.
-pub(super) async fn serve(view: View, udp: std::net::UdpSocket, tcp: std::net::TcpListener) {
+pub(super) async fn serve(view: ResolverContext, udp: std::net::UdpSocket, tcp: std::net::TcpListener) {
     let (udp, tcp) = match (UdpSocket::from_std(udp), TcpListener::from_std(tcp)) {
         (Ok(udp), Ok(tcp)) => (Arc::new(udp), tcp),
         (Err(error), _) | (_, Err(error)) => {
@@ -103,7 +103,7 @@ pub(super) async fn serve(view: View, udp: std::net::UdpSocket, tcp: std::net::T
             received = receive(&udp, &view) => match received {
                 Ok((query, client)) => answer_datagram(&view, query, client, &udp, &mut tasks),
                 // ICMP errors for earlier responses also arrive here.
-                Err(error) => pause_after(&error).await,
+                Err(error) => pause_after_error(&error).await,
             },
             accepted = tcp.accept() => match accepted {
                 Ok((stream, _)) if tasks.len() < TASKS_MAX => {
@@ -111,10 +111,10 @@ pub(super) async fn serve(view: View, udp: std::net::UdpSocket, tcp: std::net::T
                     view.wait_for_token().await;
                     tasks.spawn(serve_stream(view.clone(), stream));
                 }
-                Ok(_) => view.note_dropped(),
-                Err(error) => pause_after(&error).await,
+                Ok(_) => view.count_dropped_query(),
+                Err(error) => pause_after_error(&error).await,
             },
-            () = reap(&mut tasks) => {}
+            () = wait_for_any_task(&mut tasks) => {}
         }
     }
 }
@@ -146,19 +146,19 @@ impl TokenBucket {
 }
 
 /// Waits for the end of any task.
-async fn reap(tasks: &mut JoinSet<()>) {
+async fn wait_for_any_task(tasks: &mut JoinSet<()>) {
     if tasks.join_next().await.is_none() {
         pending::<()>().await;
     }
 }
 
-async fn pause_after(error: &io::Error) {
+async fn pause_after_error(error: &io::Error) {
     tracing::debug!(%error, "a resolver's socket failed");
     tokio::time::sleep(ERROR_PAUSE).await;
 }
 
 /// Receives the next datagram. Holds no buffer while waiting, since every container has a resolver.
-async fn receive(udp: &UdpSocket, view: &View) -> io::Result<(Vec<u8>, SocketAddr)> {
+async fn receive(udp: &UdpSocket, view: &ResolverContext) -> io::Result<(Vec<u8>, SocketAddr)> {
     loop {
         udp.readable().await?;
         view.wait_for_token().await;
@@ -171,40 +171,46 @@ async fn receive(udp: &UdpSocket, view: &View) -> io::Result<(Vec<u8>, SocketAdd
     }
 }
 
-fn answer_datagram(view: &View, query: Vec<u8>, client: SocketAddr, udp: &Arc<UdpSocket>, tasks: &mut JoinSet<()>) {
+fn answer_datagram(
+    view: &ResolverContext,
+    query: Vec<u8>,
+    client: SocketAddr,
+    udp: &Arc<UdpSocket>,
+    tasks: &mut JoinSet<()>,
+) {
     match view.answer(&query, Transport::Udp) {
         // If the send buffer is full, the response is dropped like any lost packet.
-        Outcome::Reply(reply) => drop(udp.try_send_to(&reply, client)),
-        Outcome::Forward { may_be_ours } if tasks.len() < TASKS_MAX => {
+        QueryOutcome::Reply(reply) => drop(udp.try_send_to(&reply, client)),
+        QueryOutcome::Forward { may_be_ours } if tasks.len() < TASKS_MAX => {
             let udp = udp.clone();
             let view = view.clone();
             tasks.spawn(async move {
-                let reply = view.ask_upstream(&query, may_be_ours, Transport::Udp).await;
+                let reply = view.query_upstream(&query, may_be_ours, Transport::Udp).await;
                 drop(udp.send_to(&reply, client).await);
             });
         }
-        Outcome::Forward { .. } => {
-            view.note_dropped();
+        QueryOutcome::Forward { .. } => {
+            view.count_dropped_query();
             drop(udp.try_send_to(&server_failure(&query), client));
         }
-        Outcome::Ignore => {}
+        QueryOutcome::Ignore => {}
     }
 }
 
-async fn serve_stream(view: View, mut stream: TcpStream) {
+async fn serve_stream(view: ResolverContext, mut stream: TcpStream) {
     // Errors and timeouts only mean that the client is gone.
-    while let Ok(Ok(true)) = timeout(TCP_IDLE_TIMEOUT, serve_one(&view, &mut stream)).await {}
+    while let Ok(Ok(true)) = timeout(TCP_IDLE_TIMEOUT, serve_tcp_query(&view, &mut stream)).await {}
 }
 
 /// Serves one TCP query, and returns whether the connection should stay open.
-async fn serve_one(view: &View, stream: &mut TcpStream) -> io::Result<bool> {
+async fn serve_tcp_query(view: &ResolverContext, stream: &mut TcpStream) -> io::Result<bool> {
     let mut query = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut query).await?;
     view.wait_for_token().await;
     let reply = match view.answer(&query, Transport::Tcp) {
-        Outcome::Reply(reply) => reply,
-        Outcome::Forward { may_be_ours } => view.ask_upstream(&query, may_be_ours, Transport::Tcp).await,
-        Outcome::Ignore => return Ok(false),
+        QueryOutcome::Reply(reply) => reply,
+        QueryOutcome::Forward { may_be_ours } => view.query_upstream(&query, may_be_ours, Transport::Tcp).await,
+        QueryOutcome::Ignore => return Ok(false),
     };
     let length = u16::try_from(reply.len()).map_err(|_| io::ErrorKind::InvalidData)?;
     stream.write_all(&[&length.to_be_bytes(), reply.as_slice()].concat()).await?;
@@ -228,7 +234,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_asks_too_much_waits_and_is_answered() {
-        let view = View::new(Arc::default(), "/one".into(), Arc::default());
+        let view = ResolverContext::new(Arc::default(), "/one".into(), Arc::default());
         for _ in 0..QUERIES_PER_SECOND_MAX + 500 {
             view.wait_for_token().await;
         }
@@ -238,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_without_a_question_takes_a_share() {
-        let view = View::new(Arc::default(), "/one".into(), Arc::default());
+        let view = ResolverContext::new(Arc::default(), "/one".into(), Arc::default());
         // The bucket does not refill for an hour.
         *view.share.lock().unwrap() = TokenBucket { left: 3, filled_up: Instant::now() + Duration::from_secs(3600) };
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -1,11 +1,11 @@
 //! A description of packets that skep needs, and the values that nftables expressions load from them.
 
-use super::reading::META_PROTOCOL;
+use super::rule_classifier::META_PROTOCOL;
+use crate::nft::bridge_expressions::{PROTOCOL_IPV4, PROTOCOL_IPV6};
 use crate::nft::expression::{
     BASE_NETWORK, BASE_TRANSPORT, CT_STATE, CT_STATUS, CT_STATUS_DNAT, Family, META_IIFNAME, META_L4PROTO,
     META_NFPROTO, META_OIFNAME, interface_name, octets,
 };
-use crate::nft::frame::{PROTOCOL_IPV4, PROTOCOL_IPV6};
 use crate::nft::routing::{
     ADDRESS_TYPE_LOCAL, FIB_DESTINATION, FIB_INPUT_LINK, FIB_PRESENT, FIB_RESULT_ADDRESS_TYPE, LINK_ETHERNET, META_IIF,
     META_IIFTYPE, META_OIF,

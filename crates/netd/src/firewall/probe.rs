@@ -4,8 +4,8 @@
 //! packet.
 
 use super::packet::Packet;
-use super::reading::{self, FilterVerdict};
-use super::{JUMPS_MAX, ObservedTable, TableId, extensions};
+use super::rule_classifier::{self, FilterVerdict};
+use super::{JUMPS_MAX, ObservedTable, TableId, iptables_matches};
 use crate::nft::expression::{CT_UNTRACKED, EXPRESSION_DATA, EXPRESSION_NAME, Rule};
 use crate::nft::routing::META_MARK;
 use crate::nlattr::{attribute_list, attributes, be32, text};
@@ -39,7 +39,7 @@ pub struct HostSet {
 
 /// The rule or chain policy that drops a packet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Refusal {
+pub struct DroppingRule {
     pub table: TableId,
     pub chain: String,
     /// The rule's handle; `None` is the chain's policy.
@@ -47,20 +47,20 @@ pub struct Refusal {
 }
 
 /// Returns the rule or policy at a hook that drops the packet, or disables connection tracking that it needs.
-pub fn refusal(ruleset: &Ruleset, hook: u32, packet: &Packet<'_>) -> Option<Refusal> {
+pub fn find_dropping_rule(ruleset: &Ruleset, hook: u32, packet: &Packet<'_>) -> Option<DroppingRule> {
     let tables = ruleset.iter().filter(|(id, _)| [FAMILY_INET, packet.family.number()].contains(&id.family));
     for (id, table) in tables {
         for (name, chain) in &table.chains {
             if !chain.hook.as_ref().is_some_and(|at| at.hook == hook && at.chain_type != "nat") {
                 continue;
             }
-            let mut walk = Walk { table, packet, rules_left: RULES_MAX, is_mark_known: true };
+            let mut walk = TableEvaluator { table, packet, rules_left: RULES_MAX, is_mark_known: true };
             let (chain, handle) = match walk.chain(name, 0) {
-                Outcome::Refused(chain, handle) => (chain, Some(handle)),
-                Outcome::Undecided if chain.drops => (name.clone(), None),
-                Outcome::Undecided | Outcome::MayPass => continue,
+                ChainOutcome::Refused(chain, handle) => (chain, Some(handle)),
+                ChainOutcome::Undecided if chain.drops => (name.clone(), None),
+                ChainOutcome::Undecided | ChainOutcome::MayPass => continue,
             };
-            return Some(Refusal { table: id.clone(), chain, handle });
+            return Some(DroppingRule { table: id.clone(), chain, handle });
         }
     }
     None
@@ -77,13 +77,13 @@ impl HostSet {
     pub fn add(&mut self, element: &[u8]) {
         const INTERVAL_END: u32 = 1;
         const KEY_END: u16 = 10;
-        let element = Fields(attributes(element, 0));
+        let element = ExpressionAttrs(attributes(element, 0));
         let Some(key) = element.data(1).filter(|_| !element.0.contains_key(&KEY_END)) else {
             self.is_opaque = true;
             return;
         };
         if element.number(3).unwrap_or_default() & INTERVAL_END == 0 {
-            self.elements.insert(key.to_vec(), Some(reading::verdict(element.0.get(&2).copied())));
+            self.elements.insert(key.to_vec(), Some(rule_classifier::parse_verdict(element.0.get(&2).copied())));
         } else {
             // The next interval may start where this one ends.
             self.elements.entry(key.to_vec()).or_insert(None);
@@ -98,7 +98,7 @@ impl HostSet {
     }
 }
 
-enum Outcome {
+enum ChainOutcome {
     MayPass,
     /// Dropped by the rule with this handle in this chain.
     Refused(String, u64),
@@ -107,7 +107,7 @@ enum Outcome {
 }
 
 /// The evaluation of one packet against one table.
-struct Walk<'a> {
+struct TableEvaluator<'a> {
     table: &'a HostTable,
     packet: &'a Packet<'a>,
     rules_left: usize,
@@ -115,31 +115,31 @@ struct Walk<'a> {
     is_mark_known: bool,
 }
 
-impl Walk<'_> {
-    fn chain(&mut self, name: &str, depth: usize) -> Outcome {
+impl TableEvaluator<'_> {
+    fn chain(&mut self, name: &str, depth: usize) -> ChainOutcome {
         let table = self.table;
         for (handle, rule) in table.chains.get(name).into_iter().flat_map(|chain| &chain.rules) {
             if depth > JUMPS_MAX || self.rules_left == 0 {
-                return Outcome::MayPass;
+                return ChainOutcome::MayPass;
             }
             self.rules_left -= 1;
             let Some((act, is_certain)) = self.rule(rule) else { continue };
             match &act {
-                FilterVerdict::Refuse if is_certain => return Outcome::Refused(name.to_owned(), *handle),
-                FilterVerdict::Return if is_certain => return Outcome::Undecided,
+                FilterVerdict::Refuse if is_certain => return ChainOutcome::Refused(name.to_owned(), *handle),
+                FilterVerdict::Return if is_certain => return ChainOutcome::Undecided,
                 FilterVerdict::Refuse | FilterVerdict::Nothing => {}
-                FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other => return Outcome::MayPass,
+                FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other => return ChainOutcome::MayPass,
                 FilterVerdict::Jump(target) | FilterVerdict::Goto(target) => match self.chain(target, depth + 1) {
-                    Outcome::MayPass => return Outcome::MayPass,
-                    refused @ Outcome::Refused(..) if is_certain => return refused,
-                    Outcome::Undecided if is_certain && matches!(act, FilterVerdict::Goto(_)) => {
-                        return Outcome::Undecided;
+                    ChainOutcome::MayPass => return ChainOutcome::MayPass,
+                    refused @ ChainOutcome::Refused(..) if is_certain => return refused,
+                    ChainOutcome::Undecided if is_certain && matches!(act, FilterVerdict::Goto(_)) => {
+                        return ChainOutcome::Undecided;
                     }
-                    Outcome::Refused(..) | Outcome::Undecided => {}
+                    ChainOutcome::Refused(..) | ChainOutcome::Undecided => {}
                 },
             }
         }
-        Outcome::Undecided
+        ChainOutcome::Undecided
     }
 
     /// Returns a rule's action and whether it certainly matches, or `None` if it does not match.
@@ -148,8 +148,9 @@ impl Walk<'_> {
         let mut act = FilterVerdict::Nothing;
         let mut is_certain = true;
         for (_, expression) in attribute_list(&rule.0) {
-            let expression = Fields(attributes(expression, 0));
-            let fields = Fields(attributes(expression.0.get(&EXPRESSION_DATA).copied().unwrap_or_default(), 0));
+            let expression = ExpressionAttrs(attributes(expression, 0));
+            let fields =
+                ExpressionAttrs(attributes(expression.0.get(&EXPRESSION_DATA).copied().unwrap_or_default(), 0));
             match self.expression(&expression.text(EXPRESSION_NAME), &fields, &mut registers, &mut act) {
                 Some(true) => {}
                 Some(false) => return None,
@@ -163,7 +164,7 @@ impl Walk<'_> {
     fn expression(
         &mut self,
         name: &str,
-        fields: &Fields<'_>,
+        fields: &ExpressionAttrs<'_>,
         registers: &mut Registers,
         act: &mut FilterVerdict,
     ) -> Option<bool> {
@@ -172,12 +173,16 @@ impl Walk<'_> {
             "cmp" => return registers.compare(fields),
             "range" => return registers.is_in_range(fields),
             "lookup" => return self.lookup(fields, registers, act),
-            "match" => return extensions::matches(&fields.text(1), fields.number(2)?, fields.0.get(&3)?, self.packet),
+            "match" => {
+                return iptables_matches::matches(&fields.text(1), fields.number(2)?, fields.0.get(&3)?, self.packet);
+            }
             // `limit rate over` matches only the excess.
             "limit" => return Some(fields.number(5).unwrap_or_default() == 0),
             "counter" | "log" => {}
             "bitwise" => registers.store(fields.number(2)?, registers.bitwise(fields)),
-            "immediate" if fields.number(1) == Some(0) => *act = reading::verdict(fields.0.get(&2).copied()),
+            "immediate" if fields.number(1) == Some(0) => {
+                *act = rule_classifier::parse_verdict(fields.0.get(&2).copied())
+            }
             "immediate" => registers.store(fields.number(1)?, fields.data(2).map(<[u8]>::to_vec)),
             "meta" | "ct" | "payload" | "fib" => match fields.number(1) {
                 Some(register) => registers.store(register, self.load(name, fields)),
@@ -201,7 +206,7 @@ impl Walk<'_> {
         Some(true)
     }
 
-    fn load(&self, name: &str, fields: &Fields<'_>) -> Option<Vec<u8>> {
+    fn load(&self, name: &str, fields: &ExpressionAttrs<'_>) -> Option<Vec<u8>> {
         let key = fields.number(2)?;
         match name {
             "meta" if key == META_MARK => self.is_mark_known.then(|| vec![0; 4]),
@@ -212,7 +217,7 @@ impl Walk<'_> {
         }
     }
 
-    fn lookup(&self, fields: &Fields<'_>, registers: &mut Registers, act: &mut FilterVerdict) -> Option<bool> {
+    fn lookup(&self, fields: &ExpressionAttrs<'_>, registers: &mut Registers, act: &mut FilterVerdict) -> Option<bool> {
         let set = self.table.sets.get(&fields.text(1)).filter(|set| !set.is_opaque);
         let found = set.and_then(|set| match registers.read(fields.number(2)?, set.key_length) {
             Some(key) => Some(set.find(&key)),
@@ -229,9 +234,9 @@ impl Walk<'_> {
 }
 
 /// The attributes of an expression or an element.
-struct Fields<'a>(BTreeMap<u16, &'a [u8]>);
+struct ExpressionAttrs<'a>(BTreeMap<u16, &'a [u8]>);
 
-impl<'a> Fields<'a> {
+impl<'a> ExpressionAttrs<'a> {
     fn number(&self, kind: u16) -> Option<u32> {
         be32(self.0.get(&kind)?)
     }
@@ -272,14 +277,14 @@ impl Registers {
         self.0.get(Self::offset(register)..)?.get(..length)?.iter().copied().collect()
     }
 
-    fn compare(&self, fields: &Fields<'_>) -> Option<bool> {
+    fn compare(&self, fields: &ExpressionAttrs<'_>) -> Option<bool> {
         let other = fields.data(3)?;
         let order = self.read(fields.number(1)?, other.len())?.as_slice().cmp(other);
         let results = [order.is_eq(), order.is_ne(), order.is_lt(), order.is_le(), order.is_gt(), order.is_ge()];
         results.get(fields.number(2)? as usize).copied()
     }
 
-    fn is_in_range(&self, fields: &Fields<'_>) -> Option<bool> {
+    fn is_in_range(&self, fields: &ExpressionAttrs<'_>) -> Option<bool> {
         let first = fields.data(3)?;
         let last = fields.data(4)?;
         let value = self.read(fields.number(1)?, first.len())?;
@@ -287,7 +292,7 @@ impl Registers {
     }
 
     /// Evaluates `value & mask ^ flip`; shifts are unknown.
-    fn bitwise(&self, fields: &Fields<'_>) -> Option<Vec<u8>> {
+    fn bitwise(&self, fields: &ExpressionAttrs<'_>) -> Option<Vec<u8>> {
         let mask = fields.data(4)?;
         let flip = fields.data(5)?;
         let value = self.read(fields.number(1)?, mask.len())?;

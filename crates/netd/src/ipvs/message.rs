@@ -68,17 +68,17 @@ pub fn encode(change: &Change) -> Vec<u8> {
 }
 
 /// Builds the query for all services.
-pub fn ask_services() -> Vec<u8> {
+pub fn services_query() -> Vec<u8> {
     payload(GET_SERVICE, &Attrs::new())
 }
 
 /// Builds the query for a service's destinations.
-pub fn ask_destinations(service: Service) -> Vec<u8> {
+pub fn destinations_query(service: Service) -> Vec<u8> {
     service_payload(GET_DESTINATION, service, None)
 }
 
 /// Builds the query for the connection timeouts.
-pub fn ask_timeouts() -> Vec<u8> {
+pub fn timeouts_query() -> Vec<u8> {
     payload(GET_CONFIG, &Attrs::new())
 }
 
@@ -130,7 +130,8 @@ fn write_destination(a: &mut Attrs, to: Destination, weight: u32, complete: bool
 pub fn decode_service(payload: &[u8]) -> Option<(Service, Option<bool>)> {
     let found = attributes(payload, HEADER);
     let found = attributes(found.get(&ATTR_SERVICE)?, 0);
-    let service = Service { mark: ne32(found.get(&SERVICE_MARK)?)?, family: family(found.get(&SERVICE_FAMILY)?)? };
+    let service =
+        Service { mark: ne32(found.get(&SERVICE_MARK)?)?, family: decode_family(found.get(&SERVICE_FAMILY)?)? };
     let scheduler = found.get(&SERVICE_SCHEDULER).map(|value| text(value));
     let flags = found.get(&SERVICE_FLAGS).and_then(|value| ne32(value)).unwrap_or_default();
     let by_source = match scheduler.as_deref() {
@@ -145,7 +146,7 @@ pub fn decode_service(payload: &[u8]) -> Option<(Service, Option<bool>)> {
 pub fn decode_destination(payload: &[u8], service: Service) -> Option<(Destination, u32)> {
     let found = attributes(payload, HEADER);
     let found = attributes(found.get(&ATTR_DESTINATION)?, 0);
-    let family = found.get(&DESTINATION_FAMILY).map_or(Some(service.family), |value| family(value))?;
+    let family = found.get(&DESTINATION_FAMILY).map_or(Some(service.family), |value| decode_family(value))?;
     let bytes = found.get(&DESTINATION_ADDRESS)?;
     let address = match family {
         Family::V4 => Ipv4Addr::from(<[u8; 4]>::try_from(bytes.get(..4)?).ok()?).into(),
@@ -169,7 +170,7 @@ pub fn decode_timeouts(payload: &[u8]) -> Option<Timeouts> {
     })
 }
 
-fn family(value: &[u8]) -> Option<Family> {
+fn decode_family(value: &[u8]) -> Option<Family> {
     match u16::from_ne_bytes(value.get(..2)?.try_into().ok()?) {
         2 => Some(Family::V4),
         10 => Some(Family::V6),
@@ -208,7 +209,7 @@ mod tests {
             let payload = encode(&Change::NewService(SERVICE, by_source));
             assert_eq!(decode_service(&payload), Some((SERVICE, Some(by_source))));
         }
-        assert_eq!(decode_service(&ask_destinations(SERVICE)), Some((SERVICE, None)));
+        assert_eq!(decode_service(&destinations_query(SERVICE)), Some((SERVICE, None)));
         let timeouts = Timeouts::CONNTRACK;
         assert_eq!(decode_timeouts(&encode(&Change::SetTimeouts(timeouts))), Some(timeouts));
     }

@@ -4,11 +4,11 @@ use super::netlink::ignore_not_found;
 use crate::diff::Op;
 use crate::encryption::DesiredEncryption;
 use crate::ipvs::table::ObservedIpvs;
+use crate::kernel::background_jobs::BackgroundJobs;
 use crate::kernel::conntrack::{self, StaleFlows};
-use crate::kernel::later::BackgroundJobs;
+use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::Request;
 use crate::kernel::netns::Namespace;
-use crate::kernel::place::NamespaceHandle;
 use crate::kernel::{ipvs, neighbour, nft, observe, policy, route, sysctl, xfrm};
 use crate::nft::table::TableFamily;
 use crate::plan::{
@@ -37,7 +37,7 @@ pub struct Kernel {
 
 /// The conntrack flows and link counters of a network namespace.
 #[derive(Debug, Clone, Default)]
-pub struct Traffic {
+pub struct NamespaceTraffic {
     pub flows: Vec<conntrack::Flow>,
     pub links: BTreeMap<String, LinkCounters>,
 }
@@ -59,7 +59,7 @@ impl Kernel {
     /// A namespace can be opened but not read.
     pub fn observe(&mut self, wanted: &WantedState) -> io::Result<ObservedState> {
         let seen = self.observe_namespaces(wanted, wanted.places.keys().cloned());
-        self.leave();
+        self.release_namespaces();
         seen
     }
 
@@ -74,7 +74,7 @@ impl Kernel {
         // A namespace may have been removed externally.
         self.others.retain(|id, _| ids.contains(id));
         let seen = self.observe_namespaces(wanted, ids.into_iter());
-        self.leave();
+        self.release_namespaces();
         seen
     }
 
@@ -133,7 +133,7 @@ impl Kernel {
             };
             failed.extend(alike.iter().zip(outcomes).filter_map(|(op, outcome)| Some((op.clone(), outcome.err()?))));
         }
-        self.leave();
+        self.release_namespaces();
         failed
     }
 
@@ -163,15 +163,15 @@ impl Kernel {
     ///
     /// # Errors
     /// A system call failed.
-    pub fn traffic(&mut self, id: &NamespaceId) -> io::Result<Traffic> {
+    pub fn traffic(&mut self, id: &NamespaceId) -> io::Result<NamespaceTraffic> {
         let traffic = match self.place(id)? {
-            Some(place) => Traffic {
+            Some(place) => NamespaceTraffic {
                 flows: conntrack::flows(&mut place.netfilter)?,
                 links: crate::kernel::counters::read(&place.route.dump(&route::dump_links())?),
             },
-            None => Traffic::default(),
+            None => NamespaceTraffic::default(),
         };
-        self.leave();
+        self.release_namespaces();
         Ok(traffic)
     }
 
@@ -203,7 +203,7 @@ impl Kernel {
             Some(place) => ipvs::read(place, true),
             None => Ok(None),
         };
-        self.leave();
+        self.release_namespaces();
         balanced
     }
 
@@ -242,7 +242,7 @@ impl Kernel {
 
     /// Drops cached link indices and closes container namespaces at the end of a call, since links may change before
     /// the next.
-    fn leave(&mut self) {
+    fn release_namespaces(&mut self) {
         self.host.forget();
         let (overlays, containers) =
             std::mem::take(&mut self.others).into_iter().partition(|(id, _)| matches!(id, NamespaceId::Overlay(_)));
@@ -280,7 +280,7 @@ impl Kernel {
             Op::UpdateLink { place, name, link } => {
                 let place = self.required_namespace(place)?;
                 let requests = update_requests(place, name, link)?;
-                all_ok(place.route.send_all(&requests)?)
+                first_error(place.route.send_all(&requests)?)
             }
             Op::AddAddress { place, link, address } => {
                 let place = self.required_namespace(place)?;
@@ -309,7 +309,9 @@ impl Kernel {
                 let index = place.index(&route.interface)?;
                 place.route.send_one(&route::set_default_route(index, route.gateway))
             }
-            Op::AddForwarding { .. } | Op::RemoveForwarding { .. } => all_ok(self.forward(std::slice::from_ref(op))),
+            Op::AddForwarding { .. } | Op::RemoveForwarding { .. } => {
+                first_error(self.forward(std::slice::from_ref(op)))
+            }
             Op::AddPolicyRule { place, rule } => {
                 ignore_already_exists(self.required_namespace(place)?.route.send_one(&policy::add_rule(rule)))
             }
@@ -357,7 +359,7 @@ impl Kernel {
                 place.forget();
                 let index = place.index(parent)?;
                 let made = place.route.send_one(&route::create_vlan(name, index, *tag));
-                made.map_err(|error| unsupported(error, "this kernel has no links with VLAN tags"))?;
+                made.map_err(|error| explain_unsupported(error, "this kernel has no links with VLAN tags"))?;
                 return place.route.send_one(&route::update_link(name, link, None));
             }
             _ => {}
@@ -376,11 +378,11 @@ impl Kernel {
         // The bridge is already set; setting it again would detach and reattach the link.
         requests.push(route::update_link(name, link, None));
         requests.extend(link.port.as_ref().map(|port| route::update_port(name, port)));
-        let mut outcome = all_ok(place.route.send_all(&requests)?);
-        if is_existing(&outcome) && matches!(link.kind, LinkKind::Port(_)) {
+        let mut outcome = first_error(place.route.send_all(&requests)?);
+        if is_already_exists(&outcome) && matches!(link.kind, LinkKind::Port(_)) {
             // The name is unique to this endpoint, so the existing link is a leftover.
             place.route.send_one(&route::delete_link(name))?;
-            outcome = all_ok(place.route.send_all(&requests)?);
+            outcome = first_error(place.route.send_all(&requests)?);
         }
         if outcome.is_err() && matches!(link.kind, LinkKind::Port(_)) {
             // Delete a half-configured port, which would only be in the way.
@@ -411,7 +413,7 @@ impl Kernel {
             Some(nix::libc::EBUSY) => io::Error::other(format!(
                 "link {parent} is in use in another way (macvlan and ipvlan exclude each other)"
             )),
-            _ => unsupported(error, "this kernel has no links of the network's driver"),
+            _ => explain_unsupported(error, "this kernel has no links of the network's driver"),
         })?;
         let place = self.required_namespace(id)?;
         place.forget();
@@ -442,7 +444,7 @@ impl Kernel {
         self.host.route.send_one(&request)?;
         let place = self.required_namespace(id)?;
         let requests = update_requests(place, name, link)?;
-        all_ok(place.route.send_all(&requests)?)
+        first_error(place.route.send_all(&requests)?)
     }
 }
 
@@ -466,18 +468,18 @@ fn update_requests(place: &mut NamespaceHandle, name: &str, link: &Link) -> io::
 }
 
 /// Replaces an `EOPNOTSUPP` error with a message that names the missing kernel feature.
-fn unsupported(error: io::Error, why: &str) -> io::Error {
+fn explain_unsupported(error: io::Error, why: &str) -> io::Error {
     if error.raw_os_error() == Some(nix::libc::EOPNOTSUPP) { io::Error::other(why) } else { error }
 }
 
-fn all_ok(outcomes: Vec<io::Result<()>>) -> io::Result<()> {
+fn first_error(outcomes: Vec<io::Result<()>>) -> io::Result<()> {
     outcomes.into_iter().collect()
 }
 
 fn ignore_already_exists(outcome: io::Result<()>) -> io::Result<()> {
-    if is_existing(&outcome) { Ok(()) } else { outcome }
+    if is_already_exists(&outcome) { Ok(()) } else { outcome }
 }
 
-fn is_existing(outcome: &io::Result<()>) -> bool {
+fn is_already_exists(outcome: &io::Result<()>) -> bool {
     outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
 }

@@ -2,8 +2,8 @@
 //! the old destination for as long as they arrive.
 
 use crate::kernel::netlink::{Request, Response, Socket};
-use crate::kernel::route::ip;
-use crate::mesh::is_hop;
+use crate::kernel::route::parse_ip;
+use crate::mesh::is_hop_address;
 use crate::nft::expression::{Family, PROTOCOL_UDP};
 use crate::nlattr::{Attrs, attributes, be32};
 use crate::sockets::any;
@@ -42,7 +42,7 @@ pub enum StaleFlows {
 /// A netlink request failed; a flow that ended by itself meanwhile is no error.
 pub fn flush_udp(socket: &mut Socket, stale: &BTreeSet<StaleFlows>) -> io::Result<usize> {
     let flows = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
-    let deletions: Vec<_> = flows.iter().filter_map(|flow| deletion(flow, stale)).collect();
+    let deletions: Vec<_> = flows.iter().filter_map(|flow| delete_request(flow, stale)).collect();
     let mut deleted = 0;
     for batch in deletions.chunks(DELETIONS_PER_SEND) {
         for outcome in socket.send_all(batch)? {
@@ -73,7 +73,7 @@ pub struct Flow {
 /// A system call failed.
 pub fn flows(socket: &mut Socket) -> io::Result<Vec<Flow>> {
     let answers = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
-    Ok(answers.iter().filter_map(flow_of).filter(|flow| flow.asked != flow.answers).collect())
+    Ok(answers.iter().filter_map(parse_flow).filter(|flow| flow.asked != flow.answers).collect())
 }
 
 /// Lists the tracked connections that came to a published port of this machine from a client, and not from
@@ -83,11 +83,11 @@ pub fn flows(socket: &mut Socket) -> io::Result<Vec<Flow>> {
 /// A system call failed.
 pub fn to_published_ports() -> io::Result<Vec<Flow>> {
     let mut flows = flows(&mut Socket::open(NETLINK_NETFILTER)?)?;
-    flows.retain(|flow| !is_hop(flow.asked.ip()));
+    flows.retain(|flow| !is_hop_address(flow.asked.ip()));
     Ok(flows)
 }
 
-fn flow_of(answer: &Response) -> Option<Flow> {
+fn parse_flow(answer: &Response) -> Option<Flow> {
     let found = attributes(&answer.body, HEADER);
     let status = be32(found.get(&STATUS)?)?;
     let original = attributes(found.get(&TUPLE_ORIGINAL)?, 0);
@@ -95,7 +95,7 @@ fn flow_of(answer: &Response) -> Option<Flow> {
     let protocol = *attributes(original.get(&2)?, 0).get(&1)?.first()?;
     let socket = |tuple: &std::collections::BTreeMap<u16, &[u8]>, v4: u16, v6: u16, port: u16| {
         let addresses = attributes(tuple.get(&1)?, 0);
-        let address = ip(addresses.get(&v4).or_else(|| addresses.get(&v6))?)?;
+        let address = parse_ip(addresses.get(&v4).or_else(|| addresses.get(&v6))?)?;
         let ports = attributes(tuple.get(&2)?, 0);
         Some(SocketAddr::new(address, u16::from_be_bytes(ports.get(&port)?.get(..2)?.try_into().ok()?)))
     };
@@ -124,8 +124,8 @@ impl Flow {
     }
 }
 
-fn deletion(answer: &Response, stale: &BTreeSet<StaleFlows>) -> Option<Request> {
-    flow_of(answer).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.is_one_of(stale))?;
+fn delete_request(answer: &Response, stale: &BTreeSet<StaleFlows>) -> Option<Request> {
+    parse_flow(answer).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.is_one_of(stale))?;
     let family = *answer.body.first()?;
     let found = attributes(&answer.body, HEADER);
     let mut a = Attrs::new();

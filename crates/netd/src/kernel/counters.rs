@@ -11,10 +11,10 @@ const LINK_STATISTICS: u16 = 23;
 
 /// Extracts each link's counters, by link name, from a link dump.
 pub fn read(answers: &[Response]) -> BTreeMap<String, LinkCounters> {
-    answers.iter().filter_map(read_one).collect()
+    answers.iter().filter_map(parse_link_message).collect()
 }
 
-fn read_one(answer: &Response) -> Option<(String, LinkCounters)> {
+fn parse_link_message(answer: &Response) -> Option<(String, LinkCounters)> {
     let found = attributes(&answer.body, HEADER);
     let statistics = found.get(&LINK_STATISTICS)?;
     let number = |at: usize| {

@@ -25,13 +25,13 @@ const MESSAGE_HEADER: usize = 16;
 
 /// Netlink sockets that receive network change notifications, including those from container namespaces linked to the
 /// host's.
-pub struct Watch {
+pub struct NetlinkWatcher {
     routing: Socket,
     /// The netfilter and XFRM sockets, on which every message is relevant.
     others: Vec<Socket>,
 }
 
-impl Watch {
+impl NetlinkWatcher {
     /// Subscribes to the kernel's notifications.
     ///
     /// # Errors
@@ -113,7 +113,7 @@ fn is_of_interest(message: &[u8]) -> bool {
     let was_asked_for = message.get(12..MESSAGE_HEADER).is_some_and(|port| port != [0; 4]);
     !matches!(kind, neighbour::NEW_NEIGHBOUR | neighbour::DELETE_NEIGHBOUR)
         || was_asked_for
-        || neighbour::is_fixed(message.get(MESSAGE_HEADER..).unwrap_or_default())
+        || neighbour::is_static_entry(message.get(MESSAGE_HEADER..).unwrap_or_default())
 }
 
 #[cfg(test)]

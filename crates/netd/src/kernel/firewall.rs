@@ -2,12 +2,12 @@
 //! them.
 
 use crate::firewall::probe::{HostSet, HostTable, Ruleset};
-use crate::firewall::{Change, ObservedChain, ObservedTable, TableId, is_of_interest};
+use crate::firewall::{Change, ObservedChain, ObservedTable, TableId, is_relevant_chain};
 use crate::kernel::apply::Kernel;
 use crate::kernel::netlink::{APPEND, CREATE, Request, Response, Socket};
 use crate::kernel::nft::{
     BATCH_BEGIN, BATCH_END, DELETE_CHAIN, DELETE_RULE, FAMILY_INET, GET_CHAIN, GET_ELEMENT, GET_RULE, GET_SET, HEADER,
-    NEW_CHAIN, NEW_RULE, SUBSYSTEM, TABLE, VERDICT_DROP, batch_mark, hook_of,
+    NEW_CHAIN, NEW_RULE, SUBSYSTEM, TABLE, VERDICT_DROP, batch_delimiter, parse_hook,
 };
 use crate::nft::expression::{Family, Rule};
 use crate::nlattr::{Attrs, attribute_list, attributes, be32, text};
@@ -23,8 +23,8 @@ impl Kernel {
     /// A system call failed.
     pub fn filters(&mut self) -> io::Result<BTreeMap<TableId, ObservedTable>> {
         let matters =
-            |chains: &ObservedTable| chains.iter().any(|(name, chain)| is_of_interest(name, chain.hook.as_ref()));
-        read(&mut self.host.netfilter, matters)
+            |chains: &ObservedTable| chains.iter().any(|(name, chain)| is_relevant_chain(name, chain.hook.as_ref()));
+        read_host_tables(&mut self.host.netfilter, matters)
     }
 
     /// Reads all of the host's own tables with their sets, which may be large.
@@ -34,7 +34,7 @@ impl Kernel {
     pub fn ruleset(&mut self) -> io::Result<Ruleset> {
         let socket = &mut self.host.netfilter;
         let mut ruleset = Ruleset::new();
-        for (id, chains) in read(socket, |_| true)? {
+        for (id, chains) in read_host_tables(socket, |_| true)? {
             let sets = read_sets(socket, &id)?;
             ruleset.insert(id, HostTable { chains, sets });
         }
@@ -50,10 +50,13 @@ impl Kernel {
     }
 }
 
-fn read(socket: &mut Socket, matters: fn(&ObservedTable) -> bool) -> io::Result<BTreeMap<TableId, ObservedTable>> {
+fn read_host_tables(
+    socket: &mut Socket,
+    matters: fn(&ObservedTable) -> bool,
+) -> io::Result<BTreeMap<TableId, ObservedTable>> {
     let mut tables: BTreeMap<TableId, ObservedTable> = BTreeMap::new();
     for answer in socket.dump(&request(FAMILY_ANY, GET_CHAIN, 0, &Attrs::new()))? {
-        if let Some((table, name, chain)) = chain_of(&answer) {
+        if let Some((table, name, chain)) = parse_chain(&answer) {
             tables.entry(table).or_default().insert(name, chain);
         }
     }
@@ -103,7 +106,7 @@ fn read_sets(socket: &mut Socket, table: &TableId) -> io::Result<BTreeMap<String
     Ok(sets)
 }
 
-fn chain_of(answer: &Response) -> Option<(TableId, String, ObservedChain)> {
+fn parse_chain(answer: &Response) -> Option<(TableId, String, ObservedChain)> {
     let found = attributes(&answer.body, HEADER);
     let table = TableId { family: *answer.body.first()?, name: text(found.get(&1)?) };
     let is_known = [FAMILY_INET, Family::V4.number(), Family::V6.number()].contains(&table.family);
@@ -111,12 +114,12 @@ fn chain_of(answer: &Response) -> Option<(TableId, String, ObservedChain)> {
         return None;
     }
     let drops = found.get(&5).and_then(|policy| be32(policy)) == Some(VERDICT_DROP);
-    Some((table, text(found.get(&3)?), ObservedChain { hook: hook_of(&found), drops, rules: Vec::new() }))
+    Some((table, text(found.get(&3)?), ObservedChain { hook: parse_hook(&found), drops, rules: Vec::new() }))
 }
 
 fn apply(socket: &mut Socket, table: &TableId, changes: &[Change]) -> io::Result<()> {
     let requests: Vec<Request> = changes.iter().map(|change| encode(table, change)).collect();
-    socket.transact(&batch_mark(BATCH_BEGIN), &requests, &batch_mark(BATCH_END))
+    socket.transact(&batch_delimiter(BATCH_BEGIN), &requests, &batch_delimiter(BATCH_END))
 }
 
 fn encode(table: &TableId, change: &Change) -> Request {

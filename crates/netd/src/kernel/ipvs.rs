@@ -2,8 +2,8 @@
 
 use crate::ipvs::message;
 use crate::ipvs::table::{Balanced, Change, Destination, ObservedIpvs, Service, Timeouts};
+use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::{Request, Socket};
-use crate::kernel::place::NamespaceHandle;
 use crate::kernel::sysctl;
 use crate::nlattr::{Attrs, attributes};
 use netlink_sys::protocols::NETLINK_GENERIC;
@@ -25,7 +25,7 @@ const LOADED: &str = "/proc/thread-self/net/ip_vs";
 /// # Errors
 /// Generic netlink cannot be queried.
 pub fn is_usable() -> io::Result<bool> {
-    let known = family(&mut Socket::open(NETLINK_GENERIC)?)?.is_some();
+    let known = resolve_family_id(&mut Socket::open(NETLINK_GENERIC)?)?.is_some();
     // SNAT of balanced packets requires IPVS's conntrack integration.
     Ok(known && sysctl::read("net/ipv4/vs/conntrack").is_some())
 }
@@ -40,7 +40,7 @@ pub fn read(place: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<Obser
             return Ok(None);
         }
         let mut socket = Socket::open(NETLINK_GENERIC)?;
-        let Some(family) = family(&mut socket)? else { return Ok(None) };
+        let Some(family) = resolve_family_id(&mut socket)? else { return Ok(None) };
         read_table(&mut socket, family).map(Some)
     })
 }
@@ -52,7 +52,7 @@ pub fn read(place: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<Obser
 pub fn apply(place: &NamespaceHandle, changes: &[Change]) -> io::Result<()> {
     place.run(|| {
         let mut socket = Socket::open(NETLINK_GENERIC)?;
-        let family = family(&mut socket)?.ok_or_else(|| io::Error::other("the kernel has no IPVS"))?;
+        let family = resolve_family_id(&mut socket)?.ok_or_else(|| io::Error::other("the kernel has no IPVS"))?;
         let mut outcome = Ok(());
         for part in changes.chunks(CHANGES_PER_CALL) {
             let requests: Vec<Request> = part.iter().map(|change| request(family, message::encode(change))).collect();
@@ -65,7 +65,7 @@ pub fn apply(place: &NamespaceHandle, changes: &[Change]) -> io::Result<()> {
 }
 
 /// Returns the id of IPVS's generic netlink family, or `None` if there is none.
-fn family(socket: &mut Socket) -> io::Result<Option<u16>> {
+fn resolve_family_id(socket: &mut Socket) -> io::Result<Option<u16>> {
     let mut a = Attrs::new();
     a.text(FAMILY_NAME, "IPVS");
     let answer = match socket.ask(&Request::new(GENERIC_CONTROL, 0, &[GET_FAMILY, 1, 0, 0], &a)) {
@@ -86,7 +86,7 @@ fn request(family: u16, body: Vec<u8>) -> Request {
 
 fn read_table(socket: &mut Socket, family: u16) -> io::Result<ObservedIpvs> {
     let mut seen = ObservedIpvs { conntrack: conntrack_timeouts(), ..ObservedIpvs::default() };
-    for answer in socket.dump(&request(family, message::ask_services()))? {
+    for answer in socket.dump(&request(family, message::services_query()))? {
         let Some((service, by_source)) = message::decode_service(&answer.body) else { continue };
         if by_source.is_none() {
             seen.altered.insert(service);
@@ -94,7 +94,7 @@ fn read_table(socket: &mut Socket, family: u16) -> io::Result<ObservedIpvs> {
         let destinations = read_destinations(socket, family, service)?.into_iter().collect();
         seen.services.insert(service, Balanced { by_source: by_source.unwrap_or_default(), destinations });
     }
-    let answer = socket.ask(&request(family, message::ask_timeouts()))?;
+    let answer = socket.ask(&request(family, message::timeouts_query()))?;
     if let Some(timeouts) = answer.and_then(|answer| message::decode_timeouts(&answer.body)) {
         seen.timeouts = timeouts;
     }
@@ -102,7 +102,7 @@ fn read_table(socket: &mut Socket, family: u16) -> io::Result<ObservedIpvs> {
 }
 
 fn read_destinations(socket: &mut Socket, family: u16, service: Service) -> io::Result<Vec<(Destination, u32)>> {
-    let answers = socket.dump(&request(family, message::ask_destinations(service)))?;
+    let answers = socket.dump(&request(family, message::destinations_query(service)))?;
     Ok(answers.iter().filter_map(|answer| message::decode_destination(&answer.body, service)).collect())
 }
 

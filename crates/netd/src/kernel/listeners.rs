@@ -21,7 +21,7 @@ const PORT: std::ops::Range<usize> = 4..6;
 /// Returns whether a socket listens on `port`, on any address, in the network namespace of `process`.
 pub fn is_served(process: u32, protocol: Protocol, family: Family, port: u16) -> bool {
     if protocol == Protocol::Tcp
-        && let Ok(listens) = listens(process, family, port)
+        && let Ok(listens) = has_tcp_listener(process, family, port)
     {
         return listens;
     }
@@ -47,7 +47,7 @@ pub fn is_served(process: u32, protocol: Protocol, family: Family, port: u16) ->
 ///
 /// Reading `/proc/net/tcp` instead walks the host's whole connection table, which takes milliseconds even when it is
 /// empty.
-fn listens(process: u32, family: Family, port: u16) -> io::Result<bool> {
+fn has_tcp_listener(process: u32, family: Family, port: u16) -> io::Result<bool> {
     let path = format!("/proc/{process}/ns/net");
     let open = || Socket::open(NETLINK_SOCK_DIAG);
     let mut socket = match Namespace::open(Path::new(&path))? {
@@ -75,20 +75,20 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        assert!(listens(own, Family::V4, port).unwrap());
-        assert!(!listens(own, Family::V6, port).unwrap());
-        assert!(!listens(own, Family::V4, client.local_addr().unwrap().port()).unwrap());
+        assert!(has_tcp_listener(own, Family::V4, port).unwrap());
+        assert!(!has_tcp_listener(own, Family::V6, port).unwrap());
+        assert!(!has_tcp_listener(own, Family::V4, client.local_addr().unwrap().port()).unwrap());
 
         let mut other = Command::new("unshare");
         other.args(["--net", "sh", "-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut other = other.spawn().unwrap();
         BufReader::new(other.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
         let namespace = format!("/proc/{}/ns/net", other.id());
-        let seen = listens(other.id(), Family::V4, port);
+        let seen = has_tcp_listener(other.id(), Family::V4, port);
         let inside = Namespace::open(Path::new(&namespace)).unwrap().unwrap();
         let _inner = inside.run(|| TcpListener::bind(("0.0.0.0", port))).unwrap();
-        assert_eq!((seen.unwrap(), listens(other.id(), Family::V4, port).unwrap()), (false, true));
+        assert_eq!((seen.unwrap(), has_tcp_listener(other.id(), Family::V4, port).unwrap()), (false, true));
         other.wait().unwrap();
-        assert!(listens(other.id(), Family::V4, port).is_err());
+        assert!(has_tcp_listener(other.id(), Family::V4, port).is_err());
     }
 }

@@ -1,22 +1,22 @@
 //! Kernel access: netlink sockets, network namespaces and sysctls.
 //!
 //! This code makes no decisions. It is synchronous and runs on netd's single worker thread, except for the jobs it
-//! hands to [`later`].
+//! hands to [`background_jobs`].
 
 pub mod apply;
+pub mod background_jobs;
 pub mod conntrack;
 pub mod counters;
 pub mod events;
 pub mod firewall;
 pub mod ipvs;
-pub mod later;
 pub mod listeners;
+pub mod namespace_handle;
 pub mod neighbour;
 pub mod netlink;
 pub mod netns;
 pub mod nft;
 pub mod observe;
-pub mod place;
 pub mod policy;
 pub mod route;
 pub mod sysctl;

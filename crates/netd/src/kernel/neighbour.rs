@@ -3,9 +3,9 @@
 
 use super::netlink::ignore_not_found;
 use crate::diff::Op;
+use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::{CREATE, REPLACE, Request, Response};
-use crate::kernel::place::NamespaceHandle;
-use crate::kernel::route::{family_number, ip};
+use crate::kernel::route::{family_number, parse_ip};
 use crate::nft::expression::octets;
 use crate::nlattr::{Attrs, attributes, ne32};
 use crate::plan::{Forwarding, NamespaceId};
@@ -53,7 +53,7 @@ pub fn apply(place: &mut NamespaceHandle, ops: &[Op]) -> io::Result<Vec<io::Resu
     for batch in ops.chunks(ENTRIES_PER_SEND) {
         let Some((_, link)) = batch.first().and_then(link_of) else { break };
         let index = place.index(link)?;
-        let requests: Vec<Request> = batch.iter().filter_map(|op| request_of(op, index)).collect();
+        let requests: Vec<Request> = batch.iter().filter_map(|op| request_for_op(op, index)).collect();
         let of_batch = batch.iter().zip(place.route.send_all(&requests)?);
         outcomes.extend(of_batch.map(|(op, outcome)| match op {
             Op::RemoveForwarding { .. } => ignore_not_found(outcome),
@@ -63,7 +63,7 @@ pub fn apply(place: &mut NamespaceHandle, ops: &[Op]) -> io::Result<Vec<io::Resu
     Ok(outcomes)
 }
 
-fn request_of(op: &Op, index: u32) -> Option<Request> {
+fn request_for_op(op: &Op, index: u32) -> Option<Request> {
     match op {
         // Replaces an existing entry with the same key.
         Op::AddForwarding { entry, .. } => Some(request(NEW_NEIGHBOUR, CREATE | REPLACE, entry, index)),
@@ -88,10 +88,10 @@ fn request(kind: u16, flags: u16, entry: &Forwarding, index: u32) -> Request {
             (family_number(*address), STATE_PERMANENT, 0)
         }
     };
-    Request::new(kind, flags, &header(family, index, state, entry_flags), &a)
+    Request::new(kind, flags, &neighbour_header(family, index, state, entry_flags), &a)
 }
 
-fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
+fn neighbour_header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
     let mut header = [0; HEADER];
     header[0] = family;
     header[4..8].copy_from_slice(&index.to_ne_bytes());
@@ -102,27 +102,27 @@ fn header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
 
 /// Builds the request that dumps the FDBs of bridges and tunnels.
 pub fn dump_bridges() -> Request {
-    Request::new(GET_NEIGHBOUR, 0, &header(FAMILY_BRIDGE, 0, 0, 0), &Attrs::new())
+    Request::new(GET_NEIGHBOUR, 0, &neighbour_header(FAMILY_BRIDGE, 0, 0, 0), &Attrs::new())
 }
 
 /// Builds the request that dumps the neighbour tables of all address families.
 pub fn dump_neighbours() -> Request {
-    Request::new(GET_NEIGHBOUR, 0, &header(0, 0, 0, 0), &Attrs::new())
+    Request::new(GET_NEIGHBOUR, 0, &neighbour_header(0, 0, 0, 0), &Attrs::new())
 }
 
 /// Parses the static entries of the given links from a dump. `links` maps interface indices to names.
 pub fn read(answers: &[Response], links: &BTreeMap<u32, &String>) -> Vec<Forwarding> {
-    answers.iter().filter_map(|answer| read_one(answer, links)).collect()
+    answers.iter().filter_map(|answer| parse_entry(answer, links)).collect()
 }
 
-fn read_one(answer: &Response, links: &BTreeMap<u32, &String>) -> Option<Forwarding> {
+fn parse_entry(answer: &Response, links: &BTreeMap<u32, &String>) -> Option<Forwarding> {
     let family = *answer.body.first()?;
     let link = (*links.get(&ne32(answer.body.get(4..8)?)?)?).clone();
     let state = u16::from_ne_bytes(answer.body.get(8..10)?.try_into().ok()?);
     let flags = *answer.body.get(10)?;
     let found = attributes(&answer.body, HEADER);
     let mac: [u8; 6] = found.get(&LINK_ADDRESS)?.get(..6)?.try_into().ok()?;
-    let destination = found.get(&DESTINATION).and_then(|bytes| ip(bytes));
+    let destination = found.get(&DESTINATION).and_then(|bytes| parse_ip(bytes));
     let is_permanent = state & STATE_PERMANENT != 0;
     match (family, destination) {
         (FAMILY_BRIDGE, Some(node)) if flags & FLAG_SELF != 0 && is_permanent => {
@@ -138,7 +138,7 @@ fn read_one(answer: &Response, links: &BTreeMap<u32, &String>) -> Option<Forward
 
 /// Returns whether a neighbour message concerns a static entry, as opposed to the dynamic entries that the kernel
 /// constantly learns and expires.
-pub(super) fn is_fixed(body: &[u8]) -> bool {
+pub(super) fn is_static_entry(body: &[u8]) -> bool {
     let state = body.get(8..10).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     state & STATE_PERMANENT != 0 || (body.first() == Some(&FAMILY_BRIDGE) && state & STATE_NO_ARP != 0)
 }
@@ -166,9 +166,9 @@ mod tests {
             let answers = [answer];
             assert_eq!(read(&answers, &BTreeMap::new()), []);
             assert_eq!(read(&answers, &links), [entry]);
-            assert!(is_fixed(&request.body));
+            assert!(is_static_entry(&request.body));
         }
-        let learned = header(FAMILY_BRIDGE, 7, 0x02, FLAG_MASTER);
-        assert!(!is_fixed(&learned) && !is_fixed(b""));
+        let learned = neighbour_header(FAMILY_BRIDGE, 7, 0x02, FLAG_MASTER);
+        assert!(!is_static_entry(&learned) && !is_static_entry(b""));
     }
 }

@@ -111,7 +111,7 @@ impl Socket {
                 if message.message_type == NLMSG_ERROR
                     && let Some(slot @ None) = outcomes.get_mut(index)
                 {
-                    *slot = Some(error_of(message.body));
+                    *slot = Some(parse_error_message(message.body));
                     missing -= 1;
                 }
             }
@@ -151,7 +151,7 @@ impl Socket {
         loop {
             let datagram = self.receive()?;
             for message in Messages(&datagram).filter(|message| message.message_type == NLMSG_ERROR) {
-                let result = error_of(message.body);
+                let result = parse_error_message(message.body);
                 // The kernel reports a failed commit with the header of the first message.
                 let finished = message.sequence == last_sequence || message.sequence == begin_sequence;
                 if outcome.is_ok() {
@@ -203,7 +203,7 @@ impl Socket {
             let datagram = self.receive()?;
             for message in Messages(&datagram).filter(|message| message.sequence == self.sequence) {
                 if message.message_type == NLMSG_ERROR {
-                    return error_of(message.body).map(|()| answer);
+                    return parse_error_message(message.body).map(|()| answer);
                 }
                 answer = Some(Response { message_type: message.message_type, body: message.body.to_vec() });
             }
@@ -223,12 +223,12 @@ impl Socket {
                 interrupted |= message.flags & DUMP_INTERRUPTED != 0;
                 match message.message_type {
                     NLMSG_DONE => {
-                        return match error_of(message.body) {
+                        return match parse_error_message(message.body) {
                             Ok(()) => Ok((!interrupted).then_some(answers)),
                             Err(error) => Err(error),
                         };
                     }
-                    NLMSG_ERROR => return error_of(message.body).map(|()| Some(answers)),
+                    NLMSG_ERROR => return parse_error_message(message.body).map(|()| Some(answers)),
                     message_type => answers.push(Response { message_type, body: message.body.to_vec() }),
                 }
             }
@@ -258,7 +258,7 @@ fn set_receive_timeout(socket: &RawSocket, timeout: Duration) -> io::Result<()> 
     setsockopt(&socket.as_fd(), ReceiveTimeout, &value).map_err(io::Error::from)
 }
 
-fn error_of(body: &[u8]) -> io::Result<()> {
+fn parse_error_message(body: &[u8]) -> io::Result<()> {
     match body.get(..4).and_then(|code| code.try_into().ok()).map_or(0, i32::from_ne_bytes) {
         0 => Ok(()),
         code => Err(io::Error::from_raw_os_error(code.saturating_abs())),

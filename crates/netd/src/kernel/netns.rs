@@ -59,7 +59,7 @@ impl Namespace {
             std::fs::create_dir_all(directory)?;
         }
         File::create(path)?;
-        on_thread(|| {
+        run_on_temporary_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
             let source = format!("/proc/self/task/{}/ns/net", nix::unistd::gettid());
             mount(Some(source.as_str()), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
@@ -130,7 +130,7 @@ impl Drop for NamespaceGuard {
 
 /// Runs `work` on a temporary thread. Namespaces are per thread, and a thread that changed its namespace must not do
 /// other work.
-fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+fn run_on_temporary_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread =
             std::thread::Builder::new().name("netns".into()).stack_size(256 * 1024).spawn_scoped(scope, work)?;

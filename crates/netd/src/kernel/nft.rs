@@ -3,7 +3,7 @@
 
 use crate::kernel::netlink::{APPEND, CREATE, Request, Response, Socket};
 use crate::nft::expression::{Rule, Verdict};
-use crate::nft::listing;
+use crate::nft::set_userdata;
 use crate::nft::table::{Chain, Change, DataType, Hook, RECENT_MINUTES, Set, SetKind, Table, TableFamily, Value};
 use crate::nlattr::{Attrs, attribute_list, attributes, be32, text};
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ const VERDICT_GOTO: u32 = 0xffff_fffc;
 pub fn apply(socket: &mut Socket, family: TableFamily, changes: &[Change]) -> io::Result<()> {
     let requests: Vec<_> =
         changes.iter().enumerate().flat_map(|(index, change)| encode(family, index, change)).collect();
-    socket.transact(&batch_mark(BATCH_BEGIN), &requests, &batch_mark(BATCH_END))
+    socket.transact(&batch_delimiter(BATCH_BEGIN), &requests, &batch_delimiter(BATCH_END))
 }
 
 /// Reads skep's table, or returns `None` if it does not exist.
@@ -73,7 +73,7 @@ pub fn read_table(socket: &mut Socket, family: TableFamily) -> io::Result<Option
     }
     let mut table = Table::default();
     for answer in socket.dump(&request(family, GET_CHAIN, 0, &name))? {
-        if let Some((name, chain)) = chain_of(&answer) {
+        if let Some((name, chain)) = parse_chain(&answer) {
             table.chains.insert(name, chain);
         }
     }
@@ -87,7 +87,7 @@ pub fn read_table(socket: &mut Socket, family: TableFamily) -> io::Result<Option
         }
     }
     for answer in socket.dump(&request(family, GET_SET, 0, &name))? {
-        let Some((set_name, mut set)) = set_of(&answer) else { continue };
+        let Some((set_name, mut set)) = parse_set(&answer) else { continue };
         let mut which = Attrs::new();
         which.text(1, TABLE).text(2, &set_name);
         for answer in socket.dump(&request(family, GET_ELEMENT, 0, &which))? {
@@ -106,7 +106,7 @@ fn request(family: TableFamily, kind: u16, flags: u16, attrs: &Attrs) -> Request
     Request::new(SUBSYSTEM | kind, flags, &[family, 0, 0, 0], attrs)
 }
 
-pub(super) fn batch_mark(kind: u16) -> Request {
+pub(super) fn batch_delimiter(kind: u16) -> Request {
     Request::new(kind, 0, &[0, 0, 0, 10], &Attrs::new())
 }
 
@@ -130,7 +130,7 @@ fn encode(family: TableFamily, index: usize, change: &Change) -> Vec<Request> {
                     })
                 }
             };
-            let notes = listing::user_data(name, *key, *kind);
+            let notes = set_userdata::user_data(name, *key, *kind);
             if !notes.is_empty() {
                 a.bytes(13, &notes);
             }
@@ -201,22 +201,22 @@ fn encode_elements(
     elements.chunks(ELEMENTS_PER_MESSAGE).map(encode_chunk).collect()
 }
 
-fn chain_of(answer: &Response) -> Option<(String, Chain)> {
+fn parse_chain(answer: &Response) -> Option<(String, Chain)> {
     let found = attributes(&answer.body, HEADER);
     if text(found.get(&1)?) != TABLE {
         return None;
     }
-    Some((text(found.get(&3)?), Chain { hook: hook_of(&found), rules: Vec::new() }))
+    Some((text(found.get(&3)?), Chain { hook: parse_hook(&found), rules: Vec::new() }))
 }
 
 /// Parses a base chain's type, hook and priority from its attributes.
-pub(super) fn hook_of(chain: &BTreeMap<u16, &[u8]>) -> Option<Hook> {
+pub(super) fn parse_hook(chain: &BTreeMap<u16, &[u8]>) -> Option<Hook> {
     let hook = attributes(chain.get(&4)?, 0);
     let priority = i32::from_be_bytes(hook.get(&2)?.get(..4)?.try_into().ok()?);
     Some(Hook { chain_type: text(chain.get(&7)?), hook: be32(hook.get(&1)?)?, priority })
 }
 
-fn set_of(answer: &Response) -> Option<(String, Set)> {
+fn parse_set(answer: &Response) -> Option<(String, Set)> {
     let found = attributes(&answer.body, HEADER);
     let flags = found.get(&3).and_then(|flags| be32(flags)).unwrap_or_default();
     // An anonymous set belongs to a rule added with `nft`. It cannot be changed and is deleted with that rule.
@@ -238,14 +238,14 @@ fn read_elements(answer: &Response, set: &mut Set) {
     for (_, element) in attribute_list(found.get(&3).copied().unwrap_or_default()) {
         let element = attributes(element, 0);
         let Some(key) = element.get(&1).and_then(|key| attributes(key, 0).get(&1).copied()) else { continue };
-        let value = element.get(&2).map_or(Some(Value::None), |data| value_of(data));
+        let value = element.get(&2).map_or(Some(Value::None), |data| parse_value(data));
         if let Some(value) = value {
             set.elements.insert(key.to_vec(), value);
         }
     }
 }
 
-fn value_of(data: &[u8]) -> Option<Value> {
+fn parse_value(data: &[u8]) -> Option<Value> {
     let data = attributes(data, 0);
     if let Some(bytes) = data.get(&1) {
         return Some(Value::Data(bytes.to_vec()));

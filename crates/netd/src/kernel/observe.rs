@@ -1,7 +1,7 @@
 //! Reads the kernel's current network state through netlink dumps.
 
 use crate::encryption::ObservedEncryption;
-use crate::kernel::place::NamespaceHandle;
+use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::{neighbour, nft, policy, route, sysctl};
 use crate::nft::table::TableFamily;
 use crate::plan::{DefaultRoute, Forwarding, LinkKind, ObservedNamespace, WantedNamespace};

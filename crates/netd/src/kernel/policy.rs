@@ -1,7 +1,7 @@
 //! Policy routing by packet mark: routing rules, and routing tables with one route each.
 
 use crate::kernel::netlink::{CREATE, EXCLUSIVE, REPLACE, Request, Response};
-use crate::kernel::route::{family_number, ip};
+use crate::kernel::route::{family_number, parse_ip};
 use crate::nft::expression::{Family, octets};
 use crate::nlattr::{Attrs, attributes, ne32};
 use crate::plan::{PolicyRule, RuleAction, TableRoute};
@@ -93,7 +93,7 @@ fn read_rule(answer: &Response) -> Option<PolicyRule> {
         _ => return None,
     };
     Some(PolicyRule {
-        family: family(*answer.body.first()?)?,
+        family: family_from_number(*answer.body.first()?)?,
         priority: number(RULE_PRIORITY).unwrap_or(0),
         mark: number(RULE_MARK).unwrap_or(0),
         mask: number(RULE_MASK).unwrap_or(0),
@@ -101,7 +101,7 @@ fn read_rule(answer: &Response) -> Option<PolicyRule> {
     })
 }
 
-fn family(number: u8) -> Option<Family> {
+fn family_from_number(number: u8) -> Option<Family> {
     [Family::V4, Family::V6].into_iter().find(|family| family.number() == number)
 }
 
@@ -137,7 +137,7 @@ fn read_route(answer: &Response, links: &BTreeMap<u32, &String>) -> Option<Table
     Some(TableRoute {
         table: ne32(found.get(&ROUTE_TABLE)?)?,
         interface: (*links.get(&ne32(found.get(&ROUTE_INTERFACE)?)?)?).clone(),
-        gateway: ip(found.get(&ROUTE_GATEWAY)?)?,
+        gateway: parse_ip(found.get(&ROUTE_GATEWAY)?)?,
     })
 }
 

@@ -337,7 +337,7 @@ fn read_link(answer: &Response, names: &BTreeMap<u32, String>) -> Option<(String
 fn read_tunnel(data: &[u8]) -> Option<Tunnel> {
     let found = attributes(data, 0);
     let port = found.get(&VXLAN_PORT)?.get(..2)?.try_into().ok()?;
-    let local = found.get(&VXLAN_LOCAL).or_else(|| found.get(&VXLAN_LOCAL6)).and_then(|address| ip(address));
+    let local = found.get(&VXLAN_LOCAL).or_else(|| found.get(&VXLAN_LOCAL6)).and_then(|address| parse_ip(address));
     Some(Tunnel {
         vni: ne32(found.get(&VXLAN_ID)?)?,
         port: u16::from_be_bytes(port),
@@ -356,7 +356,7 @@ pub fn read_addresses(answers: &[Response]) -> Vec<(u32, IpNet)> {
         }
         let index = ne32(answer.body.get(4..8)?)?;
         let found = attributes(&answer.body, ADDRESS_HEADER);
-        let address = ip(found.get(&IFA_LOCAL).or_else(|| found.get(&IFA_ADDRESS))?)?;
+        let address = parse_ip(found.get(&IFA_LOCAL).or_else(|| found.get(&IFA_ADDRESS))?)?;
         Some((index, IpNet::new(address, prefix).ok()?))
     };
     answers.iter().filter_map(read).collect()
@@ -370,12 +370,12 @@ pub fn read_default_routes(answers: &[Response]) -> Vec<(u32, IpAddr)> {
         if !is_default || *answer.body.get(4)? != TABLE_MAIN {
             return None;
         }
-        Some((ne32(found.get(&RTA_OIF)?)?, ip(found.get(&RTA_GATEWAY)?)?))
+        Some((ne32(found.get(&RTA_OIF)?)?, parse_ip(found.get(&RTA_GATEWAY)?)?))
     };
     answers.iter().filter_map(read).collect()
 }
 
-pub(super) fn ip(bytes: &[u8]) -> Option<IpAddr> {
+pub(super) fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => Some(Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?).into()),
         16 => Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).into()),

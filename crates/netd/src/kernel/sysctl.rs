@@ -26,7 +26,7 @@ pub fn write(key: &str, value: &str) -> io::Result<()> {
 /// Returns every sysctl that writing `value` to `key` will set, or `None` if `key` already has that value.
 ///
 /// Sysctls that already have their new value are included, because restoring `key` overwrites them too.
-pub fn changes_by(key: &str, value: &str) -> Option<Changes> {
+pub fn changes_caused_by(key: &str, value: &str) -> Option<Changes> {
     if read(key)? == value {
         return None;
     }

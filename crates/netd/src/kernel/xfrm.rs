@@ -1,7 +1,7 @@
 //! IPsec configuration through XFRM netlink. skep's security associations and policies are recognised by a fixed
 //! request ID and mark.
 
-use crate::encryption::{Association, Change, MARK, ObservedEncryption, Policy};
+use crate::encryption::{Change, MARK, ObservedEncryption, Policy, SecurityAssociation};
 use crate::kernel::netlink::{REPLACE, Request, Response, Socket};
 use crate::nlattr::{Attrs, attributes};
 use netlink_packet_core::Emitable;
@@ -33,7 +33,7 @@ const PROBE_ADDRESSES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), I
 
 /// Returns whether the kernel supports the IPsec encryption that skep needs. The probe loads the kernel modules.
 pub fn is_usable() -> bool {
-    let probe = Association { source: PROBE_ADDRESSES[0], destination: PROBE_ADDRESSES[1], spi: REQUEST_ID };
+    let probe = SecurityAssociation { source: PROBE_ADDRESSES[0], destination: PROBE_ADDRESSES[1], spi: REQUEST_ID };
     let key = SecretBytes(vec![0; 20]);
     // An interrupted probe may have left its association behind.
     let remove = || Change::RemoveAssociation(probe);
@@ -93,7 +93,11 @@ fn request(change: &Change) -> Request {
         Change::SetPolicy(policy) => encode_request(XFRM_MSG_UPDPOLICY, REPLACE, &new_policy(policy)),
         Change::RemovePolicy(policy) => {
             let id = UserPolicyId { selector: selector(policy), index: 0, direction: XFRM_POLICY_OUT };
-            encode_request(XFRM_MSG_DELPOLICY, 0, &policy::DelGetMessage { user_policy_id: id, nlas: vec![mark()] })
+            encode_request(
+                XFRM_MSG_DELPOLICY,
+                0,
+                &policy::DelGetMessage { user_policy_id: id, nlas: vec![mark_attribute()] },
+            )
         }
     }
 }
@@ -108,11 +112,11 @@ fn family_of(address: IpAddr) -> u16 {
     if address.is_ipv4() { INET } else { INET6 }
 }
 
-fn mark() -> XfrmAttrs {
+fn mark_attribute() -> XfrmAttrs {
     XfrmAttrs::Mark(Mark { value: MARK, mask: u32::MAX })
 }
 
-fn new_association(one: &Association, key: &SecretBytes) -> state::ModifyMessage {
+fn new_association(one: &SecurityAssociation, key: &SecretBytes) -> state::ModifyMessage {
     // No replay window: a sender that lost its associations (reboot, flush) restarts its sequence numbers, and peers
     // would drop its packets until the next key rotation. The payloads are datagrams, which may be duplicated anyway.
     let mut info = UserSaInfo { reqid: REQUEST_ID, mode: XFRM_MODE_TRANSPORT, ..UserSaInfo::default() };
@@ -169,18 +173,18 @@ fn new_policy(policy: &Policy) -> policy::ModifyMessage {
         action,
         ..UserPolicyInfo::default()
     };
-    policy::ModifyMessage { user_policy_info, nlas: templates.into_iter().chain([mark()]).collect() }
+    policy::ModifyMessage { user_policy_info, nlas: templates.into_iter().chain([mark_attribute()]).collect() }
 }
 
-fn address(address: &Address, family: u16) -> IpAddr {
+fn decode_address(address: &Address, family: u16) -> IpAddr {
     if family == INET { IpAddr::V4(address.to_ipv4()) } else { IpAddr::V6(address.to_ipv6()) }
 }
 
 /// Parses a security association from a dump message, or returns `None` if it is not skep's.
-pub fn association_of(answer: &Response) -> Option<Association> {
+pub fn association_of(answer: &Response) -> Option<SecurityAssociation> {
     let info = UserSaInfo::parse(&answer.body).ok().filter(|info| info.reqid == REQUEST_ID)?;
-    let of = |one| address(one, info.family);
-    Some(Association { source: of(&info.saddr), destination: of(&info.id.daddr), spi: info.id.spi })
+    let of = |one| decode_address(one, info.family);
+    Some(SecurityAssociation { source: of(&info.saddr), destination: of(&info.id.daddr), spi: info.id.spi })
 }
 
 /// Parses an IPsec policy from a dump message, or returns `None` if it is not skep's.
@@ -195,10 +199,13 @@ pub fn policy_of(answer: &Response) -> Option<Policy> {
         return Some(Policy::Drop { ipv6: info.selector.family == INET6 });
     }
     let template = UserTemplate::parse(found.get(&XFRMA_TMPL)?).ok()?;
-    let of = |one| address(one, info.selector.family);
+    let of = |one| decode_address(one, info.selector.family);
     let source = of(&info.selector.saddr);
     let destination = of(&info.selector.daddr);
-    Some(Policy::Encrypt { by: Association { source, destination, spi: template.id.spi }, port: info.selector.dport })
+    Some(Policy::Encrypt {
+        by: SecurityAssociation { source, destination, spi: template.id.spi },
+        port: info.selector.dport,
+    })
 }
 
 #[cfg(test)]
@@ -214,7 +221,7 @@ mod tests {
     #[test]
     fn what_is_written_is_read_back() {
         for [source, destination] in [PROBE_ADDRESSES, [Ipv6Addr::LOCALHOST.into(), "fd00::1".parse().unwrap()]] {
-            let one = Association { source, destination, spi: 0x1234_5678 };
+            let one = SecurityAssociation { source, destination, spi: 0x1234_5678 };
             let Request { body, .. } = request(&Change::AddAssociation(one, SecretBytes(vec![7; 20])));
             assert_eq!(association_of(&Response { message_type: 0, body }), Some(one));
             check(Policy::Encrypt { by: one, port: 4789 });

@@ -31,7 +31,7 @@ pub struct InterfaceDirection<'a> {
 ///
 /// # Errors
 /// A system call failed.
-pub fn closed<'a>(
+pub fn find_blocked_interfaces<'a>(
     family: Family,
     hook: u32,
     ways: Vec<InterfaceDirection<'a>>,
@@ -42,17 +42,17 @@ pub fn closed<'a>(
     if !tables.lines().any(|table| table == TABLE) {
         return Ok(None);
     }
-    let info = option(family, GET_INFO, vec![0; INFO_LENGTH])?;
+    let info = query_filter_table(family, GET_INFO, vec![0; INFO_LENGTH])?;
     let number = |index: usize| Some(u32_at(&info, NAME_LENGTH + 4 * index)? as usize);
     let (Some(size), Some(start)) = (number(12), number(1 + hook as usize)) else { return Ok(None) };
     let mut buffer = vec![0; ENTRIES_OFFSET + size.min(SIZE_MAX)];
     buffer[NAME_LENGTH..NAME_LENGTH + 4].copy_from_slice(&u32::try_from(size).unwrap_or(u32::MAX).to_ne_bytes());
-    let entries = option(family, GET_ENTRIES, buffer)?;
-    Ok(closed_in(entries.get(ENTRIES_OFFSET..).unwrap_or_default(), start, family, ways))
+    let entries = query_filter_table(family, GET_ENTRIES, buffer)?;
+    Ok(evaluate_chain(entries.get(ENTRIES_OFFSET..).unwrap_or_default(), start, family, ways))
 }
 
 /// Evaluates a chain from its first rule at offset `start`. The last rule is the chain's policy.
-fn closed_in<'a>(
+fn evaluate_chain<'a>(
     entries: &[u8],
     start: usize,
     family: Family,
@@ -83,7 +83,7 @@ fn closed_in<'a>(
 }
 
 /// Offsets of a rule's fields.
-struct Layout {
+struct RuleLayout {
     /// Size of the match criteria, `struct ipt_ip`.
     matches: usize,
     /// Size of the part before the extensions, `struct ipt_entry`.
@@ -92,10 +92,10 @@ struct Layout {
     links: usize,
 }
 
-const LAYOUT_IPV4: Layout = Layout { matches: 84, header: 112, links: 16 };
-const LAYOUT_IPV6: Layout = Layout { matches: 136, header: 168, links: 64 };
+const LAYOUT_IPV4: RuleLayout = RuleLayout { matches: 84, header: 112, links: 16 };
+const LAYOUT_IPV6: RuleLayout = RuleLayout { matches: 136, header: 168, links: 64 };
 
-impl Layout {
+impl RuleLayout {
     /// Returns whether a rule matches all packets of the given interface and direction.
     fn matches_interface(&self, matches: &[u8], way: &InterfaceDirection<'_>) -> bool {
         let name = self.links + if way.is_input { 0 } else { INTERFACE_NAME_LENGTH };
@@ -120,7 +120,7 @@ fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
 }
 
 /// Queries the `filter` table with `getsockopt`. The start of `buffer` holds the query.
-fn option(family: Family, name: libc::c_int, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
+fn query_filter_table(family: Family, name: libc::c_int, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
     let (address_family, level) = match family {
         Family::V4 => (AddressFamily::Inet, libc::IPPROTO_IP),
         Family::V6 => (AddressFamily::Inet6, libc::IPPROTO_IPV6),
@@ -151,9 +151,9 @@ mod tests {
                 assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
             }
             [Family::V4, Family::V6].map(|family| {
-                assert_eq!(closed(family, HOOK_INPUT, Vec::new()).unwrap(), None);
+                assert_eq!(find_blocked_interfaces(family, HOOK_INPUT, Vec::new()).unwrap(), None);
                 let ways = [true, false].map(|is_input| InterfaceDirection { is_input, link: "docker0" }).to_vec();
-                let closed = closed(family, HOOK_FORWARD, ways).unwrap();
+                let closed = find_blocked_interfaces(family, HOOK_FORWARD, ways).unwrap();
                 closed.map(|ways| ways.iter().map(|way| if way.is_input { "-i" } else { "-o" }).collect::<Vec<_>>())
             })
         });
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn cut_tables_are_no_reason_to_fail() {
-        assert_eq!(closed_in(&[0; 50], 0, Family::V4, Vec::new()), None);
-        assert_eq!(closed_in(&[0; 400], 0, Family::V4, Vec::new()), None);
+        assert_eq!(evaluate_chain(&[0; 50], 0, Family::V4, Vec::new()), None);
+        assert_eq!(evaluate_chain(&[0; 400], 0, Family::V4, Vec::new()), None);
     }
 }

@@ -16,16 +16,19 @@ pub fn covers(sent: &[u8], dumped: &[u8]) -> bool {
         && sent.iter().zip(&dumped).all(|((_, ours), (_, theirs))| {
             let ours = attribute_list(ours);
             let theirs = attribute_list(theirs);
-            value_of(&ours, EXPRESSION_NAME) == value_of(&theirs, EXPRESSION_NAME)
-                && data_covers(value_of(&ours, EXPRESSION_DATA), value_of(&theirs, EXPRESSION_DATA))
+            attribute_value(&ours, EXPRESSION_NAME) == attribute_value(&theirs, EXPRESSION_NAME)
+                && dump_contains_data(
+                    attribute_value(&ours, EXPRESSION_DATA),
+                    attribute_value(&theirs, EXPRESSION_DATA),
+                )
         })
 }
 
-fn value_of<'a>(list: &[(u16, &'a [u8])], kind: u16) -> &'a [u8] {
+fn attribute_value<'a>(list: &[(u16, &'a [u8])], kind: u16) -> &'a [u8] {
     list.iter().find(|(found, _)| *found == kind).map_or(&[], |(_, value)| value)
 }
 
-fn data_covers(ours: &[u8], theirs: &[u8]) -> bool {
+fn dump_contains_data(ours: &[u8], theirs: &[u8]) -> bool {
     let theirs = attribute_list(theirs);
     attribute_list(ours).iter().all(|(kind, value)| {
         theirs.iter().any(|(found, other)| found == kind && (value == other || nested_equal(value, other)))

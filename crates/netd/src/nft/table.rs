@@ -185,25 +185,25 @@ pub fn difference(want: Option<&Table>, have: Option<&Table>) -> Vec<Change> {
     match (want, have) {
         (None, None) => Vec::new(),
         (None, Some(_)) => vec![Change::DeleteTable],
-        (Some(want), None) => create(want),
-        (Some(want), Some(have)) if incompatible(want, have) => {
+        (Some(want), None) => changes_to_create(want),
+        (Some(want), Some(have)) if must_recreate(want, have) => {
             let mut changes = vec![Change::DeleteTable];
-            changes.extend(create(want));
+            changes.extend(changes_to_create(want));
             changes
         }
-        (Some(want), Some(have)) => update(want, have),
+        (Some(want), Some(have)) => changes_to_update(want, have),
     }
 }
 
-fn create(want: &Table) -> Vec<Change> {
+fn changes_to_create(want: &Table) -> Vec<Change> {
     let mut changes = vec![Change::AddTable];
-    changes.extend(update(want, &Table::default()));
+    changes.extend(changes_to_update(want, &Table::default()));
     changes
 }
 
 /// Returns whether the table must be recreated, because a set's types and a base chain's hook cannot be changed in
 /// place.
-fn incompatible(want: &Table, have: &Table) -> bool {
+fn must_recreate(want: &Table, have: &Table) -> bool {
     let set_differs = want
         .sets
         .iter()
@@ -213,7 +213,7 @@ fn incompatible(want: &Table, have: &Table) -> bool {
     set_differs || chain_differs
 }
 
-fn update(want: &Table, have: &Table) -> Vec<Change> {
+fn changes_to_update(want: &Table, have: &Table) -> Vec<Change> {
     let mut changes = Vec::new();
     for (name, set) in want.sets.iter().filter(|(name, _)| !have.sets.contains_key(*name)) {
         changes.push(Change::AddSet { name: name.clone(), key: set.key, kind: set.kind });

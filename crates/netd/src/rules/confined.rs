@@ -4,9 +4,9 @@
 //! container's bridge port.
 
 use super::PRIORITY_BRIDGE_FILTER;
-use crate::confinement::Confined;
+use crate::confinement::ConfinedEndpoint;
+use crate::nft::bridge_expressions::{PROTOCOL_ARP, PROTOCOL_IPV4, PROTOCOL_IPV6};
 use crate::nft::expression::{Family, PROTOCOL_ICMPV6, Rule, Verdict, interface_name, octets};
-use crate::nft::frame::{PROTOCOL_ARP, PROTOCOL_IPV4, PROTOCOL_IPV6};
 use crate::nft::table::{Chain, DataType, HOOK_PREROUTING, Set, SetKind, Table, Value};
 use crate::plan::port_name;
 use ipnet::{IpNet, Ipv6Net};
@@ -21,11 +21,14 @@ const ADDRESSES: [(Family, &str); 2] = [(Family::V4, "addresses4"), (Family::V6,
 const NEIGHBOUR_DISCOVERY: [u8; 2] = [135, 136];
 
 /// Adds the set and the chain to the host's table, and returns the rule for its input and forward chains.
-pub(super) fn add(confined: &[Confined<'_>], table: &mut Table) -> Option<Rule> {
+pub(super) fn add(confined: &[ConfinedEndpoint<'_>], table: &mut Table) -> Option<Rule> {
     if confined.is_empty() {
         return None;
     }
-    table.sets.insert(CONFINED.into(), macs(confined.iter().map(|one| (one.bridge.to_owned(), one.endpoint.mac))));
+    table.sets.insert(
+        CONFINED.into(),
+        interface_mac_set(confined.iter().map(|one| (one.bridge.to_owned(), one.endpoint.mac))),
+    );
     let mut rules = vec![Rule::new().is_reply().verdict(&Verdict::Accept)];
     // Neighbour discovery belongs to no connection. It may reach the host, but is not forwarded.
     rules.extend(NEIGHBOUR_DISCOVERY.map(|kind| {
@@ -39,7 +42,7 @@ pub(super) fn add(confined: &[Confined<'_>], table: &mut Table) -> Option<Rule> 
 }
 
 /// Returns the host's bridge table, which drops frames that a confined container sends from another address.
-pub fn guard(confined: &[Confined<'_>]) -> Option<Table> {
+pub fn guard(confined: &[ConfinedEndpoint<'_>]) -> Option<Table> {
     if confined.is_empty() {
         return None;
     }
@@ -48,7 +51,7 @@ pub fn guard(confined: &[Confined<'_>]) -> Option<Table> {
     let mut ports = Set::new(DataType::INTERFACE, SetKind::Set);
     ports.elements.extend(endpoints().map(|(port, _)| (interface_name(&port).to_vec(), Value::None)));
     table.sets.insert(PORTS.into(), ports);
-    table.sets.insert(MACS.into(), macs(endpoints().map(|(port, endpoint)| (port, endpoint.mac))));
+    table.sets.insert(MACS.into(), interface_mac_set(endpoints().map(|(port, endpoint)| (port, endpoint.mac))));
     for (family, name) in ADDRESSES {
         let mut set = Set::new(DataType::INTERFACE.and(DataType::address(family)), SetKind::Set);
         for (port, endpoint) in endpoints() {
@@ -80,7 +83,7 @@ fn guard_rules() -> Vec<Rule> {
 }
 
 /// Returns a set of (interface name, MAC address) pairs.
-fn macs(pairs: impl Iterator<Item = (String, [u8; 6])>) -> Set {
+fn interface_mac_set(pairs: impl Iterator<Item = (String, [u8; 6])>) -> Set {
     let mut set = Set::new(DataType::INTERFACE.and(DataType::PADDED_MAC), SetKind::Set);
     let keys = pairs.map(|(link, mac)| [interface_name(&link).as_slice(), &mac, &[0, 0]].concat());
     set.elements.extend(keys.map(|key| (key, Value::None)));

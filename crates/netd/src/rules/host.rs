@@ -3,15 +3,15 @@
 //! The few per-network rules change only when networks do. Per-container state is held in map elements, so the cost of
 //! connecting a container does not depend on the number of containers.
 
-use super::loopback::{loopback, loopbacks};
+use super::forwarding_guard::{self, ForwardingInterfaces};
+use super::loopback::{loopback, loopback_ranges};
 use super::reply_path::{self, AsymmetricRoutes};
-use super::routed::{self, Routed};
 use super::tunnel::Tunnels;
 use super::{
-    BRIDGES, PRIORITY_DESTINATION_NAT, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE_NAT, address_of, address_port,
-    confined, encrypted, ingress, marked, protocol_port_key,
+    BRIDGES, PRIORITY_DESTINATION_NAT, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE_NAT, address_port_key, confined,
+    encrypted, first_address_in_family, ingress, marked, protocol_port_key,
 };
-use crate::confinement::Confined;
+use crate::confinement::ConfinedEndpoint;
 use crate::ingress_port::IngressPort;
 use crate::mesh::Mesh;
 use crate::nft::expression::{
@@ -40,8 +40,8 @@ pub struct HostTableInputs<'a> {
     pub encrypted: Vec<encrypted::TunnelId>,
     /// Whether IPVS load-balances the ingress ports.
     pub marked: bool,
-    pub routed: Routed<'a>,
-    pub confined: &'a [Confined<'a>],
+    pub routed: ForwardingInterfaces<'a>,
+    pub confined: &'a [ConfinedEndpoint<'a>],
     /// Whether a downgrade to a version before 0.4 is being prepared.
     pub prepares_downgrade: bool,
     /// Client subnets whose replies would be routed through the wrong container interface.
@@ -65,7 +65,7 @@ pub fn table<'a>(
     }
     let mut table = Table::default();
     add_bridge_sets(&bridges, &mut table);
-    add_published(published, &mut table);
+    add_published_ports(published, &mut table);
     ingress::add_ports(facts.ingress, &mut table);
     if facts.marked {
         marked::add(facts.ingress, &mut table);
@@ -126,32 +126,32 @@ fn add_bridge_sets(bridges: &[Bridge<'_>], table: &mut Table) {
     table.sets.insert(OPEN_BRIDGES.into(), open);
 }
 
-fn published_map(family: Family) -> &'static str {
+fn port_map_name(family: Family) -> &'static str {
     match family {
         Family::V4 => "published4",
         Family::V6 => "published6",
     }
 }
 
-fn published_at_map(family: Family) -> &'static str {
+fn address_port_map_name(family: Family) -> &'static str {
     match family {
         Family::V4 => "published_at4",
         Family::V6 => "published_at6",
     }
 }
 
-fn add_published<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>, table: &mut Table) {
+fn add_published_ports<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>, table: &mut Table) {
     for family in [Family::V4, Family::V6] {
         let target = SetKind::Map(DataType::address(family).and(DataType::PORT));
         let key = DataType::PROTOCOL.and(DataType::PORT);
-        table.sets.insert(published_map(family).into(), Set::new(key, target));
+        table.sets.insert(port_map_name(family).into(), Set::new(key, target));
         let key = DataType::address(family).and(DataType::PROTOCOL).and(DataType::PORT);
-        table.sets.insert(published_at_map(family).into(), Set::new(key, target));
+        table.sets.insert(address_port_map_name(family).into(), Set::new(key, target));
     }
     for endpoint in endpoints {
         for port in endpoint.ports.iter().filter(|port| !port.relayed) {
             for family in [Family::V4, Family::V6] {
-                if let Some((map, key, value)) = published_element(endpoint, port, family)
+                if let Some((map, key, value)) = published_port_element(endpoint, port, family)
                     && let Some(set) = table.sets.get_mut(map)
                 {
                     set.elements.insert(key, value);
@@ -163,21 +163,22 @@ fn add_published<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>, table
 
 /// Returns the map name, key and value for a published port in one address family. A specific host address is matched
 /// exactly, never widened to all addresses.
-fn published_element(
+fn published_port_element(
     endpoint: &DesiredEndpoint,
     port: &DesiredPort,
     family: Family,
 ) -> Option<(&'static str, Vec<u8>, Value)> {
-    let value = Value::Data(address_port(address_of(&endpoint.addresses, family)?, port.container_port));
+    let value =
+        Value::Data(address_port_key(first_address_in_family(&endpoint.addresses, family)?, port.container_port));
     let any = protocol_port_key(port.protocol, port.host_port);
     match port.host_ip {
-        None => Some((published_map(family), any, value)),
+        None => Some((port_map_name(family), any, value)),
         Some(address) if Family::of(address) != family => None,
-        Some(address) if address.is_unspecified() => Some((published_map(family), any, value)),
+        Some(address) if address.is_unspecified() => Some((port_map_name(family), any, value)),
         Some(address) => {
             let mut key = octets(address);
             key.extend_from_slice(&any);
-            Some((published_at_map(family), key, value))
+            Some((address_port_map_name(family), key, value))
         }
     }
 }
@@ -188,7 +189,7 @@ fn add_base_chains(bridges: &[Bridge<'_>], facts: &HostTableInputs<'_>, table: &
     let jump = || Rule::new().destination_is_local().verdict(&Verdict::Jump(PUBLISH.into()));
     let mut prerouting = if mesh { ingress::prerouting_rules() } else { Vec::new() };
     prerouting.push(jump());
-    let to_relay = || Rule::new().destination_in(loopbacks()[1]).verdict(&Verdict::Accept);
+    let to_relay = || Rule::new().destination_in(loopback_ranges()[1]).verdict(&Verdict::Accept);
     let mut output: Vec<Rule> = facts.relays_loopback_ipv6.then(to_relay).into_iter().collect();
     output.push(jump());
     let mut publish = publish_rules();
@@ -233,13 +234,13 @@ fn publish_rules() -> Vec<Rule> {
             .load_destination(family, 0)
             .load_protocol(words)
             .load_destination_port(words + 1)
-            .map_value(published_at_map(family))
+            .map_value(address_port_map_name(family))
             .destination_nat(family, true);
         let any = Rule::new()
             .family_is(family)
             .load_protocol(0)
             .load_destination_port(1)
-            .map_value(published_map(family))
+            .map_value(port_map_name(family))
             .destination_nat(family, true);
         [exact, any]
     };
@@ -263,7 +264,7 @@ fn forward_rules(bridges: &[Bridge<'_>], facts: &HostTableInputs<'_>, table: &mu
         Rule::new().load_oif_name(0).in_set(BRIDGES).verdict(&Verdict::Drop),
     ]);
     let ours: Vec<&str> = bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL]).collect();
-    rules.extend(routed::add(&facts.routed, &ours, table));
+    rules.extend(forwarding_guard::add(&facts.routed, &ours, table));
     if facts.mesh.is_some() {
         rules.push(ingress::forward_guard());
     }
@@ -272,7 +273,7 @@ fn forward_rules(bridges: &[Bridge<'_>], facts: &HostTableInputs<'_>, table: &mu
 
 fn postrouting_rules(bridges: &[Bridge<'_>], mesh: bool, marked: bool) -> Vec<Rule> {
     let of_loopback = |net| Rule::new().source_in(net).load_oif_name(0).in_set(BRIDGES).masquerade();
-    let mut rules: Vec<Rule> = loopbacks().map(of_loopback).into();
+    let mut rules: Vec<Rule> = loopback_ranges().map(of_loopback).into();
     if mesh {
         rules.extend(ingress::postrouting_rules(marked));
     }
@@ -286,7 +287,7 @@ fn postrouting_rules(bridges: &[Bridge<'_>], mesh: bool, marked: bool) -> Vec<Ru
             // same way.
             let comes_back = || Rule::new().source_in(subnet.net).oif_is(bridge.name);
             rules.push(comes_back().ct_status_any(CT_STATUS_DNAT).masquerade());
-            rules.extend(marked.then(|| marked::is_balanced(comes_back()).masquerade()));
+            rules.extend(marked.then(|| marked::match_ipvs_connections(comes_back()).masquerade()));
             if bridge.masquerade && !bridge.network.internal {
                 rules.push(Rule::new().source_in(subnet.net).oif_is_not(bridge.name).masquerade());
             }

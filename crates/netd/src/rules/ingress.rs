@@ -1,8 +1,8 @@
 //! The routing mesh's part of the host's table: load-balances published ports across local and remote tasks, and routes
 //! replies back through the tunnel.
 
-use super::spread::BackendSlots;
-use super::{PRIORITY_LAST, PRIORITY_RAW, address_port, protocol_number, protocol_port_key};
+use super::backend_slots::BackendSlots;
+use super::{PRIORITY_LAST, PRIORITY_RAW, address_port_key, protocol_number, protocol_port_key};
 use crate::ingress_port::{IngressPort, Target};
 use crate::mesh::{MARK_MASK, Mesh};
 use crate::nft::expression::{CT_ESTABLISHED, CT_RELATED, CT_STATUS_DNAT, Family, PROTOCOL_TCP, Rule, Verdict, octets};
@@ -51,7 +51,7 @@ fn add_balancer(chain: &str, port: &IngressPort, targets: &[Target], table: &mut
         let Some(spread) = BackendSlots::over(own, port.by_source) else { continue };
         let map = format!("{chain}_backends{ending}");
         let mut backends = Set::new(DataType::INDEX, SetKind::Map(DataType::address(family).and(DataType::PORT)));
-        backends.elements = spread.elements(|target| address_port(target.address, target.port));
+        backends.elements = spread.elements(|target| address_port_key(target.address, target.port));
         table.sets.insert(map.clone(), backends);
         // nft only loads a port translation that follows a protocol match.
         let rule = Rule::new().family_is(family).protocol_is(protocol_number(port.protocol));
@@ -135,7 +135,7 @@ pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
         ),
         // Rejections are generated locally, so they pass the output hook.
         ("mesh_own", Chain::at("route", HOOK_OUTPUT, PRIORITY_LAST, mark_reply(Rule::new()))),
-        ("mesh_out", Chain::at("filter", HOOK_POSTROUTING, PRIORITY_LAST, last_rules())),
+        ("mesh_out", Chain::at("filter", HOOK_POSTROUTING, PRIORITY_LAST, tunnel_egress_rules())),
     ];
     table.chains.extend(chains.map(|(name, chain)| (name.to_owned(), chain)));
 }
@@ -156,7 +156,7 @@ pub(super) fn add_old_connection_marks(mesh: &Mesh<'_>, table: &mut Table) {
 
 /// Returns the final rules for packets entering the tunnel: clamp the MSS and clear the mark. Otherwise the outer
 /// packet would inherit the mark and be routed into the tunnel again.
-fn last_rules() -> Vec<Rule> {
+fn tunnel_egress_rules() -> Vec<Rule> {
     let into_tunnel = || Rule::new().oif_is(MESH_TUNNEL);
     vec![into_tunnel().clamp_mss(), into_tunnel().immediate(0, &[0; 4]).set_mark()]
 }
@@ -169,9 +169,10 @@ pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
     let from_loopback = |net| Rule::new().source_in(net).oif_is(MESH_TUNNEL).masquerade();
     let families = [Family::V4, Family::V6];
     let translated = families.map(|family| from_node(family).ct_status_any(CT_STATUS_DNAT).masquerade());
-    let mut rules: Vec<Rule> = translated.into_iter().chain(super::loopback::loopbacks().map(from_loopback)).collect();
+    let mut rules: Vec<Rule> =
+        translated.into_iter().chain(super::loopback::loopback_ranges().map(from_loopback)).collect();
     if marked {
-        rules.extend(families.map(|family| super::marked::is_balanced(from_node(family)).masquerade()));
+        rules.extend(families.map(|family| super::marked::match_ipvs_connections(from_node(family)).masquerade()));
     }
     rules
 }

@@ -8,6 +8,6 @@ pub(super) fn loopback() -> IpNet {
 }
 
 /// Returns the IPv4 and IPv6 loopback ranges. The kernel itself blocks outside access to the IPv6 one.
-pub(super) fn loopbacks() -> [IpNet; 2] {
+pub(super) fn loopback_ranges() -> [IpNet; 2] {
     [loopback(), Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128).into()]
 }

@@ -32,7 +32,7 @@ pub(super) fn add(ports: &[IngressPort], table: &mut Table) {
             Family::V6 => "ingress_marks_ipv6",
         };
         table.sets.insert(name.into(), marks);
-        let rule = from_others().family_is(family).destination_is_local();
+        let rule = match_external_packets().family_is(family).destination_is_local();
         rule.load_protocol(0).load_destination_port(1).map_value(name).set_mark()
     });
     for (name, priority) in [("ingress_mark", PRIORITY_BEFORE_FILTERS), ("ingress_mark_again", PRIORITY_BEFORE_IPVS)] {
@@ -42,17 +42,17 @@ pub(super) fn add(ports: &[IngressPort], table: &mut Table) {
 
 /// Matches packets that come from neither the tunnel nor this host. Tunnel packets must not be forwarded again. Local
 /// packets that reach the input hook were not translated, and IPVS would drop them silently.
-fn from_others() -> Rule {
+fn match_external_packets() -> Rule {
     Rule::new().iif_is_not(MESH_TUNNEL).iif_is_not("lo")
 }
 
 /// Returns the rule that accepts marked packets so that they reach IPVS, which runs after the filter chains.
 pub(super) fn input_rule() -> Rule {
-    is_balanced(Rule::new()).verdict(&Verdict::Accept)
+    match_ipvs_connections(Rule::new()).verdict(&Verdict::Accept)
 }
 
 /// Extends `rule` to match packets of connections that IPVS load-balances.
-pub(super) fn is_balanced(rule: Rule) -> Rule {
+pub(super) fn match_ipvs_connections(rule: Rule) -> Rule {
     rule.mark_is(MARK, MARK_MASK)
 }
 

@@ -1,8 +1,10 @@
 //! Pure functions that build nftables tables from the desired state, one for each kind of namespace.
 
+pub mod anti_spoofing;
+mod backend_slots;
 pub mod confined;
 pub mod encrypted;
-pub mod guard;
+pub mod forwarding_guard;
 pub mod host;
 pub mod ingress;
 mod loopback;
@@ -10,8 +12,6 @@ mod marked;
 pub mod overlay;
 pub mod reply_path;
 pub mod resolver;
-pub mod routed;
-mod spread;
 pub mod tunnel;
 
 use crate::nft::expression::{Family, PROTOCOL_SCTP, PROTOCOL_TCP, PROTOCOL_UDP, octets};
@@ -48,7 +48,7 @@ fn protocol_port_key(protocol: Protocol, port: u16) -> Vec<u8> {
 }
 
 /// Encodes `address . port` as a map value or part of a key.
-fn address_port(address: IpAddr, port: u16) -> Vec<u8> {
+fn address_port_key(address: IpAddr, port: u16) -> Vec<u8> {
     let mut bytes = octets(address);
     bytes.extend_from_slice(&port.to_be_bytes());
     bytes.extend_from_slice(&[0, 0]);
@@ -56,6 +56,6 @@ fn address_port(address: IpAddr, port: u16) -> Vec<u8> {
 }
 
 /// Returns the first address of the given family.
-pub(crate) fn address_of(addresses: &[ipnet::IpNet], family: Family) -> Option<IpAddr> {
+pub(crate) fn first_address_in_family(addresses: &[ipnet::IpNet], family: Family) -> Option<IpAddr> {
     addresses.iter().map(ipnet::IpNet::addr).find(|address| Family::of(*address) == family)
 }

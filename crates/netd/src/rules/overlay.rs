@@ -3,7 +3,7 @@
 //! This namespace responds to a task's ARP request for a virtual IP and DNATs the traffic to a backend. It also SNATs
 //! to the load balancer's own address, so that replies return through it wherever the backend runs.
 
-use super::spread::BackendSlots;
+use super::backend_slots::BackendSlots;
 use super::{PRIORITY_DESTINATION_NAT, PRIORITY_SOURCE_NAT};
 use crate::nft::expression::{CT_STATUS_DNAT, Family, PROTOCOL_ICMP, PROTOCOL_ICMPV6, Rule, Verdict, octets};
 use crate::nft::table::{Chain, DataType, HOOK_POSTROUTING, HOOK_PREROUTING, Set, SetKind, Table, Value};
@@ -53,7 +53,8 @@ fn vip_map(family: Family) -> &'static str {
 
 fn add_service(service: &DesiredService, vip: IpAddr, table: &mut Table) {
     let family = Family::of(vip);
-    let Some(spread) = BackendSlots::over(slots(&service.backends, family), service.by_source) else {
+    let Some(spread) = BackendSlots::over(weighted_round_robin_cycle(&service.backends, family), service.by_source)
+    else {
         // Without backends, the namespace's own network stack refuses the connection.
         return;
     };
@@ -71,7 +72,7 @@ fn add_service(service: &DesiredService, vip: IpAddr, table: &mut Table) {
 
 /// Returns one cycle of weighted round robin, with backends interleaved and repeated according to their weight. A
 /// backend with weight 0 gets no new connections; conntrack keeps its existing ones working.
-pub fn slots(backends: &[Backend], family: Family) -> Vec<IpAddr> {
+pub fn weighted_round_robin_cycle(backends: &[Backend], family: Family) -> Vec<IpAddr> {
     let mut live: Vec<_> = backends
         .iter()
         .filter(|backend| backend.weight > 0 && Family::of(backend.address) == family)
@@ -110,7 +111,7 @@ mod tests {
                 weight: *weight,
             })
             .collect();
-        let slots: Vec<_> = slots(&backends, Family::V4)
+        let slots: Vec<_> = weighted_round_robin_cycle(&backends, Family::V4)
             .into_iter()
             .map(|address| if let IpAddr::V4(v4) = address { v4.octets()[3] } else { 0 })
             .collect();
@@ -138,6 +139,6 @@ mod tests {
             weight,
         };
         let all: Vec<_> = (1..=4).map(|last| backend(last, u16::MAX - u16::from(last))).collect();
-        assert!(slots(&all, Family::V4).len() <= 1030);
+        assert!(weighted_round_robin_cycle(&all, Family::V4).len() <= 1030);
     }
 }

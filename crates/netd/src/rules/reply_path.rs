@@ -23,10 +23,10 @@ pub(super) fn add(
     is_marked: bool,
     table: &mut Table,
 ) -> Vec<Rule> {
-    let lengths: BTreeSet<(Family, u8)> = asymmetric_routes.iter().map(|(net, _)| length(net)).collect();
+    let lengths: BTreeSet<(Family, u8)> = asymmetric_routes.iter().map(|(net, _)| family_and_prefix_len(net)).collect();
     let mut rules = Vec::new();
     for (family, prefix) in lengths {
-        let alike = || asymmetric_routes.iter().filter(|(net, _)| length(net) == (family, prefix));
+        let alike = || asymmetric_routes.iter().filter(|(net, _)| family_and_prefix_len(net) == (family, prefix));
         let Some(mask) = alike().next().map(|(net, _)| octets(net.netmask())) else { continue };
         let address = DataType::address(family);
         let mut set = Set::new(address.and(address), SetKind::Set);
@@ -38,12 +38,12 @@ pub(super) fn add(
             key.in_set(&name).masquerade()
         };
         rules.push(rule(Rule::new().ct_status_any(CT_STATUS_DNAT)));
-        rules.extend(is_marked.then(|| rule(marked::is_balanced(Rule::new()))));
+        rules.extend(is_marked.then(|| rule(marked::match_ipvs_connections(Rule::new()))));
         table.sets.insert(name, set);
     }
     rules
 }
 
-fn length(net: &IpNet) -> (Family, u8) {
+fn family_and_prefix_len(net: &IpNet) -> (Family, u8) {
     (Family::of(net.addr()), net.prefix_len())
 }

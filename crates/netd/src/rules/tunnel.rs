@@ -48,16 +48,16 @@ impl Tunnels {
     /// Returns the rules for prerouting, before connection tracking.
     pub(super) fn raw_rules(&self) -> impl Iterator<Item = Rule> {
         // A container with raw sockets can write a peer's address into its packets.
-        let forged = self.ours(Rule::new).map(|rule| {
+        let forged = self.match_own_vxlan(Rule::new).map(|rule| {
             counted_drop(rule.load_iif_name(0).in_set(BRIDGES).destination_is_local().lacks_reverse_path())
         });
         // Untrack only packets addressed to this host: others may tunnel through it and depend on its NAT.
-        forged.chain(self.ours(|| Rule::new().destination_in(self.address.into())).map(Rule::untracked))
+        forged.chain(self.match_own_vxlan(|| Rule::new().destination_in(self.address.into())).map(Rule::untracked))
     }
 
     /// Returns the rules for input. The kernel's socket listens on every address, broadcast and multicast too.
     pub(super) fn input_rules(&self) -> impl Iterator<Item = Rule> {
-        self.ours(Rule::new).map(|rule| rule.verdict(&Verdict::Goto(SENDERS.into())))
+        self.match_own_vxlan(Rule::new).map(|rule| rule.verdict(&Verdict::Goto(SENDERS.into())))
     }
 
     /// Returns the rules that block containers from the tunnel port of other nodes, which would mistake the masqueraded
@@ -65,19 +65,19 @@ impl Tunnels {
     pub(super) fn forward_rules(&self, more_nodes: &[(Family, &str)]) -> Vec<Rule> {
         let sets = || more_nodes.iter().copied().chain([(self.family(), PEERS)]);
         let to_nodes = |port: u16, (family, set): (Family, &str)| {
-            let rule = to_port(Rule::new(), port).load_iif_name(0).in_set(BRIDGES);
+            let rule = match_udp_port(Rule::new(), port).load_iif_name(0).in_set(BRIDGES);
             counted_drop(rule.family_is(family).load_destination(family, 0).in_set(set))
         };
         self.ports.iter().flat_map(|port| sets().map(move |set| to_nodes(*port, set))).collect()
     }
 
     pub(super) fn out_rules(&self) -> impl Iterator<Item = Rule> {
-        self.ours(|| Rule::new().source_in(self.address.into())).map(Rule::untracked)
+        self.match_own_vxlan(|| Rule::new().source_in(self.address.into())).map(Rule::untracked)
     }
 
     /// Returns one rule per VXLAN port that matches the packets of skep's networks.
-    fn ours(&self, start: impl Fn() -> Rule) -> impl Iterator<Item = Rule> {
-        self.ports.iter().map(move |port| to_port(start(), *port).load_vni().in_set(VNIS))
+    fn match_own_vxlan(&self, start: impl Fn() -> Rule) -> impl Iterator<Item = Rule> {
+        self.ports.iter().map(move |port| match_udp_port(start(), *port).load_vni().in_set(VNIS))
     }
 
     fn family(&self) -> Family {
@@ -85,7 +85,7 @@ impl Tunnels {
     }
 }
 
-fn to_port(rule: Rule, port: u16) -> Rule {
+fn match_udp_port(rule: Rule, port: u16) -> Rule {
     rule.protocol_is(PROTOCOL_UDP).destination_port_is(port)
 }
 

@@ -1,11 +1,11 @@
 //! Computes the backends that this node load-balances each ingress port across.
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::ingress_port::{IngressPort, Target};
 use crate::mesh::Mesh;
 use crate::nft::expression::Family;
 use crate::ports::PortNumber;
-use crate::rules::address_of;
+use crate::rules::first_address_in_family;
 use skep_model::id::{ContainerId, ServiceId};
 use skep_model::netstate::{DesiredEndpoint, DesiredIngress, IngressBackend, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +13,8 @@ use std::net::IpAddr;
 
 /// Computes the targets of all ingress ports. `foreign` holds the ports that other programs on this host listen on.
 /// Backends that cannot be reached are reported in `impossible`.
-pub(super) fn ports(
-    desired: &Desired,
+pub(super) fn ingress_ports(
+    desired: &DesiredState,
     mesh: Option<&Mesh<'_>>,
     foreign: &BTreeSet<PortNumber>,
     impossible: &mut Vec<String>,
@@ -22,7 +22,7 @@ pub(super) fn ports(
     let tasks = tasks(desired);
     let port_here = |port: &DesiredIngress| {
         let tasks = tasks.get(&port.service).into_iter().flatten().copied();
-        let port = port_of(desired, mesh, port, tasks, impossible);
+        let port = build_ingress_port(desired, mesh, port, tasks, impossible);
         match foreign.contains(&(port.protocol, port.published_port)) {
             true => IngressPort { is_foreign: true, everywhere: Vec::new(), ..port },
             false => port,
@@ -32,7 +32,7 @@ pub(super) fn ports(
 }
 
 /// Returns the local containers of each service, including those that the managers do not yet know are running.
-fn tasks(desired: &Desired) -> BTreeMap<&ServiceId, BTreeSet<&ContainerId>> {
+fn tasks(desired: &DesiredState) -> BTreeMap<&ServiceId, BTreeSet<&ContainerId>> {
     let mut tasks: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for endpoint in &desired.local.endpoints {
         if let Some(service) = &endpoint.service {
@@ -42,8 +42,8 @@ fn tasks(desired: &Desired) -> BTreeMap<&ServiceId, BTreeSet<&ContainerId>> {
     tasks
 }
 
-fn port_of<'a>(
-    desired: &Desired,
+fn build_ingress_port<'a>(
+    desired: &DesiredState,
     mesh: Option<&Mesh<'_>>,
     port: &DesiredIngress,
     tasks: impl Iterator<Item = &'a ContainerId>,
@@ -105,7 +105,7 @@ fn port_of<'a>(
 }
 
 /// Returns a container's addresses on the gateway bridge, at most one per address family.
-fn local_addresses(desired: &Desired, container: &ContainerId) -> Vec<IpAddr> {
+fn local_addresses(desired: &DesiredState, container: &ContainerId) -> Vec<IpAddr> {
     let on_bridge = |endpoint: &&DesiredEndpoint| {
         endpoint.container == *container
             && desired
@@ -113,6 +113,6 @@ fn local_addresses(desired: &Desired, container: &ContainerId) -> Vec<IpAddr> {
                 .is_some_and(|network| matches!(network.kind, NetworkKind::Bridge { .. }))
     };
     let endpoint = desired.local.endpoints.iter().find(on_bridge);
-    let of = |family| endpoint.and_then(|endpoint| address_of(&endpoint.addresses, family));
+    let of = |family| endpoint.and_then(|endpoint| first_address_in_family(&endpoint.addresses, family));
     [Family::V4, Family::V6].into_iter().filter_map(of).collect()
 }

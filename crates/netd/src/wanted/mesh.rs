@@ -7,8 +7,8 @@
 //! Hop addresses exist only on the tunnel and lie outside every range that networks use, because the ingress network's
 //! subnet often overlaps the hosts' own.
 
-use super::{HostProperties, alias, mtu};
-use crate::mesh::{MARK, MARK_MASK, MARK_PREFIX_MASK, Mesh, Peer, hop, own_hops};
+use super::{HostProperties, link_alias, network_mtu};
+use crate::mesh::{MARK, MARK_MASK, MARK_PREFIX_MASK, Mesh, Peer, hop, own_hop_addresses};
 use crate::nft::expression::Family;
 use crate::plan::{
     FORWARDING_IPV4, FORWARDING_IPV6, Forwarding, Link, LinkKind, MESH_TUNNEL, NamespaceId, PolicyRule, RuleAction,
@@ -27,13 +27,13 @@ pub(super) fn add(mesh: &Mesh<'_>, circumstances: &HostProperties<'_>, wanted: &
     let tunnel = Tunnel { vni: mesh.vni, port: mesh.port, local, mac: Some(mac_of(mesh.own)), encrypted: false };
     let link = Link {
         kind: LinkKind::Vxlan(tunnel),
-        mtu: mtu(mesh.network, circumstances),
-        alias: alias("network", mesh.network.id.as_str()),
+        mtu: network_mtu(mesh.network, circumstances),
+        alias: link_alias("network", mesh.network.id.as_str()),
         port: None,
     };
     host.links.insert(MESH_TUNNEL.into(), link);
     let families = circumstances.families();
-    host.addresses.extend(own_hops(mesh.number, families).map(|net| (MESH_TUNNEL.to_owned(), net)));
+    host.addresses.extend(own_hop_addresses(mesh.number, families).map(|net| (MESH_TUNNEL.to_owned(), net)));
     host.sysctls.insert(FORWARDING_IPV4.into(), "1".into());
     if circumstances.has_ipv6 {
         super::add_link_settings_ipv6(MESH_TUNNEL, host);
@@ -50,7 +50,7 @@ pub(super) fn add(mesh: &Mesh<'_>, circumstances: &HostProperties<'_>, wanted: &
     ] {
         host.sysctls.insert(format!("net/ipv4/conf/{MESH_TUNNEL}/{key}"), value.into());
     }
-    families.iter().for_each(|family| add_skip(host, *family));
+    families.iter().for_each(|family| add_unmarked_skip_rules(host, *family));
     for peer in &mesh.peers {
         if local.is_some_and(|local| local.is_ipv4() != peer.node.is_ipv4()) {
             let reason = "is not reached from this one: their addresses are of different families";
@@ -64,7 +64,7 @@ pub(super) fn add(mesh: &Mesh<'_>, circumstances: &HostProperties<'_>, wanted: &
 }
 
 /// Adds rules that let packets without a mesh mark skip the per-node routing rules.
-fn add_skip(host: &mut WantedNamespace, family: Family) {
+fn add_unmarked_skip_rules(host: &mut WantedNamespace, family: Family) {
     let rule = |priority, mark, mask, action| PolicyRule { family, priority, mark, mask, action };
     host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, RuleAction::OthersGoto(PRIORITY_END)));
     host.policy_rules.insert(rule(PRIORITY_END, 0, 0, RuleAction::Nothing));

@@ -1,8 +1,8 @@
 //! The target state of an overlay's namespace: bridge, tunnel, load balancer, and forwarding entries for remote
 //! endpoints.
 
-use super::{HostProperties, LOOPBACK, OVERLAY_BRIDGE, alias, existing_link, gateway_addresses, mtu};
-use crate::desired::Desired;
+use super::{HostProperties, LOOPBACK, OVERLAY_BRIDGE, existing_link, gateway_addresses, link_alias, network_mtu};
+use crate::desired::DesiredState;
 use crate::nft::expression::Family;
 use crate::plan::{
     BridgePort, FORWARDING_IPV4, FORWARDING_IPV6, Forwarding, Link, LinkKind, NamespaceId, OVERLAY_TUNNEL, Tunnel,
@@ -18,7 +18,7 @@ use std::net::IpAddr;
 const FALLBACK_MAC: [u8; 6] = [0x02, 0x42, 0, 0, 0, 1];
 
 pub(super) fn add(
-    desired: &Desired,
+    desired: &DesiredState,
     network: &DesiredNetwork,
     (vni, port): (u32, u16),
     circumstances: &HostProperties<'_>,
@@ -38,13 +38,13 @@ pub(super) fn add(
     let local = circumstances.underlay.map(|underlay| underlay.address);
     let tunnel = Link {
         kind: LinkKind::Vxlan(Tunnel { vni, port, local, mac: None, encrypted: network.encrypted }),
-        mtu: mtu(network, circumstances),
-        alias: alias("network", network.id.as_str()),
+        mtu: network_mtu(network, circumstances),
+        alias: link_alias("network", network.id.as_str()),
         // Remote MAC addresses are configured statically, not learned, so that they cannot be spoofed.
         port: Some(BridgePort { bridge: OVERLAY_BRIDGE.into(), hairpin: false, isolated: false, learning: false }),
     };
     place.links.insert(OVERLAY_TUNNEL.into(), tunnel);
-    wanted.impossible.extend(circumstances.underlay.and_then(|underlay| underlay.refuses(network)));
+    wanted.impossible.extend(circumstances.underlay.and_then(|underlay| underlay.mtu_error(network)));
     for remote in desired.cluster.remotes.get(&network.id).into_iter().flatten() {
         add_remote(remote, local, &mut place, &mut wanted.impossible);
     }
@@ -56,7 +56,7 @@ pub(super) fn add(
     for vip in services.iter().flat_map(|service| service.vips()) {
         place.addresses.insert((OVERLAY_BRIDGE.into(), IpNet::from(vip)));
     }
-    add_settings(network, &mut place);
+    add_sysctls(network, &mut place);
     let gateways = gateway_addresses(network).map(|address| address.addr());
     let sources: Vec<IpAddr> = own_addresses().map(|address| address.addr()).chain(gateways).collect();
     let per_family = [Family::V4, Family::V6]
@@ -64,7 +64,7 @@ pub(super) fn add(
         .filter_map(|family| sources.iter().copied().find(|address| Family::of(*address) == family));
     place.table = Some(circumstances.balancer.rules(&services, &per_family.collect::<Vec<_>>()));
     let legs = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == network.id);
-    place.guard = Some(rules::guard::table(legs));
+    place.guard = Some(rules::anti_spoofing::table(legs));
     place.balanced = circumstances.balancer.balanced(&services);
     let settings = circumstances.balancer.settings().iter();
     place.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
@@ -85,8 +85,8 @@ fn bridge_link(network: &DesiredNetwork, own: Option<IpNet>, circumstances: &Hos
     let mac = own.map(|own| own.addr()).or_else(gateway).map_or(FALLBACK_MAC, mac_of);
     Link {
         kind: LinkKind::Bridge { mac },
-        mtu: mtu(network, circumstances),
-        alias: alias("network", network.id.as_str()),
+        mtu: network_mtu(network, circumstances),
+        alias: link_alias("network", network.id.as_str()),
         port: None,
     }
 }
@@ -111,7 +111,7 @@ fn add_remote(
     }
 }
 
-fn add_settings(network: &DesiredNetwork, place: &mut WantedNamespace) {
+fn add_sysctls(network: &DesiredNetwork, place: &mut WantedNamespace) {
     super::harden_link(OVERLAY_BRIDGE, place);
     if network.subnets.iter().any(|subnet| subnet.net.addr().is_ipv6()) {
         place.sysctls.insert(FORWARDING_IPV6.into(), "1".into());

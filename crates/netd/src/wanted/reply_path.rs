@@ -1,21 +1,21 @@
 //! Finds the client subnets for which a container's replies on a published port would leave through the wrong
 //! interface.
 
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::rules::reply_path::AsymmetricRoutes;
 use skep_model::id::ContainerId;
 use skep_model::netstate::{DesiredEndpoint, NetworkKind};
 use std::collections::BTreeMap;
 
 /// For each endpoint that published ports lead to, returns the subnets of the container's other endpoints.
-pub(super) fn asymmetric_routes(desired: &Desired) -> AsymmetricRoutes {
+pub(super) fn asymmetric_routes(desired: &DesiredState) -> AsymmetricRoutes {
     let mut legs: BTreeMap<&ContainerId, Vec<&DesiredEndpoint>> = BTreeMap::new();
     for endpoint in &desired.local.endpoints {
         legs.entry(&endpoint.container).or_default().push(endpoint);
     }
     let mut asymmetric_routes = AsymmetricRoutes::new();
     for legs in legs.values().filter(|legs| legs.len() > 1) {
-        for entrance in legs.iter().filter(|leg| is_entrance(desired, leg)) {
+        for entrance in legs.iter().filter(|leg| receives_published_ports(desired, leg)) {
             let others = legs.iter().filter(|leg| leg.id != entrance.id).flat_map(|leg| &leg.addresses);
             for (net, to) in others.flat_map(|net| entrance.addresses.iter().map(move |to| (net, to.addr()))) {
                 if net.addr().is_ipv4() == to.is_ipv4() {
@@ -27,7 +27,7 @@ pub(super) fn asymmetric_routes(desired: &Desired) -> AsymmetricRoutes {
     asymmetric_routes
 }
 
-fn is_entrance(desired: &Desired, leg: &DesiredEndpoint) -> bool {
+fn receives_published_ports(desired: &DesiredState, leg: &DesiredEndpoint) -> bool {
     let is_of_mesh = leg.service.is_some() && !desired.cluster.ingress.is_empty();
     let network = desired.network(&leg.network);
     (is_of_mesh || !leg.ports.is_empty())
@@ -86,7 +86,7 @@ mod tests {
         ];
         let local =
             LocalNetState { networks: ["a", "b", "c"].map(network).into(), endpoints, ..LocalNetState::default() };
-        let found = asymmetric_routes(&Desired { local, ..Desired::default() });
+        let found = asymmetric_routes(&DesiredState { local, ..DesiredState::default() });
         assert_eq!(found, [("10.0.1.0/24".parse().unwrap(), "172.30.1.2".parse().unwrap())].into());
     }
 }

@@ -1,13 +1,13 @@
 //! Applies the swarm section of the desired state, either as a full replacement or as an incremental change whose cost
 //! depends only on its size.
 
-use super::{Cause, Scope, Worker, cannot_save};
-use crate::desired::Desired;
+use super::{ReconcileCause, ReconcileScope, Worker, save_error};
+use crate::desired::DesiredState;
 use crate::diff::{self, Op};
 use crate::kernel::conntrack::StaleFlows;
 use crate::nft::table::TableFamily;
 use crate::plan::{Flow, Flows, NamespaceId, WantedState};
-use crate::wanted::{part, wanted};
+use crate::wanted::{incremental, wanted};
 use skep_model::error::{Error, Result};
 use skep_model::netstate::ClusterNetState;
 use skep_model::netstate::change::ClusterNetChange;
@@ -16,17 +16,17 @@ use std::net::IpAddr;
 
 impl Worker {
     pub(super) fn set_cluster(&mut self, state: ClusterNetState) -> Result<()> {
-        let before = self.wanted_now().backends;
+        let before = self.current_wanted_state().backends;
         self.edit(|desired| desired.set_cluster(state))?;
         self.save_cluster()?;
         self.reconcile_cluster(&before)
     }
 
     pub(super) fn clear_cluster(&mut self) -> Result<()> {
-        self.write(Desired::clear_cluster);
+        self.write(DesiredState::clear_cluster);
         self.save_cluster()?;
         self.save()?;
-        self.converge(Scope::Everything, Cause::Edit);
+        self.converge(ReconcileScope::Everything, ReconcileCause::Edit);
         Ok(())
     }
 
@@ -39,25 +39,25 @@ impl Worker {
         // Encryption keys are never written to disk.
         let keys = change.frame.as_mut().map(|frame| std::mem::take(&mut frame.keys));
         let change = &change;
-        let is_incremental = self.read(|desired| part::is_incremental(desired, change, self.balancer.as_ref()));
+        let is_incremental = self.read(|desired| incremental::is_incremental(desired, change, self.balancer.as_ref()));
         if !is_incremental || !self.failing.is_empty() {
-            let before = self.wanted_now().backends;
+            let before = self.current_wanted_state().backends;
             self.edit(|desired| desired.change_cluster(change))?;
             if let Some(keys) = keys {
                 self.write(|desired| desired.keys = Some(keys));
             }
-            self.note_change(change)?;
+            self.journal_change(change)?;
             return self.reconcile_cluster(&before);
         }
         let of_part = |worker: &Self| {
-            let part = worker.read(|desired| part::of(desired, change));
-            let mut wanted = wanted(&part, &worker.circumstances());
+            let part = worker.read(|desired| incremental::of(desired, change));
+            let mut wanted = wanted(&part, &worker.host_properties());
             wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
             wanted
         };
         let before = of_part(self);
         self.edit(|desired| desired.change_cluster(change))?;
-        self.note_change(change)?;
+        self.journal_change(change)?;
         let after = of_part(self);
         if !before.impossible.is_empty() || !after.impossible.is_empty() {
             return self.reconcile_cluster(&before.backends);
@@ -73,9 +73,9 @@ impl Worker {
         }
         if !failed.is_empty() {
             // The kernel state was changed externally, so reconcile everything.
-            let failures = self.converge(Scope::Networks, Cause::Drift);
+            let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Drift);
             self.flush_removed_backends(&before.backends, &after.backends);
-            return first(failures);
+            return first_failure(failures);
         }
         for op in &ops {
             if let Op::Rules { place: NamespaceId::Host, family: TableFamily::Inet, changes } = op {
@@ -89,26 +89,26 @@ impl Worker {
     }
 
     fn reconcile_cluster(&mut self, before: &Flows) -> Result<()> {
-        let failures = self.converge(Scope::Networks, Cause::Edit);
-        let after = self.wanted_now().backends;
+        let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
+        let after = self.current_wanted_state().backends;
         self.flush_removed_backends(before, &after);
-        first(failures)
+        first_failure(failures)
     }
 
-    pub(super) fn wanted_now(&self) -> WantedState {
-        self.read(|desired| wanted(desired, &self.circumstances()))
+    pub(super) fn current_wanted_state(&self) -> WantedState {
+        self.read(|desired| wanted(desired, &self.host_properties()))
     }
 
     fn save_cluster(&mut self) -> Result<()> {
         let desired = self.desired.clone();
         let desired = desired.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-        self.files.save_cluster(&desired).map_err(|error| cannot_save(&error))
+        self.files.save_cluster(&desired).map_err(|error| save_error(&error))
     }
 
-    fn note_change(&mut self, change: &ClusterNetChange) -> Result<()> {
+    fn journal_change(&mut self, change: &ClusterNetChange) -> Result<()> {
         let desired = self.desired.clone();
         let desired = desired.read().unwrap_or_else(std::sync::PoisonError::into_inner);
-        self.files.note(change, &desired).map_err(|error| cannot_save(&error))
+        self.files.note(change, &desired).map_err(|error| save_error(&error))
     }
 
     fn flush_removed_backends(&mut self, before: &Flows, after: &Flows) {
@@ -143,7 +143,7 @@ impl Worker {
     }
 }
 
-fn first(failures: Vec<(Op, String)>) -> Result<()> {
+fn first_failure(failures: Vec<(Op, String)>) -> Result<()> {
     match failures.into_iter().next() {
         Some((op, reason)) => Err(Error::internal(format!("{op}: {reason}"))),
         None => Ok(()),

@@ -1,7 +1,7 @@
 //! Connects and disconnects containers. These frequent commands touch only the affected kernel state.
 
-use super::{Cause, Scope, Worker};
-use crate::desired::Desired;
+use super::{ReconcileCause, ReconcileScope, Worker};
+use crate::desired::DesiredState;
 use crate::diff::{self, Op};
 use crate::ipvs::table::Services;
 use crate::kernel::conntrack::StaleFlows;
@@ -23,16 +23,19 @@ impl Worker {
             return Err(Error::unavailable(reason));
         }
         if let [endpoint] = request.endpoints.as_slice()
-            && let Some(changed) = self.read(|desired| with_new_role(desired, endpoint))
+            && let Some(changed) = self.read(|desired| with_new_route_and_ports(desired, endpoint))
         {
-            return self.change_role(&ConnectRequest { endpoints: vec![changed], resolver: request.resolver.clone() });
+            return self.update_route_and_ports(&ConnectRequest {
+                endpoints: vec![changed],
+                resolver: request.resolver.clone(),
+            });
         }
         // An endpoint with any other changed setting is removed and created again.
         let is_replaced = |old: &DesiredEndpoint| request.endpoints.iter().any(|new| new.id == old.id && new != old);
         self.disconnect(is_replaced)?;
         self.check_encryption(request)?;
         self.check_mtu(request)?;
-        let ports: Vec<_> = request.endpoints.iter().flat_map(ports::of_endpoint).collect();
+        let ports: Vec<_> = request.endpoints.iter().flat_map(ports::endpoint_host_ports).collect();
         self.ports.take(&ports)?;
         let outcome = self
             .edit(|desired| desired.connect(request))
@@ -50,12 +53,12 @@ impl Worker {
     }
 
     /// Changes a connected endpoint's default route or published ports, keeping its link and open connections.
-    fn change_role(&mut self, request: &ConnectRequest) -> Result<()> {
+    fn update_route_and_ports(&mut self, request: &ConnectRequest) -> Result<()> {
         let before = self.read(|desired| desired.local.endpoints.clone());
         let is_sibling = |old: &&DesiredEndpoint| request.endpoints.iter().any(|new| new.container == old.container);
         let siblings: Vec<DesiredEndpoint> = before.iter().filter(is_sibling).cloned().collect();
         self.ports.release(|holder| siblings.iter().any(|old| holder.endpoint() == Some(&old.id)));
-        let ports: Vec<_> = request.endpoints.iter().flat_map(ports::of_endpoint).collect();
+        let ports: Vec<_> = request.endpoints.iter().flat_map(ports::endpoint_host_ports).collect();
         let outcome = self
             .ports
             .take(&ports)
@@ -65,7 +68,7 @@ impl Worker {
             .and_then(|()| self.save());
         if outcome.is_err() {
             self.write(|desired| desired.local.endpoints = before);
-            self.converge(Scope::Everything, Cause::Edit);
+            self.converge(ReconcileScope::Everything, ReconcileCause::Edit);
         }
         self.delete_flows(&siblings);
         outcome
@@ -91,7 +94,7 @@ impl Worker {
         let encrypted = self.read(|desired| {
             networks.filter_map(|id| desired.network(id)).find(is_encrypted).map(|network| network.name.clone())
         });
-        match encrypted.filter(|_| !self.encrypts()) {
+        match encrypted.filter(|_| !self.uses_encryption()) {
             Some(name) => Err(Error::unavailable(format!(
                 "network {name} is encrypted, and the kernel of this node has no IPsec (ESP) for that"
             ))),
@@ -104,7 +107,7 @@ impl Worker {
         let Some(underlay) = self.underlay else { return Ok(()) };
         let refusal = self.read(|desired| {
             let mut networks = request.endpoints.iter().filter_map(|endpoint| desired.network(&endpoint.network));
-            networks.find_map(|network| underlay.refuses(network))
+            networks.find_map(|network| underlay.mtu_error(network))
         });
         refusal.map_or(Ok(()), |reason| Err(Error::invalid(reason)))
     }
@@ -117,15 +120,15 @@ impl Worker {
             self.write(|desired| desired.namespaces.insert(path.clone(), inode));
             self.open_resolver(path).map_err(|error| Error::internal(format!("resolver: {error}")))?;
         }
-        let wanted = self.read(|desired| wanted::containers(desired, &self.circumstances(), &namespaces));
+        let wanted = self.read(|desired| wanted::wanted_for_containers(desired, &self.host_properties(), &namespaces));
         let mut containers = wanted.clone();
         containers.places.retain(|place, _| matches!(place, NamespaceId::Container(_)));
         let seen = self.kernel.observe(&containers)?;
         if let Some(reason) = seen.unreadable.first() {
             return Err(Error::internal(format!("cannot attach: {reason}")));
         }
-        self.update_guards(request.endpoints.iter())?;
-        let ops = diff::connection(&wanted, &seen);
+        self.update_anti_spoofing(request.endpoints.iter())?;
+        let ops = diff::container_connect_ops(&wanted, &seen);
         let failed = self.kernel.apply(&ops);
         if let Some((op, error)) = failed.first() {
             return Err(Error::internal(format!("cannot attach: {op}: {error}")));
@@ -142,7 +145,9 @@ impl Worker {
     /// Whether the host's rules may depend on an endpoint that publishes no port.
     fn host_rules_follow_endpoints(&self) -> bool {
         self.tables.contains_key(&(NamespaceId::Host, TableFamily::Bridge))
-            || self.read(|desired| !desired.cluster.ingress.is_empty() || !confinement::confined(desired).is_empty())
+            || self.read(|desired| {
+                !desired.cluster.ingress.is_empty() || !confinement::confined_endpoints(desired).is_empty()
+            })
     }
 
     /// Removes the endpoints for which `gone` returns true.
@@ -154,7 +159,7 @@ impl Worker {
         self.save()?;
         if self.failing.hold.is_some() {
             // Their links and rules are removed when reconciliation resumes, which may be now.
-            self.converge(Scope::Everything, Cause::Edit);
+            self.converge(ReconcileScope::Everything, ReconcileCause::Edit);
             return Ok(());
         }
         let removed_ids: BTreeSet<&EndpointId> = removed.iter().map(|endpoint| &endpoint.id).collect();
@@ -162,7 +167,7 @@ impl Worker {
         if had_rules || self.host_rules_follow_endpoints() {
             self.update_host_rules()?;
         }
-        self.update_guards(removed.iter())?;
+        self.update_anti_spoofing(removed.iter())?;
         self.delete_flows(&removed);
         self.ports.release(|holder| holder.endpoint().is_some_and(|id| removed_ids.contains(id)));
         // The DNS redirect inside the container is left in place: it is harmless, disappears with the namespace, and
@@ -199,7 +204,7 @@ impl Worker {
     /// externally.
     fn update_host_rules(&mut self) -> Result<()> {
         let HostRules { table, guard, balanced, udp_destinations } =
-            self.read(|desired| wanted::host_rules(desired, &self.circumstances()));
+            self.read(|desired| wanted::host_rules(desired, &self.host_properties()));
         self.update_ipvs(balanced)?;
         if self.update_host_table(TableFamily::Bridge, guard) && self.update_host_table(TableFamily::Inet, table) {
             let of_host =
@@ -207,7 +212,7 @@ impl Worker {
             self.replace_udp_destinations(&of_host, udp_destinations);
             return Ok(());
         }
-        let failures = self.converge(Scope::Networks, Cause::Drift);
+        let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Drift);
         match failures.into_iter().find(|(op, _)| matches!(op, Op::Rules { place: NamespaceId::Host, .. })) {
             Some((op, reason)) => Err(Error::internal(format!("{op}: {reason}"))),
             None => Ok(()),
@@ -235,14 +240,15 @@ impl Worker {
 impl Worker {
     /// Updates the anti-spoofing tables of the overlays that these endpoints belong to, so that exactly the current
     /// endpoints are allowed.
-    fn update_guards<'a>(&mut self, endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Result<()> {
+    fn update_anti_spoofing<'a>(&mut self, endpoints: impl Iterator<Item = &'a DesiredEndpoint>) -> Result<()> {
         let networks: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network.clone()).collect();
         for network in networks {
             let key = (NamespaceId::Overlay(network.clone()), TableFamily::Bridge);
             // A network without such a table is not an overlay, or does not currently exist.
             let Some(have) = self.tables.get(&key) else { continue };
             let on_network = |endpoint: &&DesiredEndpoint| endpoint.network == network;
-            let want = self.read(|desired| rules::guard::table(desired.local.endpoints.iter().filter(on_network)));
+            let want =
+                self.read(|desired| rules::anti_spoofing::table(desired.local.endpoints.iter().filter(on_network)));
             let changes = table::difference(Some(&want), Some(have));
             if changes.is_empty() {
                 continue;
@@ -253,7 +259,7 @@ impl Worker {
                 continue;
             }
             // The table was changed externally, so reconcile everything.
-            let failures = self.converge(Scope::Networks, Cause::Drift);
+            let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Drift);
             let is_it = |op: &Op| matches!(op, Op::Rules { place, family, .. } if (place, family) == (&key.0, &key.1));
             if let Some((op, reason)) = failures.into_iter().find(|(op, _)| is_it(op)) {
                 return Err(Error::internal(format!("{op}: {reason}")));
@@ -270,7 +276,7 @@ impl Worker {
         let have =
             ObservedNamespace { balanced: self.kernel.balanced(&NamespaceId::Host)?, ..ObservedNamespace::default() };
         let want = WantedNamespace { balanced, ..WantedNamespace::default() };
-        let ops = diff::balancing(&NamespaceId::Host, &want, &have);
+        let ops = diff::ipvs_ops(&NamespaceId::Host, &want, &have);
         match self.kernel.apply(&ops).into_iter().next() {
             Some((op, error)) => Err(Error::internal(format!("{op}: {error}"))),
             None => Ok(()),
@@ -280,7 +286,7 @@ impl Worker {
 
 /// Returns the connected endpoint with the default route and ports of `new`, if only those differ. The interface
 /// keeps its name: the engine numbers interfaces by their order, which changes when one is disconnected.
-fn with_new_role(desired: &Desired, new: &DesiredEndpoint) -> Option<DesiredEndpoint> {
+fn with_new_route_and_ports(desired: &DesiredState, new: &DesiredEndpoint) -> Option<DesiredEndpoint> {
     let old = desired.local.endpoints.iter().find(|old| old.id == new.id)?;
     let changed = DesiredEndpoint { default_route: new.default_route, ports: new.ports.clone(), ..old.clone() };
     (changed == DesiredEndpoint { interface: old.interface.clone(), ..new.clone() }).then_some(changed)

@@ -13,7 +13,7 @@ const FIREWALLD: &str = "firewalld";
 impl Worker {
     /// Reconciles skep's accept rules in the host's filter tables.
     pub(super) fn reconcile_host_filters(&mut self) {
-        let passage = self.passage();
+        let passage = self.required_traffic();
         let tables = match self.kernel.filters() {
             Ok(tables) => tables,
             Err(error) => {
@@ -29,7 +29,7 @@ impl Worker {
             }
             match self.kernel.change_filter(table, &changes) {
                 Ok(()) => tracing::info!(%table, "changed the rules for containers' packets in a filter of the host's"),
-                Err(error) => failing.push(refused(table, passage.as_ref(), &error)),
+                Err(error) => failing.push(filter_failure_message(table, passage.as_ref(), &error)),
             }
         }
         failing.extend(passage.iter().flat_map(legacy_filter_problems));
@@ -41,20 +41,20 @@ impl Worker {
 
     /// Returns one message for each of the host's filter tables that differs from its desired state.
     pub(super) fn host_filter_differences(&mut self) -> io::Result<Vec<String>> {
-        let passage = self.passage();
+        let passage = self.required_traffic();
         let tables = self.kernel.filters()?;
         let counts = tables.iter().map(|(table, seen)| (table, difference(passage.as_ref(), seen).len()));
         let differing = counts.filter(|(_, points)| *points > 0);
         Ok(differing.map(|(table, points)| format!("host: table {table} differs in {points} points")).collect())
     }
 
-    fn passage(&self) -> Option<RequiredTraffic> {
+    fn required_traffic(&self) -> Option<RequiredTraffic> {
         let balances_mesh = self.balancer.mesh(&[], &[], &[]).is_some();
         self.read(|desired| RequiredTraffic::of(desired, balances_mesh))
     }
 }
 
-fn refused(table: &TableId, passage: Option<&RequiredTraffic>, error: &io::Error) -> String {
+fn filter_failure_message(table: &TableId, passage: Option<&RequiredTraffic>, error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::PermissionDenied {
         return format!("cannot change the rules for containers' packets in table {table}: {error}");
     }
@@ -94,7 +94,7 @@ fn read_legacy_filter(
     hook: u32,
     ways: Vec<InterfaceDirection<'_>>,
 ) -> Option<Vec<InterfaceDirection<'_>>> {
-    xtables::closed(family, hook, ways).unwrap_or_else(|error| {
+    xtables::find_blocked_interfaces(family, hook, ways).unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot read the old packet filter");
         None
     })

@@ -4,8 +4,8 @@ use super::Worker;
 use crate::diagnosis;
 use crate::diff;
 use crate::plan::{NamespaceId, ObservedState};
-use crate::rules::{self, guard};
-use crate::trace::{self, Facts};
+use crate::rules::{self, anti_spoofing};
+use crate::trace::{self, TraceInputs};
 use crate::wanted::wanted;
 use skep_model::error::Result;
 use skep_model::net_trace::ServiceTrace;
@@ -33,7 +33,7 @@ impl Worker {
         if let Some(reason) = self.failing.hold {
             return Ok(vec![reason.to_owned()]);
         }
-        let wanted = self.read(|desired| wanted(desired, &self.circumstances()));
+        let wanted = self.read(|desired| wanted(desired, &self.host_properties()));
         let seen = self.kernel.observe_all(&wanted)?;
         self.update_drop_counters(&seen);
         self.diagnose_host(&seen)?;
@@ -49,15 +49,16 @@ impl Worker {
     fn diagnose_host(&mut self, seen: &ObservedState) -> Result<()> {
         let Some(host) = seen.places.get(&NamespaceId::Host) else { return Ok(()) };
         let tables = self.kernel.ruleset()?;
-        self.host_findings = self.read(|desired| diagnosis::findings(desired, &self.circumstances(), host, &tables));
+        self.host_findings =
+            self.read(|desired| diagnosis::diagnose_host_network(desired, &self.host_properties(), host, &tables));
         Ok(())
     }
 
     pub(super) fn trace(&mut self, service: &str) -> Result<ServiceTrace> {
-        let Some((id, name)) = self.read(|desired| trace::find(desired, service)) else {
+        let Some((id, name)) = self.read(|desired| trace::find_service(desired, service)) else {
             return Ok(ServiceTrace { balancer: self.balancer.name().to_owned(), ..ServiceTrace::default() });
         };
-        let mut wanted = self.read(|desired| wanted(desired, &self.circumstances()));
+        let mut wanted = self.read(|desired| wanted(desired, &self.host_properties()));
         wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
         let seen = self.kernel.observe_all(&wanted)?;
         let mut traffic = BTreeMap::new();
@@ -67,7 +68,7 @@ impl Worker {
         let balancer = self.balancer.name();
         let taken_ports = &self.failing.ports;
         Ok(self.read(|desired| {
-            let facts = Facts { desired, wanted: &wanted, seen: &seen, traffic: &traffic, balancer, taken_ports };
+            let facts = TraceInputs { desired, wanted: &wanted, seen: &seen, traffic: &traffic, balancer, taken_ports };
             trace::trace(&facts, &id, name)
         }))
     }
@@ -79,7 +80,7 @@ impl Worker {
             NamespaceId::Overlay(network) => Some((network, seen.guard.as_ref()?)),
             NamespaceId::Host | NamespaceId::Container(_) => None,
         });
-        let dropped = guards.map(|(network, table)| (network.clone(), guard::dropped(table)));
+        let dropped = guards.map(|(network, table)| (network.clone(), anti_spoofing::dropped(table)));
         self.forged_frames = dropped.filter(|(_, frames)| *frames > 0).collect();
         let host = seen.places.get(&NamespaceId::Host).and_then(|host| host.table.as_ref());
         self.foreign_tunnel_packets = host.map_or(0, rules::host::dropped);

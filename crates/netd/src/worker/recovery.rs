@@ -4,7 +4,7 @@
 //! disconnect running containers. The kernel is left unchanged until the section's owner sends it again.
 
 use super::Worker;
-use crate::desired::Desired;
+use crate::desired::DesiredState;
 use crate::kernel::netns::Namespace;
 use skep_model::netstate::DesiredEndpoint;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ const AGENT_AWAITED: &str =
 
 impl Worker {
     /// Returns the reason why reconciliation is paused, if it is.
-    pub(super) fn hold(&self) -> Option<&'static str> {
+    pub(super) fn pause_reason(&self) -> Option<&'static str> {
         let lost = self.files.lost();
         if lost.local {
             return Some(ENGINE_AWAITED);
@@ -26,7 +26,7 @@ impl Worker {
     }
 }
 
-fn has_swarm_endpoints(desired: &Desired) -> bool {
+fn has_swarm_endpoints(desired: &DesiredState) -> bool {
     let is_local =
         |endpoint: &DesiredEndpoint| desired.local.networks.iter().any(|network| network.id == endpoint.network);
     desired.local.endpoints.iter().any(|endpoint| endpoint.service.is_some() || !is_local(endpoint))
@@ -34,7 +34,7 @@ fn has_swarm_endpoints(desired: &Desired) -> bool {
 
 /// Removes endpoints whose network namespace is gone. After a reboot, a stored path may refer to another process's
 /// namespace or to none.
-pub(super) fn drop_dead_endpoints(desired: &mut Desired) {
+pub(super) fn drop_dead_endpoints(desired: &mut DesiredState) {
     let inode_of = |path: &Path| Namespace::open(path).ok()??.inode().ok();
     let alive = desired.namespaces.iter().filter(|(path, inode)| inode_of(path) == Some(**inode));
     let alive: Vec<PathBuf> = alive.map(|(path, _)| path.clone()).collect();

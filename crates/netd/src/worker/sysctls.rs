@@ -17,7 +17,7 @@ impl Worker {
         let known = self.read(|desired| desired.changed_sysctls.clone());
         let new = needed.iter().filter(|(key, _)| !known.contains_key(**key));
         let new: BTreeMap<String, Changes> =
-            new.filter_map(|(key, value)| Some(((*key).clone(), sysctl::changes_by(key, value)?))).collect();
+            new.filter_map(|(key, value)| Some(((*key).clone(), sysctl::changes_caused_by(key, value)?))).collect();
         let mut gone = Vec::new();
         for (key, changes) in known.iter().filter(|(key, _)| !needed.contains_key(key)) {
             match sysctl::undo(key, changes) {

@@ -1,7 +1,7 @@
 //! Runs the owner as a task in the simulation, so that the seed determines its timing. Syncs take simulated time, so
 //! that a power cut can hit writes that are not yet durable.
 
-use super::{Owner, WRITES_MAX, notify_waiters};
+use super::{DatabaseOwner, WRITES_MAX, notify_waiters};
 use crate::{OpenError, Request};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -11,7 +11,7 @@ const SYNC_MS_MAX: u64 = 6;
 const STALLS_PER_MILLE: u32 = 10;
 
 pub(crate) fn start(
-    mut owner: Owner,
+    mut owner: DatabaseOwner,
     mut receiver: mpsc::UnboundedReceiver<Request>,
 ) -> Result<watch::Receiver<()>, OpenError> {
     let (open, closed) = watch::channel(());

@@ -1,11 +1,11 @@
 //! Runs the owner on a dedicated thread, because it blocks on disk I/O.
 
-use super::{Owner, WRITES_MAX, notify_waiters};
+use super::{DatabaseOwner, WRITES_MAX, notify_waiters};
 use crate::{OpenError, Request};
 use tokio::sync::{mpsc, watch};
 
 pub(crate) fn start(
-    mut owner: Owner,
+    mut owner: DatabaseOwner,
     mut receiver: mpsc::UnboundedReceiver<Request>,
 ) -> Result<watch::Receiver<()>, OpenError> {
     let (open, closed) = watch::channel(());

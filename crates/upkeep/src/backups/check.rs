@@ -1,7 +1,7 @@
 //! Tests a backup plan's destination without writing a backup.
 
 use super::run::open_bucket;
-use super::units::units;
+use super::units::list_units;
 use crate::bucket::RetryBudget;
 use crate::context::{Context, path};
 use crate::nodes;
@@ -20,7 +20,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const NODES_MAX: usize = 32;
 const REASONS_MAX: usize = 3;
 
-pub(super) async fn destination(context: &Context, service: &Service, plan: &BackupPlan) -> Result<()> {
+pub(super) async fn check_destination(context: &Context, service: &Service, plan: &BackupPlan) -> Result<()> {
     if !plan.is_to_directory() {
         let check = async { open_bucket(context, service, plan, RetryBudget::Check).await?.check_writing().await };
         return with_check_timeout(&plan.to, Box::pin(check)).await;
@@ -37,7 +37,7 @@ pub(super) fn nodes_to_check(context: &Context, service: &Service, plan: &Backup
     if !plan.is_to_directory() {
         return BTreeSet::new();
     }
-    let mut nodes: Vec<NodeId> = units(context, service).into_iter().map(|unit| unit.node).collect();
+    let mut nodes: Vec<NodeId> = list_units(context, service).into_iter().map(|unit| unit.node).collect();
     if nodes.is_empty() {
         nodes = context.control.likely_backup_nodes(&service.spec);
     }
@@ -47,7 +47,7 @@ pub(super) fn nodes_to_check(context: &Context, service: &Service, plan: &Backup
 async fn directory(context: &Context, node: &NodeId, directory: &str) -> Result<()> {
     let path = path("/skep/backups/check", &[("directory", directory)]);
     let check = async {
-        match nodes::send(&context.control, node, Method::POST, &path, Body::empty()).await {
+        match nodes::send_and_discard(&context.control, node, Method::POST, &path, Body::empty()).await {
             Err(error) if error.kind != ErrorKind::Unavailable => Err(error),
             // An unreachable node does not mean that its directory is unusable.
             _ => Ok(()),

@@ -16,7 +16,7 @@ use skep_os::now;
 use skep_recurring::Backoff;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use units::{note_backed_up, units};
+use units::{list_units, record_backup_time};
 
 /// Key in a service's `troubles` for a failed last backup.
 const FAILURE_TOPIC: &str = "backup";
@@ -59,13 +59,13 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
             memory = PlanState::default();
         }
         let at = now();
-        match due(&plan, status, at) {
+        match due_trigger(&plan, status, at) {
             Some(occasion) => {
                 if occasion != BackupTrigger::Retry {
                     memory.backed_up.clear();
                 }
                 let outcome = Box::pin(back_up(context, &service, &plan, at, &mut memory.backed_up)).await;
-                Box::pin(record(context, id, status.requested, at, outcome)).await;
+                Box::pin(record_result(context, id, status.requested, at, outcome)).await;
             }
             None if status.failures == 0 => Box::pin(watch_destination(context, &service, &plan, &mut memory)).await,
             None => {}
@@ -74,7 +74,7 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
     }
 }
 
-fn due(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<BackupTrigger> {
+fn due_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<BackupTrigger> {
     // Two runs within one second would write the same file names.
     if now.as_secs() == status.tried_at.as_secs() {
         return None;
@@ -97,7 +97,7 @@ async fn back_up(
     at: Timestamp,
     backed_up: &mut BTreeSet<String>,
 ) -> Result<BTreeSet<String>> {
-    let units = units(context, service);
+    let units = list_units(context, service);
     if units.is_empty() {
         return Err(Error::not_found("no task has used a named volume on its node's disk, so nothing was backed up"));
     }
@@ -109,7 +109,7 @@ async fn back_up(
         }
         match Box::pin(run::back_up_unit(context, service, plan, &unit, at)).await {
             Ok(more) => {
-                note_backed_up(context, &unit, at).await;
+                record_backup_time(context, &unit, at).await;
                 notes.extend(more);
                 backed_up.insert(unit.slot_name);
             }
@@ -121,14 +121,22 @@ async fn back_up(
 
 /// Records the result of the run that started at `at`, when the latest request number was `requested`. The status is
 /// written last, because a waiting user reads the error as soon as the status changes.
-async fn record(context: &Context, id: &ServiceId, requested: u64, at: Timestamp, outcome: Result<BTreeSet<String>>) {
+async fn record_result(
+    context: &Context,
+    id: &ServiceId,
+    requested: u64,
+    at: Timestamp,
+    outcome: Result<BTreeSet<String>>,
+) {
     let has_succeeded = outcome.is_ok();
     if let Ok(notes) = &outcome {
         let text = notes.iter().map(String::as_str).collect::<Vec<_>>().join("; ");
-        context.note(id, NOTE_TOPIC, &if text.is_empty() { Ok(()) } else { Err(Error::internal(text)) }).await;
+        context
+            .record_outcome(id, NOTE_TOPIC, &if text.is_empty() { Ok(()) } else { Err(Error::internal(text)) })
+            .await;
     }
-    context.note(id, DESTINATION_TOPIC, &Ok(())).await;
-    context.note(id, FAILURE_TOPIC, &outcome.map(|_| ())).await;
+    context.record_outcome(id, DESTINATION_TOPIC, &Ok(())).await;
+    context.record_outcome(id, FAILURE_TOPIC, &outcome.map(|_| ())).await;
     let ended_at = now();
     let update = |service: &mut Service| {
         let Some(status) = &mut service.backup else { return };
@@ -150,11 +158,11 @@ async fn watch_destination(context: &Context, service: &Service, plan: &BackupPl
     if memory.checked_nodes.as_ref() == Some(&nodes) && memory.recheck_at.is_none_or(|at| at > Instant::now()) {
         return;
     }
-    let outcome = check::destination(context, service, plan).await;
+    let outcome = check::check_destination(context, service, plan).await;
     memory.checked_nodes = Some(nodes);
     memory.recheck_at = outcome.is_err().then(|| Instant::now() + RECHECK.after(memory.failed_checks));
     memory.failed_checks = if outcome.is_ok() { 0 } else { memory.failed_checks.saturating_add(1) };
-    context.note(&service.id, DESTINATION_TOPIC, &outcome).await;
+    context.record_outcome(&service.id, DESTINATION_TOPIC, &outcome).await;
 }
 
 #[cfg(test)]
@@ -166,7 +174,7 @@ mod tests {
         let labels = [("skep.backup", "0 3 * * *"), ("skep.backup-to", "/mnt")];
         let plan = backup_plan(&labels.map(|(key, value)| (key.into(), value.into())).into()).unwrap().unwrap();
         let tried_at = Timestamp::parse_rfc3339("2027-01-01T03:00:10Z").unwrap();
-        due(&plan, &BackupStatus { tried_at, ..status }, tried_at.plus(Duration::from_secs(seconds)))
+        due_trigger(&plan, &BackupStatus { tried_at, ..status }, tried_at.plus(Duration::from_secs(seconds)))
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Handles users' requests about backup plans. Runs on any manager.
 
-use super::units::{Unit, units};
+use super::units::{Unit, list_units};
 use super::{FAILURE_TOPIC, NOTE_TOPIC, check};
 use crate::context::{AcmeSettings, Context};
 use crate::nodes;
@@ -26,13 +26,13 @@ pub struct Backups(Context);
 #[async_trait]
 impl BackupPlans for Backups {
     async fn check(&self, service: &Service) -> Result<()> {
-        check::destination(&self.0, service, &plan_of(service)?.0).await
+        check::check_destination(&self.0, service, &plan_of(service)?.0).await
     }
 
     async fn run_now(&self, name: &str) -> Result<BackupReport> {
         let before = self.0.control.service(name)?;
         self.check_can_run(&before)?;
-        let planned = units(&self.0, &before);
+        let planned = list_units(&self.0, &before);
         let number = self.request(&before.id).await?;
         let service = self.wait_until_served(&before.id, number).await?;
         let (plan, status) = plan_of(&service)?;
@@ -41,7 +41,7 @@ impl BackupPlans for Backups {
             return Err(Error::internal(format!("the backup of service {} failed: {reason}", service.spec.name)));
         }
         // A slot that was added or removed in the meantime may not have been part of the run.
-        let done = units(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
+        let done = list_units(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
         let written = done.flat_map(|unit| self.locations(&plan, &unit, status.succeeded_at)).collect();
         Ok(BackupReport { written, warnings: service.troubles.get(NOTE_TOPIC).cloned().into_iter().collect() })
     }

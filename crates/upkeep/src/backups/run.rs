@@ -48,7 +48,7 @@ pub(super) async fn back_up_unit(
     let rotation_error = if !plan.is_to_directory() {
         // The bucket credentials stay on the leader, so the data passes through it.
         let bucket = open_bucket(context, service, plan, RetryBudget::Backup).await?;
-        Box::pin(to_bucket(control, node, &bucket, &backup)).await?
+        Box::pin(back_up_to_bucket(control, node, &bucket, &backup)).await?
     } else if is_current {
         let response = post(control, node, "/skep/backups/store", &backup).await?;
         read_json::<StoredBackup>(response).await?.rotation_error
@@ -89,7 +89,7 @@ async fn wait_for_connection(control: &Control, node: &NodeId) -> Result<()> {
 
 async fn post(control: &Control, node: &NodeId, path: &str, backup: &NodeBackup) -> Result<Body> {
     let body = serde_json::to_vec(backup).map_err(|error| Error::internal(error.to_string()))?;
-    nodes::ask(control, node, Method::POST, path, body.into()).await
+    nodes::send_request(control, node, Method::POST, path, body.into()).await
 }
 
 /// Backs up to a directory on a version 0.3 node. Returns the reason if old backups were not removed.
@@ -102,14 +102,19 @@ async fn to_directory_of_old_node(control: &Control, node: &NodeId, backup: &Nod
         let query =
             [("command", backup.command.as_str()), ("folder", &*directory), ("series", &series.name), ("keep", &keep)];
         let path = path(&format!("/skep/volumes/{}/store", series.volume), &query);
-        nodes::send(control, node, Method::POST, &path, Body::empty()).await?;
+        nodes::send_and_discard(control, node, Method::POST, &path, Body::empty()).await?;
     }
     let name = nodes::hostname(control, node);
     Ok(must_keep_all.then(|| format!("node {name} cannot tell them from those of an earlier volume: upgrade it")))
 }
 
 /// Streams a unit's volumes from their node to a bucket. Returns the reason if old backups were not removed.
-async fn to_bucket(control: &Control, node: &NodeId, bucket: &Bucket, backup: &NodeBackup) -> Result<Option<String>> {
+async fn back_up_to_bucket(
+    control: &Control,
+    node: &NodeId,
+    bucket: &Bucket,
+    backup: &NodeBackup,
+) -> Result<Option<String>> {
     // Start the uploads first, so that no container is paused for a bucket that rejects the backup.
     let mut uploads = Vec::new();
     for series in &backup.series {
@@ -117,7 +122,7 @@ async fn to_bucket(control: &Control, node: &NodeId, bucket: &Bucket, backup: &N
         uploads.push(bucket.begin_upload(&series.file_name(backup.at)).await?);
     }
     if nodes::is_current(control, node) {
-        upload_together(control, node, backup, &mut uploads).await?;
+        upload_volumes(control, node, backup, &mut uploads).await?;
     } else {
         upload_from_old_node(control, node, backup, &mut uploads).await?;
     }
@@ -131,11 +136,11 @@ async fn to_bucket(control: &Control, node: &NodeId, bucket: &Bucket, backup: &N
     Ok(rotation_error)
 }
 
-async fn upload_together(control: &Control, node: &NodeId, backup: &NodeBackup, uploads: &mut [Upload]) -> Result<()> {
+async fn upload_volumes(control: &Control, node: &NodeId, backup: &NodeBackup, uploads: &mut [Upload]) -> Result<()> {
     let response = post(control, node, "/skep/backups/stream", backup).await?;
     let mut stream = StreamReader::new(response.into_data_stream().map_err(io::Error::other));
     let on_node = |error| nodes::on_node(control, node, error);
-    let bytes = stream.read_u64().await.map_err(|error| on_node(interrupted(&error)))?;
+    let bytes = stream.read_u64().await.map_err(|error| on_node(interrupted_error(&error)))?;
     for upload in uploads {
         upload.expect_bytes(bytes);
         while let Some(frame) = read_frame(&mut stream).await.map_err(on_node)? {
@@ -154,15 +159,16 @@ async fn upload_from_old_node(
 ) -> Result<()> {
     for (series, upload) in backup.series.iter().zip(uploads) {
         let path = path(&format!("/skep/volumes/{}/backup", series.volume), &[("command", &backup.command)]);
-        let mut stream = nodes::ask(control, node, Method::GET, &path, Body::empty()).await?.into_data_stream();
+        let mut stream =
+            nodes::send_request(control, node, Method::GET, &path, Body::empty()).await?.into_data_stream();
         while let Some(chunk) = stream.next().await {
-            upload.write(&chunk.map_err(|error| nodes::on_node(control, node, interrupted(&error)))?).await?;
+            upload.write(&chunk.map_err(|error| nodes::on_node(control, node, interrupted_error(&error)))?).await?;
         }
         upload.flush().await?;
     }
     Ok(())
 }
 
-fn interrupted(error: &dyn std::error::Error) -> Error {
+fn interrupted_error(error: &dyn std::error::Error) -> Error {
     Error::unavailable(format!("the stream from the node was interrupted: {error}"))
 }

@@ -41,7 +41,7 @@ impl Unit {
 }
 
 /// Lists the slots of a service that have volumes, with their current copies.
-pub(super) fn units(context: &Context, service: &Service) -> Vec<Unit> {
+pub(super) fn list_units(context: &Context, service: &Service) -> Vec<Unit> {
     let volume = |record: &Arc<Volume>| UnitVolume {
         name: record.name.clone(),
         id: record.id.clone(),
@@ -57,7 +57,7 @@ pub(super) fn units(context: &Context, service: &Service) -> Vec<Unit> {
 }
 
 /// Records that all volumes of a unit were backed up at `at`.
-pub(super) async fn note_backed_up(context: &Context, unit: &Unit, at: Timestamp) {
+pub(super) async fn record_backup_time(context: &Context, unit: &Unit, at: Timestamp) {
     let ids: Vec<VolumeId> = unit.volumes.iter().map(|volume| volume.id.clone()).collect();
     if let Err(error) = context.control.note_backup(&ids, at).await {
         tracing::warn!(slot = unit.slot_name, %error, "cannot record the time of a backup");

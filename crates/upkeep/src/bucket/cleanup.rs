@@ -1,7 +1,7 @@
 //! Removes expired backups, their object versions and unfinished uploads from a bucket.
 
 use super::Bucket;
-use super::transport::Failure;
+use super::transport::S3Error;
 use http::{Method, StatusCode};
 use object_store::ObjectStoreExt;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
@@ -56,7 +56,7 @@ impl Bucket {
         let names: BTreeSet<&str> = objects.iter().map(|path| file_name(path.as_ref())).collect();
         let expired = series.expired(names.iter().copied(), at, keep);
         for path in objects.iter().filter(|path| expired.contains(file_name(path.as_ref()))) {
-            match self.store.delete(path).await.map_err(|error| Failure::of(&error)) {
+            match self.store.delete(path).await.map_err(|error| S3Error::of(&error)) {
                 Err(failure) if failure.code != "NoSuchKey" => return Err(self.failed(&failure)),
                 _ => {}
             }
@@ -79,7 +79,7 @@ impl Bucket {
         self.location.directories().map(|directory| format!("{directory}{}", series.prefix())).collect()
     }
 
-    async fn list(&self, series: &Series) -> Result<Vec<Path>, Failure> {
+    async fn list(&self, series: &Series) -> Result<Vec<Path>, S3Error> {
         let mut paths = Vec::new();
         // `object_store` cannot handle keys with an empty segment. Those are removed along with the versions.
         for prefix in self.prefixes(series).iter().filter(|prefix| !prefix.contains("//")) {
@@ -87,7 +87,7 @@ impl Bucket {
             for _ in 0..PAGES_MAX {
                 let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
                 let page =
-                    self.store.list_paginated(Some(prefix), options).await.map_err(|error| Failure::of(&error))?;
+                    self.store.list_paginated(Some(prefix), options).await.map_err(|error| S3Error::of(&error))?;
                 paths.extend(page.result.objects.into_iter().map(|object| object.location));
                 page_token = page.page_token.filter(|token| !token.is_empty());
                 if page_token.is_none() {
@@ -107,7 +107,7 @@ impl Bucket {
         at: Timestamp,
         keep: usize,
         kept: &BTreeSet<&str>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), S3Error> {
         let versions = match self.list_versions(series).await {
             Err(failure) if failure.status == Some(StatusCode::NOT_IMPLEMENTED) => return Ok(()),
             Err(_) if !self.plain.transport.has_seen_version() => return Ok(()),
@@ -123,7 +123,7 @@ impl Bucket {
 
     /// Lists the object versions of a series with the delete markers last, because removing a marker first would
     /// restore its object.
-    async fn list_versions(&self, series: &Series) -> Result<Vec<Version>, Failure> {
+    async fn list_versions(&self, series: &Series) -> Result<Vec<Version>, S3Error> {
         let mut versions = Vec::new();
         let mut markers = Vec::new();
         for prefix in self.prefixes(series) {
@@ -153,7 +153,7 @@ impl Bucket {
     }
 
     /// Aborts one page of unfinished uploads. The next backup handles the next page.
-    async fn try_abort_unfinished(&self, series: &Series) -> Result<(), Failure> {
+    async fn try_abort_unfinished(&self, series: &Series) -> Result<(), S3Error> {
         for prefix in self.prefixes(series) {
             let page: UploadPage = self.read_page(&[("uploads", ""), ("prefix", &prefix)]).await?;
             for upload in page.upload.iter().filter(|upload| self.is_of_series(&upload.key, series)) {
@@ -164,8 +164,8 @@ impl Bucket {
         Ok(())
     }
 
-    async fn read_page<T: DeserializeOwned>(&self, query: &[(&str, &str)]) -> Result<T, Failure> {
+    async fn read_page<T: DeserializeOwned>(&self, query: &[(&str, &str)]) -> Result<T, S3Error> {
         let text = self.plain.request(Method::GET, &self.location, "", query).await?;
-        quick_xml::de::from_str(&text).map_err(|error| Failure::other(format!("cannot read a listing: {error}")))
+        quick_xml::de::from_str(&text).map_err(|error| S3Error::other(format!("cannot read a listing: {error}")))
     }
 }

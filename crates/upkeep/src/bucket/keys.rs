@@ -5,10 +5,10 @@ use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
 
 /// Returns the credentials, and the region if the secret names one.
-pub(super) fn read(secret: &SecretSpec) -> Result<(AwsCredential, Option<String>)> {
+pub(super) fn read_credentials(secret: &SecretSpec) -> Result<(AwsCredential, Option<String>)> {
     let text = String::from_utf8_lossy(&secret.data);
     let name = &secret.name;
-    let first_of = |names: &[&str]| names.iter().find_map(|name| setting(&text, name)).map(str::to_owned);
+    let first_of = |names: &[&str]| names.iter().find_map(|name| find_setting(&text, name)).map(str::to_owned);
     let (Some(key_id), Some(secret_key)) = (first_of(&["AWS_ACCESS_KEY_ID"]), first_of(&["AWS_SECRET_ACCESS_KEY"]))
     else {
         return Err(Error::invalid(format!(
@@ -25,7 +25,7 @@ pub(super) fn read(secret: &SecretSpec) -> Result<(AwsCredential, Option<String>
 }
 
 /// Reads one setting from text in the format of an env file or an AWS credentials file.
-fn setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+fn find_setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let pairs = text
         .trim_start_matches('\u{feff}')
         .lines()
@@ -46,14 +46,14 @@ mod tests {
             "# AWS_ACCESS_KEY_ID=old\nexport AWS_ACCESS_KEY_ID=\"a=b\"  \n",
             "[default]\naws_access_key_id = a=b\n",
         ] {
-            assert_eq!(setting(text, "AWS_ACCESS_KEY_ID"), Some("a=b"), "{text:?}");
+            assert_eq!(find_setting(text, "AWS_ACCESS_KEY_ID"), Some("a=b"), "{text:?}");
         }
     }
 
     #[test]
     fn a_secret_without_usable_keys_is_refused() {
         for text in ["", "AWS_ACCESS_KEY_ID=a", "AWS_ACCESS_KEY_ID=a\u{1b}b\nAWS_SECRET_ACCESS_KEY=c"] {
-            assert!(read(&SecretSpec { data: text.as_bytes().to_vec(), ..SecretSpec::default() }).is_err());
+            assert!(read_credentials(&SecretSpec { data: text.as_bytes().to_vec(), ..SecretSpec::default() }).is_err());
         }
     }
 }

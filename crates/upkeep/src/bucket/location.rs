@@ -20,7 +20,7 @@ const REGIONAL_DOMAINS: [&str; 9] = [
 /// One interpretation of a bucket URL: virtual-hosted style or path style. Both give an object the same URL, but they
 /// list the bucket differently.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Location {
+pub(super) struct BucketLocation {
     /// The bucket's URL, without a trailing slash.
     pub(super) bucket_url: String,
     /// The bucket's name as shown in error messages.
@@ -33,12 +33,12 @@ pub(super) struct Location {
 }
 
 /// Returns the possible interpretations of a bucket URL, most likely first.
-pub(super) fn candidates(url: &Url, host_names_bucket: bool) -> Result<Vec<Location>> {
+pub(super) fn candidate_locations(url: &Url, host_names_bucket: bool) -> Result<Vec<BucketLocation>> {
     let origin = url.origin().ascii_serialization();
     let path = url.path().trim_matches('/');
-    let in_host = Location::new(origin.clone(), url.host_str().unwrap_or_default(), path);
+    let in_host = BucketLocation::new(origin.clone(), url.host_str().unwrap_or_default(), path);
     let (name, directory) = path.split_once('/').unwrap_or((path, ""));
-    let in_path = Location::new(format!("{origin}/{name}"), name, directory);
+    let in_path = BucketLocation::new(format!("{origin}/{name}"), name, directory);
     match (host_names_bucket, name.is_empty()) {
         (true, true) => Ok(vec![in_host]),
         (true, false) => Ok(vec![in_host, in_path]),
@@ -47,7 +47,7 @@ pub(super) fn candidates(url: &Url, host_names_bucket: bool) -> Result<Vec<Locat
     }
 }
 
-impl Location {
+impl BucketLocation {
     fn new(bucket_url: String, name: &str, encoded: &str) -> Self {
         let decoded = percent_decode_str(encoded).decode_utf8_lossy();
         let directory: String =
@@ -89,12 +89,12 @@ mod tests {
     #[test]
     fn a_directory_is_decoded_and_its_old_name_remembered() {
         for url in ["https://host:9000/bucket/my dir/ü/", "https://host:9000/bucket/my%20dir/%C3%BC"] {
-            let [in_path, in_host] = candidates(&url.parse().unwrap(), false).unwrap().try_into().unwrap();
+            let [in_path, in_host] = candidate_locations(&url.parse().unwrap(), false).unwrap().try_into().unwrap();
             assert_eq!(in_path.bucket_url, "https://host:9000/bucket");
             assert_eq!(in_path.directories().collect::<Vec<_>>(), ["my dir/ü/", "my%20dir/%C3%BC/"]);
             assert_eq!((&*in_host.bucket_url, &*in_host.directory), ("https://host:9000", "bucket/my dir/ü/"));
         }
-        let plain = candidates(&"https://b.s3.example/daily".parse().unwrap(), true).unwrap();
+        let plain = candidate_locations(&"https://b.s3.example/daily".parse().unwrap(), true).unwrap();
         assert_eq!(plain[0].directories().collect::<Vec<_>>(), ["daily/"]);
     }
 

@@ -13,7 +13,7 @@ mod upload;
 
 use bytes::Bytes;
 use http::{Method, Request};
-use location::Location;
+use location::BucketLocation;
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{BackoffConfig, RetryConfig};
@@ -23,7 +23,7 @@ use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
 use skep_recurring::Backoff;
 use std::time::Duration;
-use transport::{Failure, Transport};
+use transport::{S3Error, Transport};
 pub(crate) use upload::Upload;
 use url::Url;
 
@@ -49,7 +49,7 @@ pub(crate) enum RetryBudget {
 pub(crate) struct Bucket {
     store: AmazonS3,
     plain: RawClient,
-    location: Location,
+    location: BucketLocation,
     /// The name of the secret that holds the credentials.
     secret: String,
     /// The name prefix of the service's backups.
@@ -66,8 +66,8 @@ impl Bucket {
     ) -> Result<Self> {
         let url =
             Url::parse(&plan.to).map_err(|error| Error::invalid(format!("the bucket's URL is wrong: {error}")))?;
-        let candidates = location::candidates(&url, plan.host_names_bucket())?;
-        let (credential, region) = keys::read(secret)?;
+        let candidates = location::candidate_locations(&url, plan.host_names_bucket())?;
+        let (credential, region) = keys::read_credentials(secret)?;
         let region = region.as_deref().or_else(|| location::region_of_host(url.host_str()?)).unwrap_or(DEFAULT_REGION);
         // With explicit credentials, the library never looks for others in the environment or in instance metadata.
         let builder = AmazonS3Builder::new()
@@ -108,16 +108,16 @@ impl Bucket {
         Path::parse(&key).map_err(|_| Error::invalid(format!("{key:?} cannot be a key: choose another directory")))
     }
 
-    fn failed(&self, failure: &Failure) -> Error {
+    fn failed(&self, failure: &S3Error) -> Error {
         explain(&self.location, &self.secret, failure)
     }
 
     fn library_error(&self, error: &object_store::Error) -> Error {
-        self.failed(&Failure::of(error))
+        self.failed(&S3Error::of(error))
     }
 }
 
-fn explain(location: &Location, secret: &str, failure: &Failure) -> Error {
+fn explain(location: &BucketLocation, secret: &str, failure: &S3Error) -> Error {
     let advice = match failure.code.as_str() {
         "NoSuchBucket" => " (create the bucket, or correct the URL)".to_owned(),
         "RequestTimeTooSkewed" => " (set the clocks of the managers)".to_owned(),
@@ -137,7 +137,7 @@ struct RawClient {
 
 impl RawClient {
     /// Finds the interpretation of the URL under which the store lists a bucket.
-    async fn locate(&self, candidates: &[Location], prefix: &str) -> Result<Location, Failure> {
+    async fn locate(&self, candidates: &[BucketLocation], prefix: &str) -> Result<BucketLocation, S3Error> {
         for location in candidates {
             let prefix = format!("{}{prefix}", location.directory);
             let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &prefix)];
@@ -149,23 +149,23 @@ impl RawClient {
                 Ok(_) | Err(_) => {}
             }
         }
-        Err(Failure::other("the server does not respond as an S3 store does"))
+        Err(S3Error::other("the server does not respond as an S3 store does"))
     }
 
     /// Sends a request with retries and returns the response body. An empty `key` addresses the bucket itself.
     async fn request(
         &self,
         method: Method,
-        location: &Location,
+        location: &BucketLocation,
         key: &str,
         query: &[(&str, &str)],
-    ) -> Result<String, Failure> {
+    ) -> Result<String, S3Error> {
         let encode = |text: &str| utf8_percent_encode(text, RESERVED).to_string();
         let path: String =
             key.split('/').filter(|_| !key.is_empty()).map(|part| format!("/{}", encode(part))).collect();
         let query: Vec<String> = query.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
-        let url = Url::parse(&format!("{}{path}?{}", location.bucket_url, query.join("&"))).map_err(Failure::other)?;
-        let request = Request::builder().method(method).uri(url.as_str()).body(Bytes::new()).map_err(Failure::other)?;
+        let url = Url::parse(&format!("{}{path}?{}", location.bucket_url, query.join("&"))).map_err(S3Error::other)?;
+        let request = Request::builder().method(method).uri(url.as_str()).body(Bytes::new()).map_err(S3Error::other)?;
         let started = std::time::Instant::now();
         let mut retries = 0;
         loop {

@@ -47,7 +47,7 @@ const TRANSIENT_CODES: [&str; 10] = [
 /// The error of a failed S3 request. Its text contains no credentials.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{text}")]
-pub(super) struct Failure {
+pub(super) struct S3Error {
     /// The HTTP status, or `None` if the store did not respond.
     pub(super) status: Option<StatusCode>,
     pub(super) code: String,
@@ -56,7 +56,7 @@ pub(super) struct Failure {
     region: Option<String>,
 }
 
-impl Failure {
+impl S3Error {
     pub(super) fn other(text: impl ToString) -> Self {
         Self { status: None, code: String::new(), text: text.to_string(), region: None }
     }
@@ -90,9 +90,9 @@ struct ErrorBody {
 
 /// The HTTP transport for one bucket. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Transport(Arc<Shared>);
+pub(super) struct Transport(Arc<TransportState>);
 
-struct Shared {
+struct TransportState {
     client: reqwest::Client,
     credential: AwsCredential,
     assumed_region: String,
@@ -103,7 +103,7 @@ struct Shared {
 
 impl Transport {
     pub(super) fn new(credential: AwsCredential, assumed_region: String) -> skep_model::Result<Self> {
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(TransportState {
             client: http_client(None)?,
             credential,
             assumed_region,
@@ -118,7 +118,7 @@ impl Transport {
     }
 
     /// Sends a request, and retries it once if the store reports that the bucket is in another region.
-    pub(super) async fn send(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, Failure> {
+    pub(super) async fn send(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, S3Error> {
         let outcome = self.send_once(request).await;
         let named = outcome.as_ref().err().and_then(|failure| failure.region.clone());
         if named.is_some_and(|region| self.0.named_region.set(region).is_ok()) {
@@ -127,37 +127,37 @@ impl Transport {
         outcome
     }
 
-    async fn send_once(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, Failure> {
-        let sent = self.0.client.execute(self.signed(request)?).await;
-        let response = sent.map_err(|error| Failure::other(root_cause_message(&error.without_url())))?;
+    async fn send_once(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, S3Error> {
+        let sent = self.0.client.execute(self.sign_request(request)?).await;
+        let response = sent.map_err(|error| S3Error::other(root_cause_message(&error.without_url())))?;
         let (head, body) = Response::<reqwest::Body>::from(response).into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| Failure::other(root_cause_message(&*error)))?.to_bytes();
+        let body = body.map_err(|error| S3Error::other(root_cause_message(&*error)))?.to_bytes();
         let response = Response::from_parts(head, body);
         if response.headers().get("x-amz-version-id").is_some_and(|version| version != "null") {
             self.0.has_seen_version.store(true, Ordering::Relaxed);
         }
-        self.failure_in(&response).map_or(Ok(response), Err)
+        self.parse_failure(&response).map_or(Ok(response), Err)
     }
 
-    fn signed(&self, request: &Request<Bytes>) -> Result<reqwest::Request, Failure> {
-        let mut url = Url::parse(&request.uri().to_string()).map_err(Failure::other)?;
+    fn sign_request(&self, request: &Request<Bytes>) -> Result<reqwest::Request, S3Error> {
+        let mut url = Url::parse(&request.uri().to_string()).map_err(S3Error::other)?;
         let named_region = self.0.named_region.get();
         if let Some(host) = named_region.and_then(|region| aws_host_in_region(url.host_str()?, region)) {
-            url.set_host(Some(&host)).map_err(Failure::other)?;
+            url.set_host(Some(&host)).map_err(S3Error::other)?;
         }
         let body = request.body();
         let mut signed = Request::new(HttpRequestBody::from(body.clone()));
         *signed.method_mut() = request.method().clone();
-        *signed.uri_mut() = url.as_str().parse().map_err(Failure::other)?;
+        *signed.uri_mut() = url.as_str().parse().map_err(S3Error::other)?;
         *signed.headers_mut() = request.headers().clone();
         // Every store supports Content-MD5, unlike the library's checksum. Object Lock requires a checksum.
         if !body.is_empty() {
-            let checksum = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(body))).map_err(Failure::other)?;
+            let checksum = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(body))).map_err(S3Error::other)?;
             signed.headers_mut().insert("content-md5", checksum);
         }
         let authorizer = AwsAuthorizer::new(&self.0.credential, "s3", named_region.unwrap_or(&self.0.assumed_region));
-        authorizer.try_authorize(&mut signed, None).map_err(Failure::other)?;
+        authorizer.try_authorize(&mut signed, None).map_err(S3Error::other)?;
         let mut outgoing = reqwest::Request::new(request.method().clone(), url);
         *outgoing.headers_mut() = signed.into_parts().0.headers;
         *outgoing.body_mut() = (!body.is_empty()).then(|| body.clone().into());
@@ -168,7 +168,7 @@ impl Transport {
         Ok(outgoing)
     }
 
-    fn failure_in(&self, response: &Response<Bytes>) -> Option<Failure> {
+    fn parse_failure(&self, response: &Response<Bytes>) -> Option<S3Error> {
         let status = response.status();
         let text = String::from_utf8_lossy(response.body());
         // Completing an upload can fail even after a 200 status.
@@ -184,7 +184,7 @@ impl Transport {
         };
         let region = [region.as_deref(), in_header, in_message].into_iter().flatten().find(is_other_region);
         let text = self.without_credentials(format!("{status} {code}: {message}").trim_end_matches([':', ' ']));
-        Some(Failure { status: Some(status), text, region: region.map(str::to_owned), code })
+        Some(S3Error { status: Some(status), text, region: region.map(str::to_owned), code })
     }
 
     /// Redacts credentials from an error message, because a store may quote the request in it.

@@ -1,6 +1,6 @@
 //! A container's resource limits and devices.
 
-use super::{HostConfig, or};
+use super::{HostConfig, or_default};
 use crate::json::wire;
 use skep_model::container::{DeviceMapping, DeviceRate, DeviceRequest as ModelRequest, RateKind, Resources};
 use skep_model::stored::Unknown;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// The least memory a container can be limited to.
 const MEMORY_MIN: i64 = 6 << 20;
 
-pub(crate) type Rates = Option<Vec<ThrottleDevice>>;
+pub(crate) type ThrottleDevices = Option<Vec<ThrottleDevice>>;
 
 wire!(DeviceRequest {
     driver: String,
@@ -93,7 +93,7 @@ impl HostConfig {
             (RateKind::ReadOperations, &self.blkio_device_read_iops),
             (RateKind::WriteOperations, &self.blkio_device_write_iops),
         ];
-        let of = |(kind, list): (RateKind, &Rates)| {
+        let of = |(kind, list): (RateKind, &ThrottleDevices)| {
             let list = list.clone().unwrap_or_default().into_iter();
             list.map(move |limit| DeviceRate { kind, path: limit.path, rate: limit.rate, unknown: Unknown::NONE })
         };
@@ -134,11 +134,11 @@ impl DeviceRequest {
 
 impl DeviceJson {
     pub(crate) fn into_model(self) -> DeviceMapping {
-        let path_in_container = or(&self.path_in_container, &self.path_on_host);
+        let path_in_container = or_default(&self.path_in_container, &self.path_on_host);
         DeviceMapping {
             path_in_container,
             path_on_host: self.path_on_host,
-            cgroup_permissions: or(&self.cgroup_permissions, "rwm"),
+            cgroup_permissions: or_default(&self.cgroup_permissions, "rwm"),
             unknown: Unknown::NONE,
         }
     }

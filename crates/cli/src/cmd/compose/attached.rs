@@ -1,8 +1,8 @@
 //! Attached mode of `up`: shows the containers' output until they exit or are stopped.
 
-use super::logs::{self, Options, Prefixes, short};
-use super::observed::{self, ProjectContainer};
-use super::{Context, labels, progress, requests, stopping};
+use super::logs::{self, LogPrefixes, Options, short_name};
+use super::observed_state::{self, ProjectContainer};
+use super::{Context, labels, progress, requests, shutdown};
 use crate::cell::text;
 use crate::client::query;
 use crate::cmd::system::parse_time_argument;
@@ -52,9 +52,9 @@ pub(super) struct FollowOptions {
 }
 
 /// The containers whose output is shown or whose exit is awaited.
-struct Attached<'a> {
+struct AttachedContainers<'a> {
     context: &'a Context<'a>,
-    prefixes: Prefixes,
+    prefixes: LogPrefixes,
     options: Options,
     /// Services whose output is shown.
     services: BTreeSet<String>,
@@ -64,7 +64,7 @@ struct Attached<'a> {
     present: BTreeSet<String>,
 }
 
-impl Attached<'_> {
+impl AttachedContainers<'_> {
     fn add(&mut self, one: ProjectContainer, is_shown: bool, since: &str) {
         let client = self.context.client.clone();
         let prefix = self.prefixes.of(&one);
@@ -87,7 +87,8 @@ impl Attached<'_> {
             return Ok(());
         }
         let Some(one) = self.context.seen().await?.into_iter().find(|one| one.id == id) else { return Ok(()) };
-        let again = if self.present.contains(id) { Some(started_at(self.context.client, id).await?) } else { None };
+        let again =
+            if self.present.contains(id) { Some(fetch_start_time(self.context.client, id).await?) } else { None };
         let is_shown = self.services.contains(&one.service) && !one.one_off;
         self.add(one, is_shown, again.as_deref().unwrap_or(since));
         Ok(())
@@ -110,12 +111,12 @@ pub(super) async fn follow_all(
     follow: &FollowOptions,
 ) -> Outcome {
     let shown: Vec<&ProjectContainer> = containers.iter().filter(|one| follow.shown.contains(&one.id)).collect();
-    let names: Vec<String> = shown.iter().map(|one| short(context.name(), one)).collect();
+    let names: Vec<String> = shown.iter().map(|one| short_name(context.name(), one)).collect();
     println!("Attaching to {}", names.join(", "));
     let has_colors = follow.color && progress::has_colors();
-    let mut attached = Attached {
+    let mut attached = AttachedContainers {
         context,
-        prefixes: Prefixes::new(context.name(), containers, follow.prefix, has_colors),
+        prefixes: LogPrefixes::new(context.name(), containers, follow.prefix, has_colors),
         options: Options { tail: "all".into(), timestamps: follow.timestamps, follow: true, ..Options::default() },
         services: shown.iter().map(|one| one.service.clone()).collect(),
         ends: FuturesUnordered::new(),
@@ -126,7 +127,7 @@ pub(super) async fn follow_all(
         attached.add(one.clone(), follow.shown.contains(&one.id), &follow.since);
     }
     let (sender, mut started) = mpsc::unbounded_channel();
-    let events = started_containers(context.client, context.name(), sender);
+    let events = watch_container_starts(context.client, context.name(), sender);
     tokio::pin!(events);
     let mut interrupts = signal(SignalKind::interrupt())?;
     let mut terminations = signal(SignalKind::terminate())?;
@@ -149,7 +150,7 @@ pub(super) async fn follow_all(
             _ = interrupts.recv() => return stop_gracefully(context, follow, &attached.present, &mut interrupts).await,
             _ = terminations.recv() => return stop_gracefully(context, follow, &attached.present, &mut interrupts).await,
         };
-        println!("{} exited with code {code}", short(context.name(), &one));
+        println!("{} exited with code {code}", short_name(context.name(), &one));
         if follow.exit_code_from.as_ref().is_none_or(|key| *key == one.service) {
             exit_code.get_or_insert(code);
         }
@@ -164,7 +165,7 @@ pub(super) async fn follow_all(
 
 /// Stops the remaining containers, then returns the exit code selected by the flags.
 async fn stop_all(context: &Context<'_>, follow: &FollowOptions, first: i64, asked: Option<i64>) -> Outcome {
-    stopping::stop_all(context, &context.seen().await?, follow.timeout).await?;
+    shutdown::stop_all(context, &context.seen().await?, follow.timeout).await?;
     let code = match (follow.first_end, asked) {
         (OnExit::StopsAllIfItFailed, _) => Some(first),
         (_, Some(code)) => Some(code),
@@ -176,18 +177,18 @@ async fn stop_all(context: &Context<'_>, follow: &FollowOptions, first: i64, ask
     }
 }
 
-async fn started_at(client: &Client, id: &str) -> Outcome<String> {
+async fn fetch_start_time(client: &Client, id: &str) -> Outcome<String> {
     let seen = client.get(&format!("/containers/{id}/json")).await?;
     Ok(parse_time_argument(&text(&seen["State"]["StartedAt"]), Utc::now())?)
 }
 
 /// Sends the id of each container of a project that starts from now on.
-async fn started_containers(client: &Client, project: &str, sender: mpsc::UnboundedSender<String>) -> Outcome {
+async fn watch_container_starts(client: &Client, project: &str, sender: mpsc::UnboundedSender<String>) -> Outcome {
     let filters =
         json!({"type": ["container"], "event": ["start"], "label": [format!("{}={project}", labels::PROJECT)]});
     let path = format!("/events{}", query(&[("filters", &filters.to_string())]));
     let answer = stream::get_stream(client, &path).await?;
-    stream::json_lines(answer, |event| {
+    stream::for_each_json_line(answer, |event| {
         // The receiver is only dropped when the command ends.
         let _ = sender.send(text(&event["Actor"]["ID"]));
         Ok(())
@@ -211,13 +212,13 @@ async fn stop_gracefully(
     present: &BTreeSet<String>,
     interrupts: &mut Signal,
 ) -> Outcome {
-    progress::note("Gracefully stopping... (press Ctrl+C again to force)");
-    let all = observed::containers(context.client, context.name()).await?;
+    progress::print_message("Gracefully stopping... (press Ctrl+C again to force)");
+    let all = observed_state::containers(context.client, context.name()).await?;
     let ours: Vec<ProjectContainer> = all.into_iter().filter(|one| present.contains(&one.id)).collect();
     tokio::select! {
-        stopped = stopping::stop_all(context, &ours, follow.timeout) => stopped?,
+        stopped = shutdown::stop_all(context, &ours, follow.timeout) => stopped?,
         _ = interrupts.recv() => {
-            for one in ours.iter().filter(|one| one.runs()) {
+            for one in ours.iter().filter(|one| one.is_running()) {
                 requests::stop(context.client, &one.id, &one.name, Some(0)).await?;
             }
         }

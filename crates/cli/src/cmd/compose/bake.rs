@@ -4,14 +4,14 @@ use serde_json::{Map, Value, json};
 use skep_compose::{Build, LocalService};
 
 /// Builds the bake file, with one target per service.
-pub(super) fn file(services: &[&LocalService]) -> Value {
+pub(super) fn bake_file(services: &[&LocalService]) -> Value {
     let built = || services.iter().filter_map(|service| Some((&service.key, service.build.as_ref()?)));
     let names: Vec<&String> = built().map(|(key, _)| key).collect();
-    let targets: Map<String, Value> = built().map(|(key, build)| (key.clone(), target(build))).collect();
+    let targets: Map<String, Value> = built().map(|(key, build)| (key.clone(), bake_target(build))).collect();
     json!({"group": {"default": {"targets": names}}, "target": targets})
 }
 
-fn target(build: &Build) -> Value {
+fn bake_target(build: &Build) -> Value {
     let pairs = |words: &[String]| -> Map<String, Value> {
         let pairs = words.iter().map(|word| word.split_once('=').unwrap_or((word, "")));
         pairs.map(|(key, value)| (key.to_owned(), value.into())).collect()
@@ -62,6 +62,6 @@ mod tests {
         let expect = json!({"group": {"default": {"targets": ["web"]}}, "target": {"web": {
             "context": "/here", "dockerfile": "Dockerfile", "args": {"A": "1"}, "tags": ["shop-web"],
             "contexts": {"base": "target:below"}, "output": ["type=docker"]}}});
-        assert_eq!(file(&[&web, &other]), expect);
+        assert_eq!(bake_file(&[&web, &other]), expect);
     }
 }

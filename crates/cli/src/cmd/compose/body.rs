@@ -2,8 +2,8 @@
 //! inherits the anonymous volumes of the previous container. Does no I/O.
 
 use super::labels;
-use super::observed::ProjectContainer;
-use super::sharing::{NAMESPACE_FIELDS, before_colon, normalize_path, words};
+use super::observed_state::ProjectContainer;
+use super::sharing::{NAMESPACE_FIELDS, before_colon, normalize_path, string_list};
 use crate::cell::text;
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ pub(super) enum ContainerKind<'a> {
 ///
 /// # Errors
 /// A service whose namespaces or volumes are shared has no container.
-pub(super) fn build(
+pub(super) fn build_create_body(
     service: &LocalService,
     origin: &ProjectLabels,
     purpose: ContainerKind<'_>,
@@ -42,10 +42,10 @@ pub(super) fn build(
     let mut all = vec![
         (labels::PROJECT, origin.project.clone()),
         (labels::SERVICE, service.key.clone()),
-        (labels::HASH, labels::hash(service)),
+        (labels::HASH, labels::config_hash(service)),
         (labels::WORKING_DIR, origin.folder.clone()),
         (labels::CONFIG_FILES, origin.files.clone()),
-        (labels::DEPENDS_ON, labels::depends_on(service)),
+        (labels::DEPENDS_ON, labels::format_depends_on(service)),
         (labels::IMAGE, image_id.to_owned()),
         (labels::VERSION, env!("CARGO_PKG_VERSION").to_owned()),
     ];
@@ -62,7 +62,7 @@ pub(super) fn build(
     if !origin.variables.is_empty() {
         all.push((labels::VARIABLES, origin.variables.clone()));
     }
-    labels::add(&mut body, &all);
+    labels::add_labels(&mut body, &all);
     resolve_service_references(&mut body, seen)?;
     Ok(body)
 }
@@ -85,7 +85,7 @@ fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Re
         }
     }
     let mut from = Vec::new();
-    for wish in words(&host["VolumesFrom"]) {
+    for wish in string_list(&host["VolumesFrom"]) {
         let (source, mode) = match wish.strip_prefix("container:") {
             Some(rest) => {
                 from.push(rest.to_owned());
@@ -98,7 +98,7 @@ fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Re
     }
     host["VolumesFrom"] = from.into();
     let mut links = Vec::new();
-    for wish in words(&host["Links"]) {
+    for wish in string_list(&host["Links"]) {
         let (key, alias) = wish.split_once(':').unwrap_or((&wish, &wish));
         links.extend(containers(key)?.iter().map(|one| format!("{}:{alias}", one.name)));
     }
@@ -111,13 +111,13 @@ pub(super) fn shared_services(body: &Value) -> BTreeSet<String> {
     let host = &body["HostConfig"];
     let spaces =
         NAMESPACE_FIELDS.iter().filter_map(|field| text(&host[*field]).strip_prefix("service:").map(str::to_owned));
-    let from = words(&host["VolumesFrom"]).into_iter().filter(|wish| !wish.starts_with("container:"));
+    let from = string_list(&host["VolumesFrom"]).into_iter().filter(|wish| !wish.starts_with("container:"));
     spaces.chain(from.map(|wish| before_colon(&wish))).collect()
 }
 
 /// Keys of services that a service is linked to.
 pub(super) fn linked_services(body: &Value) -> BTreeSet<String> {
-    words(&body["HostConfig"]["Links"]).iter().map(|link| before_colon(link)).collect()
+    string_list(&body["HostConfig"]["Links"]).iter().map(|link| before_colon(link)).collect()
 }
 
 /// Returns the name and target path of each named volume in a create request.
@@ -129,7 +129,7 @@ pub(super) fn named_volumes(body: &Value) -> Vec<(String, String)> {
     };
     let mounts = host["Mounts"].as_array().into_iter().flatten();
     let mounts = mounts.filter(|mount| mount["Type"] == "volume" && mount.get("Source").is_some());
-    let binds = words(&host["Binds"]).into_iter().filter_map(of_bind);
+    let binds = string_list(&host["Binds"]).into_iter().filter_map(of_bind);
     binds.chain(mounts.map(|mount| (text(&mount["Source"]), normalize_path(&text(&mount["Target"]))))).collect()
 }
 
@@ -138,7 +138,7 @@ pub(super) fn named_volumes(body: &Value) -> Vec<(String, String)> {
 pub(super) fn inherit_anonymous_volumes(body: &mut Value, old: &Value, of_image: &Value) {
     let host = &body["HostConfig"];
     let of_bind = |bind: String| bind.split(':').nth(1).unwrap_or_default().to_owned();
-    let mut taken: BTreeSet<String> = words(&host["Binds"]).into_iter().map(of_bind).collect();
+    let mut taken: BTreeSet<String> = string_list(&host["Binds"]).into_iter().map(of_bind).collect();
     taken.extend(host["Tmpfs"].as_object().into_iter().flatten().map(|(target, _)| target.clone()));
     let named = |mount: &&Value| mount["Type"] != "volume" || mount.get("Source").is_some();
     let mounts = host["Mounts"].as_array().cloned().unwrap_or_default();
@@ -147,7 +147,7 @@ pub(super) fn inherit_anonymous_volumes(body: &mut Value, old: &Value, of_image:
     for mount in old["Mounts"].as_array().into_iter().flatten().filter(|mount| mount["Type"] == "volume") {
         let name = text(&mount["Name"]);
         let target = text(&mount["Destination"]);
-        if taken.contains(&target) || !is_anonymous(&name) {
+        if taken.contains(&target) || !is_anonymous_volume(&name) {
             continue;
         }
         match kept.iter_mut().find(|wish| normalize_path(&text(&wish["Target"])) == normalize_path(&target)) {
@@ -168,7 +168,7 @@ pub(super) fn inherit_anonymous_volumes(body: &mut Value, old: &Value, of_image:
 }
 
 /// Whether a volume name looks daemon-generated (64 hexadecimal digits).
-pub(super) fn is_anonymous(name: &str) -> bool {
+pub(super) fn is_anonymous_volume(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

@@ -1,7 +1,7 @@
 //! `compose build`: builds the images of services that have a `build` section.
 
-use super::delegate::{push_one, run_subcommand};
-use super::progress::{self, note};
+use super::progress::{self, print_message};
+use super::subcommands::{push_service_image, run_subcommand};
 use super::{Context, bake, order};
 use crate::flags::compose::Build as BuildFlags;
 use crate::output::RedirectGuard;
@@ -13,44 +13,44 @@ use std::io::Write;
 
 pub(super) async fn build(context: &Context<'_>, flags: &BuildFlags) -> Outcome {
     let files = context.files()?;
-    let chosen = order::select(&files.local.services, &flags.services, flags.with_dependencies)?;
+    let chosen = order::select_services(&files.local.services, &flags.services, flags.with_dependencies)?;
     let buildable = |service: &&LocalService| chosen.contains(&service.key) && service.build.is_some();
     let services: Vec<&LocalService> = context.services().iter().filter(buildable).collect();
     if services.is_empty() {
-        note("No services to build");
+        print_message("No services to build");
     }
     order::check_supported(&services)?;
     if flags.print {
-        println!("{}", serde_json::to_string_pretty(&bake::file(&services))?);
+        println!("{}", serde_json::to_string_pretty(&bake::bake_file(&services))?);
         return Ok(());
     }
-    if context.is_dry() {
+    if context.is_dry_run() {
         services.iter().for_each(|service| progress::report_status("Image", &service.image, "Build"));
         return Ok(());
     }
     if !matches!(flags.sbom.as_str(), "" | "false") {
-        note("WARNING: --sbom is not supported: the image gets no list of its packages");
+        print_message("WARNING: --sbom is not supported: the image gets no list of its packages");
     }
-    let mut builds = Builds::new(context, flags);
+    let mut builds = BuildTracker::new(context, flags);
     for service in &services {
         builds.build(service).await?;
     }
     if flags.push {
         for service in services {
-            push_one(context.client, service, flags.quiet).await?;
+            push_service_image(context.client, service, flags.quiet).await?;
         }
     }
     Ok(())
 }
 
 /// Tracks the builds of one command, so that each image is built only once even if other images depend on it.
-pub(super) struct Builds<'a> {
+pub(super) struct BuildTracker<'a> {
     context: &'a Context<'a>,
     flags: &'a BuildFlags,
     built: BTreeSet<&'a str>,
 }
 
-impl<'a> Builds<'a> {
+impl<'a> BuildTracker<'a> {
     pub(super) fn new(context: &'a Context<'a>, flags: &'a BuildFlags) -> Self {
         Self { context, flags, built: BTreeSet::new() }
     }
@@ -58,9 +58,9 @@ impl<'a> Builds<'a> {
     /// Builds a service's image, after the images of the services in its `additional_contexts`.
     pub(super) async fn build(&mut self, service: &LocalService) -> Outcome {
         let services = self.context.services();
-        for one in bases_first(services, &service.key, &mut Vec::new())? {
+        for one in build_order(services, &service.key, &mut Vec::new())? {
             if self.built.insert(&one.key) {
-                build_one(self.context, one, self.flags).await?;
+                build_service(self.context, one, self.flags).await?;
             }
         }
         Ok(())
@@ -69,7 +69,7 @@ impl<'a> Builds<'a> {
 
 /// Returns the build order for a service: its base services first, then itself. `asking` is the chain of dependents,
 /// used to detect cycles.
-fn bases_first<'a>(
+fn build_order<'a>(
     services: &'a [LocalService],
     key: &str,
     asking: &mut Vec<String>,
@@ -87,14 +87,14 @@ fn bases_first<'a>(
     asking.push(key.to_owned());
     let mut order: Vec<&LocalService> = Vec::new();
     for (_, base) in service.build.iter().flat_map(|build| &build.from_services) {
-        order.extend(bases_first(services, base, asking)?);
+        order.extend(build_order(services, base, asking)?);
     }
     asking.pop();
     order.push(service);
     Ok(order)
 }
 
-async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildFlags) -> Outcome {
+async fn build_service(context: &Context<'_>, service: &LocalService, flags: &BuildFlags) -> Outcome {
     let Some(wish) = &service.build else { return Ok(()) };
     if wish.is_remote && wish.inline.is_some() {
         let text = "dockerfile_inline needs a folder as its context, not an address";
@@ -102,8 +102,8 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
     }
     let inline = wish.inline.as_deref().map(write_temp_file).transpose()?;
     let variables = context.files()?.project.environment();
-    let (secrets, _files) = secrets(&wish.secrets, variables)?;
-    let mut words = words(wish, flags);
+    let (secrets, _files) = secret_args(&wish.secrets, variables)?;
+    let mut words = build_command_args(wish, flags);
     words.extend(secrets.iter().map(|secret| format!("--secret={secret}")));
     if let Some(file) = &inline {
         words.push(format!("--file={}", file.path().display()));
@@ -115,11 +115,17 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
         words.push(format!("--build-context={name}=docker-image://{image}"));
     }
     words.push(wish.context.clone());
-    for source in wish.cache_from.iter().filter(|source| !is_image(source)) {
-        note(&format!("WARNING: service {}: cache_from {source} is passed over: only images are used", service.key));
+    for source in wish.cache_from.iter().filter(|source| !is_image_source(source)) {
+        print_message(&format!(
+            "WARNING: service {}: cache_from {source} is passed over: only images are used",
+            service.key
+        ));
     }
     if !wish.cache_to.is_empty() {
-        note(&format!("WARNING: service {}: cache_to is passed over: the daemon keeps its cache itself", service.key));
+        print_message(&format!(
+            "WARNING: service {}: cache_to is passed over: the daemon keeps its cache itself",
+            service.key
+        ));
     }
     progress::report_before_output("Image", &service.image, "Building");
     // Keep build output off stdout, where callers expect only the output of the service's command.
@@ -139,13 +145,13 @@ async fn build_one(context: &Context<'_>, service: &LocalService, flags: &BuildF
 }
 
 /// Whether a `cache_from` source is an image: `NAME` or `type=registry,ref=NAME`.
-fn is_image(source: &str) -> bool {
+fn is_image_source(source: &str) -> bool {
     !source.contains('=') || source.split(',').any(|pair| pair == "type=registry")
 }
 
 /// Converts secrets to `skep build --secret` values. A secret whose variable is only set in an env file is written to a
 /// temporary file, which must be kept until the build ends.
-fn secrets(
+fn secret_args(
     given: &[String],
     variables: &BTreeMap<String, String>,
 ) -> anyhow::Result<(Vec<String>, Vec<tempfile::NamedTempFile>)> {
@@ -166,7 +172,7 @@ fn secrets(
 }
 
 /// Returns the `skep build` command line, without the secrets, the Dockerfile and the context.
-fn words(wish: &Build, flags: &BuildFlags) -> Vec<String> {
+fn build_command_args(wish: &Build, flags: &BuildFlags) -> Vec<String> {
     let mut words: Vec<String> = vec!["skep".into(), "build".into()];
     let mut add = |flag: &str, values: &[String]| {
         for value in values.iter().filter(|value| !value.is_empty()) {
@@ -185,7 +191,7 @@ fn words(wish: &Build, flags: &BuildFlags) -> Vec<String> {
     add("platform", std::slice::from_ref(&wish.platform));
     add("shm-size", &wish.shm_bytes.map(|bytes| bytes.to_string()).into_iter().collect::<Vec<_>>());
     add("ulimit", &wish.ulimits);
-    add("cache-from", &wish.cache_from.iter().filter(|source| is_image(source)).cloned().collect::<Vec<_>>());
+    add("cache-from", &wish.cache_from.iter().filter(|source| is_image_source(source)).cloned().collect::<Vec<_>>());
     add("ssh", if flags.ssh.is_empty() { &wish.ssh } else { &flags.ssh });
     add("memory", flags.memory.as_slice());
     add("progress", std::slice::from_ref(&flags.progress));
@@ -230,7 +236,7 @@ mod tests {
             ..Build::default()
         };
         let flags = BuildFlags { build_arg: vec!["A=d".into()], ..BuildFlags::default() };
-        let found = words(&wish, &flags);
+        let found = build_command_args(&wish, &flags);
         let expect = [
             "skep",
             "build",
@@ -252,7 +258,7 @@ mod tests {
     fn a_secret_of_a_file_of_variables_becomes_a_file() {
         let variables = BTreeMap::from([("ONLY_IN_DOTENV".to_owned(), "hidden".to_owned())]);
         let given = ["id=a,env=ONLY_IN_DOTENV".to_owned(), "id=b,src=/x".to_owned()];
-        let (words, files) = secrets(&given, &variables).unwrap();
+        let (words, files) = secret_args(&given, &variables).unwrap();
         assert_eq!(words, [format!("id=a,src={}", files[0].path().display()), "id=b,src=/x".into()]);
         assert_eq!(std::fs::read_to_string(files[0].path()).unwrap(), "hidden");
     }
@@ -265,7 +271,7 @@ mod tests {
             LocalService { key: key.into(), build, ..LocalService::default() }
         };
         let check = |services: &[LocalService], expect: Result<&[&str], &str>| {
-            let found = bases_first(services, "a", &mut Vec::new());
+            let found = build_order(services, "a", &mut Vec::new());
             let found = found.map(|order| order.into_iter().map(|one| one.key.as_str()).collect::<Vec<_>>());
             match (found, expect) {
                 (Ok(found), Ok(expect)) => assert_eq!(found, expect),

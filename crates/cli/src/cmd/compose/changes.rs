@@ -37,7 +37,7 @@ pub(super) struct WatchActions {
 ///
 /// # Errors
 /// A pattern is malformed.
-pub(super) fn rules(service: &LocalService, ignored: &str) -> Result<Vec<Rule>> {
+pub(super) fn parse_rules(service: &LocalService, ignored: &str) -> Result<Vec<Rule>> {
     let context = service.build.as_ref().filter(|build| !build.is_remote).map(|build| build.context.as_str());
     let read = |text: &str| Ignore::parse(text).map_err(|text| anyhow!("service {}: {text}", service.key));
     let rule = |watch: &Watch| {
@@ -70,7 +70,7 @@ impl Rule {
 }
 
 /// Returns the actions that changes of these files trigger, by service.
-pub(super) fn work(rules: &[Rule], changed: &BTreeSet<PathBuf>) -> BTreeMap<String, WatchActions> {
+pub(super) fn actions_for_changes(rules: &[Rule], changed: &BTreeSet<PathBuf>) -> BTreeMap<String, WatchActions> {
     let mut all: BTreeMap<String, WatchActions> = BTreeMap::new();
     for rule in rules {
         let mut is_concerned = false;
@@ -121,8 +121,8 @@ mod tests {
 
     /// Checks the target paths of synced files and the other actions.
     fn check(watch: Vec<Watch>, changed: &[&str], expect: &str) {
-        let rules = rules(&service(watch), "secret").unwrap();
-        let found = work(&rules, &changed.iter().map(PathBuf::from).collect());
+        let rules = parse_rules(&service(watch), "secret").unwrap();
+        let found = actions_for_changes(&rules, &changed.iter().map(PathBuf::from).collect());
         let mut words = Vec::new();
         for work in found.values() {
             words.extend(work.sync.values().cloned());

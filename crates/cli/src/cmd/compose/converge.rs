@@ -2,14 +2,14 @@
 //! them.
 
 use super::execute::{self, StepOptions};
+use super::networks_volumes::{self, PlannedObjects};
 use super::objects::ObjectAction;
-use super::observed::{self, ProjectContainer};
+use super::observed_state::{self, ProjectContainer};
 use super::order::{self, check_supported};
 use super::plan::{self, DesiredService, NetworkPlan, Recreate, ServiceSteps, Step};
-use super::renew::{self, Objects};
-use super::{Context, body, images, labels, progress, sharing, stopping};
+use super::{Context, body, images, labels, progress, sharing, shutdown};
 use crate::Outcome;
-use crate::flags::compose::Making;
+use crate::flags::compose::ConvergeFlags;
 use anyhow::anyhow;
 use futures_util::future::try_join_all;
 use images::Image;
@@ -25,7 +25,7 @@ pub(super) struct Options {
     pub(super) recreate_deps: bool,
     pub(super) renew_volumes: bool,
     pub(super) timeout: Option<i64>,
-    pub(super) making: Making,
+    pub(super) making: ConvergeFlags,
 }
 
 /// Creates or updates the project's networks, volumes, images and containers without starting anything. Returns the
@@ -35,42 +35,43 @@ pub(super) struct Options {
 /// Stops at the first failure. Objects created before it are kept.
 pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -> Outcome<BTreeSet<String>> {
     let files = context.files()?;
-    let chosen = order::select(&files.local.services, &options.named, !options.no_deps)?;
-    let scales = plan::scales(&options.making.scale)?;
+    let chosen = order::select_services(&files.local.services, &options.named, !options.no_deps)?;
+    let scales = plan::parse_scales(&options.making.scale)?;
     if let Some(unknown) = scales.keys().find(|key| context.service(key).is_none()) {
         return Err(anyhow!("no such service: {unknown}").into());
     }
     let services: Vec<&LocalService> = context.services().iter().filter(|one| chosen.contains(&one.key)).collect();
     check_supported(&services)?;
-    let images = images::ensure(context, &services, &options.making).await?;
+    let images = images::ensure_images(context, &services, &options.making).await?;
     let mut seen = context.seen().await?;
     orphans(context, &seen, options).await?;
     let sharing =
         services.iter().filter(|one| !body::shared_services(&one.body).is_empty() || shares_external_containers(one));
-    observed::find_shares(context.client, &mut seen, &sharing.map(|one| one.key.clone()).collect()).await?;
-    let objects = renew::plan_objects(context, &seen, &chosen, options.making.yes).await?;
+    observed_state::inspect_sharing(context.client, &mut seen, &sharing.map(|one| one.key.clone()).collect()).await?;
+    let objects = networks_volumes::plan_objects(context, &seen, &chosen, options.making.yes).await?;
     let wishes: Vec<DesiredService> = services
         .iter()
         .map(|service| {
             let image = images.get(&service.key);
             let scale = scales.get(&service.key).copied().unwrap_or(service.scale);
-            wish(context, service, options, image, scale, &objects)
+            desired_service(context, service, options, image, scale, &objects)
         })
         .collect();
-    let works = plan::project(&wishes, &seen);
-    announce(context, &objects, &works);
+    let works = plan::plan_project(&wishes, &seen);
+    print_plan(context, &objects, &works);
     warn_about_stale_sharers(&chosen, &works, context, &seen);
-    if context.is_dry() {
-        let idle = seen.iter().filter(|one| chosen.contains(&one.service) && !one.one_off && !one.runs());
-        let stays =
-            |one: &&ProjectContainer| !works.iter().flat_map(|work| &work.steps).any(|step| step.concerns(&one.id));
+    if context.is_dry_run() {
+        let idle = seen.iter().filter(|one| chosen.contains(&one.service) && !one.one_off && !one.is_running());
+        let stays = |one: &&ProjectContainer| {
+            !works.iter().flat_map(|work| &work.steps).any(|step| step.affects_container(&one.id))
+        };
         idle.filter(stays).for_each(|one| progress::report_status("Container", &one.name, "Start"));
         return Ok(chosen);
     }
-    let former = renew::make(context, &objects, &works, &seen, options.timeout).await?;
+    let former = networks_volumes::create_objects(context, &objects, &works, &seen, options.timeout).await?;
     let mut needs = order::service_dependencies(&files.local.services);
     needs.retain(|key, _| chosen.contains(key));
-    for wave in order::waves(&needs) {
+    for wave in order::dependency_levels(&needs) {
         // List again, because this wave may need the IDs of containers just created.
         let seen = context.seen().await?;
         let works = works.iter().filter(|work| wave.contains(&work.service));
@@ -82,11 +83,11 @@ pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -
             let timeout = options.timeout;
             let manner = StepOptions { service, image, renew_volumes, timeout, former: &former };
             let seen = &seen;
-            async move { execute::steps(context, &manner, &work.steps, seen).await }
+            async move { execute::execute_steps(context, &manner, &work.steps, seen).await }
         }))
         .await?;
     }
-    renew::remove_outdated(context, &objects).await?;
+    networks_volumes::remove_renamed_networks(context, &objects).await?;
     Ok(chosen)
 }
 
@@ -95,13 +96,13 @@ fn shares_external_containers(service: &LocalService) -> bool {
     !sharing::shared_containers(&service.body).is_empty()
 }
 
-fn wish(
+fn desired_service(
     context: &Context<'_>,
     service: &LocalService,
     options: &Options,
     image: Option<&Image>,
     scale: u64,
-    objects: &Objects<'_>,
+    objects: &PlannedObjects<'_>,
 ) -> DesiredService {
     let named = options.named.is_empty() || options.named.contains(&service.key);
     let recreate = match (&options.making, named) {
@@ -119,7 +120,7 @@ fn wish(
         service: service.key.clone(),
         separator: context.separator(),
         container_name: service.container_name.clone(),
-        hashes: [labels::hash(service), labels::legacy_hash(service)],
+        hashes: [labels::config_hash(service), labels::legacy_hash(service)],
         image_id: image.map(|image| image.id.clone()).unwrap_or_default(),
         scale,
         recreate,
@@ -132,8 +133,8 @@ fn wish(
 }
 
 /// Prints what will be replaced and why. In a dry run, prints all planned steps.
-fn announce(context: &Context<'_>, objects: &Objects<'_>, works: &[ServiceSteps]) {
-    let is_dry = context.is_dry();
+fn print_plan(context: &Context<'_>, objects: &PlannedObjects<'_>, works: &[ServiceSteps]) {
+    let is_dry = context.is_dry_run();
     for (kind, name, fate) in objects.planned_actions() {
         match fate {
             ObjectAction::Changed => progress::report_before_output(kind, &name, "Recreate: its definition changed"),
@@ -168,8 +169,8 @@ fn warn_about_stale_sharers(
     for service in context.services().iter().filter(|service| !chosen.contains(&service.key)) {
         let shared = body::shared_services(&service.body);
         let Some(replaced) = shared.iter().find(|key| is_replaced(key)) else { continue };
-        if seen.iter().any(|one| one.service == service.key && one.runs()) {
-            progress::note(&format!(
+        if seen.iter().any(|one| one.service == service.key && one.is_running()) {
+            progress::print_message(&format!(
                 "WARNING: service {} stays in what the old container of {replaced} had: name it as well, or run the command on the whole project",
                 service.key
             ));
@@ -178,17 +179,17 @@ fn warn_about_stale_sharers(
 }
 
 async fn orphans(context: &Context<'_>, seen: &[ProjectContainer], options: &Options) -> Outcome {
-    let orphans = plan::orphans(&context.known(), seen);
+    let orphans = plan::orphans(&context.all_service_keys(), seen);
     if orphans.is_empty() {
         return Ok(());
     }
     let settings = &context.loaded.settings;
     if options.making.remove_orphans || settings.is_on("COMPOSE_REMOVE_ORPHANS") {
-        return stopping::stop_and_remove(context, &orphans, options.timeout, false).await;
+        return shutdown::stop_and_remove(context, &orphans, options.timeout, false).await;
     }
     if !settings.is_on("COMPOSE_IGNORE_ORPHANS") {
         let names: Vec<&str> = orphans.iter().map(|one| one.name.as_str()).collect();
-        progress::note(&format!(
+        progress::print_message(&format!(
             "WARNING: Found orphan containers ([{}]) for this project. If you removed or renamed this service in your compose file, you can run this command with the --remove-orphans flag to clean it up.",
             names.join(" ")
         ));

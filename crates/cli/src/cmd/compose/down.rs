@@ -1,10 +1,10 @@
 //! `compose down`: removes a project, dependents first.
 
-use super::progress::{note, report_status};
+use super::progress::{print_message, report_status};
 use super::stack_conflict::SameNameStack;
-use super::{Context, labels, stopping};
+use super::{Context, labels, shutdown};
 use crate::cell::text;
-use crate::client::{query, segment};
+use crate::client::{encode_segment, query};
 use crate::flags::compose::Down;
 use crate::{Failure, Outcome};
 use anyhow::anyhow;
@@ -15,7 +15,7 @@ pub(super) async fn down(context: &Context<'_>, flags: &Down) -> Outcome {
         return Err(anyhow!("invalid value for --rmi: \"{which}\": all or local").into());
     }
     let all = context.seen().await?;
-    let known = context.known();
+    let known = context.all_service_keys();
     for name in &flags.services {
         if !known.contains(name) && !all.iter().any(|one| one.service == *name) {
             return Err(anyhow!("no such service: {name}").into());
@@ -30,22 +30,22 @@ pub(super) async fn down(context: &Context<'_>, flags: &Down) -> Outcome {
     };
     let (gone, mut left): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| ours(&one.service));
     left.retain(|one| !known.contains(&one.service));
-    stopping::stop_and_remove(context, &gone, flags.timeout, flags.volumes).await?;
+    shutdown::stop_and_remove(context, &gone, flags.timeout, flags.volumes).await?;
     if !flags.services.is_empty() {
         return Ok(());
     }
     if !left.is_empty() && !context.loaded.settings.is_on("COMPOSE_IGNORE_ORPHANS") {
         let names: Vec<&str> = left.iter().map(|one| one.name.as_str()).collect();
-        note(&format!(
+        print_message(&format!(
             "WARNING: Found orphan containers ([{}]) for this project; --remove-orphans removes them too",
             names.join(" ")
         ));
     }
     let networks = remove_labelled(context, "networks").await?;
     let volumes = if flags.volumes { remove_labelled(context, "volumes").await? } else { 0 };
-    let images = images(context, flags).await?;
+    let images = remove_images(context, flags).await?;
     if gone.is_empty() && networks + volumes + images == 0 {
-        note(&format!("Warning: No resource found to remove for project \"{}\".", context.name()));
+        print_message(&format!("Warning: No resource found to remove for project \"{}\".", context.name()));
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize>
         let kind = if section == "volumes" { "Volume" } else { "Network" };
         count += 1;
         if stack.as_ref().is_some_and(|stack| stack.may_use(&name)) {
-            note(&format!(
+            print_message(&format!(
                 "WARNING: volume {name} is kept, because the stack {} may have its data there. To delete it, remove \
                  the stack first",
                 context.name()
@@ -71,7 +71,7 @@ async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize>
         }
         report_status(kind, &name, "Removing");
         let id = if section == "volumes" { name.clone() } else { text(&object["Id"]) };
-        match context.client.delete(&format!("/{section}/{}", segment(&id))).await {
+        match context.client.delete(&format!("/{section}/{}", encode_segment(&id))).await {
             Ok(_) => report_status(kind, &name, "Removed"),
             Err(Failure::Api(error)) if error.status == 404 => report_status(kind, &name, "Removed"),
             // Keep the object if something else still uses it.
@@ -84,7 +84,7 @@ async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize>
     Ok(count)
 }
 
-async fn images(context: &Context<'_>, flags: &Down) -> Outcome<usize> {
+async fn remove_images(context: &Context<'_>, flags: &Down) -> Outcome<usize> {
     let Some(which) = &flags.rmi else { return Ok(0) };
     let mut count = 0;
     let mut done: Vec<&str> = Vec::new();
@@ -94,7 +94,7 @@ async fn images(context: &Context<'_>, flags: &Down) -> Outcome<usize> {
             continue;
         }
         done.push(&service.image);
-        match context.client.delete(&format!("/images/{}", segment(&service.image))).await {
+        match context.client.delete(&format!("/images/{}", encode_segment(&service.image))).await {
             Ok(Value::Array(_)) => {
                 report_status("Image", &service.image, "Removed");
                 count += 1;

@@ -2,11 +2,11 @@
 
 use super::body::{self, ContainerKind, ProjectLabels};
 use super::images::Image;
-use super::observed::ProjectContainer;
+use super::networks_volumes::RemovedContainers;
+use super::observed_state::ProjectContainer;
 use super::plan::{Step, TEMPORARY_ID_LENGTH};
-use super::progress::{note, report_status};
-use super::renew::RemovedContainers;
-use super::requests::{explain, remove};
+use super::progress::{print_message, report_status};
+use super::requests::{remove, with_error_context};
 use super::{Context, hooks, stop_query};
 use crate::client::{Payload, query};
 use crate::{Client, Outcome};
@@ -21,7 +21,7 @@ use std::io::Cursor;
 ///
 /// # Errors
 /// The project's files are not known.
-pub(super) fn origin(context: &Context<'_>) -> anyhow::Result<ProjectLabels> {
+pub(super) fn project_labels(context: &Context<'_>) -> anyhow::Result<ProjectLabels> {
     let files = context.files()?;
     Ok(ProjectLabels {
         project: context.name().to_owned(),
@@ -45,7 +45,7 @@ pub(super) struct StepOptions<'a> {
 ///
 /// # Errors
 /// Returns the error of the first step that fails.
-pub(super) async fn steps(
+pub(super) async fn execute_steps(
     context: &Context<'_>,
     manner: &StepOptions<'_>,
     steps: &[Step],
@@ -57,10 +57,15 @@ pub(super) async fn steps(
             report_status("Container", from, &format!("Renamed to {to}"));
         }
     }
-    try_join_all(steps.iter().map(|step| one(context, manner, step, seen))).await.map(drop)
+    try_join_all(steps.iter().map(|step| execute_step(context, manner, step, seen))).await.map(drop)
 }
 
-async fn one(context: &Context<'_>, manner: &StepOptions<'_>, step: &Step, seen: &[ProjectContainer]) -> Outcome {
+async fn execute_step(
+    context: &Context<'_>,
+    manner: &StepOptions<'_>,
+    step: &Step,
+    seen: &[ProjectContainer],
+) -> Outcome {
     match step {
         // Renames are already done. Containers to restart are already stopped and start with the rest.
         Step::Rename { .. } | Step::Restart { .. } => Ok(()),
@@ -72,19 +77,19 @@ async fn one(context: &Context<'_>, manner: &StepOptions<'_>, step: &Step, seen:
         }
         Step::Create { number, name, .. } => {
             report_status("Container", name, "Creating");
-            let body = container(context, manner, *number, seen)?;
-            create(context.client, name, body, manner.service).await?;
+            let body = container_request(context, manner, *number, seen)?;
+            create_container(context.client, name, body, manner.service).await?;
             report_status("Container", name, "Created");
             Ok(())
         }
         Step::Replace { number, name, old, old_name, .. } => {
-            replace(context, manner, (*number, name), (old, old_name), seen).await
+            replace_container(context, manner, (*number, name), (old, old_name), seen).await
         }
     }
 }
 
 /// Replaces a container. The new one is created first, so that the old one survives if creation fails.
-async fn replace(
+async fn replace_container(
     context: &Context<'_>,
     manner: &StepOptions<'_>,
     (number, name): (u64, &str),
@@ -92,7 +97,7 @@ async fn replace(
     seen: &[ProjectContainer],
 ) -> Outcome {
     report_status("Container", old_name, "Recreate");
-    let mut body = container(context, manner, number, seen)?;
+    let mut body = container_request(context, manner, number, seen)?;
     let former = manner.former.get(old);
     if !manner.renew_volumes {
         let of_image = manner.image.map(|image| &image.volumes).unwrap_or(&Value::Null);
@@ -105,13 +110,13 @@ async fn replace(
         }
     }
     if former.is_some() {
-        create(context.client, name, body, manner.service).await?;
+        create_container(context.client, name, body, manner.service).await?;
         report_status("Container", name, "Recreated");
         return Ok(());
     }
     let short: String = old.chars().take(TEMPORARY_ID_LENGTH).collect();
-    let id = create(context.client, &format!("{short}_{name}"), body, manner.service).await?;
-    hooks::before_stop(context, &manner.service.key, old, old_name).await?;
+    let id = create_container(context.client, &format!("{short}_{name}"), body, manner.service).await?;
+    hooks::run_pre_stop(context, &manner.service.key, old, old_name).await?;
     context.client.post(&format!("/containers/{old}/stop{}", stop_query(manner.timeout)), Value::Null).await?;
     let volumes = query(&[("v", if manner.renew_volumes { "1" } else { "" })]);
     context.client.delete(&format!("/containers/{old}{volumes}")).await?;
@@ -120,25 +125,30 @@ async fn replace(
     Ok(())
 }
 
-fn container(
+fn container_request(
     context: &Context<'_>,
     manner: &StepOptions<'_>,
     number: u64,
     seen: &[ProjectContainer],
 ) -> anyhow::Result<Value> {
     let image_id = manner.image.map(|image| image.id.as_str()).unwrap_or_default();
-    body::build(manner.service, &origin(context)?, ContainerKind::Number(number), image_id, seen)
+    body::build_create_body(manner.service, &project_labels(context)?, ContainerKind::Number(number), image_id, seen)
 }
 
 /// Creates a container and copies the service's files into it. The container is removed if the copy fails.
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(super) async fn create(client: &Client, name: &str, body: Value, service: &LocalService) -> Outcome<String> {
+pub(super) async fn create_container(
+    client: &Client,
+    name: &str,
+    body: Value,
+    service: &LocalService,
+) -> Outcome<String> {
     let path = format!("/containers/create{}", query(&[("name", name), ("platform", &service.platform)]));
-    let created = explain(client.post(&path, body).await, || format!("failed to create container {name}"))?;
+    let created = with_error_context(client.post(&path, body).await, || format!("failed to create container {name}"))?;
     for warning in created["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-        note(&format!("WARNING: {warning}"));
+        print_message(&format!("WARNING: {warning}"));
     }
     let id = created["Id"].as_str().context("the daemon gave no container id")?.to_owned();
     if let Err(failure) = copy_files_in(client, &id, &service.files).await {

@@ -3,11 +3,11 @@
 use super::project::{self, LoadOptions, ProjectFiles, Requirement, Settings};
 use super::{labels, order};
 use crate::cell::text;
-use crate::client::{Payload, segment};
+use crate::client::{Payload, encode_segment};
 use crate::cmd::registry;
 use crate::flags::compose::{Config, Files};
 use crate::format::Listing;
-use crate::{Client, Outcome, raw};
+use crate::{Client, Outcome, raw_format};
 use anyhow::{Context as _, anyhow};
 use http::Method;
 use serde_json::{Value, json};
@@ -62,33 +62,33 @@ pub(super) async fn config(client: &Client, files: &Files, settings: &Settings, 
 /// Renders the part of the configuration that the flags select, by default all of it.
 fn render_selection(found: &ProjectFiles, flags: &Config) -> anyhow::Result<String> {
     let services = &found.local.services;
-    let keys = order::select(services, &flags.names, true)?;
+    let keys = order::select_services(services, &flags.names, true)?;
     let of_each =
-        |line: fn(&LocalService) -> String| lines(services.iter().filter(|one| keys.contains(&one.key)).map(line));
+        |line: fn(&LocalService) -> String| join_lines(services.iter().filter(|one| keys.contains(&one.key)).map(line));
     let section = |name: &str| {
         let all = found.project.to_local_json();
-        lines(all[name].as_object().into_iter().flatten().map(|(key, _)| key.clone()))
+        join_lines(all[name].as_object().into_iter().flatten().map(|(key, _)| key.clone()))
     };
     Ok(if let Some(which) = &flags.hash {
         let wanted: Vec<&str> = which.split(',').collect();
         let asked = services.iter().filter(|one| which == "*" || wanted.contains(&one.key.as_str()));
-        lines(asked.map(|one| format!("{} {}", one.key, labels::hash(one))))
+        join_lines(asked.map(|one| format!("{} {}", one.key, labels::config_hash(one))))
     } else if flags.services {
         of_each(|one| one.key.clone())
     } else if flags.images {
         of_each(|one| one.image.clone())
     } else if flags.volumes {
-        lines(found.local.volumes.iter().map(|one| one.key.clone()))
+        join_lines(found.local.volumes.iter().map(|one| one.key.clone()))
     } else if flags.networks {
-        lines(found.local.networks.iter().map(|one| one.key.clone()))
+        join_lines(found.local.networks.iter().map(|one| one.key.clone()))
     } else if flags.models {
         section("models")
     } else if flags.profiles {
-        lines(found.project.profiles())
+        join_lines(found.project.profiles())
     } else if flags.environment {
-        lines(found.project.environment().iter().map(|(name, value)| format!("{name}={value}")))
+        join_lines(found.project.environment().iter().map(|(name, value)| format!("{name}={value}")))
     } else if flags.variables {
-        variables(found, &flags.format)?
+        render_variables(found, &flags.format)?
     } else {
         match (flags.format.as_str(), flags.no_normalize) {
             ("yaml", false) => found.project.to_local_yaml(),
@@ -99,11 +99,11 @@ fn render_selection(found: &ProjectFiles, flags: &Config) -> anyhow::Result<Stri
     })
 }
 
-fn lines(all: impl IntoIterator<Item = String>) -> String {
+fn join_lines(all: impl IntoIterator<Item = String>) -> String {
     all.into_iter().collect::<Vec<_>>().join("\n")
 }
 
-fn variables(found: &ProjectFiles, format: &str) -> anyhow::Result<String> {
+fn render_variables(found: &ProjectFiles, format: &str) -> anyhow::Result<String> {
     let rows: Vec<Value> = found
         .project
         .variables()
@@ -121,7 +121,7 @@ fn variables(found: &ProjectFiles, format: &str) -> anyhow::Result<String> {
         ("DefaultValue", "DEFAULT VALUE"),
         ("PresenceValue", "ALTERNATE VALUE"),
     ];
-    Ok(Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.table())
+    Ok(Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.table())
 }
 
 /// Returns a compose override file that pins the services' images to their current registry digests.
@@ -137,7 +137,7 @@ async fn digest_override_file(client: &Client, services: &[LocalService]) -> Out
             _ if image.contains('@') => continue,
             Some(known) => known.clone(),
             None => {
-                let path = format!("/distribution/{}/json", segment(image));
+                let path = format!("/distribution/{}/json", encode_segment(image));
                 let headers = registry::auth_header(image);
                 let answer = client.request_json(Method::GET, &path, &headers, Payload::Empty).await?;
                 text(&answer["Descriptor"]["digest"])

@@ -15,25 +15,25 @@ pub(super) fn network(definition: &Value) -> String {
     let pools = ipam["config"].as_array().into_iter().flatten();
     let pools: Vec<String> = pools
         .map(|pool| {
-            object(&[
-                ("subnet", word(&pool["subnet"])),
-                ("gateway", word(&pool["gateway"])),
-                ("ip_range", word(&pool["ip_range"])),
-                ("aux_addresses", words(&pool["aux_addresses"])),
+            encode_object(&[
+                ("subnet", encode_string(&pool["subnet"])),
+                ("gateway", encode_string(&pool["gateway"])),
+                ("ip_range", encode_string(&pool["ip_range"])),
+                ("aux_addresses", encode_string_map(&pool["aux_addresses"])),
             ])
         })
         .collect();
     let pools = (!pools.is_empty()).then(|| format!("[{}]", pools.join(",")));
     let said = |key: &str| definition[key].as_bool().map(|on| on.to_string());
-    of(&object(&[
-        ("name", word(&definition["name"])),
-        ("driver", word(&definition["driver"])),
-        ("driver_opts", words(&definition["driver_opts"])),
+    hash_json(&encode_object(&[
+        ("name", encode_string(&definition["name"])),
+        ("driver", encode_string(&definition["driver"])),
+        ("driver_opts", encode_string_map(&definition["driver_opts"])),
         // The only field that is included even when empty.
-        ("ipam", Some(object(&[("driver", word(&ipam["driver"])), ("config", pools)]))),
-        ("internal", flag(&definition["internal"])),
-        ("attachable", flag(&definition["attachable"])),
-        ("labels", words(&definition["labels"])),
+        ("ipam", Some(encode_object(&[("driver", encode_string(&ipam["driver"])), ("config", pools)]))),
+        ("internal", encode_bool(&definition["internal"])),
+        ("attachable", encode_bool(&definition["attachable"])),
+        ("labels", encode_string_map(&definition["labels"])),
         ("enable_ipv4", said("enable_ipv4")),
         ("enable_ipv6", said("enable_ipv6")),
     ]))
@@ -41,34 +41,34 @@ pub(super) fn network(definition: &Value) -> String {
 
 /// Hashes a volume's definition, including its name.
 pub(super) fn volume(definition: &Value) -> String {
-    of(&object(&[
-        ("name", word(&definition["name"])),
-        ("driver", word(&definition["driver"]).or_else(|| Some(go_json_string(VOLUME_DRIVER)))),
-        ("driver_opts", words(&definition["driver_opts"])),
-        ("labels", words(&definition["labels"])),
+    hash_json(&encode_object(&[
+        ("name", encode_string(&definition["name"])),
+        ("driver", encode_string(&definition["driver"]).or_else(|| Some(go_json_string(VOLUME_DRIVER)))),
+        ("driver_opts", encode_string_map(&definition["driver_opts"])),
+        ("labels", encode_string_map(&definition["labels"])),
     ]))
 }
 
-fn of(json: &str) -> String {
+fn hash_json(json: &str) -> String {
     hex::encode(Sha256::digest(json.as_bytes()))
 }
 
 /// Encodes the fields that are present as a JSON object, in the given order.
-fn object(fields: &[(&str, Option<String>)]) -> String {
+fn encode_object(fields: &[(&str, Option<String>)]) -> String {
     let present = fields.iter().filter_map(|(name, value)| Some(format!("\"{name}\":{}", value.as_ref()?)));
     format!("{{{}}}", present.collect::<Vec<_>>().join(","))
 }
 
-fn word(value: &Value) -> Option<String> {
+fn encode_string(value: &Value) -> Option<String> {
     Some(text(value)).filter(|word| !word.is_empty()).map(|word| go_json_string(&word))
 }
 
-fn flag(value: &Value) -> Option<String> {
+fn encode_bool(value: &Value) -> Option<String> {
     (value.as_bool() == Some(true)).then(|| "true".to_owned())
 }
 
 /// Encodes a string map as JSON, sorted by key. Returns `None` if it is empty.
-fn words(value: &Value) -> Option<String> {
+fn encode_string_map(value: &Value) -> Option<String> {
     let map = value.as_object().filter(|map| !map.is_empty())?;
     let mut pairs: Vec<(&String, String)> =
         map.iter().map(|(key, value)| (key, go_json_string(&text(value)))).collect();
@@ -98,8 +98,8 @@ mod tests {
         let definition = json!({"labels": {"b": 1, "a": "<&>"}, "name": "x_front", "internal": false,
             "enable_ipv6": false, "ipam": {"config": [{"gateway": "10.0.0.1", "subnet": "10.0.0.0/24"}]}});
         let expect = r#"{"name":"x_front","ipam":{"config":[{"subnet":"10.0.0.0/24","gateway":"10.0.0.1"}]},"labels":{"a":"\u003c\u0026\u003e","b":"1"},"enable_ipv6":false}"#;
-        assert_eq!(network(&definition), of(expect));
-        assert_eq!(network(&json!({"name": "x_default"})), of(r#"{"name":"x_default","ipam":{}}"#));
-        assert_eq!(volume(&json!({"name": "x_data"})), of(r#"{"name":"x_data","driver":"local"}"#));
+        assert_eq!(network(&definition), hash_json(expect));
+        assert_eq!(network(&json!({"name": "x_default"})), hash_json(r#"{"name":"x_default","ipam":{}}"#));
+        assert_eq!(volume(&json!({"name": "x_data"})), hash_json(r#"{"name":"x_data","driver":"local"}"#));
     }
 }

@@ -1,9 +1,9 @@
 //! Runs the `post_start` and `pre_stop` lifecycle hooks in containers.
 
-use super::observed::ProjectContainer;
+use super::observed_state::ProjectContainer;
 use super::{Context, progress, requests};
 use crate::cell::text;
-use crate::stream::Frames;
+use crate::stream::FrameReader;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use serde_json::json;
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// A hook fails, or the daemon returns an error.
-pub(super) async fn after_start(context: &Context<'_>, one: &ProjectContainer) -> Outcome {
+pub(super) async fn run_post_start(context: &Context<'_>, one: &ProjectContainer) -> Outcome {
     let Some(service) = context.service(&one.service) else { return Ok(()) };
     for hook in &service.post_start {
         run(context.client, &one.id, &one.name, hook)
@@ -37,7 +37,7 @@ fn hook_error(what: &str, one: &ProjectContainer, failure: Failure) -> Failure {
 /// # Errors
 /// A hook fails, or the daemon returns an error.
 pub(super) async fn stop(context: &Context<'_>, service: &str, id: &str, name: &str, timeout: Option<i64>) -> Outcome {
-    before_stop(context, service, id, name).await?;
+    run_pre_stop(context, service, id, name).await?;
     requests::stop(context.client, id, name, timeout).await
 }
 
@@ -45,9 +45,9 @@ pub(super) async fn stop(context: &Context<'_>, service: &str, id: &str, name: &
 ///
 /// # Errors
 /// A hook fails.
-pub(super) async fn before_stop(context: &Context<'_>, service: &str, id: &str, name: &str) -> Outcome {
+pub(super) async fn run_pre_stop(context: &Context<'_>, service: &str, id: &str, name: &str) -> Outcome {
     let hooks = context.service(service).map(|service| service.pre_stop.as_slice()).unwrap_or_default();
-    for hook in hooks.iter().filter(|_| !context.is_dry()) {
+    for hook in hooks.iter().filter(|_| !context.is_dry_run()) {
         match run(context.client, id, name, hook).await {
             Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => return Ok(()),
             Err(failure) => return Err(anyhow!("container {name}: pre_stop: {failure}").into()),
@@ -69,7 +69,7 @@ pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> O
     let created = text(&client.post(&format!("/containers/{id}/exec"), body).await?["Id"]);
     let start = json!({"Detach": false, "Tty": false});
     let (stream, multiplexed) = client.hijack(&format!("/exec/{created}/start"), start).await?;
-    show(stream, multiplexed, name).await?;
+    print_hook_output(stream, multiplexed, name).await?;
     loop {
         let seen = client.get(&format!("/exec/{created}/json")).await?;
         match (seen["Running"] == true, seen["ExitCode"].as_i64()) {
@@ -86,10 +86,10 @@ pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> O
 }
 
 /// Prints a hook's output line by line, prefixed with the container's name.
-async fn show(mut stream: impl tokio::io::AsyncRead + Unpin, multiplexed: bool, name: &str) -> Outcome {
+async fn print_hook_output(mut stream: impl tokio::io::AsyncRead + Unpin, multiplexed: bool, name: &str) -> Outcome {
     let mut pending = Vec::new();
     if multiplexed {
-        let mut frames = Frames::new(stream);
+        let mut frames = FrameReader::new(stream);
         while let Some((_, data)) = frames.next().await? {
             pending.extend(data);
             print_complete_lines(&mut pending, name);
@@ -109,6 +109,6 @@ async fn show(mut stream: impl tokio::io::AsyncRead + Unpin, multiplexed: bool, 
 fn print_complete_lines(pending: &mut Vec<u8>, name: &str) {
     while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
         let line: Vec<u8> = pending.drain(..=end).collect();
-        progress::note(&format!("{name} -> {}", String::from_utf8_lossy(&line).trim_end()));
+        progress::print_message(&format!("{name} -> {}", String::from_utf8_lossy(&line).trim_end()));
     }
 }

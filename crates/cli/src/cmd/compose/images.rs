@@ -1,13 +1,13 @@
 //! Builds, pulls and pushes the images of services.
 
-use super::build::Builds;
-use super::delegate::push_one;
-use super::progress::{self, note};
+use super::build::BuildTracker;
+use super::progress::{self, print_message};
+use super::subcommands::push_service_image;
 use super::{Context, order};
 use crate::cell::text;
-use crate::client::segment;
+use crate::client::encode_segment;
 use crate::cmd::registry;
-use crate::flags::compose::{Build as BuildFlags, Making, Pull, Push};
+use crate::flags::compose::{Build as BuildFlags, ConvergeFlags, Pull, Push};
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use chrono::{DateTime, Utc};
@@ -41,10 +41,10 @@ enum Action {
 ///
 /// # Errors
 /// A missing image may not or cannot be built or pulled.
-pub(super) async fn ensure(
+pub(super) async fn ensure_images(
     context: &Context<'_>,
     services: &[&LocalService],
-    making: &Making,
+    making: &ConvergeFlags,
 ) -> Outcome<BTreeMap<String, Image>> {
     let pull = making.pull.as_deref().unwrap_or_default();
     if !matches!(pull, "" | "always" | "missing" | "never" | "build") {
@@ -54,30 +54,30 @@ pub(super) async fn ensure(
     // Several services may share an image, which is fetched once.
     let mut done: BTreeMap<&str, Image> = BTreeMap::new();
     let flags = BuildFlags { quiet: making.quiet_build, ..BuildFlags::default() };
-    let mut builds = Builds::new(context, &flags);
+    let mut builds = BuildTracker::new(context, &flags);
     for service in services {
         if let Some(image) = done.get(service.image.as_str()).filter(|_| service.build.is_none()) {
             images.insert(service.key.clone(), image.clone());
             continue;
         }
-        let present = find(context.client, &service.image).await?;
-        match (action(service, pull, making, present.as_ref(), Utc::now()), context.is_dry()) {
+        let present = find_image(context.client, &service.image).await?;
+        match (choose_action(service, pull, making, present.as_ref(), Utc::now()), context.is_dry_run()) {
             (Action::Nothing, _) => {}
             (Action::Build, true) => progress::report_status("Image", &service.image, "Build"),
             (Action::Pull, true) => progress::report_status("Image", &service.image, "Pull"),
             (Action::Build, false) => builds.build(service).await?,
-            (Action::Pull, false) => match pull_one(context.client, service, making.quiet_pull).await {
+            (Action::Pull, false) => match pull_service_image(context.client, service, making.quiet_pull).await {
                 // If a periodic refresh fails, keep using the older image.
-                Err(failure) if present.is_some() && age_limit(&service.pull_policy).is_some() => {
-                    note(&format!("WARNING: image {} is not refreshed: {failure}", service.image));
+                Err(failure) if present.is_some() && max_image_age(&service.pull_policy).is_some() => {
+                    print_message(&format!("WARNING: image {} is not refreshed: {failure}", service.image));
                 }
                 other => other?,
             },
         }
-        let image = match find(context.client, &service.image).await? {
+        let image = match find_image(context.client, &service.image).await? {
             Some(image) => image,
-            None if context.is_dry() => continue,
-            None => return Err(anyhow!("No such image: {}", registry::with_tag(&service.image)).into()),
+            None if context.is_dry_run() => continue,
+            None => return Err(anyhow!("No such image: {}", registry::with_default_tag(&service.image)).into()),
         };
         done.insert(&service.image, image.clone());
         images.insert(service.key.clone(), image);
@@ -86,7 +86,13 @@ pub(super) async fn ensure(
 }
 
 /// Decides whether `up` builds an image, pulls it or does nothing.
-fn action(service: &LocalService, pull: &str, making: &Making, present: Option<&Image>, now: DateTime<Utc>) -> Action {
+fn choose_action(
+    service: &LocalService,
+    pull: &str,
+    making: &ConvergeFlags,
+    present: Option<&Image>,
+    now: DateTime<Utc>,
+) -> Action {
     let policy = if pull.is_empty() { service.pull_policy.as_str() } else { pull };
     let may_build = service.build.is_some() && !making.no_build;
     let is_old = |image: &Image, limit: Duration| {
@@ -95,7 +101,7 @@ fn action(service: &LocalService, pull: &str, making: &Making, present: Option<&
     match policy {
         _ if may_build && (making.build || policy == "build") => Action::Build,
         "always" if service.build.is_none() => Action::Pull,
-        _ => match (present, age_limit(policy)) {
+        _ => match (present, max_image_age(policy)) {
             (Some(image), Some(limit)) if service.build.is_none() && is_old(image, limit) => Action::Pull,
             (Some(_), _) => Action::Nothing,
             // A missing image that can be built is not looked up in a registry.
@@ -107,7 +113,7 @@ fn action(service: &LocalService, pull: &str, making: &Making, present: Option<&
 }
 
 /// Returns the maximum image age for a pull policy such as `daily` or `every_1d12h`.
-fn age_limit(policy: &str) -> Option<Duration> {
+fn max_image_age(policy: &str) -> Option<Duration> {
     match policy {
         "daily" => Some(DAY),
         "weekly" => Some(7 * DAY),
@@ -122,12 +128,12 @@ fn parse_duration(text: &str) -> Option<Duration> {
 }
 
 /// Inspects a local image. Returns `None` if it does not exist.
-async fn find(client: &Client, image: &str) -> Outcome<Option<Image>> {
-    match client.get(&format!("/images/{}/json", segment(image))).await {
+async fn find_image(client: &Client, image: &str) -> Outcome<Option<Image>> {
+    match client.get(&format!("/images/{}/json", encode_segment(image))).await {
         Ok(found) => Ok(Some(Image {
             id: text(&found["Id"]),
             volumes: found["Config"]["Volumes"].clone(),
-            tagged: tagged(&text(&found["Metadata"]["LastTagTime"])),
+            tagged: parse_tag_time(&text(&found["Metadata"]["LastTagTime"])),
         })),
         Err(Failure::Api(error)) if error.status == 404 => Ok(None),
         Err(failure) => Err(failure),
@@ -135,7 +141,7 @@ async fn find(client: &Client, image: &str) -> Outcome<Option<Image>> {
 }
 
 /// Parses `LastTagTime`. Returns `None` for year 1, which the daemon uses for "unknown".
-fn tagged(time: &str) -> Option<DateTime<Utc>> {
+fn parse_tag_time(time: &str) -> Option<DateTime<Utc>> {
     let at = DateTime::parse_from_rfc3339(time).ok()?.with_timezone(&Utc);
     (at.timestamp() > 0).then_some(at)
 }
@@ -145,7 +151,7 @@ pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
         return Err(anyhow!("invalid --policy \"{}\": missing or always", flags.policy).into());
     }
     let files = context.files()?;
-    let chosen = order::select(&files.local.services, &flags.services, flags.include_deps)?;
+    let chosen = order::select_services(&files.local.services, &flags.services, flags.include_deps)?;
     let mut failed = false;
     let mut done = Vec::new();
     for service in context.services().iter().filter(|service| chosen.contains(&service.key)) {
@@ -158,15 +164,15 @@ pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
             progress::report_status("Service", &service.key, "Skipped - No image to be pulled");
             continue;
         }
-        if flags.policy == "missing" && find(context.client, &service.image).await?.is_some() {
+        if flags.policy == "missing" && find_image(context.client, &service.image).await?.is_some() {
             progress::report_status("Service", &service.key, "Skipped - Image is already present locally");
             continue;
         }
-        if context.is_dry() {
+        if context.is_dry_run() {
             progress::report_status("Image", &service.image, "Pull");
             continue;
         }
-        match pull_one(context.client, service, flags.quiet).await {
+        match pull_service_image(context.client, service, flags.quiet).await {
             Ok(()) => {}
             Err(failure) if built => {
                 progress::report_status(
@@ -174,11 +180,11 @@ pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
                     &service.key,
                     "Warning - some service image(s) must be built from source",
                 );
-                note(&format!("WARNING: {failure}"));
+                print_message(&format!("WARNING: {failure}"));
             }
-            Err(failure) if flags.ignore_pull_failures => note(&format!("WARNING: {failure}")),
+            Err(failure) if flags.ignore_pull_failures => print_message(&format!("WARNING: {failure}")),
             Err(failure) => {
-                note(&failure.to_string());
+                print_message(&failure.to_string());
                 failed = true;
             }
         }
@@ -186,7 +192,7 @@ pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
     if failed { Err(Failure::Code(1)) } else { Ok(()) }
 }
 
-async fn pull_one(client: &Client, service: &LocalService, quiet: bool) -> Outcome {
+async fn pull_service_image(client: &Client, service: &LocalService, quiet: bool) -> Outcome {
     let quiet = quiet || !crate::terminal::output_is_terminal();
     if quiet {
         progress::report_status("Image", &service.image, "Pulling");
@@ -200,18 +206,18 @@ async fn pull_one(client: &Client, service: &LocalService, quiet: bool) -> Outco
 
 pub(super) async fn push(context: &Context<'_>, flags: &Push) -> Outcome {
     let files = context.files()?;
-    let chosen = order::select(&files.local.services, &flags.services, flags.include_deps)?;
+    let chosen = order::select_services(&files.local.services, &flags.services, flags.include_deps)?;
     for service in context.services().iter().filter(|service| chosen.contains(&service.key)) {
         // Only push images that the project builds.
         if service.build.is_none() {
             continue;
         }
-        if context.is_dry() {
+        if context.is_dry_run() {
             progress::report_status("Image", &service.image, "Push");
             continue;
         }
-        match push_one(context.client, service, flags.quiet).await {
-            Err(failure) if flags.ignore_push_failures => note(&format!("WARNING: {failure}")),
+        match push_service_image(context.client, service, flags.quiet).await {
+            Err(failure) if flags.ignore_push_failures => print_message(&format!("WARNING: {failure}")),
             other => other?,
         }
     }
@@ -236,10 +242,10 @@ mod tests {
     #[test]
     fn what_can_be_built_is_built_and_the_rest_pulled() {
         let check = |built: bool, policy: &str, pull: &str, build: bool, present: bool, expect: Action| {
-            let making = Making { build, ..Making::default() };
+            let making = ConvergeFlags { build, ..ConvergeFlags::default() };
             let image = present.then(Image::default);
             assert_eq!(
-                action(&service(built, policy), pull, &making, image.as_ref(), Utc::now()),
+                choose_action(&service(built, policy), pull, &making, image.as_ref(), Utc::now()),
                 expect,
                 "{built} {policy} {pull} {build} {present}"
             );
@@ -262,7 +268,7 @@ mod tests {
         let check = |policy: &str, hours: i64, expect: Action| {
             let now = Utc::now();
             let image = Image { tagged: Some(now - chrono::Duration::hours(hours)), ..Image::default() };
-            let found = action(&service(false, policy), "", &Making::default(), Some(&image), now);
+            let found = choose_action(&service(false, policy), "", &ConvergeFlags::default(), Some(&image), now);
             assert_eq!(found, expect, "{policy} after {hours} hours");
         };
         check("daily", 23, Action::Nothing);
@@ -275,7 +281,7 @@ mod tests {
         check("refresh", 1000, Action::Nothing);
         // The tag time is in the future because the clock was wrong.
         check("daily", -5, Action::Nothing);
-        assert_eq!(tagged("0001-01-01T00:00:00Z"), None);
+        assert_eq!(parse_tag_time("0001-01-01T00:00:00Z"), None);
         assert_eq!((parse_duration("12"), parse_duration("h"), parse_duration("0s")), (None, None, None));
     }
 }

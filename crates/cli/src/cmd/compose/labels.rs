@@ -20,7 +20,7 @@ pub(super) const DEPENDS_ON: &str = "com.docker.compose.depends_on";
 pub(super) const IMAGE: &str = "com.docker.compose.image";
 
 /// Hashes a service's definition and the files that are copied into its containers.
-pub(super) fn hash(service: &LocalService) -> String {
+pub(super) fn config_hash(service: &LocalService) -> String {
     hash_of(&service.definition, service)
 }
 
@@ -39,8 +39,8 @@ fn hash_of(definition: &str, service: &LocalService) -> String {
     hex::encode(hasher.finalize())
 }
 
-/// Formats the `depends_on` label, such as `db:service_healthy:false,cache:service_started:true`.
-pub(super) fn depends_on(service: &LocalService) -> String {
+/// Formats the `format_depends_on` label, such as `db:service_healthy:false,cache:service_started:true`.
+pub(super) fn format_depends_on(service: &LocalService) -> String {
     let word = |condition| match condition {
         Condition::Started => "service_started",
         Condition::Healthy => "service_healthy",
@@ -50,14 +50,14 @@ pub(super) fn depends_on(service: &LocalService) -> String {
     service.depends_on.iter().map(one).collect::<Vec<_>>().join(",")
 }
 
-/// Parses a `depends_on` label, written by skep or docker compose, into service keys.
+/// Parses a `format_depends_on` label, written by skep or docker compose, into service keys.
 pub(super) fn parse_depends_on(label: &str) -> Vec<String> {
     let key = |part: &str| part.split(':').next().unwrap_or_default().to_owned();
     label.split(',').map(key).filter(|key| !key.is_empty()).collect()
 }
 
 /// Adds labels to a create request, keeping the existing ones.
-pub(super) fn add(body: &mut Value, labels: &[(&str, String)]) {
+pub(super) fn add_labels(body: &mut Value, labels: &[(&str, String)]) {
     if !body["Labels"].is_object() {
         body["Labels"] = serde_json::json!({});
     }
@@ -69,7 +69,7 @@ pub(super) fn add(body: &mut Value, labels: &[(&str, String)]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::stack::files::Disk;
+    use crate::cmd::stack::files::LocalFiles;
     use skep_compose::{Input, LocalRequest, Request};
     use std::collections::BTreeMap;
 
@@ -96,7 +96,7 @@ volumes: {data: {}}
             interpolate: true,
             local: Some(LocalRequest::default()),
         };
-        let local = skep_compose::load(&request, &Disk).unwrap().to_local(&Disk).unwrap();
+        let local = skep_compose::load(&request, &LocalFiles).unwrap().to_local(&LocalFiles).unwrap();
         // The hash that `config --hash web` printed in those releases.
         let released = "98f92fa69b917f9db1c28496e59c99da59494d74c2c55f8da3733974837cad2b";
         assert_eq!(legacy_hash(&local.services[0]), released);

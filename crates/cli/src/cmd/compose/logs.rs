@@ -1,12 +1,12 @@
 //! Shows the logs of several containers at once, prefixing each line with the container's name.
 
-use super::observed::ProjectContainer;
+use super::observed_state::ProjectContainer;
 use super::{Context, progress};
 use crate::cell::text;
 use crate::client::query;
 use crate::cmd::system::parse_time_argument;
 use crate::flags::compose::Logs;
-use crate::stream::{self, Frames};
+use crate::stream::{self, FrameReader};
 use crate::{Client, Failure, Outcome, output};
 use chrono::Utc;
 use futures_util::future::join_all;
@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 /// ANSI colour codes for the name prefixes, used in rotation.
 const COLORS: [u8; 6] = [36, 33, 32, 35, 34, 31];
 pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
-    let mut containers = context.chosen(&flags.services).await?;
+    let mut containers = context.selected_containers(&flags.services).await?;
     if flags.index > 0 {
         containers.retain(|one| one.number == flags.index);
     }
@@ -35,7 +35,7 @@ pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
         follow: flags.follow,
     };
     let has_colors = !flags.no_color && progress::has_colors();
-    let prefixes = Prefixes::new(context.name(), &containers, !flags.no_log_prefix, has_colors);
+    let prefixes = LogPrefixes::new(context.name(), &containers, !flags.no_log_prefix, has_colors);
     if !flags.follow {
         for one in &containers {
             output(context.client, one, &prefixes.of(one), &options).await?;
@@ -50,13 +50,13 @@ pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
 }
 
 /// Returns a container's name without the project prefix, such as `web-1`.
-pub(super) fn short(project: &str, one: &ProjectContainer) -> String {
+pub(super) fn short_name(project: &str, one: &ProjectContainer) -> String {
     let rest = one.name.strip_prefix(project).and_then(|rest| rest.strip_prefix(['-', '_']));
     rest.unwrap_or(&one.name).to_owned()
 }
 
 /// Builds log line prefixes: the padded container name, coloured by service.
-pub(super) struct Prefixes {
+pub(super) struct LogPrefixes {
     project: String,
     width: usize,
     /// The services in colour order, or `None` if colours are off.
@@ -64,9 +64,9 @@ pub(super) struct Prefixes {
     is_wanted: bool,
 }
 
-impl Prefixes {
+impl LogPrefixes {
     pub(super) fn new(project: &str, containers: &[ProjectContainer], is_wanted: bool, has_colors: bool) -> Self {
-        let widths = containers.iter().map(|one| short(project, one).chars().count());
+        let widths = containers.iter().map(|one| short_name(project, one).chars().count());
         let mut services: Vec<String> = containers.iter().map(|one| one.service.clone()).collect();
         services.sort();
         services.dedup();
@@ -75,7 +75,7 @@ impl Prefixes {
     }
 
     pub(super) fn of(&self, one: &ProjectContainer) -> String {
-        let name = short(&self.project, one);
+        let name = short_name(&self.project, one);
         let width = self.width;
         match &self.services {
             _ if !self.is_wanted => String::new(),
@@ -103,7 +103,7 @@ pub(super) struct Options {
 pub(super) async fn follow(client: &Client, one: &ProjectContainer, prefix: String, options: &Options) -> Outcome<i64> {
     output(client, one, &prefix, options).await?;
     loop {
-        let Some(state) = state(client, one).await? else { return Ok(0) };
+        let Some(state) = container_state(client, one).await? else { return Ok(0) };
         match (state["Restarting"] == true, state["Running"] == true) {
             (true, _) => tokio::time::sleep(POLL_INTERVAL).await,
             (false, true) => {
@@ -124,7 +124,7 @@ pub(super) async fn follow(client: &Client, one: &ProjectContainer, prefix: Stri
 /// Waits until a container has exited and is not restarting, and returns its exit code.
 pub(super) async fn end(client: &Client, one: &ProjectContainer) -> Outcome<i64> {
     loop {
-        let Some(state) = state(client, one).await? else { return Ok(0) };
+        let Some(state) = container_state(client, one).await? else { return Ok(0) };
         if state["Restarting"] != true && state["Running"] != true {
             return Ok(state["ExitCode"].as_i64().unwrap_or(0));
         }
@@ -137,7 +137,7 @@ pub(super) async fn end(client: &Client, one: &ProjectContainer) -> Outcome<i64>
 }
 
 /// Returns a container's `State`, or `None` if the container has been removed.
-async fn state(client: &Client, one: &ProjectContainer) -> Outcome<Option<Value>> {
+async fn container_state(client: &Client, one: &ProjectContainer) -> Outcome<Option<Value>> {
     match client.get(&format!("/containers/{}/json", one.id)).await {
         Ok(seen) => Ok(Some(seen["State"].clone())),
         Err(Failure::Api(error)) if error.status == 404 => Ok(None),
@@ -160,20 +160,20 @@ async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: 
     let answer = match stream::get_stream(client, &format!("/containers/{}/logs{path}", one.id)).await {
         // An unreadable log driver must not hide the logs of other containers.
         Err(Failure::Api(error)) if error.message.contains("does not support reading") => {
-            progress::note(&format!("WARNING: {}: {}", one.name, error.message));
+            progress::print_message(&format!("WARNING: {}: {}", one.name, error.message));
             return Ok(());
         }
         other => other?,
     };
     let mut reader = stream::body_reader(answer);
-    let mut lines = Lines { prefix, pending: [Vec::new(), Vec::new()] };
+    let mut lines = LineBuffer { prefix, pending: [Vec::new(), Vec::new()] };
     if seen["Config"]["Tty"] == true {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
             lines.add(1, &buffer[..count])?;
         }
     } else {
-        let mut frames = Frames::new(reader);
+        let mut frames = FrameReader::new(reader);
         while let Some((number, data)) = frames.next().await? {
             lines.add(number, &data)?;
         }
@@ -183,22 +183,22 @@ async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: 
 
 /// Buffers a container's stdout and stderr into whole lines. Both are written to stdout, where scripts expect all of a
 /// project's logs.
-struct Lines<'a> {
+struct LineBuffer<'a> {
     prefix: &'a str,
     pending: [Vec<u8>; 2],
 }
 
-impl Lines<'_> {
+impl LineBuffer<'_> {
     fn add(&mut self, number: u8, data: &[u8]) -> Outcome {
         let pending = &mut self.pending[usize::from(number == 2)];
         pending.extend_from_slice(data);
         while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = pending.drain(..=end).collect();
-            output::emit(1, &[self.prefix.as_bytes(), &line].concat())?;
+            output::write_stream(1, &[self.prefix.as_bytes(), &line].concat())?;
         }
         if pending.len() > LINE_BYTES_MAX {
             let part = std::mem::take(pending);
-            output::emit(1, &[self.prefix.as_bytes(), &part, b"\n"].concat())?;
+            output::write_stream(1, &[self.prefix.as_bytes(), &part, b"\n"].concat())?;
         }
         Ok(())
     }
@@ -206,7 +206,7 @@ impl Lines<'_> {
     fn end(self) -> Outcome {
         for rest in self.pending {
             if !rest.is_empty() {
-                output::emit(1, &[self.prefix.as_bytes(), &rest, b"\n"].concat())?;
+                output::write_stream(1, &[self.prefix.as_bytes(), &rest, b"\n"].concat())?;
             }
         }
         Ok(())
@@ -226,7 +226,7 @@ mod tests {
         };
         let all = [one("shop-web-1", "web"), one("shop_database_1", "database"), one("front", "front")];
         let lines = |is_wanted, has_colors| {
-            let prefixes = Prefixes::new("shop", &all, is_wanted, has_colors);
+            let prefixes = LogPrefixes::new("shop", &all, is_wanted, has_colors);
             all.iter().map(|one| prefixes.of(one)).collect::<Vec<_>>()
         };
         assert_eq!(lines(true, false), ["web-1       | ", "database_1  | ", "front       | "]);
@@ -242,7 +242,7 @@ mod tests {
             ..ProjectContainer::default()
         };
         let all = [one("shop-a-1", "a"), one("shop-b-1", "b"), one("shop-b-2", "b")];
-        let prefixes = Prefixes::new("shop", &all, true, true);
+        let prefixes = LogPrefixes::new("shop", &all, true, true);
         let color = |one: &ProjectContainer| prefixes.of(one).split('m').next().unwrap().to_owned();
         assert_eq!(color(&all[1]), color(&all[2]));
         assert_ne!(color(&all[0]), color(&all[1]));

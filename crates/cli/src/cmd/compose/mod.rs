@@ -12,7 +12,6 @@ mod body;
 mod build;
 mod changes;
 mod converge;
-mod delegate;
 mod down;
 mod execute;
 mod files;
@@ -20,31 +19,32 @@ mod hashes;
 mod hooks;
 mod images;
 mod labels;
+mod lifecycle;
 mod logs;
+mod networks_volumes;
 mod objects;
-mod observed;
+mod observed_state;
 mod order;
 mod plan;
 mod progress;
 mod project;
 mod ps;
 mod query_commands;
-mod renew;
 mod requests;
 mod run;
 mod sharing;
+mod shutdown;
 mod stack_conflict;
-mod starting;
-mod states;
-mod stopping;
+mod start_order;
+mod subcommands;
 mod up;
-mod waiting;
+mod wait_conditions;
 mod watch;
 
 use crate::flags::compose::{Compose, Verb};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
-use observed::ProjectContainer;
+use observed_state::ProjectContainer;
 use project::{LoadOptions, LoadedProject, ProjectFiles, Requirement, Settings};
 use skep_compose::LocalService;
 
@@ -52,14 +52,14 @@ pub(crate) async fn dispatch(client: &Client, flags: Compose) -> Outcome {
     let settings = project::settings(&flags.files)?;
     let verb_name = verb_name(&flags.verb);
     let dry_run = flags.manner.dry_run;
-    progress::begin(&flags.manner, verb_name, &settings.0)?;
+    progress::init(&flags.manner, verb_name, &settings.0)?;
     if dry_run && !supports_dry_run(&flags.verb) {
         return Err(
             anyhow!("--dry-run: what {verb_name} does depends on what runs in the containers; leave it out").into()
         );
     }
     if flags.manner.all_resources {
-        progress::note(
+        progress::print_message(
             "WARNING: --all-resources is not supported: networks and volumes that no service uses are passed over",
         );
     }
@@ -71,7 +71,7 @@ pub(crate) async fn dispatch(client: &Client, flags: Compose) -> Outcome {
 
 async fn run_verb(client: &Client, flags: Compose, settings: Settings) -> Outcome {
     match &flags.verb {
-        Verb::Ls(ls) => return ps::projects(client, ls).await,
+        Verb::Ls(ls) => return ps::list_projects(client, ls).await,
         Verb::Config(config) => return files::config(client, &flags.files, &settings, config).await,
         Verb::Version(version) => return query_commands::version(version),
         Verb::Publish(_) => {
@@ -106,25 +106,29 @@ async fn run_verb(client: &Client, flags: Compose, settings: Settings) -> Outcom
         Verb::Exec(flags) => run::exec(context, flags).await,
         Verb::Export(flags) => query_commands::export(context, flags).await,
         Verb::Images(flags) => query_commands::images(context, &flags).await,
-        Verb::Kill(flags) => states::kill(context, &flags).await,
+        Verb::Kill(flags) => lifecycle::kill(context, &flags).await,
         Verb::Logs(flags) => logs::logs(context, &flags).await,
-        Verb::Pause(flags) => states::each(context, &flags.services, "pause", ["Pausing", "Paused"]).await,
+        Verb::Pause(flags) => {
+            lifecycle::apply_to_running(context, &flags.services, "pause", ["Pausing", "Paused"]).await
+        }
         Verb::Port(flags) => query_commands::port(context, &flags).await,
         Verb::Ps(flags) => ps::ps(context, &flags).await,
         Verb::Pull(flags) => images::pull(context, &flags).await,
         Verb::Push(flags) => images::push(context, &flags).await,
-        Verb::Restart(flags) => states::restart(context, &flags).await,
-        Verb::Rm(flags) => states::remove(context, &flags).await,
+        Verb::Restart(flags) => lifecycle::restart(context, &flags).await,
+        Verb::Rm(flags) => lifecycle::remove(context, &flags).await,
         Verb::Run(flags) => run::run(context, *flags).await,
         Verb::Scale(flags) => up::scale(context, flags).await,
         Verb::Start(flags) => up::start(context, &flags).await,
         Verb::Stats(flags) => query_commands::stats(context, flags).await,
-        Verb::Stop(flags) => states::stop(context, &flags).await,
+        Verb::Stop(flags) => lifecycle::stop(context, &flags).await,
         Verb::Top(flags) => query_commands::top(context, &flags.services).await,
-        Verb::Unpause(flags) => states::each(context, &flags.services, "unpause", ["Unpausing", "Unpaused"]).await,
+        Verb::Unpause(flags) => {
+            lifecycle::apply_to_running(context, &flags.services, "unpause", ["Unpausing", "Unpaused"]).await
+        }
         Verb::Up(flags) => up::up(context, *flags).await,
         Verb::Volumes(flags) => query_commands::volumes(context, &flags).await,
-        Verb::Wait(flags) => states::wait(context, &flags).await,
+        Verb::Wait(flags) => lifecycle::wait(context, &flags).await,
         Verb::Watch(flags) => watch::watch(context, &flags).await,
     }
 }
@@ -230,7 +234,7 @@ impl Context<'_> {
     }
 
     /// Whether this is a dry run.
-    fn is_dry(&self) -> bool {
+    fn is_dry_run(&self) -> bool {
         self.is_dry
     }
 
@@ -258,14 +262,14 @@ impl Context<'_> {
     }
 
     async fn seen(&self) -> Outcome<Vec<ProjectContainer>> {
-        observed::containers(self.client, self.name()).await
+        observed_state::containers(self.client, self.name()).await
     }
 
     /// Lists the containers of the named services, or of all enabled services if none is named. One-off containers are
     /// excluded.
-    async fn chosen(&self, named: &[String]) -> Outcome<Vec<ProjectContainer>> {
+    async fn selected_containers(&self, named: &[String]) -> Outcome<Vec<ProjectContainer>> {
         let seen = self.seen().await?;
-        let known = self.known();
+        let known = self.all_service_keys();
         for name in named {
             if !known.contains(name) && !seen.iter().any(|one| one.service == *name) {
                 return Err(anyhow!("no such service: {name}").into());
@@ -280,7 +284,7 @@ impl Context<'_> {
     }
 
     /// Returns the keys of all services in the files, including those disabled by profiles.
-    fn known(&self) -> Vec<String> {
+    fn all_service_keys(&self) -> Vec<String> {
         let Some(files) = &self.loaded.files else { return Vec::new() };
         let present = files.local.services.iter().map(|service| service.key.clone());
         present.chain(files.project.left_out().map(str::to_owned)).collect()
@@ -289,9 +293,9 @@ impl Context<'_> {
     /// Returns a service's container with number `index`. If `index` is 0, returns the first one, preferring a running
     /// container.
     async fn one(&self, service: &str, index: u64) -> Outcome<ProjectContainer> {
-        let all = self.chosen(&[service.to_owned()]).await?;
+        let all = self.selected_containers(&[service.to_owned()]).await?;
         let found = match index {
-            0 => all.iter().find(|one| one.runs()).or_else(|| all.first()),
+            0 => all.iter().find(|one| one.is_running()).or_else(|| all.first()),
             index => all.iter().find(|one| one.number == index),
         };
         match found {

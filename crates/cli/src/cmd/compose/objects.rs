@@ -43,7 +43,7 @@ pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Va
             };
             let present = subnets(&found["IPAM"]["Config"]);
             text(&body["Driver"]) == text(&found["Driver"])
-                && flag(&body["Internal"]) == flag(&found["Internal"])
+                && is_true(&body["Internal"]) == is_true(&found["Internal"])
                 && contains_all(&found["Options"], &body["Options"])
                 && contains_all(&found["Labels"], &body["Labels"])
                 && subnets(&body["IPAM"]["Config"]).iter().all(|wanted| wanted.is_empty() || present.contains(wanted))
@@ -75,7 +75,7 @@ pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Valu
     Ok(if same { ObjectAction::Stays } else { ObjectAction::Changed })
 }
 
-fn flag(value: &Value) -> bool {
+fn is_true(value: &Value) -> bool {
     value == true
 }
 

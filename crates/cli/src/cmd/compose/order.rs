@@ -1,7 +1,7 @@
 //! Selects services and orders them by their dependencies. Does no I/O.
 
 use super::Context;
-use super::observed::ProjectContainer;
+use super::observed_state::ProjectContainer;
 use anyhow::{Result, anyhow};
 use skep_compose::LocalService;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,11 @@ pub(super) type Dependencies = BTreeMap<String, BTreeSet<String>>;
 ///
 /// # Errors
 /// A service is not defined in the files.
-pub(super) fn select(services: &[LocalService], named: &[String], with_needs: bool) -> Result<BTreeSet<String>> {
+pub(super) fn select_services(
+    services: &[LocalService],
+    named: &[String],
+    with_needs: bool,
+) -> Result<BTreeSet<String>> {
     if named.is_empty() {
         return Ok(services.iter().map(|service| service.key.clone()).collect());
     }
@@ -48,7 +52,7 @@ pub(super) fn container_dependencies(seen: &[ProjectContainer]) -> Dependencies 
 
 /// Sorts services topologically into waves, each of which depends only on earlier waves. A cycle, which can only come
 /// from labels set by other tools, becomes one final wave.
-pub(super) fn waves(needs: &Dependencies) -> Vec<Vec<String>> {
+pub(super) fn dependency_levels(needs: &Dependencies) -> Vec<Vec<String>> {
     let mut left: BTreeMap<&String, BTreeSet<&String>> = needs
         .iter()
         .map(|(key, needed)| (key, needed.iter().filter(|other| *other != key && needs.contains_key(*other)).collect()))
@@ -73,7 +77,7 @@ pub(super) fn waves(needs: &Dependencies) -> Vec<Vec<String>> {
 
 /// Groups containers into waves in stop order, dependents first.
 pub(super) fn stop_order<'s>(needs: &Dependencies, seen: &'s [ProjectContainer]) -> Vec<Vec<&'s ProjectContainer>> {
-    let mut order = waves(needs);
+    let mut order = dependency_levels(needs);
     order.reverse();
     let of_wave = |wave: &Vec<String>| seen.iter().filter(|one| wave.contains(&one.service)).collect::<Vec<_>>();
     let mut all: Vec<Vec<&ProjectContainer>> = order.iter().map(of_wave).collect();
@@ -112,7 +116,7 @@ mod tests {
     }
 
     fn check(of: &[(&str, &[&str])], expect: &[&[&str]]) {
-        let found = waves(&needs(of));
+        let found = dependency_levels(&needs(of));
         assert_eq!(
             found.iter().map(|wave| wave.iter().map(String::as_str).collect::<Vec<_>>()).collect::<Vec<_>>(),
             expect

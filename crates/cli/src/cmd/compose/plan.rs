@@ -1,6 +1,6 @@
 //! Plans which containers to create, replace, restart and remove so that a project matches its files. Does no I/O.
 
-use super::observed::ProjectContainer;
+use super::observed_state::ProjectContainer;
 use anyhow::{Result, anyhow};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -129,7 +129,7 @@ pub(super) enum Step {
 
 impl Step {
     /// Whether the step acts on the existing container with this ID.
-    pub(super) fn concerns(&self, container: &str) -> bool {
+    pub(super) fn affects_container(&self, container: &str) -> bool {
         match self {
             Self::Create { .. } => false,
             Self::Replace { old: id, .. }
@@ -209,7 +209,7 @@ impl DesiredService {
         if let Some((name, _)) = anew {
             return Some(ChangeReason::Connected(name.clone()));
         }
-        if !one.runs() {
+        if !one.is_running() {
             return None;
         }
         if let Some(service) = self.follows.intersection(&fallout.renewed).next() {
@@ -221,7 +221,7 @@ impl DesiredService {
 
 /// Plans the steps for each service. `wishes` must be in start order, and `seen` holds the project's existing
 /// containers.
-pub(super) fn project(wishes: &[DesiredService], seen: &[ProjectContainer]) -> Vec<ServiceSteps> {
+pub(super) fn plan_project(wishes: &[DesiredService], seen: &[ProjectContainer]) -> Vec<ServiceSteps> {
     let mut fallout = PlanEffects::default();
     let mut all = Vec::new();
     for wish in wishes {
@@ -248,12 +248,12 @@ pub(super) fn project(wishes: &[DesiredService], seen: &[ProjectContainer]) -> V
 fn service(wish: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffects) -> Vec<Step> {
     let ours = seen.iter().filter(|one| one.service == wish.service && !one.one_off);
     let (temporary, mut present): (Vec<ProjectContainer>, Vec<ProjectContainer>) =
-        ours.cloned().partition(|one| is_temporary(&one.name));
+        ours.cloned().partition(|one| is_temporary_name(&one.name));
     let mut steps = Vec::new();
     for mut one in temporary {
         let to = wish.name(one.number);
         if present.iter().any(|other| other.number == one.number || other.name == to) {
-            steps.push(Step::Remove { runs: one.runs(), id: one.id, name: one.name });
+            steps.push(Step::Remove { runs: one.is_running(), id: one.id, name: one.name });
         } else {
             steps.push(Step::Rename { id: one.id.clone(), from: one.name, to: to.clone() });
             one.name = to;
@@ -265,7 +265,7 @@ fn service(wish: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffec
     let keep = usize::try_from(wish.scale).unwrap_or(usize::MAX).min(present.len());
     let last = present.iter().map(|one| one.number).max().unwrap_or(0);
     for one in present.drain(keep..) {
-        steps.push(Step::Remove { runs: one.runs(), id: one.id, name: one.name });
+        steps.push(Step::Remove { runs: one.is_running(), id: one.id, name: one.name });
     }
     for one in &present {
         let id = one.id.clone();
@@ -285,7 +285,7 @@ fn service(wish: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffec
 }
 
 /// Whether `name` is the temporary name of a replacement, such as `0123456789ab_shop-web-1`.
-fn is_temporary(name: &str) -> bool {
+fn is_temporary_name(name: &str) -> bool {
     let id = name.split_once('_').map(|(id, _)| id).unwrap_or_default();
     id.len() == TEMPORARY_ID_LENGTH && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
@@ -299,7 +299,7 @@ pub(super) fn orphans(known: &[String], seen: &[ProjectContainer]) -> Vec<Projec
 ///
 /// # Errors
 /// A flag is not of the form `SERVICE=NUMBER`.
-pub(super) fn scales(given: &[String]) -> Result<BTreeMap<String, u64>> {
+pub(super) fn parse_scales(given: &[String]) -> Result<BTreeMap<String, u64>> {
     let one = |text: &String| {
         let (service, number) = text.split_once('=').ok_or_else(|| anyhow!("invalid scale specifier: {text}"))?;
         let number = number.parse().map_err(|_| anyhow!("invalid scale specifier: {text}: not a number"))?;

@@ -47,7 +47,7 @@ fn check(wish: &DesiredService, present: &[ProjectContainer], expect: &str) {
 }
 
 fn check_all(wishes: &[DesiredService], present: &[ProjectContainer], expect: &str) {
-    let found: Vec<String> = project(wishes, present).iter().flat_map(|work| &work.steps).map(line).collect();
+    let found: Vec<String> = plan_project(wishes, present).iter().flat_map(|work| &work.steps).map(line).collect();
     assert_eq!(found.join(" "), expect);
 }
 
@@ -84,7 +84,7 @@ fn replacements_that_were_cut_short_are_finished() {
     check(&wish(1, Recreate::Changed), std::slice::from_ref(&new), "0123456789ab_shop-web-1=shop-web-1");
     let both = [seen("shop-web-1", 1, "old"), new];
     check(&wish(1, Recreate::Changed), &both, "-0123456789ab_shop-web-1 shop-web-1>shop-web-1");
-    assert!(!is_temporary("some_name") && !is_temporary("0123456789abc_x"));
+    assert!(!is_temporary_name("some_name") && !is_temporary_name("0123456789abc_x"));
 }
 
 #[test]
@@ -98,8 +98,8 @@ fn a_name_of_its_own_and_one_off_runs() {
 
 #[test]
 fn scales_are_read() {
-    assert_eq!(scales(&["web=3".into()]).unwrap(), BTreeMap::from([("web".to_owned(), 3)]));
-    assert!(scales(&["web".into()]).is_err() && scales(&["web=-1".into()]).is_err());
+    assert_eq!(parse_scales(&["web=3".into()]).unwrap(), BTreeMap::from([("web".to_owned(), 3)]));
+    assert!(parse_scales(&["web".into()]).is_err() && parse_scales(&["web=-1".into()]).is_err());
 }
 
 /// Returns five services: a gateway, one that shares its network namespace, one that shares the second's, one linked to
@@ -145,7 +145,7 @@ fn what_stands_on_a_replaced_container_is_replaced_or_restarted() {
     check_all(&gateway("new"), &behind_gateway(), "");
     let expect = "shop-gw-1>shop-gw-1 shop-net-1>shop-net-1 shop-more-1>shop-more-1 ~shop-link-1";
     check_all(&gateway("other"), &behind_gateway(), expect);
-    let work = project(&gateway("other"), &behind_gateway());
+    let work = plan_project(&gateway("other"), &behind_gateway());
     let Step::Replace { why, .. } = &work[2].steps[0] else { panic!("{work:?}") };
     assert_eq!(why.to_string(), "it shares namespaces or volumes of net, which is replaced");
 }

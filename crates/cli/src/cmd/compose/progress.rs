@@ -1,7 +1,7 @@
 //! Progress output for a project's objects, written to stderr. On a terminal each object has one line that updates in
 //! place. Otherwise each change prints a line.
 
-use crate::flags::compose::Manner;
+use crate::flags::compose::OutputFlags;
 use anyhow::{Result, anyhow};
 use console::{Color, Style};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
@@ -16,11 +16,11 @@ const TICK: Duration = Duration::from_millis(100);
 const DRY_RUN: &str = " DRY-RUN MODE - ";
 
 /// The process-wide progress state, so that callers need not pass a reporter around.
-static REPORT: Mutex<Report> =
-    Mutex::new(Report { kind: Kind::Plain, colors: Colors::Auto, verb: "", is_dry: false, live: None });
+static REPORT: Mutex<Reporter> =
+    Mutex::new(Reporter { kind: OutputMode::Plain, colors: ColorMode::Auto, verb: "", is_dry: false, live: None });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum OutputMode {
     Plain,
     Tty,
     Json,
@@ -28,30 +28,30 @@ enum Kind {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Colors {
+enum ColorMode {
     Auto,
     Always,
     Never,
 }
 
-struct Report {
-    kind: Kind,
-    colors: Colors,
+struct Reporter {
+    kind: OutputMode,
+    colors: ColorMode,
     verb: &'static str,
     is_dry: bool,
     /// The live terminal display. It exists from the first update until other output needs the terminal.
-    live: Option<Live>,
+    live: Option<LiveDisplay>,
 }
 
 /// Configures progress output from the flags, falling back to environment variables.
 ///
 /// # Errors
 /// The `--ansi` or `--progress` value is invalid.
-pub(super) fn begin(manner: &Manner, verb: &'static str, variables: &BTreeMap<String, String>) -> Result<()> {
+pub(super) fn init(manner: &OutputFlags, verb: &'static str, variables: &BTreeMap<String, String>) -> Result<()> {
     let is_terminal = std::io::stderr().is_terminal();
-    let mut report = report();
-    report.colors = colors_of(manner, variables)?;
-    report.kind = kind_of(manner, variables, is_terminal && report.colors != Colors::Never)?;
+    let mut report = lock_reporter();
+    report.colors = choose_colors(manner, variables)?;
+    report.kind = choose_output_mode(manner, variables, is_terminal && report.colors != ColorMode::Never)?;
     report.verb = verb;
     report.is_dry = manner.dry_run;
     Ok(())
@@ -61,34 +61,38 @@ fn flag_or_env<'a>(flag: &'a str, variables: &'a BTreeMap<String, String>, name:
     if flag.is_empty() { variables.get(name).map(String::as_str).unwrap_or_default() } else { flag }
 }
 
-fn colors_of(manner: &Manner, variables: &BTreeMap<String, String>) -> Result<Colors> {
+fn choose_colors(manner: &OutputFlags, variables: &BTreeMap<String, String>) -> Result<ColorMode> {
     match flag_or_env(&manner.ansi, variables, "COMPOSE_ANSI") {
-        _ if manner.no_ansi => Ok(Colors::Never),
-        "" | "auto" => Ok(Colors::Auto),
-        "always" => Ok(Colors::Always),
-        "never" => Ok(Colors::Never),
+        _ if manner.no_ansi => Ok(ColorMode::Never),
+        "" | "auto" => Ok(ColorMode::Auto),
+        "always" => Ok(ColorMode::Always),
+        "never" => Ok(ColorMode::Never),
         other => Err(anyhow!("unsupported --ansi value \"{other}\": auto, always or never")),
     }
 }
 
-fn kind_of(manner: &Manner, variables: &BTreeMap<String, String>, is_terminal: bool) -> Result<Kind> {
+fn choose_output_mode(
+    manner: &OutputFlags,
+    variables: &BTreeMap<String, String>,
+    is_terminal: bool,
+) -> Result<OutputMode> {
     match flag_or_env(&manner.progress, variables, "COMPOSE_PROGRESS") {
-        "" | "auto" if is_terminal => Ok(Kind::Tty),
-        "" | "auto" | "plain" => Ok(Kind::Plain),
+        "" | "auto" if is_terminal => Ok(OutputMode::Tty),
+        "" | "auto" | "plain" => Ok(OutputMode::Plain),
         // Lines can change in place only on a terminal.
-        "tty" => Ok(if is_terminal { Kind::Tty } else { Kind::Plain }),
-        "json" => Ok(Kind::Json),
-        "quiet" => Ok(Kind::Quiet),
+        "tty" => Ok(if is_terminal { OutputMode::Tty } else { OutputMode::Plain }),
+        "json" => Ok(OutputMode::Json),
+        "quiet" => Ok(OutputMode::Quiet),
         other => Err(anyhow!("unsupported --progress value \"{other}\": auto, tty, plain, json or quiet")),
     }
 }
 
 /// Whether the containers' names are coloured on standard output.
 pub(super) fn has_colors() -> bool {
-    match report().colors {
-        Colors::Always => true,
-        Colors::Never => false,
-        Colors::Auto => {
+    match lock_reporter().colors {
+        ColorMode::Always => true,
+        ColorMode::Never => false,
+        ColorMode::Auto => {
             crate::terminal::output_is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
         }
     }
@@ -96,23 +100,23 @@ pub(super) fn has_colors() -> bool {
 
 /// Suppresses all further output except warnings.
 pub(super) fn set_quiet() {
-    report().kind = Kind::Quiet;
+    lock_reporter().kind = OutputMode::Quiet;
 }
 
 /// Reports an object's state, for example `Container`, `shop-web-1`, `Starting`.
 pub(super) fn report_status(object: &str, name: &str, what: &str) {
-    let mut report = report();
+    let mut report = lock_reporter();
     let dry = if report.is_dry { DRY_RUN } else { "" };
     match report.kind {
-        Kind::Quiet => {}
-        Kind::Plain => eprintln!("{dry} {object} {name}  {what}"),
-        Kind::Json => eprintln!(
+        OutputMode::Quiet => {}
+        OutputMode::Plain => eprintln!("{dry} {object} {name}  {what}"),
+        OutputMode::Json => eprintln!(
             "{}",
-            json!({"id": format!("{object} {name}"), "status": phase(what).word(), "text": what, "dry-run": report.is_dry})
+            json!({"id": format!("{object} {name}"), "status": parse_phase(what).word(), "text": what, "dry-run": report.is_dry})
         ),
-        Kind::Tty => {
+        OutputMode::Tty => {
             let verb = report.verb;
-            report.live.get_or_insert_with(|| Live::new(verb)).show(&format!("{dry}{object} {name}"), what);
+            report.live.get_or_insert_with(|| LiveDisplay::new(verb)).show(&format!("{dry}{object} {name}"), what);
         }
     }
 }
@@ -120,17 +124,17 @@ pub(super) fn report_status(object: &str, name: &str, what: &str) {
 /// Ends the live display and reports an object's state, before an operation that prints its own progress.
 pub(super) fn report_before_output(object: &str, name: &str, what: &str) {
     pause();
-    let is_terminal = report().kind == Kind::Tty;
+    let is_terminal = lock_reporter().kind == OutputMode::Tty;
     if is_terminal {
-        eprintln!("{} {object} {name}  {what}", if report().is_dry { DRY_RUN } else { "" });
+        eprintln!("{} {object} {name}  {what}", if lock_reporter().is_dry { DRY_RUN } else { "" });
     } else {
         report_status(object, name, what);
     }
 }
 
 /// Prints a line that belongs to no object, such as a warning.
-pub(super) fn note(text: &str) {
-    match &report().live {
+pub(super) fn print_message(text: &str) {
+    match &lock_reporter().live {
         Some(live) => drop(live.bars.println(text)),
         None => eprintln!("{text}"),
     }
@@ -138,12 +142,12 @@ pub(super) fn note(text: &str) {
 
 /// Ends the live display, leaving its lines on screen, so that other output can follow.
 pub(super) fn pause() {
-    if let Some(live) = report().live.take() {
+    if let Some(live) = lock_reporter().live.take() {
         live.end();
     }
 }
 
-fn report() -> MutexGuard<'static, Report> {
+fn lock_reporter() -> MutexGuard<'static, Reporter> {
     REPORT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -181,7 +185,7 @@ impl Phase {
 }
 
 /// Returns the phase that a status word stands for.
-fn phase(what: &str) -> Phase {
+fn parse_phase(what: &str) -> Phase {
     match what {
         "Error" => Phase::Failed,
         "Running" => Phase::Done,
@@ -192,7 +196,7 @@ fn phase(what: &str) -> Phase {
 }
 
 /// The live terminal display, whose lines update in place.
-struct Live {
+struct LiveDisplay {
     bars: MultiProgress,
     verb: &'static str,
     title: ProgressBar,
@@ -207,18 +211,18 @@ struct Line {
     what: String,
 }
 
-impl Live {
+impl LiveDisplay {
     fn new(verb: &'static str) -> Self {
         let bars = MultiProgress::with_draw_target(ProgressDrawTarget::stderr());
         let title = bars.add(ProgressBar::new_spinner());
-        title.set_style(style("{msg}"));
+        title.set_style(progress_style("{msg}"));
         // An empty line would not be counted on redraw.
         title.set_message(format!("[+] {verb}"));
         Self { bars, verb, title, objects: BTreeMap::new(), width: 0 }
     }
 
     fn show(&mut self, object: &str, what: &str) {
-        let phase = phase(what);
+        let phase = parse_phase(what);
         let line = self.objects.entry(object.to_owned()).or_insert_with(|| {
             let bar = self.bars.add(ProgressBar::new_spinner());
             Line { bar, phase: Phase::Done, what: String::new() }
@@ -229,9 +233,9 @@ impl Live {
         if phase != Phase::Working {
             line.bar.disable_steady_tick();
             let took = format!("{:.1}s", line.bar.elapsed().as_secs_f64());
-            line.bar.set_style(style(&format!(" {} {{wide_msg}} {took}", painted(phase.sign()))));
+            line.bar.set_style(progress_style(&format!(" {} {{wide_msg}} {took}", painted(phase.sign()))));
         } else if before != Phase::Working {
-            line.bar.set_style(style(&format!(" {} {{wide_msg}} {{took}}", painted("{spinner}"))));
+            line.bar.set_style(progress_style(&format!(" {} {{wide_msg}} {{took}}", painted("{spinner}"))));
             line.bar.enable_steady_tick(TICK);
         }
         let width = self.width.max(object.chars().count());
@@ -259,7 +263,7 @@ impl Line {
     }
 }
 
-fn style(template: &str) -> ProgressStyle {
+fn progress_style(template: &str) -> ProgressStyle {
     let took = |state: &ProgressState, out: &mut dyn std::fmt::Write| {
         // If formatting fails, the line is shown without its elapsed time.
         let _ = write!(out, "{:.1}s", state.elapsed().as_secs_f64());
@@ -272,19 +276,23 @@ fn style(template: &str) -> ProgressStyle {
 mod tests {
     use super::*;
 
-    fn check(progress: &str, variable: &str, is_terminal: bool, expect: Option<Kind>) {
-        let manner = Manner { progress: progress.into(), ..Manner::default() };
+    fn check(progress: &str, variable: &str, is_terminal: bool, expect: Option<OutputMode>) {
+        let manner = OutputFlags { progress: progress.into(), ..OutputFlags::default() };
         let variables = BTreeMap::from([("COMPOSE_PROGRESS".to_owned(), variable.to_owned())]);
-        assert_eq!(kind_of(&manner, &variables, is_terminal).ok(), expect, "{progress} {variable} {is_terminal}");
+        assert_eq!(
+            choose_output_mode(&manner, &variables, is_terminal).ok(),
+            expect,
+            "{progress} {variable} {is_terminal}"
+        );
     }
 
     #[test]
     fn a_flag_wins_over_a_variable_and_both_over_the_terminal() {
-        check("", "", true, Some(Kind::Tty));
-        check("", "", false, Some(Kind::Plain));
-        check("", "plain", true, Some(Kind::Plain));
-        check("quiet", "plain", true, Some(Kind::Quiet));
-        check("tty", "", false, Some(Kind::Plain));
+        check("", "", true, Some(OutputMode::Tty));
+        check("", "", false, Some(OutputMode::Plain));
+        check("", "plain", true, Some(OutputMode::Plain));
+        check("quiet", "plain", true, Some(OutputMode::Quiet));
+        check("tty", "", false, Some(OutputMode::Plain));
         check("rainbow", "", true, None);
     }
 
@@ -298,19 +306,19 @@ mod tests {
             ("Skipped - No image to be pulled", Phase::Done),
             ("Error", Phase::Failed),
         ] {
-            assert_eq!(phase(what), expect, "{what}");
+            assert_eq!(parse_phase(what), expect, "{what}");
         }
     }
 
     #[test]
     fn colours_are_a_matter_of_ansi() {
         let of = |ansi: &str, no_ansi| {
-            let manner = Manner { ansi: ansi.into(), no_ansi, ..Manner::default() };
-            colors_of(&manner, &BTreeMap::from([("COMPOSE_ANSI".to_owned(), "never".to_owned())])).ok()
+            let manner = OutputFlags { ansi: ansi.into(), no_ansi, ..OutputFlags::default() };
+            choose_colors(&manner, &BTreeMap::from([("COMPOSE_ANSI".to_owned(), "never".to_owned())])).ok()
         };
         assert_eq!(
             [of("", false), of("always", false), of("always", true), of("blue", false)],
-            [Some(Colors::Never), Some(Colors::Always), Some(Colors::Never), None]
+            [Some(ColorMode::Never), Some(ColorMode::Always), Some(ColorMode::Never), None]
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Resolves the compose project: finds and loads its files, or determines just its name.
 
-use super::progress::note;
-use crate::cmd::stack::files::{Disk, standard_input};
+use super::progress::print_message;
+use crate::cmd::stack::files::{LocalFiles, read_stdin};
 use crate::flags::compose::Files;
 use anyhow::{Context, Result, anyhow};
 use skep_compose::{Files as _, Input, Local, LocalRequest, Project, Request};
@@ -76,7 +76,7 @@ pub(super) fn load(
     need: Requirement,
 ) -> Result<LoadedProject> {
     let working_dir = working_dir()?;
-    let (paths, found_in) = paths(flags, &settings.0, &working_dir);
+    let (paths, found_in) = compose_file_paths(flags, &settings.0, &working_dir);
     let named = flags.project_name.clone().or_else(|| settings.0.get("COMPOSE_PROJECT_NAME").cloned());
     if paths.is_empty() {
         return match (named.filter(|name| !name.is_empty()), need) {
@@ -101,9 +101,9 @@ pub(super) fn load(
         None => named.iter().map(|path| working_dir.join(path)).collect(),
     };
     let request = Request {
-        inputs: inputs(&paths, &working_dir, reading)?,
+        inputs: read_inputs(&paths, &working_dir, reading)?,
         folder: folder.clone(),
-        profiles: profiles(flags, &settings.0),
+        profiles: enabled_profiles(flags, &settings.0),
         environment: environment(),
         interpolate: !reading.keep_variables,
         local: Some(LocalRequest {
@@ -115,9 +115,9 @@ pub(super) fn load(
             unchecked: reading.unchecked,
         }),
     };
-    let project = skep_compose::load(&request, &Disk)?;
-    warn(&project);
-    let local = project.to_local(&Disk)?;
+    let project = skep_compose::load(&request, &LocalFiles)?;
+    print_warnings(&project);
+    let local = project.to_local(&LocalFiles)?;
     let absolute = |path: &String| {
         if path == "-" { path.clone() } else { working_dir.join(path).to_string_lossy().into_owned() }
     };
@@ -134,11 +134,11 @@ pub(super) fn load(
     })
 }
 
-fn inputs(paths: &[String], working_dir: &Path, reading: &LoadOptions<'_>) -> Result<Vec<Input>> {
+fn read_inputs(paths: &[String], working_dir: &Path, reading: &LoadOptions<'_>) -> Result<Vec<Input>> {
     let overlay =
         reading.overlay.iter().map(|text| Ok(Input { path: working_dir.join("digests"), text: Some(text.clone()) }));
     let given = paths.iter().map(|path| {
-        let text = if path == "-" { Some(standard_input()?) } else { None };
+        let text = if path == "-" { Some(read_stdin()?) } else { None };
         Ok(Input { path: working_dir.join(path), text })
     });
     given.chain(overlay).collect()
@@ -178,7 +178,7 @@ pub(super) fn settings(flags: &Files) -> Result<Settings> {
     }
     let mut found = BTreeMap::new();
     for path in paths {
-        let text = Disk.read(&path, ENV_FILE_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+        let text = LocalFiles.read(&path, ENV_FILE_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let more = text.and_then(|text| skep_compose::variables(&text, &environment).ok()).unwrap_or_default();
         found.extend(more.into_iter().filter(|(name, _)| name.starts_with("COMPOSE_")));
     }
@@ -187,7 +187,11 @@ pub(super) fn settings(flags: &Files) -> Result<Settings> {
 }
 
 /// Returns the paths of the compose files and the directory of the first one.
-fn paths(flags: &Files, environment: &BTreeMap<String, String>, working_dir: &Path) -> (Vec<String>, PathBuf) {
+fn compose_file_paths(
+    flags: &Files,
+    environment: &BTreeMap<String, String>,
+    working_dir: &Path,
+) -> (Vec<String>, PathBuf) {
     let mut given = flags.file.clone();
     if given.is_empty() {
         let separator = environment.get("COMPOSE_PATH_SEPARATOR").map_or(":", String::as_str);
@@ -211,18 +215,18 @@ fn paths(flags: &Files, environment: &BTreeMap<String, String>, working_dir: &Pa
     (Vec::new(), working_dir.to_owned())
 }
 
-fn profiles(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<String> {
+fn enabled_profiles(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<String> {
     let listed = environment.get("COMPOSE_PROFILES").map(String::as_str).unwrap_or_default();
     let listed = listed.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
     flags.profile.iter().cloned().chain(listed).collect()
 }
 
-fn warn(project: &Project) {
+fn print_warnings(project: &Project) {
     for key in project.ignored() {
-        note(&format!("WARNING: {key} is not supported and will be ignored"));
+        print_message(&format!("WARNING: {key} is not supported and will be ignored"));
     }
     for name in project.unset() {
-        note(&format!("WARNING: The \"{name}\" variable is not set. Defaulting to a blank string."));
+        print_message(&format!("WARNING: The \"{name}\" variable is not set. Defaulting to a blank string."));
     }
 }
 

@@ -2,13 +2,13 @@
 
 use super::Context;
 use super::labels;
-use super::observed::ProjectContainer;
+use super::observed_state::ProjectContainer;
 use crate::cell::text;
 use crate::client::query;
 use crate::cmd::container;
 use crate::flags::compose::{Ls, Ps};
 use crate::format::Listing;
-use crate::{Client, Outcome, raw};
+use crate::{Client, Outcome, raw_format};
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
         all.retain(|one| !one.one_off);
         all
     } else {
-        context.chosen(&flags.names).await?
+        context.selected_containers(&flags.names).await?
     };
     if flags.all {
         let ours =
@@ -34,7 +34,7 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
         containers.extend(context.seen().await?.into_iter().filter(ours));
     }
     containers.retain(|one| match wanted.as_slice() {
-        [] => flags.all || one.runs(),
+        [] => flags.all || one.is_running(),
         wanted => wanted.contains(&one.state),
     });
     if flags.services {
@@ -60,7 +60,7 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
         ("Status", "STATUS"),
         ("Ports", "PORTS"),
     ];
-    Listing { columns: &columns, rows, id: "ID", formats: raw::NONE }.print(&flags.format, false)
+    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
 }
 
 /// Returns a container's row of `skep ps`, with the project's columns added.
@@ -94,7 +94,7 @@ fn row(project: &str, one: &ProjectContainer, whole: bool) -> Value {
 }
 
 /// `compose ls`: lists all projects that have containers.
-pub(super) async fn projects(client: &Client, flags: &Ls) -> Outcome {
+pub(super) async fn list_projects(client: &Client, flags: &Ls) -> Outcome {
     let mut names = Vec::new();
     for filter in &flags.filter {
         match filter.split_once('=') {
@@ -111,7 +111,7 @@ pub(super) async fn projects(client: &Client, flags: &Ls) -> Outcome {
         return Ok(());
     }
     let columns = [("Name", "NAME"), ("Status", "STATUS"), ("ConfigFiles", "CONFIG FILES")];
-    Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, flags.quiet)
+    Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
 }
 
 fn project_rows(answer: &Value, all: bool) -> Vec<Value> {

@@ -1,16 +1,16 @@
 //! The read-only compose commands (images, top, port, events, stats, volumes, version), plus cp, commit and export,
 //! which only resolve a container and delegate.
 
-use super::observed::ProjectContainer;
+use super::observed_state::ProjectContainer;
 use super::{Context, labels};
 use crate::cell::text;
-use crate::client::{query, segment};
+use crate::client::{encode_segment, query};
 use crate::cmd::system::parse_time_argument;
 use crate::cmd::{self, container, container_resources, copy};
 use crate::flags::compose::{Commit, Cp, Events, Export, Images, Port, Stats, Version, Volumes};
 use crate::flags::{container as container_flags, container_files, container_resources as tune_flags};
 use crate::format::{Listing, table};
-use crate::{Outcome, human, raw, stream};
+use crate::{Outcome, humanize, raw_format, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use serde_json::{Map, Value, json};
@@ -21,12 +21,12 @@ use std::collections::BTreeSet;
 const VERSION: &str = concat!("5.6.1+skep-", env!("CARGO_PKG_VERSION"));
 
 pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
-    let containers = context.chosen(&flags.services).await?;
+    let containers = context.selected_containers(&flags.services).await?;
     let mut rows = Vec::new();
     let mut ids = BTreeSet::new();
     for one in &containers {
-        let image = context.client.get(&format!("/images/{}/json", segment(&one.image_id))).await?;
-        ids.insert(human::short_id(&one.image_id));
+        let image = context.client.get(&format!("/images/{}/json", encode_segment(&one.image_id))).await?;
+        ids.insert(humanize::short_id(&one.image_id));
         rows.push(image_row(&one.name, &image));
     }
     if flags.quiet {
@@ -40,9 +40,9 @@ pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
         return Ok(());
     }
     for row in &mut rows {
-        row["ID"] = human::short_id(&text(&row["ID"])).into();
-        row["Size"] = size::decimal(row["Size"].as_f64().unwrap_or(0.0)).into();
-        row["Created"] = human::ago(&text(&row["Created"]), Utc::now()).into();
+        row["ID"] = humanize::short_id(&text(&row["ID"])).into();
+        row["Size"] = size::format_decimal(row["Size"].as_f64().unwrap_or(0.0)).into();
+        row["Created"] = humanize::ago(&text(&row["Created"]), Utc::now()).into();
     }
     let columns = [
         ("ContainerName", "CONTAINER"),
@@ -53,7 +53,7 @@ pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
         ("Size", "SIZE"),
         ("Created", "CREATED"),
     ];
-    Listing { columns: &columns, rows, id: "ID", formats: raw::NONE }.print(&flags.format, false)
+    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
 }
 
 /// Builds the unformatted `compose images` row for a container's image.
@@ -70,20 +70,20 @@ fn image_row(container: &str, image: &Value) -> Value {
 
 /// `compose top`: prints the processes of all containers in one table, with the union of their columns.
 pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
-    let containers = context.chosen(named).await?;
+    let containers = context.selected_containers(named).await?;
     let mut answers = Vec::new();
-    for one in containers.into_iter().filter(ProjectContainer::runs) {
+    for one in containers.into_iter().filter(ProjectContainer::is_running) {
         let answer = context.client.get(&format!("/containers/{}/top", one.id)).await?;
         answers.push((one, answer));
     }
-    let (titles, rows) = processes(&answers);
+    let (titles, rows) = process_table(&answers);
     if !rows.is_empty() {
         print!("{}", table(&titles, &rows));
     }
     Ok(())
 }
 
-fn processes(answers: &[(ProjectContainer, Value)]) -> (Vec<String>, Vec<Vec<String>>) {
+fn process_table(answers: &[(ProjectContainer, Value)]) -> (Vec<String>, Vec<Vec<String>>) {
     let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let mut titles = vec!["SERVICE".to_owned(), "#".to_owned()];
     for (_, answer) in answers {
@@ -126,7 +126,7 @@ pub(super) async fn events(context: &Context<'_>, flags: Events) -> Outcome {
         ("filters", &filters.to_string()),
     ]);
     let answer = stream::get_stream(context.client, &format!("/events{options}")).await?;
-    stream::json_lines(answer, |event| {
+    stream::for_each_json_line(answer, |event| {
         let shown = compose_event(&event);
         if !flags.services.is_empty() && !flags.services.iter().any(|service| shown["service"] == service.as_str()) {
             return Ok(());
@@ -134,7 +134,7 @@ pub(super) async fn events(context: &Context<'_>, flags: Events) -> Outcome {
         if flags.json {
             println!("{shown}")
         } else {
-            println!("{}", event_line(&shown))
+            println!("{}", format_event(&shown))
         }
         Ok(())
     })
@@ -155,7 +155,7 @@ fn compose_event(event: &Value) -> Value {
     })
 }
 
-fn event_line(shown: &Value) -> String {
+fn format_event(shown: &Value) -> String {
     let attributes = shown["attributes"].as_object().into_iter().flatten();
     let attributes: Vec<String> = attributes.map(|(name, value)| format!("{name}={}", text(value))).collect();
     let word = |field: &str| text(&shown[field]);
@@ -165,8 +165,8 @@ fn event_line(shown: &Value) -> String {
 }
 
 pub(super) async fn stats(context: &Context<'_>, flags: Stats) -> Outcome {
-    let containers = context.chosen(&flags.services).await?;
-    let shown = containers.into_iter().filter(|one| flags.all || one.runs());
+    let containers = context.selected_containers(&flags.services).await?;
+    let shown = containers.into_iter().filter(|one| flags.all || one.is_running());
     let running: Vec<String> = shown.map(|one| one.name).collect();
     if running.is_empty() {
         return Err(anyhow!("no running containers for project \"{}\"", context.name()).into());
@@ -204,9 +204,15 @@ pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
     let answer = context.client.get(&format!("/volumes{}", query(&[("filters", &filters)]))).await?;
     let mounted: Option<BTreeSet<String>> = match flags.services.as_slice() {
         [] => None,
-        named => {
-            Some(context.chosen(named).await?.into_iter().flat_map(|one| one.volumes).map(|(name, _)| name).collect())
-        }
+        named => Some(
+            context
+                .selected_containers(named)
+                .await?
+                .into_iter()
+                .flat_map(|one| one.volumes)
+                .map(|(name, _)| name)
+                .collect(),
+        ),
     };
     let all = answer["Volumes"].as_array().into_iter().flatten();
     let wanted = all.filter(|volume| mounted.as_ref().is_none_or(|names| names.contains(&text(&volume["Name"]))));
@@ -273,7 +279,7 @@ mod tests {
             (&json!("web"), &json!("77"), &json!("container"))
         );
         assert_eq!(shown["attributes"], json!({"image": "busybox"}));
-        let line = event_line(&shown);
+        let line = format_event(&shown);
         assert!(line.ends_with(":01.000000 container start 77 (image=busybox)"), "{line}");
     }
 
@@ -285,7 +291,7 @@ mod tests {
             (one("a"), json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]})),
             (one("b"), json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]})),
         ];
-        let (titles, rows) = processes(&answers);
+        let (titles, rows) = process_table(&answers);
         assert_eq!(titles, ["SERVICE", "#", "UID", "CMD", "PID"]);
         assert_eq!(rows, [["a", "1", "root", "sleep", "-"], ["b", "1", "app", "-", "7"]]);
     }

@@ -2,7 +2,7 @@
 
 use super::progress::report_status;
 use super::stop_query;
-use crate::client::{query, segment};
+use crate::client::{encode_segment, query};
 use crate::{Client, Failure, Outcome};
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 pub(super) async fn stop(client: &Client, id: &str, name: &str, timeout: Option<i64>) -> Outcome {
     report_status("Container", name, "Stopping");
     ignore_not_found(
-        client.post(&format!("/containers/{}/stop{}", segment(id), stop_query(timeout)), Value::Null).await,
+        client.post(&format!("/containers/{}/stop{}", encode_segment(id), stop_query(timeout)), Value::Null).await,
     )?;
     report_status("Container", name, "Stopped");
     Ok(())
@@ -26,7 +26,7 @@ pub(super) async fn stop(client: &Client, id: &str, name: &str, timeout: Option<
 pub(super) async fn remove(client: &Client, id: &str, name: &str, volumes: bool) -> Outcome {
     report_status("Container", name, "Removing");
     let options = query(&[("v", if volumes { "1" } else { "" }), ("force", "1")]);
-    ignore_not_found(client.delete(&format!("/containers/{}{options}", segment(id))).await)?;
+    ignore_not_found(client.delete(&format!("/containers/{}{options}", encode_segment(id))).await)?;
     report_status("Container", name, "Removed");
     Ok(())
 }
@@ -39,7 +39,7 @@ fn ignore_not_found(result: Outcome<Value>) -> Outcome {
 }
 
 /// Adds the context `doing` to a daemon error.
-pub(super) fn explain<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
+pub(super) fn with_error_context<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
     result.map_err(|failure| match failure {
         Failure::Api(error) => Failure::Other(anyhow::Error::from(error).context(doing())),
         other => other,

@@ -3,9 +3,9 @@
 use super::body::{self, ContainerKind};
 use super::converge::{Options, converge_project};
 use super::order::{self, check_supported};
-use super::{Context, execute, images, labels, progress, renew, starting};
+use super::{Context, execute, images, labels, networks_volumes, progress, start_order};
 use crate::cmd::process;
-use crate::flags::compose::{Attach, Exec, Making, Run};
+use crate::flags::compose::{Attach, ConvergeFlags, Exec, Run};
 use crate::flags::container as container_flags;
 use crate::flags::container::CreateFlags;
 use crate::{Failure, Outcome, parse, terminal};
@@ -19,7 +19,7 @@ const SLUG_BYTES: usize = 6;
 
 pub(super) async fn exec(context: &Context<'_>, flags: Exec) -> Outcome {
     let one = context.one(&flags.words[0], flags.index).await?;
-    if !one.runs() {
+    if !one.is_running() {
         return Err(anyhow!("service \"{}\" is not running", flags.words[0]).into());
     }
     let tty = flags.tty && !flags.no_tty && !flags.detach && has_terminal();
@@ -61,20 +61,20 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
     if flags.quiet {
         progress::set_quiet();
     }
-    let making = Making {
+    let making = ConvergeFlags {
         build: flags.build,
         pull: flags.pull.clone(),
         quiet_build: flags.quiet_build || flags.quiet,
         quiet_pull: flags.quiet_pull || flags.quiet,
         remove_orphans: flags.remove_orphans,
-        ..Making::default()
+        ..ConvergeFlags::default()
     };
-    let images = images::ensure(context, &[service], &making).await?;
+    let images = images::ensure_images(context, &[service], &making).await?;
     if flags.no_deps || service.depends_on.is_empty() {
-        renew::create_missing(context, service).await?;
+        networks_volumes::create_missing_objects(context, service).await?;
     } else {
         start_dependencies(context, key, making).await?;
-        super::waiting::dependencies(context, &service.depends_on).await?;
+        super::wait_conditions::wait_for_dependencies(context, &service.depends_on).await?;
     }
     let slug = slug()?;
     let name = flags.name.clone().unwrap_or_else(|| {
@@ -83,10 +83,16 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
     });
     let image_id = images.get(key).map(|image| image.id.as_str()).unwrap_or_default();
     let seen = context.seen().await?;
-    let mut body = body::build(service, &execute::origin(context)?, ContainerKind::OneOff(&slug), image_id, &seen)?;
+    let mut body = body::build_create_body(
+        service,
+        &execute::project_labels(context)?,
+        ContainerKind::OneOff(&slug),
+        image_id,
+        &seen,
+    )?;
     let tty = flags.tty && !flags.no_tty && !flags.detach && has_terminal();
     apply_run_flags(&mut body, &flags, tty)?;
-    let id = execute::create(context.client, &name, body, service).await?;
+    let id = execute::create_container(context.client, &name, body, service).await?;
     progress::pause();
     if flags.detach {
         context.client.post(&format!("/containers/{id}/start"), Value::Null).await?;
@@ -109,12 +115,12 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
 }
 
 /// Creates and starts a service's dependencies.
-async fn start_dependencies(context: &Context<'_>, key: &str, making: Making) -> Outcome {
-    let mut needed = order::select(context.services(), &[key.to_owned()], true)?;
+async fn start_dependencies(context: &Context<'_>, key: &str, making: ConvergeFlags) -> Outcome {
+    let mut needed = order::select_services(context.services(), &[key.to_owned()], true)?;
     needed.remove(key);
     let options = Options { named: needed.iter().cloned().collect(), making, ..Options::default() };
     let chosen: BTreeSet<String> = converge_project(context, &options).await?;
-    starting::start_services(context, &chosen, true).await
+    start_order::start_services(context, &chosen, true).await
 }
 
 /// Applies the `run` flags to the service's create request.
@@ -144,7 +150,7 @@ fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<(
     if let Some(folder) = &flags.workdir {
         body["WorkingDir"] = folder.clone().into();
     }
-    extend(&mut body["Env"], parse::environment(&flags.env, &flags.env_from_file)?);
+    extend_list(&mut body["Env"], parse::environment(&flags.env, &flags.env_from_file)?);
     let given: Vec<(String, String)> = flags
         .label
         .iter()
@@ -152,15 +158,15 @@ fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<(
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect();
     let given: Vec<(&str, String)> = given.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
-    labels::add(body, &given);
+    labels::add_labels(body, &given);
     let host = &mut body["HostConfig"];
     host["AutoRemove"] = flags.rm.into();
     host["RestartPolicy"] = json!({"Name": "no"});
-    extend(&mut host["CapAdd"], flags.cap_add.clone());
-    extend(&mut host["CapDrop"], flags.cap_drop.clone());
+    extend_list(&mut host["CapAdd"], flags.cap_add.clone());
+    extend_list(&mut host["CapDrop"], flags.cap_drop.clone());
     let (binds, anonymous): (Vec<String>, Vec<String>) =
         flags.volume.iter().cloned().partition(|text| text.contains(':'));
-    extend(&mut host["Binds"], absolute(binds)?);
+    extend_list(&mut host["Binds"], resolve_bind_sources(binds)?);
     for target in anonymous {
         if let Value::Array(mounts) = &mut host["Mounts"] {
             mounts.push(json!({"Type": "volume", "Target": target}));
@@ -202,7 +208,7 @@ fn parse_words(line: &str) -> anyhow::Result<Value> {
 }
 
 /// Resolves relative bind sources such as `./here:/there` against the working directory.
-fn absolute(binds: Vec<String>) -> anyhow::Result<Vec<String>> {
+fn resolve_bind_sources(binds: Vec<String>) -> anyhow::Result<Vec<String>> {
     let here = std::env::current_dir().context("the working directory is gone")?;
     let one = |bind: String| match bind.split_once(':') {
         Some((source, rest)) if source.starts_with('.') => format!("{}:{rest}", here.join(source).display()),
@@ -211,7 +217,7 @@ fn absolute(binds: Vec<String>) -> anyhow::Result<Vec<String>> {
     Ok(binds.into_iter().map(one).collect())
 }
 
-fn extend(list: &mut Value, more: Vec<String>) {
+fn extend_list(list: &mut Value, more: Vec<String>) {
     let items = more.into_iter().map(Value::from);
     match list {
         Value::Array(list) => list.extend(items),

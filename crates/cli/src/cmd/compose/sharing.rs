@@ -12,7 +12,7 @@ pub(super) fn shared_containers(container: &Value) -> BTreeSet<String> {
     let host = &container["HostConfig"];
     let spaces =
         NAMESPACE_FIELDS.iter().filter_map(|field| text(&host[*field]).strip_prefix("container:").map(str::to_owned));
-    spaces.chain(words(&host["VolumesFrom"]).iter().map(|wish| before_colon(wish))).collect()
+    spaces.chain(string_list(&host["VolumesFrom"]).iter().map(|wish| before_colon(wish))).collect()
 }
 
 /// Normalizes a container path to the form that the daemon reports.
@@ -25,6 +25,6 @@ pub(super) fn before_colon(text: &str) -> String {
     text.split(':').next().unwrap_or_default().to_owned()
 }
 
-pub(super) fn words(value: &Value) -> Vec<String> {
+pub(super) fn string_list(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().map(text).collect()
 }

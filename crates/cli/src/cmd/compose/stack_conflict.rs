@@ -2,7 +2,7 @@
 //! start a second database on the stack's data, or delete that data.
 
 use crate::cell::text;
-use crate::client::{filters, query};
+use crate::client::{encode_filters, query};
 use crate::flags::compose::Verb;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
@@ -22,7 +22,7 @@ impl SameNameStack {
     /// Looks for a stack of that name.
     pub(super) async fn find(client: &Client, name: &str) -> Outcome<Option<Self>> {
         let of_stack = format!("label={NAMESPACE_LABEL}={name}");
-        let wanted = filters(std::slice::from_ref(&of_stack))?;
+        let wanted = encode_filters(std::slice::from_ref(&of_stack))?;
         match client.get(&format!("/services{}", query(&[("filters", &wanted)]))).await {
             Ok(Value::Array(services)) if !services.is_empty() => return Ok(Some(Self::Services(services))),
             // This node is not a manager, or hides services from this client. Tasks can also outlive a removed stack.
@@ -30,7 +30,7 @@ impl SameNameStack {
             Err(failure) => return Err(failure),
         }
         // Ended tasks count too: their service may be about to start the next one.
-        let wanted = filters(&[of_stack, format!("label={SERVICE_ID_LABEL}")])?;
+        let wanted = encode_filters(&[of_stack, format!("label={SERVICE_ID_LABEL}")])?;
         let tasks = client.get(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &wanted)]))).await?;
         Ok(tasks.as_array().is_some_and(|tasks| !tasks.is_empty()).then_some(Self::Tasks))
     }

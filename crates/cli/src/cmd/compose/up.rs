@@ -1,11 +1,11 @@
 //! `compose up`, `create`, `scale` and `start`: create a project from its files and run it.
 
 use super::converge::{Options, converge_project};
-use super::observed::ProjectContainer;
-use super::starting::{containers_of, start_services};
-use super::{Context, attached, plan, progress, waiting, watch};
+use super::observed_state::ProjectContainer;
+use super::start_order::{containers_of, start_services};
+use super::{Context, attached, plan, progress, wait_conditions, watch};
 use crate::Outcome;
-use crate::flags::compose::{Create, Making, Scale, Start, Up};
+use crate::flags::compose::{ConvergeFlags, Create, Scale, Start, Up};
 use anyhow::anyhow;
 use futures_util::future::try_join_all;
 use skep_compose::{Condition, Dependency};
@@ -28,22 +28,22 @@ pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
         }
     }
     if flags.watch && !context.services().iter().any(|service| !service.watch.is_empty()) {
-        return Err(watch::nothing_to_watch().into());
+        return Err(watch::no_watch_rules_error().into());
     }
     let chosen = converge_project(context, &options).await?;
-    if flags.no_start || context.is_dry() {
+    if flags.no_start || context.is_dry_run() {
         return Ok(());
     }
     start_services(context, &chosen, !flags.no_deps).await?;
     if flags.wait {
-        return wait_for(context, &chosen, flags.wait_timeout).await;
+        return wait_for_services(context, &chosen, flags.wait_timeout).await;
     }
     if flags.detach {
         return Ok(());
     }
     progress::pause();
     let containers = containers_of(context, &chosen).await?;
-    let shown = containers.iter().filter(|one| is_shown(context, &flags, one)).map(|one| one.id.clone()).collect();
+    let shown = containers.iter().filter(|one| shows_output(context, &flags, one)).map(|one| one.id.clone()).collect();
     let first_end = match (&flags.exit_code_from, flags.abort_on_container_failure) {
         (Some(_), _) => attached::OnExit::StopsAll,
         (None, true) => attached::OnExit::StopsAllIfItFailed,
@@ -72,7 +72,7 @@ pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
 
 /// Whether `up` shows a container's output, based on the named services, the attach flags and the service's `attach`
 /// setting.
-fn is_shown(context: &Context<'_>, flags: &Up, one: &ProjectContainer) -> bool {
+fn shows_output(context: &Context<'_>, flags: &Up, one: &ProjectContainer) -> bool {
     let is_named = flags.services.is_empty() || flags.services.contains(&one.service) || flags.attach_dependencies;
     let is_wanted = if flags.attach.is_empty() { is_named } else { flags.attach.contains(&one.service) };
     is_wanted
@@ -80,18 +80,20 @@ fn is_shown(context: &Context<'_>, flags: &Up, one: &ProjectContainer) -> bool {
         && context.service(&one.service).is_none_or(|service| service.attach)
 }
 
-async fn wait_for(context: &Context<'_>, chosen: &BTreeSet<String>, seconds: Option<u64>) -> Outcome {
+async fn wait_for_services(context: &Context<'_>, chosen: &BTreeSet<String>, seconds: Option<u64>) -> Outcome {
     let until = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let containers = containers_of(context, chosen).await?;
-    let all = containers.iter().map(|one| waiting::container(context.client, one, goal(context, one), until));
+    let all = containers
+        .iter()
+        .map(|one| wait_conditions::wait_for_container(context.client, one, wait_goal(context, one), until));
     try_join_all(all).await.map(drop)
 }
 
 /// Returns the state that `--wait` waits for: completion if another service depends on it, otherwise readiness.
-fn goal(context: &Context<'_>, one: &ProjectContainer) -> waiting::Goal {
+fn wait_goal(context: &Context<'_>, one: &ProjectContainer) -> wait_conditions::WaitGoal {
     let ends = |wish: &Dependency| wish.service == one.service && wish.condition == Condition::Completed;
     let awaited = context.services().iter().any(|service| service.depends_on.iter().any(ends));
-    if awaited { waiting::Goal::Completed } else { waiting::Goal::Ready }
+    if awaited { wait_conditions::WaitGoal::Completed } else { wait_conditions::WaitGoal::Ready }
 }
 
 pub(super) async fn create(context: &Context<'_>, flags: Create) -> Outcome {
@@ -100,11 +102,11 @@ pub(super) async fn create(context: &Context<'_>, flags: Create) -> Outcome {
 }
 
 pub(super) async fn scale(context: &Context<'_>, flags: Scale) -> Outcome {
-    let named: Vec<String> = plan::scales(&flags.numbers)?.into_keys().collect();
-    let making = Making { scale: flags.numbers, ..Making::default() };
+    let named: Vec<String> = plan::parse_scales(&flags.numbers)?.into_keys().collect();
+    let making = ConvergeFlags { scale: flags.numbers, ..ConvergeFlags::default() };
     let options = Options { named, no_deps: flags.no_deps, making, ..Options::default() };
     let chosen = converge_project(context, &options).await?;
-    if context.is_dry() {
+    if context.is_dry_run() {
         return Ok(());
     }
     start_services(context, &chosen, !flags.no_deps).await
@@ -112,15 +114,15 @@ pub(super) async fn scale(context: &Context<'_>, flags: Scale) -> Outcome {
 
 /// `compose start`: starts existing containers that are not running.
 pub(super) async fn start(context: &Context<'_>, flags: &Start) -> Outcome {
-    let containers = context.chosen(&flags.services).await?;
+    let containers = context.selected_containers(&flags.services).await?;
     let without = flags.services.iter().find(|name| !containers.iter().any(|one| one.service == **name));
     if let Some(name) = without {
         return Err(anyhow!("service \"{name}\" has no container to start").into());
     }
     let keys: BTreeSet<String> = containers.iter().map(|one| one.service.clone()).collect();
     start_services(context, &keys, true).await?;
-    if flags.wait && !context.is_dry() {
-        return wait_for(context, &keys, flags.wait_timeout).await;
+    if flags.wait && !context.is_dry_run() {
+        return wait_for_services(context, &keys, flags.wait_timeout).await;
     }
     Ok(())
 }

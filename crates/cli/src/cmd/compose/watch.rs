@@ -2,13 +2,13 @@
 
 use super::changes::{self, Rule, WatchActions};
 use super::converge::{Options, converge_project};
-use super::observed::ProjectContainer;
+use super::observed_state::ProjectContainer;
 use super::order::{self, check_supported};
-use super::progress::note;
-use super::{Context, hooks, starting, states};
+use super::progress::print_message;
+use super::{Context, hooks, lifecycle, start_order};
 use crate::cell::text;
-use crate::client::{Payload, segment};
-use crate::flags::compose::{Making, Restart, Watch};
+use crate::client::{Payload, encode_segment};
+use crate::flags::compose::{ConvergeFlags, Restart, Watch};
 use crate::pack::Pack;
 use crate::{Failure, Outcome};
 use anyhow::{Context as _, anyhow};
@@ -40,25 +40,25 @@ pub(super) async fn watch(context: &Context<'_>, flags: &Watch) -> Outcome {
     let services = watched_services(context, &rules.services)?;
     check_supported(&services)?;
     if !flags.no_up {
-        let making = Making { build: true, quiet_build: flags.quiet, ..Making::default() };
+        let making = ConvergeFlags { build: true, quiet_build: flags.quiet, ..ConvergeFlags::default() };
         let options = Options { named: flags.services.clone(), making, ..Options::default() };
         let chosen = converge_project(context, &options).await?;
-        starting::start_services(context, &chosen, true).await?;
+        start_order::start_services(context, &chosen, true).await?;
     }
     super::progress::pause();
     watch_loop(context, &rules).await
 }
 
 /// Returns the error for a selection in which no service has rules.
-pub(super) fn nothing_to_watch() -> anyhow::Error {
+pub(super) fn no_watch_rules_error() -> anyhow::Error {
     anyhow!("none of the selected services is configured for watch: give one a 'develop' section with 'watch'")
 }
 
 fn watched_services<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::Result<Vec<&'a LocalService>> {
-    let chosen = order::select(context.services(), named, false)?;
+    let chosen = order::select_services(context.services(), named, false)?;
     let services = context.services().iter().filter(|one| chosen.contains(&one.key) && !one.watch.is_empty());
     let services: Vec<&LocalService> = services.collect();
-    if services.is_empty() { Err(nothing_to_watch()) } else { Ok(services) }
+    if services.is_empty() { Err(no_watch_rules_error()) } else { Ok(services) }
 }
 
 /// Watches files and handles changes until interrupted. A failure to handle a change only prints a warning, since the
@@ -69,7 +69,7 @@ fn watched_services<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::R
 pub(super) async fn watch_loop(context: &Context<'_>, flags: &WatchOptions) -> Outcome {
     let mut rules = Vec::new();
     for service in watched_services(context, &flags.services)? {
-        rules.extend(changes::rules(service, &read_dockerignore(service)?)?);
+        rules.extend(changes::parse_rules(service, &read_dockerignore(service)?)?);
     }
     let (sender, mut events) = mpsc::unbounded_channel();
     let mut watcher = notify::recommended_watcher(move |event| {
@@ -86,14 +86,14 @@ pub(super) async fn watch_loop(context: &Context<'_>, flags: &WatchOptions) -> O
         };
         watcher.watch(place, mode).with_context(|| format!("cannot watch {}", place.display()))?;
     }
-    note("Watch enabled");
+    print_message("Watch enabled");
     let first = rules.iter().filter(|rule| rule.watch.initial_sync).map(|rule| rule.watch.path.clone()).collect();
     handle_changes(context, flags, &rules, &first).await;
     while let Some(event) = events.recv().await {
         let mut changed = BTreeSet::new();
-        take(event, &rules, &mut changed);
+        record_event(event, &rules, &mut changed);
         while let Ok(Some(event)) = tokio::time::timeout(DEBOUNCE, events.recv()).await {
-            take(event, &rules, &mut changed);
+            record_event(event, &rules, &mut changed);
         }
         handle_changes(context, flags, &rules, &changed).await;
     }
@@ -111,13 +111,13 @@ fn read_dockerignore(service: &LocalService) -> anyhow::Result<String> {
     }
 }
 
-fn take(event: notify::Result<Event>, rules: &[Rule], changed: &mut BTreeSet<PathBuf>) {
+fn record_event(event: notify::Result<Event>, rules: &[Rule], changed: &mut BTreeSet<PathBuf>) {
     match event {
         // The kernel's event queue overflowed, so anything may have changed.
         Ok(event) if event.need_rescan() => changed.extend(rules.iter().map(|rule| rule.watch.path.clone())),
         Ok(event) if !matches!(event.kind, EventKind::Access(_)) => changed.extend(event.paths),
         Ok(_) => {}
-        Err(error) => note(&format!("WARNING: watch: {error}")),
+        Err(error) => print_message(&format!("WARNING: watch: {error}")),
     }
 }
 
@@ -126,9 +126,9 @@ async fn handle_changes(context: &Context<'_>, flags: &WatchOptions, rules: &[Ru
     for path in changed {
         add_files(path, &mut files, DEPTH_MAX);
     }
-    for (service, work) in changes::work(rules, &files) {
+    for (service, work) in changes::actions_for_changes(rules, &files) {
         if let Err(failure) = apply_actions(context, flags, &service, &work).await {
-            note(&format!("WARNING: watch: service {service}: {failure}"));
+            print_message(&format!("WARNING: watch: service {service}: {failure}"));
         }
         super::progress::pause();
     }
@@ -149,15 +149,15 @@ fn add_files(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
 
 async fn apply_actions(context: &Context<'_>, flags: &WatchOptions, service: &str, work: &WatchActions) -> Outcome {
     if work.rebuild {
-        note(&format!("Rebuilding service \"{service}\" after changes were detected..."));
+        print_message(&format!("Rebuilding service \"{service}\" after changes were detected..."));
         return rebuild(context, flags, service).await;
     }
-    let mut containers = context.chosen(&[service.to_owned()]).await?;
-    containers.retain(ProjectContainer::runs);
+    let mut containers = context.selected_containers(&[service.to_owned()]).await?;
+    containers.retain(ProjectContainer::is_running);
     if !work.sync.is_empty() {
-        note(&format!("Syncing service \"{service}\" after {} changes were detected", work.sync.len()));
+        print_message(&format!("Syncing service \"{service}\" after {} changes were detected", work.sync.len()));
         for one in &containers {
-            sync(context, one, work).await?;
+            sync_files(context, one, work).await?;
         }
     }
     for hook in &work.exec {
@@ -167,14 +167,14 @@ async fn apply_actions(context: &Context<'_>, flags: &WatchOptions, service: &st
     }
     if work.restart {
         let restart = Restart { no_deps: true, timeout: None, services: vec![service.to_owned()] };
-        states::restart(context, &restart).await?;
-        note(&format!("service \"{service}\" restarted"));
+        lifecycle::restart(context, &restart).await?;
+        print_message(&format!("service \"{service}\" restarted"));
     }
     Ok(())
 }
 
 /// Copies changed files into a container, and removes deleted files from it.
-async fn sync(context: &Context<'_>, one: &ProjectContainer, work: &WatchActions) -> Outcome {
+async fn sync_files(context: &Context<'_>, one: &ProjectContainer, work: &WatchActions) -> Outcome {
     let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| path.symlink_metadata().is_ok());
     if !gone.is_empty() {
         let places = gone.into_iter().map(|(_, place)| place.clone());
@@ -190,27 +190,27 @@ async fn sync(context: &Context<'_>, one: &ProjectContainer, work: &WatchActions
     let Some(first) = packs.next() else { return Ok(()) };
     let (reader, packing) = Pack { also: packs.collect(), ..first }.start();
     let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
-    let path = format!("/containers/{}/archive?path=%2F", segment(&one.id));
+    let path = format!("/containers/{}/archive?path=%2F", encode_segment(&one.id));
     packing.explain(context.client.send(Method::PUT, &path, &[], payload).await).map(drop)
 }
 
 async fn rebuild(context: &Context<'_>, flags: &WatchOptions, service: &str) -> Outcome {
-    let before = context.chosen(&[service.to_owned()]).await?;
-    let making = Making { build: true, quiet_build: flags.quiet, ..Making::default() };
+    let before = context.selected_containers(&[service.to_owned()]).await?;
+    let making = ConvergeFlags { build: true, quiet_build: flags.quiet, ..ConvergeFlags::default() };
     let options = Options { named: vec![service.to_owned()], no_deps: true, making, ..Options::default() };
     let chosen = converge_project(context, &options).await?;
-    starting::start_services(context, &chosen, false).await?;
-    note(&format!("service \"{service}\" successfully built"));
+    start_order::start_services(context, &chosen, false).await?;
+    print_message(&format!("service \"{service}\" successfully built"));
     let images: BTreeSet<String> = before.into_iter().map(|one| one.image_id).filter(|_| flags.prune).collect();
     for id in images {
-        let image = match context.client.get(&format!("/images/{}/json", segment(&id))).await {
+        let image = match context.client.get(&format!("/images/{}/json", encode_segment(&id))).await {
             Err(Failure::Api(error)) if error.status == 404 => continue,
             other => other?,
         };
         if image["RepoTags"].as_array().into_iter().flatten().map(text).next().is_some() {
             continue;
         }
-        match context.client.delete(&format!("/images/{}", segment(&id))).await {
+        match context.client.delete(&format!("/images/{}", encode_segment(&id))).await {
             // The image is still in use or already removed.
             Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
             other => drop(other?),

@@ -1,12 +1,12 @@
 //! `import-docker`: imports the images, volumes with their data, networks and containers of one Docker host.
 
-use super::machine_plan::{Listing, plan};
+use super::machine_plan::{ObjectInventory, plan};
 use super::plan::{Plan, Step};
-use super::{HELPER_NAME, check_failures, confirm_plan, list, report_step, source, with_cleanup};
+use super::{HELPER_NAME, array_items, check_failures, confirm_plan, connect_to_docker, report_step, with_cleanup};
 use crate::cell::text;
-use crate::client::{Payload, query, segment};
+use crate::client::{Payload, encode_segment, query};
 use crate::flags::system::ImportDocker;
-use crate::stream::{download, get_stream, json_lines, progress_error};
+use crate::stream::{check_progress_error, download, for_each_json_line, get_stream};
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use hyper::{Method, Response, body::Incoming};
@@ -25,11 +25,11 @@ const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
 type PartialVolume = RefCell<Option<String>>;
 
 pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
-    let docker = source(&flags.socket).await?;
+    let docker = connect_to_docker(&flags.socket).await?;
     if docker.get("/info").await?["ID"] == client.get("/info").await?["ID"] {
         return Err(anyhow!("{} is this daemon's own socket: name Docker's", flags.socket).into());
     }
-    let plan = plan(&listing(&docker).await?, &listing(client).await?);
+    let plan = plan(&list_objects(&docker).await?, &list_objects(client).await?);
     if !confirm_plan(&plan, flags.yes, flags.dry_run)? {
         return Ok(());
     }
@@ -41,9 +41,9 @@ pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
             remove_helpers(both).await?;
             remove_partial_volume(client, &copying).await
         };
-        with_cleanup(create_helper_images(both), steps(&docker, client, &plan, &copying), undo).await?
+        with_cleanup(create_helper_images(both), execute_steps(&docker, client, &plan, &copying), undo).await?
     } else {
-        steps(&docker, client, &plan, &copying).await?
+        execute_steps(&docker, client, &plan, &copying).await?
     };
     check_failures(failed)?;
     if plan.steps.iter().any(|step| step.kind == "container") {
@@ -54,16 +54,16 @@ pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
     Ok(())
 }
 
-async fn listing(client: &Client) -> Outcome<Listing> {
+async fn list_objects(client: &Client) -> Outcome<ObjectInventory> {
     let mut containers = Vec::new();
-    for container in list(&client.get("/containers/json?all=1").await?) {
-        match client.get(&format!("/containers/{}/json", segment(&text(&container["Id"])))).await {
+    for container in array_items(&client.get("/containers/json?all=1").await?) {
+        match client.get(&format!("/containers/{}/json", encode_segment(&text(&container["Id"])))).await {
             // The container was removed since the listing.
             Err(Failure::Api(error)) if error.status == 404 => {}
             found => containers.push(found?),
         }
     }
-    Ok(Listing {
+    Ok(ObjectInventory {
         images: client.get("/images/json").await?,
         volumes: client.get("/system/df?type=volume").await?,
         networks: client.get("/networks").await?,
@@ -72,37 +72,37 @@ async fn listing(client: &Client) -> Outcome<Listing> {
 }
 
 /// Executes the plan's steps and returns how many failed.
-async fn steps(docker: &Client, client: &Client, plan: &Plan, copying: &PartialVolume) -> Outcome<usize> {
+async fn execute_steps(docker: &Client, client: &Client, plan: &Plan, copying: &PartialVolume) -> Outcome<usize> {
     let mut failed = 0;
     for step in &plan.steps {
-        failed += usize::from(!report_step(step.kind, &step.name, make(docker, client, step, copying).await));
+        failed += usize::from(!report_step(step.kind, &step.name, execute_step(docker, client, step, copying).await));
     }
     Ok(failed)
 }
 
-async fn make(docker: &Client, client: &Client, step: &Step, copying: &PartialVolume) -> Outcome {
+async fn execute_step(docker: &Client, client: &Client, step: &Step, copying: &PartialVolume) -> Outcome {
     let body = step.body.clone();
     match step.kind {
         "image" => {
             let names: Vec<String> =
-                list(&body["Names"]).map(|name| query(&[("names", &text(name))]).replacen('?', "", 1)).collect();
+                array_items(&body["Names"]).map(|name| query(&[("names", &text(name))]).replacen('?', "", 1)).collect();
             let images = get_stream(docker, &format!("/images/get?{}", names.join("&"))).await?;
             pipe_to_daemon(images, client, Method::POST, "/images/load?quiet=1").await
         }
-        "network" => network(client, body).await,
+        "network" => import_network(client, body).await,
         "data of volume" => {
-            let copied = copy(docker, client, &step.name).await;
+            let copied = copy_volume_data(docker, client, &step.name).await;
             if copied.is_err() {
                 eprintln!("volume {}: it may have a part of its data now: empty it before the next try", step.name);
                 remove_containers([docker, client]).await?;
             }
             copied
         }
-        "volume" => volume(docker, client, &step.name, body, copying).await,
+        "volume" => import_volume(docker, client, &step.name, body, copying).await,
         _ => {
             let options = query(&[("name", &step.name)]);
             let made = client.post(&format!("/containers/create{options}"), body).await?;
-            list(&made["Warnings"]).for_each(|warning| eprintln!("{}: {}", step.name, text(warning)));
+            array_items(&made["Warnings"]).for_each(|warning| eprintln!("{}: {}", step.name, text(warning)));
             Ok(())
         }
     }
@@ -110,7 +110,7 @@ async fn make(docker: &Client, client: &Client, step: &Step, copying: &PartialVo
 
 /// Creates a network with its original subnets, falling back to new ones if those are taken. On the same host, Docker's
 /// bridge still holds them.
-async fn network(client: &Client, mut body: Value) -> Outcome {
+async fn import_network(client: &Client, mut body: Value) -> Outcome {
     match client.post("/networks/create", body.clone()).await {
         Err(Failure::Api(error)) if !body["IPAM"].is_null() => {
             body["IPAM"] = Value::Null;
@@ -123,14 +123,14 @@ async fn network(client: &Client, mut body: Value) -> Outcome {
 }
 
 /// Creates a volume and copies its data. The volume is removed on failure, so that a partial copy never looks complete.
-async fn volume(docker: &Client, client: &Client, name: &str, body: Value, copying: &PartialVolume) -> Outcome {
+async fn import_volume(docker: &Client, client: &Client, name: &str, body: Value, copying: &PartialVolume) -> Outcome {
     client.post("/volumes/create", body.clone()).await?;
     // A volume with driver options mounts external storage, which needs no copy.
     if body["DriverOpts"].as_object().is_some_and(|options| !options.is_empty()) {
         return Ok(());
     }
     *copying.borrow_mut() = Some(name.to_owned());
-    let copied = copy(docker, client, name).await;
+    let copied = copy_volume_data(docker, client, name).await;
     if copied.is_ok() {
         copying.take();
     } else {
@@ -143,12 +143,12 @@ async fn volume(docker: &Client, client: &Client, name: &str, body: Value, copyi
 /// Removes the partially copied volume, if any.
 async fn remove_partial_volume(client: &Client, copying: &PartialVolume) -> Outcome {
     match copying.take() {
-        Some(name) => ignore_not_found(client.delete(&format!("/volumes/{}", segment(&name))).await),
+        Some(name) => ignore_not_found(client.delete(&format!("/volumes/{}", encode_segment(&name))).await),
         None => Ok(()),
     }
 }
 
-async fn copy(docker: &Client, client: &Client, name: &str) -> Outcome {
+async fn copy_volume_data(docker: &Client, client: &Client, name: &str) -> Outcome {
     let mount = json!({
         "Type": "volume", "Source": name, "Target": "/volume", "VolumeOptions": {"NoCopy": true},
     });
@@ -169,7 +169,7 @@ async fn pipe_to_daemon(from: Response<Incoming>, to: &Client, method: Method, p
     let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
     let (sent, answer) = tokio::join!(download(from, writer), to.send(method, path, &[], payload));
     let answered = match answer {
-        Ok(answer) => json_lines(answer, |line| progress_error(&line)).await,
+        Ok(answer) => for_each_json_line(answer, |line| check_progress_error(&line)).await,
         Err(failure) => Err(failure),
     };
     // Report the receiver's error first, since the sender then only sees a closed pipe.
@@ -183,7 +183,8 @@ async fn create_helper_images(both: [&Client; 2]) -> Outcome {
         let reader = Box::new(Cursor::new(EMPTY_ARCHIVE));
         let payload = Payload::Stream { reader, content_type: "application/x-tar" };
         let path = format!("/images/create{}", query(&[("fromSrc", "-"), ("repo", HELPER_NAME), ("tag", "empty")]));
-        json_lines(side.send(Method::POST, &path, &[], payload).await?, |line| progress_error(&line)).await?;
+        for_each_json_line(side.send(Method::POST, &path, &[], payload).await?, |line| check_progress_error(&line))
+            .await?;
     }
     Ok(())
 }
@@ -192,7 +193,7 @@ async fn create_helper_images(both: [&Client; 2]) -> Outcome {
 async fn remove_helpers(both: [&Client; 2]) -> Outcome {
     remove_containers(both).await?;
     for side in both {
-        ignore_not_found(side.delete(&format!("/images/{}", segment(EMPTY_IMAGE))).await)?;
+        ignore_not_found(side.delete(&format!("/images/{}", encode_segment(EMPTY_IMAGE))).await)?;
     }
     Ok(())
 }

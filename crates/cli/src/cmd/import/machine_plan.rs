@@ -1,7 +1,7 @@
 //! Plans a host import by comparing the objects of two engines. Does no I/O.
 
 use super::plan::Plan;
-use super::{HELPER_NAME, list};
+use super::{HELPER_NAME, array_items};
 use crate::cell::text;
 use crate::cmd::stack::compare::without_empty_fields;
 use serde_json::{Map, Value, json};
@@ -20,7 +20,7 @@ const ANONYMOUS_NAME_LENGTH: usize = 64;
 
 /// The objects of one engine as the API lists them. Containers are in `inspect` format.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Listing {
+pub(super) struct ObjectInventory {
     pub(super) images: Value,
     /// The volumes with their sizes, in `system df` format.
     pub(super) volumes: Value,
@@ -29,38 +29,40 @@ pub(super) struct Listing {
 }
 
 /// Plans the objects to create here, dependencies first.
-pub(super) fn plan(there: &Listing, here: &Listing) -> Plan {
+pub(super) fn plan(there: &ObjectInventory, here: &ObjectInventory) -> Plan {
     let mut plan = Plan::default();
-    images(&mut plan, there, here);
-    networks(&mut plan, there, here);
-    volumes(&mut plan, there, here);
-    containers(&mut plan, there, here);
+    plan_images(&mut plan, there, here);
+    plan_networks(&mut plan, there, here);
+    plan_volumes(&mut plan, there, here);
+    plan_containers(&mut plan, there, here);
     plan
 }
 
-fn tags(image: &Value) -> Vec<String> {
-    list(&image["RepoTags"]).map(text).filter(|tag| tag != NO_TAG && !tag.starts_with(HELPER_NAME)).collect()
+fn image_tags(image: &Value) -> Vec<String> {
+    array_items(&image["RepoTags"]).map(text).filter(|tag| tag != NO_TAG && !tag.starts_with(HELPER_NAME)).collect()
 }
 
 /// Yields the standalone containers. Task containers are imported with their services instead.
-fn standalone_containers(listing: &Listing) -> impl Iterator<Item = &Value> {
+fn standalone_containers(listing: &ObjectInventory) -> impl Iterator<Item = &Value> {
     listing.containers.iter().filter(|container| container["Config"]["Labels"][TASK_LABEL].is_null())
 }
 
-fn images(plan: &mut Plan, there: &Listing, here: &Listing) {
-    let ids: BTreeSet<String> = list(&here.images).map(|image| text(&image["Id"])).collect();
-    let present: BTreeMap<String, String> =
-        list(&here.images).flat_map(|image| tags(image).into_iter().map(|tag| (tag, text(&image["Id"])))).collect();
+fn plan_images(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+    let ids: BTreeSet<String> = array_items(&here.images).map(|image| text(&image["Id"])).collect();
+    let present: BTreeMap<String, String> = array_items(&here.images)
+        .flat_map(|image| image_tags(image).into_iter().map(|tag| (tag, text(&image["Id"]))))
+        .collect();
     let used: BTreeSet<String> = standalone_containers(there).map(|container| text(&container["Image"])).collect();
-    for image in list(&there.images) {
+    for image in array_items(&there.images) {
         let id = text(&image["Id"]);
-        let (old, new): (Vec<String>, Vec<String>) = tags(image).into_iter().partition(|tag| present.contains_key(tag));
+        let (old, new): (Vec<String>, Vec<String>) =
+            image_tags(image).into_iter().partition(|tag| present.contains_key(tag));
         for tag in &old {
             let is_same = present.get(tag) == Some(&id);
             let to = if is_same { &mut plan.same } else { &mut plan.differing };
             to.push(format!("image {tag}"));
         }
-        let size = size::decimal(image["Size"].as_f64().unwrap_or(0.0));
+        let size = size::format_decimal(image["Size"].as_f64().unwrap_or(0.0));
         if let Some(first) = new.first() {
             plan.make("image", first, size, json!({ "Names": new }));
         } else if old.is_empty() && used.contains(&id) && !ids.contains(&id) {
@@ -69,12 +71,12 @@ fn images(plan: &mut Plan, there: &Listing, here: &Listing) {
     }
 }
 
-fn networks(plan: &mut Plan, there: &Listing, here: &Listing) {
+fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
     let present: BTreeMap<String, &Value> =
-        list(&here.networks).map(|network| (text(&network["Name"]), network)).collect();
+        array_items(&here.networks).map(|network| (text(&network["Name"]), network)).collect();
     let is_own =
         |network: &&Value| network["Scope"] == "local" && !PREDEFINED.iter().any(|name| network["Name"] == *name);
-    for network in list(&there.networks).filter(is_own) {
+    for network in array_items(&there.networks).filter(is_own) {
         let name = text(&network["Name"]);
         match present.get(&name) {
             Some(old) => plan.compare("network", &name, &network_spec(old), &network_spec(network)),
@@ -96,17 +98,17 @@ fn network_spec(network: &Value) -> Value {
     })
 }
 
-fn volumes(plan: &mut Plan, there: &Listing, here: &Listing) {
+fn plan_volumes(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
     let present: BTreeMap<String, &Value> =
-        list(&here.volumes["Volumes"]).map(|volume| (text(&volume["Name"]), volume)).collect();
-    let mounts = standalone_containers(there).flat_map(|container| list(&container["Mounts"]));
+        array_items(&here.volumes["Volumes"]).map(|volume| (text(&volume["Name"]), volume)).collect();
+    let mounts = standalone_containers(there).flat_map(|container| array_items(&container["Mounts"]));
     let used: BTreeSet<String> = mounts.map(|mount| text(&mount["Name"])).collect();
     let running: BTreeSet<String> = standalone_containers(there)
         .filter(|container| container["State"]["Running"] == true)
-        .flat_map(|container| list(&container["Mounts"]))
+        .flat_map(|container| array_items(&container["Mounts"]))
         .map(|mount| text(&mount["Name"]))
         .collect();
-    for volume in list(&there.volumes["Volumes"]) {
+    for volume in array_items(&there.volumes["Volumes"]) {
         let name = text(&volume["Name"]);
         let driver = text(&volume["Driver"]);
         let is_anonymous = name.len() == ANONYMOUS_NAME_LENGTH && name.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -119,7 +121,7 @@ fn volumes(plan: &mut Plan, there: &Listing, here: &Listing) {
             if driver == "local" && bytes(old) == 0 && bytes(volume) > 0 {
                 plan.make("data of volume", &name, "it is empty here", Value::Null);
             } else if bytes(old) != bytes(volume) {
-                let size = |volume: &Value| size::decimal(bytes(volume) as f64);
+                let size = |volume: &Value| size::format_decimal(bytes(volume) as f64);
                 plan.differing.push(format!("volume {name}: {} here, {} there", size(old), size(volume)));
             } else {
                 plan.compare("volume", &name, &volume_spec(old), &volume_spec(volume));
@@ -143,7 +145,7 @@ fn volume_spec(volume: &Value) -> Value {
     })
 }
 
-fn containers(plan: &mut Plan, there: &Listing, here: &Listing) {
+fn plan_containers(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
     let name = |container: &Value| text(&container["Name"]).trim_start_matches('/').to_owned();
     let present: BTreeMap<String, &Value> =
         here.containers.iter().map(|container| (name(container), container)).collect();
@@ -177,7 +179,7 @@ fn containers(plan: &mut Plan, there: &Listing, here: &Listing) {
 fn depends_on_container(container: &Value) -> bool {
     let host = &container["HostConfig"];
     ["NetworkMode", "PidMode", "IpcMode"].iter().any(|mode| text(&host[*mode]).starts_with("container:"))
-        || list(&host["VolumesFrom"]).chain(list(&host["Links"])).next().is_some()
+        || array_items(&host["VolumesFrom"]).chain(array_items(&host["Links"])).next().is_some()
 }
 
 /// Returns the create request that reproduces a container.
@@ -203,9 +205,9 @@ fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value 
     host["ContainerIDFile"] = Value::Null;
     host["Runtime"] = Value::Null;
     host["CgroupParent"] = Value::Null;
-    host["Mounts"] = volumes_by_name(container, &host).into();
+    host["Mounts"] = explicit_mounts(container, &host).into();
     let endpoint = |(name, leg): (&String, &Value)| {
-        let aliases: Vec<String> = list(&leg["Aliases"]).map(text).filter(|alias| alias != short).collect();
+        let aliases: Vec<String> = array_items(&leg["Aliases"]).map(text).filter(|alias| alias != short).collect();
         (name.clone(), json!({"IPAMConfig": leg["IPAMConfig"], "Aliases": aliases, "DriverOpts": leg["DriverOpts"]}))
     };
     let endpoints: Map<String, Value> =
@@ -217,14 +219,14 @@ fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value 
 
 /// Returns the container's explicit mounts plus its image-defined volumes. Those are mounted by name, so that their
 /// data is kept.
-fn volumes_by_name(container: &Value, host: &Value) -> Vec<Value> {
-    let mut mounts: Vec<Value> = list(&host["Mounts"]).cloned().collect();
+fn explicit_mounts(container: &Value, host: &Value) -> Vec<Value> {
+    let mut mounts: Vec<Value> = array_items(&host["Mounts"]).cloned().collect();
     let asked: BTreeSet<String> = mounts
         .iter()
         .map(|mount| text(&mount["Target"]))
-        .chain(list(&host["Binds"]).filter_map(|bind| Some(text(bind).split(':').nth(1)?.to_owned())))
+        .chain(array_items(&host["Binds"]).filter_map(|bind| Some(text(bind).split(':').nth(1)?.to_owned())))
         .collect();
-    for mount in list(&container["Mounts"]).filter(|mount| mount["Type"] == "volume") {
+    for mount in array_items(&container["Mounts"]).filter(|mount| mount["Type"] == "volume") {
         if !asked.contains(&text(&mount["Destination"])) {
             mounts.push(json!({"Type": "volume", "Source": mount["Name"], "Target": mount["Destination"]}));
         }

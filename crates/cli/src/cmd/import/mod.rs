@@ -28,12 +28,12 @@ const HELPER_NAME: &str = "skep-import";
 const INTERRUPTED: i32 = 128 + 2;
 
 /// Connects to the Docker daemon at `socket` and negotiates the API version.
-async fn source(socket: &str) -> Outcome<Client> {
+async fn connect_to_docker(socket: &str) -> Outcome<Client> {
     let host = if socket.contains("://") { socket.to_owned() } else { format!("unix://{socket}") };
     Client::new(Some(&host), None)?.negotiate_docker_version().await
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 

@@ -1,6 +1,6 @@
 //! The import plan, shared by swarm and host imports: what to create and what to skip. Does no I/O.
 
-use crate::cmd::stack::difference::{Line, fields};
+use crate::cmd::stack::json_diff::{Line, diff_fields};
 use serde_json::Value;
 
 /// Maximum number of differing fields that are listed per object.
@@ -39,7 +39,7 @@ impl Plan {
     /// Compares an object that exists on both sides, and records it as identical or differing. Both values must have
     /// the same format.
     pub(super) fn compare(&mut self, kind: &str, name: &str, here: &Value, there: &Value) {
-        let lines = fields(here, there);
+        let lines = diff_fields(here, there);
         if lines.is_empty() {
             self.same.push(format!("{kind} {name}"));
             return;

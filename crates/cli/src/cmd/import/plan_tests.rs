@@ -8,13 +8,13 @@ fn made(plan: &Plan) -> Vec<String> {
     plan.steps.iter().map(|step| format!("{} {}", step.kind, step.name)).collect()
 }
 
-fn shop() -> swarm_plan::Listing {
+fn shop() -> swarm_plan::ObjectInventory {
     let service = json!({"Spec": {"Name": "shop_web", "Labels": {"com.docker.stack.namespace": "shop"},
         "Mode": {"Replicated": {"Replicas": 2}},
         "TaskTemplate": {"ForceUpdate": 3, "Networks": [{"Target": "n1"}],
             "ContainerSpec": {"Image": "web:1", "Secrets": [{"SecretID": "s1", "SecretName": "key"}],
                 "Mounts": [{"Type": "bind", "Source": "/srv"}, {"Type": "volume", "Source": "data"}]}}}});
-    swarm_plan::Listing {
+    swarm_plan::ObjectInventory {
         networks: json!([
             {"Id": "n1", "Name": "back", "Scope": "swarm", "Driver": "overlay", "Options": {
                 "com.docker.network.driver.overlay.vxlanid_list": "4097", "encrypted": ""},
@@ -32,9 +32,9 @@ fn shop() -> swarm_plan::Listing {
     }
 }
 
-fn empty_swarm() -> swarm_plan::Listing {
+fn empty_swarm() -> swarm_plan::ObjectInventory {
     let nodes = json!([{"ID": "k1", "Description": {"Hostname": "h1"}, "Spec": {"Labels": null}}]);
-    swarm_plan::Listing { nodes, ..swarm_plan::Listing::default() }
+    swarm_plan::ObjectInventory { nodes, ..swarm_plan::ObjectInventory::default() }
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_subnet_that_is_taken_here_is_not_asked_for() {
     assert!(plan.steps[0].body["IPAM"].is_null() && plan.steps[0].note.contains("another subnet"), "{plan:?}");
 }
 
-fn machine() -> machine_plan::Listing {
+fn machine() -> machine_plan::ObjectInventory {
     let id = "0123456789abcdef";
     let container = |name: &str, more: Value| {
         let mut container = json!({"Id": id, "Name": format!("/{name}"), "Image": "sha256:1", "State": {"Running": true},
@@ -88,7 +88,7 @@ fn machine() -> machine_plan::Listing {
         }
         container
     };
-    machine_plan::Listing {
+    machine_plan::ObjectInventory {
         images: json!([{"Id": "sha256:1", "RepoTags": ["web:1", "web:latest"], "Size": 1}, {"Id": "sha256:2"}]),
         volumes: json!({"Volumes": [{"Name": "data", "Driver": "local"}, {"Name": "far", "Driver": "rexray"},
             {"Name": "0".repeat(64), "Driver": "local"}]}),
@@ -104,7 +104,7 @@ fn machine() -> machine_plan::Listing {
 
 #[test]
 fn a_machine_is_made_again_without_what_is_dockers_alone() {
-    let plan = machine_plan::plan(&machine(), &machine_plan::Listing::default());
+    let plan = machine_plan::plan(&machine(), &machine_plan::ObjectInventory::default());
     let expect = ["image web:1", "network shop_default", "volume data", "container web", "container shares"];
     assert_eq!(made(&plan), expect);
     let web = &plan.steps[3].body;

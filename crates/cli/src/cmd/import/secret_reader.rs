@@ -1,10 +1,10 @@
 //! Reads the data of Docker's secrets, which its API never returns. A temporary service mounts all of them, and an exec
 //! in its task prints each one over the attached connection. The data never appears in a log, file or argument.
 
-use super::{HELPER_NAME, list, with_cleanup};
+use super::{HELPER_NAME, array_items, with_cleanup};
 use crate::cell::text;
-use crate::client::{filters, query, segment};
-use crate::stream::Frames;
+use crate::client::{encode_filters, encode_segment, query};
+use crate::stream::FrameReader;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use serde_json::{Value, json};
@@ -24,14 +24,14 @@ const SECRET_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// The task does not start on the Docker daemon's own node, or cannot print a secret.
-pub(super) async fn contents(
+pub(super) async fn read_secrets(
     docker: &Client,
     node: &str,
     image: &str,
     secrets: &[(String, String)],
 ) -> Outcome<BTreeMap<String, Vec<u8>>> {
-    remove(docker).await?;
-    let had_image = docker.get(&format!("/images/{}/json", segment(image))).await.is_ok();
+    remove_reader_services(docker).await?;
+    let had_image = docker.get(&format!("/images/{}/json", encode_segment(image))).await.is_ok();
     let references: Vec<Value> = secrets
         .iter()
         .enumerate()
@@ -58,25 +58,25 @@ pub(super) async fn contents(
         Ok(found)
     };
     with_cleanup(make, read, async || {
-        remove(docker).await?;
+        remove_reader_services(docker).await?;
         if had_image { Ok(()) } else { remove_image(docker, image).await }
     })
     .await
 }
 
 /// Removes all reader services, including leftovers of killed imports, and waits until their containers are gone.
-async fn remove(docker: &Client) -> Outcome {
-    let label = query(&[("filters", &filters(&[format!("label={LABEL}")])?)]);
+async fn remove_reader_services(docker: &Client) -> Outcome {
+    let label = query(&[("filters", &encode_filters(&[format!("label={LABEL}")])?)]);
     let begin = Instant::now();
     loop {
         let services = docker.get(&format!("/services{label}")).await?;
-        for service in list(&services) {
-            docker.delete(&format!("/services/{}", segment(&text(&service["ID"])))).await?;
+        for service in array_items(&services) {
+            docker.delete(&format!("/services/{}", encode_segment(&text(&service["ID"])))).await?;
         }
         let given = [format!("label=com.docker.swarm.service.name={HELPER_NAME}")];
-        let options = query(&[("all", "1"), ("filters", &filters(&given)?)]);
+        let options = query(&[("all", "1"), ("filters", &encode_filters(&given)?)]);
         let containers = docker.get(&format!("/containers/json{options}")).await?;
-        if list(&services).next().is_none() && list(&containers).next().is_none() {
+        if array_items(&services).next().is_none() && array_items(&containers).next().is_none() {
             return Ok(());
         }
         if begin.elapsed() > STOP_TIMEOUT {
@@ -89,7 +89,7 @@ async fn remove(docker: &Client) -> Outcome {
 }
 
 async fn remove_image(docker: &Client, image: &str) -> Outcome {
-    match docker.delete(&format!("/images/{}", segment(image))).await {
+    match docker.delete(&format!("/images/{}", encode_segment(image))).await {
         Err(Failure::Api(error)) if error.status == 404 => Ok(()),
         outcome => outcome.map(drop),
     }
@@ -97,11 +97,11 @@ async fn remove_image(docker: &Client, image: &str) -> Outcome {
 
 /// Waits until the reader task is running, and returns its container ID.
 async fn wait_for_container(docker: &Client, image: &str) -> Outcome<String> {
-    let options = query(&[("filters", &filters(&[format!("service={HELPER_NAME}")])?)]);
+    let options = query(&[("filters", &encode_filters(&[format!("service={HELPER_NAME}")])?)]);
     let begin = Instant::now();
     loop {
         let tasks = docker.get(&format!("/tasks{options}")).await?;
-        let status = list(&tasks).next().map(|task| task["Status"].clone()).unwrap_or_default();
+        let status = array_items(&tasks).next().map(|task| task["Status"].clone()).unwrap_or_default();
         let state = text(&status["State"]);
         if state == "running" {
             return Ok(text(&status["ContainerStatus"]["ContainerID"]));
@@ -125,7 +125,7 @@ async fn read_file(docker: &Client, container: &str, path: &str) -> Outcome<Vec<
     let body = json!({"AttachStdout": true, "AttachStderr": true, "Cmd": ["cat", path]});
     let exec = text(&docker.post(&format!("/containers/{container}/exec"), body).await?["Id"]);
     let (stream, _) = docker.hijack(&format!("/exec/{exec}/start"), json!({"Detach": false, "Tty": false})).await?;
-    let mut frames = Frames::new(stream);
+    let mut frames = FrameReader::new(stream);
     let mut content = Vec::new();
     let mut complaint = Vec::new();
     while let Some((stream, bytes)) = frames.next().await? {

@@ -1,10 +1,10 @@
 //! `swarm import`: imports the networks, configs, secrets, services and node labels of a running Docker swarm.
 
 use super::plan::{Plan, Step};
-use super::swarm_plan::{Listing, plan};
-use super::{check_failures, confirm_plan, list, report_step, secret_reader, source};
+use super::swarm_plan::{ObjectInventory, plan};
+use super::{array_items, check_failures, confirm_plan, connect_to_docker, report_step, secret_reader};
 use crate::cell::text;
-use crate::client::{Payload, query, segment};
+use crate::client::{Payload, encode_segment, query};
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::registry::credentials;
 use crate::flags::swarm::Import;
@@ -17,17 +17,17 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 pub(crate) async fn import(client: &Client, flags: &Import) -> Outcome {
-    let docker = source(&flags.socket).await?;
-    let node = manager(&docker, &client.get("/info").await?, &flags.socket).await?;
-    let there = listing(&docker).await?;
-    let plan = plan(&there, &listing(client).await?);
+    let docker = connect_to_docker(&flags.socket).await?;
+    let node = check_managers(&docker, &client.get("/info").await?, &flags.socket).await?;
+    let there = list_objects(&docker).await?;
+    let plan = plan(&there, &list_objects(client).await?);
     if !confirm_plan(&plan, flags.yes, flags.dry_run)? {
         return Ok(());
     }
-    let contents = secrets(&docker, &node, &flags.reader_image, &there, &plan).await?;
+    let contents = read_planned_secrets(&docker, &node, &flags.reader_image, &there, &plan).await?;
     let mut failed = 0;
     for step in &plan.steps {
-        let made = make(client, step, &contents, flags.with_registry_auth).await;
+        let made = execute_step(client, step, &contents, flags.with_registry_auth).await;
         failed += usize::from(!report_step(step.kind, &step.name, made));
     }
     check_failures(failed)?;
@@ -36,7 +36,7 @@ pub(crate) async fn import(client: &Client, flags: &Import) -> Outcome {
 }
 
 /// Returns the node ID of the Docker daemon, after checking that both daemons are managers of different swarms.
-async fn manager(docker: &Client, own: &Value, socket: &str) -> Outcome<String> {
+async fn check_managers(docker: &Client, own: &Value, socket: &str) -> Outcome<String> {
     if own["Swarm"]["ControlAvailable"] != true {
         return Err(
             anyhow!("this daemon manages no swarm that could take one over: 'skep swarm init' makes one").into()
@@ -53,8 +53,8 @@ async fn manager(docker: &Client, own: &Value, socket: &str) -> Outcome<String> 
     Ok(text(&swarm["NodeID"]))
 }
 
-async fn listing(client: &Client) -> Outcome<Listing> {
-    Ok(Listing {
+async fn list_objects(client: &Client) -> Outcome<ObjectInventory> {
+    Ok(ObjectInventory {
         networks: client.get("/networks").await?,
         configs: client.get("/configs").await?,
         secrets: client.get("/secrets").await?,
@@ -64,25 +64,25 @@ async fn listing(client: &Client) -> Outcome<Listing> {
 }
 
 /// Reads the data of the secrets that the plan creates.
-async fn secrets(
+async fn read_planned_secrets(
     docker: &Client,
     node: &str,
     image: &str,
-    there: &Listing,
+    there: &ObjectInventory,
     plan: &Plan,
 ) -> Outcome<BTreeMap<String, Vec<u8>>> {
     let is_wanted = |name: &str| plan.steps.iter().any(|step| step.kind == "secret" && step.name == name);
-    let wanted: Vec<(String, String)> = list(&there.secrets)
+    let wanted: Vec<(String, String)> = array_items(&there.secrets)
         .map(|secret| (text(&secret["ID"]), text(&secret["Spec"]["Name"])))
         .filter(|(_, name)| is_wanted(name))
         .collect();
     if wanted.is_empty() {
         return Ok(BTreeMap::new());
     }
-    secret_reader::contents(docker, node, image, &wanted).await
+    secret_reader::read_secrets(docker, node, image, &wanted).await
 }
 
-async fn make(client: &Client, step: &Step, contents: &BTreeMap<String, Vec<u8>>, with_auth: bool) -> Outcome {
+async fn execute_step(client: &Client, step: &Step, contents: &BTreeMap<String, Vec<u8>>, with_auth: bool) -> Outcome {
     let mut body = step.body.clone();
     match step.kind {
         "network" => client.post("/networks/create", body).await.map(drop),
@@ -93,26 +93,26 @@ async fn make(client: &Client, step: &Step, contents: &BTreeMap<String, Vec<u8>>
             client.post("/secrets/create", body).await.map(drop)
         }
         "service" => {
-            fill_ids(client, &mut body).await?;
+            resolve_reference_ids(client, &mut body).await?;
             let image = text(&body["TaskTemplate"]["ContainerSpec"]["Image"]);
             let auth = if with_auth { credentials(&image) } else { None };
             let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
             client
                 .request_json(Method::POST, "/services/create", &headers, Payload::Json(body))
                 .await
-                .map(|answer| crate::cmd::service_response::warn(&answer))
+                .map(|answer| crate::cmd::service_response::print_warnings(&answer))
         }
         _ => label_node(client, &body).await,
     }
 }
 
 /// Sets the IDs in a spec's secret and config references, by looking up their names in this swarm.
-async fn fill_ids(client: &Client, spec: &mut Value) -> Outcome {
+async fn resolve_reference_ids(client: &Client, spec: &mut Value) -> Outcome {
     for (kind, path, id, name) in
         [("Secrets", "secrets", "SecretID", "SecretName"), ("Configs", "configs", "ConfigID", "ConfigName")]
     {
         for reference in spec["TaskTemplate"]["ContainerSpec"][kind].as_array_mut().into_iter().flatten() {
-            let found = client.get(&format!("/{path}/{}", segment(&text(&reference[name])))).await?;
+            let found = client.get(&format!("/{path}/{}", encode_segment(&text(&reference[name])))).await?;
             reference[id] = found["ID"].clone();
         }
     }
@@ -121,7 +121,7 @@ async fn fill_ids(client: &Client, spec: &mut Value) -> Outcome {
 
 async fn label_node(client: &Client, body: &Value) -> Outcome {
     retry_on_conflict(|| async {
-        let path = format!("/nodes/{}", segment(&text(&body["ID"])));
+        let path = format!("/nodes/{}", encode_segment(&text(&body["ID"])));
         let node = client.get(&path).await?;
         let mut spec = node["Spec"].clone();
         for (key, value) in body["Labels"].as_object().into_iter().flatten() {

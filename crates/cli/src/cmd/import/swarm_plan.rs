@@ -1,6 +1,6 @@
 //! Plans a swarm import by comparing the objects of two swarms. Does no I/O.
 
-use super::list;
+use super::array_items;
 use super::plan::Plan;
 use crate::cell::text;
 use crate::cmd::stack::compare::{comparable, without_empty_fields};
@@ -15,7 +15,7 @@ const LOG_DRIVERS: [&str; 7] = ["json-file", "local", "syslog", "journald", "gel
 
 /// A swarm's objects, as the API lists them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Listing {
+pub(super) struct ObjectInventory {
     pub(super) networks: Value,
     pub(super) configs: Value,
     pub(super) secrets: Value,
@@ -24,13 +24,13 @@ pub(super) struct Listing {
 }
 
 /// Plans the objects to create here, dependencies first.
-pub(super) fn plan(there: &Listing, here: &Listing) -> Plan {
+pub(super) fn plan(there: &ObjectInventory, here: &ObjectInventory) -> Plan {
     let mut plan = Plan::default();
-    networks(&mut plan, there, here);
-    configs(&mut plan, there, here);
-    secrets(&mut plan, there, here);
-    node_labels(&mut plan, there, here);
-    services(&mut plan, there, here);
+    plan_networks(&mut plan, there, here);
+    plan_configs(&mut plan, there, here);
+    plan_secrets(&mut plan, there, here);
+    plan_node_labels(&mut plan, there, here);
+    plan_services(&mut plan, there, here);
     plan
 }
 
@@ -38,15 +38,17 @@ fn spec_name(object: &Value) -> String {
     text(&object["Spec"]["Name"])
 }
 
-fn by_name(objects: &Value) -> BTreeMap<String, &Value> {
-    list(objects).map(|object| (spec_name(object), object)).collect()
+fn index_by_name(objects: &Value) -> BTreeMap<String, &Value> {
+    array_items(objects).map(|object| (spec_name(object), object)).collect()
 }
 
-fn networks(plan: &mut Plan, there: &Listing, here: &Listing) {
+fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
     let present: BTreeMap<String, &Value> =
-        list(&here.networks).map(|network| (text(&network["Name"]), network)).collect();
-    let taken: Vec<IpNet> = list(&here.networks).flat_map(subnets).collect();
-    for network in list(&there.networks).filter(|network| network["Scope"] == "swarm" && network["Ingress"] != true) {
+        array_items(&here.networks).map(|network| (text(&network["Name"]), network)).collect();
+    let taken: Vec<IpNet> = array_items(&here.networks).flat_map(subnets).collect();
+    for network in
+        array_items(&there.networks).filter(|network| network["Scope"] == "swarm" && network["Ingress"] != true)
+    {
         let name = text(&network["Name"]);
         if network["Driver"] != "overlay" {
             let driver = text(&network["Driver"]);
@@ -73,7 +75,7 @@ fn networks(plan: &mut Plan, there: &Listing, here: &Listing) {
 }
 
 fn subnets(network: &Value) -> Vec<IpNet> {
-    list(&network["IPAM"]["Config"]).filter_map(|config| config["Subnet"].as_str()?.parse().ok()).collect()
+    array_items(&network["IPAM"]["Config"]).filter_map(|config| config["Subnet"].as_str()?.parse().ok()).collect()
 }
 
 /// Returns a network's settings without its addresses: those may differ.
@@ -88,9 +90,9 @@ fn network_spec(network: &Value) -> Value {
     })
 }
 
-fn configs(plan: &mut Plan, there: &Listing, here: &Listing) {
-    let present = by_name(&here.configs);
-    for config in list(&there.configs) {
+fn plan_configs(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+    let present = index_by_name(&here.configs);
+    for config in array_items(&there.configs) {
         let name = spec_name(config);
         match present.get(&name) {
             Some(old) => plan.compare(
@@ -105,9 +107,9 @@ fn configs(plan: &mut Plan, there: &Listing, here: &Listing) {
 }
 
 /// Plans the secrets. Their data is read later through a task, and cannot be compared because neither API returns it.
-fn secrets(plan: &mut Plan, there: &Listing, here: &Listing) {
-    let present = by_name(&here.secrets);
-    for secret in list(&there.secrets) {
+fn plan_secrets(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+    let present = index_by_name(&here.secrets);
+    for secret in array_items(&there.secrets) {
         let name = spec_name(secret);
         let spec = &secret["Spec"];
         if let Some(old) = present.get(&name) {
@@ -125,16 +127,16 @@ fn secrets(plan: &mut Plan, there: &Listing, here: &Listing) {
 }
 
 /// Plans the node labels, which placement constraints depend on. Nodes are matched between the swarms by hostname.
-fn node_labels(plan: &mut Plan, there: &Listing, here: &Listing) {
+fn plan_node_labels(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
     let host = |node: &Value| text(&node["Description"]["Hostname"]);
-    for node in list(&there.nodes) {
+    for node in array_items(&there.nodes) {
         let labels = node["Spec"]["Labels"].as_object().cloned().unwrap_or_default();
         if labels.is_empty() {
             continue;
         }
         let name = host(node);
         let shown: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={}", text(value))).collect();
-        let Some(own) = list(&here.nodes).find(|own| host(own) == name) else {
+        let Some(own) = array_items(&here.nodes).find(|own| host(own) == name) else {
             plan.left.push(format!("labels of node {name} ({}): it is not in this swarm yet", shown.join(", ")));
             continue;
         };
@@ -154,9 +156,9 @@ fn node_labels(plan: &mut Plan, there: &Listing, here: &Listing) {
     }
 }
 
-fn services(plan: &mut Plan, there: &Listing, here: &Listing) {
-    let present = by_name(&here.services);
-    for service in list(&there.services) {
+fn plan_services(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+    let present = index_by_name(&here.services);
+    for service in array_items(&there.services) {
         let name = spec_name(service);
         let spec = portable_spec(&service["Spec"], &there.networks);
         if !spec["TaskTemplate"]["PluginSpec"].is_null() {
@@ -174,13 +176,13 @@ fn services(plan: &mut Plan, there: &Listing, here: &Listing) {
             }
             None => {
                 plan.left.extend(migration_notes(&name, &spec));
-                plan.make("service", &name, tasks(&spec), spec);
+                plan.make("service", &name, describe_tasks(&spec), spec);
             }
         }
     }
 }
 
-fn tasks(spec: &Value) -> String {
+fn describe_tasks(spec: &Value) -> String {
     match spec["Mode"]["Replicated"]["Replicas"].as_u64() {
         Some(1) => "1 task".into(),
         Some(count) => format!("{count} tasks"),
@@ -204,7 +206,7 @@ fn portable_spec(spec: &Value, networks: &Value) -> Value {
     }
     let task = &mut spec["TaskTemplate"];
     for network in task["Networks"].as_array_mut().into_iter().flatten() {
-        if let Some(found) = list(networks).find(|found| found["Id"] == network["Target"]) {
+        if let Some(found) = array_items(networks).find(|found| found["Id"] == network["Target"]) {
             network["Target"] = found["Name"].clone();
         }
     }
@@ -223,7 +225,7 @@ fn portable_spec(spec: &Value, networks: &Value) -> Value {
 fn migration_notes(name: &str, spec: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     let task = &spec["TaskTemplate"];
-    for mount in list(&task["ContainerSpec"]["Mounts"]) {
+    for mount in array_items(&task["ContainerSpec"]["Mounts"]) {
         let source = text(&mount["Source"]);
         let driver = text(&mount["VolumeOptions"]["DriverConfig"]["Name"]);
         match mount["Type"].as_str() {
@@ -238,7 +240,7 @@ fn migration_notes(name: &str, spec: &Value) -> Vec<String> {
             _ => {}
         }
     }
-    for constraint in list(&task["Placement"]["Constraints"]).map(text) {
+    for constraint in array_items(&task["Placement"]["Constraints"]).map(text) {
         if constraint.trim_start().to_ascii_lowercase().starts_with("node.id") {
             let how = format!("skep service update --constraint-rm \"{constraint}\" {name}");
             lines.push(format!("service {name}: the node of its constraint {constraint} has another id here: {how}"));

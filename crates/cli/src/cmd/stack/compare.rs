@@ -11,7 +11,7 @@ const ZERO_IS_SIGNIFICANT: [&str; 8] =
     ["Replicas", "StopGracePeriod", "Delay", "MaxAttempts", "Parallelism", "Init", "TotalCompletions", "MaxConcurrent"];
 
 /// Whether two service specs are equivalent.
-pub(super) fn specs(stored: &Value, wanted: &Value) -> bool {
+pub(super) fn specs_are_equal(stored: &Value, wanted: &Value) -> bool {
     comparable(stored) == comparable(wanted)
 }
 
@@ -62,49 +62,49 @@ fn is_user_defined_key(name: &str) -> bool {
 /// Normalizes a service spec for comparison by filling in the daemon's defaults.
 pub(crate) fn comparable(spec: &Value) -> Value {
     let mut spec = without_empty_fields(spec);
-    let task = object(&mut spec, "TaskTemplate");
-    fill(task, "Runtime", json!("container"));
-    fill(task, "ForceUpdate", json!(0));
-    let restart = object_in(task, "RestartPolicy");
-    fill(restart, "Condition", json!("any"));
-    fill(restart, "Delay", json!(5_000_000_000_i64));
-    fill(restart, "MaxAttempts", json!(0));
-    let container = object_in(task, "ContainerSpec");
-    fill(container, "Isolation", json!("default"));
+    let task = ensure_object(&mut spec, "TaskTemplate");
+    insert_default(task, "Runtime", json!("container"));
+    insert_default(task, "ForceUpdate", json!(0));
+    let restart = ensure_object_in_map(task, "RestartPolicy");
+    insert_default(restart, "Condition", json!("any"));
+    insert_default(restart, "Delay", json!(5_000_000_000_i64));
+    insert_default(restart, "MaxAttempts", json!(0));
+    let container = ensure_object_in_map(task, "ContainerSpec");
+    insert_default(container, "Isolation", json!("default"));
     container.remove("Privileges");
     for name in ["UpdateConfig", "RollbackConfig"] {
         if spec.get(name).is_some() {
-            let config = object(&mut spec, name);
-            fill(config, "Parallelism", json!(0));
-            fill(config, "Delay", json!(0));
-            fill(config, "FailureAction", json!("pause"));
-            fill(config, "Monitor", json!(5_000_000_000_i64));
-            fill(config, "Order", json!("stop-first"));
+            let config = ensure_object(&mut spec, name);
+            insert_default(config, "Parallelism", json!(0));
+            insert_default(config, "Delay", json!(0));
+            insert_default(config, "FailureAction", json!("pause"));
+            insert_default(config, "Monitor", json!(5_000_000_000_i64));
+            insert_default(config, "Order", json!("stop-first"));
         }
     }
-    let mode = object(&mut spec, "Mode");
+    let mode = ensure_object(&mut spec, "Mode");
     if mode.is_empty() || mode.contains_key("Replicated") {
-        fill(object_in(mode, "Replicated"), "Replicas", json!(1));
+        insert_default(ensure_object_in_map(mode, "Replicated"), "Replicas", json!(1));
     }
-    let endpoint = object(&mut spec, "EndpointSpec");
-    fill(endpoint, "Mode", json!("vip"));
+    let endpoint = ensure_object(&mut spec, "EndpointSpec");
+    insert_default(endpoint, "Mode", json!("vip"));
     for port in endpoint.get_mut("Ports").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Value::Object(port) = port {
-            fill(port, "Protocol", json!("tcp"));
-            fill(port, "PublishMode", json!("ingress"));
+            insert_default(port, "Protocol", json!("tcp"));
+            insert_default(port, "PublishMode", json!("ingress"));
         }
     }
     without_empty_fields(&spec)
 }
 
-fn object<'v>(value: &'v mut Value, name: &str) -> &'v mut Map<String, Value> {
+fn ensure_object<'v>(value: &'v mut Value, name: &str) -> &'v mut Map<String, Value> {
     if !value.is_object() {
         *value = json!({});
     }
-    object_in(value.as_object_mut().expect("made one above"), name)
+    ensure_object_in_map(value.as_object_mut().expect("made one above"), name)
 }
 
-fn object_in<'m>(map: &'m mut Map<String, Value>, name: &str) -> &'m mut Map<String, Value> {
+fn ensure_object_in_map<'m>(map: &'m mut Map<String, Value>, name: &str) -> &'m mut Map<String, Value> {
     let entry = map.entry(name).or_insert_with(|| json!({}));
     if !entry.is_object() {
         *entry = json!({});
@@ -112,7 +112,7 @@ fn object_in<'m>(map: &'m mut Map<String, Value>, name: &str) -> &'m mut Map<Str
     entry.as_object_mut().expect("made one above")
 }
 
-fn fill(map: &mut Map<String, Value>, name: &str, value: Value) {
+fn insert_default(map: &mut Map<String, Value>, name: &str, value: Value) {
     map.entry(name).or_insert(value);
 }
 
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     fn check(stored: Value, wanted: Value, expect: bool) {
-        assert_eq!(specs(&stored, &wanted), expect, "{stored} and {wanted}");
+        assert_eq!(specs_are_equal(&stored, &wanted), expect, "{stored} and {wanted}");
     }
 
     #[test]

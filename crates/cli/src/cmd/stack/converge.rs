@@ -2,7 +2,7 @@
 
 use super::objects;
 use crate::cell::text;
-use crate::cmd::service_progress::{ServiceProgress, UP_TO_DATE, monitor, progress};
+use crate::cmd::service_progress::{ServiceProgress, UP_TO_DATE, compute_progress, monitor_period};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use skep_compose::Service;
@@ -30,7 +30,7 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
             if !deployed.iter().any(|one| one.name == name) || service["Skep"]["Schedule"].is_object() {
                 continue;
             }
-            let progress = progress(service, tasks.iter().filter(|task| task["ServiceID"] == service["ID"]));
+            let progress = compute_progress(service, tasks.iter().filter(|task| task["ServiceID"] == service["ID"]));
             if let Some(message) = &progress.ended {
                 return Err(anyhow!("service {name}: {message}").into());
             }
@@ -39,10 +39,10 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
                 println!("{line}");
             }
             told.insert(name, line);
-            reached &= progress.reached();
+            reached &= progress.has_converged();
             updating |= progress.updating;
             // A completed job needs no monitoring period.
-            patience = patience.max(if progress.is_job { Duration::ZERO } else { monitor(service) });
+            patience = patience.max(if progress.is_job { Duration::ZERO } else { monitor_period(service) });
         }
         if !reached {
             stable_since = None;
@@ -63,7 +63,7 @@ fn line(progress: &ServiceProgress) -> String {
         .wait
         .as_ref()
         .or(progress.error.as_ref())
-        .filter(|_| !progress.reached())
+        .filter(|_| !progress.has_converged())
         .map(|error| format!(" ({error})"))
         .unwrap_or_default();
     format!("{} out of {} {what}{updating}{error}", progress.done(), progress.wanted)
@@ -78,7 +78,7 @@ mod tests {
     fn a_line_says_how_far_a_service_is_and_what_is_wrong() {
         let service = json!({"Spec": {"Mode": {"Replicated": {"Replicas": 2}}}, "UpdateStatus": {"State": "updating"}});
         let task = |slot: u64, state: &str, error: &str| json!({"Slot": slot, "DesiredState": "running", "Status": {"State": state, "Err": error}});
-        let shown = |tasks: &[serde_json::Value]| line(&progress(&service, tasks.iter()));
+        let shown = |tasks: &[serde_json::Value]| line(&compute_progress(&service, tasks.iter()));
         let one = task(1, "running", "");
         assert_eq!(shown(&[one.clone(), task(2, "pending", "why")]), "1 out of 2 tasks, updating (why)");
         assert_eq!(shown(&[one, task(2, "running", "")]), "2 out of 2 tasks, updating");

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn wait(client: &Client, service: &Service, all: &[Service], quiet: bool) -> Outcome {
     for dependency in &service.depends_on {
         let Some(needed) = all.iter().find(|other| other.key == dependency.service) else { continue };
-        match one(client, service, needed, dependency, quiet).await {
+        match wait_for_dependency(client, service, needed, dependency, quiet).await {
             Err(failure) if !dependency.required => eprintln!("WARNING: optional dependency: {failure}"),
             other => other?,
         }
@@ -23,7 +23,13 @@ pub(super) async fn wait(client: &Client, service: &Service, all: &[Service], qu
     Ok(())
 }
 
-async fn one(client: &Client, service: &Service, needed: &Service, dependency: &Dependency, quiet: bool) -> Outcome {
+async fn wait_for_dependency(
+    client: &Client,
+    service: &Service,
+    needed: &Service,
+    dependency: &Dependency,
+    quiet: bool,
+) -> Outcome {
     let goal = match dependency.condition {
         Condition::Completed => "to complete",
         Condition::Healthy => "to be healthy",
@@ -32,14 +38,14 @@ async fn one(client: &Client, service: &Service, needed: &Service, dependency: &
     };
     let mut told = String::new();
     loop {
-        let (_, progress) = service_progress::read(client, &needed.name).await?;
-        let line = match verdict(&progress, dependency.condition) {
-            Verdict::Reached => return Ok(()),
-            Verdict::Failed(reason) => {
+        let (_, progress) = service_progress::fetch_progress(client, &needed.name).await?;
+        let line = match evaluate_condition(&progress, dependency.condition) {
+            DependencyStatus::Reached => return Ok(()),
+            DependencyStatus::Failed(reason) => {
                 let text = format!("service {} waits for {} {goal}, which failed", service.name, needed.name);
                 return Err(anyhow!("{text}: {reason}").into());
             }
-            Verdict::Wait(detail) => format!("Waiting for service {} {goal} {detail}", needed.name),
+            DependencyStatus::Wait(detail) => format!("Waiting for service {} {goal} {detail}", needed.name),
         };
         if !quiet && line != told {
             println!("{line}");
@@ -50,7 +56,7 @@ async fn one(client: &Client, service: &Service, needed: &Service, dependency: &
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum DependencyStatus {
     Reached,
     /// Keep waiting. Holds the progress, such as `(1/2)`, and the newest error.
     Wait(String),
@@ -59,7 +65,7 @@ enum Verdict {
 
 /// Decides whether a dependency meets `condition`. A task with a health check only becomes RUNNING once the check
 /// passes.
-fn verdict(progress: &ServiceProgress, condition: Condition) -> Verdict {
+fn evaluate_condition(progress: &ServiceProgress, condition: Condition) -> DependencyStatus {
     let (have, failed) = match condition {
         Condition::Completed => (progress.completed, None),
         Condition::Healthy if progress.over > 0 && !progress.is_job => {
@@ -68,19 +74,19 @@ fn verdict(progress: &ServiceProgress, condition: Condition) -> Verdict {
         Condition::Started | Condition::Healthy => (progress.done(), None),
     };
     if let Some(reason) = progress.ended.clone().or(failed) {
-        return Verdict::Failed(reason);
+        return DependencyStatus::Failed(reason);
     }
     if have >= progress.wanted && !progress.partial {
-        return Verdict::Reached;
+        return DependencyStatus::Reached;
     }
     let error = progress.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-    Verdict::Wait(format!("({have}/{}){error}", progress.wanted))
+    DependencyStatus::Wait(format!("({have}/{}){error}", progress.wanted))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::service_progress::progress;
+    use crate::cmd::service_progress::compute_progress;
     use serde_json::{Value, json};
 
     fn task(slot: u64, state: &str, error: &str) -> Value {
@@ -93,12 +99,16 @@ mod tests {
         json!({"Spec": {"Mode": {"Replicated": {"Replicas": replicas}}, "TaskTemplate": task}})
     }
 
-    fn check(service: &Value, tasks: &[Value], condition: Condition, expect: Verdict) {
-        assert_eq!(verdict(&progress(service, tasks.iter()), condition), expect, "{condition:?}: {service} {tasks:?}");
+    fn check(service: &Value, tasks: &[Value], condition: Condition, expect: DependencyStatus) {
+        assert_eq!(
+            evaluate_condition(&compute_progress(service, tasks.iter()), condition),
+            expect,
+            "{condition:?}: {service} {tasks:?}"
+        );
     }
 
-    fn wait(detail: &str) -> Verdict {
-        Verdict::Wait(detail.into())
+    fn wait(detail: &str) -> DependencyStatus {
+        DependencyStatus::Wait(detail.into())
     }
 
     #[test]
@@ -106,43 +116,48 @@ mod tests {
         let two = replicated(2, "any");
         check(&two, &[task(1, "running", ""), task(2, "starting", "")], Condition::Healthy, wait("(1/2)"));
         let all = [task(1, "running", ""), task(2, "failed", "x"), task(2, "running", "")];
-        check(&two, &all, Condition::Started, Verdict::Reached);
-        check(&replicated(0, "any"), &[], Condition::Started, Verdict::Reached);
+        check(&two, &all, Condition::Started, DependencyStatus::Reached);
+        check(&replicated(0, "any"), &[], Condition::Started, DependencyStatus::Reached);
     }
 
     #[test]
     fn errors_show_and_failures_without_restart_end_the_wait() {
         let bad = [task(1, "rejected", "No such image: x")];
         check(&replicated(1, "any"), &bad, Condition::Started, wait("(0/1): No such image: x"));
-        check(&replicated(1, "none"), &bad, Condition::Completed, Verdict::Failed("No such image: x".into()));
+        check(&replicated(1, "none"), &bad, Condition::Completed, DependencyStatus::Failed("No such image: x".into()));
         let mut paused = replicated(1, "any");
         paused["UpdateStatus"] = json!({"State": "paused", "Message": "update paused"});
-        check(&paused, &[], Condition::Started, Verdict::Failed("update paused".into()));
+        check(&paused, &[], Condition::Started, DependencyStatus::Failed("update paused".into()));
     }
 
     #[test]
     fn a_task_that_ended_was_started_and_is_not_healthy() {
         let once = replicated(1, "none");
         let ended = [task(1, "complete", "")];
-        check(&once, &ended, Condition::Completed, Verdict::Reached);
-        check(&once, &ended, Condition::Started, Verdict::Reached);
-        check(&once, &ended, Condition::Healthy, Verdict::Failed("its task ended".into()));
+        check(&once, &ended, Condition::Completed, DependencyStatus::Reached);
+        check(&once, &ended, Condition::Started, DependencyStatus::Reached);
+        check(&once, &ended, Condition::Healthy, DependencyStatus::Failed("its task ended".into()));
         // The task counts as completed even if it keeps being restarted.
         let again = [task(1, "complete", ""), task(1, "ready", "")];
-        check(&replicated(1, "any"), &again, Condition::Completed, Verdict::Reached);
+        check(&replicated(1, "any"), &again, Condition::Completed, DependencyStatus::Reached);
     }
 
     #[test]
     fn jobs_count_completions_on_every_node() {
         let job = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 2}}}, "JobStatus": {}});
         let tasks = [task(0, "complete", ""), task(1, "complete", "")];
-        check(&job, &tasks, Condition::Completed, Verdict::Reached);
-        check(&job, &tasks, Condition::Started, Verdict::Reached);
+        check(&job, &tasks, Condition::Completed, DependencyStatus::Reached);
+        check(&job, &tasks, Condition::Started, DependencyStatus::Reached);
         let everywhere = json!({"Spec": {"Mode": {"GlobalJob": {}}}, "JobStatus": {}});
         let on =
             |node: &str, state: &str| json!({"NodeID": node, "DesiredState": "complete", "Status": {"State": state}});
         check(&everywhere, &[], Condition::Completed, wait("(0/0)"));
         check(&everywhere, &[on("a", "complete"), on("b", "running")], Condition::Completed, wait("(1/2)"));
-        check(&everywhere, &[on("a", "complete"), on("b", "complete")], Condition::Completed, Verdict::Reached);
+        check(
+            &everywhere,
+            &[on("a", "complete"), on("b", "complete")],
+            Condition::Completed,
+            DependencyStatus::Reached,
+        );
     }
 }

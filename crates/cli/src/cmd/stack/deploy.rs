@@ -1,11 +1,13 @@
 //! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
-use super::resolve::{network_ids, spec};
-use super::{by_name, compare, converge, dependencies, diff, files, objects, remove, stack_name, volume_conflicts};
+use super::resolve::{network_ids, resolve_spec};
+use super::{
+    compare, converge, dependencies, diff, files, index_by_name, objects, remove, validate_stack_name, volume_conflicts,
+};
 use crate::cell::text;
-use crate::client::{Payload, query, segment};
+use crate::client::{Payload, encode_segment, query};
 use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
-use crate::cmd::service_progress::stopped_update;
+use crate::cmd::service_progress::stopped_update_message;
 use crate::cmd::{registry, service_response};
 use crate::flags::stack::Deploy;
 use crate::{Client, Failure, Outcome, parse};
@@ -23,31 +25,31 @@ const UPDATE_ATTEMPTS: usize = 10;
 const NODE_LOCAL: [&str; 4] = ["bridge", "default", "host", "none"];
 
 pub(super) async fn deploy(client: &Client, flags: &Deploy) -> Outcome {
-    let name = stack_name(&flags.stack)?;
+    let name = validate_stack_name(&flags.stack)?;
     if !matches!(flags.resolve_image.as_str(), "always" | "changed" | "never") {
         return Err(anyhow!("Invalid option {} for flag --resolve-image", flags.resolve_image).into());
     }
-    let stack = files::load(&flags.files, true)?.to_stack(name, &files::Disk).map_err(anyhow::Error::from)?;
+    let stack = files::load(&flags.files, true)?.to_stack(name, &files::LocalFiles).map_err(anyhow::Error::from)?;
     if flags.diff {
         check_external(client, &stack).await?;
-        return diff::show(client, flags, name, &stack).await;
+        return diff::print_diff(client, flags, name, &stack).await;
     }
     volume_conflicts::check_compose_project(client, name, &stack).await?;
     if flags.prune {
         prune(client, name, &stack).await?;
     } else {
-        volume_conflicts::check_renamed(client, name, &stack).await?;
+        volume_conflicts::check_renamed_services(client, name, &stack).await?;
     }
     check_external(client, &stack).await?;
     create_networks(client, name, &stack).await?;
-    file_objects(client, "secret", &stack.secrets).await?;
-    file_objects(client, "config", &stack.configs).await?;
-    services(client, flags, name, &stack).await?;
+    deploy_file_objects(client, "secret", &stack.secrets).await?;
+    deploy_file_objects(client, "config", &stack.configs).await?;
+    deploy_services(client, flags, name, &stack).await?;
     if flags.detach { Ok(()) } else { converge::stack(client, name, &stack.services, flags.quiet).await }
 }
 
 async fn prune(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let present = by_name(objects::list(client, "services", name, &[]).await?);
+    let present = index_by_name(objects::list(client, "services", name, &[]).await?);
     let old: Vec<(String, Value)> =
         present.into_iter().filter(|(name, _)| !stack.services.iter().any(|service| service.name == *name)).collect();
     if remove::remove_all(client, "service", &old).await {
@@ -58,7 +60,7 @@ async fn prune(client: &Client, name: &str, stack: &Stack) -> Outcome {
 
 async fn check_external(client: &Client, stack: &Stack) -> Outcome {
     for network in stack.external_networks.iter().filter(|name| !NODE_LOCAL.contains(&name.as_str())) {
-        let scope = match client.get(&format!("/networks/{}", segment(network))).await {
+        let scope = match client.get(&format!("/networks/{}", encode_segment(network))).await {
             Ok(found) => text(&found["Scope"]),
             Err(Failure::Api(error)) if error.status == 404 => {
                 let text = "You need to create a swarm-scoped network before the stack can be deployed";
@@ -77,21 +79,21 @@ async fn check_external(client: &Client, stack: &Stack) -> Outcome {
 }
 
 async fn create_networks(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let present = by_name(objects::list(client, "networks", name, &[]).await?);
+    let present = index_by_name(objects::list(client, "networks", name, &[]).await?);
     for (network, body) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         println!("Creating network {network}");
         let mut body = body.clone();
         body["Name"] = network.clone().into();
         let made = client.post("/networks/create", body).await;
-        explain(made, || format!("failed to create network {network}"))?;
+        with_error_context(made, || format!("failed to create network {network}"))?;
     }
     Ok(())
 }
 
 /// Creates secrets or configs, and updates the labels and data of existing ones.
-async fn file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Outcome {
+async fn deploy_file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Outcome {
     for object in wanted {
-        let path = format!("/{kind}s/{}", segment(&object.name));
+        let path = format!("/{kind}s/{}", encode_segment(&object.name));
         match client.get(&path).await {
             Ok(present) if present["Spec"]["Name"] == object.name.as_str() => {
                 let same =
@@ -106,7 +108,7 @@ async fn file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Out
                     let id = text(&present["ID"]);
                     let path = format!("/{kind}s/{id}/update{}", query(&[("version", &version)]));
                     let updated = client.post(&path, object.body.clone()).await;
-                    explain(updated, || format!("failed to update {kind} {}", object.name))?;
+                    with_error_context(updated, || format!("failed to update {kind} {}", object.name))?;
                 }
                 continue;
             }
@@ -117,46 +119,52 @@ async fn file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Out
         }
         println!("Creating {kind} {}", object.name);
         let made = client.post(&format!("/{kind}s/create"), object.body.clone()).await;
-        explain(made, || format!("failed to create {kind} {}", object.name))?;
+        with_error_context(made, || format!("failed to create {kind} {}", object.name))?;
     }
     Ok(())
 }
 
-async fn services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) -> Outcome {
-    let present = by_name(objects::list(client, "services", name, &[]).await?);
+async fn deploy_services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) -> Outcome {
+    let present = index_by_name(objects::list(client, "services", name, &[]).await?);
     let networks = network_ids(client).await?;
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
-        let spec = spec(client, flags, wanted, old, &[]).await?;
+        let spec = resolve_spec(client, flags, wanted, old, &[]).await?;
         let auth = if flags.with_registry_auth { registry::credentials(&wanted.image) } else { None };
         if flags.with_registry_auth && auth.is_none() {
             eprintln!("No credentials are stored for the registry of {}: nodes pull it without", wanted.image);
         }
         if let Some(old) = old {
-            let same = compare::specs(&old["Spec"], &compare::with_network_ids(&spec, &networks));
+            let same = compare::specs_are_equal(&old["Spec"], &compare::with_network_ids(&spec, &networks));
             if same
-                && !needs_update_anyway(old, auth.is_some())
-                && super::resolve::rebuilt_image(client, flags, old, &spec).await.is_none()
+                && !needs_forced_update(old, auth.is_some())
+                && super::resolve::find_rebuilt_image(client, flags, old, &spec).await.is_none()
             {
                 println!("Service {} (id: {}) is up to date", wanted.name, text(&old["ID"]));
                 continue;
             }
         }
         dependencies::wait(client, wanted, &stack.services, flags.quiet).await?;
-        send(client, wanted, old, spec, auth).await?;
+        deploy_service(client, wanted, old, spec, auth).await?;
     }
     Ok(())
 }
 
 /// Whether to update a service even though its spec is unchanged: to resume a paused or rolled-back update, or to
 /// refresh the registry credentials. Jobs are not updated for credentials, because they would run again.
-fn needs_update_anyway(stored: &Value, has_credentials: bool) -> bool {
-    stopped_update(stored).is_some() || (has_credentials && !stored["JobStatus"].is_object())
+fn needs_forced_update(stored: &Value, has_credentials: bool) -> bool {
+    stopped_update_message(stored).is_some() || (has_credentials && !stored["JobStatus"].is_object())
 }
 
-async fn send(client: &Client, wanted: &Service, old: Option<&Value>, spec: Value, auth: Option<String>) -> Outcome {
+async fn deploy_service(
+    client: &Client,
+    wanted: &Service,
+    old: Option<&Value>,
+    spec: Value,
+    auth: Option<String>,
+) -> Outcome {
     for text in spec["TaskTemplate"]["Placement"]["Constraints"].as_array().into_iter().flatten().map(text) {
-        if let Err(error) = parse::constraint(&text) {
+        if let Err(error) = parse::check_constraint(&text) {
             eprintln!("WARNING: service {}: {error}", wanted.name);
         }
     }
@@ -165,17 +173,17 @@ async fn send(client: &Client, wanted: &Service, old: Option<&Value>, spec: Valu
         Some(old) => {
             println!("Updating service {} (id: {})", wanted.name, text(&old["ID"]));
             let sent = update(client, old, spec, &headers).await;
-            explain(sent, || format!("failed to update service {}", wanted.name))?
+            with_error_context(sent, || format!("failed to update service {}", wanted.name))?
         }
         None => {
             println!("Creating service {}", wanted.name);
             let sent = client.send(Method::POST, "/services/create", &headers, Payload::Json(spec)).await;
-            explain(sent, || format!("failed to create service {}", wanted.name))?
+            with_error_context(sent, || format!("failed to create service {}", wanted.name))?
         }
     };
     let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    service_response::warn(&answer);
+    service_response::print_warnings(&answer);
     Ok(())
 }
 
@@ -200,7 +208,7 @@ async fn update(client: &Client, old: &Value, mut spec: Value, headers: &[(&str,
 }
 
 /// Adds the context `doing` to a daemon error.
-fn explain<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
+fn with_error_context<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
     result.map_err(|failure| match failure {
         Failure::Api(error) => Failure::Other(anyhow::Error::from(error).context(doing())),
         other => other,
@@ -216,7 +224,7 @@ mod tests {
     #[test]
     fn a_refusal_says_what_was_being_done() {
         let refused: Outcome = Err(ApiError { status: 400, message: "no".into() }.into());
-        let said = explain(refused, || "failed to create service a".into()).unwrap_err().to_string();
+        let said = with_error_context(refused, || "failed to create service a".into()).unwrap_err().to_string();
         assert_eq!(said, "failed to create service a: Error response from daemon: no");
     }
 
@@ -224,9 +232,9 @@ mod tests {
     fn an_unchanged_service_is_sent_for_a_stopped_update_or_credentials() {
         let update = |state: &str| json!({"UpdateStatus": {"State": state}});
         assert!(
-            needs_update_anyway(&update("paused"), false) && needs_update_anyway(&update("rollback_completed"), false)
+            needs_forced_update(&update("paused"), false) && needs_forced_update(&update("rollback_completed"), false)
         );
-        assert!(!needs_update_anyway(&update("completed"), false) && needs_update_anyway(&update("completed"), true));
-        assert!(!needs_update_anyway(&json!({"JobStatus": {}}), true));
+        assert!(!needs_forced_update(&update("completed"), false) && needs_forced_update(&update("completed"), true));
+        assert!(!needs_forced_update(&json!({"JobStatus": {}}), true));
     }
 }

@@ -1,10 +1,10 @@
 //! `stack deploy --diff`: shows what a deployment would create, update and remove.
 
-use super::difference::{self, Line};
-use super::{by_name, compare, objects, resolve};
+use super::json_diff::{self, Line};
+use super::{compare, index_by_name, objects, resolve};
 use crate::cell::text;
-use crate::client::segment;
-use crate::cmd::service_progress::stopped_update;
+use crate::client::encode_segment;
+use crate::cmd::service_progress::stopped_update_message;
 use crate::flags::stack::Deploy;
 use crate::{Client, Failure, Outcome};
 use console::style;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use skep_compose::{FileObject, Stack};
 use std::collections::BTreeMap;
 
-pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &Stack) -> Outcome {
+pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stack: &Stack) -> Outcome {
     let mut changes = 0;
     let mut print = |title: String, lines: Vec<Line>| {
         changes += 1;
@@ -24,31 +24,31 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
             }
         }
     };
-    let present = by_name(objects::list(client, "networks", name, &[]).await?);
+    let present = index_by_name(objects::list(client, "networks", name, &[]).await?);
     for (network, _) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         print(format!("Network {network} would be created"), Vec::new());
     }
     for (kind, wanted) in [("secret", &stack.secrets), ("config", &stack.configs)] {
         for object in wanted {
-            if let Some((title, lines)) = file_object(client, kind, object).await? {
+            if let Some((title, lines)) = diff_file_object(client, kind, object).await? {
                 print(title, lines);
             }
         }
     }
-    let present = by_name(objects::list(client, "services", name, &[]).await?);
+    let present = index_by_name(objects::list(client, "services", name, &[]).await?);
     let networks = resolve::network_ids(client).await?;
     let names: BTreeMap<String, String> = networks.into_iter().map(|(name, id)| (id, name)).collect();
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
         let to_come: Vec<&FileObject> = stack.secrets.iter().chain(&stack.configs).collect();
-        let spec = resolve::spec(client, flags, wanted, old, &to_come).await?;
+        let spec = resolve::resolve_spec(client, flags, wanted, old, &to_come).await?;
         let Some(old) = old else {
             print(format!("Service {} would be created", wanted.name), Vec::new());
             continue;
         };
         let comparable = |spec: &Value| compare::comparable(&compare::with_network_ids(spec, &names));
-        let mut lines = difference::fields(&comparable(&old["Spec"]), &comparable(&spec));
-        if let Some(built) = resolve::rebuilt_image(client, flags, old, &spec).await {
+        let mut lines = json_diff::diff_fields(&comparable(&old["Spec"]), &comparable(&spec));
+        if let Some(built) = resolve::find_rebuilt_image(client, flags, old, &spec).await {
             lines.extend([
                 Line::Removed(format!("ImageID: {}", text(&old["Skep"]["ImageID"]))),
                 Line::Added(format!("ImageID: {built}")),
@@ -56,7 +56,7 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
         }
         if !lines.is_empty() {
             print(format!("Service {} would be updated", wanted.name), lines);
-        } else if let Some(reason) = stopped_update(old) {
+        } else if let Some(reason) = stopped_update_message(old) {
             print(format!("Service {} would go on with its update, which stopped: {reason}", wanted.name), Vec::new());
         }
     }
@@ -75,10 +75,10 @@ pub(super) async fn show(client: &Client, flags: &Deploy, name: &str, stack: &St
 }
 
 /// Describes how a deployment would change a secret or config.
-async fn file_object(client: &Client, kind: &str, wanted: &FileObject) -> Outcome<Option<(String, Vec<Line>)>> {
+async fn diff_file_object(client: &Client, kind: &str, wanted: &FileObject) -> Outcome<Option<(String, Vec<Line>)>> {
     let name = &wanted.name;
     let title = |what: &str| format!("{}{} {name} {what}", kind[..1].to_uppercase(), &kind[1..]);
-    let present = match client.get(&format!("/{kind}s/{}", segment(name))).await {
+    let present = match client.get(&format!("/{kind}s/{}", encode_segment(name))).await {
         Ok(present) if text(&present["Spec"]["Name"]) == *name => present,
         // The name only matched a prefix of another object's ID.
         Ok(_) => return Ok(Some((title("would be created"), Vec::new()))),
@@ -91,9 +91,9 @@ async fn file_object(client: &Client, kind: &str, wanted: &FileObject) -> Outcom
     let mut new = compare::without_empty_fields(&wanted.body);
     let data = [&mut old, &mut new].map(|spec| spec.as_object_mut().and_then(|fields| fields.remove("Data")));
     let [before, after] = data.map(Option::unwrap_or_default);
-    let mut lines = difference::fields(&old, &new);
+    let mut lines = json_diff::diff_fields(&old, &new);
     if kind == "config" {
-        lines.extend(difference::content(&before, &after));
+        lines.extend(json_diff::diff_content(&before, &after));
     }
     Ok((!lines.is_empty()).then(|| (title("would be updated"), lines)))
 }

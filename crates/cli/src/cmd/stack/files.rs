@@ -9,9 +9,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// Reads files from the local filesystem.
-pub(crate) struct Disk;
+pub(crate) struct LocalFiles;
 
-impl Files for Disk {
+impl Files for LocalFiles {
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         File::open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes)?;
@@ -26,7 +26,7 @@ impl Files for Disk {
 pub(super) fn load(flags: &Flags, interpolate: bool) -> Result<Project> {
     let mut inputs = Vec::new();
     for name in &flags.compose_file {
-        let text = if name == "-" { Some(standard_input()?) } else { None };
+        let text = if name == "-" { Some(read_stdin()?) } else { None };
         inputs.push(Input { path: name.into(), text });
     }
     let here = std::env::current_dir().context("the working directory is gone")?;
@@ -39,12 +39,12 @@ pub(super) fn load(flags: &Flags, interpolate: bool) -> Result<Project> {
         .collect();
     let profiles = flags.profile.clone();
     let request = Request { inputs, folder: canonical_dir(&folder), environment, profiles, interpolate, local: None };
-    let project = skep_compose::load(&request, &Disk)?;
-    warn(&project);
+    let project = skep_compose::load(&request, &LocalFiles)?;
+    print_warnings(&project);
     Ok(project)
 }
 
-fn warn(project: &Project) {
+fn print_warnings(project: &Project) {
     let ignored: Vec<&str> = project.ignored().collect();
     if !ignored.is_empty() {
         eprintln!("Ignoring unsupported options: {}\n", ignored.join(", "));
@@ -54,7 +54,7 @@ fn warn(project: &Project) {
     }
 }
 
-pub(crate) fn standard_input() -> Result<String> {
+pub(crate) fn read_stdin() -> Result<String> {
     let mut bytes = Vec::new();
     io::stdin().lock().take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).context("standard input")?;
     if bytes.len() > FILE_BYTES_MAX {

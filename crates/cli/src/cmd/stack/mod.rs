@@ -6,8 +6,8 @@ mod converge;
 mod dependencies;
 mod deploy;
 mod diff;
-pub(crate) mod difference;
 pub(crate) mod files;
+pub(crate) mod json_diff;
 mod objects;
 mod remove;
 mod resolve;
@@ -15,10 +15,10 @@ mod volume_conflicts;
 
 use super::{service, task};
 use crate::cell::text;
-use crate::client::{filters, query};
+use crate::client::{encode_filters, query};
 use crate::flags::stack::{Config, Ls, Ps, Services, Stack};
 use crate::format::Listing;
-use crate::{Client, Outcome, raw};
+use crate::{Client, Outcome, raw_format};
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use skep_compose::NAMESPACE_LABEL;
@@ -29,9 +29,9 @@ pub(crate) async fn dispatch(client: &Client, verb: Stack) -> Outcome {
         Stack::Config(flags) => config(&flags),
         Stack::Deploy(flags) => deploy::deploy(client, &flags).await,
         Stack::Ls(flags) => list(client, &flags).await,
-        Stack::Ps(flags) => tasks(client, &flags).await,
+        Stack::Ps(flags) => list_tasks(client, &flags).await,
         Stack::Rm(flags) => remove::remove(client, &flags).await,
-        Stack::Services(flags) => services(client, &flags).await,
+        Stack::Services(flags) => list_services(client, &flags).await,
     }
 }
 
@@ -43,7 +43,7 @@ fn config(flags: &Config) -> Outcome {
 
 async fn list(client: &Client, flags: &Ls) -> Outcome {
     let given = [format!("label={NAMESPACE_LABEL}")];
-    let answer = client.get(&format!("/services{}", query(&[("filters", &filters(&given)?)]))).await?;
+    let answer = client.get(&format!("/services{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     for service in answer.as_array().into_iter().flatten() {
         *counts.entry(text(&service["Spec"]["Labels"][NAMESPACE_LABEL])).or_default() += 1;
@@ -54,11 +54,11 @@ async fn list(client: &Client, flags: &Ls) -> Outcome {
         |(name, count): (String, u64)| json!({"Name": name, "Services": count.to_string(), "Orchestrator": "Swarm"});
     let rows = names.into_iter().map(row).collect();
     let columns = [("Name", "NAME"), ("Services", "SERVICES")];
-    Listing { columns: &columns, rows, id: "Name", formats: raw::NONE }.print(&flags.format, false)
+    Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, false)
 }
 
-async fn tasks(client: &Client, flags: &Ps) -> Outcome {
-    let stack = stack_name(&flags.stack)?;
+async fn list_tasks(client: &Client, flags: &Ps) -> Outcome {
+    let stack = validate_stack_name(&flags.stack)?;
     let found = objects::list(client, "tasks", stack, &flags.list.filter).await?;
     if found.is_empty() {
         return Err(anyhow!("nothing found in stack: {stack}").into());
@@ -66,8 +66,8 @@ async fn tasks(client: &Client, flags: &Ps) -> Outcome {
     task::print(client, found, &flags.list, !flags.no_resolve).await
 }
 
-async fn services(client: &Client, flags: &Services) -> Outcome {
-    let stack = stack_name(&flags.stack)?;
+async fn list_services(client: &Client, flags: &Services) -> Outcome {
+    let stack = validate_stack_name(&flags.stack)?;
     let found = objects::list(client, "services", stack, &flags.list.filter).await?;
     if found.is_empty() {
         eprintln!("Nothing found in stack: {stack}");
@@ -80,7 +80,7 @@ async fn services(client: &Client, flags: &Services) -> Outcome {
 ///
 /// # Errors
 /// The name is empty or blank.
-fn stack_name(name: &str) -> anyhow::Result<&str> {
+fn validate_stack_name(name: &str) -> anyhow::Result<&str> {
     if name.trim_matches(['\'', '"', ' ', '\t']).is_empty() {
         return Err(anyhow!("invalid stack name: \"{name}\""));
     }
@@ -88,7 +88,7 @@ fn stack_name(name: &str) -> anyhow::Result<&str> {
 }
 
 /// Indexes API objects by name.
-fn by_name(objects: Vec<Value>) -> BTreeMap<String, Value> {
+fn index_by_name(objects: Vec<Value>) -> BTreeMap<String, Value> {
     let name = |object: &Value| {
         let own = text(&object["Spec"]["Name"]);
         if own.is_empty() { text(&object["Name"]) } else { own }

@@ -1,6 +1,6 @@
 //! Lists the objects that have a stack's label.
 
-use crate::client::{filters, query};
+use crate::client::{encode_filters, query};
 use crate::{Client, Outcome};
 use serde_json::Value;
 use skep_compose::NAMESPACE_LABEL;
@@ -15,7 +15,7 @@ pub(super) async fn list(client: &Client, kind: &str, stack: &str, given: &[Stri
     wanted.push(format!("label={NAMESPACE_LABEL}={stack}"));
     let status = if kind == "services" { "true" } else { "" };
     let answer =
-        client.get(&format!("/{kind}{}", query(&[("status", status), ("filters", &filters(&wanted)?)]))).await?;
+        client.get(&format!("/{kind}{}", query(&[("status", status), ("filters", &encode_filters(&wanted)?)]))).await?;
     match answer {
         Value::Array(list) => Ok(list),
         _ => Ok(Vec::new()),

@@ -1,8 +1,8 @@
 //! `stack rm`: removes all of a stack's objects, then waits until they are gone.
 
-use super::{by_name, objects, stack_name};
+use super::{index_by_name, objects, validate_stack_name};
 use crate::cell::text;
-use crate::client::segment;
+use crate::client::encode_segment;
 use crate::flags::stack::Rm;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
@@ -18,10 +18,10 @@ const KINDS: [(&str, &str); 4] =
 pub(super) async fn remove(client: &Client, flags: &Rm) -> Outcome {
     let mut failed = Vec::new();
     for name in &flags.stacks.names {
-        let stack = stack_name(name)?;
+        let stack = validate_stack_name(name)?;
         let mut found = Vec::new();
         for (word, kind) in KINDS {
-            let objects = by_name(objects::list(client, kind, stack, &[]).await?);
+            let objects = index_by_name(objects::list(client, kind, stack, &[]).await?);
             found.push((word, objects.into_iter().collect::<Vec<_>>()));
         }
         if found.iter().all(|(_, objects)| objects.is_empty()) {
@@ -35,7 +35,7 @@ pub(super) async fn remove(client: &Client, flags: &Rm) -> Outcome {
         if refused {
             failed.push(stack);
         } else if !flags.detach {
-            wait(client, stack).await?;
+            wait_until_removed(client, stack).await?;
         }
     }
     if failed.is_empty() {
@@ -53,7 +53,7 @@ pub(super) async fn remove_all(client: &Client, word: &str, list: &[(String, Val
             id if id.is_empty() => text(&object["Id"]),
             id => id,
         };
-        match client.delete(&format!("/{word}s/{}", segment(&id))).await {
+        match client.delete(&format!("/{word}s/{}", encode_segment(&id))).await {
             Ok(_) => {}
             // Already removed or being removed.
             Err(Failure::Api(error)) if error.status == 404 => {}
@@ -67,7 +67,7 @@ pub(super) async fn remove_all(client: &Client, word: &str, list: &[(String, Val
 }
 
 /// Waits until the stack's tasks, services and networks are gone, since the daemon removes them asynchronously.
-async fn wait(client: &Client, stack: &str) -> Outcome {
+async fn wait_until_removed(client: &Client, stack: &str) -> Outcome {
     let mut told = String::new();
     loop {
         let tasks = objects::list(client, "tasks", stack, &[]).await?;

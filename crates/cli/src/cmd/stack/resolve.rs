@@ -1,7 +1,7 @@
 //! Completes a stack's service specs with the IDs and digests that only the daemon knows.
 
 use crate::cell::text;
-use crate::client::segment;
+use crate::client::encode_segment;
 use crate::cmd::{registry, service};
 use crate::flags::stack::Deploy;
 use crate::{Client, Failure, Outcome};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// Returns a service's spec with object IDs and the image digest filled in. The secrets and configs in `to_come` need
 /// not exist yet.
-pub(super) async fn spec(
+pub(super) async fn resolve_spec(
     client: &Client,
     flags: &Deploy,
     wanted: &Service,
@@ -20,8 +20,8 @@ pub(super) async fn spec(
     to_come: &[&FileObject],
 ) -> Outcome<Value> {
     let mut spec = wanted.spec.clone();
-    fill_ids(client, &mut spec, "Secrets", "Secret", to_come).await?;
-    fill_ids(client, &mut spec, "Configs", "Config", to_come).await?;
+    resolve_reference_ids(client, &mut spec, "Secrets", "Secret", to_come).await?;
+    resolve_reference_ids(client, &mut spec, "Configs", "Config", to_come).await?;
     resolve_image(client, flags, wanted, old, &mut spec).await?;
     if let Some(old) = old {
         spec["TaskTemplate"]["ForceUpdate"] = old["Spec"]["TaskTemplate"]["ForceUpdate"].clone();
@@ -50,35 +50,41 @@ async fn resolve_image(
             Ok(())
         }
         ("never", None) => {
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] = registry::with_tag(&wanted.image).into();
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = registry::with_default_tag(&wanted.image).into();
             Ok(())
         }
-        _ => service::pin(client, spec).await,
+        _ => service::pin_image_digest(client, spec).await,
     }
 }
 
 /// Returns the ID of the service's new image if its tag has been rebuilt on a node. An unpinned service only gets one
 /// for a worker's build, which its tasks cannot fetch by name.
-pub(super) async fn rebuilt_image(client: &Client, flags: &Deploy, old: &Value, spec: &Value) -> Option<String> {
+pub(super) async fn find_rebuilt_image(client: &Client, flags: &Deploy, old: &Value, spec: &Value) -> Option<String> {
     let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
     if flags.resolve_image != "always" || image.contains('@') {
         return None;
     }
     let present = &old["Skep"]["ImageID"];
-    let built = service::built_image(client, &image, &text(&old["ID"])).await;
+    let built = service::find_built_image(client, &image, &text(&old["ID"])).await;
     let is_new = built["ImageID"] != *present && (present.is_string() || built["Worker"].is_string());
     built["ImageID"].as_str().filter(|_| is_new).map(str::to_owned)
 }
 
 /// Sets the IDs in a spec's secret or config references, by looking up their names.
-async fn fill_ids(client: &Client, spec: &mut Value, field: &str, kind: &str, to_come: &[&FileObject]) -> Outcome {
+async fn resolve_reference_ids(
+    client: &Client,
+    spec: &mut Value,
+    field: &str,
+    kind: &str,
+    to_come: &[&FileObject],
+) -> Outcome {
     let name_field = format!("{kind}Name");
     let id_field = format!("{kind}ID");
     let word = kind.to_lowercase();
     let references = spec["TaskTemplate"]["ContainerSpec"][field].as_array_mut();
     for reference in references.into_iter().flatten() {
         let name = text(&reference[&name_field]);
-        let found = client.get(&format!("/{word}s/{}", segment(&name))).await;
+        let found = client.get(&format!("/{word}s/{}", encode_segment(&name))).await;
         match found {
             Ok(found) if found["Spec"]["Name"] == name.as_str() => reference[&id_field] = found["ID"].clone(),
             Ok(_) | Err(Failure::Api(_)) if to_come.iter().any(|object| object.name == name) => {}

@@ -1,8 +1,8 @@
 //! Rejects a deployment that would accidentally start a second writer on a volume.
 
-use super::{by_name, objects};
+use super::{index_by_name, objects};
 use crate::cell::text;
-use crate::client::{filters, query};
+use crate::client::{encode_filters, query};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use skep_compose::Stack;
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
 pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let wanted = filters(&[format!("label=com.docker.compose.project={name}")])?;
+    let wanted = encode_filters(&[format!("label=com.docker.compose.project={name}")])?;
     let running = client.get(&format!("/containers/json{}", query(&[("filters", &wanted)]))).await?;
     let mounts = stack.services.iter().filter_map(|one| one.spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array());
     let volumes: Vec<&Value> = mounts.flatten().map(|mount| &mount["Source"]).filter(|name| name.is_string()).collect();
@@ -32,8 +32,8 @@ pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &S
 
 /// Rejects a deployment that looks like a service rename without `--prune`: a new service runs the same image and
 /// command on a volume that is written by a service no longer in the file.
-pub(super) async fn check_renamed(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let present = by_name(objects::list(client, "services", name, &[]).await?);
+pub(super) async fn check_renamed_services(client: &Client, name: &str, stack: &Stack) -> Outcome {
+    let present = index_by_name(objects::list(client, "services", name, &[]).await?);
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));
     for new in stack.services.iter().filter(|service| !present.contains_key(&service.name)) {
         if let Some((old, volume)) =

@@ -21,24 +21,24 @@ const KEY_POLL_INTERVAL: Duration = Duration::from_millis(30);
 const KEYS: &str = "tab or 1-3: table   up/down: row   l: logs   s: shell   q: quit";
 
 /// Guard that switches the terminal to the alternate screen and hides the cursor until dropped.
-struct Screen {
+struct AlternateScreen {
     _raw: Option<RawMode>,
 }
 
-impl Screen {
+impl AlternateScreen {
     fn enter() -> Self {
-        paint("\x1b[?1049h\x1b[?25l");
+        draw_screen("\x1b[?1049h\x1b[?25l");
         Self { _raw: RawMode::enter() }
     }
 }
 
-impl Drop for Screen {
+impl Drop for AlternateScreen {
     fn drop(&mut self) {
-        paint("\x1b[?25h\x1b[?1049l");
+        draw_screen("\x1b[?25h\x1b[?1049l");
     }
 }
 
-fn paint(text: &str) {
+fn draw_screen(text: &str) {
     // If the terminal is gone, reading keys ends the program anyway.
     let _ = stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush());
 }
@@ -53,13 +53,14 @@ struct View {
 }
 
 pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
-    let first = sample(client).await?;
+    let first = fetch_sample(client).await?;
     tokio::time::sleep(FIRST_SAMPLE_INTERVAL).await;
-    let mut last = sample(client).await?;
+    let mut last = fetch_sample(client).await?;
     let tab = if last.services.is_null() { 2 } else { 1 };
-    let mut view = View { tables: tables::of(&first, &last), tab, chosen: String::new(), trouble: String::new() };
+    let mut view =
+        View { tables: tables::build_tables(&first, &last), tab, chosen: String::new(), trouble: String::new() };
     if !(terminal::input_is_terminal() && terminal::output_is_terminal()) {
-        print!("{}", view.tables.map(|table| text_of(&table)).join("\n"));
+        print!("{}", view.tables.map(|table| format_table(&table)).join("\n"));
         return output::flush();
     }
     let (sender, mut looks) = mpsc::channel(1);
@@ -67,30 +68,30 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
     tokio::spawn(async move {
         while let Ok(place) = sender.reserve().await {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            place.send(sample(&client).await);
+            place.send(fetch_sample(&client).await);
         }
     });
     // Catch SIGINT, so that Ctrl-C only stops the logs being followed.
     let _interrupts = signal(SignalKind::interrupt())?;
     let mut ends = signal(SignalKind::terminate())?;
-    let mut screen = Screen::enter();
+    let mut screen = AlternateScreen::enter();
     let mut shown = String::new();
     loop {
-        let picture = view.picture(terminal::size().unwrap_or((24, 80)));
+        let picture = view.render_frame(terminal::size().unwrap_or((24, 80)));
         if picture != shown {
-            paint(&picture);
+            draw_screen(&picture);
             shown = picture;
         }
         tokio::select! {
             _ = ends.recv() => return Ok(()),
             Some(next) = looks.recv() => match next {
-                Ok(next) => (view.tables, view.trouble, last) = (tables::of(&last, &next), String::new(), next),
+                Ok(next) => (view.tables, view.trouble, last) = (tables::build_tables(&last, &next), String::new(), next),
                 Err(failure) => view.trouble = failure.to_string().replace(char::is_control, " "),
             },
             () = tokio::time::sleep(KEY_POLL_INTERVAL) => {}
         }
-        for key in keys()?.replace("\x1b[A", "k").replace("\x1b[B", "j").chars() {
-            let Some(command) = view.press(key) else { return Ok(()) };
+        for key in read_keys()?.replace("\x1b[A", "k").replace("\x1b[B", "j").chars() {
+            let Some(command) = view.handle_key(key) else { return Ok(()) };
             if !command.is_empty() {
                 drop(screen);
                 let status =
@@ -100,14 +101,14 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
                     .filter(|code| *code != 0)
                     .map(|code| format!("skep {} ended with {code}", command.join(" ")))
                     .unwrap_or_default();
-                screen = Screen::enter();
+                screen = AlternateScreen::enter();
                 shown = String::new();
             }
         }
     }
 }
 
-async fn sample(client: &Client) -> Outcome<Sample> {
+async fn fetch_sample(client: &Client) -> Outcome<Sample> {
     let load = client.get("/skep/load").await?;
     let nodes = match client.get("/nodes").await {
         Err(Failure::Api(refusal)) if refusal.status == 503 => return Ok(Sample { load, ..Sample::default() }),
@@ -118,7 +119,7 @@ async fn sample(client: &Client) -> Outcome<Sample> {
 }
 
 /// Returns pending keyboard input without blocking. Returns `q` if the terminal has closed.
-fn keys() -> std::io::Result<String> {
+fn read_keys() -> std::io::Result<String> {
     let input = stdin();
     let mut typed = [0; 64];
     if poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec::default())).unwrap_or(0) == 0 {
@@ -128,7 +129,7 @@ fn keys() -> std::io::Result<String> {
     Ok(if count == 0 { "q".into() } else { String::from_utf8_lossy(&typed[..count]).into_owned() })
 }
 
-fn text_of(table: &Table) -> String {
+fn format_table(table: &Table) -> String {
     let head: Vec<String> = table.head.iter().map(|title| (*title).to_owned()).collect();
     format::table(&head, &table.rows.iter().map(|row| row.cells.clone()).collect::<Vec<_>>())
 }
@@ -139,7 +140,7 @@ impl View {
     }
 
     /// Handles a key press. Returns the command to run, which is usually empty, or `None` to quit.
-    fn press(&mut self, key: char) -> Option<Vec<String>> {
+    fn handle_key(&mut self, key: char) -> Option<Vec<String>> {
         let at = self.position();
         let rows = &self.tables[self.tab].rows;
         let next = if key == 'j' { at + 1 } else { at.saturating_sub(1) };
@@ -155,7 +156,7 @@ impl View {
         Some(Vec::new())
     }
 
-    fn picture(&self, (height, width): (u16, u16)) -> String {
+    fn render_frame(&self, (height, width): (u16, u16)) -> String {
         let table = &self.tables[self.tab];
         let at = self.position();
         let styled = |style: &str, line: &str| {
@@ -171,7 +172,7 @@ impl View {
             );
             if tab == self.tab { format!("[{title}]") } else { format!(" {title} ") }
         };
-        let text = text_of(table);
+        let text = format_table(table);
         let (head, rows) = text.split_once('\n').unwrap_or_default();
         let mut lines = vec![
             styled("1", &self.tables.iter().enumerate().map(title).collect::<Vec<_>>().join("  ")),

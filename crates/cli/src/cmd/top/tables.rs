@@ -36,41 +36,41 @@ pub(super) struct Table {
 
 /// A container's resource usage: CPU as a percentage of one core, and memory in bytes.
 #[derive(Default, Clone)]
-struct Load {
+struct ResourceUsage {
     name: String,
     cpu: f64,
     memory: f64,
     is_near_limit: bool,
 }
 
-fn list(value: &Value) -> &[Value] {
+fn array_items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn number(value: &Value) -> f64 {
+fn number_or_zero(value: &Value) -> f64 {
     value.as_f64().unwrap_or(0.0)
 }
 
-fn share(part: f64, whole: f64) -> f64 {
+fn percentage(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { (part / whole).max(0.0) } else { 0.0 }
 }
 
-fn by_id<'a>(all: &'a Value, id: &Value) -> &'a Value {
-    list(all).iter().find(|one| one["ID"] == *id).unwrap_or(&Value::Null)
+fn find_by_id<'a>(all: &'a Value, id: &Value) -> &'a Value {
+    array_items(all).iter().find(|one| one["ID"] == *id).unwrap_or(&Value::Null)
 }
 
-fn words(command: &str, last: &[&str]) -> Vec<String> {
+fn command_args(command: &str, last: &[&str]) -> Vec<String> {
     command.split(' ').chain(last.iter().copied()).map(str::to_owned).collect()
 }
 
-pub(super) fn of(before: &Sample, now: &Sample) -> [Table; 3] {
-    let loads = loads(before, now);
-    let tasks = if now.tasks.is_null() { containers(&loads) } else { tasks(now, &loads) };
+pub(super) fn build_tables(before: &Sample, now: &Sample) -> [Table; 3] {
+    let loads = compute_usage(before, now);
+    let tasks = if now.tasks.is_null() { container_rows(&loads) } else { task_rows(now, &loads) };
     let mut tables = [
         Table {
             title: "Nodes",
             head: &["NODE", "ROLE", "STATE", "CPU", "MEMORY", "DISK", "TASKS", "VERSION"],
-            rows: nodes(before, now),
+            rows: node_rows(before, now),
         },
         Table {
             title: "Services",
@@ -98,30 +98,31 @@ pub(super) fn of(before: &Sample, now: &Sample) -> [Table; 3] {
 }
 
 /// Computes resource usage keyed by task ID, or by container ID if the node is not a manager.
-fn loads(before: &Sample, now: &Sample) -> BTreeMap<String, Load> {
+fn compute_usage(before: &Sample, now: &Sample) -> BTreeMap<String, ResourceUsage> {
     let mut loads = BTreeMap::new();
-    for node in list(&now.load["Nodes"]) {
-        let earlier = by_id(&before.load["Nodes"], &node["ID"]);
-        let nanoseconds = (number(&node["Seconds"]) - number(&earlier["Seconds"])) * 1e9;
-        for container in list(&node["Containers"]) {
-            let then = by_id(&earlier["Containers"], &container["ID"])["CPUNanoseconds"].as_f64();
-            let cpu = 100.0 * share(then.map_or(0.0, |then| number(&container["CPUNanoseconds"]) - then), nanoseconds);
-            let memory = number(&container["Memory"]);
-            let is_near_limit = share(memory, number(&container["MemoryLimit"])) > NEARLY_FULL;
+    for node in array_items(&now.load["Nodes"]) {
+        let earlier = find_by_id(&before.load["Nodes"], &node["ID"]);
+        let nanoseconds = (number_or_zero(&node["Seconds"]) - number_or_zero(&earlier["Seconds"])) * 1e9;
+        for container in array_items(&node["Containers"]) {
+            let then = find_by_id(&earlier["Containers"], &container["ID"])["CPUNanoseconds"].as_f64();
+            let cpu = 100.0
+                * percentage(then.map_or(0.0, |then| number_or_zero(&container["CPUNanoseconds"]) - then), nanoseconds);
+            let memory = number_or_zero(&container["Memory"]);
+            let is_near_limit = percentage(memory, number_or_zero(&container["MemoryLimit"])) > NEARLY_FULL;
             let id = if now.tasks.is_null() { &container["ID"] } else { &container["TaskID"] };
-            loads.insert(text(id), Load { name: text(&container["Name"]), cpu, memory, is_near_limit });
+            loads.insert(text(id), ResourceUsage { name: text(&container["Name"]), cpu, memory, is_near_limit });
         }
     }
     loads
 }
 
-fn nodes(before: &Sample, now: &Sample) -> Vec<Row> {
+fn node_rows(before: &Sample, now: &Sample) -> Vec<Row> {
     let row = |load: &Value| {
-        let node = by_id(&now.nodes, &load["ID"]);
-        let earlier = by_id(&before.load["Nodes"], &load["ID"]);
-        let grown = |key: &str| number(&load[key]) - number(&earlier[key]);
-        let full = |key: &str| share(number(&load[key]), number(&load[format!("{key}Limit")]));
-        let shares = [share(grown("BusyTicks"), grown("Ticks")), full("Memory"), full("Disk")];
+        let node = find_by_id(&now.nodes, &load["ID"]);
+        let earlier = find_by_id(&before.load["Nodes"], &load["ID"]);
+        let grown = |key: &str| number_or_zero(&load[key]) - number_or_zero(&earlier[key]);
+        let full = |key: &str| percentage(number_or_zero(&load[key]), number_or_zero(&load[format!("{key}Limit")]));
+        let shares = [percentage(grown("BusyTicks"), grown("Ticks")), full("Memory"), full("Disk")];
         let state = match (node["Status"]["State"].as_str(), node["Spec"]["Availability"].as_str()) {
             (Some("ready"), _) if load["Error"].is_string() => "no answer",
             (Some("ready") | None, Some("active") | None) => "ready",
@@ -133,28 +134,30 @@ fn nodes(before: &Sample, now: &Sample) -> Vec<Row> {
             shares.map(|share| if load["Error"].is_string() { "-".into() } else { format!("{:.0}%", share * 100.0) }),
         );
         cells.extend([
-            list(&load["Containers"]).len().to_string(),
+            array_items(&load["Containers"]).len().to_string(),
             text(&node["Description"]["Engine"]["EngineVersion"]),
         ]);
         let has_problem = load["Error"].is_string() || shares[1].max(shares[2]) > NEARLY_FULL;
         Row { id: text(&load["ID"]), cells, has_problem, cpu: shares[0] * 100.0, ..Row::default() }
     };
-    list(&now.load["Nodes"]).iter().map(row).collect()
+    array_items(&now.load["Nodes"]).iter().map(row).collect()
 }
 
-fn load_cells(load: &Load) -> [String; 2] {
-    [format!("{:.1}%", load.cpu), size::binary(load.memory)]
+fn usage_cells(load: &ResourceUsage) -> [String; 2] {
+    [format!("{:.1}%", load.cpu), size::format_binary(load.memory)]
 }
 
-fn services(now: &Sample, loads: &BTreeMap<String, Load>) -> Vec<Row> {
+fn services(now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
     let row = |service: &Value| {
-        let tasks: Vec<&Value> = list(&now.tasks).iter().filter(|task| task["ServiceID"] == service["ID"]).collect();
-        let mut sum = Load::default();
+        let tasks: Vec<&Value> =
+            array_items(&now.tasks).iter().filter(|task| task["ServiceID"] == service["ID"]).collect();
+        let mut sum = ResourceUsage::default();
         for load in tasks.iter().filter_map(|task| loads.get(task["ID"].as_str()?)) {
             sum.cpu += load.cpu;
             sum.memory += load.memory;
         }
-        let [running, desired] = ["RunningTasks", "DesiredTasks"].map(|key| number(&service["ServiceStatus"][key]));
+        let [running, desired] =
+            ["RunningTasks", "DesiredTasks"].map(|key| number_or_zero(&service["ServiceStatus"][key]));
         let is_job = service["JobStatus"].is_object() || service["Skep"]["Schedule"].is_object();
         let update = &service["UpdateStatus"];
         let paused = text(&update["State"]).ends_with("paused").then_some(&update["Message"]);
@@ -164,52 +167,52 @@ fn services(now: &Sample, loads: &BTreeMap<String, Load>) -> Vec<Row> {
         let id = text(&service["ID"]);
         let has_problem = !trouble.is_empty() || (running < desired && !is_job);
         let first = tasks.iter().find(|task| task["Status"]["State"] == "running");
-        let [cpu, memory] = load_cells(&sum);
+        let [cpu, memory] = usage_cells(&sum);
         Row {
             cells: vec![text(&service["Spec"]["Name"]), format!("{running}/{desired}"), cpu, memory, trouble],
-            logs: words("service logs --follow --tail 100", &[&id]),
-            shell: first.map(|task| words("exec -it", &[&text(&task["ID"]), "sh"])).unwrap_or_default(),
+            logs: command_args("service logs --follow --tail 100", &[&id]),
+            shell: first.map(|task| command_args("exec -it", &[&text(&task["ID"]), "sh"])).unwrap_or_default(),
             cpu: sum.cpu,
             id,
             has_problem,
         }
     };
-    list(&now.services).iter().map(row).collect()
+    array_items(&now.services).iter().map(row).collect()
 }
 
-fn tasks(now: &Sample, loads: &BTreeMap<String, Load>) -> Vec<Row> {
+fn task_rows(now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
     let row = |task: &Value| {
         let id = text(&task["ID"]);
         let state = text(&task["Status"]["State"]);
         let load = loads.get(&id).cloned().unwrap_or_default();
-        let node = text(&by_id(&now.nodes, &task["NodeID"])["Description"]["Hostname"]);
+        let node = text(&find_by_id(&now.nodes, &task["NodeID"])["Description"]["Hostname"]);
         let slot = task["Slot"].as_u64().map_or_else(|| node.clone(), |slot| slot.to_string());
-        let name = format!("{}.{slot}", text(&by_id(&now.services, &task["ServiceID"])["Spec"]["Name"]));
+        let name = format!("{}.{slot}", text(&find_by_id(&now.services, &task["ServiceID"])["Spec"]["Name"]));
         let trouble = if load.is_near_limit { "near its limit of memory".into() } else { text(&task["Status"]["Err"]) };
-        let [cpu, memory] = load_cells(&load);
+        let [cpu, memory] = usage_cells(&load);
         Row {
             has_problem: state != "running" || !trouble.is_empty(),
             cells: vec![name, node, state, cpu, memory, trouble],
-            logs: words("service logs --follow --tail 100", &[&id]),
-            shell: words("exec -it", &[&id, "sh"]),
+            logs: command_args("service logs --follow --tail 100", &[&id]),
+            shell: command_args("exec -it", &[&id, "sh"]),
             cpu: load.cpu,
             id,
         }
     };
-    list(&now.tasks).iter().filter(|task| task["Status"]["State"] != "complete").map(row).collect()
+    array_items(&now.tasks).iter().filter(|task| task["Status"]["State"] != "complete").map(row).collect()
 }
 
-fn containers(loads: &BTreeMap<String, Load>) -> Vec<Row> {
-    let row = |(id, load): (&String, &Load)| {
-        let [cpu, memory] = load_cells(load);
+fn container_rows(loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
+    let row = |(id, load): (&String, &ResourceUsage)| {
+        let [cpu, memory] = usage_cells(load);
         let trouble = if load.is_near_limit { "near its limit of memory" } else { "" };
         Row {
             id: id.clone(),
             cells: vec![load.name.clone(), String::new(), "running".into(), cpu, memory, trouble.into()],
             has_problem: load.is_near_limit,
             cpu: load.cpu,
-            logs: words("logs --follow --tail 100", &[id]),
-            shell: words("exec -it", &[id, "sh"]),
+            logs: command_args("logs --follow --tail 100", &[id]),
+            shell: command_args("exec -it", &[id, "sh"]),
         }
     };
     loads.iter().map(row).collect()
@@ -235,7 +238,7 @@ mod tests {
 
     #[test]
     fn trouble_comes_first_then_processor_time_and_names_command_no_terminal() {
-        let [nodes, services, tasks] = of(&sample(10), &sample(12));
+        let [nodes, services, tasks] = build_tables(&sample(10), &sample(12));
         assert_eq!(nodes.rows[0].cells[..4], ["b", "", "down", "-"]);
         let shown: Vec<String> = services.rows.iter().map(|row| row.cells[..3].join(" ")).collect();
         assert_eq!(shown, ["stuck [2J 0/1 0.0%", "work [2J 1/1 50.0%", "idle [2J 1/1 0.0%"]);

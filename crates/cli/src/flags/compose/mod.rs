@@ -1,22 +1,22 @@
 //! Flags of `compose`, which manages the containers, networks and volumes of compose files on one host.
 
-mod change;
-mod look;
-mod make;
+mod create;
+mod lifecycle;
+mod query;
 #[cfg(test)]
 mod reference_tests;
 
-pub(crate) use change::{Cp, Down, Exec, Kill, Restart, Rm, Stop, Wait};
 use clap::{Args, Subcommand};
-pub(crate) use look::{Attach, Commit, Config, Events, Export, Images, Logs, Ls, Port, Ps, Stats, Version, Volumes};
-pub(crate) use make::{Build, Create, Making, Pull, Push, Run, Scale, Start, Up, Watch};
+pub(crate) use create::{Build, ConvergeFlags, Create, Pull, Push, Run, Scale, Start, Up, Watch};
+pub(crate) use lifecycle::{Cp, Down, Exec, Kill, Restart, Rm, Stop, Wait};
+pub(crate) use query::{Attach, Commit, Config, Events, Export, Images, Logs, Ls, Port, Ps, Stats, Version, Volumes};
 
 #[derive(Args, Debug)]
 pub(crate) struct Compose {
     #[command(flatten)]
     pub(crate) files: Files,
     #[command(flatten)]
-    pub(crate) manner: Manner,
+    pub(crate) manner: OutputFlags,
     #[command(subcommand)]
     pub(crate) verb: Verb,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Files {
 
 /// Flags that control the execution and progress output of all compose subcommands.
 #[derive(Args, Debug, Clone, Default)]
-pub(crate) struct Manner {
+pub(crate) struct OutputFlags {
     /// Print what would be done without changing anything
     #[arg(long, global = true)]
     pub(crate) dry_run: bool,
@@ -76,7 +76,7 @@ pub(crate) enum Verb {
     Attach(Attach),
     /// Convert a project to another orchestrator's format (not supported)
     #[command(disable_help_flag = true)]
-    Bridge(super::Refused),
+    Bridge(super::UnsupportedArgs),
     /// Build the services' images
     Build(Build),
     /// Create an image from the changes in a service's container
@@ -112,7 +112,7 @@ pub(crate) enum Verb {
     Ps(Ps),
     /// Publish the compose files to a registry (not supported)
     #[command(disable_help_flag = true)]
-    Publish(super::Refused),
+    Publish(super::UnsupportedArgs),
     /// Download the services' images
     Pull(Pull),
     /// Upload the services' images

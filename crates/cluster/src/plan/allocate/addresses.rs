@@ -2,7 +2,7 @@
 //! connections may still refer to its previous holder.
 
 use crate::overlay::{Family, families, is_overlay};
-use crate::store::{Holder, Store};
+use crate::store::{AddressOwner, Store};
 use ipnet::IpNet;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::service::ClusterNetwork;
@@ -10,19 +10,19 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Returns a subnet of the network that overlaps `subnet`.
-pub(crate) fn overlapping(spec: &NetworkSpec, subnet: &IpNet) -> Option<IpNet> {
+pub(crate) fn find_overlapping_subnet(spec: &NetworkSpec, subnet: &IpNet) -> Option<IpNet> {
     let mut own = spec.ipam.iter().filter_map(|config| config.subnet);
     own.find(|net| net.contains(subnet) || subnet.contains(net))
 }
 
 /// Whether `subnet` overlaps any subnet of the network.
 pub(crate) fn overlaps(spec: &NetworkSpec, subnet: &IpNet) -> bool {
-    overlapping(spec, subnet).is_some()
+    find_overlapping_subnet(spec, subnet).is_some()
 }
 
 /// Returns the first host address of a subnet, used as the default gateway.
 pub(crate) fn first_host(subnet: &IpNet) -> IpAddr {
-    address_of(number_of(subnet.network()).saturating_add(1), Family::of(subnet.addr()))
+    u128_to_address(address_to_u128(subnet.network()).saturating_add(1), Family::of(subnet.addr()))
 }
 
 /// Number of free addresses at which a network counts as nearly full.
@@ -35,14 +35,14 @@ const RANGE_MAX: u128 = u32::MAX as u128 - 1;
 pub(crate) fn any_is_nearly_full(store: &Store) -> bool {
     store.networks().filter(|network| is_overlay(network)).any(|network| {
         families(network).iter().any(|family| {
-            let hosts: u128 = ranges(&network.spec, *family).map(|range| range.count()).sum();
-            hosts > 0 && is_used_up(store, network, *family, hosts.saturating_sub(FEW_ADDRESSES))
+            let hosts: u128 = address_ranges(&network.spec, *family).map(|range| range.count()).sum();
+            hosts > 0 && is_pool_exhausted(store, network, *family, hosts.saturating_sub(FEW_ADDRESSES))
         })
     })
 }
 
 /// Records `address` as the last one allocated in its family.
-pub(crate) fn note_last(network: &mut ClusterNetwork, address: IpAddr) {
+pub(crate) fn record_last_address(network: &mut ClusterNetwork, address: IpAddr) {
     match Family::of(address) {
         Family::V4 => network.last_address = Some(address),
         Family::V6 => network.last_address_ipv6 = Some(address),
@@ -53,35 +53,37 @@ pub(crate) fn note_last(network: &mut ClusterNetwork, address: IpAddr) {
 ///
 /// # Errors
 /// The network is full.
-pub(crate) fn next_free(store: &Store, network: &ClusterNetwork, family: Family) -> Result<IpNet, String> {
+pub(crate) fn next_free_address(store: &Store, network: &ClusterNetwork, family: Family) -> Result<IpNet, String> {
     let used = store.addresses(network.id.as_str());
     let is_free = |number: &u128| {
-        let address = address_of(*number, family);
+        let address = u128_to_address(*number, family);
         // The last four bytes are the load balancer's mark, and zero means no mark.
         let has_mark = family == Family::V4 || !number.is_multiple_of(1 << 32);
         has_mark
-            && !used.is_some_and(|used| used.contains_key(&address) || has_same_mark(used, address))
+            && !used.is_some_and(|used| used.contains_key(&address) || has_fwmark_collision(used, address))
             && !is_reserved(&network.spec, &address)
     };
-    let ranges: Vec<Range> = ranges(&network.spec, family).collect();
-    let hosts: u128 = ranges.iter().map(Range::count).sum();
-    let full = || full_text(&network.spec, family, hosts);
+    let ranges: Vec<AddressRange> = address_ranges(&network.spec, family).collect();
+    let hosts: u128 = ranges.iter().map(AddressRange::count).sum();
+    let full = || no_free_address_message(&network.spec, family, hosts);
     // Holders are never outside the ranges, so a full network needs no search.
     let gateways = network.spec.ipam.iter().filter(|config| gateway_is_host(config, family)).count() as u128;
-    if is_used_up(store, network, family, hosts.saturating_sub(gateways)) {
+    if is_pool_exhausted(store, network, family, hosts.saturating_sub(gateways)) {
         return Err(full());
     }
     let last = match family {
         Family::V4 => network.last_address,
         Family::V6 => network.last_address_ipv6,
     };
-    let last = last.filter(|last| Family::of(*last) == family).map_or(0, number_of);
+    let last = last.filter(|last| Family::of(*last) == family).map_or(0, address_to_u128);
     // Search after the last allocated address first, then wrap around.
-    let behind =
-        ranges.iter().filter(|range| range.high > last).map(|range| Range { low: range.low.max(last + 1), ..*range });
+    let behind = ranges
+        .iter()
+        .filter(|range| range.high > last)
+        .map(|range| AddressRange { low: range.low.max(last + 1), ..*range });
     let found = behind.chain(ranges.iter().copied()).find_map(|range| {
         let number = (range.low..=range.high).find(is_free)?;
-        IpNet::new(address_of(number, family), range.prefix).ok()
+        IpNet::new(u128_to_address(number, family), range.prefix).ok()
     });
     found.ok_or_else(full)
 }
@@ -99,14 +101,14 @@ pub(crate) fn claim(store: &Store, network: &ClusterNetwork, address: IpAddr) ->
     };
     let is_edge = [subnet.network(), subnet.broadcast()].contains(&address);
     let used = store.addresses(network.id.as_str());
-    let used = used.is_some_and(|used| used.contains_key(&address) || has_same_mark(used, address));
+    let used = used.is_some_and(|used| used.contains_key(&address) || has_fwmark_collision(used, address));
     let free = !is_edge && !used && !is_reserved(spec, &address);
     free.then(|| IpNet::new(address, subnet.prefix_len()).ok()).flatten().ok_or_else(|| "Address already in use".into())
 }
 
 /// Whether an IPv6 address has the same last four bytes as one in use. Load balancers identify VIPs by those bytes,
 /// regardless of subnet.
-fn has_same_mark(used: &BTreeMap<IpAddr, Holder>, address: IpAddr) -> bool {
+fn has_fwmark_collision(used: &BTreeMap<IpAddr, AddressOwner>, address: IpAddr) -> bool {
     let mark = |address: &IpAddr| match address {
         IpAddr::V4(_) => None,
         IpAddr::V6(v6) => Some(v6.to_bits() as u32),
@@ -115,7 +117,7 @@ fn has_same_mark(used: &BTreeMap<IpAddr, Holder>, address: IpAddr) -> bool {
 }
 
 /// Builds the "no free address" message. The family is mentioned only for IPv6.
-fn full_text(spec: &NetworkSpec, family: Family, hosts: u128) -> String {
+fn no_free_address_message(spec: &NetworkSpec, family: Family, hosts: u128) -> String {
     match family {
         Family::V4 => format!("network {} has no free address ({hosts} of {hosts})", spec.name),
         Family::V6 => {
@@ -127,19 +129,20 @@ fn full_text(spec: &NetworkSpec, family: Family, hosts: u128) -> String {
 }
 
 /// Whether at least `room` addresses of a family are in use.
-fn is_used_up(store: &Store, network: &ClusterNetwork, family: Family, room: u128) -> bool {
+fn is_pool_exhausted(store: &Store, network: &ClusterNetwork, family: Family, room: u128) -> bool {
     let Some(used) = store.addresses(network.id.as_str()) else { return room == 0 };
     if (used.len() as u128) < room {
         return false;
     }
-    let count = |used: &BTreeMap<IpAddr, Holder>| used.keys().filter(|address| Family::of(**address) == family).count();
+    let count =
+        |used: &BTreeMap<IpAddr, AddressOwner>| used.keys().filter(|address| Family::of(**address) == family).count();
     !network.spec.enable_ipv6 || count(used) as u128 >= room
 }
 
 /// Whether the gateway's address lies in the allocatable range.
 fn gateway_is_host(config: &IpamConfig, family: Family) -> bool {
     let Some(gateway) = config.gateway.filter(|gateway| Family::of(*gateway) == family) else { return false };
-    host_range(config, family).is_some_and(|range| (range.low..=range.high).contains(&number_of(gateway)))
+    host_range(config, family).is_some_and(|range| (range.low..=range.high).contains(&address_to_u128(gateway)))
 }
 
 fn is_reserved(spec: &NetworkSpec, address: &IpAddr) -> bool {
@@ -150,47 +153,47 @@ fn is_reserved(spec: &NetworkSpec, address: &IpAddr) -> bool {
 
 /// The allocatable addresses of one subnet, as integers.
 #[derive(Debug, Clone, Copy)]
-struct Range {
+struct AddressRange {
     low: u128,
     high: u128,
     /// The subnet's prefix length.
     prefix: u8,
 }
 
-impl Range {
+impl AddressRange {
     fn count(&self) -> u128 {
         self.high - self.low + 1
     }
 }
 
-fn ranges(spec: &NetworkSpec, family: Family) -> impl Iterator<Item = Range> + '_ {
+fn address_ranges(spec: &NetworkSpec, family: Family) -> impl Iterator<Item = AddressRange> + '_ {
     spec.ipam.iter().filter_map(move |config| host_range(config, family))
 }
 
-fn host_range(config: &IpamConfig, family: Family) -> Option<Range> {
+fn host_range(config: &IpamConfig, family: Family) -> Option<AddressRange> {
     let subnet = config.subnet.filter(|subnet| Family::of(subnet.addr()) == family)?;
-    let last = number_of(subnet.broadcast());
+    let last = address_to_u128(subnet.broadcast());
     let (mut low, mut high) = match family {
-        Family::V4 => (number_of(subnet.network()).checked_add(1)?, last.checked_sub(1)?),
+        Family::V4 => (address_to_u128(subnet.network()).checked_add(1)?, last.checked_sub(1)?),
         // The first address is the subnet-router anycast address, and IPv6 has no broadcast.
-        Family::V6 => (number_of(subnet.network()).checked_add(1)?, last),
+        Family::V6 => (address_to_u128(subnet.network()).checked_add(1)?, last),
     };
     if let Some(range) = config.ip_range.filter(|range| Family::of(range.addr()) == family) {
-        low = low.max(number_of(range.network()));
-        high = high.min(number_of(range.broadcast()));
+        low = low.max(address_to_u128(range.network()));
+        high = high.min(address_to_u128(range.broadcast()));
     }
     high = high.min(low.saturating_add(RANGE_MAX));
-    (low <= high).then_some(Range { low, high, prefix: subnet.prefix_len() })
+    (low <= high).then_some(AddressRange { low, high, prefix: subnet.prefix_len() })
 }
 
-fn number_of(address: IpAddr) -> u128 {
+fn address_to_u128(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(v4) => u128::from(u32::from(v4)),
         IpAddr::V6(v6) => u128::from(v6),
     }
 }
 
-fn address_of(number: u128, family: Family) -> IpAddr {
+fn u128_to_address(number: u128, family: Family) -> IpAddr {
     match family {
         // Numbers from an IPv4 range always fit.
         Family::V4 => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),

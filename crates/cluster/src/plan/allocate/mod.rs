@@ -6,9 +6,12 @@ mod networks;
 mod services;
 mod tasks;
 
-pub(crate) use addresses::{any_is_nearly_full, claim, first_host, next_free, note_last, overlapping};
+pub(crate) use addresses::{
+    any_is_nearly_full, claim, find_overlapping_subnet, first_host, next_free_address, record_last_address,
+};
 pub(crate) use networks::{
-    VNI_MIN, VNI_OPTION, free_subnet, free_subnet_ipv6, has_family, is_allocated, networks, wanted_vni,
+    VNI_MIN, VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, has_family, is_allocated, networks,
+    parse_requested_vni,
 };
 pub(crate) use services::services;
 pub(crate) use tasks::{nodes, tasks};

@@ -25,7 +25,7 @@ pub(crate) fn networks(draft: &mut Draft<'_>) {
     for network in waiting {
         match allocate(&draft.store, &network) {
             Ok(allocated) => draft.edit_network(network.id.as_str(), |network| *network = allocated),
-            Err(reason) => draft.waiting(|| format!("network {}: {reason}", network.spec.name)),
+            Err(reason) => draft.record_wait_reason(|| format!("network {}: {reason}", network.spec.name)),
         }
     }
 }
@@ -46,7 +46,7 @@ pub(crate) fn has_family(spec: &NetworkSpec, family: Family) -> bool {
 fn allocate(store: &Store, network: &ClusterNetwork) -> Result<ClusterNetwork, String> {
     let mut network = network.clone();
     if network.vni == 0 {
-        network.vni = free_vni(store, &network)?;
+        network.vni = find_free_vni(store, &network)?;
     }
     let open = |subnet| IpamConfig {
         subnet,
@@ -60,10 +60,10 @@ fn allocate(store: &Store, network: &ClusterNetwork) -> Result<ClusterNetwork, S
         spec.ipam.insert(0, open(None));
     }
     for config in spec.ipam.iter_mut().filter(|config| config.subnet.is_none()) {
-        config.subnet = Some(IpNet::V4(free_subnet(store)?));
+        config.subnet = Some(IpNet::V4(find_free_subnet(store)?));
     }
     if spec.enable_ipv6 && !has_family(spec, Family::V6) {
-        spec.ipam.push(open(Some(IpNet::V6(free_subnet_ipv6(store)?))));
+        spec.ipam.push(open(Some(IpNet::V6(find_free_subnet_ipv6(store)?))));
     }
     for config in spec.ipam.iter_mut().filter(|config| config.gateway.is_none()) {
         config.gateway = config.subnet.as_ref().map(first_host);
@@ -71,15 +71,15 @@ fn allocate(store: &Store, network: &ClusterNetwork) -> Result<ClusterNetwork, S
     Ok(network)
 }
 
-fn free_vni(store: &Store, network: &ClusterNetwork) -> Result<u32, String> {
+fn find_free_vni(store: &Store, network: &ClusterNetwork) -> Result<u32, String> {
     if let Some(wanted) = network.spec.options.get(VNI_OPTION) {
-        return wanted_vni(store, wanted);
+        return parse_requested_vni(store, wanted);
     }
     (VNI_MIN..=VNI_MAX).find(|vni| store.vni_holder(*vni).is_none()).ok_or_else(|| "no free VXLAN identifier".into())
 }
 
 /// Parses the VNI option and checks that the identifier is free.
-pub(crate) fn wanted_vni(store: &Store, wanted: &str) -> Result<u32, String> {
+pub(crate) fn parse_requested_vni(store: &Store, wanted: &str) -> Result<u32, String> {
     let vni = wanted.split(',').next().and_then(|text| text.trim().parse::<u32>().ok());
     let vni = vni.filter(|vni| (1..=VNI_MAX).contains(vni));
     let vni = vni.ok_or_else(|| format!("{VNI_OPTION} {wanted} is not a VXLAN identifier"))?;
@@ -91,7 +91,7 @@ pub(crate) fn wanted_vni(store: &Store, wanted: &str) -> Result<u32, String> {
 
 /// Returns the first subnet of the pools that overlaps no other network. Avoids subnets in which a node has an address,
 /// since containers could not reach the hosts there.
-pub(crate) fn free_subnet(store: &Store) -> Result<Ipv4Net, String> {
+pub(crate) fn find_free_subnet(store: &Store) -> Result<Ipv4Net, String> {
     let Some(cluster) = store.cluster() else { return Err("there is no cluster object".into()) };
     let pools = cluster.default_address_pools.iter().filter_map(|pool| match pool {
         IpNet::V4(pool) => pool.subnets(cluster.subnet_size.max(pool.prefix_len())).ok(),
@@ -118,9 +118,9 @@ const SUBNET_LENGTH_IPV6: u8 = 64;
 const LOCAL_RANGE: u128 = 0xfd << 120;
 
 /// Returns the first subnet of the swarm's unique local range that overlaps no network.
-pub(crate) fn free_subnet_ipv6(store: &Store) -> Result<Ipv6Net, String> {
+pub(crate) fn find_free_subnet_ipv6(store: &Store) -> Result<Ipv6Net, String> {
     let Some(cluster) = store.cluster() else { return Err("there is no cluster object".into()) };
-    let range = own_range(cluster.id.as_str());
+    let range = unique_local_prefix(cluster.id.as_str());
     let number = |number: u16| Ipv6Addr::from(range | u128::from(number) << 64);
     let mut subnets = (0..=u16::MAX).filter_map(|n| Ipv6Net::new(number(n), SUBNET_LENGTH_IPV6).ok());
     let is_free = |subnet: &Ipv6Net| !store.networks().any(|network| overlaps(&network.spec, &IpNet::V6(*subnet)));
@@ -131,6 +131,6 @@ pub(crate) fn free_subnet_ipv6(store: &Store) -> Result<Ipv6Net, String> {
 }
 
 /// Derives the swarm's unique local /48 prefix from a hash of the cluster id.
-fn own_range(cluster: &str) -> u128 {
+fn unique_local_prefix(cluster: &str) -> u128 {
     LOCAL_RANGE | u128::from(fnv1a(cluster) >> 24) << 80
 }

@@ -1,6 +1,6 @@
 //! Virtual addresses and published ports of services.
 
-use super::addresses::{next_free, note_last};
+use super::addresses::{next_free_address, record_last_address};
 use super::networks::is_allocated;
 use crate::overlay::{Family, families, is_overlay};
 use crate::plan::draft::Draft;
@@ -18,25 +18,27 @@ const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 pub(crate) fn services(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
     for id in ids {
         let Some(service) = draft.store.service(id).cloned() else { continue };
-        if service.pending_delete || unallocated(&draft.store, &service).is_none() {
+        if service.pending_delete || unallocated_reason(&draft.store, &service).is_none() {
             continue;
         }
         match endpoint(&draft.store, &service) {
             Ok(endpoint) => {
                 for vip in &endpoint.virtual_ips {
                     if !service.endpoint.virtual_ips.contains(vip) {
-                        draft.edit_network(vip.network.as_str(), |network| note_last(network, vip.address.addr()));
+                        draft.edit_network(vip.network.as_str(), |network| {
+                            record_last_address(network, vip.address.addr())
+                        });
                     }
                 }
                 draft.edit_service(id, |service| service.endpoint = endpoint);
             }
-            Err(reason) => draft.waiting(|| format!("service {}: {reason}", service.spec.name)),
+            Err(reason) => draft.record_wait_reason(|| format!("service {}: {reason}", service.spec.name)),
         }
     }
 }
 
 /// Returns why the service's VIPs or ports are not allocated yet, or `None` if they are. Its tasks wait until then.
-pub(super) fn unallocated(store: &Store, service: &Service) -> Option<String> {
+pub(super) fn unallocated_reason(store: &Store, service: &Service) -> Option<String> {
     let endpoint = &service.endpoint;
     let have: BTreeSet<(&str, Family)> =
         endpoint.virtual_ips.iter().map(|vip| (vip.network.as_str(), Family::of(vip.address.addr()))).collect();
@@ -63,7 +65,7 @@ fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String>
                 Some(vip) => vip.clone(),
                 None if is_allocated(&network) => VirtualIp {
                     network: network.id.clone(),
-                    address: next_free(store, &network, *family)?,
+                    address: next_free_address(store, &network, *family)?,
                     unknown: Unknown::NONE,
                 },
                 None => return Err(format!("network {} has no subnet yet", network.spec.name)),

@@ -1,12 +1,12 @@
 //! Addresses of tasks, and of every node's balancer on the networks its tasks use.
 
-use super::addresses::{next_free, note_last};
+use super::addresses::{next_free_address, record_last_address};
 use super::networks::is_allocated;
-use super::services::unallocated;
+use super::services::unallocated_reason;
 use crate::assign::networks_in_use;
 use crate::overlay::{Family, families, is_overlay};
 use crate::plan::draft::Draft;
-use crate::plan::waiting::Waiters;
+use crate::plan::waiting_tasks::WaitingTasks;
 use crate::store::Store;
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
@@ -17,23 +17,25 @@ use skep_model::task::{Task, TaskAttachment, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Allocates addresses for NEW tasks, and moves each to PENDING once it has all of them.
-pub(crate) fn tasks(draft: &mut Draft<'_>, waiters: &mut Waiters) {
+pub(crate) fn tasks(draft: &mut Draft<'_>, waiters: &mut WaitingTasks) {
     for (id, tasks) in waiters.iter_mut().filter(|(_, tasks)| tasks.iter().any(|task| !task.is_pending)) {
         let Some(service) = draft.store.service(id).cloned() else { continue };
         // If the service is not allocated, its tasks wait for the same reason.
-        let blocked = unallocated(&draft.store, &service);
+        let blocked = unallocated_reason(&draft.store, &service);
         for task in tasks.iter_mut().filter(|task| !task.is_pending) {
             let legs = match &blocked {
                 Some(reason) => Err(reason.clone()),
-                None => draft.store.task(&task.id).map_or(Ok(Vec::new()), |task| attachments(&draft.store, task)),
+                None => {
+                    draft.store.task(&task.id).map_or(Ok(Vec::new()), |task| allocate_attachments(&draft.store, task))
+                }
             };
             match legs {
                 Ok(legs) => {
-                    admit(draft, &task.id, legs, &service.endpoint);
+                    mark_task_pending(draft, &task.id, legs, &service.endpoint);
                     task.is_pending = true;
                 }
                 Err(reason) => {
-                    draft.waiting(|| format!("task {}: {reason}", task.id));
+                    draft.record_wait_reason(|| format!("task {}: {reason}", task.id));
                     draft.set_task_reason(&task.id, &reason);
                 }
             }
@@ -41,7 +43,7 @@ pub(crate) fn tasks(draft: &mut Draft<'_>, waiters: &mut Waiters) {
     }
 }
 
-fn attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment>, String> {
+fn allocate_attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment>, String> {
     task.spec
         .networks
         .iter()
@@ -52,7 +54,7 @@ fn attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment>, String
                 (false, _) => Vec::new(),
                 (true, false) => return Err(format!("network {} has no subnet yet", network.spec.name)),
                 (true, true) => {
-                    let free = families(network).iter().map(|family| next_free(store, network, *family));
+                    let free = families(network).iter().map(|family| next_free_address(store, network, *family));
                     free.collect::<Result<_, _>>()?
                 }
             };
@@ -67,10 +69,10 @@ fn attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment>, String
         .collect()
 }
 
-fn admit(draft: &mut Draft<'_>, task: &str, legs: Vec<TaskAttachment>, endpoint: &ServiceEndpoint) {
+fn mark_task_pending(draft: &mut Draft<'_>, task: &str, legs: Vec<TaskAttachment>, endpoint: &ServiceEndpoint) {
     for leg in &legs {
         for address in &leg.addresses {
-            draft.edit_network(leg.network.as_str(), |network| note_last(network, address.addr()));
+            draft.edit_network(leg.network.as_str(), |network| record_last_address(network, address.addr()));
         }
     }
     let now = draft.now;
@@ -118,13 +120,13 @@ pub(crate) fn nodes(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
 }
 
 fn balancer_address(draft: &mut Draft<'_>, node: &str, network: &ClusterNetwork, family: Family) -> Option<IpNet> {
-    match next_free(&draft.store, network, family) {
+    match next_free_address(&draft.store, network, family) {
         Ok(address) => {
-            draft.edit_network(network.id.as_str(), |network| note_last(network, address.addr()));
+            draft.edit_network(network.id.as_str(), |network| record_last_address(network, address.addr()));
             Some(address)
         }
         Err(reason) => {
-            draft.waiting(|| format!("node {node}: {reason}"));
+            draft.record_wait_reason(|| format!("node {node}: {reason}"));
             None
         }
     }

@@ -1,12 +1,12 @@
-use super::{claim, next_free};
+use super::{claim, next_free_address};
 use crate::command::{Object, Write};
 use crate::overlay::Family;
-use crate::testing::{World, spec};
+use crate::testing::{TestCluster, spec};
 use ipnet::IpNet;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::service::NetworkAttachmentConfig;
 
-fn create(world: &mut World, name: &str, subnets: &[&str]) -> String {
+fn create(world: &mut TestCluster, name: &str, subnets: &[&str]) -> String {
     let open = |subnet| IpamConfig {
         subnet,
         ip_range: None,
@@ -22,11 +22,11 @@ fn create(world: &mut World, name: &str, subnets: &[&str]) -> String {
     id.0
 }
 
-fn subnet(world: &World, id: &str) -> IpNet {
+fn subnet(world: &TestCluster, id: &str) -> IpNet {
     world.store.network(id).unwrap().spec.ipam[0].subnet.unwrap()
 }
 
-fn give_site(world: &mut World, site: &str) {
+fn give_site(world: &mut TestCluster, site: &str) {
     let mut node = (**world.store.node("n1").unwrap()).clone();
     node.description.subnets = [site.parse().unwrap()].into();
     world.apply(vec![Write::put(Object::Node(node.into()))]).unwrap();
@@ -34,7 +34,7 @@ fn give_site(world: &mut World, site: &str) {
 
 #[test]
 fn overlays_keep_out_of_ranges_that_a_node_has() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     world.work();
     give_site(&mut world, "10.0.0.0/16");
     let id = create(&mut world, "beside", &[]);
@@ -47,7 +47,7 @@ fn overlays_keep_out_of_ranges_that_a_node_has() {
 
 #[test]
 fn addresses_of_two_ipv6_subnets_differ_in_their_last_four_bytes() {
-    let mut world = World::with_nodes(1);
+    let mut world = TestCluster::with_nodes(1);
     world.work();
     let id = create(&mut world, "two", &["fd01::/125", "fd02::/125"]);
     let mut web = spec("web", 4);
@@ -59,6 +59,6 @@ fn addresses_of_two_ipv6_subnets_differ_in_their_last_four_bytes() {
     let taken = used.keys().find(|address| address.is_ipv6()).unwrap().to_string();
     let twin = taken.replace("fd01", "fd02").parse().unwrap();
     assert_eq!(claim(&world.store, network, twin).unwrap_err(), "Address already in use");
-    let next = next_free(&world.store, network, Family::V6).map(|net| net.addr().to_string());
+    let next = next_free_address(&world.store, network, Family::V6).map(|net| net.addr().to_string());
     assert!(next.is_err() || !used.keys().any(|other| other.to_string()[5..] == next.as_ref().unwrap()[5..]));
 }

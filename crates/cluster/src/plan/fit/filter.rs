@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The filter that rejected a node. Filters run in this order, and the first failure is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Failed {
+pub(crate) enum FailedFilter {
     Ready,
     Version,
     Grant,
@@ -45,7 +45,7 @@ impl Filters {
             reservation: Reservation::of(task),
             level: store.service(task.service_id.as_str()).map_or(Level::FIRST, |service| service.level),
             grants: spec.container.host_access.grants(),
-            plugins: plugins(store, task),
+            plugins: required_plugins(store, task),
             constraints: constraint::parse(&spec.placement.constraints).ok(),
             platforms: spec.placement.platforms.clone(),
             max_replicas: u32::try_from(max_replicas).unwrap_or(u32::MAX),
@@ -53,38 +53,38 @@ impl Filters {
     }
 
     /// Returns the first filter that rejects the node, which already runs `of_service` tasks of the service.
-    pub(crate) fn failing(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
-        self.first_failing(load, of_service, takes_new_tasks(&load.node))
+    pub(crate) fn find_failed_filter(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
+        self.first_failed_filter(load, of_service, takes_new_tasks(&load.node))
     }
 
-    /// Like [`Self::failing`], for the node that has the task's volumes. A drain does not exclude that node, since the
-    /// data may be unable to move.
-    pub(crate) fn failing_on_volume_node(&self, load: &NodeLoad, of_service: u32) -> Option<Failed> {
+    /// Like [`Self::find_failed_filter`], for the node that has the task's volumes. A drain does not exclude that node,
+    /// since the data may be unable to move.
+    pub(crate) fn failing_on_volume_node(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
         let node = &load.node;
         let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;
-        self.first_failing(load, of_service, is_up && node.spec.availability != Availability::Pause)
+        self.first_failed_filter(load, of_service, is_up && node.spec.availability != Availability::Pause)
     }
 
-    fn first_failing(&self, load: &NodeLoad, of_service: u32, is_ready: bool) -> Option<Failed> {
+    fn first_failed_filter(&self, load: &NodeLoad, of_service: u32, is_ready: bool) -> Option<FailedFilter> {
         let node: &Node = &load.node;
-        let rules: [(bool, Failed); 9] = [
-            (is_ready, Failed::Ready),
-            (self.has_level(node), Failed::Version),
-            (self.grants.is_subset(&node.description.grants), Failed::Grant),
-            (self.has_resources(load), Failed::Resources),
-            (self.has_plugins(node), Failed::Plugin),
-            (self.matches(node), Failed::Constraints),
-            (constraint::platform_matches(&self.platforms, node), Failed::Platform),
-            (self.ports_are_free(load), Failed::HostPort),
-            (self.may_have_another(of_service), Failed::MaxReplicas),
+        let rules: [(bool, FailedFilter); 9] = [
+            (is_ready, FailedFilter::Ready),
+            (self.has_feature_level(node), FailedFilter::Version),
+            (self.grants.is_subset(&node.description.grants), FailedFilter::Grant),
+            (self.has_resources(load), FailedFilter::Resources),
+            (self.has_plugins(node), FailedFilter::Plugin),
+            (self.matches(node), FailedFilter::Constraints),
+            (constraint::platform_matches(&self.platforms, node), FailedFilter::Platform),
+            (self.ports_are_free(load), FailedFilter::HostPort),
+            (self.is_below_max_replicas(of_service), FailedFilter::MaxReplicas),
         ];
         rules.into_iter().find(|(passes, _)| !passes).map(|(_, failed)| failed)
     }
 
     /// Whether the node passes the filters that do not depend on its load.
-    pub(crate) fn suits(&self, node: &Node) -> bool {
+    pub(crate) fn is_node_eligible(&self, node: &Node) -> bool {
         takes_new_tasks(node)
-            && self.has_level(node)
+            && self.has_feature_level(node)
             && self.grants.is_subset(&node.description.grants)
             && self.has_plugins(node)
             && self.matches(node)
@@ -93,7 +93,7 @@ impl Filters {
 
     /// Whether an otherwise eligible node has capacity for the task.
     pub(crate) fn fits(&self, load: &NodeLoad, of_service: u32) -> bool {
-        self.has_resources(load) && self.ports_are_free(load) && self.may_have_another(of_service)
+        self.has_resources(load) && self.ports_are_free(load) && self.is_below_max_replicas(of_service)
     }
 
     /// Whether the node has the reserved resources free. A zero reservation fits even an overcommitted node.
@@ -111,7 +111,7 @@ impl Filters {
         self.plugins.iter().all(|plugin| known.contains(plugin) || !told(&plugin.0))
     }
 
-    fn has_level(&self, node: &Node) -> bool {
+    fn has_feature_level(&self, node: &Node) -> bool {
         self.level == Level::FIRST || node.level() >= Some(self.level)
     }
 
@@ -123,13 +123,13 @@ impl Filters {
         self.reservation.host_ports.iter().all(|port| !load.host_ports.contains(port))
     }
 
-    fn may_have_another(&self, of_service: u32) -> bool {
+    fn is_below_max_replicas(&self, of_service: u32) -> bool {
         self.max_replicas == 0 || of_service < self.max_replicas
     }
 }
 
 /// Drivers of volumes, networks and logs that the task's node must have.
-fn plugins(store: &Store, task: &Task) -> BTreeSet<(String, String)> {
+fn required_plugins(store: &Store, task: &Task) -> BTreeSet<(String, String)> {
     let drivers = task.spec.container.mounts.iter().map(|mount| mount.volume_driver.clone());
     let volumes =
         drivers.filter(|driver| !driver.is_empty() && driver != "local").map(|driver| ("Volume".into(), driver));
@@ -144,12 +144,12 @@ fn plugins(store: &Store, task: &Task) -> BTreeSet<(String, String)> {
 }
 
 /// Builds the message `no suitable node (insufficient resources on 2 nodes; ...)`, most frequent reason first.
-pub(crate) fn explain(failed: &[Failed]) -> String {
-    let mut counts: BTreeMap<Failed, usize> = BTreeMap::new();
+pub(crate) fn no_suitable_node_message(failed: &[FailedFilter]) -> String {
+    let mut counts: BTreeMap<FailedFilter, usize> = BTreeMap::new();
     for filter in failed {
         *counts.entry(*filter).or_default() += 1;
     }
-    let mut sorted: Vec<(Failed, usize)> = counts.into_iter().collect();
+    let mut sorted: Vec<(FailedFilter, usize)> = counts.into_iter().collect();
     sorted.sort_by_key(|(filter, count)| (std::cmp::Reverse(*count), *filter));
     if sorted.is_empty() {
         return "no suitable node".into();
@@ -158,18 +158,18 @@ pub(crate) fn explain(failed: &[Failed]) -> String {
     format!("no suitable node ({})", parts.join("; "))
 }
 
-pub(crate) fn text(filter: Failed, count: usize) -> String {
+pub(crate) fn text(filter: FailedFilter, count: usize) -> String {
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     match filter {
-        Failed::Ready => format!("{nodes} not available for new tasks"),
-        Failed::Version => format!("skep is too old on {nodes}"),
-        Failed::Grant => format!("access to the host is not allowed on {nodes}"),
-        Failed::Resources => format!("insufficient resources on {nodes}"),
-        Failed::Plugin => format!("missing plugin on {nodes}"),
-        Failed::Constraints => format!("scheduling constraints not satisfied on {nodes}"),
-        Failed::Platform => format!("unsupported platform on {nodes}"),
-        Failed::HostPort => format!("host-mode port already in use on {nodes}"),
-        Failed::MaxReplicas => "max replicas per node limit exceed".into(),
+        FailedFilter::Ready => format!("{nodes} not available for new tasks"),
+        FailedFilter::Version => format!("skep is too old on {nodes}"),
+        FailedFilter::Grant => format!("access to the host is not allowed on {nodes}"),
+        FailedFilter::Resources => format!("insufficient resources on {nodes}"),
+        FailedFilter::Plugin => format!("missing plugin on {nodes}"),
+        FailedFilter::Constraints => format!("scheduling constraints not satisfied on {nodes}"),
+        FailedFilter::Platform => format!("unsupported platform on {nodes}"),
+        FailedFilter::HostPort => format!("host-mode port already in use on {nodes}"),
+        FailedFilter::MaxReplicas => "max replicas per node limit exceed".into(),
     }
 }
 
@@ -177,18 +177,21 @@ pub(crate) fn text(filter: Failed, count: usize) -> String {
 mod tests {
     use super::*;
 
-    fn check(failed: &[Failed], expect: &str) {
-        assert_eq!(explain(failed), expect);
+    fn check(failed: &[FailedFilter], expect: &str) {
+        assert_eq!(no_suitable_node_message(failed), expect);
     }
 
     #[test]
     fn reasons_read_as_in_the_reference() {
         check(&[], "no suitable node");
-        check(&[Failed::Ready], "no suitable node (1 node not available for new tasks)");
+        check(&[FailedFilter::Ready], "no suitable node (1 node not available for new tasks)");
         check(
-            &[Failed::Ready, Failed::Resources, Failed::Resources],
+            &[FailedFilter::Ready, FailedFilter::Resources, FailedFilter::Resources],
             "no suitable node (insufficient resources on 2 nodes; 1 node not available for new tasks)",
         );
-        check(&[Failed::MaxReplicas, Failed::MaxReplicas], "no suitable node (max replicas per node limit exceed)");
+        check(
+            &[FailedFilter::MaxReplicas, FailedFilter::MaxReplicas],
+            "no suitable node (max replicas per node limit exceed)",
+        );
     }
 }

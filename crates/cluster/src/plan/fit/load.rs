@@ -48,9 +48,9 @@ impl Reservation {
 }
 
 /// The load of every node, sorted by node id.
-pub(crate) struct Loads(pub(crate) Vec<NodeLoad>);
+pub(crate) struct NodeLoads(pub(crate) Vec<NodeLoad>);
 
-impl Loads {
+impl NodeLoads {
     pub(crate) fn of(store: &Store) -> Self {
         Self(store.nodes().map(|node| NodeLoad::of(store, node)).collect())
     }
@@ -60,13 +60,13 @@ impl Loads {
     }
 
     /// Counts a service's active tasks on each node.
-    pub(crate) fn counts(&self, store: &Store, service: &str) -> Vec<u32> {
-        self.history(store, service, None, Timestamp::NEVER).0
+    pub(crate) fn service_task_counts(&self, store: &Store, service: &str) -> Vec<u32> {
+        self.task_and_failure_counts(store, service, None, Timestamp::NEVER).0
     }
 
     /// Returns a service's active task count per node, and its recent failures per node for `spec_version`. Failure
     /// counts below the threshold are returned as zero.
-    pub(crate) fn history(
+    pub(crate) fn task_and_failure_counts(
         &self,
         store: &Store,
         service: &str,
@@ -110,7 +110,7 @@ impl NodeLoad {
         if task.status.state.is_terminal() {
             return;
         }
-        self.spend(task.spec.resources.reserve_nano_cpus, task.spec.resources.reserve_memory_bytes);
+        self.subtract_resources(task.spec.resources.reserve_nano_cpus, task.spec.resources.reserve_memory_bytes);
         for (kind, count) in &task.spec.resources.reserve_generic {
             match task.resources.get(kind) {
                 Some(AssignedResource::Named(names)) => {
@@ -118,7 +118,7 @@ impl NodeLoad {
                     left.retain(|name| !names.contains(name));
                 }
                 Some(AssignedResource::Count(_)) | None => {
-                    self.spend_counted(kind, *count);
+                    self.subtract_generic(kind, *count);
                 }
             }
         }
@@ -126,12 +126,12 @@ impl NodeLoad {
     }
 
     /// Subtracts with saturation, since nodes may report arbitrary values.
-    fn spend(&mut self, nano_cpus: i64, memory_bytes: i64) {
+    fn subtract_resources(&mut self, nano_cpus: i64, memory_bytes: i64) {
         self.nano_cpus_left = self.nano_cpus_left.saturating_sub(nano_cpus);
         self.memory_bytes_left = self.memory_bytes_left.saturating_sub(memory_bytes);
     }
 
-    fn spend_counted(&mut self, kind: &str, count: i64) {
+    fn subtract_generic(&mut self, kind: &str, count: i64) {
         let left = self.counted_left.entry(kind.to_owned()).or_default();
         *left = left.saturating_sub(count);
     }
@@ -148,7 +148,7 @@ impl NodeLoad {
     /// resources are assigned in order.
     pub(crate) fn take(&mut self, reservation: &Reservation) -> BTreeMap<String, AssignedResource> {
         self.active += 1;
-        self.spend(reservation.nano_cpus, reservation.memory_bytes);
+        self.subtract_resources(reservation.nano_cpus, reservation.memory_bytes);
         self.host_ports.extend(&reservation.host_ports);
         let take = |(kind, count): (&String, &i64)| {
             let given = match self.named_left.get_mut(kind) {
@@ -159,7 +159,7 @@ impl NodeLoad {
                     AssignedResource::Named(names)
                 }
                 None => {
-                    self.spend_counted(kind, *count);
+                    self.subtract_generic(kind, *count);
                     AssignedResource::Count(*count)
                 }
             };

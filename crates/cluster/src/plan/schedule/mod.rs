@@ -1,12 +1,12 @@
 //! The scheduler, which assigns PENDING tasks to nodes or records why no node is suitable.
 
-mod home;
 mod tree;
+mod volume_bound;
 
 use super::draft::Draft;
-use super::fit::{Filters, Loads, NodeLoad, explain, name};
+use super::fit::{Filters, NodeLoad, NodeLoads, name, no_suitable_node_message};
 use super::volume_affinity;
-use super::waiting::{Waiter, Waiters};
+use super::waiting_tasks::{WaitingTask, WaitingTasks};
 use crate::store::Store;
 use crate::volumes;
 use skep_model::id::NodeId;
@@ -15,10 +15,10 @@ use skep_model::task::{AssignedResource, Task, TaskState};
 use skep_model::volume_mounts::{SlotMounts, has_named_volume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tree::Tree;
+use tree::SpreadTree;
 
-pub(super) fn run(draft: &mut Draft<'_>, waiters: Waiters) {
-    let mut alike: Vec<(String, Vec<Waiter>)> = Vec::new();
+pub(super) fn run(draft: &mut Draft<'_>, waiters: WaitingTasks) {
+    let mut alike: Vec<(String, Vec<WaitingTask>)> = Vec::new();
     let mut preassigned = Vec::new();
     for (service, tasks) in waiters {
         let pending = tasks.into_iter().filter(|task| task.is_pending);
@@ -35,40 +35,40 @@ pub(super) fn run(draft: &mut Draft<'_>, waiters: Waiters) {
     if alike.is_empty() && preassigned.is_empty() {
         return;
     }
-    let mut loads = Loads::of(&draft.store);
+    let mut loads = NodeLoads::of(&draft.store);
     for task in preassigned {
         confirm_preassigned(draft, &mut loads, &task);
     }
     for (service, tasks) in alike {
         let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
-        match draft.store.service(&service).filter(|service| volumes::binds(service)).cloned() {
-            Some(bound) => home::place_bound(draft, &mut loads, &bound, &tasks),
-            None => place(draft, &mut loads, &service, &tasks, &BTreeSet::new()),
+        match draft.store.service(&service).filter(|service| volumes::has_volume_affinity(service)).cloned() {
+            Some(bound) => volume_bound::schedule_volume_bound_tasks(draft, &mut loads, &bound, &tasks),
+            None => spread_tasks(draft, &mut loads, &service, &tasks, &BTreeSet::new()),
         }
     }
 }
 
 /// Explains why a task that would start immediately must not be assigned to `node` yet. A held task may be assigned and
 /// fetch its image, since it is not released until the previous writer has stopped.
-fn awaited_writer(store: &Store, task: &Task, node: &str) -> Option<String> {
+fn writer_wait_reason(store: &Store, task: &Task, node: &str) -> Option<String> {
     if task.desired_state < TaskState::Running {
         return None;
     }
-    let (old, volume) = volumes::stopping_writer(store, task, node)?;
+    let (old, volume) = volumes::find_stopping_writer(store, task, node)?;
     Some(format!("task {} has not stopped writing to volume {volume} yet", old.container_name()))
 }
 
 /// Confirms a task that has a preassigned node, because it is global or being moved. It cannot run anywhere else.
-fn confirm_preassigned(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
+fn confirm_preassigned(draft: &mut Draft<'_>, loads: &mut NodeLoads, task: &Task) {
     let filters = Filters::of(&draft.store, task);
     let Some(at) = loads.position(task.node_id.as_str()) else { return };
-    if let Some(reason) = awaited_writer(&draft.store, task, task.node_id.as_str()) {
-        return refuse(draft, task.id.as_str(), &format!("no suitable node ({reason})"));
+    if let Some(reason) = writer_wait_reason(&draft.store, task, task.node_id.as_str()) {
+        return mark_unschedulable(draft, task.id.as_str(), &format!("no suitable node ({reason})"));
     }
     let own = |other: &&Arc<Task>| other.service_id == task.service_id && other.is_wanted();
     let of_service = draft.store.tasks_of_node(task.node_id.as_str()).filter(own).count();
     let load = &mut loads.0[at];
-    match filters.failing(load, u32::try_from(of_service).unwrap_or(u32::MAX)) {
+    match filters.find_failed_filter(load, u32::try_from(of_service).unwrap_or(u32::MAX)) {
         None => {
             let resources = load.take(&filters.reservation);
             let message = "scheduler confirmed task can run on preassigned node";
@@ -76,15 +76,17 @@ fn confirm_preassigned(draft: &mut Draft<'_>, loads: &mut Loads, task: &Task) {
         }
         // Abandon the move; the task it would have replaced keeps running.
         Some(failed) if task.beside.is_some() => {
-            draft.done(|| format!("task {} is not moved to {}: {}", task.id, task.node_id, explain(&[failed])));
-            draft.desire(task.id.as_str(), TaskState::Shutdown);
+            draft.record_action(|| {
+                format!("task {} is not moved to {}: {}", task.id, task.node_id, no_suitable_node_message(&[failed]))
+            });
+            draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown);
         }
-        Some(failed) => refuse(draft, task.id.as_str(), &explain(&[failed])),
+        Some(failed) => mark_unschedulable(draft, task.id.as_str(), &no_suitable_node_message(&[failed])),
     }
 }
 
 /// Spreads tasks of one spec over the nodes. `stale` are nodes with a copy of their volumes that they must not use.
-fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[&str], stale: &BTreeSet<NodeId>) {
+fn spread_tasks(draft: &mut Draft<'_>, loads: &mut NodeLoads, service: &str, tasks: &[&str], stale: &BTreeSet<NodeId>) {
     let Some(first) = tasks.first().and_then(|id| draft.store.task(id)).cloned() else { return };
     let filters = Filters::of(&draft.store, &first);
     let spec_version = draft.store.service(service).map(|service| service.spec_version);
@@ -92,16 +94,16 @@ fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[&str]
     let (mut counts, failures) = if all_wait {
         (vec![0; loads.0.len()], vec![0; loads.0.len()])
     } else {
-        loads.history(&draft.store, service, spec_version, draft.now)
+        loads.task_and_failure_counts(&draft.store, service, spec_version, draft.now)
     };
     let spread = &first.spec.placement.spread;
-    let mut tree = Tree::of(loads, &counts, &failures, spread, |at| {
-        filters.suits(&loads.0[at].node) && !stale.contains(&loads.0[at].node.id)
+    let mut tree = SpreadTree::of(loads, &counts, &failures, spread, |at| {
+        filters.is_node_eligible(&loads.0[at].node) && !stale.contains(&loads.0[at].node.id)
     });
     let has_volumes = has_named_volume(&first.spec);
     let mut left = tasks.iter();
     while let Some(id) = left.as_slice().first() {
-        let writer = |node: &NodeId| awaited_writer(&draft.store, draft.store.task(id)?, node.as_str());
+        let writer = |node: &NodeId| writer_wait_reason(&draft.store, draft.store.task(id)?, node.as_str());
         let fits = |at: usize| {
             filters.fits(&loads.0[at], counts[at]) && !(has_volumes && writer(&loads.0[at].node.id).is_some())
         };
@@ -116,25 +118,30 @@ fn place(draft: &mut Draft<'_>, loads: &mut Loads, service: &str, tasks: &[&str]
         return;
     }
     let failed: Vec<_> =
-        loads.0.iter().zip(&counts).filter_map(|(load, count)| filters.failing(load, *count)).collect();
-    let suitable = loads.0.iter().zip(&counts).filter(|(load, count)| filters.failing(load, **count).is_none());
+        loads.0.iter().zip(&counts).filter_map(|(load, count)| filters.find_failed_filter(load, *count)).collect();
+    let suitable =
+        loads.0.iter().zip(&counts).filter(|(load, count)| filters.find_failed_filter(load, **count).is_none());
     let suitable: Vec<&Node> = suitable.map(|(load, _)| &*load.node).collect();
     for id in left {
-        let reason = volume_obstacle(&draft.store, id, &suitable, stale);
-        refuse(draft, id, &reason.map_or_else(|| explain(&failed), |reason| format!("no suitable node ({reason})")));
+        let reason = volume_conflict_reason(&draft.store, id, &suitable, stale);
+        mark_unschedulable(
+            draft,
+            id,
+            &reason.map_or_else(|| no_suitable_node_message(&failed), |reason| format!("no suitable node ({reason})")),
+        );
     }
 }
 
 /// Explains which volume conflict keeps a task off the nodes that pass all filters.
-fn volume_obstacle(store: &Store, task: &str, suitable: &[&Node], stale: &BTreeSet<NodeId>) -> Option<String> {
+fn volume_conflict_reason(store: &Store, task: &str, suitable: &[&Node], stale: &BTreeSet<NodeId>) -> Option<String> {
     let task = store.task(task).filter(|_| !suitable.is_empty())?;
-    let writer = suitable.iter().find_map(|node| awaited_writer(store, task, node.id.as_str()));
+    let writer = suitable.iter().find_map(|node| writer_wait_reason(store, task, node.id.as_str()));
     writer.or_else(|| {
         let node = suitable.iter().find(|node| stale.contains(&node.id))?;
         let volume = SlotMounts::of_task(task)
             .names()
             .into_iter()
-            .find(|volume| volume_affinity::is_unusable(store, node, volume))?;
+            .find(|volume| volume_affinity::must_avoid_node(store, node, volume))?;
         let host = name(node);
         Some(format!(
             "node {host} has an old copy of volume {volume}: to start empty, remove it there with skep volume rm \
@@ -166,7 +173,7 @@ fn assign(
     });
 }
 
-fn refuse(draft: &mut Draft<'_>, task: &str, reason: &str) {
-    draft.waiting(|| format!("task {task}: {reason}"));
+fn mark_unschedulable(draft: &mut Draft<'_>, task: &str, reason: &str) {
+    draft.record_wait_reason(|| format!("task {task}: {reason}"));
     draft.set_task_reason(task, reason);
 }

@@ -2,7 +2,7 @@
 //! leaves. At each level the branch with the fewest tasks of the service is chosen; in a leaf, the node with the fewest
 //! failures, then fewest tasks of the service, then fewest tasks overall. Full nodes and branches are dropped.
 
-use crate::plan::fit::Loads;
+use crate::plan::fit::NodeLoads;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -12,7 +12,7 @@ type RankedNode = Reverse<(u32, u32, u32, usize)>;
 type RankedBranch = Reverse<(u32, u64, usize)>;
 
 #[derive(Default)]
-struct Branch {
+struct SpreadBranch {
     branches: BinaryHeap<RankedBranch>,
     nodes: BinaryHeap<RankedNode>,
     of_service: u32,
@@ -20,22 +20,22 @@ struct Branch {
     node_count: u64,
 }
 
-pub(super) struct Tree {
+pub(super) struct SpreadTree {
     /// All branches, with the root at index 0.
-    branches: Vec<Branch>,
+    branches: Vec<SpreadBranch>,
 }
 
-impl Tree {
+impl SpreadTree {
     /// Builds the tree from per-node `counts` and `failures`. Only nodes for which `suit` holds can be picked, but
     /// tasks on the others count towards their branch.
     pub(super) fn of(
-        loads: &Loads,
+        loads: &NodeLoads,
         counts: &[u32],
         failures: &[u32],
         spread: &[String],
         suit: impl Fn(usize) -> bool,
     ) -> Self {
-        let mut tree = Self { branches: vec![Branch::default()] };
+        let mut tree = Self { branches: vec![SpreadBranch::default()] };
         let mut known: BTreeMap<(usize, String), usize> = BTreeMap::new();
         for (at, load) in loads.0.iter().enumerate() {
             let mut branch = 0;
@@ -44,7 +44,7 @@ impl Tree {
                 let fresh = tree.branches.len();
                 let next = *known.entry((branch, load.label(key).to_owned())).or_insert(fresh);
                 if next == fresh {
-                    tree.branches.push(Branch::default());
+                    tree.branches.push(SpreadBranch::default());
                 }
                 branch = next;
                 tree.branches[branch].add(counts[at], load.active);
@@ -62,10 +62,10 @@ impl Tree {
 
     /// Picks the node for the next task. `fits` returns whether a node currently has capacity.
     pub(super) fn take(&mut self, fits: &dyn Fn(usize) -> bool) -> Option<usize> {
-        self.take_from(0, fits)
+        self.pick_node_in(0, fits)
     }
 
-    fn take_from(&mut self, at: usize, fits: &dyn Fn(usize) -> bool) -> Option<usize> {
+    fn pick_node_in(&mut self, at: usize, fits: &dyn Fn(usize) -> bool) -> Option<usize> {
         let node = self.best_node(at, fits).or_else(|| self.best_in_branches(at, fits))?;
         self.branches[at].of_service += 1;
         self.branches[at].active += 1;
@@ -85,7 +85,7 @@ impl Tree {
 
     fn best_in_branches(&mut self, at: usize, fits: &dyn Fn(usize) -> bool) -> Option<usize> {
         while let Some(Reverse((_, _, child))) = self.branches[at].branches.pop() {
-            if let Some(node) = self.take_from(child, fits) {
+            if let Some(node) = self.pick_node_in(child, fits) {
                 let rank = self.branches[child].rank(child);
                 self.branches[at].branches.push(rank);
                 return Some(node);
@@ -95,7 +95,7 @@ impl Tree {
     }
 }
 
-impl Branch {
+impl SpreadBranch {
     fn add(&mut self, of_service: u32, active: u32) {
         self.of_service += of_service;
         self.active += u64::from(active);

@@ -1,19 +1,21 @@
 //! Volume affinity: keeps each slot on the node that has its volumes.
 //!
-//! [`record`] keeps the swarm's records of volumes up to date, [`choose`] finds the node on which a task may run by
+//! [`record`] keeps the swarm's records of volumes up to date, [`placement`] finds the node on which a task may run by
 //! those records, and [`relocate`] moves volumes away from a node that their tasks must leave.
 
-mod advice;
-mod choose;
+mod diagnostics;
+mod placement;
 mod record;
 mod relocate;
 mod takeover;
 
-pub(super) use advice::advice;
-pub(super) use choose::{VolumePlacement, home, is_unusable};
+pub(super) use diagnostics::explain_volume_problems;
+pub(super) use placement::{VolumePlacement, must_avoid_node, volume_placement};
 pub use record::adopt_volumes;
-pub(super) use record::{claim, of_nodes, of_service, preferred_slots, reattach, uses_superseded_copy};
+pub(super) use record::{
+    claim, of_service, preferred_slots, reattach_records, update_node_records, uses_superseded_copy,
+};
 pub use relocate::drain_obstacle;
 pub(crate) use relocate::refusal;
-pub(super) use relocate::{Relocation, follow_constraint, reconcile_moves, relocate};
+pub(super) use relocate::{RelocationOutcome, reconcile_moves, relocate, relocate_for_constraint};
 pub use takeover::takeover_warnings;

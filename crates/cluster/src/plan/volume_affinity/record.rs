@@ -1,15 +1,15 @@
 //! Keeps the records of volumes up to date with tasks and with the nodes' reports.
 
-use super::choose::{claimed_record, last_use, records_of_slot};
+use super::placement::{claimed_record, last_use, records_of_slot};
 use crate::command::{Key, Kind, Write};
 use crate::ids::IdSource;
 use crate::levels;
 use crate::plan::draft::Draft;
-use crate::plan::slots::{age, may_still_run};
+use crate::plan::slots::{age_sort_key, may_still_run};
 use crate::store::Store;
 use crate::volumes::{
-    Presence, binds, choose_copy, holds, is_current, is_stale, is_used_by, live_users, note_report, of_task_on,
-    presence, record_on,
+    CopyPresence, apply_node_report, choose_copy, copy_presence, find_record_on, has_volume_affinity, is_current,
+    is_stale, is_used_by, live_users, node_has_volume, task_volumes_on,
 };
 use skep_model::Timestamp;
 use skep_model::level::Level;
@@ -38,11 +38,11 @@ pub(crate) fn of_service(draft: &mut Draft<'_>, service: &Service) {
     }
     let mut tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).cloned().collect();
     // Of two tasks in an update, the newer one stays.
-    tasks.sort_by(|a, b| age(b).cmp(&age(a)));
+    tasks.sort_by(|a, b| age_sort_key(b).cmp(&age_sort_key(a)));
     let mut seen = BTreeSet::new();
     for task in tasks.iter().filter(|task| task.is_wanted() && task.status.state == TaskState::Running) {
         if task.slot == 0 || seen.insert(task.slot) {
-            record_running(draft, service, task);
+            record_running_task(draft, service, task);
         }
     }
     for (slot, node) in &service.homes {
@@ -52,21 +52,21 @@ pub(crate) fn of_service(draft: &mut Draft<'_>, service: &Service) {
     for task in tasks.iter().filter(|task| task.status.container.is_some() && task.volumes.is_empty()) {
         record_earlier_use(draft, service, task.slot, task.node_id.as_str(), SlotMounts::of_task(task));
     }
-    if binds(service) {
+    if has_volume_affinity(service) {
         update_slot_nodes(draft, service, &tasks);
     }
 }
 
-fn record_running(draft: &mut Draft<'_>, service: &Service, task: &Task) {
+fn record_running_task(draft: &mut Draft<'_>, service: &Service, task: &Task) {
     let Some(node) = draft.store.node(task.node_id.as_str()).cloned() else { return };
     if node.status.state == NodeState::Down || uses_superseded_copy(&draft.store, task) {
         return;
     }
-    for name in of_task_on(task, &node) {
-        let is_recorded = record_on(&draft.store, &node, &name).is_some_and(|record| {
+    for name in task_volumes_on(task, &node) {
+        let is_recorded = find_record_on(&draft.store, &node, &name).is_some_and(|record| {
             is_current(record, &node)
                 && is_used_by(record, &task.service_name, task.slot)
-                && (record.is_binding || !binds(service))
+                && (record.is_binding || !has_volume_affinity(service))
         });
         // A copy chosen by the scheduler is already the record's. If the node now reports another one, the task has
         // exited.
@@ -80,14 +80,15 @@ fn record_running(draft: &mut Draft<'_>, service: &Service, task: &Task) {
 /// Records the node where a slot last ran, for volumes that have no record for that slot yet.
 fn record_earlier_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &str, mounts: SlotMounts<'_>) {
     let Some(node) = draft.store.node(node).cloned() else { return };
-    for name in mounts.names().iter().filter(|name| holds(&node, name)) {
+    for name in mounts.names().iter().filter(|name| node_has_volume(&node, name)) {
         let is_known = match slot {
-            0 => record_on(&draft.store, &node, name).is_some_and(|record| is_used_by(record, &service.spec.name, 0)),
+            0 => find_record_on(&draft.store, &node, name)
+                .is_some_and(|record| is_used_by(record, &service.spec.name, 0)),
             _ => draft.store.volumes_named(name).any(|record| is_used_by(record, &service.spec.name, slot)),
         };
         // A record on another node is more recent information than a task's history.
         let is_contested = || {
-            let is_own = record_on(&draft.store, &node, name).is_some_and(|record| is_current(record, &node));
+            let is_own = find_record_on(&draft.store, &node, name).is_some_and(|record| is_current(record, &node));
             let is_foreign = |record: &Arc<Volume>| record.is_binding && record.users.is_empty();
             !is_own && (is_stale(&draft.store, &node, name) || draft.store.volumes_named(name).any(is_foreign))
         };
@@ -101,13 +102,13 @@ fn record_earlier_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node:
 fn record_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &Node, name: &str) {
     let user = &service.spec.name;
     let now = draft.now;
-    let here = record_on(&draft.store, node, name).cloned();
+    let here = find_record_on(&draft.store, node, name).cloned();
     let has_other_users = |record: &Volume| {
         record.users.iter().any(|(other, slots)| other != user || slots.iter().any(|other| *other != slot))
     };
     // Other slots are waiting for a volume that is missing on this node. A new volume of that name must not end their
     // wait.
-    let is_lost = |record: &Volume| record.is_binding && presence(&draft.store, record) == Presence::Missing;
+    let is_lost = |record: &Volume| record.is_binding && copy_presence(&draft.store, record) == CopyPresence::Missing;
     if here.as_ref().is_some_and(|here| is_lost(here) && has_other_users(here)) {
         return;
     }
@@ -123,16 +124,16 @@ fn record_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &Node, 
     else {
         return;
     };
-    if holds(node, name) && !is_current(&record, node) {
+    if node_has_volume(node, name) && !is_current(&record, node) {
         if record.state == VolumeState::Created {
             record.backups_since = now;
         }
         choose_copy(&mut record, node, now);
     }
     record.node.clone_from(&node.id);
-    note_report(&mut record, node);
+    apply_node_report(&mut record, node);
     record.users.entry(user.clone()).or_default().insert(slot);
-    record.is_binding |= binds(service);
+    record.is_binding |= has_volume_affinity(service);
     draft.put_volume(record);
     for other in previous {
         draft.edit_volume(other.id.as_str(), |other| forget_user(other, user, slot));
@@ -155,7 +156,7 @@ fn new_record(draft: &mut Draft<'_>, service: &Service, node: &Node, name: &str)
         draft.edit_cluster(|cluster| cluster.level_in_use = Level::INVENTORIES);
     }
     // The backups of a service from before level 0.4 are taken to be those of the volume that it has now.
-    let is_inherited = holds(node, name) && !service.has_single_writer;
+    let is_inherited = node_has_volume(node, name) && !service.has_single_writer;
     let backups_since = if is_inherited { Timestamp::NEVER } else { draft.now };
     let id = draft.fresh_id().into();
     Some(Volume { id, name: name.to_owned(), state: VolumeState::Reserved, backups_since, ..Volume::default() })
@@ -172,11 +173,11 @@ pub(crate) fn claim(draft: &mut Draft<'_>, service: &Service, task: &str) {
         });
     }
     let mut names = SlotMounts::of_task(&task).plain_names();
-    names.append(&mut of_task_on(&task, &node));
+    names.append(&mut task_volumes_on(&task, &node));
     let mut copies = BTreeMap::new();
     for name in names {
         record_use(draft, service, task.slot, &node, &name);
-        copies.extend(record_on(&draft.store, &node, &name).map(|record| (name, record.copy)));
+        copies.extend(find_record_on(&draft.store, &node, &name).map(|record| (name, record.copy)));
     }
     if !copies.is_empty() {
         draft.change_task(task.id.as_str(), |task| task.volumes = copies);
@@ -215,7 +216,7 @@ fn update_slot_nodes(draft: &mut Draft<'_>, service: &Service, tasks: &[Arc<Task
 /// Lists the slots that a service fills first when it is scaled up, so that its replicas get their volumes back: those
 /// that it had when it was stopped, then those whose volumes were used last.
 pub(crate) fn preferred_slots(store: &Store, service: &Service) -> Vec<u64> {
-    if !binds(service) {
+    if !has_volume_affinity(service) {
         return Vec::new();
     }
     let mut slots: Vec<u64> = service.homes.keys().filter_map(|slot| slot.parse().ok()).collect();
@@ -236,7 +237,7 @@ pub(crate) fn preferred_slots(store: &Store, service: &Service) -> Vec<u64> {
 }
 
 /// Updates the records on nodes whose report or tasks have changed.
-pub(crate) fn of_nodes(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
+pub(crate) fn update_node_records(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
     for id in nodes.iter().filter(|id| !id.is_empty()) {
         let records: Vec<Arc<Volume>> = draft.store.volumes_of_node(id).cloned().collect();
         if records.is_empty() {
@@ -251,18 +252,18 @@ pub(crate) fn of_nodes(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
         }
         for record in records {
             let tasks = users.get(&record.name).map_or(&[][..], Vec::as_slice);
-            update(draft, &record, node.as_deref(), tasks);
+            update_record(draft, &record, node.as_deref(), tasks);
         }
     }
 }
 
 /// Updates or removes one record. `tasks` are the non-terminated tasks on the record's node that mount the volume.
-fn update(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[Arc<Task>]) {
+fn update_record(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[Arc<Task>]) {
     let mut record = before.clone();
     if let Some(node) = node {
-        note_report(&mut record, node);
+        apply_node_report(&mut record, node);
     }
-    match tasks.iter().filter(|task| task.is_wanted()).max_by(|a, b| age(a).cmp(&age(b))) {
+    match tasks.iter().filter(|task| task.is_wanted()).max_by(|a, b| age_sort_key(a).cmp(&age_sort_key(b))) {
         Some(task) => (record.last_user, record.idle_since) = (task.slot_name(), Timestamp::NEVER),
         None if !record.idle_since.is_set() => record.idle_since = draft.now,
         None => {}
@@ -271,17 +272,17 @@ fn update(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[
     // task that should stop may still start if its node does not know yet.
     let is_awaited =
         tasks.iter().any(|task| task.status.state < TaskState::Running && may_still_run(&draft.store, task));
-    let is_over = match presence(&draft.store, &record) {
-        Presence::NotCreated if is_awaited => false,
-        Presence::NotCreated if !record.superseded.is_empty() => {
+    let is_over = match copy_presence(&draft.store, &record) {
+        CopyPresence::NotCreated if is_awaited => false,
+        CopyPresence::NotCreated if !record.superseded.is_empty() => {
             record.node = Default::default();
             record.hostname.clear();
             false
         }
-        Presence::NotCreated => true,
-        Presence::Missing => !record.is_binding && live_users(&draft.store, &record).next().is_none(),
-        Presence::NodeRemoved => !record.is_binding,
-        Presence::Present | Presence::NodeDown | Presence::Unmarking | Presence::Superseded => false,
+        CopyPresence::NotCreated => true,
+        CopyPresence::Missing => !record.is_binding && live_users(&draft.store, &record).next().is_none(),
+        CopyPresence::NodeRemoved => !record.is_binding,
+        CopyPresence::Present | CopyPresence::NodeDown | CopyPresence::Unmarking | CopyPresence::Superseded => false,
     };
     if is_over {
         draft.remove(Key::new(Kind::Volume, record.id.as_str()));
@@ -292,7 +293,7 @@ fn update(draft: &mut Draft<'_>, before: &Volume, node: Option<&Node>, tasks: &[
 
 /// Reattaches volume records whose host has rejoined the swarm under a new node id, as after a restore. `changed` are
 /// the nodes that have changed since the last plan.
-pub(crate) fn reattach(draft: &mut Draft<'_>, changed: &BTreeSet<String>) {
+pub(crate) fn reattach_records(draft: &mut Draft<'_>, changed: &BTreeSet<String>) {
     if changed.is_empty() {
         return;
     }
@@ -308,9 +309,9 @@ pub(crate) fn reattach(draft: &mut Draft<'_>, changed: &BTreeSet<String>) {
             let has_copy = match node.copies.get(&record.name) {
                 Some(copy) if record.copy.is_set() => copy.created == record.copy && (old.is_none() || has_same_name),
                 // The record is from a node before level 0.4.
-                _ => has_same_name && holds(node, &record.name),
+                _ => has_same_name && node_has_volume(node, &record.name),
             };
-            has_copy && node.status.state == NodeState::Ready && record_on(store, node, &record.name).is_none()
+            has_copy && node.status.state == NodeState::Ready && find_record_on(store, node, &record.name).is_none()
         };
         let node = match changed.contains(record.node.as_str()) {
             true => store.nodes().find(is_same_machine),
@@ -319,10 +320,10 @@ pub(crate) fn reattach(draft: &mut Draft<'_>, changed: &BTreeSet<String>) {
         found.extend(node.map(|node| (record.id.clone(), Arc::clone(node))));
     }
     for (id, node) in found {
-        draft.done(|| format!("volume {id} is found again on node {}", node.id));
+        draft.record_action(|| format!("volume {id} is found again on node {}", node.id));
         draft.edit_volume(id.as_str(), |record| {
             record.node.clone_from(&node.id);
-            note_report(record, &node);
+            apply_node_report(record, &node);
         });
     }
 }

@@ -3,9 +3,12 @@
 
 use crate::plan::constraint;
 use crate::plan::draft::Draft;
-use crate::plan::fit::{Filters, Loads, name};
+use crate::plan::fit::{Filters, NodeLoads, name};
 use crate::store::Store;
-use crate::volumes::{binding, binds, is_arriving, is_current, live_users, move_of, of_task_on, unit};
+use crate::volumes::{
+    binding_volumes, find_volume_move, has_incoming_move, has_volume_affinity, is_current, live_users, task_volumes_on,
+    volumes_used_together,
+};
 use skep_model::Timestamp;
 use skep_model::level::Level;
 use skep_model::node::{Availability, Node, NodeState};
@@ -13,7 +16,7 @@ use skep_model::service::Service;
 use skep_model::task::Task;
 use skep_model::volume::{MovePhase, Volume, VolumeMove};
 use skep_model::volume_mounts::SlotMounts;
-use skep_units::size::decimal;
+use skep_units::size::format_decimal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +31,7 @@ const REFUSALS_NAMED_MAX: usize = 3;
 
 /// The outcome of asking for volumes to be moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Relocation {
+pub(crate) enum RelocationOutcome {
     /// The volumes are being moved to the node with this name.
     Moving(String),
     /// The volumes cannot move now, for the given reason.
@@ -37,12 +40,16 @@ pub(crate) enum Relocation {
 
 /// Moves a running task's volumes if the service's constraints exclude its node. Returns `None` if they do not, or if
 /// the task has no volumes there.
-pub(crate) fn follow_constraint(draft: &mut Draft<'_>, service: &Service, task: &Task) -> Option<Relocation> {
+pub(crate) fn relocate_for_constraint(
+    draft: &mut Draft<'_>,
+    service: &Service,
+    task: &Task,
+) -> Option<RelocationOutcome> {
     let node = draft.store.node(task.node_id.as_str()).cloned()?;
     if constraint::matches(&service.spec.task.placement, &node) {
         return None;
     }
-    let mut volumes = binding(&draft.store, task);
+    let mut volumes = binding_volumes(&draft.store, task);
     let still_named = SlotMounts::of_service(service, task.slot).names();
     volumes.retain(|name| still_named.contains(name));
     (!volumes.is_empty()).then(|| relocate(draft, &node, volumes, Some((service, task.slot)), None))
@@ -56,22 +63,22 @@ pub(crate) fn relocate(
     volumes: BTreeSet<String>,
     slot: Option<(&Service, u64)>,
     only: Option<&Node>,
-) -> Relocation {
+) -> RelocationOutcome {
     let Some(from) = draft.store.node(from.id.as_str()).cloned() else {
-        return Relocation::Blocked("its node is gone".into());
+        return RelocationOutcome::Blocked("its node is gone".into());
     };
-    let volumes = unit(&draft.store, &from, volumes);
-    if let Some(moving) = move_of(&from, &volumes).filter(|moving| moving.phase != MovePhase::Failed) {
-        return Relocation::Moving(host_of(&draft.store, moving));
+    let volumes = volumes_used_together(&draft.store, &from, volumes);
+    if let Some(moving) = find_volume_move(&from, &volumes).filter(|moving| moving.phase != MovePhase::Failed) {
+        return RelocationOutcome::Moving(target_host_name(&draft.store, moving));
     }
-    let to = match target(&draft.store, &from, &volumes, (slot, only), draft.now) {
+    let to = match choose_target_node(&draft.store, &from, &volumes, (slot, only), draft.now) {
         Ok(to) => to,
-        Err(Obstacle { reason, retry_at }) => {
+        Err(MoveObstacle { reason, retry_at }) => {
             retry_at.into_iter().for_each(|at| draft.wake(at));
-            return Relocation::Blocked(reason);
+            return RelocationOutcome::Blocked(reason);
         }
     };
-    draft.done(|| format!("volumes {volumes:?} move from node {} to node {}", from.id, to.id));
+    draft.record_action(|| format!("volumes {volumes:?} move from node {} to node {}", from.id, to.id));
     let is_earlier_try = |moving: &VolumeMove| moving.to == to.id && !moving.volumes.is_disjoint(&volumes);
     let moving = VolumeMove {
         id: draft.fresh_id(),
@@ -88,30 +95,30 @@ pub(crate) fn relocate(
         // A manager before level 0.4 looks only at the first move of a volume.
         node.moves.insert(0, moving);
     });
-    Relocation::Moving(name(&to).to_owned())
+    RelocationOutcome::Moving(name(&to).to_owned())
 }
 
-fn host_of(store: &Store, moving: &VolumeMove) -> String {
+fn target_host_name(store: &Store, moving: &VolumeMove) -> String {
     store.node(moving.to.as_str()).map_or(moving.to.as_str(), |to| name(to)).to_owned()
 }
 
 /// The reason why no node can take some volumes now.
-struct Obstacle {
+struct MoveObstacle {
     reason: String,
     /// When a move to a node that failed before may be retried.
     retry_at: Option<Timestamp>,
 }
 
 /// Chooses the target node for `volumes`, preferring the fewest failed attempts, then the fewest tasks.
-fn target(
+fn choose_target_node(
     store: &Store,
     from: &Node,
     volumes: &BTreeSet<String>,
     (slot, only): (Option<(&Service, u64)>, Option<&Node>),
     now: Timestamp,
-) -> Result<Arc<Node>, Obstacle> {
+) -> Result<Arc<Node>, MoveObstacle> {
     let needs = TargetRequirements::of(store, from, volumes, slot);
-    let loads = Loads::of(store);
+    let loads = NodeLoads::of(store);
     let mut fit = Vec::new();
     let mut refusals = Vec::new();
     let mut retry_at: Option<Timestamp> = None;
@@ -120,8 +127,8 @@ fn target(
         let failed = failed.filter(|moving| moving.by_drain || moving.by_constraint);
         match (needs.refusal(store, &loads, to), failed) {
             (Some(reason), _) => refusals.push(reason),
-            (None, Some(failed)) if next_try(failed, now) > now => {
-                let at = next_try(failed, now);
+            (None, Some(failed)) if next_retry_at(failed, now) > now => {
+                let at = next_retry_at(failed, now);
                 retry_at = Some(retry_at.map_or(at, |earlier| earlier.min(at)));
                 refusals
                     .insert(0, format!("the move to {} failed and will be tried again: {}", name(to), failed.error));
@@ -136,10 +143,10 @@ fn target(
     refusals.dedup();
     refusals.truncate(REFUSALS_NAMED_MAX);
     let reason = if refusals.is_empty() { "there is no other node".to_owned() } else { refusals.join("; ") };
-    Err(Obstacle { reason, retry_at })
+    Err(MoveObstacle { reason, retry_at })
 }
 
-fn next_try(failed: &VolumeMove, now: Timestamp) -> Timestamp {
+fn next_retry_at(failed: &VolumeMove, now: Timestamp) -> Timestamp {
     let delay = RETRY_DELAY.saturating_mul(2_u32.saturating_pow(failed.retries)).min(RETRY_DELAY_MAX);
     if failed.failed_at.is_set() { failed.failed_at.plus(delay) } else { now.plus(delay) }
 }
@@ -150,7 +157,7 @@ fn next_try(failed: &VolumeMove, now: Timestamp) -> Timestamp {
 pub(crate) fn refusal(store: &Store, from: &Node, to: &Node, volumes: &BTreeSet<String>) -> Option<String> {
     let mut needs = TargetRequirements { size_bytes: 0, ..TargetRequirements::of(store, from, volumes, None) };
     needs.users.retain(|(_, is_active)| *is_active);
-    needs.refusal(store, &Loads::of(store), to)
+    needs.refusal(store, &NodeLoads::of(store), to)
 }
 
 /// The conditions that a node must meet to take some volumes.
@@ -172,8 +179,8 @@ impl<'a> TargetRequirements<'a> {
         };
         let mut stranded = None;
         let tasks = store.tasks_of_node(from.id.as_str()).filter(|task| task.is_wanted());
-        for task in tasks.filter(|task| !of_task_on(task, from).is_disjoint(volumes)) {
-            match store.service(task.service_id.as_str()).filter(|service| binds(service)) {
+        for task in tasks.filter(|task| !task_volumes_on(task, from).is_disjoint(volumes)) {
+            match store.service(task.service_id.as_str()).filter(|service| has_volume_affinity(service)) {
                 Some(service) => add(service, task.slot, true),
                 None => stranded = Some(task.slot_name()),
             }
@@ -182,14 +189,16 @@ impl<'a> TargetRequirements<'a> {
             add(service, slot, true);
         }
         for record in store.volumes_of_node(from.id.as_str()).filter(|record| volumes.contains(&record.name)) {
-            live_users(store, record).filter(|(user, _)| binds(user)).for_each(|(user, slot)| add(user, slot, false));
+            live_users(store, record)
+                .filter(|(user, _)| has_volume_affinity(user))
+                .for_each(|(user, slot)| add(user, slot, false));
         }
         let size_bytes =
             volumes.iter().filter_map(|name| from.copies.get(name)?.size_bytes).fold(0, u64::saturating_add);
         Self { from, volumes, size_bytes, users: users.into_values().collect(), stranded }
     }
 
-    fn refusal(&self, store: &Store, loads: &Loads, to: &Node) -> Option<String> {
+    fn refusal(&self, store: &Store, loads: &NodeLoads, to: &Node) -> Option<String> {
         for node in [self.from, to] {
             if node.status.state == NodeState::Down {
                 return Some(format!("node {} is down", name(node)));
@@ -207,7 +216,7 @@ impl<'a> TargetRequirements<'a> {
         if let Some((task, _)) =
             self.users.iter().find(|(task, is_active)| !can_run(store, loads, task, to, *is_active))
         {
-            return Some(format!("{} uses it and cannot run on node {}", user_name(task), name(to)));
+            return Some(format!("{} uses it and cannot run on node {}", volume_user_name(task), name(to)));
         }
         if let Some(record) = store.volumes_of_node(to.id.as_str()).find(|record| self.volumes.contains(&record.name)) {
             return Some(format!(
@@ -216,13 +225,13 @@ impl<'a> TargetRequirements<'a> {
                 record.last_user
             ));
         }
-        if !to.volumes.is_disjoint(self.volumes) || is_arriving(store, to, self.volumes) {
+        if !to.volumes.is_disjoint(self.volumes) || has_incoming_move(store, to, self.volumes) {
             return Some(format!("node {} has a volume of that name already: remove it there first", name(to)));
         }
         let free_bytes = to.volume_space_bytes?.saturating_sub(arriving_bytes(store, to));
         (free_bytes < self.size_bytes).then(|| {
-            let free = decimal(free_bytes as f64);
-            let needed = decimal(self.size_bytes as f64);
+            let free = format_decimal(free_bytes as f64);
+            let needed = format_decimal(self.size_bytes as f64);
             format!("node {} has {free} of free space, and the volumes take {needed}", name(to))
         })
     }
@@ -230,7 +239,7 @@ impl<'a> TargetRequirements<'a> {
 
 /// Names a volume's user for messages. A job's first slot is named after its node, which a future task does not have
 /// yet.
-fn user_name(task: &Task) -> String {
+fn volume_user_name(task: &Task) -> String {
     match task.public_slot() {
         0 => format!("job {}", task.service_name),
         _ => format!("task {}", task.slot_name()),
@@ -250,7 +259,7 @@ fn next_task(service: &Service, slot: u64) -> Task {
 }
 
 /// Whether `task` could run on `node`. Capacity is checked only if `needs_room`, i.e. if the slot currently has a task.
-fn can_run(store: &Store, loads: &Loads, task: &Task, node: &Node, needs_room: bool) -> bool {
+fn can_run(store: &Store, loads: &NodeLoads, task: &Task, node: &Node, needs_room: bool) -> bool {
     let filters = Filters::of(store, task);
     let is_sibling = |other: &&Arc<Task>| other.service_id == task.service_id && other.is_wanted();
     let has_room = || {
@@ -258,7 +267,7 @@ fn can_run(store: &Store, loads: &Loads, task: &Task, node: &Node, needs_room: b
         let siblings = u32::try_from(siblings).unwrap_or(u32::MAX);
         loads.position(node.id.as_str()).is_some_and(|at| filters.fits(&loads.0[at], siblings))
     };
-    filters.suits(node) && (!needs_room || has_room())
+    filters.is_node_eligible(node) && (!needs_room || has_room())
 }
 
 /// Returns the total size of the volumes that other moves are bringing to a node.
@@ -276,18 +285,18 @@ fn arriving_bytes(store: &Store, to: &Node) -> u64 {
 /// Explains why a volume that a service needs cannot leave its drained node.
 pub fn drain_obstacle(store: &Store, record: &Volume) -> Option<String> {
     let node = store.node(record.node.as_str()).filter(|node| must_leave(store, node, record))?;
-    let volumes = unit(store, node, BTreeSet::from([record.name.clone()]));
-    if move_of(node, &volumes).is_some_and(|moving| moving.phase != MovePhase::Failed) {
+    let volumes = volumes_used_together(store, node, BTreeSet::from([record.name.clone()]));
+    if find_volume_move(node, &volumes).is_some_and(|moving| moving.phase != MovePhase::Failed) {
         return None;
     }
-    target(store, node, &volumes, (None, None), Timestamp::NEVER).err().map(|obstacle| obstacle.reason)
+    choose_target_node(store, node, &volumes, (None, None), Timestamp::NEVER).err().map(|obstacle| obstacle.reason)
 }
 
 fn must_leave(store: &Store, node: &Node, record: &Volume) -> bool {
     node.spec.availability == Availability::Drain
         && node.status.state == NodeState::Ready
         && is_current(record, node)
-        && live_users(store, record).any(|(user, _)| binds(user))
+        && live_users(store, record).any(|(user, _)| has_volume_affinity(user))
 }
 
 /// Starts the moves that drains require, and cancels planner-started moves that are no longer needed. Checks all nodes,
@@ -298,37 +307,39 @@ pub(crate) fn reconcile_moves(draft: &mut Draft<'_>) {
     }
     let is_concerned = |node: &&Arc<Node>| !node.moves.is_empty() || node.spec.availability == Availability::Drain;
     for node in draft.store.nodes().filter(is_concerned).cloned().collect::<Vec<_>>() {
-        review_moves(draft, &node);
-        drain(draft, &node);
+        cancel_unneeded_moves(draft, &node);
+        move_volumes_off_node(draft, &node);
     }
 }
 
-fn drain(draft: &mut Draft<'_>, node: &Node) {
+fn move_volumes_off_node(draft: &mut Draft<'_>, node: &Node) {
     let records = draft.store.volumes_of_node(node.id.as_str()).filter(|record| must_leave(&draft.store, node, record));
     let mut records: Vec<Arc<Volume>> = records.cloned().collect();
     while let Some(record) = records.pop() {
-        let volumes = unit(&draft.store, node, BTreeSet::from([record.name.clone()]));
+        let volumes = volumes_used_together(&draft.store, node, BTreeSet::from([record.name.clone()]));
         let (same_unit, others): (Vec<_>, Vec<_>) =
             records.into_iter().partition(|other| volumes.contains(&other.name));
         records = others;
         let outcome = match relocate(draft, node, volumes, None, None) {
-            Relocation::Moving(to) => format!("moves from drained node {} to {to}", name(node)),
-            Relocation::Blocked(reason) => format!("and its tasks stay on drained node {}: {reason}", name(node)),
+            RelocationOutcome::Moving(to) => format!("moves from drained node {} to {to}", name(node)),
+            RelocationOutcome::Blocked(reason) => {
+                format!("and its tasks stay on drained node {}: {reason}", name(node))
+            }
         };
         let users = same_unit.iter().chain([&record]).flat_map(|record| live_users(&draft.store, record));
         for service in users.map(|(user, _)| user.spec.name.clone()).collect::<BTreeSet<_>>() {
-            draft.waiting(|| format!("service {service}: volume {} {outcome}", record.name));
+            draft.record_wait_reason(|| format!("service {service}: volume {} {outcome}", record.name));
         }
     }
 }
 
 /// Cancels moves that are no longer needed and have not stopped a task yet, and drops old failed moves.
-fn review_moves(draft: &mut Draft<'_>, node: &Node) {
+fn cancel_unneeded_moves(draft: &mut Draft<'_>, node: &Node) {
     let now = draft.now;
     let mut moves = Vec::new();
     for mut moving in node.moves.iter().cloned() {
         let is_planned = moving.by_drain || moving.by_constraint;
-        let is_needed = is_planned && is_needed(&draft.store, node, &moving);
+        let is_needed = is_planned && is_move_needed(&draft.store, node, &moving);
         if is_planned && !is_needed && moving.phase == MovePhase::Copying {
             // Mark it as failed, so that the leader removes the partial copy.
             moving.phase = MovePhase::Failed;
@@ -353,7 +364,7 @@ fn review_moves(draft: &mut Draft<'_>, node: &Node) {
     }
 }
 
-fn is_needed(store: &Store, node: &Node, moving: &VolumeMove) -> bool {
+fn is_move_needed(store: &Store, node: &Node, moving: &VolumeMove) -> bool {
     if node.spec.availability == Availability::Drain {
         return true;
     }

@@ -1,10 +1,12 @@
 //! Warnings about what a new or updated service will do with existing volumes.
 
-use super::choose::{VolumePlacement, home, records_of_slot};
+use super::placement::{VolumePlacement, records_of_slot, volume_placement};
 use crate::plan::constraint;
 use crate::plan::fit::name;
 use crate::store::Store;
-use crate::volumes::{Presence, is_shared, is_used_by, live_users, of_task_on, presence, spec_has_volume_affinity};
+use crate::volumes::{
+    CopyPresence, copy_presence, is_shared, is_used_by, live_users, spec_has_volume_affinity, task_volumes_on,
+};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
 use skep_model::task::Task;
 use skep_model::volume::Volume;
@@ -20,9 +22,9 @@ const WARNINGS_MAX: usize = 10;
 /// Warns about existing volumes that the tasks of `spec` would take over, share, move or wait for. Omits warnings that
 /// already applied to `before`.
 pub fn takeover_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
-    let known = before.map(|before| warnings_of(store, before)).unwrap_or_default();
+    let known = before.map(|before| service_warnings(store, before)).unwrap_or_default();
     let service = Service { spec: spec.clone(), ..before.cloned().unwrap_or_default() };
-    let mut warnings: Vec<String> = warnings_of(store, &service).difference(&known).cloned().collect();
+    let mut warnings: Vec<String> = service_warnings(store, &service).difference(&known).cloned().collect();
     if warnings.len() > WARNINGS_MAX {
         let more = warnings.split_off(WARNINGS_MAX).len();
         warnings.push(format!("{more} more warnings about volumes are left out: see skep volume ls --swarm."));
@@ -30,7 +32,7 @@ pub fn takeover_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Serv
     warnings
 }
 
-fn warnings_of(store: &Store, service: &Service) -> BTreeSet<String> {
+fn service_warnings(store: &Store, service: &Service) -> BTreeSet<String> {
     let (count, job_iteration) = match service.spec.mode {
         _ if !spec_has_volume_affinity(&service.spec) => return BTreeSet::new(),
         ServiceMode::Replicated { replicas } => (replicas, None),
@@ -56,7 +58,7 @@ fn slot_warnings(store: &Store, service: &Service, task: &Task) -> Vec<String> {
     let own = &service.spec.name;
     let records = records_of_slot(store, service, task);
     let mut warnings = Vec::new();
-    match home(store, service, task) {
+    match volume_placement(store, service, task) {
         VolumePlacement::Unavailable(reason) => warnings.push(format!("service {own} will wait, because {reason}.")),
         VolumePlacement::Excluded { node, volumes } => warnings.push(format!(
             "volume {} is on node {}, which the constraints of service {own} exclude: it is moved to a node that they \
@@ -82,7 +84,7 @@ fn slot_warnings(store: &Store, service: &Service, task: &Task) -> Vec<String> {
                     |record: &Volume| is_used_by(record, own, task.slot) || live_users(store, record).next().is_some();
                 records.iter().any(|record| record.name == *name && has_users(record))
             };
-            warnings.extend(of_task_on(task, &node).iter().filter(|name| !is_known(name)).map(|volume| {
+            warnings.extend(task_volumes_on(task, &node).iter().filter(|name| !is_known(name)).map(|volume| {
                 format!(
                     "volume {volume} already exists on node {}: service {own} takes over its data, and its task goes \
                      there with its secrets. To prevent that, use another volume name or a constraint.",
@@ -92,7 +94,7 @@ fn slot_warnings(store: &Store, service: &Service, task: &Task) -> Vec<String> {
         }
         VolumePlacement::At { .. } | VolumePlacement::Anywhere { .. } => {}
     }
-    warnings.extend(records.iter().filter_map(|record| second_writer(store, service, task, record)));
+    warnings.extend(records.iter().filter_map(|record| second_writer_warning(store, service, task, record)));
     warnings.extend(SlotMounts::of_task(task).names().iter().filter_map(|volume| {
         let is_settled = records.iter().any(|record| record.name == *volume);
         if is_settled { None } else { separate_volume_warning(store, service, task, volume) }
@@ -101,7 +103,7 @@ fn slot_warnings(store: &Store, service: &Service, task: &Task) -> Vec<String> {
 }
 
 /// Warns of another service that writes to a volume which `task` is going to write to as well.
-pub(super) fn second_writer(store: &Store, service: &Service, task: &Task, record: &Volume) -> Option<String> {
+pub(super) fn second_writer_warning(store: &Store, service: &Service, task: &Task, record: &Volume) -> Option<String> {
     if is_shared(&service.spec) || !SlotMounts::of_task(task).written_names().contains(&record.name) {
         return None;
     }
@@ -123,7 +125,7 @@ fn separate_volume_warning(store: &Store, service: &Service, task: &Task, volume
     let is_of_others = |record: &&Arc<Volume>| {
         record.is_binding
             && !record.users.contains_key(&service.spec.name)
-            && presence(store, record) != Presence::NotCreated
+            && copy_presence(store, record) != CopyPresence::NotCreated
     };
     let record = store.volumes_named(volume).find(is_of_others)?;
     let (other, _) = live_users(store, record).next()?;

@@ -1,8 +1,8 @@
 //! Converts a service's `build` section.
 
 use super::mounts;
-use crate::canonical::is_remote;
-use crate::convert::{list, service};
+use crate::canonical::is_remote_context;
+use crate::convert::{service, string_list};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -61,8 +61,8 @@ pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<
     if inline.is_some() && !dockerfile.is_empty() {
         return Err(node.error_here("can't use both dockerfile and dockerfile_inline"));
     }
-    let platforms = list(node.get("platforms"));
-    let remote = is_remote(&context);
+    let platforms = string_list(node.get("platforms"));
+    let remote = is_remote_context(&context);
     // A relative Dockerfile path is relative to the context.
     let dockerfile = if dockerfile.is_empty() || remote {
         dockerfile
@@ -71,30 +71,30 @@ pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<
     };
     let (named_contexts, from_services) = named_contexts(node);
     let mut tags = vec![image.to_owned()];
-    tags.extend(list(node.get("tags")));
+    tags.extend(string_list(node.get("tags")));
     Ok(Some(Build {
         context,
         is_remote: remote,
         dockerfile,
         inline,
-        arguments: words(project, node.get("args")),
+        arguments: key_value_args(project, node.get("args")),
         named_contexts,
         from_services,
-        labels: words(project, node.get("labels")),
+        labels: key_value_args(project, node.get("labels")),
         tags,
         target: node.text_of("target"),
         network: node.text_of("network"),
-        extra_hosts: list(node.get("extra_hosts")),
+        extra_hosts: string_list(node.get("extra_hosts")),
         no_cache: node.flag("no_cache")?,
         pull: node.flag("pull")?,
         shm_bytes: node.get("shm_size").map(units::bytes).transpose()?,
         platform: if platforms.is_empty() { service.text_of("platform") } else { platforms.join(",") },
-        secrets: secrets(project, node)?,
-        ssh: agents(node),
+        secrets: secret_args(project, node)?,
+        ssh: ssh_args(node),
         ulimits: ulimits(node)?,
-        cache_from: list(node.get("cache_from")),
-        cache_to: list(node.get("cache_to")),
-        no_cache_filter: list(node.get("no_cache_filter")),
+        cache_from: string_list(node.get("cache_from")),
+        cache_to: string_list(node.get("cache_to")),
+        no_cache_filter: string_list(node.get("no_cache_filter")),
     }))
 }
 
@@ -102,10 +102,10 @@ pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<
 ///
 /// # Errors
 /// A secret is undefined, or comes from neither a file nor an environment variable.
-fn secrets(project: &Project, build: &Node) -> Result<Vec<String>> {
+fn secret_args(project: &Project, build: &Node) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for reference in build.get("secrets").map_or(&[][..], Node::items) {
-        let (source, Some(defined)) = mounts::referenced(project, "secrets", reference)? else { continue };
+        let (source, Some(defined)) = mounts::find_definition(project, "secrets", reference)? else { continue };
         let target = reference.text_of("target");
         let id = if target.is_empty() { &source } else { &target };
         let file = defined.text_of("file");
@@ -123,7 +123,7 @@ fn secrets(project: &Project, build: &Node) -> Result<Vec<String>> {
 }
 
 /// Converts `build.ssh` to `--ssh` values: `default`, or an ID with its socket or key path.
-fn agents(build: &Node) -> Vec<String> {
+fn ssh_args(build: &Node) -> Vec<String> {
     let one = |(id, path): (&String, &Node)| match path.as_text().filter(|path| !path.is_empty()) {
         Some(path) => format!("{id}={path}"),
         None => id.clone(),
@@ -152,7 +152,7 @@ fn named_contexts(node: &Node) -> (Vec<String>, Vec<(String, String)>) {
 }
 
 /// Converts a mapping to `KEY=value` strings. A bare key takes its value from the project's environment.
-pub(super) fn words(project: &Project, node: Option<&Node>) -> Vec<String> {
+pub(super) fn key_value_args(project: &Project, node: Option<&Node>) -> Vec<String> {
     let line = |(name, value): (&String, &Node)| match value.as_text().or_else(|| project.variable(name).cloned()) {
         Some(text) => format!("{name}={text}"),
         None => name.clone(),

@@ -1,13 +1,13 @@
 //! Builds the body of `/containers/create` for a service.
 
-use super::{files, host, mounts, networks, seconds};
+use super::{files, host, mounts, networks, parse_seconds};
 use crate::convert::service::environment;
-use crate::convert::set;
-use crate::convert::{list, texts};
+use crate::convert::set_if_some;
+use crate::convert::{string_list, texts};
 use crate::error::Result;
 use crate::files::Files;
 use crate::project::Project;
-use crate::short::range;
+use crate::short_syntax::parse_port_range;
 use crate::tree::Node;
 use crate::units;
 use serde_json::{Map, Value as Json, json};
@@ -40,7 +40,7 @@ impl fmt::Debug for PlacedFile {
 ///
 /// # Errors
 /// A value is invalid, or a file cannot be read.
-pub(super) fn body(
+pub(super) fn create_body(
     project: &Project,
     key: &str,
     node: &Node,
@@ -48,39 +48,43 @@ pub(super) fn body(
     health: Option<Json>,
     files: &dyn Files,
 ) -> Result<Json> {
-    let (network_mode, endpoints) = networks::endpoints(project, key, node)?;
-    let ports = host::ports(node)?;
+    let (network_mode, endpoints) = networks::convert_endpoints(project, key, node)?;
+    let ports = host::port_bindings(node)?;
     let mounts = mounts::convert(project, node)?;
     let mut exposed: Map<String, Json> = ports.keys().map(|port| (port.clone(), json!({}))).collect();
-    exposed.extend(expose(node)?);
+    exposed.extend(exposed_ports(node)?);
     let mut body = json!({
         "Image": image,
         "Hostname": node.text_of("hostname"),
         "Domainname": node.text_of("domainname"),
         "User": node.text_of("user"),
         "WorkingDir": node.text_of("working_dir"),
-        "Env": variables(node),
+        "Env": environment_list(node),
         "Labels": texts(node.get("labels")),
         "Tty": node.flag("tty")?,
         "OpenStdin": node.flag("stdin_open")?,
         "StopSignal": node.text_of("stop_signal"),
         "ExposedPorts": exposed,
-        "HostConfig": host::config(node, network_mode, ports, mounts, project.folder(), files)?,
+        "HostConfig": host::host_config(node, network_mode, ports, mounts, project.folder(), files)?,
         "NetworkingConfig": {"EndpointsConfig": endpoints},
     });
     // An empty list resets the image's value.
     for (name, field) in [("command", "Cmd"), ("entrypoint", "Entrypoint")] {
-        set(&mut body, field, node.get(name).map(|words| list(Some(words)).into()));
+        set_if_some(&mut body, field, node.get(name).map(|words| string_list(Some(words)).into()));
     }
-    set(&mut body, "Healthcheck", health);
-    set(&mut body, "StopTimeout", node.get("stop_grace_period").map(seconds).transpose()?.map(Json::from));
+    set_if_some(&mut body, "Healthcheck", health);
+    set_if_some(
+        &mut body,
+        "StopTimeout",
+        node.get("stop_grace_period").map(parse_seconds).transpose()?.map(Json::from),
+    );
     let mac = node.get("mac_address").filter(|_| node.get("network_mode").is_some());
-    set(&mut body, "MacAddress", mac.and_then(Node::as_text).map(Json::from));
+    set_if_some(&mut body, "MacAddress", mac.and_then(Node::as_text).map(Json::from));
     Ok(body)
 }
 
 /// Returns the service's environment, dropping names that have no value.
-fn variables(node: &Node) -> Vec<String> {
+fn environment_list(node: &Node) -> Vec<String> {
     environment(node).into_iter().filter(|line| line.contains('=')).collect()
 }
 
@@ -88,13 +92,13 @@ fn variables(node: &Node) -> Vec<String> {
 ///
 /// # Errors
 /// A port is invalid, or there are too many.
-fn expose(node: &Node) -> Result<Map<String, Json>> {
+fn exposed_ports(node: &Node) -> Result<Map<String, Json>> {
     let mut all = Map::new();
     let mut count = 0;
     for item in node.get("expose").map_or(&[][..], Node::items) {
         let text = item.as_text().unwrap_or_default();
         let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
-        let (first, last) = range(ports).ok_or_else(|| {
+        let (first, last) = parse_port_range(ports).ok_or_else(|| {
             item.error_here(&format!("expose: \"{text}\" is not a port: type 8000, 8000/udp or 8000-8010"))
         })?;
         count += last - first;
@@ -110,11 +114,11 @@ fn expose(node: &Node) -> Result<Map<String, Json>> {
 ///
 /// # Errors
 /// One is undefined or has no content, or its owner is not numeric.
-pub(super) fn placed_files(project: &Project, node: &Node) -> Result<Vec<PlacedFile>> {
+pub(super) fn files_to_copy(project: &Project, node: &Node) -> Result<Vec<PlacedFile>> {
     let mut placed = Vec::new();
     for section in ["secrets", "configs"] {
         for reference in node.get(section).map_or(&[][..], Node::items) {
-            let (source, Some(defined)) = mounts::referenced(project, section, reference)? else { continue };
+            let (source, Some(defined)) = mounts::find_definition(project, section, reference)? else { continue };
             if !defined.text_of("file").is_empty() || defined.flag("external")? {
                 continue;
             }

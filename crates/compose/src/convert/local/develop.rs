@@ -1,7 +1,7 @@
 //! Converts lifecycle hooks and `develop.watch` rules.
 
-use super::build::words;
-use crate::convert::list;
+use super::build::key_value_args;
+use crate::convert::string_list;
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -53,12 +53,12 @@ pub struct Watch {
 ///
 /// # Errors
 /// A hook has no command.
-pub(super) fn hooks(project: &Project, service: &Node, key: &str) -> Result<Vec<Hook>> {
-    service.get(key).map_or(&[][..], Node::items).iter().map(|node| hook(project, node)).collect()
+pub(super) fn convert_hooks(project: &Project, service: &Node, key: &str) -> Result<Vec<Hook>> {
+    service.get(key).map_or(&[][..], Node::items).iter().map(|node| convert_hook(project, node)).collect()
 }
 
-fn hook(project: &Project, node: &Node) -> Result<Hook> {
-    let command = list(node.get("command"));
+fn convert_hook(project: &Project, node: &Node) -> Result<Hook> {
+    let command = string_list(node.get("command"));
     if command.is_empty() {
         return Err(node.error_here("a hook needs a command"));
     }
@@ -67,7 +67,7 @@ fn hook(project: &Project, node: &Node) -> Result<Hook> {
         user: node.text_of("user"),
         privileged: node.flag("privileged")?,
         working_dir: node.text_of("working_dir"),
-        environment: words(project, node.get("environment")),
+        environment: key_value_args(project, node.get("environment")),
     })
 }
 
@@ -75,12 +75,12 @@ fn hook(project: &Project, node: &Node) -> Result<Hook> {
 ///
 /// # Errors
 /// A rule has no path, has an unknown action, or lacks a field that its action needs.
-pub(super) fn watch(project: &Project, service: &Node) -> Result<Vec<Watch>> {
+pub(super) fn convert_watch_rules(project: &Project, service: &Node) -> Result<Vec<Watch>> {
     let rules = service.get("develop").and_then(|develop| develop.get("watch"));
-    rules.map_or(&[][..], Node::items).iter().map(|node| rule(project, node)).collect()
+    rules.map_or(&[][..], Node::items).iter().map(|node| convert_watch_rule(project, node)).collect()
 }
 
-fn rule(project: &Project, node: &Node) -> Result<Watch> {
+fn convert_watch_rule(project: &Project, node: &Node) -> Result<Watch> {
     let action = match node.text_of("action").as_str() {
         "sync" => Action::Sync,
         "sync+restart" => Action::SyncRestart,
@@ -106,9 +106,9 @@ fn rule(project: &Project, node: &Node) -> Result<Watch> {
         path: path.into(),
         action,
         target,
-        ignore: list(node.get("ignore")),
-        include: list(node.get("include")),
-        exec: node.get("exec").map(|exec| hook(project, exec)).transpose()?,
+        ignore: string_list(node.get("ignore")),
+        include: string_list(node.get("include")),
+        exec: node.get("exec").map(|exec| convert_hook(project, exec)).transpose()?,
         initial_sync: node.flag("initial_sync")?,
     })
 }

@@ -1,9 +1,9 @@
 //! Builds a container's `HostConfig`: limits, privileges, namespaces and ports.
 
 use super::mounts::Mounts;
-use crate::convert::service::{number, ulimits};
-use crate::convert::set;
-use crate::convert::{list, texts};
+use crate::convert::service::{to_port_number, ulimits};
+use crate::convert::set_if_some;
+use crate::convert::{string_list, texts};
 use crate::error::Result;
 use crate::files::{Files, read_text};
 use crate::tree::{Node, Value};
@@ -24,11 +24,11 @@ pub(super) type Ports = BTreeMap<String, Vec<Json>>;
 ///
 /// # Errors
 /// A port or protocol is invalid.
-pub(super) fn ports(node: &Node) -> Result<Ports> {
+pub(super) fn port_bindings(node: &Node) -> Result<Ports> {
     let mut all = Ports::new();
     for port in node.get("ports").map_or(&[][..], Node::items) {
         let Some(target) = port.get("target") else { return Err(port.error_here("a port needs a target")) };
-        let target = number(target, target.as_int()?)?;
+        let target = to_port_number(target, target.as_int()?)?;
         let protocol = match port.text_of("protocol").to_lowercase().as_str() {
             "" => "tcp".to_owned(),
             known @ ("tcp" | "udp" | "sctp") => known.to_owned(),
@@ -46,7 +46,7 @@ pub(super) fn ports(node: &Node) -> Result<Ports> {
 ///
 /// # Errors
 /// A value is invalid, or a seccomp profile cannot be read.
-pub(super) fn config(
+pub(super) fn host_config(
     node: &Node,
     network_mode: String,
     ports: Ports,
@@ -54,48 +54,48 @@ pub(super) fn config(
     folder: &Path,
     files: &dyn Files,
 ) -> Result<Json> {
-    let links: Vec<String> = list(node.get("links"));
+    let links: Vec<String> = string_list(node.get("links"));
     let mut host = json!({
         "Binds": mounts.binds,
         "Mounts": mounts.mounts,
         "Tmpfs": mounts.tmpfs,
         "NetworkMode": network_mode,
         "PortBindings": ports,
-        "RestartPolicy": restart(node)?,
+        "RestartPolicy": convert_restart_policy(node)?,
         "Privileged": node.flag("privileged")?,
         "ReadonlyRootfs": node.flag("read_only")?,
-        "CapAdd": list(node.get("cap_add")),
-        "CapDrop": list(node.get("cap_drop")),
-        "GroupAdd": list(node.get("group_add")),
-        "Dns": list(node.get("dns")),
-        "DnsOptions": list(node.get("dns_opt")),
-        "DnsSearch": list(node.get("dns_search")),
-        "ExtraHosts": list(node.get("extra_hosts")),
-        "SecurityOpt": security(node, folder, files)?,
+        "CapAdd": string_list(node.get("cap_add")),
+        "CapDrop": string_list(node.get("cap_drop")),
+        "GroupAdd": string_list(node.get("group_add")),
+        "Dns": string_list(node.get("dns")),
+        "DnsOptions": string_list(node.get("dns_opt")),
+        "DnsSearch": string_list(node.get("dns_search")),
+        "ExtraHosts": string_list(node.get("extra_hosts")),
+        "SecurityOpt": security_options(node, folder, files)?,
         "Sysctls": texts(node.get("sysctls")),
         "Ulimits": ulimits(node)?,
         "PidMode": node.text_of("pid"),
         "IpcMode": node.text_of("ipc"),
         "UTSMode": node.text_of("uts"),
         "UsernsMode": node.text_of("userns_mode"),
-        "CgroupnsMode": first(node, &["cgroup", "cgroupns_mode"]),
+        "CgroupnsMode": first_value_of(node, &["cgroup", "cgroupns_mode"]),
         "CgroupParent": node.text_of("cgroup_parent"),
         "Runtime": node.text_of("runtime"),
         "Isolation": node.text_of("isolation"),
-        "VolumesFrom": list(node.get("volumes_from")),
-        "Devices": devices(node),
-        "DeviceCgroupRules": list(node.get("device_cgroup_rules")),
+        "VolumesFrom": string_list(node.get("volumes_from")),
+        "Devices": convert_devices(node),
+        "DeviceCgroupRules": string_list(node.get("device_cgroup_rules")),
         "Annotations": texts(node.get("annotations")),
         "Links": links,
     });
     if let Some(logging) = node.get("logging") {
         host["LogConfig"] = json!({"Type": logging.text_of("driver"), "Config": texts(logging.get("options"))});
     }
-    set(&mut host, "Init", node.get("init").map(Node::as_bool).transpose()?.map(Json::from));
+    set_if_some(&mut host, "Init", node.get("init").map(Node::as_bool).transpose()?.map(Json::from));
     let requests = device_requests(node)?;
-    set(&mut host, "DeviceRequests", (!requests.is_empty()).then(|| requests.into()));
-    limits(node, &mut host)?;
-    block_io(node, &mut host)?;
+    set_if_some(&mut host, "DeviceRequests", (!requests.is_empty()).then(|| requests.into()));
+    apply_limits(node, &mut host)?;
+    apply_block_io(node, &mut host)?;
     if let Some(options) = node.get("storage_opt") {
         let instead = "leave storage_opt out, or put the files on a volume with a size";
         return Err(options.error_here(&format!("a size for a container's own files is not supported: {instead}")));
@@ -104,9 +104,9 @@ pub(super) fn config(
 }
 
 /// Converts `blkio_config`: the block IO weight and device rate limits.
-fn block_io(node: &Node, host: &mut Json) -> Result<()> {
+fn apply_block_io(node: &Node, host: &mut Json) -> Result<()> {
     let Some(wish) = node.get("blkio_config") else { return Ok(()) };
-    set(host, "BlkioWeight", wish.get("weight").map(Node::as_count).transpose()?.map(Json::from));
+    set_if_some(host, "BlkioWeight", wish.get("weight").map(Node::as_count).transpose()?.map(Json::from));
     if let Some(weights) = wish.get("weight_device") {
         return Err(weights.error_here("weights of single devices are not supported: use weight, or device_write_bps"));
     }
@@ -121,16 +121,16 @@ fn block_io(node: &Node, host: &mut Json) -> Result<()> {
             let count = rate.get("rate").map_or(Ok(0), units::bytes)?;
             rates.push(json!({"Path": rate.text_of("path"), "Rate": count}));
         }
-        set(host, field, (!rates.is_empty()).then(|| rates.into()));
+        set_if_some(host, field, (!rates.is_empty()).then(|| rates.into()));
     }
     Ok(())
 }
 
-fn first(node: &Node, keys: &[&str]) -> String {
+fn first_value_of(node: &Node, keys: &[&str]) -> String {
     keys.iter().map(|key| node.text_of(key)).find(|text| !text.is_empty()).unwrap_or_default()
 }
 
-fn limits(node: &Node, host: &mut Json) -> Result<()> {
+fn apply_limits(node: &Node, host: &mut Json) -> Result<()> {
     let group = |name: &str| node.get("deploy").and_then(|plan| plan.get("resources")).and_then(|all| all.get(name));
     let limits = group("limits");
     let reservations = group("reservations");
@@ -142,38 +142,38 @@ fn limits(node: &Node, host: &mut Json) -> Result<()> {
     let is_limit = |value: &Node| value.as_text().is_none_or(|text| text != "-1");
     let bytes = |value: Option<Node>| value.filter(is_limit).as_ref().map(units::bytes).transpose();
     let int = |key: &str| node.get(key).map(Node::as_int).transpose();
-    set(host, "Memory", bytes(pick(limits, "memory", "mem_limit"))?.map(Json::from));
-    set(host, "MemoryReservation", bytes(pick(reservations, "memory", "mem_reservation"))?.map(Json::from));
+    set_if_some(host, "Memory", bytes(pick(limits, "memory", "mem_limit"))?.map(Json::from));
+    set_if_some(host, "MemoryReservation", bytes(pick(reservations, "memory", "mem_reservation"))?.map(Json::from));
     let cpus = pick(limits, "cpus", "cpus").as_ref().map(units::nano_cpus).transpose()?;
-    set(host, "NanoCpus", cpus.map(Json::from));
+    set_if_some(host, "NanoCpus", cpus.map(Json::from));
     let pids = pick(limits, "pids", "pids_limit").as_ref().map(Node::as_int).transpose()?;
-    set(host, "PidsLimit", pids.map(Json::from));
+    set_if_some(host, "PidsLimit", pids.map(Json::from));
     let swap = match node.get("memswap_limit") {
         Some(given) if given.as_text().as_deref() == Some("-1") => Some(-1),
         given => given.map(units::bytes).transpose()?,
     };
-    set(host, "MemorySwap", swap.map(Json::from));
-    set(host, "ShmSize", node.get("shm_size").map(units::bytes).transpose()?.map(Json::from));
+    set_if_some(host, "MemorySwap", swap.map(Json::from));
+    set_if_some(host, "ShmSize", node.get("shm_size").map(units::bytes).transpose()?.map(Json::from));
     for (key, field) in
         [("cpu_shares", "CpuShares"), ("mem_swappiness", "MemorySwappiness"), ("oom_score_adj", "OomScoreAdj")]
     {
-        set(host, field, int(key)?.map(Json::from));
+        set_if_some(host, field, int(key)?.map(Json::from));
     }
     for (key, field) in [("cpu_period", "CpuPeriod"), ("cpu_quota", "CpuQuota")] {
-        set(host, field, node.get(key).map(microseconds).transpose()?.map(Json::from));
+        set_if_some(host, field, node.get(key).map(parse_microseconds).transpose()?.map(Json::from));
     }
-    set(host, "CpusetCpus", node.get("cpuset").and_then(Node::as_text).map(Json::from));
-    set(host, "OomKillDisable", node.get("oom_kill_disable").map(Node::as_bool).transpose()?.map(Json::from));
+    set_if_some(host, "CpusetCpus", node.get("cpuset").and_then(Node::as_text).map(Json::from));
+    set_if_some(host, "OomKillDisable", node.get("oom_kill_disable").map(Node::as_bool).transpose()?.map(Json::from));
     Ok(())
 }
 
 /// Parses a duration into microseconds. A plain number is already in microseconds.
-fn microseconds(node: &Node) -> Result<i64> {
+fn parse_microseconds(node: &Node) -> Result<i64> {
     node.as_int().or_else(|_| units::duration_ns(node).map(|ns| ns / 1000))
 }
 
 /// Returns the restart policy from `deploy.restart_policy` if given, else from `restart`.
-fn restart(node: &Node) -> Result<Json> {
+fn convert_restart_policy(node: &Node) -> Result<Json> {
     let plan = node.get("deploy").and_then(|plan| plan.get("restart_policy"));
     let (given, word, attempts) = match (plan, node.get("restart")) {
         (Some(plan), _) => {
@@ -203,9 +203,9 @@ fn restart(node: &Node) -> Result<Json> {
 
 /// Converts `security_opt`. A seccomp profile is read and sent inline, because the daemon may not have access to local
 /// files.
-fn security(node: &Node, folder: &Path, files: &dyn Files) -> Result<Vec<String>> {
+fn security_options(node: &Node, folder: &Path, files: &dyn Files) -> Result<Vec<String>> {
     let mut all = Vec::new();
-    for option in list(node.get("security_opt")) {
+    for option in string_list(node.get("security_opt")) {
         all.push(match option.split_once(['=', ':']) {
             Some(("seccomp", path)) if path != "unconfined" && path != "builtin" => {
                 let profile = read_text(files, &folder.join(path), PROFILE_BYTES_MAX);
@@ -219,7 +219,7 @@ fn security(node: &Node, folder: &Path, files: &dyn Files) -> Result<Vec<String>
     Ok(all)
 }
 
-fn devices(node: &Node) -> Vec<Json> {
+fn convert_devices(node: &Node) -> Vec<Json> {
     let one = |item: &Node| {
         let source = item.text_of("source");
         let or = |key: &str, otherwise: &str| {
@@ -256,9 +256,9 @@ fn device_requests(node: &Node) -> Result<Vec<Json>> {
 }
 
 fn device_request(item: &Node, capabilities: &[&str]) -> Result<Json> {
-    let mut wanted = list(item.get("capabilities"));
+    let mut wanted = string_list(item.get("capabilities"));
     wanted.extend(capabilities.iter().map(|word| (*word).to_owned()));
-    let ids = list(item.get("device_ids"));
+    let ids = string_list(item.get("device_ids"));
     let count = match item.get("count") {
         Some(Node { value: Value::Text(word), .. }) if word == "all" => ALL_DEVICES,
         Some(count) => count.as_int()?,

@@ -9,7 +9,7 @@ mod mounts;
 mod networks;
 mod render;
 
-use super::{files, list, service};
+use super::{files, service, string_list};
 use crate::error::Result;
 use crate::files::Files;
 use crate::order;
@@ -17,7 +17,7 @@ use crate::project::{Dependency, Project};
 use crate::schema_keys::SERVICE;
 use crate::shape::Shape;
 use crate::tree::{Node, Value};
-use crate::{typed, units};
+use crate::{coerce, units};
 pub use build::Build;
 pub use container::PlacedFile;
 pub use develop::{Action, Hook, Watch};
@@ -118,10 +118,12 @@ impl Project {
         let mut networks = BTreeMap::new();
         let mut volumes = BTreeMap::new();
         for (_, service) in self.section("services") {
-            let joined =
-                networks::names(service).into_iter().filter_map(|key| networks::network(self, &key, service).ok());
+            let joined = networks::names(service)
+                .into_iter()
+                .filter_map(|key| networks::convert_network(self, &key, service).ok());
             networks.extend(joined.map(|network| (network.key.clone(), network)));
-            let mounted = mounts::sources(service).filter_map(|key| mounts::volume(self, &key, service).ok());
+            let mounted =
+                mounts::volume_keys(service).filter_map(|key| mounts::convert_volume(self, &key, service).ok());
             volumes.extend(mounted.map(|volume| (volume.key.clone(), volume)));
         }
         let networks = networks.into_values().collect();
@@ -142,15 +144,15 @@ fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
         image,
         pull_policy: node.text_of("pull_policy"),
         platform: node.text_of("platform"),
-        scale: scale(node).unwrap_or(1),
+        scale: replica_count(node).unwrap_or(1),
         container_name: node.get("container_name").and_then(Node::as_text),
         depends_on: project.valid_dependencies(key),
         attach: true,
-        definition: definition(node),
-        written_definition: defining_keys(node).to_string(),
+        definition: serialize_definition(node),
+        written_definition: container_definition(node).to_string(),
         ..LocalService::default()
     };
-    if let Err(error) = fill(project, node, files, &mut service) {
+    if let Err(error) = populate_service(project, node, files, &mut service) {
         service.body = Json::Null;
         service.refused = Some(error.to_string());
     }
@@ -161,8 +163,8 @@ fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
 ///
 /// # Errors
 /// A setting is invalid or unsupported, or refers to something undefined.
-fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalService) -> Result<()> {
-    scale(node)?;
+fn populate_service(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalService) -> Result<()> {
+    replica_count(node)?;
     build::convert(project, node, &service.image)?;
     project.check_service_error(&service.key)?;
     let key = &service.key;
@@ -181,22 +183,22 @@ fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalSe
             service.scale
         )));
     }
-    pull_policy(node)?;
+    check_pull_policy(node)?;
     project.dependencies(key)?;
     service.attach = node.get("attach").map_or(Ok(true), Node::as_bool)?;
     let health = node.get("healthcheck").map(health_check).transpose()?;
-    service.has_health_check = service::has_test(health.as_ref());
+    service.has_health_check = service::has_health_test(health.as_ref());
     if let Some(steps) = node.get("pre_start") {
         let instead = "make it a service of its own, and depend on it with condition: service_completed_successfully";
         return Err(
             steps.error_here(&format!("pre_start is not supported, and \"{key}\" may not do without it: {instead}"))
         );
     }
-    service.post_start = develop::hooks(project, node, "post_start")?;
-    service.pre_stop = develop::hooks(project, node, "pre_stop")?;
-    service.watch = develop::watch(project, node)?;
-    service.files = container::placed_files(project, node)?;
-    service.body = container::body(project, key, node, &service.image, health, files)?;
+    service.post_start = develop::convert_hooks(project, node, "post_start")?;
+    service.pre_stop = develop::convert_hooks(project, node, "pre_stop")?;
+    service.watch = develop::convert_watch_rules(project, node)?;
+    service.files = container::files_to_copy(project, node)?;
+    service.body = container::create_body(project, key, node, &service.image, health, files)?;
     Ok(())
 }
 
@@ -205,7 +207,7 @@ fn fill(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalSe
 /// # Errors
 /// A value is invalid.
 fn health_check(node: &Node) -> Result<Json> {
-    let test = list(node.get("test"));
+    let test = string_list(node.get("test"));
     if node.flag("disable")? || test.first().is_some_and(|word| word == "NONE") {
         return Ok(json!({"Test": ["NONE"]}));
     }
@@ -217,11 +219,11 @@ fn health_check(node: &Node) -> Result<Json> {
     service::health_check(node)
 }
 
-/// Validates a service's `pull_policy`.
+/// Validates a service's `check_pull_policy`.
 ///
 /// # Errors
 /// The policy is not in the Compose specification.
-fn pull_policy(node: &Node) -> Result<()> {
+fn check_pull_policy(node: &Node) -> Result<()> {
     let Some(given) = node.get("pull_policy") else { return Ok(()) };
     let word = given.as_text().unwrap_or_default();
     let known = ["", "always", "missing", "if_not_present", "never", "build", "refresh", "daily", "weekly"];
@@ -233,14 +235,14 @@ fn pull_policy(node: &Node) -> Result<()> {
     Err(given.error_here(&format!("pull_policy \"{word}\" is not known: {words}")))
 }
 
-fn scale(node: &Node) -> Result<u64> {
+fn replica_count(node: &Node) -> Result<u64> {
     let plan = node.get("deploy");
     let replicas = plan.and_then(|plan| plan.get("replicas")).or_else(|| node.get("scale"));
     replicas.map_or(Ok(1), Node::as_count)
 }
 
 /// Returns the part of a service that defines its containers.
-fn defining_keys(node: &Node) -> Json {
+fn container_definition(node: &Node) -> Json {
     let mut json = node.to_json();
     if let Some(object) = json.as_object_mut() {
         object.retain(|key, _| !NON_DEFINING_KEYS.contains(&key.as_str()) && !key.starts_with("x-"));
@@ -256,19 +258,19 @@ fn defining_keys(node: &Node) -> Json {
 
 /// Serializes a service's definition canonically, regardless of how its values are written. Which networks and volumes
 /// its keys refer to is compared separately, against the existing containers.
-fn definition(node: &Node) -> String {
+fn serialize_definition(node: &Node) -> String {
     let mut node = node.clone();
-    typed::settle(&mut node, &Shape::Table(SERVICE));
-    defining_keys(&node).to_string()
+    coerce::coerce_to_schema(&mut node, &Shape::Table(SERVICE));
+    container_definition(&node).to_string()
 }
 
 /// Returns the name of a network or volume: its explicit name, or else `PROJECT_KEY`.
-fn name_of(project: &Project, node: Option<&Node>, key: &str) -> String {
+fn object_name(project: &Project, node: Option<&Node>, key: &str) -> String {
     let given = node.map(|node| node.text_of("name")).unwrap_or_default();
     if given.is_empty() { format!("{}_{key}", project.name()) } else { given }
 }
 
 /// Parses a duration into seconds, rounding up.
-fn seconds(node: &Node) -> Result<i64> {
+fn parse_seconds(node: &Node) -> Result<i64> {
     Ok((units::duration_ns(node)? + 999_999_999) / 1_000_000_000)
 }

@@ -1,7 +1,7 @@
 //! Converts a project's volumes and its containers' mounts.
 
-use super::{LocalVolume, name_of};
-use crate::convert::{list, set, texts};
+use super::{LocalVolume, object_name};
+use crate::convert::{set_if_some, string_list, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -12,7 +12,7 @@ use serde_json::{Map, Value as Json, json};
 const SECRETS: &str = "/run/secrets";
 
 /// Keys of the volumes that a service uses.
-pub(super) fn sources(service: &Node) -> impl Iterator<Item = String> {
+pub(super) fn volume_keys(service: &Node) -> impl Iterator<Item = String> {
     let mounts = service.get("volumes").map_or(&[][..], Node::items).iter();
     mounts.filter(|node| is_volume(node)).map(|node| node.text_of("source")).filter(|key| !key.is_empty())
 }
@@ -21,11 +21,11 @@ pub(super) fn sources(service: &Node) -> impl Iterator<Item = String> {
 ///
 /// # Errors
 /// The volume is undefined, or a value has the wrong type.
-pub(super) fn volume(project: &Project, key: &str, user: &Node) -> Result<LocalVolume> {
+pub(super) fn convert_volume(project: &Project, key: &str, user: &Node) -> Result<LocalVolume> {
     let node = project.defined("volumes", key, user)?;
     let driver = node.map(|node| node.text_of("driver")).unwrap_or_default();
     let texts = |key: &str| texts(node.and_then(|node| node.get(key)));
-    let name = name_of(project, node, key);
+    let name = object_name(project, node, key);
     let body = json!({
         "Name": name, "Driver": if driver.is_empty() { "local" } else { &driver },
         "DriverOpts": texts("driver_opts"), "Labels": texts("labels"),
@@ -53,16 +53,16 @@ pub(super) struct Mounts {
 /// A volume is undefined, or a mount has options for another mount type.
 pub(super) fn convert(project: &Project, service: &Node) -> Result<Mounts> {
     let mut all = Mounts::default();
-    for text in list(service.get("tmpfs")) {
+    for text in string_list(service.get("tmpfs")) {
         let (target, options) = text.split_once(':').unwrap_or((&text, ""));
         all.tmpfs.insert(target.to_owned(), options.into());
     }
     for node in service.get("volumes").map_or(&[][..], Node::items) {
-        one(project, node, &mut all)?;
+        add_mount(project, node, &mut all)?;
     }
     for (section, folder) in [("secrets", SECRETS), ("configs", "")] {
         for node in service.get(section).map_or(&[][..], Node::items) {
-            if let Some(mount) = file(project, section, folder, node)? {
+            if let Some(mount) = file_bind_mount(project, section, folder, node)? {
                 all.mounts.push(mount);
             }
         }
@@ -70,7 +70,7 @@ pub(super) fn convert(project: &Project, service: &Node) -> Result<Mounts> {
     Ok(all)
 }
 
-fn one(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
+fn add_mount(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
     let kind = node.text_of("type");
     let source = node.text_of("source");
     let target = node.text_of("target");
@@ -79,7 +79,7 @@ fn one(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
     }
     let read_only = node.flag("read_only")?;
     match kind.as_str() {
-        "" | "volume" => of_volume(project, node, &source, &target, read_only, all),
+        "" | "volume" => convert_volume_mount(project, node, &source, &target, read_only, all),
         "bind" => {
             let options = node.get("bind");
             let option = |key: &str| options.map(|options| options.text_of(key)).unwrap_or_default();
@@ -99,21 +99,28 @@ fn one(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
                 "readonly" => wire["ReadOnlyForceRecursive"] = true.into(),
                 other => return Err(node.error_here(&format!("bind.recursive \"{other}\" is not known"))),
             }
-            all.mounts.push(mount("bind", &source, &target, read_only, "BindOptions", wire));
+            all.mounts.push(mount_json("bind", &source, &target, read_only, "BindOptions", wire));
             Ok(())
         }
         "tmpfs" => {
             let mut wire = json!({});
             if let Some(options) = node.get("tmpfs") {
-                set(&mut wire, "SizeBytes", options.get("size").map(units::bytes).transpose()?.map(Json::from));
-                set(&mut wire, "Mode", options.get("mode").map(units::file_mode).transpose()?.map(Json::from));
+                set_if_some(&mut wire, "SizeBytes", options.get("size").map(units::bytes).transpose()?.map(Json::from));
+                set_if_some(&mut wire, "Mode", options.get("mode").map(units::file_mode).transpose()?.map(Json::from));
             }
-            all.mounts.push(mount("tmpfs", "", &target, read_only, "TmpfsOptions", wire));
+            all.mounts.push(mount_json("tmpfs", "", &target, read_only, "TmpfsOptions", wire));
             Ok(())
         }
         "image" => {
             let path = node.get("image").map(|options| options.text_of("subpath")).unwrap_or_default();
-            all.mounts.push(mount("image", &source, &target, read_only, "ImageOptions", json!({ "Subpath": path })));
+            all.mounts.push(mount_json(
+                "image",
+                &source,
+                &target,
+                read_only,
+                "ImageOptions",
+                json!({ "Subpath": path }),
+            ));
             Ok(())
         }
         other => {
@@ -123,7 +130,7 @@ fn one(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
     }
 }
 
-fn of_volume(
+fn convert_volume_mount(
     project: &Project,
     node: &Node,
     source: &str,
@@ -134,14 +141,14 @@ fn of_volume(
     let options = node.get("volume");
     let no_copy = options.map_or(Ok(false), |options| options.flag("nocopy"))?;
     if source.is_empty() {
-        all.mounts.push(mount("volume", "", target, read_only, "VolumeOptions", json!({ "NoCopy": no_copy })));
+        all.mounts.push(mount_json("volume", "", target, read_only, "VolumeOptions", json!({ "NoCopy": no_copy })));
         return Ok(());
     }
-    let name = volume(project, source, node)?.name;
+    let name = convert_volume(project, source, node)?.name;
     let path = options.map(|options| options.text_of("subpath")).unwrap_or_default();
     if !path.is_empty() {
         let wire = json!({"NoCopy": no_copy, "Subpath": path});
-        all.mounts.push(mount("volume", &name, target, read_only, "VolumeOptions", wire));
+        all.mounts.push(mount_json("volume", &name, target, read_only, "VolumeOptions", wire));
         return Ok(());
     }
     let mode = if read_only { "ro" } else { "rw" };
@@ -149,7 +156,7 @@ fn of_volume(
     Ok(())
 }
 
-fn mount(kind: &str, source: &str, target: &str, read_only: bool, field: &str, options: Json) -> Json {
+fn mount_json(kind: &str, source: &str, target: &str, read_only: bool, field: &str, options: Json) -> Json {
     let mut wire = json!({"Type": kind, "Target": target, "ReadOnly": read_only});
     if !source.is_empty() {
         wire["Source"] = source.into();
@@ -161,8 +168,8 @@ fn mount(kind: &str, source: &str, target: &str, read_only: bool, field: &str, o
 }
 
 /// Returns the bind mount for a file-based secret or config. Returns `None` for the others, which are copied in later.
-fn file(project: &Project, section: &str, folder: &str, node: &Node) -> Result<Option<Json>> {
-    let (source, Some(defined)) = referenced(project, section, node)? else { return Ok(None) };
+fn file_bind_mount(project: &Project, section: &str, folder: &str, node: &Node) -> Result<Option<Json>> {
+    let (source, Some(defined)) = find_definition(project, section, node)? else { return Ok(None) };
     if defined.flag("external")? {
         let word = section.trim_end_matches('s');
         let why = format!("only a swarm keeps {section}; give it a file or an environment variable");
@@ -173,14 +180,18 @@ fn file(project: &Project, section: &str, folder: &str, node: &Node) -> Result<O
         return Ok(None);
     }
     let options = json!({"CreateMountpoint": false});
-    Ok(Some(mount("bind", &path, &target(node, &source, folder), true, "BindOptions", options)))
+    Ok(Some(mount_json("bind", &path, &target(node, &source, folder), true, "BindOptions", options)))
 }
 
 /// Looks up the definition that a reference names.
 ///
 /// # Errors
 /// It is not defined.
-pub(super) fn referenced<'p>(project: &'p Project, section: &str, node: &Node) -> Result<(String, Option<&'p Node>)> {
+pub(super) fn find_definition<'p>(
+    project: &'p Project,
+    section: &str,
+    node: &Node,
+) -> Result<(String, Option<&'p Node>)> {
     let source = node.text_of("source");
     let defined = project.defined(section, &source, node)?;
     Ok((source, defined))

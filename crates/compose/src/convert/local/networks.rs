@@ -1,7 +1,7 @@
 //! Networks of a project, and how its containers connect to them.
 
-use super::{LocalNetwork, name_of};
-use crate::convert::{list, networks as shared, set, texts};
+use super::{LocalNetwork, object_name};
+use crate::convert::{networks as shared, set_if_some, string_list, texts};
 use crate::error::Result;
 use crate::project::Project;
 use crate::tree::Node;
@@ -16,14 +16,14 @@ const DRIVER: &str = "bridge";
 ///
 /// # Errors
 /// The network is undefined, or a value is invalid.
-pub(super) fn network(project: &Project, key: &str, user: &Node) -> Result<LocalNetwork> {
+pub(super) fn convert_network(project: &Project, key: &str, user: &Node) -> Result<LocalNetwork> {
     let node = if key == DEFAULT { project.object("networks", key) } else { project.defined("networks", key, user)? };
     let external = node.map_or(Ok(false), |node| node.flag("external"))?;
-    let body = if external { None } else { Some(body(node)?) };
-    Ok(LocalNetwork { key: key.to_owned(), name: name_of(project, node, key), body })
+    let body = if external { None } else { Some(create_body(node)?) };
+    Ok(LocalNetwork { key: key.to_owned(), name: object_name(project, node, key), body })
 }
 
-fn body(node: Option<&Node>) -> Result<Json> {
+fn create_body(node: Option<&Node>) -> Result<Json> {
     let text = |key: &str| node.map(|node| node.text_of(key)).unwrap_or_default();
     let flag = |key: &str| node.map_or(Ok(false), |node| node.flag(key));
     let driver = text("driver");
@@ -36,8 +36,8 @@ fn body(node: Option<&Node>) -> Result<Json> {
         "EnableIPv6": flag("enable_ipv6")?,
     });
     let ipv4 = node.and_then(|node| node.get("enable_ipv4")).map(Node::as_bool).transpose()?;
-    set(&mut body, "EnableIPv4", ipv4.map(Json::from));
-    set(&mut body, "IPAM", node.and_then(|node| node.get("ipam")).map(shared::ipam));
+    set_if_some(&mut body, "EnableIPv4", ipv4.map(Json::from));
+    set_if_some(&mut body, "IPAM", node.and_then(|node| node.get("ipam")).map(shared::ipam));
     Ok(body)
 }
 
@@ -57,7 +57,7 @@ pub(super) fn names(service: &Node) -> Vec<String> {
 ///
 /// # Errors
 /// A network is undefined, or both `networks` and `network_mode` are set.
-pub(super) fn endpoints(project: &Project, key: &str, service: &Node) -> Result<(String, Map<String, Json>)> {
+pub(super) fn convert_endpoints(project: &Project, key: &str, service: &Node) -> Result<(String, Map<String, Json>)> {
     if let Some(mode) = service.get("network_mode") {
         if service.get("networks").is_some() {
             let message = format!("service {key} declares mutually exclusive `network_mode` and `networks`");
@@ -65,17 +65,17 @@ pub(super) fn endpoints(project: &Project, key: &str, service: &Node) -> Result<
         }
         let mode = mode.as_text().unwrap_or_default();
         // Of all network modes, only `bridge` supports links.
-        let links = list(service.get("external_links").filter(|_| mode == "bridge"));
+        let links = string_list(service.get("external_links").filter(|_| mode == "bridge"));
         let endpoint = (!links.is_empty()).then(|| (mode.clone(), json!({ "Links": links })));
         return Ok((mode, endpoint.into_iter().collect()));
     }
     let mut order: Vec<(i64, String)> = Vec::new();
     let mut all = Map::new();
     for name in names(service) {
-        let target = network(project, &name, service)?.name;
+        let target = convert_network(project, &name, service)?.name;
         let given = service.get("networks").and_then(|networks| networks.get(&name));
         let priority = given.and_then(|given| given.get("priority")).map_or(Ok(0), Node::as_int)?;
-        all.insert(target.clone(), endpoint(key, service, given)?);
+        all.insert(target.clone(), convert_endpoint(key, service, given)?);
         order.push((-priority, target));
     }
     order.sort();
@@ -83,27 +83,27 @@ pub(super) fn endpoints(project: &Project, key: &str, service: &Node) -> Result<
     Ok((first, all))
 }
 
-fn endpoint(key: &str, service: &Node, given: Option<&Node>) -> Result<Json> {
+fn convert_endpoint(key: &str, service: &Node, given: Option<&Node>) -> Result<Json> {
     let mut aliases = vec![key.to_owned()];
-    aliases.extend(list(given.and_then(|given| given.get("aliases"))));
+    aliases.extend(string_list(given.and_then(|given| given.get("aliases"))));
     let mut wire = json!({ "Aliases": aliases });
     let text = |name: &str| given.and_then(|given| given.get(name)).and_then(Node::as_text);
     if let Some(addresses) = given.and_then(|given| given.get("link_local_ips")) {
         return Err(addresses.error_here("link-local addresses cannot be chosen: leave link_local_ips out"));
     }
-    let links = list(service.get("external_links"));
-    set(&mut wire, "Links", (!links.is_empty()).then(|| links.into()));
+    let links = string_list(service.get("external_links"));
+    set_if_some(&mut wire, "Links", (!links.is_empty()).then(|| links.into()));
     let priority = given.and_then(|given| given.get("gw_priority")).map(Node::as_int).transpose()?;
-    set(&mut wire, "GwPriority", priority.map(Json::from));
+    set_if_some(&mut wire, "GwPriority", priority.map(Json::from));
     let mut addresses = json!({});
-    set(&mut addresses, "IPv4Address", text("ipv4_address").map(Json::from));
-    set(&mut addresses, "IPv6Address", text("ipv6_address").map(Json::from));
+    set_if_some(&mut addresses, "IPv4Address", text("ipv4_address").map(Json::from));
+    set_if_some(&mut addresses, "IPv6Address", text("ipv6_address").map(Json::from));
     if addresses.as_object().is_some_and(|object| !object.is_empty()) {
         wire["IPAMConfig"] = addresses;
     }
     let mac = text("mac_address").or_else(|| service.get("mac_address").and_then(Node::as_text));
-    set(&mut wire, "MacAddress", mac.map(Json::from));
+    set_if_some(&mut wire, "MacAddress", mac.map(Json::from));
     let options = given.and_then(|given| given.get("driver_opts"));
-    set(&mut wire, "DriverOpts", options.map(|options| texts(Some(options)).into()));
+    set_if_some(&mut wire, "DriverOpts", options.map(|options| texts(Some(options)).into()));
     Ok(wire)
 }

@@ -1,10 +1,10 @@
 //! Renders a project for `compose config`, as a compose file that skep and other tools read back as the same project.
 
-use super::{mounts, name_of, networks};
+use super::{mounts, networks, object_name};
 use crate::project::{Condition, Project};
 use crate::schema_keys::ROOT;
 use crate::tree::{Entry, Map, Node, Value};
-use crate::{emit, typed};
+use crate::{coerce, yaml_writer};
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +15,16 @@ impl Project {
     /// Renders the merged project as a compose file, with its name and all defaults made explicit.
     #[must_use]
     pub fn to_local_yaml(&self) -> String {
-        emit::yaml(&self.explicit())
+        yaml_writer::yaml(&self.with_explicit_defaults())
     }
 
     /// Renders the merged project as JSON, with its name and all defaults made explicit.
     #[must_use]
     pub fn to_local_json(&self) -> Json {
-        self.explicit().to_json()
+        self.with_explicit_defaults().to_json()
     }
 
-    fn explicit(&self) -> Node {
+    fn with_explicit_defaults(&self) -> Node {
         let mut root = self.root().clone();
         let at = root.at.clone();
         let entry = |value: Value| Entry { key_at: at.clone(), node: Node::new(&at, value) };
@@ -49,16 +49,16 @@ impl Project {
                 objects.entry(networks::DEFAULT.into()).or_insert_with(|| entry(Value::Map(Map::new())));
             }
             for (key, object) in objects.iter_mut() {
-                let name = name_of(self, Some(&object.node), key);
+                let name = object_name(self, Some(&object.node), key);
                 if let Some(object) = object.node.map_mut() {
                     object.insert("name".into(), entry(Value::Text(name)));
                 }
             }
         }
         map.retain(|_, entry| entry.node.map().is_none_or(|map| !map.is_empty()));
-        typed::settle(&mut root, &ROOT);
+        coerce::coerce_to_schema(&mut root, &ROOT);
         if self.is_interpolated() {
-            escape(&mut root);
+            escape_dollars(&mut root);
         }
         root
     }
@@ -112,7 +112,7 @@ impl Project {
 fn collect_used_objects(service: &Node, used: &mut BTreeMap<&str, BTreeSet<String>>) {
     let mut note = |section, names: Vec<String>| used.entry(section).or_default().extend(names);
     note("networks", networks::names(service));
-    note("volumes", mounts::sources(service).collect());
+    note("volumes", mounts::volume_keys(service).collect());
     for user in [Some(service), service.get("build")].into_iter().flatten() {
         for section in ["secrets", "configs"] {
             let references = user.get(section).map_or(&[][..], Node::items);
@@ -122,11 +122,11 @@ fn collect_used_objects(service: &Node, used: &mut BTreeMap<&str, BTreeSet<Strin
 }
 
 /// Doubles dollar signs, because reading the output interpolates again.
-fn escape(node: &mut Node) {
+fn escape_dollars(node: &mut Node) {
     match &mut node.value {
         Value::Text(text) if text.contains('$') => *text = text.replace('$', "$$"),
-        Value::List(items) => items.iter_mut().for_each(escape),
-        Value::Map(map) => map.values_mut().for_each(|entry| escape(&mut entry.node)),
+        Value::List(items) => items.iter_mut().for_each(escape_dollars),
+        Value::Map(map) => map.values_mut().for_each(|entry| escape_dollars(&mut entry.node)),
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => {}
     }
 }

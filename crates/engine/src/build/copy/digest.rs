@@ -14,20 +14,20 @@ pub(crate) fn digest(tree: &SourceTree, items: &[Item]) -> BuildResult<String> {
     let mut hasher = Hasher { sum: Sha256::new(), seen: HashMap::new() };
     for item in items {
         match item {
-            Item::Directory(entries) => hasher.directory(tree, entries)?,
-            Item::OtherDirectory { tree, entries } => hasher.directory(tree, entries)?,
-            Item::OtherArchive { tree, entry } => hasher.entry(tree, entry, Path::new(""))?,
+            Item::Directory(entries) => hasher.hash_directory(tree, entries)?,
+            Item::OtherDirectory { tree, entries } => hasher.hash_directory(tree, entries)?,
+            Item::OtherArchive { tree, entry } => hasher.hash_entry(tree, entry, Path::new(""))?,
             Item::File { name, entry } | Item::Archive { name, entry } => {
-                hasher.entry(tree, entry, Path::new(name))?;
+                hasher.hash_entry(tree, entry, Path::new(name))?;
             }
-            Item::Other { tree, name, entry } => hasher.entry(tree, entry, Path::new(name))?,
+            Item::Other { tree, name, entry } => hasher.hash_entry(tree, entry, Path::new(name))?,
             Item::Inline { name, content } => {
-                hasher.field(b"inline");
-                hasher.field(name.as_bytes());
-                hasher.field(content.as_bytes());
+                hasher.hash_field(b"inline");
+                hasher.hash_field(name.as_bytes());
+                hasher.hash_field(content.as_bytes());
             }
         }
-        hasher.field(b"end");
+        hasher.hash_field(b"end");
     }
     let kind = match items {
         [Item::Directory(_) | Item::OtherDirectory { .. }] => "dir",
@@ -44,38 +44,38 @@ struct Hasher {
 }
 
 impl Hasher {
-    fn directory(&mut self, tree: &SourceTree, entries: &[Entry]) -> BuildResult<()> {
-        entries.iter().try_for_each(|entry| self.entry(tree, entry, &entry.target))
+    fn hash_directory(&mut self, tree: &SourceTree, entries: &[Entry]) -> BuildResult<()> {
+        entries.iter().try_for_each(|entry| self.hash_entry(tree, entry, &entry.target))
     }
 
-    fn entry(&mut self, tree: &SourceTree, entry: &Entry, name: &Path) -> BuildResult<()> {
-        self.field(name.as_os_str().as_bytes());
-        self.field(&entry.mode.to_le_bytes());
+    fn hash_entry(&mut self, tree: &SourceTree, entry: &Entry, name: &Path) -> BuildResult<()> {
+        self.hash_field(name.as_os_str().as_bytes());
+        self.hash_field(&entry.mode.to_le_bytes());
         // Omit a root owner, so that existing digests of root's files stay valid.
         if entry.owner != owner::ROOT {
-            self.field(format!("{}:{}", entry.owner.uid, entry.owner.gid).as_bytes());
+            self.hash_field(format!("{}:{}", entry.owner.uid, entry.owner.gid).as_bytes());
         }
         if let Some(first) = entry.shared.and_then(|file| self.seen.get(&file)).cloned() {
-            self.field(b"one file with");
-            self.field(first.as_os_str().as_bytes());
+            self.hash_field(b"one file with");
+            self.hash_field(first.as_os_str().as_bytes());
             return Ok(());
         }
         self.seen.extend(entry.shared.map(|file| (file, name.to_owned())));
         match &entry.kind {
-            Kind::Directory => self.field(b"directory"),
-            Kind::File => self.field(&tree.hash(&entry.source)?),
-            Kind::Link(target) => self.field(target.as_bytes()),
-            Kind::Fifo => self.field(b"fifo"),
+            Kind::Directory => self.hash_field(b"directory"),
+            Kind::File => self.hash_field(&tree.hash(&entry.source)?),
+            Kind::Link(target) => self.hash_field(target.as_bytes()),
+            Kind::Fifo => self.hash_field(b"fifo"),
             Kind::Device(is_character, number) => {
-                self.field(if *is_character { b"character" } else { b"block" });
-                self.field(&number.to_le_bytes());
+                self.hash_field(if *is_character { b"character" } else { b"block" });
+                self.hash_field(&number.to_le_bytes());
             }
         }
         Ok(())
     }
 
     /// Hashes a length-prefixed field, so that different field lists never produce the same bytes.
-    fn field(&mut self, bytes: &[u8]) {
+    fn hash_field(&mut self, bytes: &[u8]) {
         self.sum.update((bytes.len() as u64).to_le_bytes());
         self.sum.update(bytes);
     }

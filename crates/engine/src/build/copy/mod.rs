@@ -10,7 +10,7 @@ mod target;
 
 pub(crate) use source::{SourceTree, is_archive};
 
-use super::Rules;
+use super::BuilderRules;
 use super::error::{BuildError, BuildResult};
 use super::mount_namespace::MountNamespace;
 use super::parse::Chmod;
@@ -77,7 +77,7 @@ pub(crate) struct Request {
     pub(crate) destination: String,
     pub(crate) chown: Option<String>,
     pub(crate) chmod: Option<Chmod>,
-    pub(crate) rules: Rules,
+    pub(crate) rules: BuilderRules,
     /// Whether to unpack archives. `None` is the default: `ADD` unpacks archives from the context.
     pub(crate) unpack: Option<bool>,
     /// The `--exclude` patterns, relative to each source.
@@ -169,7 +169,7 @@ pub(crate) fn make_directory(
     let root = space.mount_writable(layers, &dirs.upper, &dirs.work, &dirs.tree)?;
     space.enter(&root)?;
     // An unknown user is reported later, by the command that runs as that user.
-    let owner = user.and_then(|user| owner::resolve(user, Rules::BuildKit).ok()).unwrap_or(owner::ROOT);
+    let owner = user.and_then(|user| owner::resolve(user, BuilderRules::BuildKit).ok()).unwrap_or(owner::ROOT);
     target::make_directories(Path::new(path), owner)
 }
 

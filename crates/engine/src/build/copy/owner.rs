@@ -1,6 +1,6 @@
 //! Resolves `--chown` names using the image's `/etc/passwd` and `/etc/group`.
 
-use super::super::Rules;
+use super::super::BuilderRules;
 use super::super::error::{BuildError, BuildResult};
 use crate::sys::mounts::read_regular;
 
@@ -19,11 +19,12 @@ const GROUP_ID: usize = 2;
 
 /// Resolves `user[:group]` to numeric IDs. Without a group, `user` also names the group, except that BuildKit rules use
 /// a named user's primary group. Must be called with the image as the root directory.
-pub(crate) fn resolve(chown: &str, rules: Rules) -> BuildResult<Owner> {
-    parse(chown, rules, || accounts("/etc/passwd"), || accounts("/etc/group")).map_err(BuildError::Instruction)
+pub(crate) fn resolve(chown: &str, rules: BuilderRules) -> BuildResult<Owner> {
+    parse_chown(chown, rules, || read_account_file("/etc/passwd"), || read_account_file("/etc/group"))
+        .map_err(BuildError::Instruction)
 }
 
-fn accounts(path: &str) -> String {
+fn read_account_file(path: &str) -> String {
     // Opening a device node from the image could affect the host.
     if !std::fs::metadata(path).is_ok_and(|found| found.is_file()) {
         return String::new();
@@ -33,30 +34,35 @@ fn accounts(path: &str) -> String {
     opened.and_then(read_regular).unwrap_or_default()
 }
 
-fn parse(chown: &str, rules: Rules, passwd: impl Fn() -> String, group: impl Fn() -> String) -> Result<Owner, String> {
+fn parse_chown(
+    chown: &str,
+    rules: BuilderRules,
+    passwd: impl Fn() -> String,
+    group: impl Fn() -> String,
+) -> Result<Owner, String> {
     let (user, group_name) = chown.split_once(':').unwrap_or((chown, ""));
-    let uid = number(user)
-        .or_else(|| lookup(&passwd(), user, USER_ID))
+    let uid = parse_id(user)
+        .or_else(|| find_id_by_name(&passwd(), user, USER_ID))
         .ok_or_else(|| format!("unable to convert uid/gid chown string to host mapping: can't find uid for user {user}: no such user: {user}"))?;
-    let has_own_group = group_name.is_empty() && rules == Rules::BuildKit;
+    let has_own_group = group_name.is_empty() && rules == BuilderRules::BuildKit;
     let group_name = if group_name.is_empty() { user } else { group_name };
-    let gid = number(group_name)
-        .or_else(|| lookup(&passwd(), user, GROUP_ID).filter(|_| has_own_group))
-        .or_else(|| lookup(&group(), group_name, USER_ID))
+    let gid = parse_id(group_name)
+        .or_else(|| find_id_by_name(&passwd(), user, GROUP_ID).filter(|_| has_own_group))
+        .or_else(|| find_id_by_name(&group(), group_name, USER_ID))
         .ok_or_else(|| format!("unable to convert uid/gid chown string to host mapping: can't find gid for group {group_name}: no such group: {group_name}"))?;
     Ok(Owner { uid, gid })
 }
 
 /// Parses a numeric ID. Rejects -1, which `chown` treats as "unchanged".
-fn number(text: &str) -> Option<u32> {
+fn parse_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
 /// Returns a numeric field of the passwd or group line for `name`.
-fn lookup(text: &str, name: &str, field: usize) -> Option<u32> {
+fn find_id_by_name(text: &str, name: &str, field: usize) -> Option<u32> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');
-        (fields.next() == Some(name)).then(|| fields.nth(field).and_then(number)).flatten()
+        (fields.next() == Some(name)).then(|| fields.nth(field).and_then(parse_id)).flatten()
     })
 }
 
@@ -67,7 +73,7 @@ mod tests {
     fn check(chown: &str, expect: Result<(u32, u32), &str>) {
         let passwd = || "root:x:0:0:root:/:/bin/sh\napp:x:1000:1001::/:\n".to_owned();
         let group = || "root:x:0:\napp:x:1001:\nweb:x:33:app\n".to_owned();
-        match (parse(chown, Rules::Classic, passwd, group), expect) {
+        match (parse_chown(chown, BuilderRules::Classic, passwd, group), expect) {
             (Ok(owner), Ok(expect)) => assert_eq!((owner.uid, owner.gid), expect, "{chown}"),
             (Err(error), Err(part)) => assert!(error.contains(part), "{error}"),
             (got, _) => panic!("{chown}: {got:?}"),
@@ -77,8 +83,9 @@ mod tests {
     #[test]
     fn a_name_alone_stands_for_its_own_group_in_buildkit() {
         let passwd = || "app:x:55:66::/:\n".to_owned();
-        let ids =
-            |chown: &str| parse(chown, Rules::BuildKit, passwd, String::new).map(|owner| (owner.uid, owner.gid)).ok();
+        let ids = |chown: &str| {
+            parse_chown(chown, BuilderRules::BuildKit, passwd, String::new).map(|owner| (owner.uid, owner.gid)).ok()
+        };
         assert_eq!(
             [ids("app"), ids("app:7"), ids("5"), ids("app:app")],
             [Some((55, 66)), Some((55, 7)), Some((5, 5)), None]

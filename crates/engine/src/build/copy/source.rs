@@ -1,6 +1,6 @@
 //! Resolves the sources of `COPY` and `ADD` and hashes their contents.
 
-use super::super::Rules;
+use super::super::BuilderRules;
 use super::super::error::{BuildError, BuildResult};
 use super::owner::{self, Owner};
 use super::{Request, SourceSpec};
@@ -191,7 +191,7 @@ impl SourceTree {
         }
     }
 
-    fn missing(&self, path: &str) -> BuildError {
+    fn not_found_error(&self, path: &str) -> BuildError {
         let file = format!("stat {}: file does not exist", path.trim_start_matches('/'));
         BuildError::Instruction(if self.0.is_context {
             format!("file not found in build context or excluded by .dockerignore: {file}")
@@ -237,7 +237,7 @@ pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item
             SourceSpec::Other { tree, path, name } => {
                 // Downloads are unpacked only on explicit request.
                 let unpack = request.unpack == Some(true);
-                match item(tree, path.clone(), OsString::from(name), unpack)? {
+                match resolve_item(tree, path.clone(), OsString::from(name), unpack)? {
                     Item::File { name, entry } => items.push(Item::Other { tree: tree.clone(), name, entry }),
                     Item::Archive { entry, .. } => items.push(Item::OtherArchive { tree: tree.clone(), entry }),
                     _ => {}
@@ -246,17 +246,17 @@ pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item
             SourceSpec::Path(text) if request.parents => items.extend(with_parents(tree, text)?),
             SourceSpec::Path(text) => {
                 for path in matches(tree, text)? {
-                    let real = tree.resolve(&path)?.ok_or_else(|| tree.missing(&path.to_string_lossy()))?;
+                    let real = tree.resolve(&path)?.ok_or_else(|| tree.not_found_error(&path.to_string_lossy()))?;
                     let name = path.file_name().map(OsString::from).unwrap_or_default();
-                    items.push(item(tree, real, name, unpack)?);
+                    items.push(resolve_item(tree, real, name, unpack)?);
                 }
             }
         }
     }
-    if items.is_empty() && request.rules == Rules::Classic {
+    if items.is_empty() && request.rules == BuilderRules::Classic {
         return Err(BuildError::Instruction("no source files were specified".to_owned()));
     }
-    if tree.0.is_context && request.rules == Rules::BuildKit {
+    if tree.0.is_context && request.rules == BuilderRules::BuildKit {
         items = items.into_iter().filter_map(Item::without_pipes).collect();
     }
     apply_excludes(items, &request.excludes)
@@ -280,8 +280,8 @@ pub(crate) fn resolve_literal(tree: &SourceTree, path: &str) -> BuildResult<Item
     let cleaned = clean(path);
     let below = cleaned.trim_start_matches("../").trim_start_matches("..");
     let path = if below == "." { PathBuf::new() } else { PathBuf::from(below) };
-    let real = tree.resolve(&path)?.ok_or_else(|| tree.missing(&cleaned))?;
-    item(tree, real, OsString::new(), false)
+    let real = tree.resolve(&path)?.ok_or_else(|| tree.not_found_error(&cleaned))?;
+    resolve_item(tree, real, OsString::new(), false)
 }
 
 /// Expands a path or glob to paths relative to the root, without resolving symlinks.
@@ -297,7 +297,7 @@ fn matches(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
     }
     if !is_pattern(&cleaned) {
         let path = if cleaned == "." { PathBuf::new() } else { PathBuf::from(&cleaned) };
-        return if tree.resolve(&path)?.is_some() { Ok(vec![path]) } else { Err(tree.missing(&cleaned)) };
+        return if tree.resolve(&path)?.is_some() { Ok(vec![path]) } else { Err(tree.not_found_error(&cleaned)) };
     }
     let mut found = vec![PathBuf::new()];
     for part in cleaned.split('/') {
@@ -319,7 +319,7 @@ fn matches(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
 fn with_parents(tree: &SourceTree, text: &str) -> BuildResult<Option<Item>> {
     let (base, rest) = text.split_once("/./").unwrap_or(("", text));
     let base = if base.is_empty() { PathBuf::new() } else { PathBuf::from(clean(base)) };
-    let real = tree.resolve(&base)?.ok_or_else(|| tree.missing(&base.to_string_lossy()))?;
+    let real = tree.resolve(&base)?.ok_or_else(|| tree.not_found_error(&base.to_string_lossy()))?;
     let rest = clean(rest);
     if Path::new(&rest).components().next() == Some(Component::ParentDir) {
         return Err(BuildError::Instruction(format!("forbidden path outside the build context: {text} ()")));
@@ -335,7 +335,7 @@ fn with_parents(tree: &SourceTree, text: &str) -> BuildResult<Option<Item>> {
         }
     }
     if wanted.is_empty() {
-        return if is_pattern(&rest) { Ok(None) } else { Err(tree.missing(text)) };
+        return if is_pattern(&rest) { Ok(None) } else { Err(tree.not_found_error(text)) };
     }
     Ok(Some(Item::Directory(entries.into_iter().filter(|entry| wanted.contains(&entry.target)).collect())))
 }
@@ -361,13 +361,13 @@ fn matching_names(tree: &SourceTree, parent: &Path, part: &str) -> BuildResult<V
     Ok(names)
 }
 
-fn item(tree: &SourceTree, real: PathBuf, name: OsString, is_add: bool) -> BuildResult<Item> {
+fn resolve_item(tree: &SourceTree, real: PathBuf, name: OsString, is_add: bool) -> BuildResult<Item> {
     let path = tree.path().join(&real);
     let metadata = std::fs::symlink_metadata(&path).map_err(BuildError::io(format!("stat {}", real.display())))?;
     if metadata.is_dir() {
         return walk(tree, &real).map(Item::Directory);
     }
-    let entry = entry(&real, PathBuf::new(), &path, &metadata)?
+    let entry = entry_from_metadata(&real, PathBuf::new(), &path, &metadata)?
         .ok_or_else(|| BuildError::Instruction(format!("unsupported type of file: {}", real.display())))?;
     let entry = normalize_context_entry(tree, entry)?;
     if is_add && entry.kind == Kind::File && is_archive(tree, &real)? {
@@ -385,7 +385,7 @@ fn walk(tree: &SourceTree, real: &Path) -> BuildResult<Vec<Entry>> {
         let below = found.path().strip_prefix(&top).unwrap_or_else(|_| Path::new("")).to_owned();
         let source = if below.as_os_str().is_empty() { real.to_owned() } else { real.join(&below) };
         // Sockets and overlayfs whiteouts are skipped.
-        if let Some(entry) = entry(&source, below, found.path(), &metadata)? {
+        if let Some(entry) = entry_from_metadata(&source, below, found.path(), &metadata)? {
             entries.push(normalize_context_entry(tree, entry)?);
         }
     }
@@ -404,7 +404,7 @@ fn normalize_context_entry(tree: &SourceTree, entry: Entry) -> BuildResult<Entry
     Ok(Entry { owner: owner::ROOT, ..entry })
 }
 
-fn entry(source: &Path, target: PathBuf, path: &Path, metadata: &Metadata) -> BuildResult<Option<Entry>> {
+fn entry_from_metadata(source: &Path, target: PathBuf, path: &Path, metadata: &Metadata) -> BuildResult<Option<Entry>> {
     let kind = metadata.file_type();
     let kind = if kind.is_dir() {
         Kind::Directory

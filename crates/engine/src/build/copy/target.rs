@@ -2,10 +2,10 @@
 //! symlinks resolve inside it.
 
 use super::super::error::{BuildError, BuildResult};
-use super::super::limited::LimitedReader;
+use super::super::limited_reader::LimitedReader;
 use super::owner::{Owner, ROOT};
 use super::source::{Entry, Item, Kind, SourceTree, open_decompressed};
-use super::{Chmod, Request, Rules};
+use super::{BuilderRules, Chmod, Request};
 use crate::image::unpack;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
 use skep_model::Error;
@@ -41,18 +41,18 @@ pub(crate) fn write(tree: &SourceTree, items: &[Item], request: &Request, chown:
     };
     for item in items {
         match item {
-            Item::Directory(entries) => writer.directory(entries, destination)?,
+            Item::Directory(entries) => writer.copy_directory(entries, destination)?,
             Item::File { name, entry } => {
                 let path = prepare_target_path(destination, name, is_directory, owner)?;
-                writer.entry(entry, &path)?;
+                writer.copy_entry(entry, &path)?;
             }
             Item::Other { tree, name, entry } => {
                 let path = prepare_target_path(destination, name, is_directory, owner)?;
-                Writer { tree, ..writer }.entry(entry, &path)?;
+                Writer { tree, ..writer }.copy_entry(entry, &path)?;
             }
             Item::Inline { name, content } => {
                 let path = prepare_target_path(destination, OsStr::new(name), is_directory, owner)?;
-                writer.inline(content, &path)?;
+                writer.write_inline_file(content, &path)?;
             }
             Item::Archive { entry, .. } => {
                 make_directories(destination, owner)?;
@@ -62,7 +62,7 @@ pub(crate) fn write(tree: &SourceTree, items: &[Item], request: &Request, chown:
                 make_directories(destination, owner)?;
                 unpack(tree, entry, destination)?;
             }
-            Item::OtherDirectory { tree, entries } => Writer { tree, ..writer }.directory(entries, destination)?,
+            Item::OtherDirectory { tree, entries } => Writer { tree, ..writer }.copy_directory(entries, destination)?,
         }
     }
     Ok(())
@@ -95,9 +95,9 @@ fn resolve_symlink(path: PathBuf, owner: Owner) -> BuildResult<PathBuf> {
 pub(crate) fn make_directories(path: &Path, owner: Owner) -> BuildResult<()> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_dir() => return Ok(()),
-        Ok(_) => return Err(not_a_directory(path)),
+        Ok(_) => return Err(not_a_directory_error(path)),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) if error.kind() == ErrorKind::NotADirectory => return Err(not_a_directory(path)),
+        Err(error) if error.kind() == ErrorKind::NotADirectory => return Err(not_a_directory_error(path)),
         Err(error) => return Err(BuildError::io(format!("stat {}", path.display()))(error)),
     }
     let parent = path.parent().unwrap_or_else(|| Path::new("/"));
@@ -110,7 +110,7 @@ pub(crate) fn make_directories(path: &Path, owner: Owner) -> BuildResult<()> {
     chown(path, owner)
 }
 
-fn not_a_directory(path: &Path) -> BuildError {
+fn not_a_directory_error(path: &Path) -> BuildError {
     BuildError::Instruction(format!("cannot copy to non-directory: {}", path.display()))
 }
 
@@ -141,14 +141,14 @@ struct Writer<'a> {
     /// The `--chown` owner, which overrides the owners of the sources.
     chown: Option<Owner>,
     chmod: Option<&'a Chmod>,
-    rules: Rules,
+    rules: BuilderRules,
     /// The first path written for each hard-linked file, by source device and inode.
     written: &'a RefCell<HashMap<(u64, u64), PathBuf>>,
 }
 
 impl Writer<'_> {
     /// Copies a directory's content into the destination.
-    fn directory(&self, entries: &[Entry], destination: &Path) -> BuildResult<()> {
+    fn copy_directory(&self, entries: &[Entry], destination: &Path) -> BuildResult<()> {
         let mut made = Vec::new();
         for entry in entries {
             if entry.target.as_os_str().is_empty() {
@@ -161,7 +161,7 @@ impl Writer<'_> {
                 continue;
             }
             let path = destination.join(&entry.target);
-            self.entry(entry, &path)?;
+            self.copy_entry(entry, &path)?;
             if entry.kind == Kind::Directory {
                 made.push((entry, path));
             }
@@ -171,7 +171,7 @@ impl Writer<'_> {
     }
 
     /// Writes one entry, replacing any existing file. A non-directory cannot replace a directory.
-    fn entry(&self, entry: &Entry, path: &Path) -> BuildResult<()> {
+    fn copy_entry(&self, entry: &Entry, path: &Path) -> BuildResult<()> {
         let present = match std::fs::symlink_metadata(path) {
             Ok(found) => Some(found),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -179,9 +179,9 @@ impl Writer<'_> {
         };
         let doing = || format!("create {}", path.display());
         if entry.kind == Kind::Directory {
-            return self.subdirectory(entry, path, present.as_ref());
+            return self.copy_subdirectory(entry, path, present.as_ref());
         }
-        remove_present(path, present.as_ref())?;
+        remove_existing(path, present.as_ref())?;
         if present.is_some() {
             self.written.borrow_mut().retain(|_, written| written != path);
         }
@@ -192,7 +192,7 @@ impl Writer<'_> {
         self.written.borrow_mut().extend(entry.shared.map(|file| (file, path.to_owned())));
         match &entry.kind {
             Kind::Directory => {}
-            Kind::File => self.file(entry, path)?,
+            Kind::File => self.copy_file(entry, path)?,
             Kind::Link(target) => std::os::unix::fs::symlink(target, path).map_err(BuildError::io(doing()))?,
             Kind::Fifo => rustix::fs::mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(entry.mode), 0)
                 .map_err(BuildError::io(doing()))?,
@@ -202,32 +202,32 @@ impl Writer<'_> {
                     .map_err(BuildError::io(doing()))?;
             }
         }
-        self.attributes(entry, path)?;
+        self.set_owner_and_mode(entry, path)?;
         set_times(entry, path)
     }
 
-    fn subdirectory(&self, entry: &Entry, path: &Path, present: Option<&Metadata>) -> BuildResult<()> {
+    fn copy_subdirectory(&self, entry: &Entry, path: &Path, present: Option<&Metadata>) -> BuildResult<()> {
         match present {
             Some(found) if found.is_dir() => {}
             // Keep an existing symlink to a directory.
             Some(found) if found.is_symlink() && path.is_dir() => return Ok(()),
-            Some(_) if self.rules == Rules::BuildKit => return Err(not_a_directory(path)),
+            Some(_) if self.rules == BuilderRules::BuildKit => return Err(not_a_directory_error(path)),
             Some(_) => {
-                remove_present(path, present)?;
+                remove_existing(path, present)?;
                 make_directory(path, entry.mode)?;
             }
             None => make_directory(path, entry.mode)?,
         }
-        self.attributes(entry, path)
+        self.set_owner_and_mode(entry, path)
     }
 
-    fn file(&self, entry: &Entry, path: &Path) -> BuildResult<()> {
+    fn copy_file(&self, entry: &Entry, path: &Path) -> BuildResult<()> {
         let mut from = self.tree.open_file(&entry.source)?;
         let mut to = create_file(path)?;
         std::io::copy(&mut from, &mut to).map_err(BuildError::io(format!("write {}", path.display())))?;
         let capability = xattr::FileExt::get_xattr(&from, CAPABILITY_XATTR).ok().flatten();
         // A change of owner clears capabilities, so they come last.
-        self.attributes(entry, path)?;
+        self.set_owner_and_mode(entry, path)?;
         if let Some(value) = capability {
             xattr::FileExt::set_xattr(&to, CAPABILITY_XATTR, &value)
                 .map_err(BuildError::io(format!("set the capabilities of {}", path.display())))?;
@@ -235,9 +235,9 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn inline(&self, content: &str, path: &Path) -> BuildResult<()> {
+    fn write_inline_file(&self, content: &str, path: &Path) -> BuildResult<()> {
         let present = std::fs::symlink_metadata(path).ok();
-        remove_present(path, present.as_ref())?;
+        remove_existing(path, present.as_ref())?;
         let doing = || format!("write {}", path.display());
         let mut file = create_file(path)?;
         file.write_all(content.as_bytes()).map_err(BuildError::io(doing()))?;
@@ -251,7 +251,7 @@ impl Writer<'_> {
     }
 
     /// Sets the owner and then the mode, because `chown` clears the setuid and setgid bits.
-    fn attributes(&self, entry: &Entry, path: &Path) -> BuildResult<()> {
+    fn set_owner_and_mode(&self, entry: &Entry, path: &Path) -> BuildResult<()> {
         if entry.kind == Kind::File && xattr::get(path, CAPABILITY_XATTR).is_ok_and(|value| value.is_some()) {
             return Ok(());
         }
@@ -273,7 +273,7 @@ fn create_file(path: &Path) -> BuildResult<File> {
         .map_err(BuildError::io(format!("create {}", path.display())))
 }
 
-fn remove_present(path: &Path, present: Option<&Metadata>) -> BuildResult<()> {
+fn remove_existing(path: &Path, present: Option<&Metadata>) -> BuildResult<()> {
     match present {
         None => Ok(()),
         Some(found) if found.is_dir() => {

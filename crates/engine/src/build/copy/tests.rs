@@ -48,7 +48,7 @@ impl Bench {
             destination: destination.to_owned(),
             chown: None,
             chmod: None,
-            rules: Rules::Classic,
+            rules: BuilderRules::Classic,
             unpack: None,
             excludes: Vec::new(),
             parents: false,
@@ -243,7 +243,7 @@ async fn the_builders_differ_in_pipes_and_in_folders_over_files() {
     nix::unistd::mkfifo(&bench.context("p/pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let buildkit = |bench: &Bench, source: &str| {
         let mut request = bench.request("COPY", &[source], "/o/");
-        request.rules = Rules::BuildKit;
+        request.rules = BuilderRules::BuildKit;
         request
     };
     assert_eq!(text(bench.copy(&["s"], "/o/").await.unwrap().join("o/dir/f")), "F");

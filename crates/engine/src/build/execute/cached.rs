@@ -21,14 +21,14 @@ impl StageBuilder<'_> {
         key: &str,
         created_by: Option<&str>,
     ) -> BuildResult<bool> {
-        if let Some(image) = self.cached(key) {
+        if let Some(image) = self.find_cached_image(key) {
             self.continue_from_cached(state, image).await?;
             return Ok(true);
         }
         let Some(created_by) = created_by else { return Ok(false) };
-        let found = self.candidates(state)?.into_iter().find(|candidate| candidate.created_by == created_by);
+        let found = self.cache_candidates(state)?.into_iter().find(|candidate| candidate.created_by == created_by);
         let Some(candidate) = found else { return Ok(false) };
-        self.adopt(state, key, candidate).await?;
+        self.commit_candidate(state, key, candidate).await?;
         Ok(true)
     }
 
@@ -41,7 +41,12 @@ impl StageBuilder<'_> {
     }
 
     /// Commits a `--cache-from` step as a local image and continues from it.
-    pub(super) async fn adopt(&mut self, state: &mut State, key: &str, candidate: Candidate) -> BuildResult<()> {
+    pub(super) async fn commit_candidate(
+        &mut self,
+        state: &mut State,
+        key: &str,
+        candidate: Candidate,
+    ) -> BuildResult<()> {
         let images = self.build.builds.images();
         let layer = match &candidate.diff_id {
             Some(diff_id) => Some(images.reuse_layer(state.image.as_deref(), diff_id)?),
@@ -53,7 +58,7 @@ impl StageBuilder<'_> {
     }
 
     /// Returns the next steps of the `--cache-from` images whose history matches `state`.
-    pub(super) fn candidates(&self, state: &State) -> BuildResult<Vec<Candidate>> {
+    pub(super) fn cache_candidates(&self, state: &State) -> BuildResult<Vec<Candidate>> {
         let sources = &self.build.sources;
         if sources.is_empty() {
             return Ok(Vec::new());
@@ -74,7 +79,7 @@ impl StageBuilder<'_> {
         Ok(found)
     }
 
-    fn cached(&self, key: &str) -> Option<String> {
+    fn find_cached_image(&self, key: &str) -> Option<String> {
         if self.build.options.no_cache {
             return None;
         }

@@ -4,7 +4,7 @@
 //! on one task. A stage waits for the stages it is based on or copies from.
 
 mod cached;
-mod describe;
+mod history_entry;
 mod pull;
 pub(crate) mod run;
 mod run_mounts;
@@ -15,10 +15,10 @@ mod transfer;
 use super::args::BuildArgs;
 use super::cache::Cache;
 use super::client::BuildClient;
+use super::context_sources::{self, ResolvedContext};
 use super::copy::SourceTree;
 use super::error::{BuildError, BuildResult};
 use super::expand::{self, ExpandError};
-use super::given::{self, ResolvedContext};
 use super::output::{Printer, short_id};
 use super::parse::{Dockerfile, Instruction, Stage, Step};
 use super::{BuildOptions, stages};
@@ -134,7 +134,7 @@ impl<'a> Build<'a> {
         let cache = Mutex::new(Cache::load(builds.images().root()));
         let mut args = BuildArgs::new(&options.build_args, &options.platform);
         for step in &dockerfile.global_args {
-            global_arg(&mut args, step, dockerfile.escape)?;
+            declare_global_arg(&mut args, step, dockerfile.escape)?;
         }
         let expanded = |stage: &Stage| expand_global(&args, &stage.image, dockerfile.escape);
         let images = dockerfile.stages.iter().map(expanded).collect::<BuildResult<Vec<_>>>()?;
@@ -180,9 +180,9 @@ impl<'a> Build<'a> {
             + usize::from(labels.is_some())
             + order.iter().map(|index| 1 + self.stages[*index].steps.len()).sum::<usize>();
         for (number, step) in self.globals.iter().enumerate() {
-            printer.print(announcement(number + 1, count, step)).await?;
+            printer.print(format_step_header(number + 1, count, step)).await?;
         }
-        let (outputs, lanes) = printer.lanes(order.len(), &self.stopped);
+        let (outputs, lanes) = printer.stage_outputs(order.len(), &self.stopped);
         let mut number = self.globals.len();
         let mut builders = Vec::new();
         for (index, output) in order.iter().zip(outputs) {
@@ -234,7 +234,7 @@ impl<'a> Build<'a> {
     }
 
     /// Waits for a stage to finish and returns its final state.
-    async fn finished(&self, stage: usize) -> BuildResult<Arc<State>> {
+    async fn wait_for_stage(&self, stage: usize) -> BuildResult<Arc<State>> {
         let Some(sender) = self.outcomes.get(stage).and_then(Option::as_ref) else { return Err(BuildError::NoImage) };
         let mut outcome = sender.subscribe();
         let reached = outcome.wait_for(|outcome| !matches!(outcome, Outcome::Pending)).await;
@@ -246,8 +246,8 @@ impl<'a> Build<'a> {
     }
 
     /// Looks up a named build context.
-    fn named(&self, name: &str) -> Option<&ResolvedContext> {
-        self.files.named.get(&given::normalize_name(name)).filter(|_| !self.files.named.is_empty())
+    fn find_named_context(&self, name: &str) -> Option<&ResolvedContext> {
+        self.files.named.get(&context_sources::normalize_name(name)).filter(|_| !self.files.named.is_empty())
     }
 
     fn expand_global(&self, text: &str) -> BuildResult<String> {
@@ -259,7 +259,7 @@ impl<'a> Build<'a> {
         if self.options.labels.is_empty() {
             return None;
         }
-        let pairs: Vec<_> = self.options.labels.iter().map(|(k, v)| (literal(k), literal(v))).collect();
+        let pairs: Vec<_> = self.options.labels.iter().map(|(k, v)| (quote_literal(k), quote_literal(v))).collect();
         let texts: Vec<_> = self.options.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
         Some(Step { line: 0, text: format!("LABEL {}", texts.join(" ")), instruction: Instruction::Label(pairs) })
     }
@@ -292,7 +292,7 @@ impl<'a> Build<'a> {
     }
 }
 
-fn global_arg(args: &mut BuildArgs, step: &Step, escape: char) -> BuildResult<()> {
+fn declare_global_arg(args: &mut BuildArgs, step: &Step, escape: char) -> BuildResult<()> {
     let Instruction::Arg(pairs) = &step.instruction else { return Ok(()) };
     for (name, default) in pairs {
         let default = default.as_deref().map(|text| expand_global(args, text, escape)).transpose()?;
@@ -306,7 +306,7 @@ fn expand_global(args: &BuildArgs, text: &str, escape: char) -> BuildResult<Stri
     expand::word(text, escape, &lookup).map_err(expand_error(text))
 }
 
-fn announcement(number: usize, count: usize, step: &Step) -> String {
+fn format_step_header(number: usize, count: usize, step: &Step) -> String {
     format!("Step {number}/{count} : {}\n", step.text)
 }
 
@@ -336,7 +336,7 @@ fn expand_error(text: &str) -> impl FnOnce(ExpandError) -> BuildError {
 }
 
 /// Quotes `text` so that expansion returns it unchanged.
-fn literal(text: &str) -> String {
+fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\"'\"'"))
 }
 

@@ -26,14 +26,14 @@ impl StageBuilder<'_> {
             }
         }
         let reference = Reference::parse(name)?.with_default_tag();
-        let auth = self.build.auth(&reference).await?;
+        let auth = self.build.registry_auth(&reference).await?;
         let name = reference.familiar();
         // Do not move the tag to an image for a foreign platform.
         let is_named = foreign_platform(platform)?.is_empty();
         let platform = (!platform.is_empty()).then_some(platform);
         let pulled = self.output.with_pull_progress(|progress| async {
             tokio::select! {
-                pulled = images.pull_as(&name, platform, is_named, None, auth, progress) => Some(pulled),
+                pulled = images.pull_with_options(&name, platform, is_named, None, auth, progress) => Some(pulled),
                 () = self.build.stopped.cancelled() => None,
             }
         });
@@ -65,7 +65,7 @@ impl Build<'_> {
 
     async fn pull_silently(&self, name: &str) -> skep_model::Result<ImageInfo> {
         let reference = Reference::parse(name)?.with_default_tag();
-        let auth = self.auth(&reference).await?;
+        let auth = self.registry_auth(&reference).await?;
         let (progress, mut unseen) = mpsc::channel(SILENT_PROGRESS_MAX);
         let drain = async { while unseen.recv().await.is_some() {} };
         let name = reference.familiar();
@@ -73,7 +73,7 @@ impl Build<'_> {
         pulled
     }
 
-    async fn auth(&self, reference: &Reference) -> skep_model::Result<Option<RegistryAuth>> {
+    async fn registry_auth(&self, reference: &Reference) -> skep_model::Result<Option<RegistryAuth>> {
         if reference.registry == "docker.io"
             && let Some(auth) = self.client.credentials(DOCKER_HUB_KEY).await?
         {

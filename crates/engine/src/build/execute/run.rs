@@ -1,12 +1,12 @@
 //! Executes `RUN` in a container of the current image and commits its changes as a layer.
 
-use super::run_mounts::{StepMounts, script};
+use super::run_mounts::{StepMounts, mount_script};
 use super::stage::StageBuilder;
-use super::{Change, State, describe, remove_directory, settings};
+use super::{Change, State, history_entry, remove_directory, settings};
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::output::short_id;
 use crate::build::parse::{Command, Run, command_with_heredocs};
-use crate::build::{Builds, Rules};
+use crate::build::{BuilderRules, Builds};
 use crate::container::{AttachOptions, RemoveOptions, Stream, WaitCondition};
 use crate::emulators;
 use crate::image::NewLayer;
@@ -25,7 +25,7 @@ pub(crate) async fn remove_leftovers(builds: &Builds) {
         if !container.host.annotations.contains_key(STEP_ANNOTATION) {
             continue;
         }
-        if let Err(error) = remove(builds, &container.id).await {
+        if let Err(error) = remove_step_container(builds, &container.id).await {
             tracing::warn!(container = %container.id, %error, "a container of a broken-off build stays");
         }
     }
@@ -70,10 +70,10 @@ impl StageBuilder<'_> {
         let work = RunCommand::of(state, run);
         let words = work.history_text();
         let visible = self.args.visible(&state.config.env);
-        let created_by = describe::run(&words, &self.args, &visible);
+        let created_by = history_entry::run_history_entry(&words, &self.args, &visible);
         let (mounts, identity) = self.resolve_mounts(state, run).await?;
         let network = run.network.as_deref();
-        let keeps_volumes = self.build.options.rules == Rules::BuildKit;
+        let keeps_volumes = self.build.options.rules == BuilderRules::BuildKit;
         let mut extra = vec!["run", network.unwrap_or_default(), &identity];
         if keeps_volumes && !state.config.volumes.is_empty() {
             extra.push("with what is in volumes");
@@ -90,7 +90,7 @@ impl StageBuilder<'_> {
             return Err(BuildError::Instruction(message));
         };
         let architecture = self.build.builds.images().resolve(&image)?.architecture;
-        if !emulators::runs(&architecture) {
+        if !emulators::can_run(&architecture) {
             return Err(BuildError::Instruction(format!(
                 "RUN of a program for {architecture} needs an emulator, and none is registered on this machine: install \
                  qemu-user-static, or begin the stage with FROM --platform=$BUILDPLATFORM"
@@ -101,11 +101,11 @@ impl StageBuilder<'_> {
         let mut step_mounts = self.prepare_mounts(mounts, &directory).await?;
         let words = match work {
             RunCommand::Words(words) => words,
-            RunCommand::Script { name, content } => vec![script(&mut step_mounts, &directory, &name, &content)?],
+            RunCommand::Script { name, content } => vec![mount_script(&mut step_mounts, &directory, &name, &content)?],
         };
-        let mut host = self.host(network);
+        let mut host = self.host_config(network);
         step_mounts.add_to(&mut host);
-        let config = self.config(state, &image, &words, &visible, &step_mounts);
+        let config = self.container_config(state, &image, &words, &visible, &step_mounts);
         let targets = step_mounts.targets();
         let files = std::mem::take(&mut step_mounts.files);
         let spec =
@@ -116,7 +116,7 @@ impl StageBuilder<'_> {
             Ok(layer) => self.commit(state, Change { created_by, layer: Some(layer), keys: vec![key] }).await,
             Err(error) => Err(error),
         };
-        let removed = remove(&self.build.builds, &id).await;
+        let removed = remove_step_container(&self.build.builds, &id).await;
         // Caches and agent sockets must outlive the container.
         drop(step_mounts);
         remove_directory(directory).await;
@@ -126,7 +126,7 @@ impl StageBuilder<'_> {
         self.output.print(format!("Removing intermediate container {}\n", short_id(id.as_str()))).await
     }
 
-    fn config(
+    fn container_config(
         &self,
         state: &State,
         image: &str,
@@ -153,7 +153,7 @@ impl StageBuilder<'_> {
         config
     }
 
-    fn host(&self, network: Option<&str>) -> HostConfig {
+    fn host_config(&self, network: Option<&str>) -> HostConfig {
         let options = &self.build.options;
         let chosen = network.unwrap_or(&options.network_mode);
         HostConfig {
@@ -190,7 +190,7 @@ impl StageBuilder<'_> {
         let layers = builds.images().layer_dirs(image)?;
         let mounts: Vec<String> = info.mounts.iter().map(|mount| mount.destination.clone()).chain(targets).collect();
         let looked = upper.clone();
-        let looking = tokio::task::spawn_blocking(move || mount_points::made(&looked, &layers, &mounts));
+        let looking = tokio::task::spawn_blocking(move || mount_points::find_created(&looked, &layers, &mounts));
         let made = looking.await.map_err(|e| BuildError::io("look at a step's changes")(std::io::Error::other(e)))?;
         Ok(builds.images().commit_without(Some(image), &upper, made).await?)
     }
@@ -234,7 +234,7 @@ impl StageBuilder<'_> {
     }
 }
 
-async fn remove(builds: &Builds, id: &ContainerId) -> BuildResult<()> {
+async fn remove_step_container(builds: &Builds, id: &ContainerId) -> BuildResult<()> {
     let options = RemoveOptions { force: true, volumes: true };
     Ok(builds.containers().remove(id.as_str(), options).await?)
 }

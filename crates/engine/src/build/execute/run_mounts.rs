@@ -6,9 +6,9 @@ use crate::build::cache_mounts::{CacheLocks, CacheMount, CacheMountSpec};
 use crate::build::client::SECRET_BYTES_MAX;
 use crate::build::copy::{self, Origin};
 use crate::build::error::{BuildError, BuildResult};
-use crate::build::forward::AgentSocket;
-use crate::build::parse::{Run, RunMount, RunMountKind, Sharing};
-use crate::build::{expand, layered};
+use crate::build::parse::{CacheSharing, Run, RunMount, RunMountKind};
+use crate::build::ssh_agent::AgentSocket;
+use crate::build::{expand, layer_paths};
 use crate::paths::clean;
 use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayMountPoint};
 use skep_model::shim::supports_lowerdir_append;
@@ -121,7 +121,7 @@ impl StageBuilder<'_> {
                 let word = |value: &str| expand::word(value, escape, &lookup).map_err(|error| error.to_string());
                 text.expand(&word).map_err(BuildError::Instruction)?
             };
-            let target = self.target(state, &mount, resolved.len());
+            let target = self.mount_target(state, &mount, resolved.len());
             let (source, content) = self.mount_source(&mount).await?;
             // Only the presence of a cache or secret affects the key, not its content.
             let RunMount { kind, read_only, id, env, .. } = &mount;
@@ -134,7 +134,7 @@ impl StageBuilder<'_> {
         Ok((resolved, identity))
     }
 
-    fn target(&self, state: &State, mount: &RunMount, number: usize) -> String {
+    fn mount_target(&self, state: &State, mount: &RunMount, number: usize) -> String {
         let wanted = match (mount.kind, mount.target.as_str()) {
             (RunMountKind::Secret, "") => {
                 let name = mount.id.rsplit('/').next().unwrap_or(&mount.id);
@@ -204,7 +204,7 @@ impl StageBuilder<'_> {
     }
 
     async fn lock_caches(&self, mounts: &[(usize, ResolvedMount)]) -> BuildResult<CacheLocks> {
-        let locked = mounts.iter().filter(|(_, resolved)| resolved.mount.sharing == Sharing::Locked);
+        let locked = mounts.iter().filter(|(_, resolved)| resolved.mount.sharing == CacheSharing::Locked);
         let ids: BTreeSet<String> = locked.map(|(_, resolved)| resolved.cache_id()).collect();
         let caches = self.build.builds.caches();
         for id in &ids {
@@ -314,10 +314,10 @@ async fn mount_bind(step_mounts: &mut StepMounts, resolved: ResolvedMount, own: 
     let ResolvedMount { mount, target, source } = resolved;
     let read_only = mount.read_only;
     let find = move || match source {
-        Some(MountSource::Layers(layers)) => layered::find(&layers, &mount.source),
-        Some(MountSource::Path(path)) if path.is_dir() => Ok(layered::LayeredPath::Directories(vec![path])),
-        Some(MountSource::Path(path)) => Ok(layered::LayeredPath::File(path)),
-        None => Ok(layered::LayeredPath::Directories(Vec::new())),
+        Some(MountSource::Layers(layers)) => layer_paths::find(&layers, &mount.source),
+        Some(MountSource::Path(path)) if path.is_dir() => Ok(layer_paths::LayeredPath::Directories(vec![path])),
+        Some(MountSource::Path(path)) => Ok(layer_paths::LayeredPath::File(path)),
+        None => Ok(layer_paths::LayeredPath::Directories(Vec::new())),
     };
     let part = tokio::task::spawn_blocking(find)
         .await
@@ -325,14 +325,14 @@ async fn mount_bind(step_mounts: &mut StepMounts, resolved: ResolvedMount, own: 
     let made = |path: &Path| std::fs::create_dir(path).map_err(BuildError::io("create a directory for a mount"));
     made(&own)?;
     match part {
-        layered::LayeredPath::File(path) if read_only => step_mounts.bind(&path, &target, true),
-        layered::LayeredPath::File(path) => {
+        layer_paths::LayeredPath::File(path) if read_only => step_mounts.bind(&path, &target, true),
+        layer_paths::LayeredPath::File(path) => {
             // Writes must be discarded, so mount a copy.
             let copy = own.join("file");
             std::fs::copy(&path, &copy).map_err(BuildError::io(format!("copy {}", path.display())))?;
             step_mounts.bind(&copy, &target, false);
         }
-        layered::LayeredPath::Directories(lower) => match lower.as_slice() {
+        layer_paths::LayeredPath::Directories(lower) => match lower.as_slice() {
             [] => {
                 let empty = own.join("empty");
                 made(&empty)?;
@@ -349,7 +349,7 @@ async fn mount_bind(step_mounts: &mut StepMounts, resolved: ResolvedMount, own: 
                 let work = own.join("work");
                 made(&upper)?;
                 made(&work)?;
-                layered::copy_owner_and_mode(&upper, &lower[0])?;
+                layer_paths::copy_owner_and_mode(&upper, &lower[0])?;
                 step_mounts.overlays.push(OverlayMountPoint {
                     target,
                     lower,
@@ -374,14 +374,19 @@ fn can_mount_overlay(lower: &[PathBuf], own: &Path) -> bool {
 async fn copy_layers(lower: Vec<PathBuf>, to: PathBuf) -> BuildResult<()> {
     let copying = tokio::task::spawn_blocking(move || {
         std::fs::create_dir(&to).map_err(BuildError::io("create a directory for a mount"))?;
-        layered::copy_owner_and_mode(&to, &lower[0])?;
-        layered::copy(&lower, &to)
+        layer_paths::copy_owner_and_mode(&to, &lower[0])?;
+        layer_paths::copy(&lower, &to)
     });
     copying.await.map_err(|error| BuildError::io("copy the source of a mount")(std::io::Error::other(error)))?
 }
 
 /// Writes a here-document script, mounts it into the container and returns its path there.
-pub(super) fn script(step_mounts: &mut StepMounts, directory: &Path, name: &str, content: &str) -> BuildResult<String> {
+pub(super) fn mount_script(
+    step_mounts: &mut StepMounts,
+    directory: &Path,
+    name: &str,
+    content: &str,
+) -> BuildResult<String> {
     let path = directory.join("script");
     std::fs::write(&path, content).map_err(BuildError::io("write a here-document's script"))?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))

@@ -1,6 +1,6 @@
 //! Instructions that change only the image's config.
 
-use super::describe::{quoted, quoted_list};
+use super::history_entry::{quote_list, quote_string};
 use super::{State, expand_error};
 use crate::build::args::BuildArgs;
 use crate::build::error::{BuildError, BuildResult};
@@ -43,7 +43,7 @@ impl Settings<'_> {
     fn change(&mut self, state: &mut State, step: &Step) -> BuildResult<()> {
         match &step.instruction {
             Instruction::Workdir(path) => {
-                let path = absolute(&state.config.working_dir, &self.expand(state, path)?);
+                let path = absolute_path(&state.config.working_dir, &self.expand(state, path)?);
                 state.config.working_dir = if path == "/" { path } else { path.trim_end_matches('/').to_owned() };
                 Ok(())
             }
@@ -69,7 +69,7 @@ impl Settings<'_> {
     /// Applies an instruction to the config and returns its text for the image history.
     pub(super) fn apply(&mut self, state: &mut State, instruction: &Instruction) -> BuildResult<String> {
         Ok(match instruction {
-            Instruction::Arg(pairs) => self.arg(state, pairs)?,
+            Instruction::Arg(pairs) => self.apply_arg(state, pairs)?,
             Instruction::Env(pairs) => {
                 let pairs = self.expand_pairs(state, pairs)?;
                 pairs.iter().for_each(|(name, value)| set_env(&mut state.config, name, value));
@@ -82,12 +82,12 @@ impl Settings<'_> {
             }
             Instruction::Cmd(command) => {
                 let words = words(state, command);
-                let text = format!("CMD {}", quoted_list(&words));
+                let text = format!("CMD {}", quote_list(&words));
                 state.has_own_cmd = true;
                 state.config.cmd = Some(words);
                 text
             }
-            Instruction::Entrypoint(command) => entrypoint(state, command),
+            Instruction::Entrypoint(command) => apply_entrypoint(state, command),
             Instruction::Shell(shell) => {
                 state.config.shell = Some(shell.clone());
                 format!("SHELL [{}]", shell.join(" "))
@@ -96,7 +96,7 @@ impl Settings<'_> {
                 state.config.user = self.expand(state, user)?;
                 format!("USER {}", state.config.user)
             }
-            Instruction::Expose(ports) => self.expose(state, ports)?,
+            Instruction::Expose(ports) => self.apply_expose(state, ports)?,
             Instruction::Volume(paths) => {
                 let paths = paths.iter().map(|path| self.expand(state, path)).collect::<BuildResult<Vec<_>>>()?;
                 if paths.iter().any(String::is_empty) {
@@ -115,7 +115,7 @@ impl Settings<'_> {
                 state.author.clone_from(name);
                 format!("MAINTAINER {name}")
             }
-            Instruction::Healthcheck(health) => healthcheck(&mut state.config, health),
+            Instruction::Healthcheck(health) => apply_healthcheck(&mut state.config, health),
             Instruction::Onbuild(trigger) => {
                 state.config.on_build.push(trigger.clone());
                 format!("ONBUILD {trigger}")
@@ -126,7 +126,7 @@ impl Settings<'_> {
         })
     }
 
-    fn arg(&mut self, state: &State, pairs: &[(String, Option<String>)]) -> BuildResult<String> {
+    fn apply_arg(&mut self, state: &State, pairs: &[(String, Option<String>)]) -> BuildResult<String> {
         let mut text = "ARG".to_owned();
         for (name, default) in pairs {
             let default = default.as_deref().map(|word| self.expand(state, word)).transpose()?;
@@ -155,7 +155,7 @@ impl Settings<'_> {
             .collect()
     }
 
-    fn expose(&self, state: &mut State, ports: &[String]) -> BuildResult<String> {
+    fn apply_expose(&self, state: &mut State, ports: &[String]) -> BuildResult<String> {
         let mut texts = Vec::new();
         for port in ports {
             let lookup = lookup(self.args, state);
@@ -203,9 +203,9 @@ pub(super) fn words(state: &State, command: &Command) -> Vec<String> {
     }
 }
 
-fn entrypoint(state: &mut State, command: &Command) -> String {
+fn apply_entrypoint(state: &mut State, command: &Command) -> String {
     let words = words(state, command);
-    let text = format!("ENTRYPOINT {}", quoted_list(&words));
+    let text = format!("ENTRYPOINT {}", quote_list(&words));
     state.config.entrypoint = (!words.is_empty()).then_some(words);
     if !state.has_own_cmd {
         // The base image's `CMD` was meant for the base image's entrypoint.
@@ -214,7 +214,7 @@ fn entrypoint(state: &mut State, command: &Command) -> String {
     text
 }
 
-fn healthcheck(config: &mut ContainerConfig, health: &Health) -> String {
+fn apply_healthcheck(config: &mut ContainerConfig, health: &Health) -> String {
     let health = match health {
         Health::None => HealthConfig { test: vec!["NONE".to_owned()], ..HealthConfig::default() },
         Health::Check { command, interval, timeout, start_period, start_interval, retries } => {
@@ -233,10 +233,10 @@ fn healthcheck(config: &mut ContainerConfig, health: &Health) -> String {
             }
         }
     };
-    let duration = |value: std::time::Duration| quoted(&format!("{value:?}"));
+    let duration = |value: std::time::Duration| quote_string(&format!("{value:?}"));
     let text = format!(
         "HEALTHCHECK &{{{} {} {} {} '\\x{:02x}'}}",
-        quoted_list(&health.test),
+        quote_list(&health.test),
         duration(health.interval),
         duration(health.timeout),
         duration(health.start_period),
@@ -274,7 +274,7 @@ fn check_signal(text: &str) -> BuildResult<()> {
 }
 
 /// Resolves `path` against the working directory. Directory paths, including `.` and `x/.`, get a trailing slash.
-pub(super) fn absolute(working_dir: &str, path: &str) -> String {
+pub(super) fn absolute_path(working_dir: &str, path: &str) -> String {
     let is_directory = path.is_empty() || path == "." || path.ends_with('/') || path.ends_with("/.");
     let joined = if path.starts_with('/') { path.to_owned() } else { format!("/{working_dir}/{path}") };
     let mut result = match ignore::clean(&joined).as_str() {
@@ -346,7 +346,7 @@ mod tests {
     fn the_bases_command_goes_with_its_entrypoint() {
         let mut state = State::default();
         state.config.cmd = Some(vec!["base".to_owned()]);
-        assert_eq!(entrypoint(&mut state, &Command::Exec(vec!["/x".to_owned()])), r#"ENTRYPOINT ["/x"]"#);
+        assert_eq!(apply_entrypoint(&mut state, &Command::Exec(vec!["/x".to_owned()])), r#"ENTRYPOINT ["/x"]"#);
         assert_eq!((state.config.cmd, state.config.entrypoint), (None, Some(vec!["/x".to_owned()])));
     }
 }

@@ -1,14 +1,14 @@
 //! Executes `COPY`, `ADD` and `WORKDIR`.
 
 use super::cached::Candidate;
-use super::settings::absolute;
+use super::settings::absolute_path;
 use super::stage::StageBuilder;
-use super::{Change, State, container_id, describe, expand_error, remove_directory};
+use super::{Change, State, container_id, expand_error, history_entry, remove_directory};
+use crate::build::context_sources::ResolvedContext;
 use crate::build::copy::{self, Origin, Outcome, Request, SourceSpec, StepDirs};
 use crate::build::error::{BuildError, BuildResult};
-use crate::build::given::ResolvedContext;
 use crate::build::parse::{Chmod, CopySource, Transfer};
-use crate::build::{Rules, cache, expand, fetch, git, mount_namespace, stages};
+use crate::build::{BuilderRules, cache, expand, fetch, git, mount_namespace, stages};
 use skep_model::ignore;
 use std::path::PathBuf;
 
@@ -27,7 +27,7 @@ enum Cached {
 
 impl StageBuilder<'_> {
     pub(super) async fn transfer_step(&mut self, state: &mut State, transfer: &Transfer) -> BuildResult<()> {
-        let (wanted, destination) = self.wanted(state, transfer).await?;
+        let (wanted, destination) = self.expand_copy_paths(state, transfer).await?;
         let chown = transfer.chown.as_deref().map(|owner| self.expand(state, owner)).transpose()?;
         let chmod = match &transfer.chmod {
             Some(text) => Some(Chmod::parse(&self.expand(state, text)?).map_err(BuildError::Instruction)?),
@@ -50,7 +50,7 @@ impl StageBuilder<'_> {
             keyword: transfer.keyword(),
             origin: source.origin,
             wanted,
-            destination: absolute(&state.config.working_dir, &destination),
+            destination: absolute_path(&state.config.working_dir, &destination),
             chown,
             chmod,
             rules: self.build.options.rules,
@@ -71,7 +71,7 @@ impl StageBuilder<'_> {
     ) -> BuildResult<()> {
         let directory = self.build.step_directory();
         let known = (!self.build.options.no_cache).then(|| self.build.cache().known());
-        let candidates = self.candidates(state)?;
+        let candidates = self.cache_candidates(state)?;
         let images = self.build.builds.images().clone();
         let key_state = state.clone();
         let key_comment = comment.clone();
@@ -98,7 +98,7 @@ impl StageBuilder<'_> {
             Outcome::Cached((key, known)) => {
                 match known {
                     Cached::Image(image) => self.continue_from_cached(state, image).await?,
-                    Cached::Candidate(candidate) => self.adopt(state, &key, candidate).await?,
+                    Cached::Candidate(candidate) => self.commit_candidate(state, &key, candidate).await?,
                 }
                 if let Some(key) = fast {
                     self.build.cache().insert(key, state.image().to_owned());
@@ -119,7 +119,11 @@ impl StageBuilder<'_> {
     }
 
     /// Returns the sources and the destination with variables expanded.
-    async fn wanted(&mut self, state: &State, transfer: &Transfer) -> BuildResult<(Vec<SourceSpec>, String)> {
+    async fn expand_copy_paths(
+        &mut self,
+        state: &State,
+        transfer: &Transfer,
+    ) -> BuildResult<(Vec<SourceSpec>, String)> {
         let mut wanted = Vec::new();
         let destination = self.expand(state, &transfer.destination)?;
         let checksum = transfer.checksum.as_deref().map(|text| self.expand(state, text)).transpose()?;
@@ -195,7 +199,7 @@ impl StageBuilder<'_> {
         let Some(from) = from else {
             return Ok(Source { origin: Origin::Context(build.files.context.clone()), image: String::new() });
         };
-        match build.named(from) {
+        match build.find_named_context(from) {
             Some(ResolvedContext::Files(tree)) => {
                 return Ok(Source { origin: Origin::Context(tree.clone()), image: String::new() });
             }
@@ -210,7 +214,7 @@ impl StageBuilder<'_> {
             return Err(BuildError::Instruction(format!("invalid from flag value {from}: index out of bounds")));
         }
         let image = match stage.filter(|stage| build.is_built(*stage)) {
-            Some(stage) => build.finished(stage).await?.image.clone(),
+            Some(stage) => build.wait_for_stage(stage).await?.image.clone(),
             None => Some(self.image(from, &build.options.platform, false).await?.id),
         };
         let layers = self.layers(image.as_deref())?;
@@ -228,14 +232,16 @@ impl StageBuilder<'_> {
         if path.is_empty() {
             return Err(BuildError::Instruction("cannot normalize nothing".to_owned()));
         }
-        let joined = absolute(&state.config.working_dir, &path);
+        let joined = absolute_path(&state.config.working_dir, &path);
         state.config.working_dir = match ignore::clean(&joined).as_str() {
             "." => "/".to_owned(),
             path => format!("/{path}"),
         };
-        let created_by = describe::nop_history_entry(&state.shell(), &format!("WORKDIR {}", state.config.working_dir));
+        let created_by =
+            history_entry::nop_history_entry(&state.shell(), &format!("WORKDIR {}", state.config.working_dir));
         let rules = self.build.options.rules;
-        let user = (rules == Rules::BuildKit && !state.config.user.is_empty()).then(|| state.config.user.clone());
+        let user =
+            (rules == BuilderRules::BuildKit && !state.config.user.is_empty()).then(|| state.config.user.clone());
         let owner = user.as_ref().map(|user| format!("of {user}"));
         let key = self.key(state, &created_by, owner.as_deref().as_slice());
         if self.use_cached(state, &key, Some(&created_by)).await? {
@@ -288,7 +294,7 @@ impl CopyHistoryEntry {
 
     fn created_by(&self, state: &State, digest: &str) -> String {
         let comment = format!("{}{digest} in {} ", self.start, self.destination);
-        describe::nop_history_entry(&state.shell(), &comment)
+        history_entry::nop_history_entry(&state.shell(), &comment)
     }
 }
 
@@ -314,7 +320,7 @@ mod tests {
             ("", "/../..", "/"),
             ("", ".", "/"),
         ] {
-            assert_eq!(absolute(working_dir, path), expect, "{working_dir} {path}");
+            assert_eq!(absolute_path(working_dir, path), expect, "{working_dir} {path}");
         }
     }
 }

@@ -11,12 +11,12 @@ const STICKY: u32 = 0o1000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Chmod {
     Bits(u32),
-    Changes { text: String, changes: Vec<Change> },
+    Changes { text: String, changes: Vec<ModeChange> },
 }
 
 /// One symbolic mode change, such as `go=rX`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct ModeChange {
     /// Mask of the permission bits selected by `u`, `g`, `o` or `a`.
     whom: u32,
     operator: char,
@@ -60,7 +60,7 @@ impl fmt::Display for Chmod {
 }
 
 /// Parses one clause into its changes; `u+r-w` yields two.
-fn changes(clause: &str) -> Option<Vec<Change>> {
+fn changes(clause: &str) -> Option<Vec<ModeChange>> {
     let is_operator = |c: char| "+-=".contains(c);
     let start = clause.find(is_operator)?;
     let (whom, mut rest) = clause.split_at(start);
@@ -82,13 +82,13 @@ fn changes(clause: &str) -> Option<Vec<Change>> {
         if !is_copy && !permissions.chars().all(|c| "rwxXst".contains(c)) {
             return None;
         }
-        changes.push(Change { whom: bits, operator, permissions });
+        changes.push(ModeChange { whom: bits, operator, permissions });
         rest = &rest[end..];
     }
     Some(changes)
 }
 
-impl Change {
+impl ModeChange {
     fn apply(&self, bits: u32, is_directory: bool) -> u32 {
         let may_execute = is_directory || bits & 0o111 != 0;
         let all = |one: u32| one | one << 3 | one << 6;

@@ -1,7 +1,7 @@
 //! Parses one logical line with the `parse-dockerfile` crate and converts it to an [`Instruction`].
 
 use super::chmod::Chmod;
-use super::instruction::{Command, CopySource, Health, Instruction, MountText, Run, Step, Transfer};
+use super::instruction::{Command, CopySource, Health, Instruction, Run, Step, Transfer, UnexpandedMount};
 use super::lines::{Heredoc, Line};
 use super::{ParseError, words};
 use ::parse_dockerfile as syntax;
@@ -18,8 +18,8 @@ const JSON_FORM_INSTRUCTIONS: [&str; 7] = ["RUN", "CMD", "ENTRYPOINT", "SHELL", 
 type Flags = [(String, Option<String>)];
 
 /// Parses the line, with Docker's message on failure.
-pub(crate) fn step(line: &Line, escape: char) -> Result<Step, ParseError> {
-    let instruction = instruction(line, escape)?;
+pub(crate) fn parse_step(line: &Line, escape: char) -> Result<Step, ParseError> {
+    let instruction = parse_instruction(line, escape)?;
     Ok(Step { line: line.number, text: line.text.clone(), instruction })
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn check_trigger(step: &Step) -> Result<(), ParseError> {
     Err(ParseError::at(step.line, refused))
 }
 
-fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
+fn parse_instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
     let (keyword, rest) = line.text.split_once(char::is_whitespace).unwrap_or((&line.text, ""));
     let keyword = keyword.to_ascii_uppercase();
     let rest = rest.trim_start();
@@ -53,15 +53,15 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
     }
     // The crate returns these as raw text or parses them differently from Docker.
     match keyword.as_str() {
-        "ENV" => return words::pairs("ENV", rest, escape).map(Instruction::Env).map_err(at),
-        "LABEL" => return words::pairs("LABEL", rest, escape).map(Instruction::Label).map_err(at),
-        "ARG" => return words::optional_pairs(rest, escape).map(Instruction::Arg).map_err(at),
-        "ONBUILD" => return onbuild(line, rest, escape),
+        "ENV" => return words::parse_pairs("ENV", rest, escape).map(Instruction::Env).map_err(at),
+        "LABEL" => return words::parse_pairs("LABEL", rest, escape).map(Instruction::Label).map_err(at),
+        "ARG" => return words::parse_optional_pairs(rest, escape).map(Instruction::Arg).map_err(at),
+        "ONBUILD" => return parse_onbuild(line, rest, escape),
         "ENTRYPOINT" if is_empty_array(rest) => return Ok(Instruction::Entrypoint(Command::Exec(Vec::new()))),
         _ => {}
     }
 
-    let text = crate_input(line, keyword == "FROM");
+    let text = wrap_as_dockerfile(line, keyword == "FROM");
     let failed = |error: &syntax::Error| at(docker_message(&keyword, rest, error));
     let mut parsed = syntax::parse_iter(&text).map_err(|e| failed(&e))?;
     if keyword != "FROM" {
@@ -76,7 +76,7 @@ fn instruction(line: &Line, escape: char) -> Result<Instruction, ParseError> {
 }
 
 /// Wraps the line as a standalone Dockerfile. Here-documents are reduced to their terminators.
-fn crate_input(line: &Line, is_from: bool) -> String {
+fn wrap_as_dockerfile(line: &Line, is_from: bool) -> String {
     let mut text = if is_from { String::new() } else { "FROM scratch\n".to_owned() };
     text.push_str(&line.text);
     for heredoc in &line.heredocs {
@@ -91,12 +91,12 @@ fn is_empty_array(rest: &str) -> bool {
 }
 
 /// Validates an `ONBUILD` trigger and keeps its source text, which child images run later.
-fn onbuild(line: &Line, rest: &str, escape: char) -> Result<Instruction, ParseError> {
+fn parse_onbuild(line: &Line, rest: &str, escape: char) -> Result<Instruction, ParseError> {
     if rest.is_empty() {
         return Err(ParseError::at(line.number, "ONBUILD requires at least one argument"));
     }
     let trigger = Line { number: line.number, text: rest.to_owned(), heredocs: line.heredocs.clone(), blank: None };
-    check_trigger(&step(&trigger, escape)?)?;
+    check_trigger(&parse_step(&trigger, escape)?)?;
     let mut source = rest.to_owned();
     for heredoc in &line.heredocs {
         source.push('\n');
@@ -136,30 +136,32 @@ fn convert_instruction(found: syntax::Instruction<'_>, line: &Line) -> Result<In
         if value.is_empty() { Err(at(format!("{keyword} requires exactly one argument"))) } else { Ok(value) }
     };
     Ok(match found {
-        Found::From(from) => stage(from, line.number)?,
+        Found::From(from) => convert_from(from, line.number)?,
         Found::Run(run) => {
-            let flags = flags(&run.options);
-            let (network, mounts) = run_flags(&flags, line.number)?;
-            let command = match command(run.arguments) {
+            let flags = convert_flags(&run.options);
+            let (network, mounts) = parse_run_flags(&flags, line.number)?;
+            let command = match convert_command(run.arguments) {
                 // The crate strips a leading here-document, so take the command from the joined line.
-                Command::Shell(_) if !line.heredocs.is_empty() => Command::Shell(after_flags(&line.text, flags.len())),
+                Command::Shell(_) if !line.heredocs.is_empty() => {
+                    Command::Shell(text_after_flags(&line.text, flags.len()))
+                }
                 Command::Shell(text) if text.is_empty() => return Err(at("RUN requires at least one argument".into())),
                 other => other,
             };
             Instruction::Run(Run { command, heredocs: line.heredocs.clone(), network, mounts })
         }
-        Found::Cmd(cmd) => Instruction::Cmd(command(cmd.arguments)),
-        Found::Entrypoint(entrypoint) => Instruction::Entrypoint(command(entrypoint.arguments)),
+        Found::Cmd(cmd) => Instruction::Cmd(convert_command(cmd.arguments)),
+        Found::Entrypoint(entrypoint) => Instruction::Entrypoint(convert_command(entrypoint.arguments)),
         Found::Shell(shell) => Instruction::Shell(shell.arguments.into_iter().map(text_of).collect()),
-        Found::Copy(copy) => transfer(false, &copy.options, copy.src, copy.dest, line)?,
-        Found::Add(add) => transfer(true, &add.options, add.src, add.dest, line)?,
+        Found::Copy(copy) => convert_copy_or_add(false, &copy.options, copy.src, copy.dest, line)?,
+        Found::Add(add) => convert_copy_or_add(true, &add.options, add.src, add.dest, line)?,
         Found::Workdir(workdir) => Instruction::Workdir(one("WORKDIR", text_of(workdir.arguments))?),
         Found::User(user) => Instruction::User(one("USER", text_of(user.arguments))?),
         Found::Expose(expose) => Instruction::Expose(expose.arguments.into_iter().map(text_of).collect()),
-        Found::Volume(volume) => Instruction::Volume(volumes(volume.arguments, line.number)?),
+        Found::Volume(volume) => Instruction::Volume(convert_volumes(volume.arguments, line.number)?),
         Found::Stopsignal(signal) => Instruction::StopSignal(one("STOPSIGNAL", text_of(signal.arguments))?),
         Found::Maintainer(maintainer) => Instruction::Maintainer(text_of(maintainer.name)),
-        Found::Healthcheck(check) => Instruction::Healthcheck(health(check, line.number)?),
+        Found::Healthcheck(check) => Instruction::Healthcheck(convert_healthcheck(check, line.number)?),
         // Either handled before the crate is called, or newer than this builder.
         other => {
             let message = format!("instruction is not supported: {}", line.text);
@@ -173,7 +175,7 @@ fn text_of(value: syntax::UnescapedString<'_>) -> String {
     value.value.trim().to_owned()
 }
 
-fn command(found: syntax::Command<'_>) -> Command {
+fn convert_command(found: syntax::Command<'_>) -> Command {
     match found {
         syntax::Command::Exec(words) => {
             Command::Exec(words.value.into_iter().map(|word| word.value.into_owned()).collect())
@@ -184,12 +186,12 @@ fn command(found: syntax::Command<'_>) -> Command {
     }
 }
 
-fn flags(found: &[syntax::Flag<'_>]) -> Vec<(String, Option<String>)> {
+fn convert_flags(found: &[syntax::Flag<'_>]) -> Vec<(String, Option<String>)> {
     found.iter().map(|f| (f.name.value.to_string(), f.value.as_ref().map(|v| v.value.to_string()))).collect()
 }
 
 /// Returns the text after the keyword and `count` flags.
-fn after_flags(text: &str, count: usize) -> String {
+fn text_after_flags(text: &str, count: usize) -> String {
     let mut rest = text;
     for _ in 0..=count {
         rest = rest.split_once(char::is_whitespace).map_or("", |(_, rest)| rest.trim_start());
@@ -201,9 +203,9 @@ fn flag_value<'a>(name: &str, value: &'a Option<String>, line: usize) -> Result<
     value.as_deref().ok_or_else(|| ParseError::at(line, format!("Missing a value on flag: {name}")))
 }
 
-fn stage(from: syntax::FromInstruction<'_>, line: usize) -> Result<Instruction, ParseError> {
+fn convert_from(from: syntax::FromInstruction<'_>, line: usize) -> Result<Instruction, ParseError> {
     let mut platform = None;
-    for (name, value) in &flags(&from.options) {
+    for (name, value) in &convert_flags(&from.options) {
         match name.as_str() {
             "platform" => platform = Some(flag_value(name, value, line)?.to_owned()),
             _ => return Err(ParseError::at(line, format!("Unknown flag: {name}"))),
@@ -223,7 +225,7 @@ fn stage(from: syntax::FromInstruction<'_>, line: usize) -> Result<Instruction, 
 }
 
 /// Parses the `--network` and `--mount` flags of a `RUN`.
-fn run_flags(flags: &Flags, line: usize) -> Result<(Option<String>, Vec<MountText>), ParseError> {
+fn parse_run_flags(flags: &Flags, line: usize) -> Result<(Option<String>, Vec<UnexpandedMount>), ParseError> {
     let mut network = None;
     let mut mounts = Vec::new();
     for (name, value) in flags {
@@ -236,7 +238,7 @@ fn run_flags(flags: &Flags, line: usize) -> Result<(Option<String>, Vec<MountTex
             }
             ("mount", _) => {
                 let text = flag_value(name, value, line)?;
-                mounts.push(MountText::new(text).map_err(|message| ParseError::at(line, message))?);
+                mounts.push(UnexpandedMount::new(text).map_err(|message| ParseError::at(line, message))?);
             }
             ("security", Some("sandbox")) => {}
             ("security" | "device", value) => {
@@ -249,7 +251,7 @@ fn run_flags(flags: &Flags, line: usize) -> Result<(Option<String>, Vec<MountTex
     Ok((network, mounts))
 }
 
-fn transfer<'a>(
+fn convert_copy_or_add<'a>(
     add: bool,
     options: &[syntax::Flag<'_>],
     sources: impl IntoIterator<Item = syntax::Source<'a>>,
@@ -257,7 +259,7 @@ fn transfer<'a>(
     line: &Line,
 ) -> Result<Instruction, ParseError> {
     let mut transfer = Transfer::new(add, text_of(destination));
-    transfer_flags(&mut transfer, &flags(options), line.number)?;
+    apply_copy_flags(&mut transfer, &convert_flags(options), line.number)?;
     let mut heredocs = line.heredocs.iter();
     for source in sources {
         transfer.sources.push(match source {
@@ -270,7 +272,7 @@ fn transfer<'a>(
     Ok(Instruction::Transfer(transfer))
 }
 
-fn transfer_flags(transfer: &mut Transfer, flags: &Flags, line: usize) -> Result<(), ParseError> {
+fn apply_copy_flags(transfer: &mut Transfer, flags: &Flags, line: usize) -> Result<(), ParseError> {
     let at = |message: String| ParseError::at(line, message);
     for (name, value) in flags {
         match (name.as_str(), transfer.add) {
@@ -285,18 +287,18 @@ fn transfer_flags(transfer: &mut Transfer, flags: &Flags, line: usize) -> Result
             }
             ("exclude", _) => transfer.excludes.push(flag_value(name, value, line)?.to_owned()),
             ("checksum", true) => transfer.checksum = Some(flag_value(name, value, line)?.to_owned()),
-            ("keep-git-dir", true) => transfer.keep_git_dir = bool_flag(name, value.as_deref(), line)?,
-            ("unpack", true) => transfer.unpack = Some(bool_flag(name, value.as_deref(), line)?),
+            ("keep-git-dir", true) => transfer.keep_git_dir = parse_bool_flag(name, value.as_deref(), line)?,
+            ("unpack", true) => transfer.unpack = Some(parse_bool_flag(name, value.as_deref(), line)?),
             // Ignored: layers are always built independently of those below them.
-            ("link", _) => drop(bool_flag(name, value.as_deref(), line)?),
-            ("parents", false) => transfer.parents = bool_flag(name, value.as_deref(), line)?,
+            ("link", _) => drop(parse_bool_flag(name, value.as_deref(), line)?),
+            ("parents", false) => transfer.parents = parse_bool_flag(name, value.as_deref(), line)?,
             _ => return Err(at(format!("Unknown flag: {name}"))),
         }
     }
     Ok(())
 }
 
-fn bool_flag(name: &str, value: Option<&str>, line: usize) -> Result<bool, ParseError> {
+fn parse_bool_flag(name: &str, value: Option<&str>, line: usize) -> Result<bool, ParseError> {
     match value {
         None | Some("true") => Ok(true),
         Some("false") => Ok(false),
@@ -307,7 +309,7 @@ fn bool_flag(name: &str, value: Option<&str>, line: usize) -> Result<bool, Parse
     }
 }
 
-fn volumes(found: syntax::JsonOrStringArray<'_, 1>, line: usize) -> Result<Vec<String>, ParseError> {
+fn convert_volumes(found: syntax::JsonOrStringArray<'_, 1>, line: usize) -> Result<Vec<String>, ParseError> {
     let words: Vec<String> = match found {
         syntax::JsonOrStringArray::Json(words) => words.value.into_iter().map(text_of).collect(),
         syntax::JsonOrStringArray::String(words) => words.into_iter().map(text_of).collect(),
@@ -321,14 +323,14 @@ fn volumes(found: syntax::JsonOrStringArray<'_, 1>, line: usize) -> Result<Vec<S
     Ok(words)
 }
 
-fn health(found: syntax::HealthcheckInstruction<'_>, line: usize) -> Result<Health, ParseError> {
+fn convert_healthcheck(found: syntax::HealthcheckInstruction<'_>, line: usize) -> Result<Health, ParseError> {
     let at = |message: String| ParseError::at(line, message);
     let arguments = match found.arguments {
         syntax::HealthcheckArguments::Cmd { arguments, .. } => arguments,
         syntax::HealthcheckArguments::None { .. } => return Ok(Health::None),
         _ => return Err(at("Unknown type in HEALTHCHECK (try CMD)".into())),
     };
-    let command = command(arguments);
+    let command = convert_command(arguments);
     if command == Command::Shell(String::new()) {
         return Err(at("Missing command after HEALTHCHECK CMD".into()));
     }
@@ -337,13 +339,13 @@ fn health(found: syntax::HealthcheckInstruction<'_>, line: usize) -> Result<Heal
     let mut start_period = None;
     let mut start_interval = None;
     let mut retries = None;
-    for (name, value) in &flags(&found.options) {
+    for (name, value) in &convert_flags(&found.options) {
         let value = flag_value(name, value, line)?;
         match name.as_str() {
-            "interval" => interval = Some(health_duration(name, value).map_err(at)?),
-            "timeout" => timeout = Some(health_duration(name, value).map_err(at)?),
-            "start-period" => start_period = Some(health_duration(name, value).map_err(at)?),
-            "start-interval" => start_interval = Some(health_duration(name, value).map_err(at)?),
+            "interval" => interval = Some(parse_health_duration(name, value).map_err(at)?),
+            "timeout" => timeout = Some(parse_health_duration(name, value).map_err(at)?),
+            "start-period" => start_period = Some(parse_health_duration(name, value).map_err(at)?),
+            "start-interval" => start_interval = Some(parse_health_duration(name, value).map_err(at)?),
             "retries" => {
                 // Zero means the default, as in newer Docker versions.
                 let count = value.parse::<u32>().ok().filter(|count| i32::try_from(*count).is_ok());
@@ -355,7 +357,7 @@ fn health(found: syntax::HealthcheckInstruction<'_>, line: usize) -> Result<Heal
     Ok(Health::Check { command, interval, timeout, start_period, start_interval, retries })
 }
 
-fn health_duration(name: &str, value: &str) -> Result<Duration, String> {
+fn parse_health_duration(name: &str, value: &str) -> Result<Duration, String> {
     let duration = skep_units::duration::parse(value).ok_or_else(|| format!("time: invalid duration {value:?}"))?;
     if duration != Duration::ZERO && duration < HEALTH_DURATION_MIN {
         return Err(format!("Interval {name:?} cannot be less than {HEALTH_DURATION_MIN:?}"));

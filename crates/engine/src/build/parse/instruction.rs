@@ -54,17 +54,17 @@ pub(crate) struct Run {
     pub(crate) heredocs: Vec<Heredoc>,
     /// The `--network` flag: `host` or `none`. `None` uses the build's network.
     pub(crate) network: Option<String>,
-    pub(crate) mounts: Vec<MountText>,
+    pub(crate) mounts: Vec<UnexpandedMount>,
 }
 
 /// A `--mount` value before variable expansion.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct MountText {
+pub(crate) struct UnexpandedMount {
     pub(crate) text: String,
     pub(crate) from: Option<String>,
 }
 
-impl MountText {
+impl UnexpandedMount {
     /// Validates everything that does not depend on variables.
     pub(crate) fn new(text: &str) -> Result<Self, String> {
         let mount = RunMount::parse_unexpanded(text)?;

@@ -35,7 +35,7 @@ pub(crate) fn split(text: &str) -> Result<(Vec<Line>, char), ParseError> {
     let mut escape = '\\';
     let mut escape_seen = false;
     while let Some(&(number, line)) = source.peek() {
-        let Some((key, value)) = directive(line) else { break };
+        let Some((key, value)) = parse_directive(line) else { break };
         if key.eq_ignore_ascii_case("escape") {
             if escape_seen {
                 return Err(ParseError::at(number, "only one escape parser directive can be used"));
@@ -87,7 +87,7 @@ pub(crate) fn split(text: &str) -> Result<(Vec<Line>, char), ParseError> {
 }
 
 /// Parses a parser directive of the form `# key=value`.
-fn directive(line: &str) -> Option<(&str, &str)> {
+fn parse_directive(line: &str) -> Option<(&str, &str)> {
     let (key, value) = line.strip_prefix('#')?.split_once('=')?;
     let key = key.trim();
     let value = value.trim();

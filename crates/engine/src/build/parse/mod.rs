@@ -14,7 +14,7 @@ pub(crate) use chmod::Chmod;
 pub(crate) use convert::command_with_heredocs;
 pub(crate) use instruction::{Command, CopySource, Health, Instruction, Run, Step, Transfer};
 pub(crate) use lines::{DOCKERFILE_BYTES_MAX, Line};
-pub(crate) use mount::{RunMount, RunMountKind, Sharing};
+pub(crate) use mount::{CacheSharing, RunMount, RunMountKind};
 
 /// Why a Dockerfile was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -84,7 +84,7 @@ pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
     }
     let mut dockerfile = Dockerfile { escape, global_args: Vec::new(), stages: Vec::new() };
     for line in &lines {
-        let step = convert::step(line, escape)?;
+        let step = convert::parse_step(line, escape)?;
         match (&step.instruction, dockerfile.stages.last_mut()) {
             (Instruction::From { image, name, platform }, _) => {
                 let image = image.clone();
@@ -110,7 +110,7 @@ pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
 /// Parses instructions that belong to no stage. Also returns the escape character.
 pub(crate) fn steps(text: &str) -> Result<(Vec<Step>, char), ParseError> {
     let (lines, escape) = lines::split(text)?;
-    let steps = lines.iter().map(|line| convert::step(line, escape)).collect::<Result<_, _>>()?;
+    let steps = lines.iter().map(|line| convert::parse_step(line, escape)).collect::<Result<_, _>>()?;
     Ok((steps, escape))
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn parse_trigger(text: &str) -> Result<Step, ParseError> {
     let [line] = lines.as_slice() else {
         return Err(ParseError::at(1, "onbuild trigger should be a single expression"));
     };
-    let step = convert::step(line, escape)?;
+    let step = convert::parse_step(line, escape)?;
     convert::check_trigger(&step)?;
     Ok(step)
 }

@@ -1,6 +1,6 @@
 //! Parses `RUN --mount=...`. Pure.
 
-use super::words::csv;
+use super::words::split_csv;
 
 /// A parsed `RUN --mount` option.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub(crate) struct RunMount {
     pub(crate) required: bool,
     /// Size of a tmpfs in bytes; 0 means half of the memory.
     pub(crate) size: u64,
-    pub(crate) sharing: Sharing,
+    pub(crate) sharing: CacheSharing,
     /// Permission bits; `None` uses the mount type's default.
     pub(crate) mode: Option<u32>,
     pub(crate) uid: u32,
@@ -40,7 +40,7 @@ pub(crate) enum RunMountKind {
 
 /// How concurrent steps share a cache mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Sharing {
+pub(crate) enum CacheSharing {
     #[default]
     Shared,
     /// Each concurrent step gets its own instance.
@@ -59,14 +59,14 @@ impl RunMount {
     /// A key or value is invalid. The message matches BuildKit's where there is one.
     pub(crate) fn parse(text: &str, expand: Expand<'_>) -> Result<Self, String> {
         let mut pairs = Vec::new();
-        for field in csv(text)? {
+        for field in split_csv(text)? {
             let (key, value) = match field.split_once('=') {
                 Some((key, value)) => (key.trim().to_ascii_lowercase(), Some(value.to_owned())),
                 None => (field.trim().to_ascii_lowercase(), None),
             };
             pairs.push((key, value));
         }
-        let kind = kind(&pairs)?;
+        let kind = parse_mount_kind(&pairs)?;
         let mut mount = Self {
             kind,
             target: String::new(),
@@ -78,7 +78,7 @@ impl RunMount {
             read_only: kind == RunMountKind::Bind,
             required: false,
             size: 0,
-            sharing: Sharing::default(),
+            sharing: CacheSharing::default(),
             mode: None,
             uid: 0,
             gid: 0,
@@ -115,7 +115,7 @@ impl RunMount {
         }
         if matches!(key, "readonly" | "ro" | "readwrite" | "rw" | "required") {
             let value = value.map(expand).transpose()?;
-            let on = flag(key, value.as_deref())?;
+            let on = parse_bool_option(key, value.as_deref())?;
             match key {
                 "required" => self.required = on,
                 "readonly" | "ro" => self.read_only = on,
@@ -141,12 +141,12 @@ impl RunMount {
             "id" => self.id = value,
             "env" => self.env = value,
             _ if is_open => {}
-            "size" => self.size = size(&value).ok_or_else(|| bad("size"))?,
+            "size" => self.size = parse_size(&value).ok_or_else(|| bad("size"))?,
             "sharing" => {
                 self.sharing = match value.to_ascii_lowercase().as_str() {
-                    "shared" => Sharing::Shared,
-                    "private" => Sharing::Private,
-                    "locked" => Sharing::Locked,
+                    "shared" => CacheSharing::Shared,
+                    "private" => CacheSharing::Private,
+                    "locked" => CacheSharing::Locked,
                     _ => return Err(format!("unsupported sharing value {value}")),
                 }
             }
@@ -154,8 +154,8 @@ impl RunMount {
                 self.mode =
                     Some(u32::from_str_radix(&value, 8).ok().filter(|m| *m <= 0o7777).ok_or_else(|| bad("mode"))?)
             }
-            "uid" => self.uid = owner_id(&value).ok_or_else(|| bad("uid"))?,
-            _ => self.gid = owner_id(&value).ok_or_else(|| bad("gid"))?,
+            "uid" => self.uid = parse_owner_id(&value).ok_or_else(|| bad("uid"))?,
+            _ => self.gid = parse_owner_id(&value).ok_or_else(|| bad("gid"))?,
         }
         Ok(())
     }
@@ -184,7 +184,7 @@ impl RunMountKind {
     }
 }
 
-fn kind(pairs: &[(String, Option<String>)]) -> Result<RunMountKind, String> {
+fn parse_mount_kind(pairs: &[(String, Option<String>)]) -> Result<RunMountKind, String> {
     let Some((_, value)) = pairs.iter().find(|(key, _)| key == "type") else { return Ok(RunMountKind::Bind) };
     match value.as_deref().unwrap_or_default().to_ascii_lowercase().as_str() {
         "bind" => Ok(RunMountKind::Bind),
@@ -196,7 +196,7 @@ fn kind(pairs: &[(String, Option<String>)]) -> Result<RunMountKind, String> {
     }
 }
 
-fn flag(key: &str, value: Option<&str>) -> Result<bool, String> {
+fn parse_bool_option(key: &str, value: Option<&str>) -> Result<bool, String> {
     match value {
         None | Some("" | "1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
         Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
@@ -206,12 +206,12 @@ fn flag(key: &str, value: Option<&str>) -> Result<bool, String> {
 }
 
 /// Parses a size such as `64m`, `1g`, `512k` or `100`, with an optional `b` suffix.
-fn size(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     skep_units::size::parse(text).map(i64::unsigned_abs)
 }
 
 /// Parses a user or group ID. Rejects `u32::MAX`, which chown(2) treats as "leave unchanged".
-fn owner_id(text: &str) -> Option<u32> {
+fn parse_owner_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
@@ -230,7 +230,7 @@ mod tests {
         assert_eq!((bind.kind, bind.from.as_deref(), bind.read_only), (RunMountKind::Bind, Some("stage"), false));
         assert!(parse("type=bind,target=x").unwrap().read_only);
         let cache = parse("type=cache,id=go,dst=/c,sharing=locked,mode=0700,uid=5,gid=6,ro=false").unwrap();
-        assert_eq!((cache.sharing, cache.mode, cache.uid, cache.gid), (Sharing::Locked, Some(0o700), 5, 6));
+        assert_eq!((cache.sharing, cache.mode, cache.uid, cache.gid), (CacheSharing::Locked, Some(0o700), 5, 6));
         assert_eq!(parse("type=tmpfs,target=/t,size=64m").unwrap().size, 64 << 20);
         let secret = parse("type=secret,id=a,required=true").unwrap();
         assert!(secret.required && secret.target.is_empty());

@@ -1,7 +1,7 @@
 //! Splits `name=value` lists as Docker does. Quotes and escapes are kept; expansion removes them later.
 
 /// Parses the pairs of `ENV` or `LABEL`, including the legacy form `ENV name the rest`.
-pub(crate) fn pairs(keyword: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn parse_pairs(keyword: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, String> {
     let words = split(rest, escape);
     let Some(first) = words.first() else { return Err(format!("{keyword} requires at least one argument")) };
     if !first.contains('=') {
@@ -10,10 +10,10 @@ pub(crate) fn pairs(keyword: &str, rest: &str, escape: char) -> Result<Vec<(Stri
         };
         return Ok(vec![(name.to_owned(), value.trim_start().to_owned())]);
     }
-    words.iter().map(|word| pair(keyword, word)).collect()
+    words.iter().map(|word| parse_pair(keyword, word)).collect()
 }
 
-fn pair(keyword: &str, word: &str) -> Result<(String, String), String> {
+fn parse_pair(keyword: &str, word: &str) -> Result<(String, String), String> {
     match word.split_once('=') {
         Some(("", _)) => Err(format!("{keyword} names can not be blank")),
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
@@ -22,7 +22,7 @@ fn pair(keyword: &str, word: &str) -> Result<(String, String), String> {
 }
 
 /// Parses the names of `ARG`, each with its optional default.
-pub(crate) fn optional_pairs(rest: &str, escape: char) -> Result<Vec<(String, Option<String>)>, String> {
+pub(crate) fn parse_optional_pairs(rest: &str, escape: char) -> Result<Vec<(String, Option<String>)>, String> {
     let words = split(rest, escape);
     if words.is_empty() {
         return Err("ARG requires at least one argument".into());
@@ -38,7 +38,7 @@ pub(crate) fn optional_pairs(rest: &str, escape: char) -> Result<Vec<(String, Op
 }
 
 /// Splits a CSV line. A quoted field may contain commas, and `""` inside it is a literal quote.
-pub(crate) fn csv(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn split_csv(text: &str) -> Result<Vec<String>, String> {
     let mut fields = vec![String::new()];
     let mut characters = text.chars().peekable();
     let mut is_quoted = false;
@@ -96,7 +96,7 @@ mod tests {
 
     fn check(rest: &str, expect: &[(&str, &str)]) {
         let expect: Vec<_> = expect.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        assert_eq!(pairs("ENV", rest, '\\'), Ok(expect), "{rest}");
+        assert_eq!(parse_pairs("ENV", rest, '\\'), Ok(expect), "{rest}");
     }
 
     #[test]
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn errors_are_dockers() {
-        let error = |rest| pairs("ENV", rest, '\\').unwrap_err();
+        let error = |rest| parse_pairs("ENV", rest, '\\').unwrap_err();
         assert_eq!(error("a"), "ENV must have two arguments");
         assert_eq!(error("=b"), "ENV names can not be blank");
         assert_eq!(error("a=b c"), "Syntax error - can't find = in \"c\". Must be of the form: name=value");
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn arg_takes_names_with_and_without_defaults() {
         let expect = vec![("a".to_owned(), None), ("b".to_owned(), Some("'c d'".to_owned()))];
-        assert_eq!(optional_pairs("a b='c d'", '\\'), Ok(expect));
-        assert!(optional_pairs("", '\\').is_err());
+        assert_eq!(parse_optional_pairs("a b='c d'", '\\'), Ok(expect));
+        assert!(parse_optional_pairs("", '\\').is_err());
     }
 }

@@ -1,9 +1,9 @@
 //! Unpacks an archive into a container for `cp`. Existing mounts stay in place and read-only paths are not modified.
 
-use super::view::View;
-use crate::image::attributes::{Attributes, apply, attributes, set_times, times};
-use crate::image::meter::Metered;
-use crate::image::sparse::Sparse;
+use super::view::FilesystemView;
+use crate::image::attributes::{Attributes, apply, parse_attributes, set_times, to_timestamps};
+use crate::image::metadata_limit::MetadataLimitedReader;
+use crate::image::sparse::SparseFile;
 use crate::image::{compress, tree};
 use crate::sys::mounts::{Subtree, Tree, fd_path, is_mount};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxFlags, Uid};
@@ -26,8 +26,8 @@ pub struct PutOptions {
 }
 
 /// The container directory into which an archive is unpacked.
-pub(crate) struct Target {
-    pub(crate) view: View,
+pub(crate) struct ExtractTarget {
+    pub(crate) view: FilesystemView,
     pub(crate) directory: OwnedFd,
     /// The directory's path inside the container.
     pub(crate) path: String,
@@ -36,11 +36,11 @@ pub(crate) struct Target {
     pub(crate) owner: Option<(u32, u32)>,
 }
 
-impl Target {
+impl ExtractTarget {
     /// Unpacks the archive into the directory, resolving every path inside the container.
     pub(crate) fn extract(&self, archive: impl Read) -> Result<()> {
         let (compression, archive) = compress::detect(archive)?;
-        let (stream, meter) = Metered::new(compress::decoder(compression, archive)?);
+        let (stream, meter) = MetadataLimitedReader::new(compress::decoder(compression, archive)?);
         let base = Tree::below(&self.view.tree, &self.directory)?;
         let mut archive = tar::Archive::new(stream);
         meter.expect_metadata();
@@ -49,7 +49,7 @@ impl Target {
             let extended = meter.expect_content();
             // Skip global pax headers, such as those written by `git archive`.
             if !entry.header().entry_type().is_pax_global_extensions() {
-                self.entry(&base, &mut entry, &extended)?;
+                self.extract_entry(&base, &mut entry, &extended)?;
             }
             std::io::copy(&mut entry, &mut std::io::sink())?;
             meter.expect_metadata();
@@ -60,23 +60,23 @@ impl Target {
         Ok(())
     }
 
-    fn entry(
+    fn extract_entry(
         &self,
         base: &Subtree,
         entry: &mut tar::Entry<'_, impl Read>,
         extended: &[(Vec<u8>, Vec<u8>)],
     ) -> Result<()> {
-        let sparse = Sparse::of(extended)?;
+        let sparse = SparseFile::of(extended)?;
         let named = sparse.as_ref().and_then(|sparse| sparse.name.clone());
         let relative = below(&named.unwrap_or_else(|| entry.path_bytes().into_owned()))?;
         let Some(name) = relative.file_name() else { return Ok(()) };
         let parent = base.make_directories(relative.parent().unwrap_or_else(|| Path::new("")));
         let parent = parent.map_err(|error| match error.kind() {
-            std::io::ErrorKind::ReadOnlyFilesystem => readonly(false),
+            std::io::ErrorKind::ReadOnlyFilesystem => read_only_error(false),
             _ => Error::from(error).context(relative.display()),
         })?;
         self.check_writable(&parent)?;
-        let mut attributes = attributes(entry.header(), extended)?;
+        let mut attributes = parse_attributes(entry.header(), extended)?;
         if let Some((uid, gid)) = self.owner {
             attributes.uid = Uid::from_raw(uid);
             attributes.gid = Gid::from_raw(gid);
@@ -90,10 +90,10 @@ impl Target {
             self.remove_existing(entry.header().entry_type().is_dir(), place, &relative).and_then(|present_dir| {
                 let kind = entry.header().entry_type();
                 match kind {
-                    tar::EntryType::Link => link(base, entry, place),
-                    tar::EntryType::Directory => directory(place, present_dir, &attributes),
+                    tar::EntryType::Link => create_hard_link(base, entry, place),
+                    tar::EntryType::Directory => create_directory(place, present_dir, &attributes),
                     tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
-                        file(entry, sparse, place, &attributes)
+                        create_file(entry, sparse, place, &attributes)
                     }
                     _ => other(entry, place, &attributes),
                 }
@@ -111,7 +111,7 @@ impl Target {
             return Ok(());
         }
         let root = self.view.tree.open("/", OFlags::PATH)?;
-        Err(readonly(mount_of(directory.as_fd())? == mount_of(root.as_fd())?))
+        Err(read_only_error(mount_id(directory.as_fd())? == mount_id(root.as_fd())?))
     }
 
     /// Removes any existing entry at a name. Returns `true` if an existing directory is kept to be merged instead.
@@ -127,7 +127,7 @@ impl Target {
             let what = if present_dir { "directory with non-directory" } else { "non-directory with directory" };
             return Err(Error::invalid(format!("cannot overwrite {what}")));
         }
-        if holds_mount(parent, name, present_dir)? {
+        if contains_mount_point(parent, name, present_dir)? {
             let place = Path::new(&self.path).join(relative);
             return Err(Error::conflict(format!(
                 "unlinkat {}: device or resource busy: something is mounted there, so write to its source instead",
@@ -155,19 +155,19 @@ fn below(name: &[u8]) -> Result<PathBuf> {
     Ok(path.components().filter(|part| matches!(part, Component::Normal(_))).collect())
 }
 
-fn readonly(is_root: bool) -> Error {
+fn read_only_error(is_root: bool) -> Error {
     let what = if is_root { "container rootfs" } else { "mounted volume" };
     Error::forbidden(format!("{what} is marked read-only"))
 }
 
 /// Returns the mount id of an open file.
-fn mount_of(fd: BorrowedFd<'_>) -> Result<u64> {
+fn mount_id(fd: BorrowedFd<'_>) -> Result<u64> {
     let found = rustix::fs::statx(fd, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
     Ok(found.map_err(std::io::Error::from)?.stx_mnt_id)
 }
 
 /// Whether a name is or contains a mount point, whose content would be removed along with it.
-fn holds_mount(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::io::Result<bool> {
+fn contains_mount_point(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::io::Result<bool> {
     if is_mount(parent, name)? || !is_directory {
         return is_mount(parent, name);
     }
@@ -186,7 +186,7 @@ fn holds_mount(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::
 }
 
 /// Creates a hard link to an existing or previously unpacked file.
-fn link(base: &Subtree, entry: &tar::Entry<'_, impl Read>, place: DirEntry<'_>) -> Result<()> {
+fn create_hard_link(base: &Subtree, entry: &tar::Entry<'_, impl Read>, place: DirEntry<'_>) -> Result<()> {
     let target = below(&entry.link_name_bytes().unwrap_or_default())?;
     let name = target.file_name().ok_or_else(|| Error::invalid("link without a target"))?;
     let parent = base.make_directories(target.parent().unwrap_or_else(|| Path::new("")))?;
@@ -194,7 +194,7 @@ fn link(base: &Subtree, entry: &tar::Entry<'_, impl Read>, place: DirEntry<'_>) 
     linked.map_err(|errno| Error::from(std::io::Error::from(errno)).context(format!("link to {}", target.display())))
 }
 
-fn directory(DirEntry { parent, name }: DirEntry<'_>, is_present: bool, attributes: &Attributes) -> Result<()> {
+fn create_directory(DirEntry { parent, name }: DirEntry<'_>, is_present: bool, attributes: &Attributes) -> Result<()> {
     if !is_present {
         rustix::fs::mkdirat(parent, name, attributes.mode).map_err(std::io::Error::from)?;
     }
@@ -203,9 +203,9 @@ fn directory(DirEntry { parent, name }: DirEntry<'_>, is_present: bool, attribut
     Ok(set_times(&fd, attributes.modified)?)
 }
 
-fn file(
+fn create_file(
     entry: &mut tar::Entry<'_, impl Read>,
-    sparse: Option<Sparse>,
+    sparse: Option<SparseFile>,
     DirEntry { parent, name }: DirEntry<'_>,
     attributes: &Attributes,
 ) -> Result<()> {
@@ -260,6 +260,6 @@ fn other(
         // Use the descriptor, so that the name cannot be swapped for a symlink meanwhile.
         std::fs::set_permissions(fd_path(&fd), PermissionsExt::from_mode(attributes.mode.as_raw_mode()))?;
     }
-    rustix::fs::utimensat(parent, name, &times(attributes.modified), nofollow).map_err(std::io::Error::from)?;
+    rustix::fs::utimensat(parent, name, &to_timestamps(attributes.modified), nofollow).map_err(std::io::Error::from)?;
     Ok(())
 }

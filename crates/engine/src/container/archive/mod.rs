@@ -6,18 +6,18 @@ mod view;
 
 use crate::config::EngineConfig;
 use crate::container::{Overlays, Registry};
+use crate::dedicated_thread;
 use crate::events::Events;
 use crate::image::archive_stream::{ArchiveStream, stream};
 use crate::image::pack::{Files, is_kernel_filesystem, pack_file, pack_files};
 use crate::image::tree;
-use crate::own_thread;
 use crate::paths::clean;
 use crate::rootfs::mount_points;
 use crate::shared::Shared;
 use crate::sys::mounts::{Tree, is_mount};
 use crate::volume::Volumes;
+use extract::ExtractTarget;
 pub use extract::PutOptions;
-use extract::Target;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result, Timestamp};
@@ -79,7 +79,7 @@ impl Archives {
         let view = self.view(&container, false).await?;
         let asked = RequestedPath::of(path);
         let stat = asked.open(&view.tree).and_then(|found| asked.stat(&found));
-        stat.map_err(|error| no_such_path(&info, path, &error))
+        stat.map_err(|error| no_such_path_error(&info, path, &error))
     }
 
     pub(crate) async fn get(&self, name: &str, path: &str) -> Result<(PathStat, ArchiveStream)> {
@@ -87,7 +87,7 @@ impl Archives {
         let info = container.info();
         let view = self.view(&container, false).await?;
         let asked = RequestedPath::of(path);
-        let found = asked.open(&view.tree).map_err(|error| no_such_path(&info, path, &error))?;
+        let found = asked.open(&view.tree).map_err(|error| no_such_path_error(&info, path, &error))?;
         let stat = asked.stat(&found)?;
         self.events.emit_container(&info, "archive-path", &[("path", path)]);
         let is_directory = FileType::from_raw_mode(stat.mode) == FileType::Directory;
@@ -100,7 +100,7 @@ impl Archives {
         let place = PathBuf::from(&asked.place);
         let parent = if is_directory { &place } else { place.parent().unwrap_or(&place) };
         let opened = view.tree.open(&parent.to_string_lossy(), OFlags::RDONLY | OFlags::DIRECTORY);
-        let opened = opened.map_err(|error| no_such_path(&info, path, &error))?;
+        let opened = opened.map_err(|error| no_such_path_error(&info, path, &error))?;
         let stream = stream(move |writer| {
             // Holding the view keeps the container from starting meanwhile.
             let _view = view;
@@ -128,13 +128,13 @@ impl Archives {
         let directory =
             view.tree.open(&place, OFlags::RDONLY | OFlags::DIRECTORY).map_err(|error| match error.raw_os_error() {
                 Some(libc::ENOTDIR) => Error::invalid("extraction point is not a directory"),
-                _ => no_such_path(&info, path, &error),
+                _ => no_such_path_error(&info, path, &error),
             })?;
-        let target = Target { view, directory, path: place, keep_kinds: options.keep_kinds, owner };
+        let target = ExtractTarget { view, directory, path: place, keep_kinds: options.keep_kinds, owner };
         target.check_writable(&target.directory)?;
         let (mut sender, receiver) = pipe::pipe()?;
         let receiver = receiver.into_blocking_fd()?;
-        let work = own_thread::start("archive", move || target.extract(File::from(receiver)))?;
+        let work = dedicated_thread::start("archive", move || target.extract(File::from(receiver)))?;
         // If the extraction stopped early, its own result has the reason.
         let copied = tokio::io::copy_buf(&mut archive, &mut sender).await;
         let _ = sender.shutdown().await;
@@ -167,7 +167,7 @@ impl Archives {
             let upper = tree::open_root(&overlay.upper).map_err(|e| Error::internal(e.to_string()))?;
             let mut out = Vec::new();
             collect_changes(&upper, Path::new(""), &image, &mut out)?;
-            let made = mount_points::made(&overlay.upper, &overlay.lower, &[]);
+            let made = mount_points::find_created(&overlay.upper, &overlay.lower, &[]);
             out.retain(|change| !made.contains(Path::new(change.path.trim_start_matches('/'))));
             out.sort();
             Ok(out)
@@ -176,7 +176,7 @@ impl Archives {
     }
 }
 
-fn no_such_path(info: &ContainerInfo, path: &str, error: &std::io::Error) -> Error {
+fn no_such_path_error(info: &ContainerInfo, path: &str, error: &std::io::Error) -> Error {
     match error.kind() {
         std::io::ErrorKind::NotADirectory if path.ends_with('/') => Error::invalid(format!("{path}: not a directory")),
         std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory => {
@@ -229,13 +229,13 @@ impl RequestedPath {
             name: self.name.clone(),
             size: u64::try_from(stat.st_size).unwrap_or(0),
             mode: stat.st_mode,
-            modified: modified(&stat),
+            modified: modified_time(&stat),
             link_target,
         })
     }
 }
 
-fn modified(stat: &Stat) -> Timestamp {
+fn modified_time(stat: &Stat) -> Timestamp {
     let nanoseconds = i64::try_from(stat.st_mtime_nsec).unwrap_or(0);
     Timestamp(stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
 }

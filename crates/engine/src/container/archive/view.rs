@@ -2,10 +2,10 @@
 
 use crate::container::registry::{Container, LockedState};
 use crate::container::subpaths::{Subpaths, VolumeSource};
-use crate::container::{Archives, shim, sources};
-use crate::own_thread;
+use crate::container::{Archives, mount_sources, shim};
+use crate::dedicated_thread;
 use crate::sys::mounts::Tree;
-use crate::sys::stopped::{self, Bind};
+use crate::sys::stopped_rootfs::{self, Bind};
 use crate::volume::Volumes;
 use skep_model::container::{BindRecursion, ContainerInfo, MountKind};
 use skep_model::shim::UserRange;
@@ -20,7 +20,7 @@ const PREVIOUS_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A container's file system, including its mounts.
-pub(crate) struct View {
+pub(crate) struct FilesystemView {
     pub(crate) tree: Tree,
     /// The user namespace range, if file owners must be translated between host and container IDs.
     pub(crate) users: Option<UserRange>,
@@ -31,15 +31,15 @@ pub(crate) struct View {
 impl Archives {
     /// Opens a container's file system. With `to_write`, a missing mount source is an error, because written files
     /// would later be hidden by the mount. Otherwise that mount is skipped.
-    pub(super) async fn view(&self, container: &Container, to_write: bool) -> Result<View> {
+    pub(super) async fn view(&self, container: &Container, to_write: bool) -> Result<FilesystemView> {
         let users = self.config.defaults.user_range(&container.info().host);
         if let Some(tree) = self.overlays.running_tree(&container.info())? {
-            return Ok(View { tree, users, _lock: None });
+            return Ok(FilesystemView { tree, users, _lock: None });
         }
         let owned = container.lock().await;
         let info = container.info();
         if let Some(tree) = self.overlays.running_tree(&info)? {
-            return Ok(View { tree, users, _lock: None });
+            return Ok(FilesystemView { tree, users, _lock: None });
         }
         if let Some((pid, ticks)) = owned.last_shim {
             let _ = tokio::time::timeout(PREVIOUS_SHIM_TIMEOUT, shim::wait_for_pid_exit(pid, ticks)).await;
@@ -48,29 +48,29 @@ impl Archives {
         let tree = self.stopped_tree(&info, to_write).await;
         // The mounts stay usable: the kernel releases them when the last descriptor is closed.
         self.volumes.release_all(&info).await;
-        Ok(View { tree: tree?, users: None, _lock: Some(owned) })
+        Ok(FilesystemView { tree: tree?, users: None, _lock: Some(owned) })
     }
 
     async fn stopped_tree(&self, info: &ContainerInfo, to_write: bool) -> Result<Tree> {
         if to_write {
             let subpaths = Subpaths::of(&self.volumes, info, Path::new("")).await?;
-            sources::check(&info.mounts, &subpaths).await?;
+            mount_sources::check(&info.mounts, &subpaths).await?;
         }
         let overlay = self.overlays.overlay_of(info)?;
         let readonly_root = info.host.readonly_rootfs;
-        let binds = binds(&self.volumes, info)?;
+        let binds = bind_mounts(&self.volumes, info)?;
         let mount = move || {
             // Skip missing sources: files such as `/etc/hosts` are created at the first start.
             let there = binds.into_iter().filter(|bind| bind.open().is_ok()).collect();
-            stopped::tree(&overlay, readonly_root, there)
+            stopped_rootfs::mount_root(&overlay, readonly_root, there)
         };
-        let mounted = own_thread::within(MOUNT_TIMEOUT, "mount", mount).await?;
+        let mounted = dedicated_thread::run_with_timeout(MOUNT_TIMEOUT, "mount", mount).await?;
         mounted.map_err(|error| Error::from(error).context(format!("show the files of container {}", info.name)))
     }
 }
 
 /// Returns the mounts that a start would create, except image mounts and tmpfs (which starts empty).
-fn binds(volumes: &Volumes, info: &ContainerInfo) -> Result<Vec<Bind>> {
+fn bind_mounts(volumes: &Volumes, info: &ContainerInfo) -> Result<Vec<Bind>> {
     let mut binds = Vec::new();
     for point in info.mounts.iter().filter(|point| point.kind.has_path()) {
         let (source, subpath) = if point.kind == MountKind::Volume {

@@ -21,25 +21,25 @@ const ALL: &str = "all";
 /// One CDI specification file, which describes one kind of device.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Kind {
+struct CdiSpec {
     /// The kind's name, as `vendor.com/class`.
     kind: String,
     devices: Vec<Device>,
     /// Edits required for any device of this kind.
-    container_edits: Edits,
+    container_edits: ContainerEdits,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Device {
     name: String,
-    container_edits: Edits,
+    container_edits: ContainerEdits,
 }
 
 /// CDI's changes to a container's specification.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Edits {
+pub(crate) struct ContainerEdits {
     env: Vec<String>,
     device_nodes: Vec<DeviceNode>,
     mounts: Vec<Mount>,
@@ -88,14 +88,14 @@ pub(crate) fn is_device_name(text: &str) -> bool {
 ///
 /// # Errors
 /// No specification describes a requested device.
-pub(crate) fn edits(host: &HostConfig, folders: &[PathBuf]) -> Result<Edits> {
+pub(crate) fn collect_edits(host: &HostConfig, folders: &[PathBuf]) -> Result<ContainerEdits> {
     let named = host.devices.iter().map(|device| device.path_on_host.clone()).filter(|path| is_device_name(path));
     let named: Vec<String> = named.collect();
     if host.device_requests.is_empty() && named.is_empty() {
-        return Ok(Edits::default());
+        return Ok(ContainerEdits::default());
     }
     let folders = directories(folders);
-    choose(&load(&folders), &host.device_requests, named).map_err(|error| {
+    select_edits(&load_specs(&folders), &host.device_requests, named).map_err(|error| {
         let looked: Vec<_> = folders.iter().map(|folder| folder.to_string_lossy()).collect();
         Error::invalid(format!("{} (looked in {})", error.message, looked.join(" and ")))
     })
@@ -108,18 +108,18 @@ pub fn directories(configured: &[PathBuf]) -> Vec<PathBuf> {
 
 /// Returns the qualified names of all CDI devices in `directories`, and one name for each GPU.
 pub fn devices(directories: &[PathBuf]) -> (Vec<String>, Vec<String>) {
-    let kinds = load(directories);
+    let kinds = load_specs(directories);
     let all = kinds.iter().flat_map(|kind| kind.devices.iter().map(|device| format!("{}={}", kind.kind, device.name)));
     let first = |count| DeviceRequest { count, capabilities: vec![vec!["gpu".into()]], ..DeviceRequest::default() };
-    let gpus = (1..).map_while(|count| names(&kinds, &first(count)).ok()).last();
+    let gpus = (1..).map_while(|count| resolve_device_names(&kinds, &first(count)).ok()).last();
     (all.collect(), gpus.unwrap_or_default())
 }
 
-fn choose(kinds: &[Kind], requests: &[DeviceRequest], mut named: Vec<String>) -> Result<Edits> {
+fn select_edits(kinds: &[CdiSpec], requests: &[DeviceRequest], mut named: Vec<String>) -> Result<ContainerEdits> {
     for request in requests {
-        named.extend(names(kinds, request)?);
+        named.extend(resolve_device_names(kinds, request)?);
     }
-    let mut out = Edits::default();
+    let mut out = ContainerEdits::default();
     let mut used: Vec<&str> = Vec::new();
     for name in &named {
         let unresolvable = || Error::invalid(format!("CDI device injection failed: unresolvable CDI devices {name}"));
@@ -137,7 +137,7 @@ fn choose(kinds: &[Kind], requests: &[DeviceRequest], mut named: Vec<String>) ->
 }
 
 /// Resolves a device request to qualified CDI device names.
-fn names(kinds: &[Kind], request: &DeviceRequest) -> Result<Vec<String>> {
+fn resolve_device_names(kinds: &[CdiSpec], request: &DeviceRequest) -> Result<Vec<String>> {
     if request.driver == DRIVER {
         return Ok(request.device_ids.clone());
     }
@@ -150,7 +150,7 @@ fn names(kinds: &[Kind], request: &DeviceRequest) -> Result<Vec<String>> {
             wanted.join(" ")
         ))
     };
-    let of_driver = |kind: &&Kind| {
+    let of_driver = |kind: &&CdiSpec| {
         let vendor = kind.kind.split(['.', '/']).next().unwrap_or_default();
         kind.kind.ends_with("/gpu") && (request.driver.is_empty() || request.driver == vendor)
     };
@@ -174,7 +174,7 @@ fn names(kinds: &[Kind], request: &DeviceRequest) -> Result<Vec<String>> {
 }
 
 /// Reads all CDI specifications. Malformed files are skipped with a warning.
-fn load(folders: &[PathBuf]) -> Vec<Kind> {
+fn load_specs(folders: &[PathBuf]) -> Vec<CdiSpec> {
     let mut kinds = Vec::new();
     for folder in folders {
         let mut files: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path()).collect();
@@ -184,7 +184,7 @@ fn load(folders: &[PathBuf]) -> Vec<Kind> {
             if !is_json && !path.extension().is_some_and(|ending| ending == "yaml" || ending == "yml") {
                 continue;
             }
-            match read(&path, is_json) {
+            match read_spec(&path, is_json) {
                 Ok(kind) => kinds.push(kind),
                 Err(error) => tracing::warn!(path = %path.display(), %error, "a CDI file is left out"),
             }
@@ -193,7 +193,7 @@ fn load(folders: &[PathBuf]) -> Vec<Kind> {
     kinds
 }
 
-fn read(path: &Path, is_json: bool) -> Result<Kind> {
+fn read_spec(path: &Path, is_json: bool) -> Result<CdiSpec> {
     let file = std::io::Read::take(std::fs::File::open(path)?, FILE_BYTES_MAX);
     let text = std::io::read_to_string(file)?;
     let bad = |error: serde_json::Error| Error::invalid(error.to_string());
@@ -201,7 +201,7 @@ fn read(path: &Path, is_json: bool) -> Result<Kind> {
     serde_json::from_value(value).map_err(bad)
 }
 
-impl Edits {
+impl ContainerEdits {
     fn add(&mut self, more: &Self) {
         self.env.extend(more.env.iter().cloned());
         self.device_nodes.extend(more.device_nodes.iter().cloned());
@@ -217,14 +217,19 @@ impl Edits {
     /// A device node does not exist on the host.
     pub(crate) fn apply(&self, spec: &mut Value) -> Result<()> {
         let name = |line: &Value| line.as_str().and_then(|line| line.split('=').next()).into();
-        replace(spec, "/process/env", self.env.iter().map(|line| line.clone().into()), name);
-        replace(spec, "/process/user/additionalGids", self.additional_gids.iter().map(|&gid| gid.into()), Value::clone);
+        upsert_entries(spec, "/process/env", self.env.iter().map(|line| line.clone().into()), name);
+        upsert_entries(
+            spec,
+            "/process/user/additionalGids",
+            self.additional_gids.iter().map(|&gid| gid.into()),
+            Value::clone,
+        );
         for node in &self.device_nodes {
             let (node, rule) = node.to_oci()?;
-            replace(spec, "/linux/devices", [node], |node| node["path"].clone());
-            replace(spec, "/linux/resources/devices", [rule], Value::clone);
+            upsert_entries(spec, "/linux/devices", [node], |node| node["path"].clone());
+            upsert_entries(spec, "/linux/resources/devices", [rule], Value::clone);
         }
-        replace(spec, "/mounts", self.mounts.iter().map(Mount::to_oci), |mount| mount["destination"].clone());
+        upsert_entries(spec, "/mounts", self.mounts.iter().map(Mount::to_oci), |mount| mount["destination"].clone());
         for hook in &self.hooks {
             let place = spec["hooks"][hook.hook_name.as_str()].take();
             let mut list = place.as_array().cloned().unwrap_or_default();
@@ -236,7 +241,7 @@ impl Edits {
 }
 
 /// Appends each value to the list `at`, after removing the entries that have the same `key`.
-fn replace(spec: &mut Value, at: &str, values: impl IntoIterator<Item = Value>, key: impl Fn(&Value) -> Value) {
+fn upsert_entries(spec: &mut Value, at: &str, values: impl IntoIterator<Item = Value>, key: impl Fn(&Value) -> Value) {
     let Some(list) = spec.pointer_mut(at).and_then(Value::as_array_mut) else { return };
     for value in values {
         let own = key(&value);
@@ -287,12 +292,12 @@ impl Hook {
 /// Fuzz target that parses a CDI specification and applies all its devices.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(text: &str) {
-    let Some(kind) = yaml::parse(text).ok().and_then(|value| serde_json::from_value::<Kind>(value).ok()) else {
+    let Some(kind) = yaml::parse(text).ok().and_then(|value| serde_json::from_value::<CdiSpec>(value).ok()) else {
         return;
     };
     let all = DeviceRequest { count: -1, capabilities: vec![vec!["gpu".into()]], ..DeviceRequest::default() };
     let named = kind.devices.iter().map(|device| format!("{}={}", kind.kind, device.name)).collect();
-    if let Ok(edits) = choose(&[kind], &[all], named) {
+    if let Ok(edits) = select_edits(&[kind], &[all], named) {
         let _ = edits.apply(&mut json!({"process": {"env": []}, "mounts": [], "linux": {"devices": []}}));
     }
 }
@@ -329,13 +334,13 @@ containerEdits:
     args: [nvidia-cdi-hook, update-ldcache]
 ";
 
-    fn kinds() -> Vec<Kind> {
+    fn kinds() -> Vec<CdiSpec> {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("nvidia.yaml"), VENDOR).unwrap();
         std::fs::write(folder.path().join("broken.json"), "{").unwrap();
         std::fs::write(folder.path().join("other.json"), r#"{"kind":"acme.com/net","devices":[{"name":"x"}]}"#)
             .unwrap();
-        load(&[folder.path().into()])
+        load_specs(&[folder.path().into()])
     }
 
     fn gpus(count: i64, device_ids: &[&str]) -> DeviceRequest {
@@ -347,19 +352,21 @@ containerEdits:
     fn gpus_are_the_devices_of_that_class() {
         let kinds = kinds();
         assert_eq!(kinds.len(), 2);
-        let check = |request: DeviceRequest, expect: &[&str]| assert_eq!(names(&kinds, &request).unwrap(), expect);
+        let check = |request: DeviceRequest, expect: &[&str]| {
+            assert_eq!(resolve_device_names(&kinds, &request).unwrap(), expect)
+        };
         check(gpus(-1, &[]), &["nvidia.com/gpu=all"]);
         check(gpus(1, &[]), &["nvidia.com/gpu=0"]);
         check(gpus(0, &["GPU-8932f937"]), &["nvidia.com/gpu=GPU-8932f937"]);
-        assert!(names(&kinds, &gpus(2, &[])).is_err());
-        let error = names(&[], &gpus(-1, &[])).unwrap_err();
+        assert!(resolve_device_names(&kinds, &gpus(2, &[])).is_err());
+        let error = resolve_device_names(&[], &gpus(-1, &[])).unwrap_err();
         assert_eq!(error.message, "could not select device driver \"\" with capabilities: [[gpu]]");
     }
 
     #[test]
     fn a_device_brings_what_its_kind_needs_once() {
         let named = vec!["nvidia.com/gpu=0".to_owned(), "acme.com/net=x".to_owned(), "nvidia.com/gpu=all".to_owned()];
-        let edits = choose(&kinds(), &[], named).unwrap();
+        let edits = select_edits(&kinds(), &[], named).unwrap();
         let mut spec = json!({"process": {"env": ["NVIDIA_VISIBLE_DEVICES=all", "A=b"], "user": {"additionalGids": []}},
             "mounts": [{"destination": "/usr/lib/x.so"}],
             "linux": {"devices": [], "resources": {"devices": []}}});
@@ -372,7 +379,7 @@ containerEdits:
             (&json!(1), &json!(3))
         );
         assert_eq!(spec["hooks"]["createContainer"][0]["path"], "/usr/bin/nvidia-cdi-hook");
-        let error = choose(&kinds(), &[], vec!["acme.com/net=y".into()]).unwrap_err().message;
+        let error = select_edits(&kinds(), &[], vec!["acme.com/net=y".into()]).unwrap_err().message;
         assert!(error.contains("unresolvable CDI devices acme.com/net=y"), "{error}");
     }
 

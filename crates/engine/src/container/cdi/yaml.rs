@@ -6,7 +6,7 @@ use skep_model::{Error, Result};
 
 const DEPTH_MAX: usize = 32;
 
-enum Open {
+enum OpenCollection {
     List(Vec<Value>),
     Map(Map<String, Value>, Option<String>),
 }
@@ -16,25 +16,25 @@ enum Open {
 /// # Errors
 /// The text is malformed, uses aliases or is nested too deeply.
 pub(super) fn parse(text: &str) -> Result<Value> {
-    let mut open: Vec<Open> = Vec::new();
+    let mut open: Vec<OpenCollection> = Vec::new();
     for event in Parser::new_from_str(text) {
         let (event, _) = event.map_err(|error| Error::invalid(error.to_string()))?;
         let value = match event {
-            Event::Scalar { value: text, style, .. } => scalar(&text, style),
+            Event::Scalar { value: text, style, .. } => parse_scalar(&text, style),
             Event::SequenceStart { .. } | Event::MappingStart { .. } if open.len() >= DEPTH_MAX => {
                 return Err(Error::invalid(format!("more than {DEPTH_MAX} levels inside each other")));
             }
             Event::SequenceStart { .. } => {
-                open.push(Open::List(Vec::new()));
+                open.push(OpenCollection::List(Vec::new()));
                 continue;
             }
             Event::MappingStart { .. } => {
-                open.push(Open::Map(Map::new(), None));
+                open.push(OpenCollection::Map(Map::new(), None));
                 continue;
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match open.pop() {
-                Some(Open::List(items)) => Value::Array(items),
-                Some(Open::Map(map, _)) => Value::Object(map),
+                Some(OpenCollection::List(items)) => Value::Array(items),
+                Some(OpenCollection::Map(map, _)) => Value::Object(map),
                 None => continue,
             },
             Event::Alias { .. } => return Err(Error::invalid("aliases are not supported")),
@@ -42,8 +42,8 @@ pub(super) fn parse(text: &str) -> Result<Value> {
         };
         match open.last_mut() {
             None => return Ok(value),
-            Some(Open::List(items)) => items.push(value),
-            Some(Open::Map(map, key)) => match key.take() {
+            Some(OpenCollection::List(items)) => items.push(value),
+            Some(OpenCollection::Map(map, key)) => match key.take() {
                 Some(name) => drop(map.insert(name, value)),
                 None => *key = Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned)),
             },
@@ -52,7 +52,7 @@ pub(super) fn parse(text: &str) -> Result<Value> {
     Ok(Value::Null)
 }
 
-fn scalar(text: &str, style: ScalarStyle) -> Value {
+fn parse_scalar(text: &str, style: ScalarStyle) -> Value {
     if !matches!(style, ScalarStyle::Plain { .. }) {
         return text.into();
     }

@@ -5,7 +5,7 @@ mod health;
 use crate::container::attach::{bridge, resize_process};
 use crate::container::channels::{PendingAttach, channels};
 use crate::container::registry::{Container, Snapshot};
-use crate::container::shim::{self, Outcome};
+use crate::container::shim::{self, StartOutcome};
 use crate::container::spec::{self, confinement};
 use crate::container::{AttachOptions, Attached, Launcher, Registry, user};
 use crate::events::Events;
@@ -29,12 +29,12 @@ const FINISHED_EXECS_MAX: usize = 512;
 
 /// All execs since the engine opened.
 #[derive(Debug, Default)]
-struct Table {
+struct ExecTable {
     by_id: Mutex<BTreeMap<String, ExecInfo>>,
     ended: Mutex<std::collections::VecDeque<String>>,
 }
 
-impl Table {
+impl ExecTable {
     fn find(&self, id: &str) -> Result<ExecInfo> {
         lock(&self.by_id).get(id).cloned().ok_or_else(|| Error::not_found(format!("No such exec instance: {id}")))
     }
@@ -46,7 +46,7 @@ impl Table {
     }
 
     /// Marks an exec as finished. The most recent ones are kept so that clients can read their exit codes.
-    fn retire(&self, id: &str) {
+    fn mark_finished(&self, id: &str) {
         let mut ended = lock(&self.ended);
         ended.push_back(id.to_owned());
         if ended.len() > FINISHED_EXECS_MAX
@@ -59,7 +59,7 @@ impl Table {
 
 /// Runs execs and health probes.
 pub(crate) struct Execs {
-    table: Table,
+    table: ExecTable,
     registry: Arc<Registry>,
     launcher: Arc<Launcher>,
     kernel: Arc<Kernel>,
@@ -71,7 +71,7 @@ pub(crate) struct Execs {
 impl Execs {
     pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, launcher: Arc<Launcher>) -> Self {
         Self {
-            table: Table::default(),
+            table: ExecTable::default(),
             registry,
             launcher,
             kernel: shared.kernel.clone(),
@@ -83,7 +83,7 @@ impl Execs {
 
     pub(crate) fn create(&self, name: &str, config: ExecConfig) -> Result<String> {
         let container = self.registry.find(name)?;
-        let info = running(&container)?;
+        let info = require_running(&container)?;
         if config.cmd.is_empty() {
             return Err(Error::invalid("No exec command specified"));
         }
@@ -116,7 +116,7 @@ impl Execs {
     ) -> Result<Option<Attached>> {
         let exec = self.table.find(id)?;
         let container = self.registry.find(&exec.container_id.0)?;
-        let info = running(&container)?;
+        let info = require_running(&container)?;
         if exec.exit_code.is_some() || exec.running {
             return Err(Error::conflict(format!("exec: '{id}' has already run")));
         }
@@ -154,8 +154,8 @@ impl Execs {
         let hold = client.as_ref().map(|(pending, _)| pending.hold());
         let outcome = self.try_exec(info, exec, client, console_size, &run_dir).await;
         let started = match outcome {
-            Ok(Outcome::Started(started)) => started,
-            Ok(Outcome::Failed(record)) => {
+            Ok(StartOutcome::Started(started)) => started,
+            Ok(StartOutcome::Failed(record)) => {
                 let _ = std::fs::remove_dir_all(&run_dir);
                 return Err(record);
             }
@@ -189,7 +189,7 @@ impl Execs {
         client: Option<(PendingAttach, AttachOptions)>,
         console_size: (u16, u16),
         run_dir: &Path,
-    ) -> Result<Outcome> {
+    ) -> Result<StartOutcome> {
         std::fs::create_dir_all(run_dir)?;
         let tree = shim::open_root(&self.paths.run_dir(&info.id), info)?;
         let passwd = tree.read_text("etc/passwd").unwrap_or_default();
@@ -227,7 +227,7 @@ impl Execs {
             let stream = shim::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
             tokio::spawn(bridge(stream, pending));
         }
-        starting.go(run_dir).await
+        starting.start_process(run_dir).await
     }
 
     fn exec_ended(&self, container: &Container, id: &str, exit_code: i32) {
@@ -237,7 +237,7 @@ impl Execs {
             exec.pid = 0;
             exec.can_remove = true;
         });
-        self.table.retire(id);
+        self.table.mark_finished(id);
         let info = container.change(|info| info.exec_ids.retain(|known| known != id));
         self.events.emit_container(&info, "exec_die", &[("execID", id), ("exitCode", &exit_code.to_string())]);
     }
@@ -304,7 +304,7 @@ impl Drop for ProbeGuard {
     }
 }
 
-fn running(container: &Container) -> Result<Arc<ContainerInfo>> {
+fn require_running(container: &Container) -> Result<Arc<ContainerInfo>> {
     let info = container.info();
     match info.state.status {
         ContainerStatus::Running => Ok(info),

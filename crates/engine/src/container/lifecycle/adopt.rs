@@ -42,12 +42,12 @@ impl Containers {
             Ok(Some(info)) if info.id == id => info,
             Ok(Some(other)) => {
                 let why = format!("it is the record of container {:?}", other.id.0);
-                return self.keep_unreadable(&id, &Unreadable::new(&file, why, Vec::new()));
+                return self.register_unreadable(&id, &Unreadable::new(&file, why, Vec::new()));
             }
             // An interrupted `create`, which was never acknowledged to a client.
             Ok(None) if unreadable::is_interrupted_create(&dir, &self.paths.overlay_dir(&id)) => return,
-            Ok(None) => return self.keep_unreadable(&id, &Unreadable::new(&file, "it is missing", Vec::new())),
-            Err(error) => return self.keep_unreadable(&id, &error),
+            Ok(None) => return self.register_unreadable(&id, &Unreadable::new(&file, "it is missing", Vec::new())),
+            Err(error) => return self.register_unreadable(&id, &error),
         };
         if self.relocate(&mut info)
             && let Err(error) = record::save(&dir, &info, true)
@@ -63,7 +63,7 @@ impl Containers {
             Err(error) => {
                 // Whether it runs is unknown until that file can be read again.
                 let bytes = serde_json::to_vec(&info).unwrap_or_default();
-                self.keep_unreadable(&id, &Unreadable { bytes, ..error });
+                self.register_unreadable(&id, &Unreadable { bytes, ..error });
             }
         }
     }

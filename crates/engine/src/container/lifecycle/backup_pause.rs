@@ -77,13 +77,13 @@ impl Containers {
     /// Resumes the container if this was the last backup that needed it paused, and the user has not paused it.
     pub(crate) async fn end_backup_pause(&self, pause: BackupPause) {
         let _owned = pause.container.lock().await;
-        if !pause.interrupted.is_cancelled() && self.count_down(&pause.container.info().id) {
+        if !pause.interrupted.is_cancelled() && self.release_pause(&pause.container.info().id) {
             self.resume_locked(&pause.container).await;
         }
     }
 
     /// Releases one backup's hold. Returns `true` if the container should be resumed.
-    fn count_down(&self, id: &ContainerId) -> bool {
+    fn release_pause(&self, id: &ContainerId) -> bool {
         let mut pauses = lock(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id) else { return false };
         count.backups -= 1;

@@ -51,7 +51,7 @@ impl Containers {
                 info.id
             )));
         }
-        let merged = merge(&info.host.resources, &resources);
+        let merged = merge_resources(&info.host.resources, &resources);
         resources::validate(&merged, &self.kernel)?;
         if let Some(policy) = &restart
             && info.host.auto_remove
@@ -160,11 +160,12 @@ impl Containers {
         }
         let path = self.paths.cgroup_path(&info);
         // The container may exit at any moment, in which case nothing is frozen.
-        let frozen =
-            pause && info.state.status == ContainerStatus::Running && freezer::set(&self.kernel, &path, true).await?;
+        let frozen = pause
+            && info.state.status == ContainerStatus::Running
+            && freezer::set_frozen(&self.kernel, &path, true).await?;
         let stored = self.store_layer(&info, &mut image).await;
         if frozen {
-            freezer::set(&self.kernel, &path, false).await?;
+            freezer::set_frozen(&self.kernel, &path, false).await?;
         }
         stored?;
         let id = self.images.commit_image(image).await?;
@@ -179,7 +180,7 @@ impl Containers {
         let upper = self.paths.overlay_dir(&info.id).join("diff");
         let looked = upper.clone();
         let layers = self.images.layer_dirs(&info.image_id)?;
-        let looking = tokio::task::spawn_blocking(move || mount_points::made(&looked, &layers, &[]));
+        let looking = tokio::task::spawn_blocking(move || mount_points::find_created(&looked, &layers, &[]));
         let made = looking.await.map_err(|e| Error::internal(e.to_string()))?;
         image.parent = Some(info.image_id.clone());
         image.layer = Some(self.images.commit_without(Some(&info.image_id), &upper, made).await?);
@@ -189,15 +190,16 @@ impl Containers {
     pub(crate) async fn size(&self, name: &str) -> Result<(u64, u64)> {
         let info = self.registry.info(name)?;
         let upper = self.paths.overlay_dir(&info.id).join("diff");
-        let written =
-            tokio::task::spawn_blocking(move || size_of(&upper)).await.map_err(|e| Error::internal(e.to_string()))?;
+        let written = tokio::task::spawn_blocking(move || directory_size(&upper))
+            .await
+            .map_err(|e| Error::internal(e.to_string()))?;
         let image = self.images.resolve(&info.image_id).map_or(0, |image| image.size);
         Ok((written, written + image))
     }
 }
 
 /// Merges an update into the current resource limits. Zero or empty values leave a limit unchanged.
-fn merge(before: &Resources, wanted: &Resources) -> Resources {
+fn merge_resources(before: &Resources, wanted: &Resources) -> Resources {
     let number = |wanted: i64, before: i64| if wanted == 0 { before } else { wanted };
     let text = |wanted: &String, before: &String| if wanted.is_empty() { before.clone() } else { wanted.clone() };
     let mut out = Resources {
@@ -227,10 +229,10 @@ fn merge(before: &Resources, wanted: &Resources) -> Resources {
     out
 }
 
-type Writes = Vec<(&'static str, String)>;
+type CgroupWrites = Vec<(&'static str, String)>;
 
 /// Returns the cgroup file writes for each controller, in an order that the kernel accepts.
-fn limit_files(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static str, Writes)> {
+fn limit_files(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static str, CgroupWrites)> {
     let mut out = Vec::new();
     if (after.memory_bytes, after.memory_swap_bytes) != (before.memory_bytes, before.memory_swap_bytes) {
         out.push(("memory", memory_files(before, after, v2)));
@@ -243,7 +245,7 @@ fn limit_files(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static
         && resources::cpu_quota(before) != Some((quota, period))
     {
         let limit = if quota < 0 { "max".to_owned() } else { quota.to_string() };
-        let writes: Writes = if v2 {
+        let writes: CgroupWrites = if v2 {
             vec![("cpu.max", format!("{limit} {period}"))]
         } else {
             vec![("cpu.cfs_period_us", period.to_string()), ("cpu.cfs_quota_us", quota.to_string())]
@@ -251,7 +253,7 @@ fn limit_files(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static
         out.push(("cpu", writes));
     }
     if after.cpu_shares != before.cpu_shares {
-        let writes: Writes = if v2 {
+        let writes: CgroupWrites = if v2 {
             vec![("cpu.weight", shares_to_weight(after.cpu_shares).to_string())]
         } else {
             vec![("cpu.shares", after.cpu_shares.to_string())]
@@ -273,7 +275,7 @@ fn limit_files(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static
     out
 }
 
-fn memory_files(before: &Resources, after: &Resources, v2: bool) -> Writes {
+fn memory_files(before: &Resources, after: &Resources, v2: bool) -> CgroupWrites {
     let swap = resources::swap(after);
     if v2 {
         let swap = if swap < 0 { "max".to_owned() } else { (swap - after.memory_bytes).max(0).to_string() };
@@ -311,7 +313,7 @@ fn write_limit(dir: &Path, file: &str, value: &str) -> Result<()> {
     }
 }
 
-fn size_of(dir: &Path) -> u64 {
+fn directory_size(dir: &Path) -> u64 {
     let entries = walkdir::WalkDir::new(dir).into_iter().flatten();
     entries.filter_map(|entry| entry.metadata().ok()).filter(std::fs::Metadata::is_file).map(|m| m.len()).sum()
 }
@@ -323,7 +325,7 @@ mod tests {
     #[test]
     fn an_update_changes_only_what_is_named() {
         let before = Resources { memory_bytes: 100, nano_cpus: 5, ..Default::default() };
-        let after = merge(&before, &Resources { cpu_quota_us: 5000, ..Default::default() });
+        let after = merge_resources(&before, &Resources { cpu_quota_us: 5000, ..Default::default() });
         assert_eq!((after.memory_bytes, after.nano_cpus, after.cpu_quota_us), (100, 0, 5000));
         assert!(limit_files(&before, &before, false).is_empty());
     }

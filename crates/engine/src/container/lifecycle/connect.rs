@@ -4,7 +4,7 @@ use super::Containers;
 use crate::container::record;
 use crate::container::registry::Container;
 use crate::network::endpoint_config::{check_address, dns_names, reset_endpoint};
-use crate::network::endpoints::{Plan, namespace_of};
+use crate::network::endpoints::{NetworkPlan, namespace_of};
 use crate::network::link_parts;
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
 use skep_model::{Error, Result};
@@ -117,7 +117,7 @@ impl Containers {
 }
 
 /// Records the endpoints, ports and sandbox of an applied network plan in the container's state.
-pub(super) fn record_network_plan(container: &Container, plan: &Plan, shim_pid: u32) {
+pub(super) fn record_network_plan(container: &Container, plan: &NetworkPlan, shim_pid: u32) {
     container.change(|info| {
         for (name, leg) in &plan.endpoints {
             info.endpoints.insert(name.clone(), leg.clone());

@@ -1,14 +1,14 @@
 //! Container creation. Everything is validated before the first side effect, and a later failure is rolled back.
 
 use super::Containers;
-use crate::container::image_mounts::image_point;
+use crate::container::image_mounts::resolve_image_mount;
 use crate::container::mounts::{self, MountRequest};
 use crate::container::registry::Container;
 use crate::container::spec::confinement::security_options;
 use crate::container::spec::{capabilities, devices, resources};
 use crate::container::subpaths::VolumeSource;
-use crate::container::users::check_users;
-use crate::container::{AppArmorStatus, apparmor, merge, names, record, shim, sources, sysctls};
+use crate::container::userns::check_users;
+use crate::container::{AppArmorStatus, apparmor, merge, mount_sources, names, record, shim, sysctls};
 use crate::id::new_id;
 use crate::network::check_links;
 use crate::network::endpoint_config::requested_endpoints;
@@ -63,7 +63,7 @@ impl Containers {
         let ContainerSpec { name, config, mut host, networks, plugin, without_image_volumes, files, image_id: _ } =
             spec;
         // Most containers are started right after creation.
-        shim::expect_start();
+        shim::warm_up_cgroup_lock();
         let own_volumes = without_image_volumes.then(|| config.volumes.clone());
         let mut config = merge::with_image(config, &image.config);
         config.volumes = own_volumes.unwrap_or(config.volumes);
@@ -74,14 +74,15 @@ impl Containers {
         let host = self.apply_host_defaults(host)?;
         let config = self.with_hostname(config, &host, &id)?;
         let warnings = self.check(&config, &host)?;
-        let apparmor_profile = if plugin.is_empty() { apparmor::choose(&host, &self.kernel)? } else { String::new() };
+        let apparmor_profile =
+            if plugin.is_empty() { apparmor::choose_profile(&host, &self.kernel)? } else { String::new() };
         let mount_requests = mounts::mount_requests(&config, &host)?;
         let endpoints = requested_endpoints(&self.networks, &host.network_mode, networks, &config.mac_address)?;
         check_links(&|name| self.registry.info(name), &endpoints)?;
         self.check_volumes_from(&host)?;
         let reservation = self.reserve_name(&name, &id)?;
         // Do this last, so that a rejected request creates no directories on the host.
-        sources::prepare(&mount_requests).await?;
+        mount_sources::prepare(&mount_requests).await?;
         let layers = self.images.layer_dirs(&image.id)?;
         let mut info = ContainerInfo {
             id: id.clone(),
@@ -121,7 +122,8 @@ impl Containers {
         for request in mount_requests {
             let no_copy = request.no_copy;
             let point = self.mount_point(&info.id, request).await?;
-            let copies = point.kind == MountKind::Volume && !no_copy && image_has(&point.destination, &layers);
+            let copies =
+                point.kind == MountKind::Volume && !no_copy && image_has_directory(&point.destination, &layers);
             info.mounts.push(point.clone());
             if copies {
                 self.volumes.acquire(&point.name, &info.id).await?;
@@ -139,7 +141,7 @@ impl Containers {
             std::fs::create_dir_all(&dir)?;
             std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o710))?;
             for (volume, target) in &fresh {
-                populate(volume, target, &layers)?;
+                populate_volume(volume, target, &layers)?;
             }
             record::save(&dir, &record, true)
         };
@@ -212,11 +214,11 @@ impl Containers {
 
     fn check(&self, config: &ContainerConfig, host: &HostConfig) -> Result<Vec<String>> {
         resources::validate(&host.resources, &self.kernel)?;
-        capabilities::wanted(host, &self.kernel.capabilities)?;
+        capabilities::effective_capabilities(host, &self.kernel.capabilities)?;
         let (_, device_rules) = devices::oci(host)?;
         check_users(&self.config.defaults, host)?;
         sysctls::check(host)?;
-        crate::container::cdi::edits(host, &self.config.defaults.device_folders)?;
+        crate::container::cdi::collect_edits(host, &self.config.defaults.device_folders)?;
         let security = security_options(&host.security_opt)?;
         let mut warnings = security.warnings;
         if let Some(profile) = security.apparmor_profile.filter(|profile| profile != apparmor::UNCONFINED) {
@@ -296,7 +298,7 @@ impl Containers {
             });
         }
         if request.kind == MountKind::Image {
-            return image_point(&self.images, request);
+            return resolve_image_mount(&self.images, request);
         }
         let wanted = VolumeRequest {
             name: request.source,
@@ -308,7 +310,7 @@ impl Containers {
         let mut source = self.volumes.mount_source(&volume);
         if !request.subpath.is_empty() {
             self.volumes.acquire(&volume.name, id).await?;
-            let found = subpath(&volume.name, &source, &request.subpath).await;
+            let found = resolve_subpath(&volume.name, &source, &request.subpath).await;
             self.volumes.release(&volume.name, &id.0).await;
             source = found?;
         }
@@ -345,7 +347,7 @@ impl Containers {
 }
 
 /// Resolves a volume subpath to its current host path, for `inspect` and `--volumes-from`.
-async fn subpath(volume: &str, root: &str, wanted: &str) -> Result<String> {
+async fn resolve_subpath(volume: &str, root: &str, wanted: &str) -> Result<String> {
     let opened = VolumeSource { root: root.into(), subpath: wanted.into() }.open(volume).await?;
     Ok(std::fs::read_link(fd_path(&opened))?.to_string_lossy().into_owned())
 }
@@ -361,13 +363,13 @@ fn make_overlay_dirs(overlay: &Path) -> Result<()> {
     Ok(std::fs::set_permissions(&upper, std::fs::Permissions::from_mode(0o755))?)
 }
 
-fn image_has(directory: &str, layers: &[PathBuf]) -> bool {
+fn image_has_directory(directory: &str, layers: &[PathBuf]) -> bool {
     let flags = rustix::fs::OFlags::PATH | rustix::fs::OFlags::DIRECTORY;
     Tree::of_layers(layers).is_ok_and(|tree| tree.open(directory, flags).is_ok())
 }
 
 /// Copies the image's content at `target` into the volume, if the volume is empty.
-fn populate(volume: &OwnedFd, target: &str, layers: &[PathBuf]) -> Result<()> {
+fn populate_volume(volume: &OwnedFd, target: &str, layers: &[PathBuf]) -> Result<()> {
     let volume = fd_path(volume);
     if std::fs::read_dir(&volume)?.next().is_some() {
         return Ok(());

@@ -6,8 +6,8 @@ mod change;
 mod connect;
 mod create;
 mod host_shutdown;
-mod memory;
 mod monitor;
+mod oom_events;
 mod remove;
 mod set_paths;
 mod sockets;
@@ -17,7 +17,7 @@ mod sweep;
 mod unreadable;
 
 use crate::config::EngineConfig;
-use crate::container::{Execs, Launcher, Registry, Shipper};
+use crate::container::{Execs, Launcher, LogShipper, Registry};
 use crate::events::Events;
 use crate::image::ImageStore;
 use crate::network::Networks;
@@ -35,7 +35,7 @@ use std::sync::atomic::AtomicBool;
 pub(crate) struct Processes {
     pub(crate) launcher: Arc<Launcher>,
     pub(crate) execs: Arc<Execs>,
-    pub(crate) shipper: Arc<Shipper>,
+    pub(crate) shipper: Arc<LogShipper>,
 }
 
 /// Creates, starts, stops and removes containers.
@@ -46,7 +46,7 @@ pub(crate) struct Containers {
     volumes: Arc<Volumes>,
     launcher: Arc<Launcher>,
     execs: Arc<Execs>,
-    shipper: Arc<Shipper>,
+    shipper: Arc<LogShipper>,
     config: Arc<EngineConfig>,
     kernel: Arc<Kernel>,
     paths: Arc<Paths>,

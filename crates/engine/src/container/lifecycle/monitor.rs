@@ -56,7 +56,7 @@ impl Containers {
     pub(super) async fn clean_up_after_lost_shim(&self, info: &ContainerInfo) -> ExitRecord {
         let groups = self.paths.cgroup_path(info);
         let end = move || {
-            let groups = skep_cgroup::Groups::of_path(Path::new(&groups));
+            let groups = skep_cgroup::CgroupDirs::of_path(Path::new(&groups));
             groups.kill_all(|| {});
             groups.remove();
         };

@@ -113,7 +113,7 @@ impl Containers {
         let groups = self.paths.cgroup_path(info);
         let work = move || {
             // Remove cgroups that the shim left behind; without the record they could not be identified.
-            skep_cgroup::Groups::of_path(Path::new(&groups)).remove();
+            skep_cgroup::CgroupDirs::of_path(Path::new(&groups)).remove();
             dirs.iter().try_for_each(|dir| delete_tree(dir))
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?

@@ -3,7 +3,7 @@
 
 use super::Containers;
 use crate::container::shim;
-use crate::own_thread;
+use crate::dedicated_thread;
 use crate::sys::remount::{ContainerMounts, replace_socket};
 use futures_util::future::join_all;
 use skep_model::Result;
@@ -26,7 +26,7 @@ impl Containers {
             let sockets = sockets.to_vec();
             let container = info.clone();
             let work = move || remount(&container, &run_dir, &sockets);
-            if let Err(error) = own_thread::within(REMOUNT_TIMEOUT, "mount", work).await.flatten() {
+            if let Err(error) = dedicated_thread::run_with_timeout(REMOUNT_TIMEOUT, "mount", work).await.flatten() {
                 tracing::warn!(
                     container = info.name,
                     %error,

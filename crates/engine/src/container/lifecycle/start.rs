@@ -7,10 +7,10 @@ use crate::container::exec::probe_of;
 use crate::container::launcher::{clear_run_dir, read_plan};
 use crate::container::lifecycle::connect::record_network_plan;
 use crate::container::registry::{Container, LockedState};
-use crate::container::shim::{self, Outcome};
+use crate::container::shim::{self, StartOutcome};
 use crate::container::subpaths::Subpaths;
-use crate::container::{record, sources};
-use crate::network::endpoints::Plan;
+use crate::container::{mount_sources, record};
+use crate::network::endpoints::NetworkPlan;
 use crate::plugin;
 use futures_util::future::BoxFuture;
 use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus};
@@ -151,7 +151,7 @@ impl Containers {
             };
             let result = self.try_start_with(container, info, &plan, &run_dir).await;
             if result.is_err() {
-                self.networks.undo(info, &plan).await;
+                self.networks.roll_back_plan(info, &plan).await;
                 self.volumes.release_all(info).await;
                 clear_run_dir(&run_dir);
             }
@@ -163,21 +163,21 @@ impl Containers {
         self: &Arc<Self>,
         container: &Arc<Container>,
         info: &ContainerInfo,
-        plan: &Plan,
+        plan: &NetworkPlan,
         run_dir: &Path,
     ) -> Result<Started, ExitRecord> {
         // The shim joins cgroups in about 10 ms. Warm up again, since the container may have been created long ago.
-        shim::expect_start();
+        shim::warm_up_cgroup_lock();
         clear_run_dir(run_dir);
         let subpaths = Subpaths::of(&self.volumes, info, run_dir).await.map_err(start_failure)?;
-        sources::check(&info.mounts, &subpaths).await.map_err(start_failure)?;
+        mount_sources::check(&info.mounts, &subpaths).await.map_err(start_failure)?;
         let config = self.launcher.prepare(container, info, plan, &subpaths).await.map_err(start_failure)?;
         let starting = self.launcher.spawn(run_dir, &config).await.map_err(start_failure)?;
         self.networks.connect(info, plan, starting.pid).await.map_err(start_failure)?;
         connect_pending(container, run_dir).await.map_err(start_failure)?;
-        match starting.go(run_dir).await.map_err(start_failure)? {
-            Outcome::Started(started) => Ok(started),
-            Outcome::Failed(mut record) => {
+        match starting.start_process(run_dir).await.map_err(start_failure)? {
+            StartOutcome::Started(started) => Ok(started),
+            StartOutcome::Failed(mut record) => {
                 record.error = format!("failed to create shim task: {}", record.error);
                 Err(record)
             }

@@ -242,7 +242,7 @@ impl Containers {
 
     /// Pauses a running container whose lock is held. Returns `false` if its processes have ended.
     pub(super) async fn freeze_locked(&self, container: &Container) -> Result<bool> {
-        if !freezer::set(&self.kernel, &self.paths.cgroup_path(&container.info()), true).await? {
+        if !freezer::set_frozen(&self.kernel, &self.paths.cgroup_path(&container.info()), true).await? {
             return Ok(false);
         }
         let info = container.change(|info| info.state.status = ContainerStatus::Paused);
@@ -273,7 +273,7 @@ impl Containers {
 
     /// Resumes a paused container whose lock is held.
     pub(super) async fn thaw_locked(&self, container: &Container) -> Result<()> {
-        freezer::set(&self.kernel, &self.paths.cgroup_path(&container.info()), false).await?;
+        freezer::set_frozen(&self.kernel, &self.paths.cgroup_path(&container.info()), false).await?;
         let info = container.change(|info| info.state.status = ContainerStatus::Running);
         record::save(&self.paths.container_dir(&info.id), &info, false)
     }

@@ -41,7 +41,7 @@ impl Containers {
         for name in list_subdirs(&self.paths.run_root()) {
             let dir = self.paths.run_root().join(name);
             if !alive.contains(&dir) {
-                let dir = set_aside(&dir);
+                let dir = rename_run_dir(&dir);
                 kill_orphaned_container(&dir);
                 clear_run_dir(&dir);
             }
@@ -83,7 +83,7 @@ fn sweep_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
 
 /// Renames a run directory. A shim that is about to start its container then fails to write its start record and kills
 /// the container; one that already wrote it can be found through that record.
-fn set_aside(run_dir: &Path) -> PathBuf {
+fn rename_run_dir(run_dir: &Path) -> PathBuf {
     let aside = run_dir.with_extension("aside");
     match std::fs::rename(run_dir, &aside) {
         Ok(()) => aside,

@@ -37,8 +37,8 @@ pub(super) fn is_interrupted_create(folder: &Path, overlay: &Path) -> bool {
 
 /// Recovers the intact fields of a damaged record. Labels and similar fields are omitted, because tools use them to
 /// find containers to replace or remove automatically.
-fn salvage(id: &ContainerId, error: &Unreadable) -> ContainerInfo {
-    let mut fields = state_file::fields(&error.bytes);
+fn recover_damaged_record(id: &ContainerId, error: &Unreadable) -> ContainerInfo {
+    let mut fields = state_file::recover_fields(&error.bytes);
     let mut config: Map<String, Value> = take(&mut fields, "config");
     let mut host: Map<String, Value> = take(&mut fields, "host");
     let mounts: Option<Vec<MountPoint>> =
@@ -77,11 +77,11 @@ fn salvage(id: &ContainerId, error: &Unreadable) -> ContainerInfo {
 
 impl Containers {
     /// Registers a container whose record cannot be read, preserving its name, addresses and files.
-    pub(super) fn keep_unreadable(self: &Arc<Self>, id: &ContainerId, error: &Unreadable) {
+    pub(super) fn register_unreadable(self: &Arc<Self>, id: &ContainerId, error: &Unreadable) {
         let run_dir = self.paths.run_dir(id);
         let started = shim::read_started(&run_dir).ok().flatten();
         let started = started.filter(|started| process::is_alive(started.shim_pid, started.shim_start_ticks));
-        let mut info = salvage(id, error);
+        let mut info = recover_damaged_record(id, error);
         self.relocate(&mut info);
         info.state.status = ContainerStatus::Dead;
         if let Some(started) = &started {
@@ -91,7 +91,7 @@ impl Containers {
         }
         let container = Container::new(info, Vec::new());
         if let Some(started) = started {
-            self.keep_network(&container, &started);
+            self.restore_endpoints(&container, &started);
             self.watch_unreadable(container.clone(), started);
         }
         let info = container.change(|info| {
@@ -110,7 +110,7 @@ impl Containers {
     }
 
     /// Restores the container's endpoints, from the run's network plan if the damaged record lacks them.
-    fn keep_network(&self, container: &Container, started: &Started) {
+    fn restore_endpoints(&self, container: &Container, started: &Started) {
         if container.info().endpoints.is_empty() || container.info().sandbox_key.is_empty() {
             match read_plan(&self.paths.run_dir(&container.info().id)) {
                 Ok(plan) => record_network_plan(container, &plan, started.shim_pid),
@@ -204,7 +204,7 @@ mod tests {
     }
 
     fn found(bytes: &[u8]) -> ContainerInfo {
-        salvage(&"ab".into(), &Unreadable::new(Path::new("/r"), "why", bytes.to_vec()))
+        recover_damaged_record(&"ab".into(), &Unreadable::new(Path::new("/r"), "why", bytes.to_vec()))
     }
 
     #[test]

@@ -28,9 +28,9 @@ const ALL: &str = "ALL";
 ///
 /// # Errors
 /// A capability name is unknown. The message matches Docker's.
-pub(crate) fn wanted(host: &HostConfig, available: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-    let added = normalise(&host.cap_add, "CapAdd")?;
-    let dropped = normalise(&host.cap_drop, "CapDrop")?;
+pub(crate) fn effective_capabilities(host: &HostConfig, available: &BTreeSet<String>) -> Result<BTreeSet<String>> {
+    let added = normalize_names(&host.cap_add, "CapAdd")?;
+    let dropped = normalize_names(&host.cap_drop, "CapDrop")?;
     if host.privileged {
         return Ok(available.clone());
     }
@@ -44,7 +44,7 @@ pub(crate) fn wanted(host: &HostConfig, available: &BTreeSet<String>) -> Result<
     Ok(set.intersection(available).cloned().collect())
 }
 
-fn normalise(names: &[String], field: &str) -> Result<BTreeSet<String>> {
+fn normalize_names(names: &[String], field: &str) -> Result<BTreeSet<String>> {
     names
         .iter()
         .map(|name| {
@@ -70,7 +70,7 @@ mod tests {
             DEFAULT.iter().chain(&["CAP_NET_ADMIN"]).map(|&name| name.to_owned()).collect();
         let text = |list: &[&str]| list.iter().map(|&name| name.to_owned()).collect();
         let host = HostConfig { cap_add: text(add), cap_drop: text(drop), ..Default::default() };
-        let set = wanted(&host, &available).unwrap();
+        let set = effective_capabilities(&host, &available).unwrap();
         assert_eq!(set, expect.iter().map(|&name| name.to_owned()).collect());
     }
 
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn unknown_names_are_refused() {
         let host = HostConfig { cap_add: vec!["NET_ADMINS".into()], ..Default::default() };
-        let error = wanted(&host, &BTreeSet::new()).unwrap_err();
+        let error = effective_capabilities(&host, &BTreeSet::new()).unwrap_err();
         assert_eq!(error.message, "invalid CapAdd: unknown capability: \"NET_ADMINS\"");
     }
 }

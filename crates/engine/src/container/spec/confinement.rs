@@ -24,7 +24,7 @@ pub(crate) struct Confinement {
 /// # Errors
 /// An option is invalid, or the seccomp profile cannot be parsed.
 pub(crate) fn of_container(host: &HostConfig, kernel: &Kernel) -> Result<Confinement> {
-    let capabilities = capabilities::wanted(host, &kernel.capabilities)?;
+    let capabilities = capabilities::effective_capabilities(host, &kernel.capabilities)?;
     let security = security_options(&host.security_opt)?;
     let seccomp = match &security.seccomp_profile {
         _ if security.seccomp_unconfined => None,

@@ -33,7 +33,7 @@ pub(crate) fn oci(host: &HostConfig) -> Result<(Vec<Value>, Vec<Value>)> {
         return Ok((host_devices(), vec![json!({"allow": true, "access": "rwm"})]));
     }
     let mut rules = vec![json!({"allow": false, "access": "rwm"})];
-    rules.extend(ALLOWED.iter().map(|(kind, major, minor, access)| rule(kind, *major, *minor, access)));
+    rules.extend(ALLOWED.iter().map(|(kind, major, minor, access)| cgroup_rule(kind, *major, *minor, access)));
     let mut nodes = Vec::new();
     for mapping in host.devices.iter().filter(|mapping| !cdi::is_device_name(&mapping.path_on_host)) {
         let inside =
@@ -42,9 +42,9 @@ pub(crate) fn oci(host: &HostConfig) -> Result<(Vec<Value>, Vec<Value>)> {
         if !access.chars().all(|c| matches!(c, 'r' | 'w' | 'm')) {
             return Err(Error::invalid(format!("invalid device mode: {access}")));
         }
-        for node in nodes_at(Path::new(&mapping.path_on_host), Path::new(inside))? {
+        for node in device_nodes_at(Path::new(&mapping.path_on_host), Path::new(inside))? {
             let kind = node["type"].as_str().unwrap_or("c").to_owned();
-            rules.push(rule(&kind, node["major"].as_i64(), node["minor"].as_i64(), access));
+            rules.push(cgroup_rule(&kind, node["major"].as_i64(), node["minor"].as_i64(), access));
             nodes.push(node);
         }
     }
@@ -54,7 +54,7 @@ pub(crate) fn oci(host: &HostConfig) -> Result<(Vec<Value>, Vec<Value>)> {
     Ok((nodes, rules))
 }
 
-fn rule(kind: &str, major: Option<i64>, minor: Option<i64>, access: &str) -> Value {
+fn cgroup_rule(kind: &str, major: Option<i64>, minor: Option<i64>, access: &str) -> Value {
     let mut rule = json!({"allow": true, "type": kind, "access": access});
     for (name, number) in [("major", major), ("minor", minor)] {
         if let Some(number) = number {
@@ -82,14 +82,14 @@ fn parse_rule(text: &str) -> Result<Value> {
     if parts.next().is_some() || !access.chars().all(|c| matches!(c, 'r' | 'w' | 'm')) {
         return Err(bad());
     }
-    Ok(rule(kind, number(major)?, number(minor)?, access))
+    Ok(cgroup_rule(kind, number(major)?, number(minor)?, access))
 }
 
 /// Returns the device at `path`, or all devices below it if it is a directory.
 ///
 /// # Errors
 /// No device is found.
-fn nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
+fn device_nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
     let failed = |reason: &str| {
         let path = path.display();
         Error::invalid(format!("error gathering device information while adding custom device \"{path}\": {reason}"))
@@ -100,7 +100,7 @@ fn nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
     let found = entries.filter(|entry| entry.depth() == 0 || !entry.path_is_symlink()).filter_map(|entry| {
         let below = entry.path().strip_prefix(path).ok()?;
         let place = if entry.depth() == 0 { inside.to_owned() } else { inside.join(below) };
-        node(entry.path(), place.to_str()?)
+        oci_device_node(entry.path(), place.to_str()?)
     });
     let found: Vec<Value> = found.collect();
     match found.is_empty() {
@@ -110,7 +110,7 @@ fn nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
 }
 
 /// Returns the OCI description of a device node, or `None` if `path` is not a device.
-fn node(path: &Path, inside: &str) -> Option<Value> {
+fn oci_device_node(path: &Path, inside: &str) -> Option<Value> {
     let metadata = std::fs::metadata(path).ok()?;
     let kind = match metadata.file_type() {
         kind if kind.is_char_device() => "c",
@@ -137,7 +137,7 @@ fn host_devices() -> Vec<Value> {
     });
     walk.flatten()
         .filter(|entry| !entry.path_is_symlink())
-        .filter_map(|entry| node(entry.path(), entry.path().to_str()?))
+        .filter_map(|entry| oci_device_node(entry.path(), entry.path().to_str()?))
         .collect()
 }
 
@@ -147,13 +147,15 @@ mod tests {
 
     #[test]
     fn a_folder_stands_for_the_devices_below_it() {
-        let found = nodes_at(Path::new("/dev/pts/../null"), Path::new("/x")).unwrap();
+        let found = device_nodes_at(Path::new("/dev/pts/../null"), Path::new("/x")).unwrap();
         assert_eq!((found.len(), &found[0]["path"]), (1, &json!("/x")));
         let folder = tempfile::tempdir().unwrap();
-        assert!(nodes_at(folder.path(), folder.path()).unwrap_err().message.contains("no device in this folder"));
-        assert!(nodes_at(Path::new("/dev/no"), Path::new("/x")).unwrap_err().message.contains("no such file"));
+        assert!(
+            device_nodes_at(folder.path(), folder.path()).unwrap_err().message.contains("no device in this folder")
+        );
+        assert!(device_nodes_at(Path::new("/dev/no"), Path::new("/x")).unwrap_err().message.contains("no such file"));
         // `/dev/pts` exists on any host that runs this test.
-        let found = nodes_at(Path::new("/dev/pts"), Path::new("/y")).unwrap();
+        let found = device_nodes_at(Path::new("/dev/pts"), Path::new("/y")).unwrap();
         assert!(found.iter().all(|node| node["path"].as_str().unwrap().starts_with("/y/")));
     }
 

@@ -66,7 +66,7 @@ pub(crate) struct BindFile {
 }
 
 /// All inputs for building the OCI spec.
-pub(crate) struct Input<'a> {
+pub(crate) struct SpecInput<'a> {
     pub(crate) info: &'a ContainerInfo,
     pub(crate) user: &'a User,
     pub(crate) kernel: &'a Kernel,
@@ -89,7 +89,7 @@ pub(crate) struct Input<'a> {
 ///
 /// # Errors
 /// A setting is invalid.
-pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
+pub(crate) fn build(input: &SpecInput<'_>) -> Result<(Value, Vec<String>)> {
     let host = &input.info.host;
     mount_targets::check(input.info)?;
     let security = confinement::security_options(&host.security_opt)?;
@@ -97,12 +97,12 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
     let (devices, device_rules) = devices::oci(host)?;
     let (resources, more) = resources::oci(host, device_rules, input.kernel);
     warnings.extend(more);
-    let (process, more) = process(input, &security)?;
+    let (process, more) = oci_process(input, &security)?;
     warnings.extend(more);
     // Capabilities and seccomp are omitted, because the shim applies them itself.
     let mut linux = json!({
         "cgroupsPath": input.cgroup_path,
-        "namespaces": namespaces(input.namespaces),
+        "namespaces": oci_namespaces(input.namespaces),
         "resources": resources,
         "devices": devices,
     });
@@ -133,10 +133,10 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
         "ociVersion": OCI_VERSION,
         "process": process,
         "root": {"path": "rootfs", "readonly": host.readonly_rootfs},
-        "mounts": mounts(input, security.writable_cgroups),
+        "mounts": oci_mounts(input, security.writable_cgroups),
         "linux": linux,
     });
-    cdi::edits(host, input.device_folders)?.apply(&mut spec)?;
+    cdi::collect_edits(host, input.device_folders)?.apply(&mut spec)?;
     if input.namespaces.uts == Namespace::Own {
         spec["hostname"] = input.hostname.into();
         if !input.info.config.domainname.is_empty() {
@@ -146,7 +146,7 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<String>)> {
     Ok((spec, warnings))
 }
 
-fn process(input: &Input<'_>, security: &confinement::SecurityOptions) -> Result<(Value, Vec<String>)> {
+fn oci_process(input: &SpecInput<'_>, security: &confinement::SecurityOptions) -> Result<(Value, Vec<String>)> {
     let ContainerInfo { path, args, config, host, .. } = input.info;
     let mut command = vec![path.clone()];
     command.extend(args.iter().cloned());
@@ -155,7 +155,7 @@ fn process(input: &Input<'_>, security: &confinement::SecurityOptions) -> Result
     warnings.extend(warning);
     let mut process = json!({
         "terminal": config.tty,
-        "user": user(input.user),
+        "user": oci_user(input.user),
         "args": command,
         "env": environment(input.hostname, config.tty, &config.env, input.variables, &input.user.home),
         "cwd": if config.working_dir.is_empty() { "/" } else { &config.working_dir },
@@ -185,7 +185,7 @@ pub(crate) fn exec_process(
     let (score, _) = resources::oom_score_adj(info.host.oom_score_adj, kernel);
     let mut process = json!({
         "terminal": exec.tty,
-        "user": user(user_of_exec),
+        "user": oci_user(user_of_exec),
         "args": exec.cmd,
         "env": environment(hostname, exec.tty, &info.config.env, &exec.env, &user_of_exec.home),
         "cwd": cwd.iter().find(|path| !path.is_empty()),
@@ -202,7 +202,7 @@ pub(crate) fn exec_process(
 
 /// Returns the OCI user. The primary group is also a supplementary one, so that dropping it cannot bypass permissions
 /// that deny that group.
-fn user(user: &User) -> Value {
+fn oci_user(user: &User) -> Value {
     let mut groups = vec![user.gid];
     groups.extend(user.groups.iter().filter(|&&gid| gid != user.gid));
     json!({"uid": user.uid, "gid": user.gid, "additionalGids": groups})
@@ -231,7 +231,7 @@ fn environment(hostname: &str, tty: bool, base: &[String], own: &[String], home:
     out
 }
 
-fn namespaces(wanted: &Namespaces) -> Vec<Value> {
+fn oci_namespaces(wanted: &Namespaces) -> Vec<Value> {
     let mut out = vec![json!({"type": "mount"})];
     let mut add = |kind: &str, namespace: &Namespace| match namespace {
         Namespace::Own => out.push(json!({"type": kind})),
@@ -246,7 +246,7 @@ fn namespaces(wanted: &Namespaces) -> Vec<Value> {
     out
 }
 
-fn mounts(input: &Input<'_>, writable_cgroups: bool) -> Vec<Value> {
+fn oci_mounts(input: &SpecInput<'_>, writable_cgroups: bool) -> Vec<Value> {
     let host = &input.info.host;
     let mount = |target: &str, kind: &str, source: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": source, "options": options});
     let access = |is_open: bool| if host.privileged || is_open { "rw" } else { "ro" };
@@ -285,7 +285,7 @@ fn mounts(input: &Input<'_>, writable_cgroups: bool) -> Vec<Value> {
     out
 }
 
-fn file_mounts(input: &Input<'_>) -> Vec<Value> {
+fn file_mounts(input: &SpecInput<'_>) -> Vec<Value> {
     let taken = |target: &str| input.info.mounts.iter().any(|mount| mount.destination == target);
     let files = input.files.iter().filter(|file| !taken(&file.target));
     files
@@ -324,13 +324,13 @@ fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> V
             "destination": point.destination, "type": "bind", "source": point.source, "options": options,
         }));
     }
-    out.extend(info.host.overlays.iter().map(overlay));
+    out.extend(info.host.overlays.iter().map(overlay_mount));
     for (target, options) in &info.host.tmpfs {
         let mut own: Vec<String> = options.split(',').filter(|option| !option.is_empty()).map(str::to_owned).collect();
         if !own.iter().any(|option| option.starts_with("mode=")) {
             own.push(format!("mode={:o}", mode_of(target)));
         }
-        out.push(tmpfs(target, own));
+        out.push(tmpfs_mount(target, own));
     }
     for mount in info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs) {
         let mut options = Vec::new();
@@ -343,14 +343,14 @@ fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> V
             options.push("ro".into());
         }
         options.extend(mount.tmpfs_options.iter().cloned());
-        out.push(tmpfs(&mount.target, options));
+        out.push(tmpfs_mount(&mount.target, options));
     }
     out
 }
 
 /// Returns an OCI overlay mount with one option per layer. The runtime passes each option to the kernel separately,
 /// with a limit of 255 bytes each.
-fn overlay(point: &OverlayMountPoint) -> Value {
+fn overlay_mount(point: &OverlayMountPoint) -> Value {
     let mut options: Vec<String> = point.lower.iter().map(|path| format!("lowerdir+={}", path.display())).collect();
     match &point.writable {
         Some((upper, work)) => {
@@ -362,7 +362,7 @@ fn overlay(point: &OverlayMountPoint) -> Value {
     json!({"destination": point.target, "type": "overlay", "source": "overlay", "options": options})
 }
 
-fn tmpfs(target: &str, own: Vec<String>) -> Value {
+fn tmpfs_mount(target: &str, own: Vec<String>) -> Value {
     let mut options: Vec<String> = ["noexec", "nosuid", "nodev"]
         .iter()
         .filter(|&&name| !own.iter().any(|option| option.as_str() == name.trim_start_matches("no")))
@@ -385,7 +385,7 @@ mod tests {
             uts: Namespace::Own,
             cgroup: Namespace::Inherited,
         };
-        let input = Input {
+        let input = SpecInput {
             info,
             user: &User { home: "/root".into(), ..Default::default() },
             kernel: &resources::tests::kernel(),

@@ -2,7 +2,7 @@
 
 use crate::sys::kernel::Kernel;
 use serde_json::{Map, Value, json};
-use skep_cgroup::Processors;
+use skep_cgroup::ProcessorSet;
 use skep_model::container::{HostConfig, RateKind, Resources, Ulimit};
 use skep_model::{Error, Result};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -55,8 +55,8 @@ pub(crate) fn validate(resources: &Resources, kernel: &Kernel) -> Result<()> {
     validate_cpu_set(&resources.cpuset_cpus, &kernel.processors)
 }
 
-fn validate_cpu_set(set: &str, available: &Processors) -> Result<()> {
-    match Processors::parse(set) {
+fn validate_cpu_set(set: &str, available: &ProcessorSet) -> Result<()> {
+    match ProcessorSet::parse(set) {
         Some(wanted) if available.includes(&wanted) => Ok(()),
         Some(_) => {
             Err(Error::invalid(format!("Requested CPUs are not available - requested {set}, available: {available}")))
@@ -70,31 +70,31 @@ pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (V
     let mut warnings = Vec::new();
     let resources = &host.resources;
     let mut out = Map::new();
-    if has(kernel, "devices") || kernel.cgroup_v2 {
+    if has_controller(kernel, "devices") || kernel.cgroup_v2 {
         out.insert("devices".into(), devices.into());
     }
     let mut put = |controller: &str, wish: &str, name: &str, value: Option<Value>| {
         let Some(value) = value else { return };
-        if has(kernel, controller) {
+        if has_controller(kernel, controller) {
             out.insert(name.into(), value);
         } else {
             warnings.push(format!("Your kernel does not support {wish}. Limitation discarded."));
         }
     };
-    put("memory", "memory limit capabilities", "memory", memory(resources, kernel));
-    put("cpu", "CPU limits", "cpu", cpu(resources, kernel));
+    put("memory", "memory limit capabilities", "memory", memory_limits(resources, kernel));
+    put("cpu", "CPU limits", "cpu", cpu_limits(resources, kernel));
     put("pids", "pids limit capabilities", "pids", pids(resources));
     let weights = io_weights(resources.blkio_weight, || kernel.io_weight_files());
     let v1_weight = !kernel.cgroup_v2 && !weights.is_empty();
     put(if kernel.cgroup_v2 { "io" } else { "blkio" }, "Block I/O limits", "blockIO", block_io(resources, v1_weight));
-    if let Some(files) = unified(resources, &weights, kernel) {
+    if let Some(files) = cgroup_v2_overrides(resources, &weights, kernel) {
         out.insert("unified".into(), files);
     }
     if resources.blkio_weight > 0 && weights.is_empty() {
         warnings.push(NO_IO_WEIGHT.into());
     }
     let set = !resources.cpuset_cpus.is_empty() || !resources.cpuset_mems.is_empty();
-    if set && !has(kernel, "cpuset") {
+    if set && !has_controller(kernel, "cpuset") {
         warnings.push("Your kernel does not support cpuset. Cpuset discarded.".into());
     }
     if resources.oom_kill_disable && kernel.cgroup_v2 {
@@ -115,11 +115,11 @@ pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (V
     (Value::Object(out), warnings)
 }
 
-fn has(kernel: &Kernel, controller: &str) -> bool {
+fn has_controller(kernel: &Kernel, controller: &str) -> bool {
     kernel.controllers.contains(controller)
 }
 
-fn memory(resources: &Resources, kernel: &Kernel) -> Option<Value> {
+fn memory_limits(resources: &Resources, kernel: &Kernel) -> Option<Value> {
     let mut out = Map::new();
     if resources.memory_bytes > 0 {
         out.insert("limit".into(), resources.memory_bytes.into());
@@ -141,10 +141,10 @@ fn memory(resources: &Resources, kernel: &Kernel) -> Option<Value> {
 
 /// Returns raw values for the cgroup v2 files that libcontainer gets wrong: it skips a zero swap limit, and its I/O
 /// weight conversion overflows.
-fn unified(resources: &Resources, weights: &[(&str, String)], kernel: &Kernel) -> Option<Value> {
+fn cgroup_v2_overrides(resources: &Resources, weights: &[(&str, String)], kernel: &Kernel) -> Option<Value> {
     let mut files: Map<String, Value> =
         weights.iter().map(|(file, text)| ((*file).into(), text.clone().into())).collect();
-    if has(kernel, "memory") && resources.memory_bytes > 0 && swap(resources) == resources.memory_bytes {
+    if has_controller(kernel, "memory") && resources.memory_bytes > 0 && swap(resources) == resources.memory_bytes {
         files.insert("memory.swap.max".into(), "0".into());
     }
     (kernel.cgroup_v2 && !files.is_empty()).then_some(Value::Object(files))
@@ -212,7 +212,7 @@ pub(crate) fn cpu_quota(resources: &Resources) -> Option<(i64, i64)> {
     })
 }
 
-fn cpu(resources: &Resources, kernel: &Kernel) -> Option<Value> {
+fn cpu_limits(resources: &Resources, kernel: &Kernel) -> Option<Value> {
     let mut out = Map::new();
     if resources.cpu_shares > 0 {
         out.insert("shares".into(), resources.cpu_shares.max(2).into());
@@ -221,7 +221,7 @@ fn cpu(resources: &Resources, kernel: &Kernel) -> Option<Value> {
         out.insert("quota".into(), quota.into());
         out.insert("period".into(), period.into());
     }
-    if has(kernel, "cpuset") {
+    if has_controller(kernel, "cpuset") {
         for (name, set) in [("cpus", &resources.cpuset_cpus), ("mems", &resources.cpuset_mems)] {
             if !set.is_empty() {
                 out.insert(name.into(), set.clone().into());
@@ -306,7 +306,7 @@ pub(crate) mod tests {
             cgroup_v2: false,
             controllers: ["memory", "cpu", "devices"].iter().map(|&name| name.to_owned()).collect(),
             swap_limit: true,
-            processors: Processors::parse("0-1").unwrap(),
+            processors: ProcessorSet::parse("0-1").unwrap(),
             cpus: 2,
             memory_bytes: 1 << 30,
             thermal_counters: vec!["/sys/hot".into()],
@@ -357,7 +357,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_cpu_set_is_checked_against_the_numbers_and_not_their_count() {
-        let available = Processors::parse("2-3,6").unwrap();
+        let available = ProcessorSet::parse("2-3,6").unwrap();
         assert!(validate_cpu_set("3,6", &available).is_ok());
         let refusal = validate_cpu_set("0", &available).unwrap_err().message;
         assert_eq!(refusal, "Requested CPUs are not available - requested 0, available: 2-3,6");
@@ -368,7 +368,7 @@ pub(crate) mod tests {
         let kernel = Kernel { cgroup_v2: true, ..kernel() };
         for (weight, expected) in [(10, "1"), (500, "4950"), (1000, "10000")] {
             let weights = io_weights(weight, || vec!["io.weight", "io.bfq.weight"]);
-            let files = unified(&Resources::default(), &weights, &kernel).unwrap();
+            let files = cgroup_v2_overrides(&Resources::default(), &weights, &kernel).unwrap();
             assert_eq!(files, json!({"io.weight": expected, "io.bfq.weight": weight.to_string()}));
         }
     }

@@ -102,27 +102,27 @@ const ALLOWED_WITH_CAPABILITY: &[(&str, &[&str])] = &[
 
 /// Returns the default seccomp profile, in OCI form, for a container with these capabilities.
 pub(crate) fn default_profile(capabilities: &BTreeSet<String>) -> Value {
-    let mut rules = vec![allow(ALWAYS_ALLOWED)];
+    let mut rules = vec![allow_rule(ALWAYS_ALLOWED)];
     for (capability, calls) in ALLOWED_WITH_CAPABILITY {
         if capabilities.contains(*capability) {
-            rules.push(allow(calls));
+            rules.push(allow_rule(calls));
         }
     }
     for personality in PERSONALITIES {
-        rules.push(allow_if("personality", &[(0, personality, 0, "SCMP_CMP_EQ")]));
+        rules.push(conditional_allow_rule("personality", &[(0, personality, 0, "SCMP_CMP_EQ")]));
     }
-    rules.push(allow_if("socket", &[(0, FAMILIES_BELOW, 0, "SCMP_CMP_LT")]));
+    rules.push(conditional_allow_rule("socket", &[(0, FAMILIES_BELOW, 0, "SCMP_CMP_LT")]));
     for family in FAMILIES {
-        rules.push(allow_if("socket", &[(0, family, 0, "SCMP_CMP_EQ")]));
+        rules.push(conditional_allow_rule("socket", &[(0, family, 0, "SCMP_CMP_EQ")]));
     }
     for family in ABSENT_FAMILIES {
-        let mut rule = allow_if("socket", &[(0, family, 0, "SCMP_CMP_EQ")]);
+        let mut rule = conditional_allow_rule("socket", &[(0, family, 0, "SCMP_CMP_EQ")]);
         rule["action"] = "SCMP_ACT_ERRNO".into();
         rule["errnoRet"] = EAFNOSUPPORT.into();
         rules.push(rule);
     }
     if !capabilities.contains("CAP_SYS_ADMIN") {
-        rules.push(allow_if("clone", &[(0, CLONE_NAMESPACES, 0, "SCMP_CMP_MASKED_EQ")]));
+        rules.push(conditional_allow_rule("clone", &[(0, CLONE_NAMESPACES, 0, "SCMP_CMP_MASKED_EQ")]));
         // The flags of `clone3` are behind a pointer, which seccomp cannot inspect.
         rules.push(json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS}));
     }
@@ -222,12 +222,12 @@ fn architectures() -> &'static [&'static str] {
     }
 }
 
-fn allow(names: &[&str]) -> Value {
+fn allow_rule(names: &[&str]) -> Value {
     json!({"names": names, "action": "SCMP_ACT_ALLOW"})
 }
 
 /// Returns a rule that allows `name` when every (index, value, second value, operator) condition holds.
-fn allow_if(name: &str, arguments: &[(u32, u64, u64, &str)]) -> Value {
+fn conditional_allow_rule(name: &str, arguments: &[(u32, u64, u64, &str)]) -> Value {
     let args: Vec<Value> = arguments
         .iter()
         .map(|(index, value, second, operator)| {

@@ -1,7 +1,7 @@
 //! Registry authentication: parses a challenge and obtains the matching credentials or token.
 
 use super::super::RegistryAuth;
-use super::failure::{Failure, RegistryResult};
+use super::failure::{RegistryError, RegistryResult};
 use super::http;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -38,7 +38,7 @@ pub(crate) fn parse_challenge(header: &str) -> Option<Challenge> {
     if !scheme.eq_ignore_ascii_case("bearer") {
         return None;
     }
-    let parameters = parameters(rest);
+    let parameters = parse_parameters(rest);
     let find = |name: &str| {
         let found = parameters.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.clone()).filter(|value| !value.is_empty())
@@ -47,7 +47,7 @@ pub(crate) fn parse_challenge(header: &str) -> Option<Challenge> {
 }
 
 /// Parses `key="value", key=value`. Quoted values may contain commas.
-fn parameters(text: &str) -> Vec<(String, String)> {
+fn parse_parameters(text: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut rest = text;
     while let Some((key, after)) = rest.split_once('=') {
@@ -67,7 +67,7 @@ fn parameters(text: &str) -> Vec<(String, String)> {
 
 /// Merges our token scopes with those in the registry's challenge. The challenge may ask for less than the next request
 /// needs, whose body can be sent only once.
-fn scopes(own: &str, asked: Option<&str>) -> Vec<String> {
+fn merge_scopes(own: &str, asked: Option<&str>) -> Vec<String> {
     let mut wanted: Vec<(&str, BTreeSet<&str>)> = Vec::new();
     for scope in own.split(' ').chain(asked.unwrap_or_default().split(' ')).filter(|scope| !scope.is_empty()) {
         let (resource, actions) = scope.rsplit_once(':').unwrap_or((scope, ""));
@@ -85,7 +85,7 @@ fn scopes(own: &str, asked: Option<&str>) -> Vec<String> {
 }
 
 /// Obtains the `Authorization` header for a challenge. `scope` is the access we need.
-pub(crate) async fn answer(
+pub(crate) async fn authorize(
     http: &reqwest::Client,
     challenge: &Challenge,
     scope: &str,
@@ -95,15 +95,15 @@ pub(crate) async fn answer(
     let login = auth.filter(|auth| !auth.username.is_empty() || !auth.identity_token.is_empty());
     let Challenge::Bearer { realm, service, scope: asked } = challenge else {
         let login = login.filter(|auth| !auth.username.is_empty());
-        let login = login.ok_or_else(|| Failure::Denied("no basic auth credentials".to_owned()))?;
-        return Ok(basic(login));
+        let login = login.ok_or_else(|| RegistryError::Denied("no basic auth credentials".to_owned()))?;
+        return Ok(basic_authorization(login));
     };
     // A TLS registry must not be able to make us send the password in plain text.
     let is_fit = realm.starts_with("https://") || (may_be_plain && realm.starts_with("http://"));
     if !is_fit {
-        return Err(Failure::Denied(format!("the registry's token server \"{realm}\" is not an https address")));
+        return Err(RegistryError::Denied(format!("the registry's token server \"{realm}\" is not an https address")));
     }
-    let scopes = scopes(scope, asked.as_deref());
+    let scopes = merge_scopes(scope, asked.as_deref());
     let service = service.as_deref().unwrap_or_default();
     let request = match login {
         // OAuth takes all scopes in one parameter.
@@ -120,37 +120,37 @@ pub(crate) async fn answer(
             query.extend(login.map(|auth| ("account", auth.username.as_str())));
             let request = http.get(realm).query(&query);
             match login {
-                Some(auth) => request.header(reqwest::header::AUTHORIZATION, basic(auth).0),
+                Some(auth) => request.header(reqwest::header::AUTHORIZATION, basic_authorization(auth).0),
                 None => request,
             }
         }
     };
     let response = http::send(request, realm).await?;
     let status = response.status().as_u16();
-    let body = http::body(response, TOKEN_BYTES_MAX, realm).await?;
+    let body = http::read_body(response, TOKEN_BYTES_MAX, realm).await?;
     if status != 200 {
-        return Err(match Failure::from_response(status, &body) {
-            Failure::Denied(text) if login.is_some() => Failure::BadCredentials(text),
+        return Err(match RegistryError::from_response(status, &body) {
+            RegistryError::Denied(text) if login.is_some() => RegistryError::BadCredentials(text),
             other => other,
         });
     }
-    token(&body).map(|token| Authorization(format!("Bearer {token}")))
+    parse_token(&body).map(|token| Authorization(format!("Bearer {token}")))
 }
 
-fn basic(auth: &RegistryAuth) -> Authorization {
+fn basic_authorization(auth: &RegistryAuth) -> Authorization {
     Authorization(format!("Basic {}", STANDARD.encode(format!("{}:{}", auth.username, auth.password))))
 }
 
-fn token(body: &[u8]) -> RegistryResult<String> {
+fn parse_token(body: &[u8]) -> RegistryResult<String> {
     #[derive(Deserialize)]
-    struct Tokens {
+    struct TokenResponse {
         #[serde(default)]
         token: String,
         #[serde(default)]
         access_token: String,
     }
-    let bad = || Failure::Denied("authorization server did not include a token in the response".to_owned());
-    let tokens: Tokens = serde_json::from_slice(body).map_err(|_| bad())?;
+    let bad = || RegistryError::Denied("authorization server did not include a token in the response".to_owned());
+    let tokens: TokenResponse = serde_json::from_slice(body).map_err(|_| bad())?;
     [tokens.token, tokens.access_token].into_iter().find(|token| !token.is_empty()).ok_or_else(bad)
 }
 
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn one_token_is_for_all_that_a_push_does() {
         let check =
-            |own: &str, asked: Option<&str>, expect: &[&str]| assert_eq!(scopes(own, asked), expect, "{asked:?}");
+            |own: &str, asked: Option<&str>, expect: &[&str]| assert_eq!(merge_scopes(own, asked), expect, "{asked:?}");
         let push = "repository:a/b:pull,push";
         check(push, None, &[push]);
         check(push, Some("repository:a/b:pull"), &[push]);
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn credentials_do_not_show() {
         let auth = RegistryAuth { username: "u".into(), password: "p".into(), ..Default::default() };
-        assert_eq!(basic(&auth).0, "Basic dTpw");
-        assert!(!format!("{:?}", basic(&auth)).contains("dTpw"));
+        assert_eq!(basic_authorization(&auth).0, "Basic dTpw");
+        assert!(!format!("{:?}", basic_authorization(&auth)).contains("dTpw"));
     }
 }

@@ -7,10 +7,10 @@ use super::super::manifest::{ACCEPTED_MANIFESTS, Descriptor};
 use super::super::store::JSON_BYTES_MAX;
 use super::auth::{self, Authorization};
 use super::endpoint::{Endpoint, Trust};
-use super::failure::{Failure, RegistryResult};
-use super::http::{body, causes, send};
+use super::failure::{RegistryError, RegistryResult};
+use super::http::{format_causes, read_body, send};
 use super::trust;
-use crate::config::Transfers;
+use crate::config::TransferLimits;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LINK, RANGE, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode};
 use serde::Deserialize;
@@ -53,7 +53,7 @@ pub(crate) struct Client {
     scope: String,
     auth: Option<RegistryAuth>,
     authorization: Mutex<Option<Authorization>>,
-    pub(super) transfers: Transfers,
+    pub(super) transfers: TransferLimits,
 }
 
 impl Client {
@@ -63,7 +63,7 @@ impl Client {
         auth: Option<&RegistryAuth>,
         access: Access,
     ) -> RegistryResult<Self> {
-        let http = http(endpoint).await?;
+        let http = build_http_client(endpoint).await?;
         let secure = format!("https://{}", endpoint.place);
         let is_secure = match endpoint.trust {
             Trust::Known => true,
@@ -97,22 +97,22 @@ impl Client {
     /// Checks that the registry responds at `/v2/` and accepts our credentials.
     pub(crate) async fn ping(&self) -> RegistryResult<()> {
         let url = format!("{}/v2/", self.base);
-        self.exchange(&url, || self.http.get(&url)).await.map(drop)
+        self.send_authenticated(&url, || self.http.get(&url)).await.map(drop)
     }
 
     /// Fetches a manifest by tag or digest.
     pub(crate) async fn manifest(&self, wanted: &str) -> RegistryResult<FetchedManifest> {
         let url = self.url(&format!("manifests/{wanted}"));
         let response =
-            self.exchange(&url, || self.http.get(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", "))).await?;
+            self.send_authenticated(&url, || self.http.get(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", "))).await?;
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let media_type = content_type.unwrap_or_default().split(';').next().unwrap_or_default().trim().to_owned();
         if media_type == "text/html" {
             let why = format!("{url} answers with a web page, not with a manifest: is there a registry?");
-            return Err(Failure::Other(skep_model::Error::invalid(why)));
+            return Err(RegistryError::Other(skep_model::Error::invalid(why)));
         }
-        let body = body(response, JSON_BYTES_MAX, &url).await?;
-        check_type(&media_type, &body, &url)?;
+        let body = read_body(response, JSON_BYTES_MAX, &url).await?;
+        check_media_type(&media_type, &body, &url)?;
         let digest = Digest::of(&body);
         if let Ok(expected) = Digest::parse(wanted)
             && expected != digest
@@ -127,16 +127,17 @@ impl Client {
     /// Returns the digest that the registry states for a manifest, without fetching it; `None` if it states none.
     pub(crate) async fn manifest_digest(&self, wanted: &str) -> RegistryResult<Option<Digest>> {
         let url = self.url(&format!("manifests/{wanted}"));
-        let response =
-            self.exchange(&url, || self.http.head(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", "))).await?;
+        let response = self
+            .send_authenticated(&url, || self.http.head(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", ")))
+            .await?;
         Ok(response.headers().get(CONTENT_DIGEST).and_then(|value| Digest::parse(value.to_str().ok()?).ok()))
     }
 
     /// Fetches a small blob into memory and verifies its digest.
-    pub(crate) async fn small_blob(&self, descriptor: &Descriptor) -> RegistryResult<Vec<u8>> {
+    pub(crate) async fn fetch_small_blob(&self, descriptor: &Descriptor) -> RegistryResult<Vec<u8>> {
         let url = self.url(&format!("blobs/{}", descriptor.digest));
-        let response = self.exchange(&url, || self.http.get(&url)).await?;
-        let body = body(response, JSON_BYTES_MAX, &url).await?;
+        let response = self.send_authenticated(&url, || self.http.get(&url)).await?;
+        let body = read_body(response, JSON_BYTES_MAX, &url).await?;
         let actual = Digest::of(&body);
         if actual != descriptor.digest {
             return Err(ImageError::DigestMismatch {
@@ -151,7 +152,7 @@ impl Client {
     /// Requests a blob starting at `offset`. The registry may ignore the range and respond with 200 instead of 206.
     pub(crate) async fn blob(&self, digest: &Digest, offset: u64) -> RegistryResult<Response> {
         let url = self.url(&format!("blobs/{digest}"));
-        self.exchange(&url, || match offset {
+        self.send_authenticated(&url, || match offset {
             0 => self.http.get(&url),
             _ => self.http.get(&url).header(RANGE, format!("bytes={offset}-")),
         })
@@ -160,9 +161,9 @@ impl Client {
 
     pub(crate) async fn has_blob(&self, digest: &Digest) -> RegistryResult<bool> {
         let url = self.url(&format!("blobs/{digest}"));
-        match self.exchange(&url, || self.http.head(&url)).await {
+        match self.send_authenticated(&url, || self.http.head(&url)).await {
             Ok(_) => Ok(true),
-            Err(Failure::NotFound { .. }) => Ok(false),
+            Err(RegistryError::NotFound { .. }) => Ok(false),
             Err(failure) => Err(failure),
         }
     }
@@ -170,7 +171,7 @@ impl Client {
     /// Lists all tags of the repository.
     pub(crate) async fn tags(&self) -> RegistryResult<Vec<String>> {
         #[derive(Deserialize)]
-        struct Page {
+        struct TagsPage {
             // `null` if the repository has no tags.
             tags: Option<Vec<String>>,
         }
@@ -178,11 +179,11 @@ impl Client {
         let mut next = Some(self.url("tags/list"));
         for _ in 0..TAG_PAGES_MAX {
             let Some(url) = next else { return Ok(tags) };
-            let response = self.exchange(&url, || self.http.get(&url)).await?;
+            let response = self.send_authenticated(&url, || self.http.get(&url)).await?;
             next = next_page(&response);
-            let page = body(response, JSON_BYTES_MAX, &url).await?;
-            let bad = |e| Failure::Other(skep_model::Error::internal(format!("{url}: {e}")));
-            let page: Page = serde_json::from_slice(&page).map_err(bad)?;
+            let page = read_body(response, JSON_BYTES_MAX, &url).await?;
+            let bad = |e| RegistryError::Other(skep_model::Error::internal(format!("{url}: {e}")));
+            let page: TagsPage = serde_json::from_slice(&page).map_err(bad)?;
             tags.extend(page.tags.unwrap_or_default());
         }
         Err(ImageError::Limit(format!("{} has more tags than can be listed", self.repository)).into())
@@ -191,7 +192,7 @@ impl Client {
     pub(crate) async fn put_manifest(&self, tag: &str, media_type: &str, body: &[u8]) -> RegistryResult<()> {
         let url = self.url(&format!("manifests/{tag}"));
         let put = || self.http.put(&url).header(CONTENT_TYPE, media_type).body(body.to_vec());
-        self.exchange(&url, put).await.map(drop)
+        self.send_authenticated(&url, put).await.map(drop)
     }
 
     pub(super) fn url(&self, rest: &str) -> String {
@@ -199,10 +200,14 @@ impl Client {
     }
 
     /// Sends a request, retrying once after an authentication challenge. Non-success responses become errors.
-    pub(super) async fn exchange(&self, url: &str, request: impl Fn() -> RequestBuilder) -> RegistryResult<Response> {
+    pub(super) async fn send_authenticated(
+        &self,
+        url: &str,
+        request: impl Fn() -> RequestBuilder,
+    ) -> RegistryResult<Response> {
         // Other clients request `/v2/` first, so users know this URL from error messages.
         let first = format!("{}/v2/", self.base);
-        let response = send(self.authorized(request()).await, &first).await?;
+        let response = send(self.with_authorization(request()).await, &first).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
             return check_status(response, url).await;
         }
@@ -210,17 +215,17 @@ impl Client {
         let challenge = headers.filter_map(|value| auth::parse_challenge(value.to_str().ok()?)).next();
         let Some(challenge) = challenge else { return check_status(response, url).await };
         let plain = self.base.starts_with("http://");
-        let authorization = auth::answer(&self.http, &challenge, &self.scope, self.auth.as_ref(), plain).await?;
+        let authorization = auth::authorize(&self.http, &challenge, &self.scope, self.auth.as_ref(), plain).await?;
         *self.authorization.lock().await = Some(authorization);
-        let response = send(self.authorized(request()).await, url).await?;
+        let response = send(self.with_authorization(request()).await, url).await?;
         let gave_password = challenge == auth::Challenge::Basic && response.status() == StatusCode::UNAUTHORIZED;
         match check_status(response, url).await {
-            Err(Failure::Denied(text)) if gave_password => Err(Failure::BadCredentials(text)),
+            Err(RegistryError::Denied(text)) if gave_password => Err(RegistryError::BadCredentials(text)),
             outcome => outcome,
         }
     }
 
-    pub(super) async fn authorized(&self, request: RequestBuilder) -> RequestBuilder {
+    pub(super) async fn with_authorization(&self, request: RequestBuilder) -> RequestBuilder {
         match &*self.authorization.lock().await {
             Some(authorization) => request.header(AUTHORIZATION, &authorization.0),
             None => request,
@@ -228,11 +233,11 @@ impl Client {
     }
 }
 
-async fn http(endpoint: &Endpoint) -> RegistryResult<reqwest::Client> {
+async fn build_http_client(endpoint: &Endpoint) -> RegistryResult<reqwest::Client> {
     let folder = endpoint.certificates.clone();
     let is_insecure = endpoint.trust != Trust::Known;
-    let tls = tokio::task::spawn_blocking(move || trust::tls(&folder, is_insecure)).await;
-    let internal = |why: String| Failure::Other(skep_model::Error::internal(format!("cannot set up TLS: {why}")));
+    let tls = tokio::task::spawn_blocking(move || trust::build_tls_config(&folder, is_insecure)).await;
+    let internal = |why: String| RegistryError::Other(skep_model::Error::internal(format!("cannot set up TLS: {why}")));
     let tls = tls.map_err(|e| internal(e.to_string()))??;
     let mut builder = reqwest::Client::builder()
         .connect_timeout(CONNECT_TIMEOUT)
@@ -241,7 +246,7 @@ async fn http(endpoint: &Endpoint) -> RegistryResult<reqwest::Client> {
     if endpoint.is_loopback {
         builder = builder.no_proxy();
     }
-    builder.build().map_err(|e| internal(causes(&e)))
+    builder.build().map_err(|e| internal(format_causes(&e)))
 }
 
 /// Returns the next page's URL from a header such as `Link: </v2/a/tags/list?last=x&n=100>; rel="next"`.
@@ -254,21 +259,21 @@ fn next_page(response: &Response) -> Option<String> {
 
 /// Rejects a manifest whose `mediaType` contradicts its `Content-Type`, because different clients would read it as
 /// different images.
-fn check_type(told: &str, body: &[u8], url: &str) -> RegistryResult<()> {
+fn check_media_type(told: &str, body: &[u8], url: &str) -> RegistryResult<()> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Typed {
+    struct MediaTypeField {
         #[serde(default)]
         media_type: String,
     }
     // Invalid JSON is rejected later by the parser.
-    let own = serde_json::from_slice::<Typed>(body).map(|typed| typed.media_type).unwrap_or_default();
+    let own = serde_json::from_slice::<MediaTypeField>(body).map(|typed| typed.media_type).unwrap_or_default();
     let is_manifest = |kind: &str| ACCEPTED_MANIFESTS.contains(&kind);
     if own.is_empty() || !is_manifest(told) || told == own {
         return Ok(());
     }
     let why = format!("{url}: the registry calls it {told}, it calls itself {own}");
-    Err(Failure::Other(skep_model::Error::invalid(why)))
+    Err(RegistryError::Other(skep_model::Error::invalid(why)))
 }
 
 pub(super) async fn check_status(response: Response, url: &str) -> RegistryResult<Response> {
@@ -276,6 +281,6 @@ pub(super) async fn check_status(response: Response, url: &str) -> RegistryResul
         return Ok(response);
     }
     let status = response.status().as_u16();
-    let body = body(response, ERROR_BODY_BYTES_MAX, url).await.unwrap_or_default();
-    Err(Failure::from_response(status, &body))
+    let body = read_body(response, ERROR_BODY_BYTES_MAX, url).await.unwrap_or_default();
+    Err(RegistryError::from_response(status, &body))
 }

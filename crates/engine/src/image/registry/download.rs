@@ -3,10 +3,10 @@
 use super::super::digest::Digest;
 use super::super::error::{ImageError, ImageResult};
 use super::super::manifest::Descriptor;
-use super::super::partial::{self, Writer};
+use super::super::partial_downloads::{self, Writer};
 use super::super::store::{Pin, Store};
 use super::client::Client;
-use super::failure::{Failure, RegistryResult};
+use super::failure::{RegistryError, RegistryResult};
 use super::{blocking, http, on_registry_thread, report, try_report};
 use crate::progress::ProgressSender;
 use bytes::Bytes;
@@ -52,7 +52,7 @@ pub(crate) async fn download(
     let turn = work_lock.lock().await;
     let pin = store.pin(&layer.digest);
     if !store.has_blob(&layer.digest) {
-        let path = partial::path(store.root(), &layer.digest);
+        let path = partial_downloads::path(store.root(), &layer.digest);
         let resumed = receive(&client, &layer, &path, &id, &progress).await?;
         if let Err(error) = resumed.check(&layer) {
             remove(path.clone()).await;
@@ -67,10 +67,10 @@ pub(crate) async fn download(
             }
         }
         try_report(&progress, &id, "Verifying Checksum", 0, 0)?;
-        let path = partial::path(store.root(), &layer.digest);
+        let path = partial_downloads::path(store.root(), &layer.digest);
         let store = Arc::clone(&store);
         let digest = layer.digest.clone();
-        blocking(move || store.keep_blob(&path, &digest)).await?;
+        blocking(move || store.move_blob_into_store(&path, &digest)).await?;
     }
     drop(turn);
     report(&progress, Some(&id), "Download complete", 0, 0).await?;
@@ -78,14 +78,14 @@ pub(crate) async fn download(
 }
 
 /// The result of a download.
-struct Received {
+struct DownloadedBlob {
     digest: Digest,
     size: u64,
     /// The offset at which the download was resumed.
     began_at: u64,
 }
 
-impl Received {
+impl DownloadedBlob {
     fn check(&self, layer: &Descriptor) -> ImageResult<()> {
         check(layer, self.digest.clone(), self.size)
     }
@@ -99,10 +99,10 @@ async fn receive(
     path: &Path,
     id: &str,
     progress: &ProgressSender,
-) -> RegistryResult<Received> {
+) -> RegistryResult<DownloadedBlob> {
     let file = path.to_owned();
     let size = layer.size;
-    let out = blocking(move || partial::open(&file, size)).await?;
+    let out = blocking(move || partial_downloads::open(&file, size)).await?;
     let began_at = out.bytes();
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let file = path.to_owned();
@@ -116,9 +116,9 @@ async fn receive(
     // Prefer the write error: in that case the fetch error only says that the channel closed.
     let written = written.and_then(|written| fetched.map(|()| written));
     match written {
-        Ok((digest, size)) => Ok(Received { digest, size, began_at }),
+        Ok((digest, size)) => Ok(DownloadedBlob { digest, size, began_at }),
         Err(failure) => {
-            if matches!(failure, Failure::Store(_)) {
+            if matches!(failure, RegistryError::Store(_)) {
                 remove(path.to_owned()).await;
             }
             Err(failure)
@@ -145,7 +145,7 @@ fn write(path: &Path, mut out: Writer, mut pieces: mpsc::Receiver<WriterMessage>
     while let Some(piece) = pieces.blocking_recv() {
         match piece {
             WriterMessage::Data(data) => out.write_all(&data).map_err(ImageError::file("writing", path))?,
-            WriterMessage::Restart => out = partial::begin(path)?,
+            WriterMessage::Restart => out = partial_downloads::start_download(path)?,
         }
     }
     out.flush().map_err(ImageError::file("writing", path))?;
@@ -191,7 +191,7 @@ async fn fetch_once(
     progress: &ProgressSender,
     received: &mut u64,
 ) -> RegistryResult<()> {
-    let closed = |_| Failure::Store(ImageError::Limit("the layer could not be written".into()));
+    let closed = |_| RegistryError::Store(ImageError::Limit("the layer could not be written".into()));
     let mut response = client.blob(&layer.digest, *received).await?;
     if *received > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
         *received = 0;
@@ -204,9 +204,9 @@ async fn fetch_once(
     let place = format!("blob {}", layer.digest);
     loop {
         let chunk = tokio::select! {
-            chunk = http::chunk(&mut response, &place) => chunk?,
+            chunk = http::read_chunk(&mut response, &place) => chunk?,
             // Stop promptly, because another pull may be waiting for this layer.
-            () = progress.closed() => return Err(Failure::Cancelled),
+            () = progress.closed() => return Err(RegistryError::Cancelled),
         };
         let Some(data) = chunk else { break };
         *received += data.len() as u64;
@@ -226,7 +226,7 @@ async fn fetch_once(
         return Err(ImageError::Limit(why).into());
     }
     if *received < layer.size {
-        return Err(Failure::Unreachable(format!("layer {}: the connection was closed early", layer.digest)));
+        return Err(RegistryError::Unreachable(format!("layer {}: the connection was closed early", layer.digest)));
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Resolves a registry's address and TLS policy.
 
-use crate::config::Transfers;
+use crate::config::TransferLimits;
 use skep_model::image::Reference;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ pub(crate) struct Registries {
     pub(crate) mirrors: Vec<String>,
     /// The directory with one subdirectory of certificates per registry.
     pub(crate) certificates: PathBuf,
-    pub(crate) transfers: Transfers,
+    pub(crate) transfers: TransferLimits,
 }
 
 /// The TLS policy for connecting to a registry.
@@ -41,7 +41,7 @@ pub(crate) struct Endpoint {
     pub(crate) is_loopback: bool,
     /// The directory of certificates for this registry.
     pub(crate) certificates: PathBuf,
-    pub(crate) transfers: Transfers,
+    pub(crate) transfers: TransferLimits,
 }
 
 impl Registries {
@@ -50,7 +50,7 @@ impl Registries {
         if reference.registry == DOCKER_HUB {
             return self.endpoint(DOCKER_HUB_HOST, Trust::Known, false);
         }
-        let addresses = addresses(&reference.registry).await;
+        let addresses = resolve_addresses(&reference.registry).await;
         self.origin_at(reference, &addresses)
     }
 
@@ -58,7 +58,7 @@ impl Registries {
         let registry = &reference.registry;
         let is_insecure = is_loopback(registry)
             || addresses.iter().any(IpAddr::is_loopback)
-            || self.insecure.iter().any(|entry| covers(entry, registry, addresses));
+            || self.insecure.iter().any(|entry| matches_insecure_entry(entry, registry, addresses));
         self.endpoint(registry, if is_insecure { Trust::Any } else { Trust::Known }, is_loopback(registry))
     }
 
@@ -77,7 +77,7 @@ impl Registries {
         let endpoint = |mirror: &str| {
             let (scheme, place) = mirror.split_once("://").unwrap_or(("https", mirror));
             let host = place.split('/').next().unwrap_or_default();
-            let is_insecure = self.insecure.iter().any(|entry| covers(entry, host, &[]));
+            let is_insecure = self.insecure.iter().any(|entry| matches_insecure_entry(entry, host, &[]));
             let trust = match (scheme, is_insecure) {
                 ("http", _) => Trust::Plain,
                 (_, true) => Trust::Any,
@@ -90,7 +90,7 @@ impl Registries {
 }
 
 /// Resolves a registry's name, for matching against insecure CIDRs. A lookup failure is reported later, on connecting.
-async fn addresses(registry: &str) -> Vec<IpAddr> {
+async fn resolve_addresses(registry: &str) -> Vec<IpAddr> {
     let host = host_of(registry);
     if let Ok(address) = host.parse() {
         return vec![address];
@@ -112,7 +112,7 @@ fn is_loopback(registry: &str) -> bool {
 }
 
 /// Whether an entry of the insecure list matches this registry.
-fn covers(entry: &str, registry: &str, addresses: &[IpAddr]) -> bool {
+fn matches_insecure_entry(entry: &str, registry: &str, addresses: &[IpAddr]) -> bool {
     let by_name = entry == registry || (!entry.contains(':') && entry == host_of(registry));
     let network = entry.parse::<ipnet::IpNet>().ok();
     by_name || network.is_some_and(|network| addresses.iter().any(|address| network.contains(address)))
@@ -127,7 +127,7 @@ mod tests {
             insecure: vec!["10.0.0.0/8".into(), "cache.lan:5000".into(), "plain.lan".into()],
             mirrors: vec!["http://127.0.0.1:1/".into(), "https://cache.lan:5000/hub".into()],
             certificates: "/c".into(),
-            transfers: Transfers::default(),
+            transfers: TransferLimits::default(),
         };
         let reference = Reference::parse(reference).unwrap();
         let addresses: Vec<IpAddr> = addresses.iter().map(|address| address.parse().unwrap()).collect();

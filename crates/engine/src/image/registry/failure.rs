@@ -6,12 +6,12 @@ use skep_model::image::Reference;
 use skep_model::{Error, ErrorKind};
 
 /// The result of a registry request.
-pub(crate) type RegistryResult<T> = Result<T, Failure>;
+pub(crate) type RegistryResult<T> = Result<T, RegistryError>;
 
 const BODY_SHOWN_CHARACTERS: usize = 200;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum RegistryError {
     /// The registry did not respond, or the connection broke.
     #[error("{0}")]
     Unreachable(String),
@@ -35,14 +35,14 @@ pub(crate) enum Failure {
     Other(Error),
 }
 
-impl From<Error> for Failure {
+impl From<Error> for RegistryError {
     fn from(error: Error) -> Self {
         Self::Other(error)
     }
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Envelope {
+struct ErrorResponse {
     #[serde(default)]
     errors: Vec<RemoteError>,
     /// The error field that token servers use.
@@ -58,10 +58,10 @@ struct RemoteError {
     message: String,
 }
 
-impl Failure {
+impl RegistryError {
     /// Creates a failure from an unsuccessful response.
     pub(crate) fn from_response(status: u16, body: &[u8]) -> Self {
-        let envelope: Envelope = serde_json::from_slice(body).unwrap_or_default();
+        let envelope: ErrorResponse = serde_json::from_slice(body).unwrap_or_default();
         let first = envelope.errors.first();
         let code = first.map(|error| error.code.clone()).unwrap_or_default();
         let text = match first {
@@ -141,7 +141,7 @@ mod tests {
 
     fn check(status: u16, body: &str, kind: ErrorKind, text: &str) {
         let reference = Reference::parse("127.0.0.1:5000/a:1").unwrap();
-        let error = Failure::from_response(status, body.as_bytes()).into_pull_error(&reference);
+        let error = RegistryError::from_response(status, body.as_bytes()).into_pull_error(&reference);
         assert_eq!((error.kind, error.message.as_str()), (kind, text));
     }
 

@@ -1,7 +1,7 @@
 //! Sends HTTP requests and reads response bodies, with timeouts and size limits.
 
 use super::super::error::ImageError;
-use super::failure::{Failure, RegistryResult};
+use super::failure::{RegistryError, RegistryResult};
 use bytes::Bytes;
 use reqwest::{RequestBuilder, Response};
 use std::error::Error as _;
@@ -13,13 +13,13 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Sends a request with the idle timeout. `url` is used in error messages.
 pub(crate) async fn send(request: RequestBuilder, url: &str) -> RegistryResult<Response> {
     let answer = tokio::time::timeout(IDLE_TIMEOUT, request.send()).await;
-    answer.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable(url, &e))
+    answer.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable_error(url, &e))
 }
 
 /// Reads a whole body of limited size.
-pub(crate) async fn body(mut response: Response, limit: u64, url: &str) -> RegistryResult<Vec<u8>> {
+pub(crate) async fn read_body(mut response: Response, limit: u64, url: &str) -> RegistryResult<Vec<u8>> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = chunk(&mut response, url).await? {
+    while let Some(chunk) = read_chunk(&mut response, url).await? {
         if (bytes.len() + chunk.len()) as u64 > limit {
             return Err(ImageError::Limit(format!("the answer of {url} is larger than {limit} bytes")).into());
         }
@@ -29,29 +29,29 @@ pub(crate) async fn body(mut response: Response, limit: u64, url: &str) -> Regis
 }
 
 /// Reads the next chunk of a response body, with the idle timeout.
-pub(crate) async fn chunk(response: &mut Response, url: &str) -> RegistryResult<Option<Bytes>> {
+pub(crate) async fn read_chunk(response: &mut Response, url: &str) -> RegistryResult<Option<Bytes>> {
     let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await;
-    chunk.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable(url, &e))
+    chunk.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable_error(url, &e))
 }
 
-pub(super) fn idle_timeout_error(url: &str) -> Failure {
-    Failure::Unreachable(format!("{url}: nothing came for {} seconds", IDLE_TIMEOUT.as_secs()))
+pub(super) fn idle_timeout_error(url: &str) -> RegistryError {
+    RegistryError::Unreachable(format!("{url}: nothing came for {} seconds", IDLE_TIMEOUT.as_secs()))
 }
 
-pub(crate) fn unreachable(url: &str, error: &reqwest::Error) -> Failure {
+pub(crate) fn unreachable_error(url: &str, error: &reqwest::Error) -> RegistryError {
     if error.is_redirect() {
         let why = format!("Get \"{url}\": the registry redirects for ever");
-        return Failure::Other(skep_model::Error::internal(why));
+        return RegistryError::Other(skep_model::Error::internal(why));
     }
-    let causes = causes(error);
+    let causes = format_causes(error);
     if causes.contains("InvalidContentType") {
-        return Failure::Unreachable(format!("Get \"{url}\": http: server gave HTTP response to HTTPS client"));
+        return RegistryError::Unreachable(format!("Get \"{url}\": http: server gave HTTP response to HTTPS client"));
     }
-    Failure::Unreachable(format!("Get \"{url}\": {causes}"))
+    RegistryError::Unreachable(format!("Get \"{url}\": {causes}"))
 }
 
 /// Returns the innermost causes of an error. The outer ones only say "error sending request".
-pub(super) fn causes(error: &reqwest::Error) -> String {
+pub(super) fn format_causes(error: &reqwest::Error) -> String {
     let mut texts: Vec<String> = Vec::new();
     let mut at = error.source();
     while let Some(cause) = at {

@@ -3,7 +3,7 @@
 use super::super::RegistryAuth;
 use super::client::{Access, Client};
 use super::endpoint::Registries;
-use super::failure::Failure;
+use super::failure::RegistryError;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
 
@@ -15,11 +15,11 @@ const DOCKER_HUB_LOGIN: [&str; 4] = ["", "docker.io", "index.docker.io", "regist
 /// # Errors
 /// `Unauthenticated` if the credentials are rejected.
 pub(crate) async fn login(registries: &Registries, server: &str, auth: &RegistryAuth) -> Result<()> {
-    let reference = reference(server)?;
+    let reference = placeholder_reference(server)?;
     let endpoint = registries.origin(&reference).await;
     let client = Client::open(&endpoint, &reference, Some(auth), Access::Login).await?;
-    client.ping().await.map_err(|failure: Failure| match failure {
-        Failure::Denied(_) | Failure::BadCredentials(_) => Error::unauthenticated(format!(
+    client.ping().await.map_err(|failure: RegistryError| match failure {
+        RegistryError::Denied(_) | RegistryError::BadCredentials(_) => Error::unauthenticated(format!(
             "login attempt to {}/v2/ failed with status: 401 Unauthorized",
             client.base()
         )),
@@ -28,7 +28,7 @@ pub(crate) async fn login(registries: &Registries, server: &str, auth: &Registry
 }
 
 /// Returns a placeholder image reference in the registry `server`.
-fn reference(server: &str) -> Result<Reference> {
+fn placeholder_reference(server: &str) -> Result<Reference> {
     let host = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
     let host = host.split('/').next().unwrap_or_default();
     if DOCKER_HUB_LOGIN.contains(&host) {
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn servers_are_hosts_or_urls() {
         let check = |server: &str, expect: Option<&str>| {
-            assert_eq!(reference(server).ok().map(|r| r.registry).as_deref(), expect, "{server}");
+            assert_eq!(placeholder_reference(server).ok().map(|r| r.registry).as_deref(), expect, "{server}");
         };
         check("127.0.0.1:5000", Some("127.0.0.1:5000"));
         check("http://registry.lan:5000/v2/", Some("registry.lan:5000"));

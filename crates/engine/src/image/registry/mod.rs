@@ -19,13 +19,13 @@ pub(crate) use pull::{Pull, pull};
 pub(crate) use push::{push, push_plugin};
 
 use super::config::ImageConfig;
-use super::manifest::{self, Document};
+use super::manifest::{self, ManifestDocument};
 use super::store::Store;
 use super::{ImageStore, RegistryAuth, RemoteDescriptor};
-use crate::own_thread;
+use crate::dedicated_thread;
 use crate::progress::{Progress, ProgressSender};
 use client::{Access, Client};
-use failure::{Failure, RegistryResult};
+use failure::{RegistryError, RegistryResult};
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
@@ -69,14 +69,16 @@ async fn query_with_mirrors<T>(
 ) -> Result<T> {
     for mirror in registries.mirrors_of(reference) {
         // Credentials are for the registry, not for its mirrors.
-        let asked = async { ask(Client::open(&mirror, reference, None, Access::Pull).await?, wanted(reference)).await };
+        let asked =
+            async { ask(Client::open(&mirror, reference, None, Access::Pull).await?, tag_or_digest(reference)).await };
         match asked.await {
             Ok(found) => return Ok(found),
             Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
         }
     }
     let origin = registries.origin(reference).await;
-    let asked = async { ask(Client::open(&origin, reference, auth, Access::Pull).await?, wanted(reference)).await };
+    let asked =
+        async { ask(Client::open(&origin, reference, auth, Access::Pull).await?, tag_or_digest(reference)).await };
     asked.await.map_err(|failure| failure.into_pull_error(reference))
 }
 
@@ -90,13 +92,13 @@ pub(crate) async fn remote_tags(
         let endpoint = registries.origin(reference).await;
         Client::open(&endpoint, reference, auth, Access::Pull).await?.tags().await
     };
-    asked.await.map_err(|failure: Failure| failure.into_pull_error(reference))
+    asked.await.map_err(|failure: RegistryError| failure.into_pull_error(reference))
 }
 
 async fn digest_of(client: Client, wanted: String) -> RegistryResult<String> {
     match client.manifest_digest(&wanted).await {
         Ok(Some(digest)) => Ok(digest.to_string()),
-        Err(failure @ (Failure::Unreachable(_) | Failure::BadCredentials(_))) => Err(failure),
+        Err(failure @ (RegistryError::Unreachable(_) | RegistryError::BadCredentials(_))) => Err(failure),
         // Not every registry supports HEAD or states the digest, and only a failed GET has a body with the reason.
         Ok(None) | Err(_) => Ok(client.manifest(&wanted).await?.digest.to_string()),
     }
@@ -105,9 +107,9 @@ async fn digest_of(client: Client, wanted: String) -> RegistryResult<String> {
 async fn descriptor_of(client: Client, wanted: String) -> RegistryResult<RemoteDescriptor> {
     let found = client.manifest(&wanted).await?;
     let platforms = match manifest::parse(&found.body)? {
-        Document::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
-        Document::Image(image) => {
-            let config = ImageConfig::parse(&client.small_blob(&image.config).await?)?;
+        ManifestDocument::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
+        ManifestDocument::Image(image) => {
+            let config = ImageConfig::parse(&client.fetch_small_blob(&image.config).await?)?;
             vec![manifest::Platform { architecture: config.architecture, os: config.os, ..Default::default() }]
         }
     };
@@ -127,7 +129,7 @@ async fn descriptor_of(client: Client, wanted: String) -> RegistryResult<RemoteD
 /// Returns an image's `VOLUME` paths for the host's platform, or for the first platform if the host's is missing.
 async fn volumes_of(client: Client, wanted: String) -> RegistryResult<BTreeSet<String>> {
     let mut document = manifest::parse(&client.manifest(&wanted).await?.body)?;
-    if let Document::List(list) = &document {
+    if let ManifestDocument::List(list) = &document {
         let platform = manifest::Platform::parse("")?;
         let Some(chosen) = list.choose(&platform).or_else(|| list.manifests.first()) else {
             return Ok(BTreeSet::new());
@@ -135,14 +137,14 @@ async fn volumes_of(client: Client, wanted: String) -> RegistryResult<BTreeSet<S
         let digest = chosen.digest.to_string();
         document = manifest::parse(&client.manifest(&digest).await?.body)?;
     }
-    let Document::Image(image) = document else {
-        return Err(Failure::Other(Error::invalid("manifest list inside a manifest list")));
+    let ManifestDocument::Image(image) = document else {
+        return Err(RegistryError::Other(Error::invalid("manifest list inside a manifest list")));
     };
-    Ok(ImageConfig::parse(&client.small_blob(&image.config).await?)?.config.to_model().volumes)
+    Ok(ImageConfig::parse(&client.fetch_small_blob(&image.config).await?)?.config.to_model().volumes)
 }
 
 /// Returns the last segment of a manifest's URL: the digest if there is one, otherwise the tag.
-fn wanted(reference: &Reference) -> String {
+fn tag_or_digest(reference: &Reference) -> String {
     reference.digest.clone().or_else(|| reference.tag.clone()).unwrap_or_else(|| "latest".to_owned())
 }
 
@@ -155,7 +157,7 @@ async fn report(
     total: u64,
 ) -> RegistryResult<()> {
     let status = Progress::Status { id: id.map(str::to_owned), status: status.to_owned(), current, total };
-    progress.send(status).await.map_err(|_| Failure::Cancelled)
+    progress.send(status).await.map_err(|_| RegistryError::Cancelled)
 }
 
 /// Sends a progress report unless the channel is full, so that a slow client does not delay work that others wait for.
@@ -163,7 +165,7 @@ fn try_report(progress: &ProgressSender, id: &str, status: &str, current: u64, t
     let status = Progress::Status { id: Some(id.to_owned()), status: status.to_owned(), current, total };
     match progress.try_send(status) {
         Ok(()) | Err(TrySendError::Full(_)) => Ok(()),
-        Err(TrySendError::Closed(_)) => Err(Failure::Cancelled),
+        Err(TrySendError::Closed(_)) => Err(RegistryError::Cancelled),
     }
 }
 
@@ -172,8 +174,8 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> super::ImageResult<T> + Send + 'static,
 ) -> RegistryResult<T> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(outcome) => outcome.map_err(Failure::from),
-        Err(e) => Err(Failure::Other(Error::internal(format!("the image store's work was stopped: {e}")))),
+        Ok(outcome) => outcome.map_err(RegistryError::from),
+        Err(e) => Err(RegistryError::Other(Error::internal(format!("the image store's work was stopped: {e}")))),
     }
 }
 
@@ -181,10 +183,10 @@ async fn blocking<T: Send + 'static>(
 async fn on_registry_thread<T: Send + 'static>(
     work: impl FnOnce() -> super::ImageResult<T> + Send + 'static,
 ) -> RegistryResult<T> {
-    let running = own_thread::start("layer", work).map_err(|error| Failure::Other(error.into()))?;
+    let running = dedicated_thread::start("layer", work).map_err(|error| RegistryError::Other(error.into()))?;
     match running.await {
-        Ok(outcome) => outcome.map_err(Failure::from),
-        Err(_) => Err(Failure::Other(Error::internal("the image store's work was stopped"))),
+        Ok(outcome) => outcome.map_err(RegistryError::from),
+        Err(_) => Err(RegistryError::Other(Error::internal("the image store's work was stopped"))),
     }
 }
 

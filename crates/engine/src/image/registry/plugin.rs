@@ -4,13 +4,13 @@ use super::super::RegistryAuth;
 use super::super::config::{ImageConfig, RootFs};
 use super::super::digest::Digest;
 use super::super::error::ImageError;
-use super::super::manifest::{self, Document, Manifest};
+use super::super::manifest::{self, Manifest, ManifestDocument};
 use super::super::store::Store;
 use super::client::{Access, Client};
 use super::endpoint::Registries;
-use super::failure::{Failure, RegistryResult};
+use super::failure::{RegistryError, RegistryResult};
 use super::pull::Pull;
-use super::{blocking, report, wanted};
+use super::{blocking, report, tag_or_digest};
 use crate::progress::ProgressSender;
 use serde::Deserialize;
 use skep_model::image::Reference;
@@ -36,10 +36,10 @@ pub(crate) async fn config(
 ) -> Result<Vec<u8>> {
     let look = async {
         let client = Client::open(&registries.origin(reference).await, reference, auth, Access::Pull).await?;
-        let found = client.manifest(&wanted(reference)).await?;
-        client.small_blob(&manifest_of_plugin(&found.body)?.config).await
+        let found = client.manifest(&tag_or_digest(reference)).await?;
+        client.fetch_small_blob(&manifest_of_plugin(&found.body)?.config).await
     };
-    look.await.map_err(|failure: Failure| failure.into_pull_error(reference))
+    look.await.map_err(|failure: RegistryError| failure.into_pull_error(reference))
 }
 
 /// Pulls a plugin's layers into the store as an image that `image ls` does not show.
@@ -54,17 +54,17 @@ pub(crate) async fn pull(
     let pull = Pull { store, reference, platform: None, is_named: false, nearer: None, progress, now };
     let bring = async {
         let client = Arc::new(Client::open(&registries.origin(reference).await, reference, auth, Access::Pull).await?);
-        let word = wanted(reference);
+        let word = tag_or_digest(reference);
         let found = client.manifest(&word).await?;
         report(progress, Some(&word), &format!("Pulling from {}", reference.repository), 0, 0).await?;
         report(progress, None, &format!("Digest: {}", found.digest), 0, 0).await?;
         let manifest = manifest_of_plugin(&found.body)?;
-        let config = client.small_blob(&manifest.config).await?;
-        let diff_ids = layers(&config)?;
+        let config = client.fetch_small_blob(&manifest.config).await?;
+        let diff_ids = parse_diff_ids(&config)?;
         if diff_ids.len() != manifest.layers.len() {
             return Err(ImageError::Config("a plugin's config and manifest disagree about its layers".into()).into());
         }
-        let _pins = pull.layers(&client, &manifest.layers, &diff_ids).await?;
+        let _pins = pull.download_layers(&client, &manifest.layers, &diff_ids).await?;
         let store = Arc::clone(store);
         let blob = image_config(diff_ids)?;
         let image = blocking(move || store.add_image(&blob, None, Vec::new(), now)).await?;
@@ -79,13 +79,13 @@ pub(crate) async fn pull(
 
 fn manifest_of_plugin(body: &[u8]) -> RegistryResult<Manifest> {
     match manifest::parse(body)? {
-        Document::Image(manifest) if manifest.config.media_type == PLUGIN_CONFIG => Ok(manifest),
-        _ => Err(Failure::Other(Error::invalid("target is not a plugin: it may be an image, for docker pull"))),
+        ManifestDocument::Image(manifest) if manifest.config.media_type == PLUGIN_CONFIG => Ok(manifest),
+        _ => Err(RegistryError::Other(Error::invalid("target is not a plugin: it may be an image, for docker pull"))),
     }
 }
 
 /// Returns the diff IDs listed in a plugin's config.
-fn layers(config: &[u8]) -> RegistryResult<Vec<Digest>> {
+fn parse_diff_ids(config: &[u8]) -> RegistryResult<Vec<Digest>> {
     #[derive(Default, Deserialize)]
     #[serde(default)]
     struct Config {

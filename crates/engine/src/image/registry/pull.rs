@@ -5,14 +5,14 @@ use super::super::config::ImageConfig;
 use super::super::digest::{self, Digest};
 use super::super::error::ImageError;
 use super::super::index;
-use super::super::manifest::{self, Descriptor, Document, Manifest, Platform};
+use super::super::manifest::{self, Descriptor, Manifest, ManifestDocument, Platform};
 use super::super::peer::{ImageDescription, LayerSource};
 use super::super::store::{Pin, Store};
 use super::client::{Access, Client, FetchedManifest};
 use super::download::download;
 use super::endpoint::{Endpoint, Registries};
-use super::failure::{Failure, RegistryResult};
-use super::{blocking, collect_leftovers, report, try_report, wanted};
+use super::failure::{RegistryError, RegistryResult};
+use super::{blocking, collect_leftovers, report, tag_or_digest, try_report};
 use crate::progress::ProgressSender;
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
@@ -49,7 +49,7 @@ pub(crate) fn pull<'a>(
             // Credentials are for the registry, not for its mirrors.
             match pull.from(&mirror, None).await {
                 Ok(id) => return Ok(id),
-                Err(Failure::Cancelled) => return Err(Failure::Cancelled.into_error()),
+                Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_error()),
                 Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
             }
         }
@@ -61,8 +61,8 @@ pub(crate) fn pull<'a>(
     })
 }
 
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Self {
+impl From<RegistryError> for Error {
+    fn from(failure: RegistryError) -> Self {
         failure.into_error()
     }
 }
@@ -70,7 +70,7 @@ impl From<Failure> for Error {
 impl Pull<'_> {
     async fn from(&self, endpoint: &Endpoint, auth: Option<&RegistryAuth>) -> RegistryResult<Digest> {
         let client = Arc::new(Client::open(endpoint, self.reference, auth, Access::Pull).await?);
-        let word = wanted(self.reference);
+        let word = tag_or_digest(self.reference);
         let found = client.manifest(&word).await?;
         let status = format!("Pulling from {}", self.reference.repository);
         report(self.progress, Some(&word), &status, 0, 0).await?;
@@ -79,7 +79,7 @@ impl Pull<'_> {
         let manifest = self.image_manifest(&client, found, &mut bodies).await?;
         let id = manifest.config.digest.clone();
         if self.store.index().complete_image(&id).is_none() {
-            self.content(&client, &manifest, &bodies).await?;
+            self.download_image(&client, &manifest, &bodies).await?;
         } else {
             self.refresh_pull_time(&id).await;
         }
@@ -118,8 +118,8 @@ impl Pull<'_> {
         bodies: &mut Vec<Vec<u8>>,
     ) -> RegistryResult<Manifest> {
         let list = match manifest::parse(&found.body)? {
-            Document::Image(manifest) => return require_image_manifest(manifest),
-            Document::List(list) => list,
+            ManifestDocument::Image(manifest) => return require_image_manifest(manifest),
+            ManifestDocument::List(list) => list,
         };
         let platform = match &self.platform {
             Some(platform) => platform.clone(),
@@ -127,7 +127,7 @@ impl Pull<'_> {
         };
         let chosen = list.choose(&platform).ok_or_else(|| {
             let variant = if platform.variant.is_empty() { "" } else { "/" };
-            Failure::Other(Error::not_found(format!(
+            RegistryError::Other(Error::not_found(format!(
                 "no matching manifest for {}/{}{variant}{} in the manifest list entries",
                 platform.os, platform.architecture, platform.variant
             )))
@@ -135,14 +135,19 @@ impl Pull<'_> {
         let found = client.manifest(&chosen.digest.to_string()).await?;
         bodies.push(found.body.clone());
         match manifest::parse(&found.body)? {
-            Document::Image(manifest) => require_image_manifest(manifest),
-            Document::List(_) => Err(ImageError::Archive("manifest list inside a manifest list".into()).into()),
+            ManifestDocument::Image(manifest) => require_image_manifest(manifest),
+            ManifestDocument::List(_) => Err(ImageError::Archive("manifest list inside a manifest list".into()).into()),
         }
     }
 
     /// Downloads the config and layers and adds the image to the store.
-    async fn content(&self, client: &Arc<Client>, manifest: &Manifest, bodies: &[Vec<u8>]) -> RegistryResult<()> {
-        let blob = client.small_blob(&manifest.config).await?;
+    async fn download_image(
+        &self,
+        client: &Arc<Client>,
+        manifest: &Manifest,
+        bodies: &[Vec<u8>],
+    ) -> RegistryResult<()> {
+        let blob = client.fetch_small_blob(&manifest.config).await?;
         let config = ImageConfig::parse(&blob)?;
         self.check_platform(&config)?;
         let diff_ids = &config.rootfs.diff_ids;
@@ -157,14 +162,14 @@ impl Pull<'_> {
         let _brought: Vec<Pin> = digest::chain_ids(diff_ids).iter().map(|chain_id| self.store.pin(chain_id)).collect();
         if let Some(nearer) = self.nearer {
             nearer
-                .bring(&ImageDescription {
+                .fetch_layers(&ImageDescription {
                     config: blob.clone(),
                     manifests: bodies.to_vec(),
                     diff_ids: diff_ids.clone(),
                 })
                 .await;
         }
-        let _pins = self.layers(client, &manifest.layers, diff_ids).await?;
+        let _pins = self.download_layers(client, &manifest.layers, diff_ids).await?;
         let store = Arc::clone(self.store);
         let now = self.now;
         blocking(move || store.add_image(&blob, None, Vec::new(), now)).await?;
@@ -177,7 +182,7 @@ impl Pull<'_> {
         if config.architecture == wish.architecture || config.architecture.is_empty() {
             return Ok(());
         }
-        Err(Failure::Other(Error::not_found(format!(
+        Err(RegistryError::Other(Error::not_found(format!(
             "image with reference {} was found but does not match the specified platform: \
              wanted {}/{}, actual: {}/{}",
             self.reference.familiar(),
@@ -189,7 +194,7 @@ impl Pull<'_> {
     }
 
     /// Downloads several layers at a time and unpacks them in order.
-    pub(super) async fn layers(
+    pub(super) async fn download_layers(
         &self,
         client: &Arc<Client>,
         layers: &[Descriptor],
@@ -221,7 +226,7 @@ impl Pull<'_> {
         }
         for (number, arrival) in arrivals.into_iter().enumerate() {
             let Some(arrival) = arrival else { continue };
-            let pin = arrival.await.map_err(|_| Failure::Cancelled)??;
+            let pin = arrival.await.map_err(|_| RegistryError::Cancelled)??;
             let below = number.checked_sub(1).map(|below| &chain[below]);
             self.unpack(&layers[number], below, &diff_ids[number]).await?;
             pins.push(pin);
@@ -271,7 +276,7 @@ impl Pull<'_> {
         let id = id.clone();
         let now = self.now;
         blocking(move || {
-            store.keep_manifests(&id, &manifests, |index| {
+            store.store_manifests(&id, &manifests, |index| {
                 names.into_iter().for_each(|name| index.set_reference(name, &id, now))
             })
         })
@@ -285,11 +290,11 @@ fn require_image_manifest(manifest: Manifest) -> RegistryResult<Manifest> {
     let kind = manifest.config.media_type.as_str();
     if !matches!(kind, "" | "application/octet-stream" | manifest::DOCKER_CONFIG | manifest::OCI_CONFIG) {
         let why = format!("encountered remote \"{kind}\" when fetching: it is not a container image");
-        return Err(Failure::Other(Error::invalid(why)));
+        return Err(RegistryError::Other(Error::invalid(why)));
     }
     if let Some(layer) = manifest.layers.iter().find(|layer| layer.media_type.contains("foreign")) {
         let why = format!("layer {} is kept outside of the registry, which is not supported", layer.digest);
-        return Err(Failure::Other(Error::invalid(why)));
+        return Err(RegistryError::Other(Error::invalid(why)));
     }
     Ok(manifest)
 }

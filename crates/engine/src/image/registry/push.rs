@@ -12,7 +12,7 @@ use super::super::store::{Pin, Store};
 use super::client::{Access, Client};
 use super::download::backoff;
 use super::endpoint::Registries;
-use super::failure::{Failure, RegistryResult};
+use super::failure::{RegistryError, RegistryResult};
 use super::plugin::PLUGIN_CONFIG;
 use super::upload::{IdleDeadline, UploadStart};
 use super::{blocking, report};
@@ -64,9 +64,9 @@ pub(crate) fn push<'a>(
         let tag = reference.tag.clone().unwrap_or_default();
         let pushed = match images.as_slice() {
             [] => push.image(&image, &Config::of(store, &image)?, Some(&tag)).await,
-            several => push.list(several, &tag).await,
+            several => push.push_manifest_list(several, &tag).await,
         };
-        let Pushed { digest, size, .. } = pushed.map_err(Failure::into_error)?;
+        let Pushed { digest, size, .. } = pushed.map_err(RegistryError::into_error)?;
         let name = Reference { tag: None, digest: Some(digest.to_string()), ..reference.clone() };
         let changed = Arc::clone(store);
         blocking(move || {
@@ -81,7 +81,7 @@ pub(crate) fn push<'a>(
         .await?;
         report(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
         let pushed = Progress::Pushed { tag, digest: digest.to_string(), size };
-        progress.send(pushed).await.map_err(|_| Failure::Cancelled.into_error())
+        progress.send(pushed).await.map_err(|_| RegistryError::Cancelled.into_error())
     })
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn push_plugin(
     let config = Config { blob: config, media_type: Some(PLUGIN_CONFIG) };
     let tag = reference.tag.clone().unwrap_or_default();
     let pushed = push.image(&image, &config, Some(&tag)).await;
-    let Pushed { digest, size, .. } = pushed.map_err(Failure::into_error)?;
+    let Pushed { digest, size, .. } = pushed.map_err(RegistryError::into_error)?;
     report(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
     Ok(())
 }
@@ -129,7 +129,7 @@ struct Pushed {
 
 impl Push<'_> {
     /// Pushes one image per platform and then their manifest list.
-    async fn list(&self, images: &[Arc<Image>], tag: &str) -> RegistryResult<Pushed> {
+    async fn push_manifest_list(&self, images: &[Arc<Image>], tag: &str) -> RegistryResult<Pushed> {
         let mut list = ImageList { schema_version: 2, media_type: DOCKER_LIST.into(), manifests: Vec::new() };
         let mut media_type = DOCKER_LIST;
         for image in images {
@@ -167,7 +167,7 @@ impl Push<'_> {
         for chain_id in image.chain.iter() {
             pins.push(self.store.pin(chain_id));
             let layer = self.store.index().layer(chain_id).cloned();
-            layers.push(layer.ok_or_else(|| Failure::Other(Error::not_found("the image was removed")))?);
+            layers.push(layer.ok_or_else(|| RegistryError::Other(Error::not_found("the image was removed")))?);
         }
         // Docker shows the topmost layer first.
         for layer in layers.iter().rev() {
@@ -180,7 +180,7 @@ impl Push<'_> {
         let id = Digest::of(&config.blob);
         let size = config.blob.len() as u64;
         if !self.client.has_blob(&id).await? {
-            let config = Blob { digest: &id, size, content: Content::Here(&config.blob), mount_source: None };
+            let config = Blob { digest: &id, size, content: BlobContent::Here(&config.blob), mount_source: None };
             self.send(id.short(), &config).await?;
         }
         let (media_type, mut manifest) = manifest(&id, size, sent.iter().map(|(sent, _)| sent));
@@ -200,7 +200,7 @@ impl Push<'_> {
         let missing = || ImageError::Archive("the image was removed while it was pushed".into());
         let (blob, pin) = blocking(move || {
             let layer = store.index().layer(&chain_id).cloned().ok_or_else(missing)?;
-            store.compressed(&layer)
+            store.ensure_compressed_blob(&layer)
         })
         .await?;
         drop(turn);
@@ -210,7 +210,7 @@ impl Push<'_> {
             return Ok((sent, pin));
         }
         let mount_source = self.mount_source(&layer.chain_id);
-        let content = Content::File(self.store.blob_path(&sent.digest));
+        let content = BlobContent::File(self.store.blob_path(&sent.digest));
         let blob = Blob { digest: &sent.digest, size: sent.size, content, mount_source: mount_source.as_deref() };
         let status = match (self.send(id, &blob).await?, &mount_source) {
             (UploadOutcome::Mounted, Some(other)) => format!("Mounted from {other}"),
@@ -255,9 +255,9 @@ impl Push<'_> {
         };
         let flow = IdleDeadline::new();
         let body = match &blob.content {
-            Content::Here(bytes) => bytes.to_vec().into(),
-            Content::File(path) => {
-                body(path.clone(), id.to_owned(), blob.size, self.progress.clone(), flow.clone()).await?
+            BlobContent::Here(bytes) => bytes.to_vec().into(),
+            BlobContent::File(path) => {
+                upload_body(path.clone(), id.to_owned(), blob.size, self.progress.clone(), flow.clone()).await?
             }
         };
         self.client.finish_upload(&location, (blob.digest, blob.size), body, &flow).await?;
@@ -269,12 +269,12 @@ impl Push<'_> {
 struct Blob<'a> {
     digest: &'a Digest,
     size: u64,
-    content: Content<'a>,
+    content: BlobContent<'a>,
     /// Another repository from which the registry may be able to mount the blob.
     mount_source: Option<&'a str>,
 }
 
-enum Content<'a> {
+enum BlobContent<'a> {
     Here(&'a [u8]),
     File(PathBuf),
 }
@@ -292,7 +292,7 @@ struct Sent {
 }
 
 /// Streams a file as a request body and reports upload progress.
-async fn body(
+async fn upload_body(
     path: PathBuf,
     id: String,
     size: u64,
@@ -309,7 +309,7 @@ async fn body(
         async move {
             let Some(chunk) = file.try_next().await? else { return Ok(None) };
             sent += chunk.len() as u64;
-            flow.note(sent >= size);
+            flow.record_progress(sent >= size);
             if sent >= reported + step || sent == size {
                 reported = sent;
                 let gone = |_| std::io::Error::other("the receiver of the progress went away");

@@ -18,7 +18,7 @@ struct CertificateDir {
 
 /// Builds the TLS configuration for a registry from the certificates in `folder`. An insecure registry may present any
 /// certificate.
-pub(super) fn tls(folder: &Path, is_insecure: bool) -> Result<ClientConfig> {
+pub(super) fn build_tls_config(folder: &Path, is_insecure: bool) -> Result<ClientConfig> {
     let found = CertificateDir::read(folder)?;
     let trust = if is_insecure { Trust::AnyServer } else { Trust::SystemAnd(found.roots) };
     skep_tls::client(trust, found.own)
@@ -40,7 +40,7 @@ impl CertificateDir {
         for path in &paths {
             match path.extension().and_then(|extension| extension.to_str()) {
                 Some("crt") => found.roots.extend(certificates(path)?),
-                Some("cert") => found.own = Some(TlsIdentity::read(path, &key_of(path)?)?),
+                Some("cert") => found.own = Some(TlsIdentity::read(path, &find_key_file(path)?)?),
                 Some("key") if !path.with_extension("cert").exists() => {
                     let wanted = path.with_extension("cert");
                     return Err(Error::invalid(format!(
@@ -56,7 +56,7 @@ impl CertificateDir {
     }
 }
 
-fn key_of(certificate: &Path) -> Result<PathBuf> {
+fn find_key_file(certificate: &Path) -> Result<PathBuf> {
     let path = certificate.with_extension("key");
     if !path.exists() {
         return Err(Error::invalid(format!(
@@ -78,7 +78,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
         let check = |expect: &str| {
-            let outcome = tls(folder.path(), false).map(|_| ()).map_err(|error| error.message);
+            let outcome = build_tls_config(folder.path(), false).map(|_| ()).map_err(|error| error.message);
             assert!(outcome.as_ref().err().map_or("", |why| why).contains(expect), "{expect}: {outcome:?}");
             assert_eq!(outcome.is_ok(), expect.is_empty(), "{outcome:?}");
         };

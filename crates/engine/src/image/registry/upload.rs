@@ -2,7 +2,7 @@
 
 use super::super::digest::Digest;
 use super::client::{self, Client};
-use super::failure::{Failure, RegistryResult};
+use super::failure::{RegistryError, RegistryResult};
 use super::http::{self, IDLE_TIMEOUT};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
@@ -33,13 +33,13 @@ impl IdleDeadline {
     }
 
     /// Extends the deadline after progress. `is_end` selects the longer timeout for the response.
-    pub(crate) fn note(&self, is_end: bool) {
+    pub(crate) fn record_progress(&self, is_end: bool) {
         let patience = if is_end { RESPONSE_TIMEOUT } else { IDLE_TIMEOUT };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + patience;
     }
 
     /// Resolves when the deadline passes.
-    async fn stopped(&self) {
+    async fn wait_until_expired(&self) {
         loop {
             let until = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
             if until <= Instant::now() {
@@ -62,9 +62,9 @@ impl Client {
             url += &format!("?mount={digest}&from={other}");
         }
         // Some registries require `Content-Length` even for an empty body.
-        let response = match self.exchange(&url, || self.http.post(&url).header(CONTENT_LENGTH, 0)).await {
+        let response = match self.send_authenticated(&url, || self.http.post(&url).header(CONTENT_LENGTH, 0)).await {
             // Without read access to the other repository, upload the blob normally.
-            Err(Failure::Denied(_) | Failure::NotFound { .. }) if mount_source.is_some() => {
+            Err(RegistryError::Denied(_) | RegistryError::NotFound { .. }) if mount_source.is_some() => {
                 return Box::pin(self.start_upload(digest, None)).await;
             }
             answer => answer?,
@@ -72,7 +72,7 @@ impl Client {
         if mount_source.is_some() && response.status() == StatusCode::CREATED {
             return Ok(UploadStart::Mounted);
         }
-        let bad = || Failure::Other(Error::internal("the registry did not say where to upload to"));
+        let bad = || RegistryError::Other(Error::internal("the registry did not say where to upload to"));
         let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).ok_or_else(bad)?;
         response.url().join(location).map(|url| UploadStart::At(url.into())).map_err(|_| bad())
     }
@@ -86,17 +86,17 @@ impl Client {
         body: reqwest::Body,
         flow: &IdleDeadline,
     ) -> RegistryResult<()> {
-        let bad = |e| Failure::Other(Error::internal(format!("bad upload address: {e}")));
+        let bad = |e| RegistryError::Other(Error::internal(format!("bad upload address: {e}")));
         let mut url = url::Url::parse(location).map_err(bad)?;
         url.query_pairs_mut().append_pair("digest", &digest.to_string());
         let request = self.http.put(url.clone()).header(CONTENT_TYPE, "application/octet-stream");
         let request = request.header(CONTENT_LENGTH, size).body(body);
         // Send credentials only to the registry itself; the URL may point to external storage that needs none.
         let is_same_host = url::Url::parse(self.base()).is_ok_and(|base| base.origin() == url.origin());
-        let request = if is_same_host { self.authorized(request).await } else { request };
+        let request = if is_same_host { self.with_authorization(request).await } else { request };
         let response = tokio::select! {
-            response = request.send() => response.map_err(|e| http::unreachable(location, &e))?,
-            () = flow.stopped() => return Err(http::idle_timeout_error(location)),
+            response = request.send() => response.map_err(|e| http::unreachable_error(location, &e))?,
+            () = flow.wait_until_expired() => return Err(http::idle_timeout_error(location)),
         };
         client::check_status(response, location).await.map(drop)
     }
@@ -113,11 +113,11 @@ mod tests {
     #[tokio::test]
     async fn an_upload_is_given_up_only_when_nothing_moves() {
         let flow = IdleDeadline::new();
-        flow.note(false);
+        flow.record_progress(false);
         assert!(patience(&flow) > IDLE_TIMEOUT - Duration::from_secs(10));
-        flow.note(true);
+        flow.record_progress(true);
         assert!(patience(&flow) > RESPONSE_TIMEOUT - Duration::from_secs(10), "storage behind the registry takes long");
         *flow.0.lock().unwrap() = Instant::now();
-        flow.stopped().await;
+        flow.wait_until_expired().await;
     }
 }

@@ -77,7 +77,7 @@ fn remove_interrupted_create(folder: &Path) {
 /// listed and its file is left untouched.
 fn rebuild(folder: &Path, name: &str, error: &Unreadable) -> Record {
     let data = folder.join(DATA);
-    let mut fields = state_file::fields(&error.bytes);
+    let mut fields = state_file::recover_fields(&error.bytes);
     let says_so = fields.get("driver").is_some_and(|driver| driver == "local")
         && fields.get("options").and_then(|options| options.as_object()).is_some_and(serde_json::Map::is_empty);
     let is_here = says_so || std::fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_some());
@@ -108,7 +108,7 @@ fn rebuild(folder: &Path, name: &str, error: &Unreadable) -> Record {
 }
 
 fn replace_damaged(path: &Path, record: &Record) -> Result<()> {
-    match state_file::put_aside(path) {
+    match state_file::quarantine(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}
     }

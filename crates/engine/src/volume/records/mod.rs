@@ -7,7 +7,7 @@ use super::mount_dirs::MountDirs;
 use super::secrets::{self, Options, SealingKey};
 use crate::directories::{REMOVING_SUFFIX, delete_tree};
 use crate::mutex::lock;
-use crate::{own_thread, state_file};
+use crate::{dedicated_thread, state_file};
 use serde::{Deserialize, Serialize};
 use skep_model::id::ContainerId;
 use skep_model::volume::VolumeInfo;
@@ -57,7 +57,7 @@ const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 impl Records {
     /// Loads the volume records. Volumes that need mounting are mounted below `mount_dirs`.
     pub(crate) fn open(root: &Path, mount_dirs: PathBuf) -> Result<Self> {
-        crate::roots::make(root)?;
+        crate::root_dirs::make(root)?;
         let table = load::load(root);
         let key = SealingKey::at(root.with_extension("key"));
         Ok(Self { root: root.to_owned(), table: Mutex::new(table), mount_dirs: MountDirs::new(mount_dirs), key })
@@ -70,7 +70,7 @@ impl Records {
         options: &Options,
         use_for: Ownership<'_>,
     ) -> Result<(VolumeInfo, bool)> {
-        let shown = secrets::hide(options);
+        let shown = secrets::mask_secrets(options);
         let sealed_options = if shown == *options { String::new() } else { self.key.seal(&volume.name, options)? };
         let mut table = lock(&self.table);
         if let Some(volume) = table.get(&volume.name) {
@@ -91,8 +91,8 @@ impl Records {
             },
             ..volume
         };
-        let data = self.data(&info.name);
-        let record = self.folder(&info.name).join(RECORD);
+        let data = self.data_dir(&info.name);
+        let record = self.record_dir(&info.name).join(RECORD);
         if record.exists() {
             let why = "was not found when the daemon started, and is there: start the daemon again";
             return Err(Error::conflict(format!("create {}: its record {} {why}", info.name, record.display())));
@@ -108,17 +108,17 @@ impl Records {
 
     fn write(&self, record: &Record, durability: Durability) -> Result<()> {
         let bytes = serde_json::to_vec(record).map_err(|e| Error::internal(e.to_string()))?;
-        state_file::write(&self.folder(&record.info.name).join(RECORD), &bytes, durability)
+        state_file::write(&self.record_dir(&record.info.name).join(RECORD), &bytes, durability)
     }
 
     /// Returns the directory that holds a volume's record.
-    pub(crate) fn folder(&self, name: &str) -> PathBuf {
+    pub(crate) fn record_dir(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
     /// Returns the content directory of a local volume.
-    pub(crate) fn data(&self, name: &str) -> PathBuf {
-        self.folder(name).join(DATA)
+    pub(crate) fn data_dir(&self, name: &str) -> PathBuf {
+        self.record_dir(name).join(DATA)
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<VolumeInfo> {
@@ -178,12 +178,12 @@ impl Records {
     }
 
     /// Returns the error for using a volume whose record is damaged.
-    pub(crate) fn refusal(&self, volume: &VolumeInfo) -> Option<Error> {
+    pub(crate) fn damaged_record_error(&self, volume: &VolumeInfo) -> Option<Error> {
         (volume.driver == load::UNKNOWN_DRIVER).then(|| {
             Error::conflict(format!(
                 "the record of volume {} is damaged, so nobody knows where its content is: put a whole {} in its place and start the daemon again, or remove the volume with --force",
                 volume.name,
-                self.folder(&volume.name).join(RECORD).display()
+                self.record_dir(&volume.name).join(RECORD).display()
             ))
         })
     }
@@ -213,7 +213,7 @@ impl Records {
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         let dying = self.forget(name)?;
         // Delete on a dedicated thread: there may be millions of files, and lookups must not wait.
-        let removing = own_thread::start("volume", move || delete_tree(&dying))?;
+        let removing = dedicated_thread::start("volume", move || delete_tree(&dying))?;
         removing.await.map_err(|_| Error::internal(format!("the removal of volume {name} was broken off")))?
     }
 
@@ -243,7 +243,7 @@ mod tests {
 
     fn make(volumes: &Records, name: &str, options: &[(&str, &str)]) -> bool {
         let options = options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
-        let mountpoint = volumes.data(name).to_string_lossy().into_owned();
+        let mountpoint = volumes.data_dir(name).to_string_lossy().into_owned();
         let volume = VolumeInfo { name: name.into(), driver: "local".into(), mountpoint, ..VolumeInfo::default() };
         volumes.ensure(volume, &options, Ownership::Named).unwrap().1
     }
@@ -312,7 +312,7 @@ mod tests {
         let volumes = open();
         assert_eq!(root.join("data/_data/file").exists(), content);
         let volume = volumes.get("data").unwrap();
-        let refusal = volumes.refusal(&volume).map(|error| error.message);
+        let refusal = volumes.damaged_record_error(&volume).map(|error| error.message);
         let aside = if refusal.is_some() { record.clone() } else { root.join("data/volume.json.damaged") };
         assert_eq!(std::fs::read_to_string(aside).unwrap(), before, "nothing is lost");
         (open().get("data").unwrap(), refusal)

@@ -27,7 +27,7 @@ struct PartialMessage {
     data: Vec<u8>,
 }
 
-pub(super) fn answers(
+pub(super) fn receive_chunks(
     service: RaftService,
     parts: Streaming<CarriedPart>,
     purposes: &'static [Purpose],
@@ -63,7 +63,7 @@ impl PartialMessage {
             return Err(Status::resource_exhausted(format!("the message is larger than {limit} bytes")));
         }
         self.data.extend_from_slice(&part.data);
-        self.service.note_bytes(sender);
+        self.service.record_chunk_received(sender);
         Ok(())
     }
 
@@ -75,7 +75,7 @@ impl PartialMessage {
             }
             Purpose::Propose => self.service.propose(Request::new(RaftMessage { body: self.data, ..head })).await?,
             Purpose::InstallSnapshot => {
-                let header = self.service.open_header(&head.body)?;
+                let header = self.service.decode_snapshot_header(&head.body)?;
                 self.service.install(header, self.data).await?
             }
         };

@@ -39,13 +39,13 @@ impl Balancer for Ipvs {
         let mut table = Table::default();
         for family in [Family::V4, Family::V6] {
             let mut marks = Set::new(DataType::address(family), SetKind::Map(DataType::MARK));
-            for (vip, service) in services.iter().filter_map(|service| takes_connections(service, family)) {
+            for (vip, service) in services.iter().filter_map(|service| active_ipvs_service(service, family)) {
                 marks.elements.insert(octets(vip), Value::Data(service.mark.to_ne_bytes().to_vec()));
             }
-            table.sets.insert(marks_map(family).into(), marks);
+            table.sets.insert(marks_map_name(family).into(), marks);
         }
         let mark = |family: Family| {
-            Rule::new().family_is(family).load_destination(family, 0).map_value(marks_map(family)).set_mark()
+            Rule::new().family_is(family).load_destination(family, 0).map_value(marks_map_name(family)).set_mark()
         };
         let sources = own.iter().map(|address| {
             let family = Family::of(*address);
@@ -72,7 +72,7 @@ impl Balancer for Ipvs {
                 .filter(|backend| Family::of(backend.address) == Family::of(vip))
                 .map(|backend| (Destination { address: backend.address, port: 0 }, u32::from(backend.weight)));
             let destinations = destinations.collect();
-            balanced.insert(service_of(vip), Balanced { by_source: service.by_source, destinations });
+            balanced.insert(ipvs_service_for_vip(vip), Balanced { by_source: service.by_source, destinations });
         }
         Some(balanced)
     }
@@ -86,7 +86,7 @@ impl Balancer for Ipvs {
     }
 }
 
-fn marks_map(family: Family) -> &'static str {
+fn marks_map_name(family: Family) -> &'static str {
     match family {
         Family::V4 => "marks4",
         Family::V6 => "marks6",
@@ -95,7 +95,7 @@ fn marks_map(family: Family) -> &'static str {
 
 /// Returns the IPVS service for a VIP. The mark is the last four bytes of the address, which needs no state and is
 /// unique because VIPs come from one subnet.
-fn service_of(vip: IpAddr) -> Service {
+fn ipvs_service_for_vip(vip: IpAddr) -> Service {
     let bytes = octets(vip);
     let last = bytes.last_chunk::<4>().copied().unwrap_or_default();
     Service { mark: u32::from_be_bytes(last), family: Family::of(vip) }
@@ -103,10 +103,10 @@ fn service_of(vip: IpAddr) -> Service {
 
 /// Returns a service's VIP and IPVS service if it has a backend for new connections. Otherwise the VIP itself rejects
 /// them.
-fn takes_connections(service: &DesiredService, family: Family) -> Option<(IpAddr, Service)> {
+fn active_ipvs_service(service: &DesiredService, family: Family) -> Option<(IpAddr, Service)> {
     let vip = service.vips().find(|vip| Family::of(*vip) == family)?;
     let is_open = service.backends.iter().any(|backend| backend.weight > 0 && Family::of(backend.address) == family);
-    is_open.then(|| (vip, service_of(vip)))
+    is_open.then(|| (vip, ipvs_service_for_vip(vip)))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use super::{Check, Verdict};
 use crate::world::World;
-use skep_cluster::store::Holder;
+use skep_cluster::store::AddressOwner;
 use std::collections::BTreeMap;
 
 pub(super) struct Addresses;
@@ -28,7 +28,9 @@ impl Check for Addresses {
                         return Err(format!("{address} belongs to containers of tasks {other} and {id}"));
                     }
                     let holder = store.addresses(network).and_then(|used| used.get(address));
-                    if let Some(Holder::Service(_) | Holder::Node(_) | Holder::Container { .. }) = holder {
+                    if let Some(AddressOwner::Service(_) | AddressOwner::Node(_) | AddressOwner::Container { .. }) =
+                        holder
+                    {
                         return Err(format!("{address} of task {id} was given to {holder:?}"));
                     }
                 }

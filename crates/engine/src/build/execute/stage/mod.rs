@@ -3,10 +3,10 @@
 mod pending;
 
 use super::settings::{self, Settings};
-use super::{Build, Change, State, announcement, changes_files, container_id, describe, expand_error};
+use super::{Build, Change, State, changes_files, container_id, expand_error, format_step_header, history_entry};
 use crate::build::args::BuildArgs;
+use crate::build::context_sources::ResolvedContext;
 use crate::build::error::{BuildError, BuildResult};
-use crate::build::given::ResolvedContext;
 use crate::build::output::Output;
 use crate::build::parse::{self, Instruction, Step};
 use crate::build::{cache, expand, stages};
@@ -63,7 +63,7 @@ impl<'b> StageBuilder<'b> {
 
     /// Builds the stage. Steps that succeeded before a failure stay cached.
     pub(super) async fn run(mut self) -> StageResult {
-        let built = Box::pin(self.steps()).await;
+        let built = Box::pin(self.run_steps()).await;
         if built.is_err()
             && let Err(error) = self.store_pending().await
         {
@@ -72,29 +72,29 @@ impl<'b> StageBuilder<'b> {
         (self.index, built.map(|state| (state, self.args.declared())))
     }
 
-    async fn steps(&mut self) -> BuildResult<State> {
+    async fn run_steps(&mut self) -> BuildResult<State> {
         let build = self.build;
         let stage = &build.stages[self.index];
         let base = build.images[self.index].as_str();
-        let parent = stages::by_name(&build.stages, self.index, base).filter(|stage| build.is_built(*stage));
-        let parent = parent.filter(|_| build.named(base).is_none());
+        let parent = stages::find_by_name(&build.stages, self.index, base).filter(|stage| build.is_built(*stage));
+        let parent = parent.filter(|_| build.find_named_context(base).is_none());
         let parent = match parent {
-            Some(parent) => Some(State::clone(&*build.finished(parent).await?)),
+            Some(parent) => Some(State::clone(&*build.wait_for_stage(parent).await?)),
             None => None,
         };
-        let text = self.announce(&stage.from);
+        let text = self.next_step_header(&stage.from);
         self.output.print(text).await?;
         self.begin(&format!("FROM {base}")).await?;
         let found = self.base(base, parent).await;
         let mut state = self.end(found).await?;
         self.print_image_id(&state).await?;
-        self.triggers(&mut state).await?;
+        self.run_onbuild_triggers(&mut state).await?;
         let labels = self.labels.take();
         for step in stage.steps.iter().chain(&labels) {
             if changes_files(&step.instruction) {
                 self.flush(&mut state).await?;
             }
-            let text = self.announce(step);
+            let text = self.next_step_header(step);
             self.print_ordered(text).await?;
             self.step(step, &mut state).await.map_err(|error| error.at_line(step.line))?;
             self.print_image_id(&state).await?;
@@ -106,9 +106,9 @@ impl<'b> StageBuilder<'b> {
         Ok(state)
     }
 
-    fn announce(&mut self, step: &Step) -> String {
+    fn next_step_header(&mut self, step: &Step) -> String {
         self.number += 1;
-        announcement(self.number, self.count, step)
+        format_step_header(self.number, self.count, step)
     }
 
     /// Emits the start event of a step, such as `[builder 2/5] RUN make`.
@@ -146,7 +146,7 @@ impl<'b> StageBuilder<'b> {
         let mut state = match parent {
             Some(state) => State { has_own_cmd: false, ..state },
             None if name == SCRATCH => State { platform: foreign_platform(&platform)?, ..State::default() },
-            None => match build.named(name) {
+            None => match build.find_named_context(name) {
                 Some(ResolvedContext::Files(tree)) => {
                     let layer = build.builds.images().commit_dir(None, tree.path()).await?;
                     let mut state = State { platform: foreign_platform(&platform)?, ..State::default() };
@@ -169,7 +169,7 @@ impl<'b> StageBuilder<'b> {
     }
 
     /// Runs the base image's `ONBUILD` instructions and clears them from the config.
-    async fn triggers(&mut self, state: &mut State) -> BuildResult<()> {
+    async fn run_onbuild_triggers(&mut self, state: &mut State) -> BuildResult<()> {
         let triggers = std::mem::take(&mut state.config.on_build);
         if triggers.is_empty() {
             return Ok(());
@@ -203,7 +203,7 @@ impl<'b> StageBuilder<'b> {
 
     /// Records a step that changes only the config.
     async fn settings_step(&mut self, state: &mut State, comment: &str) -> BuildResult<()> {
-        let created_by = describe::nop_history_entry(&state.shell(), &format!(" {comment}"));
+        let created_by = history_entry::nop_history_entry(&state.shell(), &format!(" {comment}"));
         // The cache cannot have entries on top of a pending image.
         if self.pending.is_empty() {
             let key = self.key(state, &created_by, &[]);

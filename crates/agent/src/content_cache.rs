@@ -1,0 +1,285 @@
+//! Fetches large secrets and configs, which assignments reference by id only. Missing ones are downloaded in chunks in
+//! the background and cached across sessions.
+
+use crate::files::Dependencies;
+use skep_model::secret::{Config, Secret};
+use skep_model::task::Task;
+use skep_proto::codec::{DecodeError, decode};
+use skep_proto::dispatcher::content_request::Wanted;
+use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
+use skep_proto::dispatcher::{Content, ContentPiece, ContentRequest};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+/// Timeout for each chunk. A broken connection is detected sooner by the transport.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum accepted size of a secret or config.
+const CONTENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Secret,
+    Config,
+}
+
+pub(crate) type Key = (Kind, String);
+
+/// The secrets and configs that assignments reference, with their versions.
+pub(crate) type ContentVersions = BTreeMap<Key, u64>;
+
+#[derive(Debug, Clone)]
+enum ContentObject {
+    Secret(Arc<Secret>),
+    Config(Arc<Config>),
+}
+
+impl ContentObject {
+    fn version(&self) -> u64 {
+        match self {
+            Self::Secret(secret) => secret.meta.version,
+            Self::Config(config) => config.meta.version,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct ContentCache {
+    named: ContentVersions,
+    /// Fetched objects. A newer version than the referenced one is accepted, since the assignment for it is on its way.
+    objects: BTreeMap<Key, ContentObject>,
+    /// Objects that the managers no longer had when asked. Their next assignment will drop them.
+    gone: BTreeSet<Key>,
+}
+
+impl ContentCache {
+    fn has(&self, key: &Key, version: u64) -> bool {
+        self.objects.get(key).is_some_and(|object| object.version() >= version)
+    }
+
+    fn next_missing(&self) -> Option<Key> {
+        let missing = self.named.iter().find(|(key, version)| !self.has(key, **version) && !self.gone.contains(*key));
+        missing.map(|(key, _)| key.clone())
+    }
+
+    fn has_task_contents(&self, task: &Task) -> bool {
+        let container = &task.spec.container;
+        let secrets = container.secrets.iter().map(|used| (Kind::Secret, used.secret_id.0.clone()));
+        let configs = container.configs.iter().map(|used| (Kind::Config, used.config_id.0.clone()));
+        let mut named = secrets.chain(configs).filter_map(|key| self.named.get(&key).map(|version| (key, *version)));
+        named.all(|(key, version)| self.has(&key, version))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FetchError {
+    #[error(transparent)]
+    Call(#[from] Status),
+    #[error("malformed content: {0}")]
+    Malformed(#[from] DecodeError),
+}
+
+/// Handle to the cache of referenced and fetched secrets and configs. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Contents {
+    known: watch::Sender<ContentCache>,
+    /// When the last chunk arrived. Shows that the connection is alive even if other responses are slow.
+    arrival: watch::Sender<Instant>,
+}
+
+impl Default for Contents {
+    fn default() -> Self {
+        Self { known: watch::Sender::default(), arrival: watch::Sender::new(Instant::now()) }
+    }
+}
+
+impl Contents {
+    /// Replaces the set of referenced objects, dropping cached objects that are no longer referenced.
+    pub(crate) fn want(&self, named: &ContentVersions) {
+        self.known.send_if_modified(|known| {
+            let is_new = known.named != *named;
+            if is_new {
+                known.objects.retain(|key, _| named.contains_key(key));
+                known.gone.clear();
+                known.named.clone_from(named);
+            }
+            is_new
+        });
+    }
+
+    /// Adds the fetched objects to the dependencies that arrived inline with the assignments.
+    pub(crate) fn add_to(&self, dependencies: &mut Dependencies) {
+        let known = self.known.borrow();
+        for (key, version) in &known.named {
+            match known.objects.get(key).filter(|object| object.version() >= *version) {
+                Some(ContentObject::Secret(secret)) => drop(dependencies.secrets.insert(key.1.clone(), secret.clone())),
+                Some(ContentObject::Config(config)) => drop(dependencies.configs.insert(key.1.clone(), config.clone())),
+                None => {}
+            }
+        }
+    }
+
+    /// Waits until all secrets and configs that `task` uses have been fetched.
+    pub(crate) async fn wait_for(&self, task: &Task) {
+        // This fails only if the sender is gone, and `self` holds one.
+        let _ = self.known.subscribe().wait_for(|known| known.has_task_contents(task)).await;
+    }
+
+    /// Fetches the missing objects one at a time, for as long as the session lasts.
+    pub(crate) async fn fetch(
+        &self,
+        mut client: DispatcherClient<Channel>,
+        session_id: &str,
+    ) -> Result<Infallible, FetchError> {
+        let mut known = self.known.subscribe();
+        let mut call = None;
+        loop {
+            let missing = known.borrow_and_update().next_missing();
+            let Some(key) = missing else {
+                // As in `wait_for`.
+                let _ = known.changed().await;
+                continue;
+            };
+            let call = match &mut call {
+                Some(call) => call,
+                None => call.insert(Call::open(&mut client, session_id).await?),
+            };
+            let fetched = self.fetch_one(call, &key).await?;
+            let object = match (key.0, fetched) {
+                (_, None) => None,
+                (Kind::Secret, Some(bytes)) => Some(ContentObject::Secret(Arc::new(decode(&bytes)?))),
+                (Kind::Config, Some(bytes)) => Some(ContentObject::Config(Arc::new(decode(&bytes)?))),
+            };
+            self.known.send_modify(|known| match object {
+                Some(object) => drop(known.objects.insert(key, object)),
+                None => drop(known.gone.insert(key)),
+            });
+        }
+    }
+
+    /// Fetches one object. Returns `None` if the managers no longer have it.
+    async fn fetch_one(&self, call: &mut Call, key: &Key) -> Result<Option<Vec<u8>>, Status> {
+        let mut bytes = Vec::new();
+        loop {
+            let piece = call.request_chunk(key, bytes.len()).await?;
+            self.arrival.send_replace(Instant::now());
+            if piece.gone {
+                return Ok(None);
+            }
+            bytes.extend_from_slice(&piece.data);
+            if bytes.len() as u64 >= piece.total {
+                return Ok(Some(bytes));
+            }
+            if piece.data.is_empty() || piece.total > CONTENT_BYTES_MAX {
+                return Err(Status::out_of_range("a secret or config without an end"));
+            }
+        }
+    }
+
+    /// Awaits `call`, and returns `None` only after no chunk has arrived for `silence_max`. On a slow connection,
+    /// responses queue behind content downloads.
+    pub(crate) async fn with_idle_timeout<T>(&self, silence_max: Duration, call: impl Future<Output = T>) -> Option<T> {
+        tokio::pin!(call);
+        let begin = Instant::now();
+        loop {
+            let until = begin.max(*self.arrival.borrow()) + silence_max;
+            match tokio::time::timeout_at(until, &mut call).await {
+                Ok(answer) => return Some(answer),
+                Err(_) if *self.arrival.borrow() + silence_max > until => {}
+                Err(_) => return None,
+            }
+        }
+    }
+}
+
+/// A session's bidirectional stream for fetching contents.
+struct Call {
+    session_id: String,
+    requests: mpsc::Sender<ContentRequest>,
+    pieces: Streaming<ContentPiece>,
+}
+
+impl Call {
+    async fn open(client: &mut DispatcherClient<Channel>, session_id: &str) -> Result<Self, Status> {
+        let (requests, receiver) = mpsc::channel(1);
+        let pieces = with_chunk_timeout(client.contents(ReceiverStream::new(receiver))).await?.into_inner();
+        Ok(Self { session_id: session_id.to_owned(), requests, pieces })
+    }
+
+    async fn request_chunk(&mut self, (kind, id): &Key, has: usize) -> Result<ContentPiece, Status> {
+        let content = Content { id: id.clone(), version: 0 };
+        let wanted = match kind {
+            Kind::Secret => Wanted::Secret(content),
+            Kind::Config => Wanted::Config(content),
+        };
+        let request = ContentRequest { session_id: self.session_id.clone(), wanted: Some(wanted), offset: has as u64 };
+        // If the stream is closed, the read below returns the reason.
+        let _ = self.requests.send(request).await;
+        let closed = || Status::unavailable("the manager sends no more secrets and configs");
+        with_chunk_timeout(self.pieces.message()).await?.ok_or_else(closed)
+    }
+}
+
+async fn with_chunk_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let answer = tokio::time::timeout(CHUNK_TIMEOUT, call).await;
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no piece of a secret or config came in time")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_model::service::ConfigReference;
+
+    #[tokio::test]
+    async fn an_answer_may_be_late_while_bytes_come() {
+        const MAX: Duration = Duration::from_millis(500);
+        let contents = Contents::default();
+        let late = || tokio::time::sleep(3 * MAX);
+        assert!(contents.with_idle_timeout(MAX, late()).await.is_none());
+        let busy = contents.clone();
+        tokio::spawn(async move {
+            for _ in 0..15 {
+                tokio::time::sleep(MAX / 5).await;
+                busy.arrival.send_replace(Instant::now());
+            }
+        });
+        assert!(contents.with_idle_timeout(MAX, late()).await.is_some());
+        assert!(contents.with_idle_timeout(MAX, late()).await.is_none(), "it has become silent");
+    }
+
+    #[test]
+    fn what_has_come_is_kept_until_it_is_changed_or_not_assigned() {
+        let contents = Contents::default();
+        let key = |id: &str| (Kind::Config, id.to_owned());
+        let missing = || contents.known.borrow().next_missing();
+        let mut task = Task::default();
+        Arc::make_mut(&mut task.spec).container.configs =
+            vec![ConfigReference { config_id: "c".into(), ..ConfigReference::default() }];
+        contents.want(&[(key("c"), 4)].into());
+        assert_eq!(missing(), Some(key("c")));
+        assert!(!contents.known.borrow().has_task_contents(&task));
+
+        let mut config = Config { id: "c".into(), ..Config::default() };
+        config.meta.version = 4;
+        contents
+            .known
+            .send_modify(|known| drop(known.objects.insert(key("c"), ContentObject::Config(Arc::new(config)))));
+        contents.want(&[(key("c"), 4), (key("d"), 1)].into());
+        assert_eq!(missing(), Some(key("d")));
+        assert!(contents.known.borrow().has_task_contents(&task));
+        let mut dependencies = Dependencies::default();
+        contents.add_to(&mut dependencies);
+        assert!(dependencies.configs.contains_key("c") && dependencies.configs.len() == 1);
+
+        contents.want(&[(key("c"), 5)].into());
+        assert_eq!(missing(), Some(key("c")), "it has new content");
+        contents.want(&ContentVersions::new());
+        assert!(contents.known.borrow().objects.is_empty());
+    }
+}

@@ -1,0 +1,158 @@
+//! Warnings about data that would be lost when a service's task is replaced.
+
+use crate::backend::Backend;
+use crate::pin::registry_auth;
+use skep_manager::Control;
+use skep_model::container::{Mount, MountKind};
+use skep_model::inventory::has_registry_host;
+use skep_model::service::{ServiceSpec, TaskContainer};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+/// Timeout for image lookups. It is short because a warning should not delay the response.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the data-loss warnings for a spec whose image is already pinned. Scaling produces no warnings.
+pub(super) async fn data_warnings(
+    backend: &Backend,
+    control: &Control,
+    spec: &ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Vec<String> {
+    if before.is_some_and(|before| before.task == spec.task && before.mode != spec.mode) {
+        return Vec::new();
+    }
+    let container = &spec.task.container;
+    // Registries count each manifest request against their pull rate limit.
+    let may_ask_registry = before
+        .map(|before| &before.task.container)
+        .is_none_or(|before| before.image != container.image || before.mounts != container.mounts);
+    let mut warnings = image_warnings(backend, control, spec, may_ask_registry).await;
+    if !spec.mode.is_per_node() && !control.is_constrained_to_one_node(&spec.task.placement) {
+        let bound = container.mounts.iter().filter(|mount| is_host_directory(backend, mount));
+        warnings.extend(bound.map(|mount| host_directory_warning(&spec.name, &mount.source)));
+    }
+    warnings
+}
+
+/// Returns warnings for the image's `VOLUME` paths that start empty in each new task. Empty if the image cannot be
+/// found.
+pub(super) async fn image_warnings(
+    backend: &Backend,
+    control: &Control,
+    spec: &ServiceSpec,
+    may_ask_registry: bool,
+) -> Vec<String> {
+    let volumes = image_volumes(backend, control, &spec.task.container, may_ask_registry).await;
+    unmounted_volume_warnings(spec, &volumes.unwrap_or_default())
+}
+
+/// Returns the `VOLUME` paths of a task's image, from this node, another one or the registry.
+async fn image_volumes(
+    backend: &Backend,
+    control: &Control,
+    container: &TaskContainer,
+    may_ask_registry: bool,
+) -> Option<BTreeSet<String>> {
+    let image = container.image.as_str();
+    let pin = container.image_pin.as_ref();
+    if image.is_empty() {
+        return None;
+    }
+    let images = backend.engine.images();
+    if let Ok(local) = images.resolve(pin.map_or(image, |pin| &pin.id)) {
+        return Some(local.config.volumes);
+    }
+    let unknown = |error: &skep_model::Error| tracing::debug!(%error, image, "the volumes of an image are not known");
+    let reported = tokio::time::timeout(LOOKUP_TIMEOUT, control.holdings(image)).await.ok()?;
+    let holdings = reported.inspect_err(unknown).unwrap_or_default();
+    let copies =
+        holdings.into_values().flatten().filter(|held| held.volumes.is_some() && held.matches_task_image(image, pin));
+    if let Some(newest) = copies.max_by_key(|held| held.named_at) {
+        return newest.volumes;
+    }
+    // A short name without a digest is usually in no registry, and a node may have no route to the default one.
+    let is_in_registry = pin.is_none() && (image.contains('@') || has_registry_host(image));
+    if !is_in_registry || !may_ask_registry {
+        return None;
+    }
+    let asked = images.remote_volumes(image, registry_auth(&container.pull_auth));
+    tokio::time::timeout(LOOKUP_TIMEOUT, asked).await.ok()?.inspect_err(unknown).ok()
+}
+
+/// Returns a warning for each of the image's `volumes` that is not a mount target. The engine creates a new anonymous
+/// volume there, even inside another mount.
+fn unmounted_volume_warnings(spec: &ServiceSpec, volumes: &BTreeSet<String>) -> Vec<String> {
+    let container = &spec.task.container;
+    let image = container.image.split_once('@').map_or(container.image.as_str(), |(name, _)| name);
+    let mut warnings = Vec::new();
+    for volume in volumes {
+        let path = Path::new(volume);
+        let targets = container.mounts.iter().map(|mount| Path::new(&mount.target));
+        let advice = match targets.filter(|target| path.starts_with(target)).max() {
+            Some(target) if target == path => continue,
+            Some(target) => format!("The mount at {} does not cover it: mount a volume at {volume}", target.display()),
+            None => format!("To keep its data, mount a volume at {volume}"),
+        };
+        warnings.push(format!(
+            "service {}: image {image} has VOLUME {volume}, which each new task starts empty. {advice}.",
+            spec.name
+        ));
+    }
+    warnings
+}
+
+/// Whether a mount is a local volume with `o=bind`, by its own options or by those of this node's volume of that name.
+fn is_host_directory(backend: &Backend, mount: &Mount) -> bool {
+    if mount.kind != MountKind::Volume || mount.source.is_empty() {
+        return false;
+    }
+    if !mount.volume_options.is_empty() {
+        return is_bind_volume(&mount.volume_driver, &mount.volume_options);
+    }
+    let existing = backend.engine.volume_list();
+    existing.iter().any(|volume| volume.name == mount.source && is_bind_volume(&volume.driver, &volume.options))
+}
+
+fn is_bind_volume(driver: &str, options: &BTreeMap<String, String>) -> bool {
+    let mut flags = options.get("o").into_iter().flat_map(|flags| flags.split(','));
+    matches!(driver, "" | "local") && flags.any(|flag| matches!(flag.trim(), "bind" | "rbind"))
+}
+
+fn host_directory_warning(service: &str, volume: &str) -> String {
+    format!(
+        "service {service}: volume {volume} is a directory of the host (o=bind), and does not keep a task on its \
+         node. Unless all nodes share that directory, add the constraint node.hostname==NAME, or use a volume without \
+         options."
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn warnings(kind: MountKind, target: &str) -> Vec<String> {
+        let mut spec = ServiceSpec::default();
+        spec.task.container.mounts.push(Mount { kind, target: target.into(), ..Mount::default() });
+        unmounted_volume_warnings(&spec, &["/var/lib/db/data".to_owned()].into())
+    }
+
+    #[test]
+    fn only_a_mount_at_the_same_path_covers_a_volume_of_the_image() {
+        for kind in [MountKind::Volume, MountKind::Bind, MountKind::Tmpfs] {
+            assert_eq!(warnings(kind, "/var/lib//db/data/"), [""; 0]);
+        }
+        assert!(warnings(MountKind::Volume, "/var/lib/db")[0].contains("The mount at /var/lib/db does not cover it"));
+        for target in ["/var/lib/db/data/base", "/var/lib/db/dat", "/other"] {
+            assert!(warnings(MountKind::Volume, target)[0].contains("To keep its data"), "{target}");
+        }
+    }
+
+    #[test]
+    fn only_the_bind_option_of_the_local_driver_is_a_host_directory() {
+        let is = |driver, flags: &str| is_bind_volume(driver, &[("o".to_owned(), flags.to_owned())].into());
+        assert!(is("", "bind") && is("local", "ro,rbind"));
+        assert!(!is("local", "addr=bind.example") && !is("plugin", "bind"));
+    }
+}

@@ -1,0 +1,132 @@
+//! Compose subcommands that change the state of existing containers.
+
+use super::observed_state::ProjectContainer;
+use super::progress::{self, print_message, report_status};
+use super::shutdown::{stop_all, stop_and_remove};
+use super::{Context, down, hooks, order, requests, stop_query};
+use crate::client::query;
+use crate::cmd::confirm;
+use crate::flags::compose::{Down, Kill, Restart, Rm, Stop, Wait};
+use crate::{Failure, Outcome};
+use anyhow::anyhow;
+use futures_util::future::{select_all, try_join_all};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+pub(super) async fn stop(context: &Context<'_>, flags: &Stop) -> Outcome {
+    let containers = context.selected_containers(&flags.services).await?;
+    stop_all(context, &containers, flags.timeout).await
+}
+
+pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
+    let mut named = flags.services.clone();
+    if !named.is_empty() && !flags.no_deps {
+        // Dependents with `restart: true` are restarted as well.
+        let follows = |key: &str| {
+            let all = context.services().iter();
+            let wishes = all.filter(|one| one.depends_on.iter().any(|wish| wish.restart && wish.service == key));
+            wishes.map(|one| one.key.clone()).collect::<Vec<_>>()
+        };
+        let more: BTreeSet<String> = named.iter().flat_map(|key| follows(key)).collect();
+        named.extend(more.into_iter().filter(|key| !flags.services.contains(key)));
+    }
+    let containers = context.selected_containers(&named).await?;
+    let mut waves = order::stop_order(&order::needs(context, &containers), &containers);
+    waves.reverse();
+    for wave in waves {
+        try_join_all(wave.into_iter().map(|one| async move {
+            report_status("Container", &one.name, "Restarting");
+            if one.is_running() {
+                hooks::run_pre_stop(context, &one.service, &one.id, &one.name).await?;
+            }
+            let path = format!("/containers/{}/restart{}", one.id, stop_query(flags.timeout));
+            context.client.post(&path, Value::Null).await?;
+            if !context.is_dry_run() {
+                hooks::run_post_start(context, one).await?;
+            }
+            report_status("Container", &one.name, "Started");
+            Ok::<(), Failure>(())
+        }))
+        .await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn kill(context: &Context<'_>, flags: &Kill) -> Outcome {
+    let mut containers = context.selected_containers(&flags.services).await?;
+    if flags.remove_orphans || context.loaded.settings.is_on("COMPOSE_REMOVE_ORPHANS") {
+        let orphans = super::plan::orphans(&context.all_service_keys(), &context.seen().await?);
+        stop_and_remove(context, &orphans, Some(0), false).await?;
+    }
+    containers.retain(ProjectContainer::is_running);
+    if containers.is_empty() {
+        return Err(anyhow!("no container to kill").into());
+    }
+    try_join_all(containers.iter().map(|one| async move {
+        report_status("Container", &one.name, "Killing");
+        let path = format!("/containers/{}/kill{}", one.id, query(&[("signal", &flags.signal)]));
+        context.client.post(&path, Value::Null).await?;
+        report_status("Container", &one.name, "Killed");
+        Ok::<(), Failure>(())
+    }))
+    .await
+    .map(drop)
+}
+
+/// Applies a parameterless action, such as `pause`, to every running container. `words` are the progress labels before
+/// and after.
+pub(super) async fn apply_to_running(context: &Context<'_>, named: &[String], verb: &str, words: [&str; 2]) -> Outcome {
+    let containers = context.selected_containers(named).await?;
+    try_join_all(containers.iter().filter(|one| one.is_running()).map(|one| async move {
+        report_status("Container", &one.name, words[0]);
+        context.client.post(&format!("/containers/{}/{verb}", one.id), Value::Null).await?;
+        report_status("Container", &one.name, words[1]);
+        Ok::<(), Failure>(())
+    }))
+    .await
+    .map(drop)
+}
+
+pub(super) async fn remove(context: &Context<'_>, flags: &Rm) -> Outcome {
+    let mut containers = context.selected_containers(&flags.services).await?;
+    if flags.stop {
+        stop_all(context, &containers, None).await?;
+    } else {
+        containers.retain(|one| !one.is_running());
+    }
+    if containers.is_empty() {
+        print_message("No stopped containers");
+        return Ok(());
+    }
+    let names: Vec<&str> = containers.iter().map(|one| one.name.as_str()).collect();
+    progress::pause();
+    if !confirm(flags.force || context.is_dry_run(), &format!("This will remove {}.", names.join(", "))) {
+        return Ok(());
+    }
+    let all = containers.iter().map(|one| requests::remove(context.client, &one.id, &one.name, flags.volumes));
+    try_join_all(all).await.map(drop)
+}
+
+/// `compose wait`: exits with the exit code of the first container that stops.
+pub(super) async fn wait(context: &Context<'_>, flags: &Wait) -> Outcome {
+    let named = flags.services.as_slice();
+    if named.is_empty() {
+        return Err(anyhow!("\"skep compose wait\" needs a service").into());
+    }
+    let containers = context.selected_containers(named).await?;
+    if containers.is_empty() {
+        return Err(anyhow!("no containers for project \"{}\"", context.name()).into());
+    }
+    let waits = containers.iter().map(|one| {
+        Box::pin(async move {
+            let answer = context.client.post(&format!("/containers/{}/wait", one.id), Value::Null).await?;
+            Ok::<_, Failure>((one.name.clone(), answer["StatusCode"].as_i64().unwrap_or(0)))
+        })
+    });
+    let (name, code) = select_all(waits).await.0?;
+    println!("container \"{name}\" exited with status code {code}");
+    if flags.down_project {
+        down::down(context, &Down::default()).await?;
+    }
+    if code == 0 { Ok(()) } else { Err(Failure::Code(i32::try_from(code).unwrap_or(1))) }
+}

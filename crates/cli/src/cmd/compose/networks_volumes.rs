@@ -1,0 +1,351 @@
+//! Creates a project's networks and volumes, and recreates those whose definition has changed.
+
+use super::objects::{self, ObjectAction};
+use super::observed_state::ProjectContainer;
+use super::plan::{NetworkPlan, ServiceSteps, Step};
+use super::requests::with_error_context;
+use super::{Context, body, hashes, labels, progress, shutdown};
+use crate::cell::text;
+use crate::client::{encode_segment, query};
+use crate::{Failure, Outcome};
+use serde_json::{Value, json};
+use skep_compose::{LocalNetwork, LocalService, LocalVolume};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+
+/// The networks and volumes that services use.
+pub(super) struct PlannedObjects<'a> {
+    networks: Vec<Object<'a, LocalNetwork>>,
+    volumes: Vec<Object<'a, LocalVolume>>,
+    /// Project networks that are obsolete because the files now give them a different name.
+    outdated: Vec<RenamedNetwork>,
+}
+
+/// A project network under its previous name.
+struct RenamedNetwork {
+    id: String,
+    name: String,
+    /// The network's new name.
+    present: String,
+}
+
+struct Object<'a, T> {
+    wish: &'a T,
+    fate: ObjectAction,
+    /// The config hash of the object's definition.
+    hash: String,
+    /// The object's ID, or empty if it does not exist.
+    id: String,
+}
+
+impl PlannedObjects<'_> {
+    /// Returns the planned state of the network `name`, or `None` if the project does not track it.
+    pub(super) fn net(&self, name: &str) -> Option<NetworkPlan> {
+        let found = self.networks.iter().find(|one| one.wish.name == name)?;
+        match found.fate {
+            ObjectAction::Changed => Some(NetworkPlan::Renewed),
+            ObjectAction::Made => {
+                let former = self.outdated.iter().find(|one| one.present == name);
+                Some(former.map_or(NetworkPlan::Missing, |former| NetworkPlan::Renamed(former.name.clone())))
+            }
+            ObjectAction::Stays if found.id.is_empty() => None,
+            ObjectAction::Stays => Some(NetworkPlan::Present(found.id.clone())),
+        }
+    }
+
+    pub(super) fn renewed_volumes(&self) -> BTreeSet<String> {
+        self.volumes.iter().filter(|one| one.fate == ObjectAction::Changed).map(|one| one.wish.name.clone()).collect()
+    }
+
+    /// Yields the kind, name and planned action of each network and volume.
+    pub(super) fn planned_actions(&self) -> impl Iterator<Item = (&'static str, String, ObjectAction)> {
+        let networks = self.networks.iter().map(|one| ("Network", one.wish.name.clone(), one.fate));
+        networks.chain(self.volumes.iter().map(|one| ("Volume", one.wish.name.clone(), one.fate)))
+    }
+}
+
+/// Plans the actions for networks and volumes by comparing them with the files. A changed object is kept if containers
+/// outside the `chosen` services use it. A changed volume is also kept unless the user agrees to lose its data.
+///
+/// # Errors
+/// An external object is missing, or the daemon returns an error.
+pub(super) async fn plan_objects<'a>(
+    context: &'a Context<'_>,
+    seen: &[ProjectContainer],
+    chosen: &BTreeSet<String>,
+    yes: bool,
+) -> Outcome<PlannedObjects<'a>> {
+    let services = context.services().iter().filter(|service| chosen.contains(&service.key));
+    let mut objects = compare_objects(context, &services.collect::<Vec<_>>()).await?;
+    keep_protected_objects(context, &mut objects, seen, chosen, yes).await?;
+    Ok(objects)
+}
+
+/// Compares only the networks and volumes that `services` use. Those of other services may be invalid or not exist yet.
+async fn compare_objects<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Outcome<PlannedObjects<'a>> {
+    let is_used = |wish: &&LocalNetwork| {
+        services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&wish.name).is_some())
+    };
+    let mounted: BTreeSet<String> =
+        services.iter().flat_map(|service| body::named_volumes(&service.body)).map(|(name, _)| name).collect();
+    let files = context.files()?;
+    let definitions = files.project.to_local_json();
+    let present = context.client.get("/networks").await?;
+    let mut networks = Vec::new();
+    let mut outdated = Vec::new();
+    for wish in files.local.networks.iter().filter(is_used) {
+        let found = present.as_array().into_iter().flatten().find(|one| one["Name"] == wish.name.as_str());
+        let definition = &definitions["networks"][&wish.key];
+        let fate = objects::network(wish, definition, found)?;
+        let id = found.map(|found| text(&found["Id"])).unwrap_or_default();
+        let renamed = present.as_array().into_iter().flatten().filter(|one| {
+            let label = |name: &str| text(&one["Labels"][name]);
+            one["Name"] != wish.name.as_str()
+                && label(labels::PROJECT) == context.name()
+                && label(labels::NETWORK) == wish.key
+        });
+        outdated.extend(renamed.map(|one| RenamedNetwork {
+            id: text(&one["Id"]),
+            name: text(&one["Name"]),
+            present: wish.name.clone(),
+        }));
+        networks.push(Object { wish, fate, hash: hashes::network(definition), id });
+        if let Some(found) = found.filter(|_| wish.body.is_some()) {
+            warn_if_foreign("network", &wish.name, found, context.name());
+        }
+    }
+    let present = context.client.get("/volumes").await?;
+    let mut volumes = Vec::new();
+    for wish in files.local.volumes.iter().filter(|wish| mounted.contains(&wish.name)) {
+        let all = present["Volumes"].as_array().into_iter().flatten();
+        let found = all.into_iter().find(|one| one["Name"] == wish.name.as_str());
+        let definition = &definitions["volumes"][&wish.key];
+        let fate = objects::volume(wish, definition, found)?;
+        volumes.push(Object { wish, fate, hash: hashes::volume(definition), id: String::new() });
+        if let Some(found) = found.filter(|_| wish.body.is_some()) {
+            warn_if_foreign("volume", &wish.name, found, context.name());
+        }
+    }
+    Ok(PlannedObjects { networks, volumes, outdated })
+}
+
+fn warn_if_foreign(kind: &str, name: &str, found: &Value, project: &str) {
+    let owner = text(&found["Labels"][labels::PROJECT]);
+    if owner.is_empty() {
+        progress::print_message(&format!(
+            "WARNING: {kind} \"{name}\" was not created by compose. Use `external: true` to use an existing {kind}"
+        ));
+    } else if owner != project {
+        progress::print_message(&format!(
+            "WARNING: {kind} \"{name}\" was created for project \"{owner}\", not for \"{project}\""
+        ));
+    }
+}
+
+/// Cancels the recreation of objects that other containers use, and of volumes that the user wants to keep.
+async fn keep_protected_objects(
+    context: &Context<'_>,
+    objects: &mut PlannedObjects<'_>,
+    seen: &[ProjectContainer],
+    chosen: &BTreeSet<String>,
+    yes: bool,
+) -> Outcome {
+    if objects.planned_actions().all(|(.., fate)| fate != ObjectAction::Changed) {
+        return Ok(());
+    }
+    let ours: BTreeSet<&String> =
+        seen.iter().filter(|one| !one.one_off && chosen.contains(&one.service)).map(|one| &one.id).collect();
+    let rows = context.client.get(&format!("/containers/json{}", query(&[("all", "1")]))).await?;
+    let others: Vec<ProjectContainer> =
+        super::observed_state::parse_list(&rows).into_iter().filter(|one| !ours.contains(&one.id)).collect();
+    let users = |uses: &dyn Fn(&ProjectContainer) -> bool| {
+        others.iter().filter(|one| uses(one)).map(|one| one.name.clone()).collect::<Vec<_>>().join(", ")
+    };
+    for one in objects.networks.iter_mut().filter(|one| one.fate == ObjectAction::Changed) {
+        let users = users(&|other| other.networks.contains_key(&one.wish.name));
+        if !users.is_empty() {
+            one.fate = ObjectAction::Stays;
+            warn_still_in_use("network", &one.wish.name, &users);
+        }
+    }
+    for one in objects.volumes.iter_mut().filter(|one| one.fate == ObjectAction::Changed) {
+        let name = &one.wish.name;
+        let users = users(&|other| other.volumes.iter().any(|(volume, _)| volume == name));
+        if !users.is_empty() {
+            one.fate = ObjectAction::Stays;
+            warn_still_in_use("volume", name, &users);
+        } else if !yes && (context.is_dry_run() || !confirm_recreate_volume(name)) {
+            one.fate = ObjectAction::Stays;
+        }
+    }
+    Ok(())
+}
+
+fn warn_still_in_use(kind: &str, name: &str, users: &str) {
+    progress::print_message(&format!(
+        "WARNING: The definition of {kind} \"{name}\" has changed, but {users} uses it too: it stays as it is. Remove that container, or name its service as well"
+    ));
+}
+
+/// Asks the user whether a volume may be recreated, losing its data. No answer means no.
+fn confirm_recreate_volume(name: &str) -> bool {
+    progress::pause();
+    eprint!(
+        "Volume \"{name}\" exists but doesn't match configuration in compose file. Recreate (data will be lost)? [y/N] "
+    );
+    let _ = std::io::stderr().flush();
+    let mut answer = String::new();
+    let is_read = std::io::stdin().read_line(&mut answer).is_ok();
+    if !answer.ends_with('\n') {
+        eprintln!();
+    }
+    is_read && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes" | "1" | "t" | "true")
+}
+
+/// Inspect data, by ID, of containers that had to be removed before their replacements were created.
+pub(super) type RemovedContainers = BTreeMap<String, Value>;
+
+/// Creates missing networks and volumes and recreates changed ones. First stops the affected containers and those
+/// planned for a restart.
+///
+/// # Errors
+/// The daemon returns an error.
+pub(super) async fn create_objects(
+    context: &Context<'_>,
+    objects: &PlannedObjects<'_>,
+    works: &[ServiceSteps],
+    seen: &[ProjectContainer],
+    timeout: Option<i64>,
+) -> Outcome<RemovedContainers> {
+    let steps = || works.iter().flat_map(|work| &work.steps);
+    let restarts =
+        |one: &ProjectContainer| steps().any(|step| matches!(step, Step::Restart { id, .. } if *id == one.id));
+    let networks: Vec<&Object<'_, LocalNetwork>> =
+        objects.networks.iter().filter(|one| one.fate == ObjectAction::Changed).collect();
+    let volumes = objects.renewed_volumes();
+    let connected =
+        |one: &ProjectContainer| networks.iter().any(|network| one.networks.contains_key(&network.wish.name));
+    let mounts = |one: &ProjectContainer| one.volumes.iter().any(|(name, _)| volumes.contains(name));
+    let down: Vec<ProjectContainer> =
+        seen.iter().filter(|one| restarts(one) || connected(one) || mounts(one)).cloned().collect();
+    shutdown::stop_all(context, &down, timeout).await?;
+    let mut former = RemovedContainers::new();
+    for one in down.iter().filter(|one| mounts(one)) {
+        former.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
+        super::requests::remove(context.client, &one.id, &one.name, false).await?;
+    }
+    for network in networks {
+        let stays = |one: &&ProjectContainer| {
+            !steps()
+                .any(|step| matches!(step, Step::Replace { old: id, .. } | Step::Remove { id, .. } if *id == one.id))
+        };
+        let name = &network.wish.name;
+        let containers: Vec<&ProjectContainer> =
+            down.iter().filter(|one| one.networks.contains_key(name) && !former.contains_key(&one.id)).collect();
+        for one in &containers {
+            disconnect(context, name, one).await?;
+        }
+        let removed = context.client.delete(&format!("/networks/{}", encode_segment(&network.id))).await;
+        with_error_context(removed, || format!("failed to remove network {name}, whose definition has changed"))?;
+        create_network(context, network).await?;
+        for one in containers.into_iter().filter(stays) {
+            connect(context, name, one).await?;
+        }
+    }
+    for volume in objects.volumes.iter().filter(|one| one.fate != ObjectAction::Stays) {
+        let name = &volume.wish.name;
+        if volume.fate == ObjectAction::Changed {
+            let removed = context.client.delete(&format!("/volumes/{}", encode_segment(name))).await;
+            with_error_context(removed, || format!("failed to remove volume {name}, whose definition has changed"))?;
+        }
+        create_volume(context, volume).await?;
+    }
+    for network in objects.networks.iter().filter(|one| one.fate == ObjectAction::Made) {
+        create_network(context, network).await?;
+        let Some(NetworkPlan::Renamed(old)) = objects.net(&network.wish.name) else { continue };
+        for one in down.iter().filter(|one| restarts(one) && one.networks.contains_key(&old)) {
+            disconnect(context, &old, one).await?;
+            connect(context, &network.wish.name, one).await?;
+        }
+    }
+    Ok(former)
+}
+
+/// Removes the networks left under previous names, unless they are still in use.
+///
+/// # Errors
+/// The daemon is unreachable.
+pub(super) async fn remove_renamed_networks(context: &Context<'_>, objects: &PlannedObjects<'_>) -> Outcome {
+    for RenamedNetwork { id, name, .. } in &objects.outdated {
+        match context.client.delete(&format!("/networks/{}", encode_segment(id))).await {
+            Ok(_) => progress::report_status("Network", name, "Removed"),
+            // As in `down`, keep a network that is still in use.
+            Err(Failure::Api(_)) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
+/// Creates a service's missing networks and volumes, without changing existing ones.
+///
+/// # Errors
+/// An external object is missing, or the daemon returns an error.
+pub(super) async fn create_missing_objects(context: &Context<'_>, service: &LocalService) -> Outcome {
+    let objects = compare_objects(context, &[service]).await?;
+    for network in objects.networks.iter().filter(|one| one.fate == ObjectAction::Made) {
+        create_network(context, network).await?;
+    }
+    for volume in objects.volumes.iter().filter(|one| one.fate == ObjectAction::Made) {
+        create_volume(context, volume).await?;
+    }
+    Ok(())
+}
+
+async fn disconnect(context: &Context<'_>, network: &str, one: &ProjectContainer) -> Outcome {
+    let body = json!({"Container": one.id, "Force": true});
+    context.client.post(&format!("/networks/{}/disconnect", encode_segment(network)), body).await.map(drop)
+}
+
+/// Connects a container to a network with the endpoint settings from the compose files.
+async fn connect(context: &Context<'_>, network: &str, one: &ProjectContainer) -> Outcome {
+    let endpoints = context.service(&one.service).map(|service| &service.body["NetworkingConfig"]["EndpointsConfig"]);
+    let endpoint = endpoints.map(|endpoints| endpoints[network].clone()).unwrap_or_default();
+    let body = json!({"Container": one.id, "EndpointConfig": endpoint});
+    let connected = context.client.post(&format!("/networks/{}/connect", encode_segment(network)), body).await;
+    with_error_context(connected, || format!("failed to attach container {} to network {network}", one.name)).map(drop)
+}
+
+async fn create_network(context: &Context<'_>, network: &Object<'_, LocalNetwork>) -> Outcome {
+    let (Some(body), name) = (&network.wish.body, &network.wish.name) else { return Ok(()) };
+    progress::report_status("Network", name, "Creating");
+    let mut body = body.clone();
+    body["Name"] = name.clone().into();
+    body["CheckDuplicate"] = true.into();
+    labels::add_labels(&mut body, &ownership_labels(context, labels::NETWORK, &network.wish.key, &network.hash));
+    let made = context.client.post("/networks/create", body).await;
+    with_error_context(made, || format!("failed to create network {name}"))?;
+    progress::report_status("Network", name, "Created");
+    Ok(())
+}
+
+async fn create_volume(context: &Context<'_>, volume: &Object<'_, LocalVolume>) -> Outcome {
+    let (Some(body), name) = (&volume.wish.body, &volume.wish.name) else { return Ok(()) };
+    let shown = format!("\"{name}\"");
+    progress::report_status("Volume", &shown, "Creating");
+    let mut body = body.clone();
+    labels::add_labels(&mut body, &ownership_labels(context, labels::VOLUME, &volume.wish.key, &volume.hash));
+    let made = context.client.post("/volumes/create", body).await;
+    with_error_context(made, || format!("failed to create volume {name}"))?;
+    progress::report_status("Volume", &shown, "Created");
+    Ok(())
+}
+
+fn ownership_labels(context: &Context<'_>, kind: &'static str, key: &str, hash: &str) -> [(&'static str, String); 4] {
+    [
+        (labels::PROJECT, context.name().to_owned()),
+        (kind, key.to_owned()),
+        (labels::HASH, hash.to_owned()),
+        (labels::VERSION, env!("CARGO_PKG_VERSION").to_owned()),
+    ]
+}

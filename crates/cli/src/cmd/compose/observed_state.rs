@@ -1,0 +1,141 @@
+//! A project's observed state: its containers, as the daemon lists them.
+
+use super::{labels, sharing};
+use crate::cell::text;
+use crate::client::{encode_segment, query};
+use crate::{Client, Failure, Outcome};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A container of a project.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct ProjectContainer {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) service: String,
+    /// The container's number within its service, or 0 if the label is missing.
+    pub(super) number: u64,
+    pub(super) hash: String,
+    pub(super) image_id: String,
+    /// The container state, such as `created`, `running` or `exited`.
+    pub(super) state: String,
+    /// Whether the container was created by `compose run`.
+    pub(super) one_off: bool,
+    /// Keys of the services in the container's `depends_on` label.
+    pub(super) needs: Vec<String>,
+    /// The IDs of the connected networks, by network name.
+    pub(super) networks: BTreeMap<String, String>,
+    /// The name and target path of each mounted volume.
+    pub(super) volumes: Vec<(String, String)>,
+    /// IDs of the containers whose namespaces or volumes this one uses. Filled in by [`inspect_sharing`].
+    pub(super) shares: BTreeSet<String>,
+    pub(super) shares_missing_container: bool,
+    /// The container's raw entry in the daemon's list.
+    pub(super) row: Value,
+}
+
+impl ProjectContainer {
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.state.as_str(), "running" | "paused" | "restarting")
+    }
+}
+
+/// Lists all containers of a project, including stopped ones, sorted by service and number.
+pub(super) async fn containers(client: &Client, project: &str) -> Outcome<Vec<ProjectContainer>> {
+    let filters = json!({"label": [format!("{}={project}", labels::PROJECT)]}).to_string();
+    let rows = client.get(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
+    Ok(parse_list(&rows))
+}
+
+/// Inspects the containers of `services` to find whose namespaces and volumes they share, which the container list does
+/// not show.
+///
+/// # Errors
+/// The daemon returns an error other than "not found".
+pub(super) async fn inspect_sharing(
+    client: &Client,
+    seen: &mut [ProjectContainer],
+    services: &BTreeSet<String>,
+) -> Outcome {
+    let known: BTreeSet<String> = seen.iter().map(|one| one.id.clone()).collect();
+    for one in seen.iter_mut().filter(|one| services.contains(&one.service)) {
+        let Some(whole) = inspect(client, &one.id).await? else { continue };
+        for reference in sharing::shared_containers(&whole) {
+            if !known.contains(&reference) {
+                // A container of another project, referenced by ID or name.
+                one.shares_missing_container |= inspect(client, &reference).await?.is_none();
+            }
+            one.shares.insert(reference);
+        }
+    }
+    Ok(())
+}
+
+async fn inspect(client: &Client, id: &str) -> Outcome<Option<Value>> {
+    match client.get(&format!("/containers/{}/json", encode_segment(id))).await {
+        Ok(found) => Ok(Some(found)),
+        Err(Failure::Api(error)) if error.status == 404 => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+pub(super) fn parse_list(rows: &Value) -> Vec<ProjectContainer> {
+    let mut all: Vec<ProjectContainer> = rows.as_array().into_iter().flatten().map(parse_container).collect();
+    all.sort_by(|a, b| (&a.service, a.one_off, a.number, &a.name).cmp(&(&b.service, b.one_off, b.number, &b.name)));
+    all
+}
+
+fn parse_container(row: &Value) -> ProjectContainer {
+    let label = |name: &str| text(&row["Labels"][name]);
+    let names = row["Names"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    // Names with a second slash are link aliases.
+    let own = names.map(|name| name.trim_start_matches('/')).find(|name| !name.contains('/'));
+    ProjectContainer {
+        id: text(&row["Id"]),
+        name: own.unwrap_or_default().to_owned(),
+        service: label(labels::SERVICE),
+        number: label(labels::NUMBER).parse().unwrap_or(0),
+        hash: label(labels::HASH),
+        image_id: text(&row["ImageID"]),
+        state: text(&row["State"]),
+        one_off: label(labels::ONE_OFF).eq_ignore_ascii_case("true"),
+        needs: labels::parse_depends_on(&label(labels::DEPENDS_ON)),
+        networks: parse_networks(row),
+        volumes: parse_volumes(row),
+        shares: BTreeSet::new(),
+        shares_missing_container: false,
+        row: row.clone(),
+    }
+}
+
+fn parse_networks(row: &Value) -> BTreeMap<String, String> {
+    let all = row["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
+    all.map(|(name, endpoint)| (name.clone(), text(&endpoint["NetworkID"]))).collect()
+}
+
+fn parse_volumes(row: &Value) -> Vec<(String, String)> {
+    let mounts = row["Mounts"].as_array().into_iter().flatten().filter(|mount| mount["Type"] == "volume");
+    mounts.map(|mount| (text(&mount["Name"]), sharing::normalize_path(&text(&mount["Destination"])))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_of_either_tool_are_read() {
+        let row = |name: &str, number: &str, one_off: &str| {
+            json!({"Id": "1", "Names": ["/other/link", format!("/{name}")], "State": "running", "ImageID": "sha256:1",
+                "Labels": {labels::SERVICE: "web", labels::NUMBER: number, labels::ONE_OFF: one_off,
+                    labels::DEPENDS_ON: "db:service_started:false"}})
+        };
+        let seen = parse_list(&json!([
+            row("p-web-run-1", "1", "True"),
+            row("p_web_10", "10", "False"),
+            row("p-web-2", "2", "")
+        ]));
+        let names: Vec<&str> = seen.iter().map(|one| one.name.as_str()).collect();
+        assert_eq!(names, ["p-web-2", "p_web_10", "p-web-run-1"]);
+        assert!(seen[2].one_off && seen[0].is_running() && seen[0].needs == ["db"]);
+    }
+}

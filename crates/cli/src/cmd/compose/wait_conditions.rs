@@ -1,0 +1,153 @@
+//! Waits for containers to meet `depends_on` and `--wait` conditions.
+
+use super::Context;
+use super::observed_state::ProjectContainer;
+use super::progress::{self, print_message};
+use crate::cell::text;
+use crate::{Client, Outcome};
+use anyhow::anyhow;
+use serde_json::Value;
+use skep_compose::{Condition, Dependency};
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The container state to wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WaitGoal {
+    Healthy,
+    Completed,
+    /// Healthy if the container has a health check, otherwise running.
+    Ready,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum WaitStatus {
+    Reached,
+    Wait,
+    Failed(String),
+}
+
+/// Waits until all of a service's dependencies meet their conditions.
+///
+/// # Errors
+/// A required dependency can no longer meet its condition.
+pub(super) async fn wait_for_dependencies(context: &Context<'_>, dependencies: &[Dependency]) -> Outcome {
+    for wish in dependencies {
+        let goal = match wish.condition {
+            // The dependency was started in an earlier wave, so there is nothing to wait for.
+            Condition::Started => continue,
+            Condition::Healthy => WaitGoal::Healthy,
+            Condition::Completed => WaitGoal::Completed,
+        };
+        let containers = context.selected_containers(std::slice::from_ref(&wish.service)).await?;
+        let all = containers.iter().map(|one| wait_for_container(context.client, one, goal, None));
+        let reached = match futures_util::future::try_join_all(all).await {
+            _ if containers.is_empty() => Err(anyhow!("service \"{}\" has no container", wish.service).into()),
+            other => other.map(drop),
+        };
+        match reached {
+            Ok(()) => {}
+            Err(failure) if !wish.required => {
+                print_message(&format!("WARNING: optional dependency failed to start: {failure}"));
+            }
+            Err(failure) => return Err(anyhow!("dependency failed to start: {failure}").into()),
+        }
+    }
+    Ok(())
+}
+
+/// Waits until a container reaches `goal`.
+///
+/// # Errors
+/// The container can no longer reach the goal, or the deadline has passed.
+pub(super) async fn wait_for_container(
+    client: &Client,
+    one: &ProjectContainer,
+    goal: WaitGoal,
+    until: Option<Instant>,
+) -> Outcome {
+    progress::report_status("Container", &one.name, "Waiting");
+    loop {
+        let state = client.get(&format!("/containers/{}/json", one.id)).await?;
+        match evaluate_goal(&state, &one.name, goal) {
+            WaitStatus::Reached => break,
+            WaitStatus::Failed(reason) => {
+                progress::report_status("Container", &one.name, "Error");
+                return Err(anyhow!("{reason}").into());
+            }
+            WaitStatus::Wait if until.is_some_and(|until| Instant::now() >= until) => {
+                return Err(anyhow!("timeout waiting for container {}", one.name).into());
+            }
+            WaitStatus::Wait => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+    let reached = match goal {
+        WaitGoal::Completed => "Exited",
+        WaitGoal::Healthy | WaitGoal::Ready => "Healthy",
+    };
+    progress::report_status("Container", &one.name, reached);
+    Ok(())
+}
+
+fn evaluate_goal(seen: &Value, name: &str, goal: WaitGoal) -> WaitStatus {
+    let state = &seen["State"];
+    let code = state["ExitCode"].as_i64().unwrap_or(0);
+    let ended = matches!(text(&state["Status"]).as_str(), "exited" | "dead") && state["Restarting"] != true;
+    let health = text(&state["Health"]["Status"]);
+    let has_health = !matches!(health.as_str(), "" | "none");
+    match goal {
+        WaitGoal::Completed if ended && code == 0 => WaitStatus::Reached,
+        WaitGoal::Completed if ended => {
+            WaitStatus::Failed(format!("container {name} didn't complete successfully: exit {code}"))
+        }
+        WaitGoal::Completed => WaitStatus::Wait,
+        WaitGoal::Healthy | WaitGoal::Ready if ended => WaitStatus::Failed(format!("container {name} exited ({code})")),
+        _ if health == "healthy" => WaitStatus::Reached,
+        _ if health == "unhealthy" => WaitStatus::Failed(format!("container {name} is unhealthy")),
+        _ if has_health => WaitStatus::Wait,
+        WaitGoal::Healthy if state["Running"] == true => {
+            WaitStatus::Failed(format!("container {name} has no healthcheck configured"))
+        }
+        WaitGoal::Ready if state["Running"] == true => WaitStatus::Reached,
+        WaitGoal::Healthy | WaitGoal::Ready => WaitStatus::Wait,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn check(state: Value, goal: WaitGoal, expect: &str) {
+        let found = match evaluate_goal(&json!({ "State": state }), "c", goal) {
+            WaitStatus::Reached => "reached".into(),
+            WaitStatus::Wait => "wait".into(),
+            WaitStatus::Failed(reason) => reason,
+        };
+        assert_eq!(found, expect, "{goal:?}");
+    }
+
+    #[test]
+    fn health_decides_where_there_is_a_check() {
+        let state = |health: &str| json!({"Status": "running", "Running": true, "Health": {"Status": health}});
+        check(state("starting"), WaitGoal::Healthy, "wait");
+        check(state("healthy"), WaitGoal::Healthy, "reached");
+        check(state("unhealthy"), WaitGoal::Healthy, "container c is unhealthy");
+        check(state("starting"), WaitGoal::Ready, "wait");
+        let plain = json!({"Status": "running", "Running": true});
+        check(plain.clone(), WaitGoal::Ready, "reached");
+        check(plain, WaitGoal::Healthy, "container c has no healthcheck configured");
+        check(json!({"Status": "created"}), WaitGoal::Healthy, "wait");
+    }
+
+    #[test]
+    fn an_end_is_what_completion_waits_for_and_health_cannot_bear() {
+        let ended = |code: i64| json!({"Status": "exited", "ExitCode": code});
+        check(ended(0), WaitGoal::Completed, "reached");
+        check(ended(3), WaitGoal::Completed, "container c didn't complete successfully: exit 3");
+        check(ended(0), WaitGoal::Healthy, "container c exited (0)");
+        check(json!({"Status": "running", "Running": true}), WaitGoal::Completed, "wait");
+        check(json!({"Status": "exited", "Restarting": true}), WaitGoal::Completed, "wait");
+    }
+}

@@ -1,0 +1,74 @@
+//! Formats times, IDs and long strings the way Docker does.
+
+use chrono::{DateTime, Local, SecondsFormat, Utc};
+use skep_units::duration;
+use std::time::Duration;
+
+/// Formats an age in seconds in words. A negative age counts as zero.
+fn format_age(seconds: i64) -> String {
+    duration::human(Duration::from_secs(seconds.try_into().unwrap_or(0)))
+}
+
+/// Formats an RFC 3339 time like `2 minutes ago`. Returns an empty string for an unset time.
+pub(crate) fn ago(text: &str, now: DateTime<Utc>) -> String {
+    match DateTime::parse_from_rfc3339(text) {
+        Ok(at) if at.timestamp() > 0 => format!("{} ago", format_age((now - at.with_timezone(&Utc)).num_seconds())),
+        _ => String::new(),
+    }
+}
+
+/// Formats an RFC 3339 time like `2026-11-24 04:05:32.043089871 +0000 utc`.
+pub(crate) fn pretty_timestamp(text: &str) -> String {
+    match DateTime::parse_from_rfc3339(text) {
+        Ok(at) => at.with_timezone(&Utc).format("%Y-%m-%d %H:%M:%S%.f +0000 utc").to_string(),
+        Err(_) => text.to_owned(),
+    }
+}
+
+/// Formats an RFC 3339 time like `2026-11-24 04:05:32.5 +0000 UTC`, as lists show it.
+pub(crate) fn go_time(text: &str) -> String {
+    DateTime::parse_from_rfc3339(text).map_or_else(|_| text.to_owned(), |at| skep_gotemplate::go_time(&at))
+}
+
+/// Formats Unix seconds in Go's default time format, in the local time zone.
+pub(crate) fn go_time_of_seconds(at: i64) -> String {
+    let at = DateTime::from_timestamp(at, 0).unwrap_or_default().with_timezone(&Local);
+    skep_gotemplate::go_time(&at.fixed_offset())
+}
+
+/// Formats Unix seconds like `2026-11-24T04:05:32Z`, in the local time zone.
+pub(crate) fn rfc3339_of_seconds(at: i64) -> String {
+    let at = DateTime::from_timestamp(at, 0).unwrap_or_default().with_timezone(&Local);
+    at.to_rfc3339_opts(SecondsFormat::Secs, true)
+}
+
+/// Formats Unix seconds like `2 minutes ago`.
+pub(crate) fn format_unix_time_ago(at: i64, now: DateTime<Utc>) -> String {
+    if at <= 0 { "N/A".into() } else { format!("{} ago", format_age(now.timestamp() - at)) }
+}
+
+/// Truncates text to `width` characters, ending with an ellipsis if it was cut.
+pub(crate) fn truncate_with_ellipsis(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    let mut cut: String = text.chars().take(width.saturating_sub(1)).collect();
+    cut.push('…');
+    cut
+}
+
+/// Shortens an ID to twelve characters, without any `sha256:` prefix.
+pub(crate) fn short_id(id: &str) -> String {
+    id.strip_prefix("sha256:").unwrap_or(id).chars().take(12).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_text_is_cut() {
+        assert_eq!(truncate_with_ellipsis("abcdef", 4), "abc…");
+        assert_eq!(truncate_with_ellipsis("abcd", 4), "abcd");
+    }
+}

@@ -1,0 +1,291 @@
+//! Evicts tasks from nodes that are drained, down or removed, or no longer satisfy the task's constraints or
+//! reservations.
+
+use super::draft::Draft;
+use super::slots::{
+    RefillDecision, SlotKey, age_sort_key, fill_slot, placement_allows, refill_decision_after, slot_key,
+    start_replacement,
+};
+use super::volume_affinity::{self, RelocationOutcome};
+use crate::store::Store;
+use crate::volumes;
+use skep_model::node::{Availability, Node, NodeState};
+use skep_model::service::{Service, ServiceMode, TaskResources, UpdateOrder};
+use skep_model::task::{AssignedResource, Task, TaskState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a node may be down before its tasks are orphaned.
+const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
+
+/// Why a task must leave its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EvictionReason {
+    Gone,
+    Down,
+    Drained,
+    Constraints,
+    Resources,
+    Grants,
+    VolumesMove,
+    StaleCopy,
+}
+
+impl EvictionReason {
+    fn text(self) -> &'static str {
+        match self {
+            Self::Gone => "node was removed",
+            Self::Down => "node is down",
+            Self::Drained => "node is drained",
+            Self::Constraints => "assigned node no longer meets constraints",
+            Self::Resources => "assigned node no longer has the reserved resources",
+            Self::Grants => "assigned node no longer allows the access to its host",
+            Self::VolumesMove => "its volumes move to another node",
+            Self::StaleCopy => "another copy of its volume was chosen",
+        }
+    }
+}
+
+pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
+    // The empty id stands for tasks that have no node yet.
+    for id in nodes.iter().filter(|id| !id.is_empty()) {
+        let tasks: Vec<Arc<Task>> = draft.store.tasks_of_node(id).cloned().collect();
+        let node = draft.store.node(id).cloned();
+        let overfull = node.as_deref().map(|node| overcommitted_tasks(node, &tasks)).unwrap_or_default();
+        for task in tasks.iter().filter(|task| !task.status.state.is_terminal()) {
+            let reason = node
+                .as_deref()
+                .map_or(Some(EvictionReason::Gone), |node| eviction_reason(&draft.store, node, task, &overfull));
+            if let Some(reason) = reason.filter(|_| task.is_wanted())
+                && !should_defer_eviction(draft, task, reason)
+            {
+                evict(draft, task, reason);
+            }
+            mark_orphaned(draft, node.as_deref(), task);
+        }
+    }
+}
+
+/// Whether a task that must leave its node may keep running until it can continue elsewhere.
+fn should_defer_eviction(draft: &mut Draft<'_>, task: &Task, reason: EvictionReason) -> bool {
+    match reason {
+        // A task with bound volumes is stopped by the last phase of their move. Without a move, stopping it would only
+        // cause downtime.
+        EvictionReason::Drained => {
+            !volumes::binding_volumes(&draft.store, task).is_empty() || stays_until_replaced(draft, task)
+        }
+        EvictionReason::Constraints => {
+            let service = draft.store.service(task.service_id.as_str()).cloned();
+            let relocation =
+                service.and_then(|service| volume_affinity::relocate_for_constraint(draft, &service, task));
+            matches!(relocation, Some(RelocationOutcome::Moving(_)))
+        }
+        _ => false,
+    }
+}
+
+fn eviction_reason(store: &Store, node: &Node, task: &Task, overfull: &BTreeSet<String>) -> Option<EvictionReason> {
+    if node.status.state == NodeState::Down {
+        return Some(EvictionReason::Down);
+    }
+    if volumes::is_leaving(task, node) {
+        return Some(EvictionReason::VolumesMove);
+    }
+    if !task.spec.container.host_access.grants().is_subset(&node.description.grants) {
+        return Some(EvictionReason::Grants);
+    }
+    if node.spec.availability == Availability::Drain {
+        return Some(EvictionReason::Drained);
+    }
+    if node.spec.availability == Availability::Active && !placement_allows(store, task, node) {
+        return Some(EvictionReason::Constraints);
+    }
+    overfull.contains(task.id.as_str()).then_some(EvictionReason::Resources)
+}
+
+/// Returns the newest tasks whose reservations exceed the node's current resources, e.g. after a reboot with less
+/// memory.
+fn overcommitted_tasks(node: &Node, tasks: &[Arc<Task>]) -> BTreeSet<String> {
+    if node.spec.availability != Availability::Active {
+        return BTreeSet::new();
+    }
+    let mut kept: Vec<&Arc<Task>> = tasks.iter().filter(|task| task.is_wanted()).collect();
+    kept.sort_by(|a, b| age_sort_key(a).cmp(&age_sort_key(b)));
+    let mut left = RemainingResources::of(node);
+    let reserves = |task: &&Arc<Task>| reserves(&task.spec.resources);
+    kept.into_iter().filter(reserves).filter(|task| !left.take(task)).map(|task| task.id.0.clone()).collect()
+}
+
+/// Whether a task reserves any resources.
+pub(super) fn reserves(resources: &TaskResources) -> bool {
+    resources.reserve_nano_cpus != 0 || resources.reserve_memory_bytes != 0 || !resources.reserve_generic.is_empty()
+}
+
+/// A node's resources, less its tasks' reservations.
+struct RemainingResources<'a> {
+    nano_cpus: i64,
+    memory_bytes: i64,
+    counted: BTreeMap<&'a str, i64>,
+    named: BTreeMap<&'a str, BTreeSet<&'a str>>,
+}
+
+impl<'a> RemainingResources<'a> {
+    fn of(node: &'a Node) -> Self {
+        let has = &node.description;
+        let names = |(kind, names): (&'a String, &'a BTreeSet<String>)| {
+            (kind.as_str(), names.iter().map(String::as_str).collect())
+        };
+        Self {
+            nano_cpus: has.nano_cpus,
+            memory_bytes: has.memory_bytes,
+            counted: has.generic_resources.iter().map(|(kind, count)| (kind.as_str(), *count)).collect(),
+            named: has.named_resources.iter().map(names).collect(),
+        }
+    }
+
+    /// Subtracts a task's reservations. Returns false, and subtracts nothing, if they do not fit.
+    fn take(&mut self, task: &Task) -> bool {
+        let wanted = &task.spec.resources;
+        let there = wanted.reserve_nano_cpus <= self.nano_cpus
+            && wanted.reserve_memory_bytes <= self.memory_bytes
+            && wanted.reserve_generic.iter().all(|(kind, count)| self.has(task.resources.get(kind), kind, *count));
+        if there {
+            self.nano_cpus -= wanted.reserve_nano_cpus;
+            self.memory_bytes -= wanted.reserve_memory_bytes;
+            for (kind, count) in &wanted.reserve_generic {
+                self.subtract_generic(task.resources.get(kind), kind, *count);
+            }
+        }
+        there
+    }
+
+    fn has(&self, given: Option<&AssignedResource>, kind: &str, count: i64) -> bool {
+        match given {
+            Some(AssignedResource::Named(names)) => {
+                self.named.get(kind).is_some_and(|left| names.iter().all(|name| left.contains(name.as_str())))
+            }
+            Some(AssignedResource::Count(_)) | None => count <= self.counted.get(kind).copied().unwrap_or(0),
+        }
+    }
+
+    fn subtract_generic(&mut self, given: Option<&AssignedResource>, kind: &str, count: i64) {
+        match given {
+            Some(AssignedResource::Named(names)) => {
+                let left = self.named.get_mut(kind);
+                left.into_iter().for_each(|left| left.retain(|name| !names.contains(*name)));
+            }
+            Some(AssignedResource::Count(_)) | None => {
+                self.counted.get_mut(kind).into_iter().for_each(|left| *left -= count);
+            }
+        }
+    }
+}
+
+/// Evicts a service's tasks that were assigned while a user chose another copy of their volume. Also creates new
+/// replacements for start-first tasks on drained nodes that lost theirs.
+pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
+    if volumes::has_volume_affinity(service) {
+        let is_misplaced =
+            |task: &&Arc<Task>| task.is_wanted() && volume_affinity::uses_superseded_copy(&draft.store, task);
+        let tasks = draft.store.tasks_of_service(service.id.as_str()).filter(is_misplaced);
+        for task in tasks.cloned().collect::<Vec<_>>() {
+            evict(draft, &task, EvictionReason::StaleCopy);
+        }
+    }
+    if !is_start_first(service) {
+        return;
+    }
+    let drained = |task: &&Arc<Task>| {
+        let node = draft.store.node(task.node_id.as_str());
+        let drained =
+            |node: &Node| eviction_reason(&draft.store, node, task, &BTreeSet::new()) == Some(EvictionReason::Drained);
+        task.is_wanted() && node.is_some_and(|node| drained(node))
+    };
+    let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(drained).cloned().collect();
+    for task in tasks {
+        stays_until_replaced(draft, &task);
+    }
+}
+
+fn is_start_first(service: &Service) -> bool {
+    let order = service.spec.update.as_ref().map(|config| config.order);
+    matches!(service.spec.mode, ServiceMode::Replicated { .. }) && order == Some(UpdateOrder::StartFirst)
+}
+
+/// Keeps a running task on its drained node until its replacement runs elsewhere, if the service is start-first or the
+/// slot is already being moved. Returns whether the task stays.
+fn stays_until_replaced(draft: &mut Draft<'_>, task: &Task) -> bool {
+    let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
+    let running = task.status.state == TaskState::Running;
+    let key = slot_key(task);
+    let goes_on = refill_decision_after(&service, &key, task, draft.now) == RefillDecision::Fill;
+    // A successor could not run elsewhere without the volumes.
+    if service.pending_delete || !running || !volumes::binding_volumes(&draft.store, task).is_empty() {
+        return false;
+    }
+    let slot: Vec<Arc<Task>> =
+        draft.store.tasks_of_service(service.id.as_str()).filter(|other| other.slot == task.slot).cloned().collect();
+    let is_moved = slot.iter().any(|other| other.beside.as_ref() == Some(&task.id) && other.is_wanted());
+    if !(is_moved || (is_start_first(&service) && goes_on)) {
+        return false;
+    }
+    // The write that stops a replacement in this plan may be dropped, so leave that case to the next plan.
+    let stored = |other: &Task| draft.stored_task(other.id.as_str()).is_some_and(|stored| stored.is_wanted());
+    let successor = slot.iter().any(|other| other.id != task.id && (other.is_wanted() || stored(other)));
+    // An outdated task is replaced by one with the current spec, regardless of the update's parallelism and delay.
+    if !successor {
+        start_replacement(draft, &service, &key, task, &slot);
+    }
+    draft.record_wait_reason(|| {
+        format!("task {} stays on drained node {} until its successor runs", task.id, task.node_id)
+    });
+    true
+}
+
+/// Stops a task and, for replicated services, immediately refills its slot elsewhere.
+fn evict(draft: &mut Draft<'_>, task: &Task, reason: EvictionReason) {
+    draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown);
+    if matches!(reason, EvictionReason::Constraints | EvictionReason::Resources | EvictionReason::Grants) {
+        draft.set_task_reason(task.id.as_str(), reason.text());
+    }
+    draft.record_action(|| format!("task {} leaves node {}: {}", task.id, task.node_id, reason.text()));
+    let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return };
+    // A job fills its own slots, within its concurrency limit.
+    let others_fill = service.spec.mode.is_per_node() || service.spec.mode.is_job();
+    if service.pending_delete || others_fill || slot_is_occupied(draft, &service, task) {
+        return;
+    }
+    let key: SlotKey = slot_key(task);
+    // A volume move is not a task exit, so the restart policy does not apply.
+    if reason == EvictionReason::VolumesMove
+        || refill_decision_after(&service, &key, task, draft.now) == RefillDecision::Fill
+    {
+        fill_slot(draft, &service, &key, Some(task));
+    }
+}
+
+fn slot_is_occupied(draft: &Draft<'_>, service: &Service, task: &Task) -> bool {
+    let slot = task.slot;
+    draft.store.tasks_of_service(service.id.as_str()).any(|other| other.slot == slot && other.is_wanted())
+}
+
+/// Marks a task as orphaned if its node was removed or has been down for too long.
+fn mark_orphaned(draft: &mut Draft<'_>, node: Option<&Node>, task: &Task) {
+    let lost_at = match node {
+        None => draft.now,
+        Some(node) if node.status.state == NodeState::Down => node.status.since.plus(ORPHAN_AFTER),
+        Some(_) => return,
+    };
+    if lost_at > draft.now {
+        draft.wake(lost_at);
+        return;
+    }
+    let now = draft.now;
+    draft.change_task(task.id.as_str(), |task| {
+        task.status.state = TaskState::Orphaned;
+        task.status.timestamp = now;
+        task.status.message = "node is gone".into();
+        task.desired_state = task.desired_state.max(TaskState::Shutdown);
+    });
+}

@@ -1,0 +1,128 @@
+//! Explains why a service does not run: how the last attempts of its slots ended, which image nodes cannot get, what
+//! nodes lack.
+
+use super::constraint;
+use super::fit::{FAILURES_WINDOW, explain_unschedulable, name, names};
+use super::slots::{Slot, SlotKey, ended_by_itself, takes_new_tasks, tasks_by_slot};
+use crate::store::Store;
+use skep_model::Timestamp;
+use skep_model::node::Node;
+use skep_model::service::{Service, ServiceMode};
+use skep_model::task::{Task, TaskState};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Prefix of the engine's error when an image is missing and could not be pulled.
+const NO_IMAGE: &str = "No such image: ";
+/// Prefix of the agent's error for a non-zero exit code.
+const EXIT_CODE: &str = "task: non-zero exit (";
+/// Maximum number of slots described. A service may have thousands, which mostly fail alike.
+const SLOTS_MAX: usize = 10;
+
+/// Returns one line per cause, the most general first.
+pub(super) fn failure_causes(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
+    let all = tasks_by_slot(store, service.id.as_str());
+    let attempts: Vec<Vec<&Arc<Task>>> =
+        all.values().map(|slot| failed_attempts(service, slot, now)).filter(|attempts| !attempts.is_empty()).collect();
+    let mut lines = placement_causes(store, service, &all);
+    lines.extend(service.troubles.iter().map(|(topic, reason)| format!("{topic}: {reason}")));
+    lines.extend(missing_image_causes(store, service, &attempts));
+    let others: Vec<String> =
+        attempts.iter().filter_map(|attempts| describe_exits(store, service, attempts, now)).collect();
+    let more = others.len().saturating_sub(SLOTS_MAX);
+    lines.extend(others.into_iter().take(SLOTS_MAX));
+    if more > 0 {
+        lines.push(format!("{more} more slots had such ends"));
+    }
+    lines
+}
+
+/// Explains why pending tasks cannot be scheduled. Tasks with the same spec have the same reasons.
+fn placement_causes(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Slot>) -> Vec<String> {
+    let waits = |task: &&Arc<Task>| task.is_wanted() && task.status.state == TaskState::Pending;
+    let mut lines: Vec<String> = Vec::new();
+    let waiting = all.values().flatten().filter(waits);
+    match waiting.clone().find(|task| task.node_id.as_str().is_empty()) {
+        Some(task) => lines.extend(explain_unschedulable(store, task)),
+        None => waiting.take(SLOTS_MAX).for_each(|task| lines.extend(explain_unschedulable(store, task))),
+    }
+    // A global service gets no task on an ineligible node, so it may have no tasks at all.
+    if all.is_empty()
+        && service.schedule.is_none()
+        && matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
+    {
+        let spec = Arc::new(service.spec.task.clone());
+        lines.extend(explain_unschedulable(store, &Task { service_id: service.id.clone(), spec, ..Task::default() }));
+    }
+    lines.dedup();
+    lines
+}
+
+/// Returns a slot's tasks of the current spec that terminated unexpectedly, oldest first. Empty if the slot is running
+/// and the failures are not recent.
+fn failed_attempts<'s>(service: &Service, slot: &'s Slot, now: Timestamp) -> Vec<&'s Arc<Task>> {
+    let is_failure = |task: &&Arc<Task>| {
+        let done = service.spec.mode.is_job() && task.status.state == TaskState::Complete;
+        ended_by_itself(task) && !done && task.spec_version == service.spec_version
+    };
+    let found: Vec<&Arc<Task>> = slot.iter().filter(is_failure).collect();
+    let runs = slot.iter().any(|task| task.is_wanted() && task.status.state == TaskState::Running);
+    let recent = found.last().is_some_and(|last| last.ended_at.plus(FAILURES_WINDOW) > now);
+    if runs && !recent { Vec::new() } else { found }
+}
+
+/// Returns one line per missing image that caused a slot's last attempt to be rejected.
+fn missing_image_causes(store: &Store, service: &Service, attempts: &[Vec<&Arc<Task>>]) -> Vec<String> {
+    let refused = |task: &&Arc<Task>| task.status.err.starts_with(NO_IMAGE);
+    let last: BTreeMap<&str, &Arc<Task>> = attempts
+        .iter()
+        .filter_map(|attempts| attempts.last())
+        .filter(|task| refused(task))
+        .map(|task| (&task.status.err[NO_IMAGE.len()..], *task))
+        .collect();
+    let tried = |node: &Node| {
+        let on_it = |task: &&Arc<Task>| task.node_id == node.id && refused(task);
+        attempts.iter().flatten().any(on_it)
+    };
+    let line = |reason: &str| {
+        let suits =
+            |node: &&Arc<Node>| takes_new_tasks(node) && constraint::matches(&service.spec.task.placement, node);
+        let all = store.nodes().filter(suits).all(|node| tried(node));
+        let who = if all {
+            "no node can".to_owned()
+        } else {
+            format!("{} cannot", names(store.nodes().map(|node| &**node).filter(|node| tried(node))))
+        };
+        format!("{who} get the image {reason}")
+    };
+    last.keys().map(|reason| line(reason)).collect()
+}
+
+/// Describes how often a slot's tasks have exited, and how the last one did.
+fn describe_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>], now: Timestamp) -> Option<String> {
+    let first = attempts.first()?;
+    let last = attempts.last()?;
+    if last.status.err.starts_with(NO_IMAGE) {
+        return None;
+    }
+    let how = match (&last.status.container, last.status.err.as_str()) {
+        (Some(container), "") => format!("with exit code {}", container.exit_code),
+        (Some(container), err) if err.starts_with(EXIT_CODE) => {
+            let more = err.split_once("): ").map_or(String::new(), |(_, more)| format!(" ({more})"));
+            format!("with exit code {}{more}", container.exit_code)
+        }
+        (_, "") => "without a reason".to_owned(),
+        (_, err) => format!("with: {err}"),
+    };
+    let node = store.node(last.node_id.as_str()).map_or(last.node_id.as_str(), |node| name(node));
+    let started = attempts.iter().any(|task| task.status.container.is_some());
+    let look = if started { format!(" (skep service logs {})", service.spec.name) } else { String::new() };
+    let slot = last.slot_name();
+    Some(match attempts.len() {
+        1 => format!("{slot} ended {} s ago on {node}, {how}{look}", now.since(last.ended_at).as_secs()),
+        count => {
+            let seconds = now.since(first.ended_at).as_secs();
+            format!("{slot} ended {count} times in the last {seconds} s, last on {node} {how}{look}")
+        }
+    })
+}

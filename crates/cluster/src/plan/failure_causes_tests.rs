@@ -1,0 +1,102 @@
+//! Tests the causes that `why` adds to the planners' reports.
+
+use super::why;
+use crate::edit;
+use crate::testing::{TestCluster, spec};
+use skep_model::id::ServiceId;
+use skep_model::node::{Availability, NodeState};
+use skep_model::service::{ServiceMode, ServiceSpec};
+use skep_model::task::{Task, TaskContainerStatus, TaskState, TaskStatus};
+
+fn causes(world: &TestCluster, id: &ServiceId) -> Vec<String> {
+    why(&world.store, world.store.service(id.as_str()).unwrap(), world.now).causes
+}
+
+fn end(world: &mut TestCluster, task: &Task, state: TaskState, err: &str, exit_code: Option<i32>) {
+    let container = exit_code.map(|exit_code| TaskContainerStatus { exit_code, ..TaskContainerStatus::default() });
+    let status = TaskStatus { state, timestamp: world.now, err: err.into(), container, ..TaskStatus::default() };
+    let writes = edit::task_status(&world.store, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();
+    world.apply(writes).unwrap();
+}
+
+fn lacking(world: &mut TestCluster, name: &str, change: impl FnOnce(&mut ServiceSpec)) -> Vec<String> {
+    let mut wanted = spec(name, 1);
+    change(&mut wanted);
+    let id = world.create(wanted);
+    world.settle();
+    causes(world, &id)
+}
+
+#[test]
+fn a_task_that_crashes_again_and_again_is_counted() {
+    let mut world = TestCluster::with_nodes(1);
+    let id = world.create(spec("crash", 1));
+    for _ in 0..3 {
+        world.work();
+        let task = world.running(&id)[0].clone();
+        end(&mut world, &task, TaskState::Failed, "task: non-zero exit (3)", Some(3));
+        world.settle();
+        world.pass(10);
+    }
+    let expect = "crash.1 ended 3 times in the last 30 s, last on n1 with exit code 3 (skep service logs crash)";
+    assert_eq!(causes(&world, &id), [expect]);
+    world.work();
+    assert_eq!(causes(&world, &id), [expect], "it runs, but has not for long");
+    world.pass(600);
+    assert_eq!(causes(&world, &id), [""; 0]);
+    world.update(&id, |spec| spec.task.force_update = 1);
+    world.work();
+    assert_eq!(causes(&world, &id), [""; 0], "what another spec failed at says nothing of this one");
+}
+
+#[test]
+fn an_image_that_nodes_cannot_get_is_named_with_the_reason() {
+    let mut world = TestCluster::with_nodes(2);
+    let id = world.create(spec("miss", 2));
+    world.settle();
+    let tasks = world.tasks(&id);
+    end(&mut world, &tasks[0], TaskState::Rejected, "No such image: x:1: not found in the registry", None);
+    let node = tasks[0].node_id.clone();
+    assert_eq!(causes(&world, &id), [format!("{node} cannot get the image x:1: not found in the registry")]);
+    end(&mut world, &tasks[1], TaskState::Rejected, "No such image: x:1: not found in the registry", None);
+    assert_eq!(causes(&world, &id), ["no node can get the image x:1: not found in the registry"]);
+}
+
+#[test]
+fn what_nodes_lack_is_named() {
+    let mut world = TestCluster::with_nodes(3);
+    let constraint =
+        |text: &'static str| move |spec: &mut ServiceSpec| spec.task.placement.constraints.push(text.into());
+    let unknown = lacking(&mut world, "a", constraint("node.labels.disk == ssd"));
+    assert_eq!(unknown, ["no node has the label disk (constraint node.labels.disk==ssd)"]);
+
+    let node = world.store.node("n1").unwrap().clone();
+    let mut labelled = node.spec.clone();
+    labelled.labels.insert("disk".into(), "hdd".into());
+    let writes = edit::update_node(&world.store, &node.id, node.meta.version, labelled).unwrap();
+    world.apply(writes).unwrap();
+    let other = lacking(&mut world, "b", constraint("node.labels.disk == ssd"));
+    assert_eq!(other, ["constraint node.labels.disk==ssd is not met by n1 (hdd), n2 (none), n3 (none)"]);
+
+    lacking(&mut world, "takes", |spec| spec.task.resources.reserve_memory_bytes = 1 << 30);
+    let memory = lacking(&mut world, "c", |spec| spec.task.resources.reserve_memory_bytes = 900 << 30);
+    assert_eq!(memory.len(), 1);
+    assert!(memory[0].starts_with("needs 900 GiB of memory; the most that is free is 4 GiB, on n"), "{memory:?}");
+    let processors = lacking(&mut world, "d", |spec| spec.task.resources.reserve_nano_cpus = 2_500_000_000);
+    assert!(processors[0].starts_with("needs 2.5 CPUs; the most that is free is 2, on n"), "{processors:?}");
+
+    world.availability("n1", Availability::Drain);
+    world.node_state("n2", NodeState::Down);
+    let away = lacking(&mut world, "e", constraint("node.hostname == n1"));
+    assert_eq!(away, ["constraint node.hostname==n1 is not met by n3", "n1 is drained, n2 is down"]);
+}
+
+#[test]
+fn a_global_service_without_a_node_says_what_they_lack() {
+    let mut world = TestCluster::with_nodes(2);
+    let told = lacking(&mut world, "each", |spec| {
+        spec.mode = ServiceMode::Global;
+        spec.task.placement.constraints.push("node.labels.gpu==yes".into());
+    });
+    assert_eq!(told, ["no node has the label gpu (constraint node.labels.gpu==yes)"]);
+}

@@ -1,0 +1,282 @@
+//! Decides which volumes belong to a slot, and thus on which node its task may run.
+
+use crate::labels::STACK_LABEL;
+use crate::plan::constraint;
+use crate::plan::fit::{name, names};
+use crate::store::Store;
+use crate::volumes::{
+    CopyPresence, copy_presence, find_record_on, has_incoming_move, has_volume_affinity, is_current, is_shared,
+    is_stale, is_used_by, live_users, node_has_volume,
+};
+use skep_model::Timestamp;
+use skep_model::id::NodeId;
+use skep_model::node::{Availability, Node, NodeState};
+use skep_model::service::{Service, ServiceMode};
+use skep_model::task::Task;
+use skep_model::volume::Volume;
+use skep_model::volume_mounts::SlotMounts;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Where a task's volumes allow it to run.
+#[derive(Debug)]
+pub(crate) enum VolumePlacement {
+    /// The task's volumes are new. It may run anywhere except on nodes that have a copy it must not use.
+    Anywhere { except: BTreeSet<NodeId> },
+    /// The task must run on this node, which has the volume `name` or is about to create it.
+    At { node: Arc<Node>, name: String },
+    /// The task's placement constraints exclude the node that has these volumes.
+    Excluded { node: Arc<Node>, volumes: BTreeSet<String> },
+    /// The task's volumes are split: `volumes` are on `from`, and the others on `to`.
+    Split { from: Arc<Node>, volumes: BTreeSet<String>, to: Arc<Node>, may_move: bool },
+    /// The task must wait, for the given reason.
+    Unavailable(String),
+}
+
+pub(crate) fn volume_placement(store: &Store, service: &Service, task: &Task) -> VolumePlacement {
+    let records = records_of_slot(store, service, task);
+    if let Some(reason) = records.iter().find_map(|record| unavailable_reason(store, record)) {
+        return VolumePlacement::Unavailable(reason);
+    }
+    let placed: Vec<(&Arc<Volume>, &Arc<Node>)> =
+        records.iter().filter_map(|record| Some((record, store.node(record.node.as_str())?))).collect();
+    let all_names = SlotMounts::of_task(task).names();
+    let unusable = |node: &Node| all_names.iter().find(|name| must_avoid_node(store, node, name));
+    let found = match choose_gather_node(store, service, task, &placed) {
+        Some(found) => Some(found),
+        None => match find_unrecorded_volumes(store, service, task, &|node| unusable(node).is_none()) {
+            Ok(found) => found,
+            Err(reason) => return VolumePlacement::Unavailable(reason),
+        },
+    };
+    let Some((node, volume)) = found else {
+        let unfit = store.nodes().filter(|node| unusable(node).is_some());
+        return VolumePlacement::Anywhere { except: unfit.map(|node| node.id.clone()).collect() };
+    };
+    if let Some((_, from)) = placed.iter().find(|(_, other)| other.id != node.id) {
+        let there = || placed.iter().filter(|(_, other)| other.id == from.id).map(|(record, _)| record);
+        let may_move = there().all(|record| belongs_to_stack(store, record, service));
+        let volumes = there().map(|record| record.name.clone()).collect();
+        return VolumePlacement::Split { from: Arc::clone(from), volumes, to: node, may_move };
+    }
+    if !constraint::matches(&task.spec.placement, &node) {
+        return VolumePlacement::Excluded {
+            node,
+            volumes: placed.iter().map(|(record, _)| record.name.clone()).collect(),
+        };
+    }
+    match unusable(&node) {
+        None => VolumePlacement::At { node, name: volume },
+        Some(old) => {
+            let host = name(&node);
+            VolumePlacement::Unavailable(format!(
+                "volume {volume} is on node {host}, which has an old copy of volume {old}: remove that copy there, or \
+                 keep it with skep volume use {old} {host}"
+            ))
+        }
+    }
+}
+
+/// Whether a task that needs a new volume `name` must avoid `node`, because it would find stale data there or replace a
+/// volume that other tasks are waiting for.
+pub(crate) fn must_avoid_node(store: &Store, node: &Node, name: &str) -> bool {
+    let is_lost = |record: &Arc<Volume>| {
+        record.is_binding && matches!(copy_presence(store, record), CopyPresence::Missing | CopyPresence::Superseded)
+    };
+    match find_record_on(store, node, name) {
+        Some(record) if is_lost(record) => true,
+        Some(record) if is_current(record, node) => false,
+        // A node before level 0.4 cannot tell an abandoned copy from a new one.
+        _ if node_has_volume(node, name) && !node.copies.contains_key(name) => {
+            store.volumes_named(name).any(|record| record.node.is_empty())
+        }
+        _ => is_stale(store, node, name),
+    }
+}
+
+fn unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
+    let name = &record.name;
+    let host = &record.hostname;
+    match copy_presence(store, record) {
+        CopyPresence::NotCreated | CopyPresence::Present => None,
+        CopyPresence::NodeDown => Some(format!("volume {name} is on node {host}, which is down")),
+        CopyPresence::NodeRemoved => {
+            Some(format!("volume {name} is on node {host}, which is not in the swarm: see skep service why"))
+        }
+        CopyPresence::Missing => Some(format!("volume {name} is gone from node {host}: see skep service why")),
+        CopyPresence::Unmarking => Some(format!("volume {name} is being made current on node {host}")),
+        CopyPresence::Superseded => Some(format!("volume {name} on node {host} is stale: see skep service why")),
+    }
+}
+
+/// Chooses the node on which to gather a task's volumes, and returns it with one of its volumes. Prefers a node allowed
+/// by the constraints, then one with volumes that must not be moved, then the one with the most data.
+fn choose_gather_node(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+    placed: &[(&Arc<Volume>, &Arc<Node>)],
+) -> Option<(Arc<Node>, String)> {
+    let weight = |(record, node): &&(&Arc<Volume>, &Arc<Node>)| {
+        let is_pinned = |(user, _): (&Arc<Service>, u64)| !user.spec.task.placement.constraints.is_empty();
+        (
+            constraint::matches(&task.spec.placement, node),
+            !belongs_to_stack(store, record, service),
+            live_users(store, record).any(is_pinned),
+            record.size_bytes,
+            Reverse(record.name.clone()),
+        )
+    };
+    let (_, node) = placed.iter().max_by_key(weight)?;
+    let (first, _) = placed.iter().find(|(_, other)| other.id == node.id)?;
+    Some((Arc::clone(node), first.name.clone()))
+}
+
+/// Lists the records of the volumes that a task must use: those its slot has used before, or else same-named ones that
+/// it takes over or shares.
+pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> Vec<Arc<Volume>> {
+    let mut records = Vec::new();
+    let mut unclaimed = Vec::new();
+    for name in SlotMounts::of_task(task).names() {
+        match claimed_record(store, &name, &task.service_name, task.slot) {
+            Some(record) => records.push(Arc::clone(record)),
+            None => unclaimed.push(name),
+        }
+    }
+    let has_own = records.iter().any(|record| !record.node.is_empty());
+    for name in unclaimed {
+        let beside = |other: &&Arc<Volume>| !other.node.is_empty() && records.iter().any(|own| own.node == other.node);
+        let found = store
+            .volumes_named(&name)
+            .find(beside)
+            .or_else(|| find_adoptable_volume(store, service, task, &name, has_own));
+        records.extend(found.cloned());
+    }
+    records
+}
+
+/// Finds the record of the volume `name` that a slot has used. A non-binding record counts only while its copy is
+/// present.
+pub(super) fn claimed_record<'a>(store: &'a Store, name: &str, service: &str, slot: u64) -> Option<&'a Arc<Volume>> {
+    let counts = |record: &Volume| record.is_binding || copy_presence(store, record) == CopyPresence::Present;
+    store.volumes_named(name).find(|record| is_used_by(record, service, slot) && counts(record))
+}
+
+/// Finds the volume of another service, existing or removed, that a slot adopts when it first uses that name. A slot
+/// that has its own volumes (`has_own`) is not moved away from them to share another service's.
+fn find_adoptable_volume<'a>(
+    store: &'a Store,
+    service: &Service,
+    task: &Task,
+    name: &str,
+    has_own: bool,
+) -> Option<&'a Arc<Volume>> {
+    let is_allowed = |record: &Volume| {
+        store.node(record.node.as_str()).is_some_and(|node| constraint::matches(&task.spec.placement, node))
+    };
+    let is_candidate = |record: &&Arc<Volume>| {
+        // If all replicas use the same volume name, each gets its own volume.
+        if !record.is_binding
+            || (record.users.contains_key(&service.spec.name) && !is_for_all_replicas(store, record, service))
+        {
+            return false;
+        }
+        let is_orphan = !live_users(store, record).any(|(user, _)| has_volume_affinity(user));
+        let is_unconstrained = task.spec.placement.constraints.is_empty();
+        is_orphan
+            || (!has_own && (is_unconstrained || is_allowed(record) || can_move_with_service(store, record, service)))
+    };
+    let is_single = matches!(service.spec.mode, ServiceMode::Replicated { replicas: 0 | 1 });
+    let rank = |record: &&Arc<Volume>| {
+        let has_same_slot = record.users.values().any(|slots| slots.contains(&task.slot));
+        let is_excluded = store.node(record.node.as_str()).is_some() && !is_allowed(record);
+        (!is_excluded, !is_single && has_same_slot, last_use(record), has_same_slot)
+    };
+    store.volumes_named(name).filter(is_candidate).max_by_key(rank)
+}
+
+/// Whether all replicas of `service` should use the one volume that it shares with another service of its stack. True
+/// if they only read it or may all write to it, and may run on the same node.
+fn is_for_all_replicas(store: &Store, record: &Volume, service: &Service) -> bool {
+    let is_safe =
+        is_shared(&service.spec) || !SlotMounts::of_service(service, 1).written_names().contains(&record.name);
+    is_safe
+        && service.spec.task.placement.max_replicas_per_node == 0
+        && belongs_to_stack(store, record, service)
+        && live_users(store, record).any(|(user, _)| user.id != service.id)
+}
+
+/// Returns a sort key for a record's last use. Volumes in use sort last.
+pub(super) fn last_use(record: &Volume) -> Timestamp {
+    if record.idle_since.is_set() { record.idle_since } else { Timestamp(i64::MAX) }
+}
+
+/// Whether a volume of the same stack can be moved to a node that both its users and `service` allow.
+fn can_move_with_service(store: &Store, record: &Volume, service: &Service) -> bool {
+    let allows = |user: &Service, node: &Node| constraint::matches(&user.spec.task.placement, node);
+    let suits_all =
+        |node: &Arc<Node>| allows(service, node) && live_users(store, record).all(|(user, _)| allows(user, node));
+    belongs_to_stack(store, record, service) && store.nodes().any(suits_all)
+}
+
+/// Whether only `service` and other services of its stack use the volume, so that moving it affects no others.
+fn belongs_to_stack(store: &Store, record: &Volume, service: &Service) -> bool {
+    let stack = service.spec.labels.get(STACK_LABEL);
+    live_users(store, record)
+        .all(|(user, _)| user.id == service.id || (stack.is_some() && user.spec.labels.get(STACK_LABEL) == stack))
+}
+
+/// Finds a node with volumes that have no record, because a user created them or they predate volume records.
+///
+/// # Errors
+/// Several nodes have data under that name, and it is unknown which is current.
+fn find_unrecorded_volumes(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+    is_usable: &dyn Fn(&Node) -> bool,
+) -> Result<Option<(Arc<Node>, String)>, String> {
+    let mounts = SlotMounts::of_task(task);
+    let all_names = mounts.names();
+    let free_on = |node: &Node| -> Vec<&String> {
+        let is_taken = |name: &str| {
+            find_record_on(store, node, name).is_some_and(|record| record.is_binding && is_current(record, node))
+        };
+        all_names.iter().filter(|name| node_has_volume(node, name) && !is_taken(name)).collect()
+    };
+    let is_holder = |node: &&Arc<Node>| {
+        !free_on(node).is_empty()
+            && constraint::matches(&task.spec.placement, node)
+            && is_usable(node)
+            && !has_incoming_move(store, node, &all_names)
+    };
+    let holders: Vec<&Arc<Node>> = store.nodes().filter(is_holder).collect();
+    let has_content = |node: &Node, name: &str| node.copies.get(name).is_none_or(|copy| copy.has_content);
+    let is_of_sibling = |record: &Arc<Volume>| !record.node.is_empty() && record.users.contains_key(&service.spec.name);
+    let is_further_replica = all_names.iter().any(|name| store.volumes_named(name).any(is_of_sibling));
+    if matches!(service.spec.mode, ServiceMode::Replicated { replicas: 1 }) && !is_further_replica {
+        for volume in mounts.written_names() {
+            let filled = || {
+                holders
+                    .iter()
+                    .map(|node| &***node)
+                    .filter(|node| node_has_volume(node, &volume) && has_content(node, &volume))
+            };
+            if filled().count() > 1 {
+                let nodes = names(filled());
+                return Err(format!(
+                    "volume {volume} has data on the nodes {nodes}: choose with skep volume use {volume} NODE"
+                ));
+            }
+        }
+    }
+    let is_up = |node: &Node| node.status.state != NodeState::Down && node.spec.availability == Availability::Active;
+    let rank = |node: &&Arc<Node>| {
+        let free = free_on(node);
+        (free.iter().filter(|name| has_content(node, name)).count(), free.len(), is_up(node))
+    };
+    // An additional replica does not wait for a copy that it never used.
+    let best = holders.into_iter().filter(|node| !is_further_replica || is_up(node)).max_by_key(rank);
+    Ok(best.and_then(|node| Some((Arc::clone(node), (*free_on(node).first()?).clone()))))
+}

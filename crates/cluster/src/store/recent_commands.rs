@@ -1,0 +1,64 @@
+//! Ids and outcomes of recent commands, so that a command whose response was lost can be proposed again without being
+//! applied twice.
+
+use super::Rejection;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// Number of commands remembered. A proposer gives up long before this many others are applied.
+const RECENT_COMMANDS_MAX: usize = 1024;
+
+/// The outcomes of recent commands, shared between clones of the store.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct RecentCommands(Arc<OutcomeQueue>);
+
+#[derive(Debug, Clone, Default, PartialEq)]
+struct OutcomeQueue {
+    /// Command ids, oldest first.
+    ids: VecDeque<Arc<str>>,
+    outcomes: BTreeMap<Arc<str>, Option<Rejection>>,
+}
+
+impl RecentCommands {
+    /// The earlier outcome of a command with this id, if it is known.
+    pub(super) fn outcome(&self, id: &str) -> Option<&Option<Rejection>> {
+        self.0.outcomes.get(id)
+    }
+
+    /// Records a command's outcome. Commands without an id are not recorded.
+    pub(super) fn remember(&mut self, id: &str, outcome: Option<Rejection>) {
+        if id.is_empty() {
+            return;
+        }
+        let list = Arc::make_mut(&mut self.0);
+        let id: Arc<str> = id.into();
+        list.ids.push_back(Arc::clone(&id));
+        list.outcomes.insert(id, outcome);
+        if list.ids.len() > RECENT_COMMANDS_MAX
+            && let Some(oldest) = list.ids.pop_front()
+        {
+            list.outcomes.remove(&oldest);
+        }
+    }
+
+    /// Iterates over the ids and outcomes, oldest first, for the snapshot.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&str, &Option<Rejection>)> {
+        self.0.ids.iter().filter_map(|id| Some((&**id, self.0.outcomes.get(id)?)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forgets_the_oldest_beyond_its_limit() {
+        let mut recent = RecentCommands::default();
+        for number in 0..=RECENT_COMMANDS_MAX {
+            recent.remember(&number.to_string(), None);
+        }
+        assert_eq!(recent.outcome("0"), None);
+        assert_eq!(recent.outcome("1"), Some(&None));
+        assert_eq!(recent.entries().count(), RECENT_COMMANDS_MAX);
+    }
+}

@@ -1,0 +1,74 @@
+//! Unchecked mutations for a planner's working copy, which set no versions or timestamps.
+
+use super::id::Id;
+use super::index::{network_vni, node_addresses, node_key, service_addresses, service_ports, task_addresses};
+use super::{AddressOwner, Store};
+use crate::command::{Object, Write};
+use skep_model::task::Task;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+impl Store {
+    /// Adds a task that is not there yet.
+    pub(crate) fn insert_task_unchecked(&mut self, task: Task) {
+        self.indices.change_task(None, Some(&task));
+        self.tables.tasks.insert(Id::of(task.id.as_str()), Arc::new(task));
+    }
+
+    /// Changes a task in place, copying it only if a snapshot shares it. Its id and service must not change.
+    pub(crate) fn change_task_unchecked(&mut self, id: &str, change: impl FnOnce(&mut Task)) -> Option<&Task> {
+        let task = Arc::make_mut(self.tables.tasks.get_mut(id)?);
+        let unassigned = node_key(task).is_empty();
+        let addresses = task_addresses(task);
+        change(task);
+        // A task never changes its node once assigned.
+        if unassigned && !node_key(task).is_empty() {
+            self.indices.assign_task(task);
+        }
+        if addresses != task_addresses(task) {
+            self.indices.update_task_addresses(task, &addresses);
+        }
+        Some(task)
+    }
+
+    /// Removes a task from the table without updating the indices. The working copy is unusable afterwards.
+    pub(crate) fn take_task_unchecked(&mut self, id: &str) -> Option<Arc<Task>> {
+        self.tables.tasks.take(id)
+    }
+
+    /// Whether any write claims an address, port or VNI that another object holds, so that the order of writes matters.
+    pub(crate) fn has_resource_conflict(&self, writes: &[Write]) -> bool {
+        writes.iter().any(|write| match write {
+            Write::Put { object, .. } => self.claims_used_resource(object),
+            Write::Remove { .. } => false,
+        })
+    }
+
+    fn claims_used_resource(&self, object: &Object) -> bool {
+        match object {
+            Object::Task(task) => {
+                let addresses = task_addresses(task);
+                !addresses.is_empty() && self.is_address_taken(&addresses, &AddressOwner::Task(task.id.as_str().into()))
+            }
+            Object::Node(node) => node_addresses(node).any(|(holder, held)| self.is_address_taken(&held, &holder)),
+            Object::Service(service) => {
+                let id = service.id.as_str();
+                let taken = |(protocol, port)| self.port_holder(protocol, port).is_some_and(|holder| holder != id);
+                service_ports(service).into_iter().any(taken)
+                    || self.is_address_taken(&service_addresses(service), &AddressOwner::Service(id.into()))
+            }
+            Object::Network(network) => {
+                network_vni(network).is_some_and(|vni| self.vni_holder(vni).is_some_and(|id| id != network.id.as_str()))
+            }
+            Object::Cluster(_) | Object::Secret(_) | Object::Config(_) | Object::Volume(_) | Object::Unknown(_) => {
+                false
+            }
+        }
+    }
+
+    fn is_address_taken(&self, addresses: &[(String, IpAddr)], own: &AddressOwner) -> bool {
+        addresses.iter().any(|(network, address)| {
+            self.addresses(network).and_then(|used| used.get(address)).is_some_and(|holder| holder != own)
+        })
+    }
+}

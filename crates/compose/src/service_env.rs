@@ -1,0 +1,122 @@
+//! Fills in services' labels and variables from their files and from the environment.
+
+use crate::dotenv;
+use crate::error::{Error, Position, Result};
+use crate::files::{Files, read_text};
+use crate::tree::{Entry, Map, Node, Value};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Maximum size of an `read_env_file` or `label_file` in bytes.
+const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// Merges a service's `label_file` into its labels. Labels in the compose file take precedence.
+///
+/// # Errors
+/// A file cannot be read or parsed.
+pub(crate) fn merge_label_files(service: &mut Node, files: &dyn Files) -> Result<()> {
+    let mut labels = Map::new();
+    for file in service.get("label_file").map_or(&[][..], Node::items) {
+        let path = file.as_text().unwrap_or_default();
+        let text = read_text(files, Path::new(&path), FILE_BYTES_MAX)
+            .map_err(|error| file.error_here(&format!("label file {error}")))?;
+        let found = dotenv::parse_literal(&text).map_err(|(line, message)| line_error(&path, line, &message))?;
+        for (name, value) in found {
+            let node = Node::text(&file.at, value.unwrap_or_default());
+            labels.insert(name, Entry { key_at: file.at.clone(), node });
+        }
+    }
+    let at = service.at.clone();
+    let Some(map) = service.map_mut().filter(|_| !labels.is_empty()) else { return Ok(()) };
+    if let Some(Value::Map(own)) = map.remove("labels").map(|entry| entry.node.value) {
+        labels.extend(own);
+    }
+    map.remove("label_file");
+    map.insert("labels".into(), Entry { key_at: at.clone(), node: Node::new(&at, Value::Map(labels)) });
+    Ok(())
+}
+
+/// Environment variables, each with the position that defined it.
+type Variables = BTreeMap<String, (Position, Option<String>)>;
+
+/// Merges a service's `read_env_file` into its environment, and fills in bare names from `outside`. `taken` is `None`
+/// for a stack. For a local project it says whether to read the env files.
+///
+/// # Errors
+/// A file cannot be read or parsed.
+pub(crate) fn resolve_environment(
+    service: &mut Node,
+    files: &dyn Files,
+    outside: &BTreeMap<String, String>,
+    taken: Option<bool>,
+) -> Result<()> {
+    let local = taken.is_some();
+    let taken = taken.unwrap_or(true);
+    let mut all = Variables::new();
+    for file in service.get("env_file").filter(|_| taken).map_or(&[][..], Node::items) {
+        let found = read_env_file(service, file, files, outside, local, &all)?;
+        all.extend(found);
+    }
+    if let Some(given) = service.get("environment") {
+        all.extend(given.entries().map(|(name, node)| (name.clone(), (node.at.clone(), node.as_text()))));
+    }
+    let fill = |(name, (at, value)): (String, (Position, Option<String>))| {
+        // In a stack, the environment also overrides an empty value, as in `docker stack`.
+        let empty = value.as_deref().is_none_or(|value| value.is_empty() && !local);
+        let value = if empty { outside.get(&name).cloned().or(value) } else { value };
+        let node = Node::new(&at, value.map_or(Value::Null, Value::Text));
+        (name, Entry { key_at: at, node })
+    };
+    let filled: Map = all.into_iter().map(fill).collect();
+    let at = service.at.clone();
+    if let Some(map) = service.map_mut() {
+        if taken {
+            map.remove("env_file");
+        }
+        if !filled.is_empty() {
+            let node = Node::new(&at, Value::Map(filled));
+            map.insert("environment".into(), Entry { key_at: at, node });
+        }
+    }
+    Ok(())
+}
+
+/// Reads the variables of one env file. `before` holds those of the files listed earlier.
+fn read_env_file(
+    service: &Node,
+    file: &Node,
+    files: &dyn Files,
+    outside: &BTreeMap<String, String>,
+    local: bool,
+    before: &Variables,
+) -> Result<Variables> {
+    let path = file.text_of("path");
+    let text = match read_text(files, Path::new(&path), FILE_BYTES_MAX) {
+        Err(Error::Read { .. }) if !file.flag("required")? => return Ok(Variables::new()),
+        Err(error) => return Err(file.error_here(&format!("env file {error}"))),
+        Ok(text) => text,
+    };
+    let found = if local && file.text_of("format") != "raw" {
+        let texts = |(name, value): (&String, Option<String>)| Some((name.clone(), value?));
+        let below = before.iter().map(|(name, (_, value))| (name, value.clone())).filter_map(texts).collect();
+        let own = service.get("environment").into_iter().flat_map(Node::entries);
+        let mut above: BTreeMap<String, String> =
+            own.map(|(name, node)| (name, node.as_text())).filter_map(texts).collect();
+        above.extend(outside.clone());
+        let found = dotenv::parse_with_fallback(&text, &above, &below);
+        found.map(|found| found.into_iter().map(|(name, value)| (name, Some(value))).collect())
+    } else {
+        dotenv::parse_literal(&text)
+    };
+    let found = found.map_err(|(line, message)| line_error(&path, line, &message))?;
+    // A bare name takes its value from the environment, and is dropped if it is unset there.
+    let passed = |(name, value): (String, Option<String>)| {
+        let value = value.or_else(|| outside.get(&name).cloned())?;
+        Some((name, (file.at.clone(), Some(value))))
+    };
+    Ok(found.into_iter().filter_map(passed).collect())
+}
+
+fn line_error(path: &str, line: usize, message: &str) -> Error {
+    Error::Whole(format!("{path}:{line}: {message}"))
+}

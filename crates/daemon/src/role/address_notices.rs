@@ -1,0 +1,52 @@
+//! Sends the leader's new address to workers that have no session with it. They may know no other manager, and a worker
+//! that was off during the move may return days later.
+
+use crate::address::DEFAULT_PORT;
+use crate::manager_supervisor::ManagerState;
+use crate::swarm_settings::SwarmSettings;
+use futures_util::{StreamExt, stream};
+use skep_identity::{Identity, notice};
+use skep_manager::Control;
+use skep_model::node::{NodeState, Role};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// Initial delay between rounds. It is short because workers must reconnect before their tasks are rescheduled.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+/// The delay between rounds is the elapsed time divided by this number.
+const PAUSE_DIVISOR: u32 = 30;
+const CONCURRENT_CALLS_MAX: usize = 128;
+
+/// Notifies disconnected workers until the node's roles stop. Returns immediately if the node's address never changed.
+pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: watch::Receiver<ManagerState>) {
+    let (Some(former), Ok(present)) = (settings.moved_from, settings.advertise_addr.parse()) else { return };
+    // A clone of a manager's disk also looks like a moved manager, and must not take over the original's workers.
+    if identity.connect(&former).await.is_ok() {
+        tracing::info!(address = former, "a manager answers at this node's former address; workers are left to it");
+        return;
+    }
+    let begin = Instant::now();
+    let identity = &identity;
+    while manager.has_changed().is_ok() {
+        let workers = manager.borrow().control.as_ref().map(disconnected_workers).unwrap_or_default();
+        let tell = |worker| async move {
+            if let Err(error) = notice::send(identity, worker, present).await {
+                tracing::debug!(%worker, %error, "cannot tell a worker this manager's new address");
+            }
+        };
+        stream::iter(workers).for_each_concurrent(CONCURRENT_CALLS_MAX, tell).await;
+        tokio::time::sleep((begin.elapsed() / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+}
+
+/// Returns the last known addresses of workers without a session. Empty unless this manager is the leader.
+fn disconnected_workers(control: &Control) -> Vec<SocketAddr> {
+    if control.leader().as_ref() != Some(control.node_id()) {
+        return Vec::new();
+    }
+    let nodes = control.nodes();
+    let missing = nodes.iter().filter(|node| node.role == Role::Worker && node.status.state != NodeState::Ready);
+    missing.filter_map(|node| Some(SocketAddr::new(node.status.address.parse().ok()?, DEFAULT_PORT))).collect()
+}

@@ -1,0 +1,369 @@
+//! Starts the daemon's components in order, serves requests, and stops them in reverse order.
+
+use crate::address;
+use crate::config::{Config, DEFAULT_GROUP, Host, Tls};
+use crate::host_info;
+use crate::host_shutdown::{self, SavedArguments};
+use crate::lock::{DataRootLock, PidFile};
+use crate::netd_adapter::NetdAdapter;
+use crate::netd_process::{NetdCommand, NetdProcess};
+use crate::optional_components;
+use crate::role::{RoleContext, Roles};
+use crate::signals::Signals;
+use crate::socket_activation::{self, Socket};
+use crate::swarm_settings::SwarmDirectory;
+use crate::users;
+use crate::watchdog::{self, Component, ShutdownRequest};
+use anyhow::{Context, Result};
+use nix::unistd::{Gid, Group};
+use sd_notify::NotifyState;
+use skep_api::backend::Swarm;
+use skep_api::{Backend, Listener};
+use skep_engine::{Defaults, Engine, EngineConfig};
+use skep_model::netstate::LocalNetState;
+use skep_netd::client::NetdClient;
+use std::ffi::OsString;
+use std::fs::{DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::net::{TcpListener, UnixListener};
+use tokio::runtime::Handle;
+use tokio::sync::{oneshot, watch};
+
+/// Minimum shutdown timeout, regardless of the configured value.
+const SHUTDOWN_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+/// Mode of the data root. It is closed to other users because images contain setuid binaries and volumes contain
+/// private data.
+const DATA_ROOT_MODE: u32 = 0o710;
+/// The directory in which Docker keeps registry certificates.
+const REGISTRY_CERTIFICATES: &str = "/etc/docker/certs.d";
+/// Mode of the exec root, which clients must traverse to reach the API socket.
+const EXEC_ROOT_MODE: u32 = 0o711;
+
+/// Runtimes for the components that must not wait for container work.
+pub(crate) struct Runtimes {
+    pub(crate) api: Handle,
+    pub(crate) manager: Handle,
+}
+
+/// The reason for which a daemon is started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StartReason {
+    Serve,
+    /// The host is shutting down and no daemon is running. This daemon serves no API, stops the containers and exits.
+    StopContainers,
+}
+
+/// The state that determines when and how the daemon shuts down.
+struct ShutdownControl {
+    purpose: StartReason,
+    signals: Signals,
+    asked: ShutdownRequest,
+    arguments: SavedArguments,
+}
+
+/// Runs the daemon until it is told to shut down.
+///
+/// # Errors
+/// A component cannot be started. The components started before it are stopped again.
+pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>, purpose: StartReason) -> Result<()> {
+    let started = Instant::now();
+    let asked = ShutdownRequest::listen()?;
+    watchdog::enforce_shutdown_timeout(asked.clone(), config.shutdown_timeout.max(SHUTDOWN_TIMEOUT_MIN))?;
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+    // One crypto provider for every TLS user in the process; a second call is harmless.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    if let Some(score) = config.oom_score_adj {
+        std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot follow --oom-score-adjust")?;
+    }
+    let reloaded_args = args.clone();
+    let signals = Signals::listen(Box::new(move || crate::config::load(reloaded_args.clone())))?;
+    crate::format::check_version(&config.data_root)?;
+    make_directory(&config.data_root, DATA_ROOT_MODE)?;
+    make_directory(&config.exec_root, EXEC_ROOT_MODE)?;
+    let _lock = DataRootLock::take(&config.data_root)?;
+    // A full disk must not prevent startup, because the daemon is needed to free space.
+    if let Err(error) = crate::format::write_version(&config.data_root) {
+        tracing::warn!(%error, "cannot write the data root's format stamp");
+    }
+    let _pidfile = PidFile::create(&config.pidfile)?;
+    let arguments = SavedArguments::for_daemon(&config.exec_root);
+    if purpose == StartReason::Serve {
+        arguments.write(&args);
+    }
+    let hosts = if purpose == StartReason::Serve { config.hosts.clone() } else { Vec::new() };
+    // Bind on the API runtime, because a socket's readiness events go to the runtime that registered it.
+    let listeners = runtimes.api.spawn(bind(hosts, config.tls.clone(), config.group.clone())).await??;
+    let program = std::env::current_exe().context("cannot find the path of this program")?;
+    let netd = NetdProcess::start(NetdCommand::new(&config, program.clone())).await?;
+    let ending = ShutdownControl { purpose, signals, asked, arguments };
+    let served = serve(&config, program, &netd, listeners, ending, runtimes, started).await;
+    // After a failed start, stop netd unless it was already running before.
+    let leave_netd = served.as_ref().copied().unwrap_or_else(|_| !netd.started_here());
+    if leave_netd {
+        netd.release().await;
+    } else {
+        netd.end().await;
+    }
+    remove_sockets(&config);
+    served.map(|_| ())
+}
+
+/// Serves until a shutdown signal arrives. Returns whether netd must keep running.
+async fn serve(
+    config: &Config,
+    program: PathBuf,
+    netd: &NetdProcess,
+    listeners: Vec<Listener>,
+    ending: ShutdownControl,
+    runtimes: Runtimes,
+    started: Instant,
+) -> Result<bool> {
+    let proxy = proxy_command(config, program.clone());
+    let network = Arc::new(NetdAdapter(netd.client(), proxy.clone()));
+    let serves = ending.purpose == StartReason::Serve;
+    let open = if serves { Engine::open } else { Engine::open_for_host_shutdown };
+    let engine =
+        open(engine_config(config, program.clone())?, network.clone()).await.context("cannot open the engine")?;
+    engine.remount_sockets(&socket_paths(config)).await;
+    // Do this after the engine has read the original limit, which containers inherit.
+    raise_descriptor_limit();
+    let (facts, system) = watch::channel(host_info::system_info(config)?);
+    let roles = Roles::new(RoleContext {
+        engine: engine.clone(),
+        netd: netd.client(),
+        system: system.clone(),
+        store: SwarmDirectory::new(config.data_root.join("swarm")),
+        default_advertise_addr: config.swarm_default_advertise_addr.clone(),
+        proxy,
+        acme: config.acme.clone(),
+        manager_runtime: runtimes.manager,
+        agent_runtime: Handle::current(),
+    });
+    roles.resume();
+    let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
+    let extras = serves.then(|| optional_components::start(config, program, &backend, &listeners)).transpose()?;
+    watchdog::watch(watched_components(&runtimes.api, &engine, &roles))?;
+    tracing::info!(after = ?started.elapsed(), "the daemon is ready");
+    watchdog::notify_systemd(&[NotifyState::Ready]);
+    let (end, ended) = oneshot::channel::<()>();
+    let serving = runtimes.api.spawn(skep_api::serve(backend, listeners, ended));
+    let reloaded = |config: &Config| {
+        engine.images().set_registries(&config.insecure_registries, &config.registry_mirrors);
+        facts.send_modify(|facts| host_info::reload(facts, config));
+    };
+    if serves {
+        tokio::select! {
+            () = ending.signals.until_shutdown(reloaded) => {}
+            () = resync_after_restarts(netd, &roles) => {}
+        }
+    }
+    // Containers have their own stop timeouts, which the daemon's shutdown timeout must not cut short.
+    let postponed = ending.asked.postpone();
+    let host_goes_down = !serves || host_shutdown::is_host_shutting_down().await == Some(true);
+    if host_goes_down {
+        host_shutdown::stop_containers(&engine, &roles, &facts).await;
+    } else {
+        tracing::info!("ending; containers go on");
+    }
+    drop(postponed);
+    let asked = Instant::now();
+    drop(end);
+    drop(extras);
+    serving.await??;
+    // Reserve the remaining time for netd and the final cleanup.
+    let deadline = asked + config.shutdown_timeout * 4 / 5;
+    let needs_netd = shut_down(&engine, &roles, netd, &ending.arguments, deadline).await;
+    // netd would rebuild the links and mounts that the rest of the shutdown removes.
+    Ok(needs_netd && !host_goes_down)
+}
+
+/// Sends the swarm's network state after each restart of netd, whose own copy may be unreadable. Never returns.
+async fn resync_after_restarts(netd: &NetdProcess, roles: &Roles) {
+    loop {
+        netd.wait_for_restart().await;
+        roles.resync_network().await;
+    }
+}
+
+/// Stops the swarm roles and the engine. Returns whether netd must keep running.
+async fn shut_down(
+    engine: &Engine,
+    roles: &Roles,
+    netd: &NetdProcess,
+    arguments: &SavedArguments,
+    deadline: Instant,
+) -> bool {
+    stop_by_deadline(deadline, "the swarm's part", roles.shutdown()).await;
+    stop_by_deadline(deadline, "the engine", engine.shutdown()).await;
+    let runs = engine.list().iter().any(|container| container.state.status.is_running());
+    if !runs {
+        arguments.remove();
+    }
+    let needs_network = runs || roles.is_in_swarm();
+    if !needs_network && let Err(error) = clear_network(&netd.client()).await {
+        tracing::warn!(%error, "the network's kernel objects stay until the next start");
+    }
+    needs_network
+}
+
+fn proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand {
+    let format = if config.log_format == crate::config::LogFormat::Json { "json" } else { "text" };
+    let options = ["--log-level", &config.log_level.to_string(), "--log-format", format].map(str::to_owned).into();
+    skep_agent::ProxyCommand { program, directory: config.exec_root.join("proxy"), options }
+}
+
+/// Raises the soft limit on open files to the hard limit, because a leader keeps a connection to every node.
+fn raise_descriptor_limit() {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    let raised =
+        getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    if let Err(error) = raised {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
+}
+
+/// Removes all bridges and rules, so that an idle daemon leaves no kernel state behind when it exits.
+async fn clear_network(netd: &NetdClient) -> skep_model::Result<()> {
+    netd.clear_cluster().await?;
+    netd.sync_local(LocalNetState::default()).await
+}
+
+async fn stop_by_deadline(deadline: Instant, what: &str, end: impl Future<Output = ()>) {
+    if tokio::time::timeout_at(deadline.into(), end).await.is_err() {
+        tracing::warn!("{what} did not end in time");
+    }
+}
+
+fn engine_config(config: &Config, program: PathBuf) -> Result<EngineConfig> {
+    let users = config.users.as_deref().map(users::range).transpose()?;
+    Ok(EngineConfig {
+        data_root: config.data_root.clone(),
+        exec_root: config.exec_root.clone(),
+        program,
+        monitor: skep_shim::MONITOR,
+        insecure_registries: config.insecure_registries.clone(),
+        registry_mirrors: config.registry_mirrors.clone(),
+        transfers: config.transfers,
+        registry_certificates: REGISTRY_CERTIFICATES.into(),
+        cgroup_parent: config.cgroup_parent.clone(),
+        dns: config.dns.clone(),
+        dns_search: config.dns_search.clone(),
+        dns_options: config.dns_options.clone(),
+        bridge_address: match (&config.defaults.bridge.link, config.bridge_address) {
+            (Some(link), None) => Some(address::bridge_subnet(link)?),
+            (_, given) => given,
+        },
+        defaults: Defaults { users, ..config.defaults.clone() },
+    })
+}
+
+/// Creates a directory with `mode`, and resets the mode of an existing one that an older version or its owner left too
+/// permissive.
+fn make_directory(path: &Path, mode: u32) -> Result<()> {
+    let made = DirBuilder::new().recursive(true).mode(mode).create(path);
+    let closed = made.and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(mode)));
+    closed.with_context(|| path.display().to_string())
+}
+
+async fn bind(hosts: Vec<Host>, tls: Option<Tls>, group: Option<String>) -> Result<Vec<Listener>> {
+    let over_tcp = |listener: TcpListener| match &tls {
+        Some(tls) => Listener::Tls(listener, tls.server.clone().into()),
+        None => Listener::Tcp(listener),
+    };
+    let mut listeners = Vec::new();
+    for host in hosts {
+        match host {
+            Host::Unix(path) => listeners.push(bind_unix(&path, group.as_deref())?),
+            Host::Tcp(address) => {
+                if tls.is_none() {
+                    tracing::warn!(%address, "serving the API without TLS: every user of this machine can become root");
+                }
+                let bound = TcpListener::bind(address).await;
+                listeners.push(over_tcp(bound.with_context(|| format!("cannot listen on {address}"))?));
+            }
+            Host::Systemd(name) => {
+                for socket in socket_activation::take(&name)? {
+                    listeners.push(match socket {
+                        Socket::Unix(unix) => Listener::Unix(UnixListener::from_std(unix)?),
+                        Socket::Tcp(tcp) => over_tcp(TcpListener::from_std(tcp)?),
+                    });
+                }
+            }
+        }
+    }
+    Ok(listeners)
+}
+
+fn bind_unix(path: &Path, group: Option<&str>) -> Result<Listener> {
+    if let Some(parent) = path.parent() {
+        std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
+    }
+    let group = find_group(group)?;
+    let listener = Listener::bind_unix(path)?;
+    if let Some(group) = group {
+        nix::unistd::chown(path, None, Some(group))
+            .with_context(|| format!("cannot give {} to group {group}", path.display()))?;
+    }
+    Ok(listener)
+}
+
+/// Looks up the socket's group. An explicitly named group must exist; the default group is optional.
+fn find_group(wanted: Option<&str>) -> Result<Option<Gid>> {
+    let name = wanted.unwrap_or(DEFAULT_GROUP);
+    if let Ok(number) = name.parse::<u32>() {
+        anyhow::ensure!(number != u32::MAX, "invalid group {number}: the kernel reserves that id");
+        return Ok(Some(Gid::from_raw(number)));
+    }
+    let found = Group::from_name(name).with_context(|| format!("cannot look up group {name}"))?;
+    if found.is_none() && wanted.is_some_and(|name| !name.is_empty()) {
+        anyhow::bail!("group {name} not found");
+    }
+    Ok(found.map(|group| group.gid))
+}
+
+fn socket_paths(config: &Config) -> Vec<PathBuf> {
+    let paths = config.hosts.iter().filter_map(|host| if let Host::Unix(path) = host { Some(path) } else { None });
+    paths.cloned().collect()
+}
+
+fn remove_sockets(config: &Config) {
+    for path in socket_paths(config) {
+        // If removal fails, the next start replaces the stale socket.
+        let _ = std::fs::remove_file(path);
+    }
+}
+
+/// Returns the essential components that the watchdog probes.
+fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Component> {
+    let answered = |answer: watchdog::ProbeFlag| answer.store(true, Ordering::Relaxed);
+    let api = api.clone();
+    let containers = Handle::current();
+    let engine = engine.clone();
+    let swarm = Handle::current();
+    let manager = roles.manager_runtime();
+    let roles = roles.clone();
+    vec![
+        Component::new("the API's threads", move |answer| drop(api.spawn(async move { answered(answer) }))),
+        Component::new("the containers", move |answer| {
+            let engine = engine.clone();
+            containers.spawn(async move {
+                engine.list();
+                answered(answer);
+            });
+        }),
+        Component::new("the manager's threads", move |answer| drop(manager.spawn(async move { answered(answer) }))),
+        Component::new("this node's part in the swarm", move |answer| {
+            let roles = roles.clone();
+            swarm.spawn(async move {
+                roles.status();
+                answered(answer);
+            });
+        }),
+    ]
+}

@@ -1,0 +1,167 @@
+//! Receives a build's context: a tar from the client, or the content at a URL.
+
+use super::context;
+use super::copy::{SourceTree, is_archive};
+use super::error::{BuildError, BuildResult};
+use super::fetch::{self, CONTENT};
+use super::git::{self, Repository};
+use super::parse::DOCKERFILE_BYTES_MAX;
+use skep_model::image::Reference;
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use tokio::io::AsyncRead;
+
+/// The prefix of repository addresses that may omit the URL scheme.
+const GITHUB_PREFIX: &str = "github.com/";
+
+/// The source of a build context, the files that `COPY` reads.
+pub enum Context {
+    /// A tar stream, optionally compressed.
+    Tar(Box<dyn AsyncRead + Send + Unpin>),
+    /// The URL of a git repository, an archive, or a Dockerfile that needs no files.
+    Address(String),
+}
+
+/// A source for `FROM` and `--from` that overrides stages and images of its name.
+pub enum NamedContext {
+    Image(String),
+    /// A directory of the main context, which is then removed from that context.
+    Folder(String),
+    Files(Context),
+}
+
+/// A [`NamedContext`] whose files have been received.
+#[derive(Debug, Clone)]
+pub(crate) enum ResolvedContext {
+    Image(String),
+    Files(SourceTree),
+}
+
+/// A [`Context`] that has been unpacked on disk.
+pub(crate) struct ReceivedContext {
+    pub(crate) tree: SourceTree,
+    /// The Dockerfile's text, if the context URL pointed to a Dockerfile.
+    pub(crate) dockerfile: Option<String>,
+}
+
+/// Creates `directory` and unpacks, clones or downloads the context into it.
+pub(crate) async fn receive(context: Context, directory: &Path) -> BuildResult<ReceivedContext> {
+    let address = match context {
+        Context::Tar(stream) => return unpack_context(stream, directory).await,
+        Context::Address(address) => address,
+    };
+    let failed = |error: BuildError| match error {
+        BuildError::Instruction(text) => {
+            let why = text.strip_prefix("ADD failed: ").unwrap_or(&text);
+            BuildError::Context(format!("unable to prepare context: {why}"))
+        }
+        other => other,
+    };
+    if let Some(repository) = parse_git_url(&address) {
+        let tree = git::clone(&repository, directory, false, None).await.map_err(failed)?;
+        // Open the clone as a context, so that its files count as owned by root.
+        return Ok(ReceivedContext { tree: SourceTree::open(tree.path(), true)?, dockerfile: None });
+    }
+    if !fetch::is_url(&address) {
+        return Err(BuildError::Context(format!("unable to prepare context: {address} is no address of files")));
+    }
+    let fetched = fetch::fetch(&address, &download_dir(directory), None).await.map_err(failed)?;
+    let file = fetched.tree.path().join(CONTENT);
+    if is_archive(&fetched.tree, Path::new(CONTENT))? {
+        let file = tokio::fs::File::open(&file).await.map_err(BuildError::io("open a fetched context"))?;
+        return unpack_context(Box::new(file), directory).await;
+    }
+    create_context_dir(directory)?;
+    let mut text = Vec::new();
+    let read = std::fs::File::open(&file).and_then(|file| file.take(DOCKERFILE_BYTES_MAX).read_to_end(&mut text));
+    read.map_err(BuildError::io(format!("read {address} as a Dockerfile")))?;
+    let text = String::from_utf8_lossy(&text).into_owned();
+    Ok(ReceivedContext { tree: SourceTree::open(directory, true)?, dockerfile: Some(text) })
+}
+
+/// Receives all named contexts, each into its own subdirectory of `directory`.
+pub(crate) async fn receive_named(
+    contexts: BTreeMap<String, NamedContext>,
+    context: &SourceTree,
+    directory: &Path,
+) -> BuildResult<BTreeMap<String, ResolvedContext>> {
+    let mut named = BTreeMap::new();
+    for (number, (name, wanted)) in contexts.into_iter().enumerate() {
+        let found = match wanted {
+            NamedContext::Image(image) => ResolvedContext::Image(image),
+            NamedContext::Folder(path) => {
+                ResolvedContext::Files(move_out_of_context(context, &path, &directory.join(format!("named-{number}")))?)
+            }
+            NamedContext::Files(files) => {
+                ResolvedContext::Files(receive(files, &directory.join(format!("named-{number}"))).await?.tree)
+            }
+        };
+        named.insert(normalize_name(&name), found);
+    }
+    Ok(named)
+}
+
+fn move_out_of_context(context: &SourceTree, path: &str, to: &Path) -> BuildResult<SourceTree> {
+    let inside = context.resolve(Path::new(path))?.filter(|inside| !inside.as_os_str().is_empty());
+    let inside = inside.ok_or_else(|| BuildError::Context(format!("the context has no folder {path}")))?;
+    let from = context.path().join(&inside);
+    std::fs::rename(&from, to).map_err(BuildError::io(format!("take {path} out of the context")))?;
+    // Remove the parent directory once the last named context has been moved out of it.
+    let _ = from.parent().filter(|parent| *parent != context.path()).map(std::fs::remove_dir);
+    SourceTree::open(to, true)
+}
+
+/// Normalizes a context name, so that `alpine`, `alpine:latest` and `docker.io/library/alpine` are equal.
+pub(crate) fn normalize_name(name: &str) -> String {
+    let familiar = Reference::parse(name).map(|reference| reference.familiar());
+    let name = familiar.unwrap_or_else(|_| name.to_lowercase());
+    name.strip_suffix(":latest").map_or_else(|| name.clone(), str::to_owned)
+}
+
+fn parse_git_url(address: &str) -> Option<Repository> {
+    let Some(path) = address.strip_prefix(GITHUB_PREFIX) else { return Repository::parse(address) };
+    let (path, fragment) = path.split_once('#').unwrap_or((path, ""));
+    let path = path.trim_end_matches('/').trim_end_matches(".git");
+    Repository::parse(&format!("https://{GITHUB_PREFIX}{path}.git#{fragment}"))
+}
+
+async fn unpack_context(stream: Box<dyn AsyncRead + Send + Unpin>, directory: &Path) -> BuildResult<ReceivedContext> {
+    create_context_dir(directory)?;
+    Ok(ReceivedContext { tree: context::receive(stream, directory).await?, dockerfile: None })
+}
+
+fn create_context_dir(directory: &Path) -> BuildResult<()> {
+    std::fs::create_dir(directory).map_err(BuildError::io("create the context's directory"))
+}
+
+fn download_dir(directory: &Path) -> PathBuf {
+    directory.with_extension("fetched")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_one_whatever_their_form() {
+        for (name, expect) in [
+            ("alpine", "alpine"),
+            ("alpine:latest", "alpine"),
+            ("docker.io/library/alpine:latest", "alpine"),
+            ("golang:1.17", "golang:1.17"),
+            ("Src", "src"),
+        ] {
+            assert_eq!(normalize_name(name), expect);
+        }
+    }
+
+    #[test]
+    fn well_known_repositories_need_no_scheme() {
+        let same = |one: &str, other: &str| assert_eq!(parse_git_url(one), Repository::parse(other), "{one}");
+        same("github.com/a/b", "https://github.com/a/b.git");
+        same("github.com/a/b.git#v1:sub", "https://github.com/a/b.git#v1:sub");
+        same("https://h/b.git", "https://h/b.git");
+        assert_eq!(parse_git_url("https://h/b.tar"), None);
+    }
+}

@@ -1,0 +1,150 @@
+//! Resolves a path in overlayfs layers without mounting them, so that it can be mounted on its own.
+
+use super::error::{BuildError, BuildResult};
+use crate::image::is_opaque;
+use crate::sys::mounts::{Tree, fd_path};
+use crate::volume::copy::copy_tree;
+use rustix::fs::OFlags;
+use std::fs::Permissions;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+/// The content at a path of stacked layers.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum LayeredPath {
+    /// The layers' directories that together form this directory, topmost first.
+    Directories(Vec<PathBuf>),
+    File(PathBuf),
+}
+
+/// Looks up `path` in the layers (topmost first), resolving symlinks inside the image.
+///
+/// # Errors
+/// The path does not exist.
+pub(crate) fn find(layers: &[PathBuf], path: &str) -> BuildResult<LayeredPath> {
+    let real = real_path(layers, path)?;
+    let mut directories = Vec::new();
+    for layer in layers {
+        match lookup_in_layer(layer, &real)? {
+            LayerLookup::Nothing => {}
+            LayerLookup::Hidden => break,
+            LayerLookup::File(path) if directories.is_empty() => return Ok(LayeredPath::File(path)),
+            // A directory in a higher layer hides this file.
+            LayerLookup::File(_) => break,
+            LayerLookup::Directory { path, is_bottom } => {
+                directories.push(path);
+                if is_bottom {
+                    break;
+                }
+            }
+        }
+    }
+    if directories.is_empty() && !real.as_os_str().is_empty() {
+        return Err(not_found_error(path));
+    }
+    Ok(LayeredPath::Directories(directories))
+}
+
+/// Copies the merged content of the layers (topmost first) into an empty directory.
+pub(crate) fn copy(layers: &[PathBuf], to: &Path) -> BuildResult<()> {
+    let doing = || "copy layers of an image";
+    let tree = Tree::of_layers(layers).map_err(BuildError::io(doing()))?;
+    let root = tree.open("/", OFlags::RDONLY | OFlags::DIRECTORY).map_err(BuildError::io(doing()))?;
+    copy_tree(&fd_path(&root), to).map_err(BuildError::io(doing()))
+}
+
+/// Copies the owner and mode of `other` to the directory `new`.
+pub(crate) fn copy_owner_and_mode(new: &Path, other: &Path) -> BuildResult<()> {
+    let doing = || format!("prepare {}", new.display());
+    let found = std::fs::metadata(other).map_err(BuildError::io(doing()))?;
+    std::os::unix::fs::chown(new, Some(found.uid()), Some(found.gid())).map_err(BuildError::io(doing()))?;
+    std::fs::set_permissions(new, Permissions::from_mode(found.mode() & 0o7777)).map_err(BuildError::io(doing()))
+}
+
+/// Returns `path` relative to the image's root, with symlinks resolved.
+fn real_path(layers: &[PathBuf], path: &str) -> BuildResult<PathBuf> {
+    let names = Path::new(path).components().filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
+    if layers.is_empty() || names.count() == 0 {
+        return Ok(PathBuf::new());
+    }
+    let tree = Tree::of_layers(layers).map_err(BuildError::io("look into an image"))?;
+    tree.real_path(path).map_err(|_| not_found_error(path))
+}
+
+fn not_found_error(path: &str) -> BuildError {
+    BuildError::Instruction(format!("the source of a mount is not there: {path}"))
+}
+
+/// The result of looking up a path in one layer.
+enum LayerLookup {
+    Nothing,
+    /// The path is deleted or hidden in this layer, so lower layers are ignored.
+    Hidden,
+    File(PathBuf),
+    /// A directory. `is_bottom` means that it or a parent is opaque and hides lower layers.
+    Directory {
+        path: PathBuf,
+        is_bottom: bool,
+    },
+}
+
+fn lookup_in_layer(layer: &Path, path: &Path) -> BuildResult<LayerLookup> {
+    let mut at = layer.to_owned();
+    let mut is_bottom = false;
+    for part in std::iter::once(Path::new("")).chain(path.components().map(|part| Path::new(part.as_os_str()))) {
+        if !part.as_os_str().is_empty() {
+            at.push(part);
+        }
+        let found = match at.symlink_metadata() {
+            Ok(found) => found,
+            Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {
+                return Ok(if is_bottom { LayerLookup::Hidden } else { LayerLookup::Nothing });
+            }
+            Err(error) => return Err(BuildError::io(format!("look at {}", at.display()))(error)),
+        };
+        if found.file_type().is_char_device() && found.rdev() == 0 {
+            return Ok(LayerLookup::Hidden);
+        }
+        if !found.is_dir() {
+            return Ok(if at == layer.join(path) { LayerLookup::File(at) } else { LayerLookup::Hidden });
+        }
+        let directory = std::fs::File::open(&at).map_err(BuildError::io(format!("open {}", at.display())))?;
+        is_bottom |= is_opaque(directory.as_fd());
+    }
+    Ok(LayerLookup::Directory { path: at, is_bottom })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{CWD, FileType, Mode, XattrFlags};
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn a_path_is_what_its_layers_say() {
+        let dir = tempfile::tempdir().unwrap();
+        let [top, middle, bottom] = ["top", "middle", "bottom"].map(|name| dir.path().join(name));
+        for path in [top.join("a/b"), middle.join("a/b"), bottom.join("a/b"), bottom.join("gone"), bottom.join("deep")]
+        {
+            fs::create_dir_all(path).unwrap();
+        }
+        fs::write(bottom.join("a/file"), "x").unwrap();
+        symlink("a/b", top.join("link")).unwrap();
+        rustix::fs::mknodat(CWD, top.join("gone"), FileType::CharacterDevice, Mode::empty(), 0).unwrap();
+        rustix::fs::setxattr(middle.join("a"), crate::image::whiteout::OPAQUE_XATTR, b"y", XattrFlags::empty())
+            .unwrap();
+        let layers = [top.clone(), middle.clone(), bottom.clone()];
+        let stacked = |path: &str| find(&layers, path);
+        assert_eq!(stacked("/a/b").unwrap(), LayeredPath::Directories(vec![top.join("a/b"), middle.join("a/b")]));
+        assert_eq!(stacked("link").unwrap(), stacked("a/b").unwrap());
+        assert_eq!(stacked("").unwrap(), LayeredPath::Directories(layers.to_vec()));
+        assert_eq!(stacked("deep").unwrap(), LayeredPath::Directories(vec![bottom.join("deep")]));
+        for gone in ["gone", "a/file", "nope", "../../etc/passwd"] {
+            assert!(stacked(gone).is_err(), "{gone}");
+        }
+        assert_eq!(find(std::slice::from_ref(&bottom), "a/file").unwrap(), LayeredPath::File(bottom.join("a/file")));
+        assert_eq!(find(&[], "/").unwrap(), LayeredPath::Directories(Vec::new()));
+    }
+}

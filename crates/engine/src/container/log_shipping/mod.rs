@@ -1,0 +1,201 @@
+//! Ships container logs to external log services. Lines are read from the container's log file, so a slow or
+//! unreachable service never blocks the container and receives the missed lines later.
+
+mod connection;
+mod encode;
+mod service;
+
+use crate::container::registry::Container;
+use crate::container::{LogLine, LogOptions, Logs, Registry};
+use crate::paths::Paths;
+use crate::shared::Shared;
+use crate::state_file;
+use crate::tasks::Tasks;
+use connection::Connection;
+use serde::{Deserialize, Serialize};
+pub(crate) use service::LogService;
+use skep_model::Timestamp;
+use skep_model::container::ContainerInfo;
+use skep_os::Durability;
+use skep_recurring::{Backoff, LogLimiter};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc::Receiver;
+
+/// Maximum number of lines sent in one batch.
+const BATCH_MAX: usize = 256;
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
+/// How long to keep retrying a removed container's last lines while its log service is unreachable.
+const REMOVED_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a container's removal waits for its last lines to be shipped.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The file in a container's directory that stores the shipping position.
+const POSITION_FILE: &str = "shipped.json";
+
+/// Identifies the last shipped line by its timestamp and a count, since lines can share a timestamp.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+struct ShippedPosition {
+    at: Timestamp,
+    /// Number of shipped lines with that timestamp.
+    count: u64,
+}
+
+impl ShippedPosition {
+    fn read(dir: &Path) -> Self {
+        let bytes = std::fs::read(dir.join(POSITION_FILE)).unwrap_or_default();
+        // An unreadable position restarts from the beginning: duplicates are better than lost lines.
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    fn advance_past(&mut self, line: &LogLine) {
+        let count = if line.at == self.at { self.count + 1 } else { 1 };
+        *self = Self { at: line.at, count };
+    }
+}
+
+/// Sends containers' logs to their log services.
+pub(crate) struct LogShipper {
+    registry: Arc<Registry>,
+    logs: Arc<Logs>,
+    paths: Arc<Paths>,
+    tasks: Arc<Tasks>,
+}
+
+impl LogShipper {
+    pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, logs: Arc<Logs>) -> Self {
+        Self { registry, logs, paths: shared.paths.clone(), tasks: shared.tasks.clone() }
+    }
+
+    /// Spawns a task that ships a container's log until it exits. Does nothing if the shim sends the lines or there is
+    /// no log service.
+    pub(crate) fn ship_log(&self, container: &Arc<Container>) {
+        let info = container.info();
+        let service = match LogService::of(&info) {
+            Ok(Some(service)) => service,
+            Ok(None) => return,
+            Err(error) => return tracing::warn!(id = %info.id, %error, "cannot send a log to its service"),
+        };
+        let dir = self.paths.container_dir(&info.id);
+        let logs = self.logs.clone();
+        let container = container.clone();
+        // Take the lock before the process can exit, so that a removal waits for shipping.
+        let turn = container.shipping.clone().try_lock_owned();
+        self.tasks.watch(async move {
+            let _turn = match turn {
+                Ok(turn) => turn,
+                // Wait for the previous run's lines to be shipped first.
+                Err(_) => container.shipping.clone().lock_owned().await,
+            };
+            let position = ShippedPosition::read(&dir);
+            let since = (position.count > 0).then_some(position.at);
+            let options = LogOptions { stdout: true, stderr: true, follow: true, since, ..LogOptions::default() };
+            let lines = match logs.read(&info.id.0, options).await {
+                Ok(lines) => lines,
+                Err(error) => return tracing::debug!(id = %info.id, %error, "its log has no reader"),
+            };
+            LogShippingTask { service, dir, container, info, link: None }.run(position, lines).await;
+        });
+    }
+
+    /// Waits briefly for a container's log to be shipped before it is deleted. After the timeout, shipping continues
+    /// from the open file.
+    pub(crate) async fn ship_last_lines(&self, container: &Container) {
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, container.shipping.lock()).await;
+    }
+
+    /// At engine startup, ships the unsent lines of stopped containers.
+    pub(crate) fn ship_stopped_containers(&self) {
+        for container in self.registry.all() {
+            if !container.info().state.status.is_running() {
+                self.ship_log(&container);
+            }
+        }
+    }
+}
+
+/// Ships one container's log to its log service.
+struct LogShippingTask {
+    service: LogService,
+    dir: PathBuf,
+    container: Arc<Container>,
+    info: Arc<ContainerInfo>,
+    link: Option<Connection>,
+}
+
+impl LogShippingTask {
+    async fn run(mut self, mut position: ShippedPosition, mut lines: Receiver<LogLine>) {
+        // Reading resumes at the last shipped timestamp, so skip the lines with it that were already sent.
+        let mut known = position;
+        let mut is_new = move |line: &LogLine| {
+            let is_known = known.count > 0 && line.at == known.at;
+            known.count = if is_known { known.count - 1 } else { 0 };
+            !is_known
+        };
+        let save_failures = LogLimiter::default();
+        while let Some(first) = lines.recv().await {
+            let mut batch = vec![first];
+            while batch.len() < BATCH_MAX
+                && let Ok(line) = lines.try_recv()
+            {
+                batch.push(line);
+            }
+            batch.retain(&mut is_new);
+            if batch.is_empty() {
+                continue;
+            }
+            if !self.deliver(&batch).await {
+                return;
+            }
+            batch.iter().for_each(|line| position.advance_past(line));
+            let dir = self.dir.clone();
+            let bytes = serde_json::to_vec(&position).unwrap_or_default();
+            // If the directory is gone, the container was removed and the position is not needed.
+            let save = move || state_file::write(&dir.join(POSITION_FILE), &bytes, Durability::Whole);
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(save).await
+                && self.dir.exists()
+                && save_failures.failed(&error, std::time::Instant::now()).is_some()
+            {
+                tracing::warn!(container = self.info.name, %error, "cannot save the log position: lines may be sent twice");
+            }
+        }
+    }
+
+    /// Retries until the batch is delivered. Returns `false` on giving up for a removed container.
+    async fn deliver(&mut self, batch: &[LogLine]) -> bool {
+        let mut backoff = RECONNECT;
+        let troubles = LogLimiter::default();
+        let mut removed_at = None;
+        loop {
+            let Err(error) = self.try_deliver(batch).await else {
+                if troubles.worked() {
+                    tracing::info!(container = self.info.name, "its log service is back and gets what it missed");
+                }
+                return true;
+            };
+            self.link = None;
+            let now = Instant::now();
+            let target = &self.service.target;
+            if troubles.failed(&error, now).is_some() {
+                tracing::warn!(container = self.info.name, place = %target, %error, "a log service is away: its lines wait");
+            }
+            if self.container.is_removed() && now.duration_since(*removed_at.get_or_insert(now)) > REMOVED_RETRY_TIMEOUT
+            {
+                tracing::warn!(container = self.info.name, place = %target, "the last lines of a removed container are lost");
+                return false;
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+    }
+
+    async fn try_deliver(&mut self, batch: &[LogLine]) -> std::io::Result<()> {
+        let link = match &mut self.link {
+            Some(link) if link.is_open() => link,
+            other => other.insert(Connection::connect(&self.service.target).await?),
+        };
+        link.send(&self.service.format, batch).await
+    }
+}
+
+#[cfg(test)]
+mod tests;

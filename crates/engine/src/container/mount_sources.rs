@@ -1,0 +1,79 @@
+//! Checks the host paths that containers mount. A path may be on an unresponsive network file system, so it is accessed
+//! only from dedicated threads with a timeout.
+
+use super::mounts::MountRequest;
+use super::subpaths::Subpaths;
+use crate::dedicated_thread;
+use skep_model::container::{MountKind, MountPoint};
+use skep_model::{Error, Result};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The timeout for accessing one host path.
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Creates missing source directories for `-v` and rejects missing sources for `--mount`.
+pub(super) async fn prepare(mount_requests: &[MountRequest]) -> Result<()> {
+    for wish in mount_requests.iter().filter(|wish| wish.kind == MountKind::Bind) {
+        if exists(&wish.source).await? {
+            continue;
+        }
+        if !wish.create_source {
+            let source = &wish.source;
+            let why = format!("invalid mount config for type \"bind\": bind source path does not exist: {source}");
+            return Err(Error::invalid(why));
+        }
+        let path = PathBuf::from(&wish.source);
+        let made =
+            dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || std::fs::create_dir_all(path)).await;
+        made.and_then(|made| Ok(made?))
+            .map_err(|error| error.context(format!("error while creating mount source path '{}'", wish.source)))?;
+    }
+    Ok(())
+}
+
+/// Checks that all mount sources still exist, so that the error can name a missing one.
+pub(super) async fn check(points: &[MountPoint], subpaths: &Subpaths) -> Result<()> {
+    for (index, point) in points.iter().enumerate() {
+        if point.kind.has_path() && !subpaths.contains(index) && !exists(&point.source).await? {
+            return Err(Error::internal(format!(
+                "error while mounting volume '{}': no such file or directory",
+                point.source
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn exists(source: &str) -> Result<bool> {
+    let path = PathBuf::from(source);
+    let found = dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || path.exists()).await;
+    found.map_err(|error| error.context(format!("mount source path '{source}'")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::container::mounts::mount_requests;
+    use skep_model::container::{ContainerConfig, HostConfig, Mount};
+
+    #[tokio::test]
+    async fn a_missing_source_of_a_long_mount_is_an_error() {
+        let mount = Mount { source: "/nosuchdir2".into(), target: "/x".into(), ..Default::default() };
+        let host = HostConfig { mounts: vec![mount], ..Default::default() };
+        let error = prepare(&mount_requests(&ContainerConfig::default(), &host).unwrap()).await.unwrap_err();
+        assert_eq!(
+            error.message,
+            "invalid mount config for type \"bind\": bind source path does not exist: /nosuchdir2"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_missing_source_of_a_short_mount_is_made() {
+        let dir = tempfile::tempdir().unwrap();
+        let source = dir.path().join("a/b");
+        let host = HostConfig { binds: vec![format!("{}:/x", source.display())], ..Default::default() };
+        prepare(&mount_requests(&ContainerConfig::default(), &host).unwrap()).await.unwrap();
+        assert!(source.is_dir());
+    }
+}

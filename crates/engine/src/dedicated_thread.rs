@@ -1,0 +1,54 @@
+//! Dedicated threads for blocking work that depends on an outside party, such as a client, a registry or a network file
+//! system.
+
+use rustix::process::{getpid, getpriority_process, setpriority_process};
+use skep_model::{Error, Result};
+use std::io;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+/// Runs `work` on a dedicated thread within the current runtime. Tokio's blocking pool is small and reserved for work
+/// that finishes by itself: if all its threads waited on outside parties, no container could start.
+///
+/// # Errors
+/// The thread cannot be spawned.
+pub fn start<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<oneshot::Receiver<T>> {
+    let (done, result) = oneshot::channel();
+    let runtime = Handle::current();
+    let run = move || {
+        let _context = runtime.enter();
+        // Reset to the process's priority; the API thread's priority is not meant for file work.
+        let _ = getpriority_process(Some(getpid())).and_then(|given| setpriority_process(None, given));
+        // The caller may have stopped waiting.
+        let _ = done.send(work());
+    };
+    std::thread::Builder::new().name(name.to_owned()).spawn(Box::new(run) as Box<dyn FnOnce() + Send>)?;
+    Ok(result)
+}
+
+/// Runs `work` on a thread of its own and waits for its result. The work continues if the future is dropped.
+///
+/// # Errors
+/// The error of `work`, or the thread cannot be started or panics.
+pub async fn run<T: Send + 'static>(name: &str, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    start(name, work)?.await.map_err(|_| Error::internal(format!("the {name} operation was interrupted")))?
+}
+
+/// Runs `work` on a dedicated thread, abandoning the thread after `limit`.
+///
+/// # Errors
+/// The work times out.
+pub(crate) async fn run_with_timeout<T: Send + 'static>(
+    limit: Duration,
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    match tokio::time::timeout(limit, start(name, work)?).await {
+        Ok(done) => done.map_err(|_| Error::internal("the work was broken off")),
+        Err(_) => Err(Error::unavailable(format!("no answer within {} s", limit.as_secs()))),
+    }
+}

@@ -1,0 +1,130 @@
+//! Changes the endpoints of running containers.
+
+use crate::network::Networks;
+use crate::network::endpoint_config::interface_of;
+use crate::network::endpoints::reserve_ports;
+use crate::network::ports::PortBindings;
+use crate::network::primary_endpoint::{can_publish_ports, has_external_connectivity};
+use skep_model::Result;
+use skep_model::container::{ContainerInfo, EndpointInfo};
+use skep_model::netstate::EndpointNames;
+use std::path::Path;
+
+impl Networks {
+    /// Adds an endpoint to a running container. Returns it and the container's published ports, which become active
+    /// with its first externally connected network.
+    pub(crate) async fn connect_running(
+        &self,
+        info: &ContainerInfo,
+        name: &str,
+        wish: &EndpointInfo,
+    ) -> Result<(EndpointInfo, PortBindings)> {
+        let leg = self.lock().reserve_endpoint(info, name, wish)?;
+        let mut with_leg = info.clone();
+        with_leg.endpoints.insert(name.to_owned(), leg.clone());
+        let mut request = self.connect_request(&with_leg, Path::new(&info.sandbox_key));
+        let present: Vec<String> = info.endpoints.values().map(|leg| leg.endpoint_id.0.clone()).collect();
+        request.endpoints.retain(|endpoint| !present.contains(&endpoint.id.0));
+        for endpoint in &mut request.endpoints {
+            // Existing endpoints keep their interface names and the default route.
+            if interface_of(&leg.config).is_none() {
+                endpoint.interface = format!("eth{}", next_interface(info));
+            }
+            endpoint.default_route &= info.endpoints.values().all(|leg| leg.gateway.is_none());
+            endpoint.ports.clear();
+        }
+        let takes_default_route = request.endpoints.iter().any(|endpoint| endpoint.default_route);
+        if let Err(error) = self.netd.connect(request).await {
+            self.lock().release_endpoint(info, &leg);
+            return Err(error);
+        }
+        let gains_way_out = {
+            let state = self.lock();
+            !has_external_connectivity(&state, &info.endpoints)
+                && has_external_connectivity(&state, &with_leg.endpoints)
+        };
+        let ports = if gains_way_out || takes_default_route {
+            self.update_primary_endpoint(&with_leg).await
+        } else {
+            Ok(info.ports.clone())
+        };
+        if ports.is_err()
+            && let Err(error) = self.disconnect_running(info, &leg).await
+        {
+            tracing::warn!(id = %info.id, network = name, %error, "cannot undo a failed connect");
+        }
+        let ports = ports?;
+        self.emit("connect", info, &leg);
+        if !leg.dns_names.is_empty() {
+            self.switch_to_embedded_dns(info)?;
+        }
+        Ok((leg, ports))
+    }
+
+    /// Moves a running container's default route and published ports to its primary endpoint after its endpoints
+    /// changed. Returns the ports, which are empty without external connectivity.
+    pub(crate) async fn update_primary_endpoint(&self, info: &ContainerInfo) -> Result<PortBindings> {
+        let mut settled = info.clone();
+        {
+            let mut state = self.lock();
+            if !can_publish_ports(&state, info, &info.endpoints) {
+                settled.ports.clear();
+            } else if info.ports.is_empty() {
+                settled.ports = reserve_ports(&mut state, info, &info.endpoints)?;
+            }
+        }
+        let mut request = self.connect_request(&settled, Path::new(&info.sandbox_key));
+        request.endpoints.retain(|endpoint| endpoint.default_route);
+        let outcome = if request.endpoints.is_empty() { Ok(()) } else { self.netd.connect(request).await };
+        let held = if outcome.is_ok() { &settled.ports } else { &info.ports };
+        if held.is_empty() {
+            self.lock().ports.release(&info.id);
+        }
+        outcome.map(|()| settled.ports)
+    }
+
+    /// Updates the DNS names of a renamed container's endpoints, dropping the old name.
+    pub(crate) async fn rename_endpoints(&self, info: &ContainerInfo) {
+        let connected: Vec<&EndpointInfo> = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).collect();
+        {
+            let mut state = self.lock();
+            connected.iter().for_each(|leg| state.record_endpoint(info, leg));
+        }
+        let named = connected.iter().filter(|leg| !leg.dns_names.is_empty());
+        let names: EndpointNames = named.map(|leg| (leg.endpoint_id.clone(), leg.dns_names.clone())).collect();
+        if !names.is_empty()
+            && let Err(error) = self.netd.rename(names).await
+        {
+            tracing::warn!(id = %info.id, %error, "the container keeps its old name on its networks until its next start");
+        }
+    }
+
+    /// Removes an endpoint from a running container and releases its addresses.
+    pub(crate) async fn disconnect_running(&self, info: &ContainerInfo, leg: &EndpointInfo) -> Result<()> {
+        self.netd.disconnect_endpoint(&leg.endpoint_id).await?;
+        self.lock().release_endpoint(info, leg);
+        Ok(())
+    }
+
+    /// Switches a container's `resolv.conf` from the host's servers to the embedded resolver when it joins its first
+    /// network with DNS.
+    fn switch_to_embedded_dns(&self, info: &ContainerInfo) -> Result<()> {
+        let (before, after) = self.resolv_conf_variants(info);
+        // Keep the file if the user has modified it.
+        if std::fs::read_to_string(&info.resolv_conf_path).is_ok_and(|present| present == before) {
+            // Write in place, because this inode is bind-mounted into the container.
+            std::fs::write(&info.resolv_conf_path, after)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number for the next `ethN` interface: one above the highest in use, so that gaps left by disconnected
+/// endpoints are not refilled.
+fn next_interface(info: &ContainerInfo) -> usize {
+    let connected = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).count();
+    let inside = Path::new("/proc").join(info.state.pid.to_string()).join("net/dev");
+    let text = std::fs::read_to_string(inside).unwrap_or_default();
+    let numbers = text.lines().filter_map(|line| line.trim().strip_prefix("eth")?.split(':').next()?.parse().ok());
+    numbers.map(|number: usize| number + 1).max().unwrap_or(connected)
+}

@@ -1,0 +1,245 @@
+//! Go type declarations for JSON data. Without them a template could not distinguish a struct from a map, or an empty
+//! list from nil.
+
+use crate::time::{duration, time};
+use crate::value::{Field, Map, Shown, Struct, Value};
+use base64::Engine as _;
+use serde_json::Value as Json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Go struct declarations by name, used to give JSON values their types.
+pub struct StructTypes(BTreeMap<Arc<str>, Vec<FieldDeclaration>>);
+
+/// The field name that the `=` marker has after parsing.
+const PRINTED_AS: &str = "";
+/// The marker of a struct whose JSON omits zero values and undeclared fields.
+const SPARSE: &str = "!";
+
+/// A field of a struct, as declared.
+struct FieldDeclaration {
+    name: Arc<str>,
+    json: Arc<str>,
+    kind: FieldType,
+    embedded: bool,
+}
+
+enum FieldType {
+    Any,
+    Bool,
+    Bytes,
+    Duration,
+    Float,
+    Int,
+    Text,
+    Time,
+    List(Box<FieldType>),
+    Map(Box<FieldType>),
+    Pointer(Box<FieldType>),
+    Struct(Arc<str>),
+}
+
+impl StructTypes {
+    /// Parses struct declarations, one per line: `Name Field Field:type Field=NameInJson:type`.
+    ///
+    /// A line starting with a space continues the struct, `#` starts a comment, and `+` before a struct's name embeds
+    /// it. A field without a type is a string. A struct with the marker `=` before a field prints as that field's
+    /// value. A struct starting with `!` has only its declared, non-zero fields in JSON.
+    pub fn read(text: &str) -> Self {
+        let mut structs: BTreeMap<Arc<str>, Vec<FieldDeclaration>> = BTreeMap::new();
+        let mut current: Arc<str> = "".into();
+        for line in text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()) {
+            let mut words = line.split_whitespace();
+            if !line.starts_with(' ') {
+                current = words.next().unwrap_or_default().into();
+            }
+            structs.entry(current.clone()).or_default().extend(words.map(declared));
+        }
+        Self(structs)
+    }
+
+    /// Converts JSON to a value of the named struct type. Undeclared fields are appended at the end; an unknown type
+    /// name leaves the value untyped.
+    pub fn fill(&self, name: &str, json: &Json) -> Value {
+        match json {
+            Json::Object(given) if self.0.contains_key(name) => self.struct_from_json(name, given),
+            other => other.into(),
+        }
+    }
+
+    /// Returns the struct names that fields refer to but that are not declared.
+    pub fn undeclared(&self) -> Vec<String> {
+        fn named(kind: &FieldType) -> Option<&Arc<str>> {
+            match kind {
+                FieldType::List(inner) | FieldType::Map(inner) | FieldType::Pointer(inner) => named(inner),
+                FieldType::Struct(name) => Some(name),
+                _ => None,
+            }
+        }
+        let names = self.0.values().flatten().filter_map(|field| named(&field.kind));
+        names.filter(|name| !self.0.contains_key(*name)).map(ToString::to_string).collect()
+    }
+
+    fn struct_from_json(&self, name: &str, given: &serde_json::Map<String, Json>) -> Value {
+        let mut fields = Vec::new();
+        let mut known = Vec::new();
+        self.add_fields(name, given, &mut fields, &mut known);
+        let is_sparse = self.is_sparse(name);
+        let unknown =
+            given.iter().filter(|_| !is_sparse).filter(|(key, _)| !known.iter().any(|known| **known == ***key));
+        fields.extend(unknown.map(|(key, value)| {
+            let name: Arc<str> = key.as_str().into();
+            Field { json: name.clone(), name, value: value.into(), sent: true, embedded: false }
+        }));
+        Value::Struct(Arc::new(Struct { name: name.into(), fields }))
+    }
+
+    fn add_fields(
+        &self,
+        name: &str,
+        given: &serde_json::Map<String, Json>,
+        fields: &mut Vec<Field>,
+        known: &mut Vec<Arc<str>>,
+    ) {
+        let is_sparse = self.is_sparse(name);
+        for FieldDeclaration { name, json, kind, embedded } in self.0.get(name).into_iter().flatten() {
+            if matches!(&**name, PRINTED_AS | SPARSE) {
+                continue;
+            }
+            let value = match kind {
+                FieldType::Struct(inner) if *embedded => {
+                    let mut inner_fields = Vec::new();
+                    self.add_fields(inner, given, &mut inner_fields, known);
+                    Value::Struct(Arc::new(Struct { name: inner.clone(), fields: inner_fields }))
+                }
+                kind => {
+                    known.push(json.clone());
+                    self.value(kind, given.get(&**json))
+                }
+            };
+            let sent = given.contains_key(&**json) && (!is_sparse || value.is_true());
+            fields.push(Field { name: name.clone(), json: json.clone(), value, sent, embedded: *embedded });
+        }
+    }
+
+    /// Converts JSON to a value of the given type, or to its zero value if the JSON is missing or null.
+    fn value(&self, kind: &FieldType, json: Option<&Json>) -> Value {
+        let json = json.filter(|json| !json.is_null());
+        match (kind, json) {
+            (FieldType::Any, None) => Value::Nil,
+            (FieldType::Pointer(inner), None) => Value::NilPointer(format!("*{}", type_name(inner)).into()),
+            (FieldType::Pointer(inner), some) => self.value(inner, some),
+            (FieldType::Bool, None) => Value::Bool(false),
+            (FieldType::Int, None) => Value::Int(0),
+            (FieldType::Float, None) => Value::Float(0.0),
+            (FieldType::Float, Some(Json::Number(number))) => Value::Float(number.as_f64().unwrap_or_default()),
+            (FieldType::Text, None) => Value::text(""),
+            (FieldType::Bytes, None) => Value::Bytes(Arc::new([])),
+            (FieldType::Bytes, Some(Json::String(text))) => base64::engine::general_purpose::STANDARD
+                .decode(text)
+                .map_or_else(|_| Value::text(text), |bytes| Value::Bytes(bytes.into())),
+            (FieldType::Duration, json) => duration(json.and_then(Json::as_i64).unwrap_or(0)),
+            (FieldType::Time, None) => time("0001-01-01T00:00:00Z"),
+            (FieldType::Time, Some(Json::String(text))) => time(text),
+            (FieldType::List(_), None) => Value::NilList,
+            (FieldType::List(inner), Some(Json::Array(list))) => {
+                Value::List(list.iter().map(|item| self.value(inner, Some(item))).collect())
+            }
+            (FieldType::Map(inner), None) => self.map(inner, None),
+            (FieldType::Map(inner), Some(Json::Object(given))) => self.map(inner, Some(given)),
+            (FieldType::Struct(name), json) => {
+                let value = json
+                    .map_or_else(|| self.struct_from_json(name, &serde_json::Map::new()), |json| self.fill(name, json));
+                self.with_display_text(name, value)
+            }
+            (_, Some(json)) => json.into(),
+        }
+    }
+
+    fn is_sparse(&self, name: &str) -> bool {
+        self.0.get(name).and_then(|fields| fields.first()).is_some_and(|first| &*first.name == SPARSE)
+    }
+
+    /// Attaches the printed form to a struct declared with the `=` marker.
+    fn with_display_text(&self, name: &str, value: Value) -> Value {
+        let declared = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
+        match (declared, &value) {
+            ([mark, shown, ..], Value::Struct(body)) if &*mark.name == PRINTED_AS => {
+                let text = body.field(&shown.name).map(crate::print::plain).unwrap_or_default();
+                Value::Shown(Arc::new(Shown { text, plain: value, kind: "" }))
+            }
+            _ => value,
+        }
+    }
+
+    fn map(&self, inner: &FieldType, given: Option<&serde_json::Map<String, Json>>) -> Value {
+        let entry = |(key, item): (&String, &Json)| (key.clone(), self.value(inner, Some(item)));
+        let entries = given.into_iter().flatten().map(entry).collect();
+        Value::Map(Arc::new(Map { entries, is_nil: given.is_none(), zero: self.value(inner, None) }))
+    }
+}
+
+/// Returns Go's name for a type, as far as nil pointers need one.
+fn type_name(kind: &FieldType) -> &str {
+    match kind {
+        FieldType::Struct(name) => name,
+        FieldType::Bool => "bool",
+        FieldType::Text => "string",
+        FieldType::Duration => "time.Duration",
+        FieldType::Time => "time.Time",
+        _ => "int",
+    }
+}
+
+fn declared(word: &str) -> FieldDeclaration {
+    let untyped = word.strip_prefix('+').unwrap_or("text");
+    let (names, kind) = word.split_once(':').unwrap_or((word, untyped));
+    let (name, json) = names.split_once('=').unwrap_or_else(|| (names, names.trim_start_matches('+')));
+    let (embedded, name) = match name.strip_prefix('+') {
+        // An embedded `swarm.Meta` has the field name `Meta`.
+        Some(of) => (true, of.rsplit('.').next().unwrap_or(of)),
+        None => (false, name),
+    };
+    FieldDeclaration { name: name.into(), json: json.into(), kind: parse_field_type(kind), embedded }
+}
+
+fn parse_field_type(text: &str) -> FieldType {
+    if let Some(inner) = text.strip_prefix("[]") {
+        return FieldType::List(Box::new(parse_field_type(inner)));
+    }
+    if let Some(inner) = text.strip_prefix("{}") {
+        return FieldType::Map(Box::new(parse_field_type(inner)));
+    }
+    if let Some(inner) = text.strip_prefix('*') {
+        return FieldType::Pointer(Box::new(parse_field_type(inner)));
+    }
+    match text {
+        "any" => FieldType::Any,
+        "bool" => FieldType::Bool,
+        "bytes" => FieldType::Bytes,
+        "duration" => FieldType::Duration,
+        "float" => FieldType::Float,
+        "int" => FieldType::Int,
+        "text" => FieldType::Text,
+        "time" => FieldType::Time,
+        name => FieldType::Struct(name.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_json_leaves_out_is_the_zero_of_its_type() {
+        let shapes =
+            StructTypes::read("A Name=name List:[]text Map:{}int +Inner\n  More:*A When:time\nInner Deep:bool\n");
+        assert!(shapes.undeclared().is_empty());
+        let value = shapes.fill("A", &serde_json::json!({"name": "x", "Deep": true, "New": 1}));
+        assert_eq!(crate::print::plain(&value), "{x [] map[] {true} <nil> 0001-01-01 00:00:00 +0000 UTC 1}");
+        assert_eq!(value.to_json(), r#"{"name":"x","Deep":true,"New":1}"#);
+        let sparse =
+            StructTypes::read("A ! Name Size:int").fill("A", &serde_json::json!({"Name": "", "Size": 1, "New": 1}));
+        assert_eq!(sparse.to_json(), r#"{"Size":1}"#);
+    }
+}

@@ -1,0 +1,149 @@
+//! Autolock: keeps the encryption of this manager's keys on disk in line with the swarm's lock setting.
+
+use crate::blocking::blocking;
+use crate::raft::Replicator;
+use crate::store_handle::Changes;
+use skep_cluster::command::Kind;
+use skep_identity::{CertStore, UnlockKey, Vault};
+use skep_model::cluster::{Cluster, SecretBytes};
+use skep_model::{Error, Result};
+use skep_recurring::LogLimiter;
+use std::time::Duration;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// Retry interval after a failure to write the keys.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a lock change waits for this manager's own keys to be rewritten.
+const SETTLE_MAX: Duration = Duration::from_secs(5);
+
+/// The lock version that this manager's key files have, or the error from updating them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LockStatus {
+    version: Option<u64>,
+    error: String,
+}
+
+/// Creates, rotates or clears the unlock key to match the cluster's spec.
+///
+/// # Errors
+/// The random source fails.
+pub(crate) fn update_unlock_key(cluster: &mut Cluster, rotate: bool) -> Result<()> {
+    let wanted = cluster.spec.auto_lock_managers;
+    let locked = !cluster.unlock_key.0.is_empty();
+    if wanted && (rotate || !locked) {
+        cluster.unlock_key = SecretBytes(UnlockKey::create()?.as_bytes().to_vec());
+        cluster.unlock_key_version += 1;
+    } else if !wanted && locked {
+        cluster.unlock_key = SecretBytes::default();
+        cluster.unlock_key_version += 1;
+    }
+    Ok(())
+}
+
+/// Returns the swarm's unlock key, or `None` if autolock is off.
+///
+/// # Errors
+/// The stored bytes are not a valid key.
+pub(crate) fn unlock_key_of(cluster: &Cluster) -> Result<Option<UnlockKey>> {
+    let bytes = &cluster.unlock_key.0;
+    if bytes.is_empty() { Ok(None) } else { Ok(Some(UnlockKey::from_bytes(bytes)?)) }
+}
+
+/// Applies lock changes from the store to the key files until `stop` is cancelled.
+pub(crate) async fn run(
+    replicator: Replicator,
+    vault: Vault,
+    certificates: CertStore,
+    settled: watch::Sender<LockStatus>,
+    stop: CancellationToken,
+) -> Result<()> {
+    let mut changes = replicator.store().changes();
+    let troubles = LogLimiter::default();
+    loop {
+        let store = replicator.store().snapshot();
+        let version = store.cluster().map(|cluster| cluster.unlock_key_version);
+        let mut failed = false;
+        if let Some(cluster) = store.cluster()
+            && settled.borrow().version != version
+        {
+            let vault = vault.clone();
+            let certificates = certificates.clone();
+            let cluster = cluster.clone();
+            let applied = blocking(move || apply(&vault, &certificates, &cluster)).await;
+            let applied = applied.map_err(|e| Error::internal(format!("locking died: {e}")))?;
+            failed = applied.is_err();
+            match applied {
+                Ok(()) => settled.send_replace(LockStatus { version, error: String::new() }),
+                Err(error) => {
+                    if troubles.failed(&error, std::time::Instant::now()).is_some() {
+                        tracing::error!(%error, "cannot lock or unlock this manager's keys");
+                    }
+                    settled.send_replace(LockStatus { version: None, error: error.message })
+                }
+            };
+        }
+        drop(store);
+        tokio::select! {
+            () = stop.cancelled() => return Ok(()),
+            () = tokio::time::sleep(RETRY_INTERVAL), if failed => {}
+            () = async {
+                loop {
+                    match changes.recv().await {
+                        Ok(Changes::Keys(_, keys, _)) if keys.iter().all(|key| key.kind != Kind::Cluster) => {}
+                        Ok(_) | Err(RecvError::Lagged(_)) => return,
+                        Err(RecvError::Closed) => return std::future::pending().await,
+                    }
+                }
+            }, if !failed => {}
+        }
+    }
+}
+
+/// Rewraps the data key, then rewrites the private key to match, which also repairs an interrupted change.
+fn apply(vault: &Vault, certificates: &CertStore, cluster: &Cluster) -> Result<()> {
+    let key = unlock_key_of(cluster)?;
+    if vault.relock(key.as_ref(), cluster.unlock_key_version)? {
+        tracing::info!(locked = key.is_some(), "this manager's keys are under the swarm's lock as it is now");
+    }
+    Ok(certificates.reseal()?)
+}
+
+/// Waits until this manager's key files have the lock `version`.
+///
+/// # Errors
+/// The wait times out; the message gives the reason.
+pub(crate) async fn wait_for_lock_version(settled: &watch::Receiver<LockStatus>, version: u64) -> Result<()> {
+    let mut settled = settled.clone();
+    let reached = settled.wait_for(|settled| settled.version.is_some_and(|settled| settled >= version));
+    if let Ok(Ok(_)) = tokio::time::timeout(SETTLE_MAX, reached).await {
+        return Ok(());
+    }
+    let reason = settled.borrow().error.clone();
+    Err(Error::internal(format!("the lock is changed, but this manager's keys do not follow it yet: {reason}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_follows_the_spec() {
+        let mut cluster = Cluster::default();
+        update_unlock_key(&mut cluster, false).unwrap();
+        assert_eq!((cluster.unlock_key.0.len(), cluster.unlock_key_version), (0, 0));
+        update_unlock_key(&mut cluster, true).unwrap();
+        assert!(cluster.unlock_key.0.is_empty(), "a swarm that is not locked has no key to renew");
+        cluster.spec.auto_lock_managers = true;
+        update_unlock_key(&mut cluster, false).unwrap();
+        let first = unlock_key_of(&cluster).unwrap().unwrap();
+        update_unlock_key(&mut cluster, false).unwrap();
+        assert_eq!(unlock_key_of(&cluster).unwrap().unwrap(), first);
+        update_unlock_key(&mut cluster, true).unwrap();
+        assert_ne!(unlock_key_of(&cluster).unwrap().unwrap(), first);
+        cluster.spec.auto_lock_managers = false;
+        update_unlock_key(&mut cluster, false).unwrap();
+        assert_eq!((unlock_key_of(&cluster).unwrap(), cluster.unlock_key_version), (None, 3));
+    }
+}

@@ -1,0 +1,192 @@
+//! Adaptive Raft timeouts. The base timeouts suit one data centre and are scaled by the measured latency, so that
+//! managers on several continents also keep a leader.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Heartbeat gaps and round trips up to this long do not scale the timeouts. An election starts no earlier than 450 ms
+/// after the last heartbeat, which tolerates four missed heartbeats or one TCP retransmission.
+const EXCHANGE_MAX: Duration = Duration::from_millis(130);
+/// Maximum scale factor. A round trip of more than a second is a fault, not distance.
+pub(super) const STRETCH_MAX: u32 = 10;
+/// A heartbeat gap is capped at this multiple of the mean, so that a pause or a lost packet has limited effect.
+const OUTLIER: f64 = 3.0;
+/// Maximum age of a measurement that is still used.
+const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// Handle to the latency measurements that scale the timeouts. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct AdaptiveTimeouts(Arc<Mutex<Latencies>>);
+
+#[derive(Default)]
+struct Latencies {
+    /// The leader's term, its last heartbeat, and the smoothed gap between heartbeats. The gap includes the latency,
+    /// since a leader sends the next heartbeat only after the response to the last.
+    heartbeats: Option<(u64, Instant, Option<SmoothedLatency>)>,
+    /// Round-trip time to each other member.
+    round_trips: BTreeMap<u64, SmoothedLatency>,
+}
+
+/// A smoothed mean and deviation, as in TCP's round-trip estimator (RFC 6298).
+#[derive(Debug, Clone, Copy)]
+struct SmoothedLatency {
+    mean: f64,
+    deviation: f64,
+    at: Instant,
+}
+
+impl SmoothedLatency {
+    fn with(known: Option<Self>, value: Duration, at: Instant) -> Self {
+        let value = value.as_secs_f64();
+        match known.filter(|known| at.duration_since(known.at) < AGE_MAX) {
+            None => Self { mean: value, deviation: 0.0, at },
+            Some(known) => Self {
+                mean: known.mean + (value - known.mean) / 8.0,
+                deviation: known.deviation + ((value - known.mean).abs() - known.deviation) / 4.0,
+                at,
+            },
+        }
+    }
+
+    fn upper_estimate(&self, now: Instant) -> Option<Duration> {
+        let is_fresh = now.duration_since(self.at) < AGE_MAX;
+        is_fresh.then(|| Duration::from_secs_f64(self.mean + self.deviation))
+    }
+}
+
+impl AdaptiveTimeouts {
+    /// Records a heartbeat from the leader of `term`.
+    pub(super) fn heartbeat(&self, term: u64) {
+        self.lock().heartbeat(term, Instant::now());
+    }
+
+    /// Records the duration of a call to a member, excluding the time to connect.
+    pub(super) fn answer(&self, member: u64, took: Duration) {
+        let mut measured = self.lock();
+        let known = measured.round_trips.get(&member).copied();
+        measured.round_trips.insert(member, SmoothedLatency::with(known, took, Instant::now()));
+    }
+
+    /// Drops the measurements of former members.
+    pub(super) fn retain(&self, is_member: impl Fn(u64) -> bool) {
+        self.lock().round_trips.retain(|id, _| is_member(*id));
+    }
+
+    /// Scales a time limit made for one data centre to the latency between these managers.
+    pub(crate) fn scale_timeout(&self, limit: Duration) -> Duration {
+        scale_by_latency(limit, self.lock().exchange_time(Instant::now()))
+    }
+
+    /// Scales a timeout to the latency between this manager and one member.
+    pub(super) fn scale_timeout_for(&self, member: u64, limit: Duration) -> Duration {
+        let usual = self.lock().round_trips.get(&member).and_then(|known| known.upper_estimate(Instant::now()));
+        scale_by_latency(limit, usual.unwrap_or_default())
+    }
+
+    /// Returns the typical time for a quorum to respond.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.lock().round_trip(Instant::now())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Latencies> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Latencies {
+    fn heartbeat(&mut self, term: u64, now: Instant) {
+        let gaps = match self.heartbeats {
+            Some((known, last, gaps)) if known == term => {
+                let usual = gaps.map_or(Duration::ZERO, |gaps| Duration::from_secs_f64(gaps.mean * OUTLIER));
+                let gap_max = usual.clamp(EXCHANGE_MAX * 2, EXCHANGE_MAX * STRETCH_MAX);
+                Some(SmoothedLatency::with(gaps, now.duration_since(last).min(gap_max), now))
+            }
+            // The gap between two leaders is not latency. Keep the previous estimate, which may also fit the new
+            // leader.
+            Some((_, _, gaps)) => gaps,
+            None => None,
+        };
+        self.heartbeats = Some((term, now, gaps));
+    }
+
+    fn exchange_time(&self, now: Instant) -> Duration {
+        let gaps = self.heartbeats.and_then(|(_, _, gaps)| gaps?.upper_estimate(now));
+        gaps.unwrap_or_default().max(self.round_trip(now))
+    }
+
+    fn round_trip(&self, now: Instant) -> Duration {
+        let mut known: Vec<Duration> =
+            self.round_trips.values().filter_map(|known| known.upper_estimate(now)).collect();
+        known.sort();
+        // Number of other members that form a quorum with this manager.
+        let others = known.len().div_ceil(2);
+        others.checked_sub(1).map_or(Duration::ZERO, |last| known[last])
+    }
+}
+
+fn scale_by_latency(limit: Duration, exchange: Duration) -> Duration {
+    let stretch = exchange.as_secs_f64() / EXCHANGE_MAX.as_secs_f64();
+    limit.mul_f64(stretch.clamp(1.0, f64::from(STRETCH_MAX)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(1);
+
+    /// The limit after heartbeats with these gaps in milliseconds.
+    fn limit_after(gaps: &[u64]) -> Duration {
+        let mut measured = Latencies::default();
+        let mut now = Instant::now();
+        measured.heartbeat(1, now);
+        for gap in gaps {
+            now += Duration::from_millis(*gap);
+            measured.heartbeat(1, now);
+        }
+        scale_by_latency(LIMIT, measured.exchange_time(now))
+    }
+
+    #[test]
+    fn limits_follow_from_how_often_the_leader_is_heard() {
+        assert_eq!(limit_after(&[]), LIMIT);
+        assert_eq!(limit_after(&[60, 75, 62, 71, 60]), LIMIT, "one data centre");
+        let far = limit_after(&[250; 10]);
+        assert!((1900..2000).contains(&far.as_millis()), "{far:?}");
+        assert!(limit_after(&[250, 250, 250, 700]) > far, "what was lost once may be lost again");
+        assert_eq!(limit_after(&[100_000; 50]), LIMIT * STRETCH_MAX);
+        // After a brief pause, the timeouts are back to normal within a second and a half.
+        let after_a_pause: Vec<u64> = std::iter::once(1000).chain([60; 25]).collect();
+        assert_eq!(limit_after(&after_a_pause), LIMIT);
+    }
+
+    #[test]
+    fn a_majority_decides_how_long_a_question_takes() {
+        let check = |answers: &[u64], expect: u64| {
+            let now = Instant::now();
+            let round_trips = (1..).zip(answers);
+            let round_trips =
+                round_trips.map(|(id, ms)| (id, SmoothedLatency::with(None, Duration::from_millis(*ms), now)));
+            let measured = Latencies { round_trips: round_trips.collect(), heartbeats: None };
+            assert_eq!(measured.round_trip(now), Duration::from_millis(expect), "{answers:?}");
+            assert_eq!(measured.round_trip(now + AGE_MAX), Duration::ZERO);
+        };
+        check(&[], 0);
+        check(&[250], 250);
+        check(&[250, 1], 1);
+        check(&[250, 240, 1], 240);
+        check(&[250, 240, 230, 1], 230);
+    }
+
+    #[test]
+    fn the_time_without_a_leader_is_no_distance() {
+        let mut measured = Latencies::default();
+        let now = Instant::now();
+        for (term, at) in [(1, 0), (1, 60), (2, 3000), (2, 3060)] {
+            measured.heartbeat(term, now + Duration::from_millis(at));
+        }
+        assert_eq!(measured.exchange_time(now + Duration::from_secs(3)), Duration::from_millis(60));
+    }
+}

@@ -1,0 +1,96 @@
+//! Raft log compaction: takes a snapshot at the interval in the swarm's settings, and keeps the newest entries before
+//! it for lagging followers.
+
+use super::Replicator;
+use super::types::TypeConfig;
+use crate::blocking::blocking;
+use crate::store_handle::Changes;
+use openraft::RaftMetrics;
+use openraft::async_runtime::WatchReceiver;
+use skep_cluster::command::Kind;
+use skep_model::Error;
+use std::time::Duration;
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::RecvError;
+use tokio_util::sync::CancellationToken;
+
+/// How long to wait for a snapshot. The next round checks again.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The log compaction settings of the swarm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct CompactionPolicy {
+    interval: u64,
+    entries_kept: u64,
+    snapshots_kept: usize,
+}
+
+impl Replicator {
+    /// Takes snapshots and purges the log until `stop` is cancelled or Raft fails.
+    pub(crate) async fn run_log_compaction(&self, stop: &CancellationToken) -> Result<(), Error> {
+        let mut version = self.store.version();
+        let mut changes = self.store.changes();
+        loop {
+            let policy = self.policy();
+            let goal = next_snapshot_index(policy.interval, index_of(&self.raft.metrics().borrow_watched().snapshot));
+            tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                () = wait_for_settings_change(&mut changes) => continue,
+                reached = version.wait_for(|applied| *applied >= goal) => drop(reached),
+            }
+            self.snapshot(policy, goal).await?;
+        }
+    }
+
+    async fn snapshot(&self, policy: CompactionPolicy, goal: u64) -> Result<(), Error> {
+        let stopped = |e: &dyn std::fmt::Display| Error::internal(format!("Raft has stopped: {e}"));
+        self.raft.trigger().snapshot().await.map_err(|e| stopped(&e))?;
+        let waiting = self.raft.wait(Some(SNAPSHOT_TIMEOUT));
+        let is_new = |m: &RaftMetrics<TypeConfig>| index_of(&m.snapshot) >= goal;
+        let Ok(seen) = waiting.metrics(is_new, "a snapshot").await else {
+            tracing::warn!(index = goal, "the snapshot is not finished in time");
+            return Ok(());
+        };
+        let index = index_of(&seen.snapshot);
+        tracing::debug!(index, "snapshot taken");
+        let file = self.snapshot_file.clone();
+        let kept = blocking(move || file.keep_copies(index, policy.snapshots_kept)).await;
+        if let Err(error) = kept.map_err(std::io::Error::other).and_then(|kept| kept) {
+            tracing::warn!(%error, "cannot keep a copy of the snapshot");
+        }
+        let upto = index.saturating_sub(policy.entries_kept);
+        if upto > index_of(&seen.purged) {
+            self.raft.trigger().purge_log(upto).await.map_err(|e| stopped(&e))?;
+        }
+        Ok(())
+    }
+
+    fn policy(&self) -> CompactionPolicy {
+        let store = self.store.snapshot();
+        let spec = store.cluster().map(|cluster| cluster.spec.clone()).unwrap_or_default();
+        CompactionPolicy {
+            interval: spec.snapshot_interval,
+            entries_kept: spec.log_entries_for_slow_followers,
+            snapshots_kept: usize::try_from(spec.keep_old_snapshots).unwrap_or(usize::MAX),
+        }
+    }
+}
+
+async fn wait_for_settings_change(changes: &mut broadcast::Receiver<Changes>) {
+    loop {
+        match changes.recv().await {
+            Ok(Changes::Keys(_, keys, _)) if !keys.iter().any(|key| key.kind == Kind::Cluster) => {}
+            Ok(_) | Err(RecvError::Lagged(_)) => return,
+            Err(RecvError::Closed) => std::future::pending().await,
+        }
+    }
+}
+
+/// Returns the applied index at which the next snapshot is due. An interval of 0 means never.
+fn next_snapshot_index(interval: u64, last: u64) -> u64 {
+    if interval == 0 { u64::MAX } else { last.saturating_add(interval) }
+}
+
+fn index_of(log_id: &Option<super::types::LogId>) -> u64 {
+    log_id.as_ref().map_or(0, |id| id.index)
+}

@@ -1,0 +1,101 @@
+//! Persistent connections to the other members. An election that first had to connect and handshake would time out
+//! before its votes arrived.
+
+use super::adaptive_timeouts::AdaptiveTimeouts;
+use super::types::Member;
+use skep_identity::IdentityError;
+use skep_proto::raft::raft_client::RaftClient;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+/// A connection that is silent for this long is replaced, since after a partition TCP may take much longer to
+/// retransmit.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// Silence limit for a connection that has never responded. Longer because it includes the handshake, which on a busy
+/// host would otherwise never complete.
+const FIRST_SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The kind of traffic on a connection: heartbeats and votes do not wait behind a large batch of entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TrafficClass {
+    Control,
+    Data,
+}
+
+struct MemberConnection {
+    address: String,
+    client: RaftClient<Channel>,
+    /// When the oldest unanswered call on this connection was made.
+    waits_since: Option<Instant>,
+    has_answered: bool,
+}
+
+impl MemberConnection {
+    fn is_silent(&self, pace: &AdaptiveTimeouts, member: u64) -> bool {
+        let limit = if self.has_answered { SILENCE_MAX } else { FIRST_SILENCE_MAX };
+        self.waits_since.is_some_and(|since| since.elapsed() > pace.scale_timeout_for(member, limit))
+    }
+}
+
+#[derive(Clone, Default)]
+pub(super) struct MemberConnections {
+    links: Arc<Mutex<BTreeMap<(u64, TrafficClass), MemberConnection>>>,
+    pace: AdaptiveTimeouts,
+}
+
+impl MemberConnections {
+    pub(super) fn new(pace: AdaptiveTimeouts) -> Self {
+        Self { links: Arc::default(), pace }
+    }
+
+    /// Returns a client for a call to `member` at `address`, and the extra time to allow for connecting. The connection
+    /// counts as waiting until `record_response`.
+    pub(super) fn call(
+        &self,
+        (member, lane): (u64, TrafficClass),
+        address: &str,
+        connect: impl FnOnce(&str) -> Result<RaftClient<Channel>, IdentityError>,
+    ) -> Result<(RaftClient<Channel>, Duration), IdentityError> {
+        let mut links = self.lock();
+        let kept = links.get_mut(&(member, lane)).filter(|link| link.address == address);
+        let kept = kept.filter(|link| !link.is_silent(&self.pace, member));
+        if let Some(link) = kept {
+            link.waits_since.get_or_insert_with(Instant::now);
+            let connects = if link.has_answered { Duration::ZERO } else { FIRST_SILENCE_MAX };
+            return Ok((link.client.clone(), connects));
+        }
+        let client = connect(address)?;
+        let link = MemberConnection {
+            address: address.to_owned(),
+            client: client.clone(),
+            waits_since: Some(Instant::now()),
+            has_answered: false,
+        };
+        links.insert((member, lane), link);
+        Ok((client, FIRST_SILENCE_MAX))
+    }
+
+    /// Records a response that arrived after `took`.
+    pub(super) fn record_response(&self, member: u64, lane: TrafficClass, took: Duration) {
+        let mut links = self.lock();
+        let Some(link) = links.get_mut(&(member, lane)) else { return };
+        link.waits_since = None;
+        // Measure latency only on established control connections; connecting and bulk data would distort it.
+        if std::mem::replace(&mut link.has_answered, true) && lane == TrafficClass::Control {
+            self.pace.answer(member, took);
+        }
+    }
+
+    /// Closes the connections to nodes that are no longer members.
+    pub(super) fn retain<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Member)>) {
+        let members: std::collections::BTreeSet<u64> = members.map(|(id, _)| *id).collect();
+        self.lock().retain(|(id, _), _| members.contains(id));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u64, TrafficClass), MemberConnection>> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,102 @@
+//! A background thread for kernel operations that take milliseconds and whose result no caller waits for.
+
+use super::namespace_handle::ConntrackSocket;
+use crate::kernel::conntrack::{StaleFlows, flush_udp};
+use crate::kernel::namespace_handle::NamespaceHandle;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+/// Capacity of the job queue. Each job holds three file descriptors; senders block while the queue is full.
+const JOBS_MAX: usize = 64;
+/// After deleting conntrack entries, the thread pauses for this multiple of the time the deletion took. The kernel
+/// scans its whole table for each deletion, which keeps a CPU busy for milliseconds.
+const PAUSE_FACTOR: u32 = 4;
+
+enum Job {
+    /// Closes a namespace's sockets. After a ruleset change, closing blocks until no CPU uses the old rules, and blocks
+    /// other ruleset changes meanwhile.
+    Close(NamespaceHandle),
+    /// Deletes conntrack entries. To find the entries of one namespace, the kernel scans the table of all namespaces.
+    Forget { flows: ConntrackSocket, stale: BTreeSet<StaleFlows> },
+}
+
+/// Handle to the background thread, which runs jobs soon after they are queued and batches similar ones.
+pub struct BackgroundJobs {
+    jobs: SyncSender<Job>,
+}
+
+impl BackgroundJobs {
+    /// Starts the background thread.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub fn start() -> io::Result<Self> {
+        let (jobs, queue) = sync_channel(JOBS_MAX);
+        std::thread::Builder::new().name("later".into()).stack_size(256 * 1024).spawn(move || run(&queue))?;
+        Ok(Self { jobs })
+    }
+
+    pub fn close(&self, place: NamespaceHandle) {
+        self.add(Job::Close(place));
+    }
+
+    /// Queues the deletion of these UDP conntrack entries.
+    pub fn forget(&self, flows: ConntrackSocket, stale: BTreeSet<StaleFlows>) {
+        self.add(Job::Forget { flows, stale });
+    }
+
+    fn add(&self, job: Job) {
+        // Sending cannot fail: the thread exits only when this sender is dropped.
+        drop(self.jobs.send(job));
+    }
+}
+
+/// Conntrack entries waiting to be deleted, grouped by network namespace.
+#[derive(Default)]
+struct PendingFlowDeletions(Vec<(ConntrackSocket, BTreeSet<StaleFlows>)>);
+
+impl PendingFlowDeletions {
+    fn add(&mut self, flows: ConntrackSocket, stale: BTreeSet<StaleFlows>) {
+        match self.0.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &flows)) {
+            Some((_, known)) => known.extend(stale),
+            None => self.0.push((flows, stale)),
+        }
+    }
+
+    fn flush(&mut self) {
+        for (flows, stale) in self.0.drain(..) {
+            let mut socket = flows.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Err(error) = flush_udp(&mut socket, &stale) {
+                tracing::warn!(%error, "cannot forget flows that lead the old way");
+            }
+        }
+    }
+}
+
+fn run(queue: &Receiver<Job>) {
+    let mut forgotten = PendingFlowDeletions::default();
+    let mut rested_at = Instant::now();
+    loop {
+        let rest = rested_at.saturating_duration_since(Instant::now());
+        let job = if forgotten.0.is_empty() {
+            queue.recv().map_err(RecvTimeoutError::from)
+        } else {
+            queue.recv_timeout(rest)
+        };
+        match job {
+            Ok(Job::Close(place)) => drop(place),
+            Ok(Job::Forget { flows, stale }) => forgotten.add(flows, stale),
+            Err(reason) => {
+                let begin = Instant::now();
+                forgotten.flush();
+                if reason == RecvTimeoutError::Disconnected {
+                    return;
+                }
+                rested_at = Instant::now() + begin.elapsed() * PAUSE_FACTOR;
+            }
+        }
+    }
+}

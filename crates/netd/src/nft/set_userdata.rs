@@ -1,0 +1,99 @@
+//! The user data of a set: what `nft` needs to list the set in a form that `nft -f` loads again.
+//!
+//! The kernel stores these bytes without reading them. A plain integer has no type name in nft's language, so a set
+//! with an integer key or value must be declared by `typeof EXPRESSION`. The numbers here are those that nft 1.0.6
+//! to 1.1.3 write; nft keeps them stable, because rulesets outlive its upgrades.
+
+use crate::nft::expression::Family;
+use crate::nft::table::{DataType, SetKind, TYPE_INTEGER};
+
+const KEY_BYTE_ORDER: u8 = 0;
+const VALUE_BYTE_ORDER: u8 = 1;
+const KEY_TYPEOF: u8 = 3;
+const VALUE_TYPEOF: u8 = 4;
+const HOST_ORDER: u32 = 1;
+const NETWORK_ORDER: u32 = 2;
+
+const EXPRESSION_VERDICT: u32 = 1;
+const EXPRESSION_PAYLOAD: u32 = 7;
+const EXPRESSION_CT: u32 = 12;
+const EXPRESSION_CONCATENATION: u32 = 13;
+const EXPRESSION_NUMGEN: u32 = 23;
+
+/// Payload expressions, as nft's numbers for a header and a field within it.
+const ETHER_SADDR: [u32; 2] = [17, 2];
+const IP_DADDR: [u32; 2] = [12, 12];
+const IP6_DADDR: [u32; 2] = [13, 9];
+const TH_DPORT: [u32; 2] = [11, 2];
+/// The destination port expression for each protocol, with the word that identifies the protocol in set names.
+const DPORTS: [(&str, [u32; 2]); 3] = [("tcp", [8, 2]), ("udp", [6, 2]), ("sctp", [10, 2])];
+/// `@th,96,24`: no header, no field, then base, offset and length.
+const RAW_VNI: [u32; 5] = [0, 0, 3, 96, 24];
+/// The `ct zone` expression: the conntrack key, with no direction.
+const CT_ZONE: [u32; 2] = [17, u32::MAX];
+/// `numgen inc mod 2`: kind, modulus and offset. Only its type matters.
+const NUMGEN: [u32; 3] = [0, 2, 0];
+
+/// Returns the user data of a set; empty when nft needs none.
+pub fn user_data(name: &str, key: DataType, kind: SetKind) -> Vec<u8> {
+    let value = match kind {
+        SetKind::Map(value) => Some(value),
+        SetKind::Set | SetKind::VerdictMap | SetKind::Recent => None,
+    };
+    let mut data = encode_byte_order(KEY_BYTE_ORDER, key);
+    data.extend(value.into_iter().flat_map(|value| encode_byte_order(VALUE_BYTE_ORDER, value)));
+    if key.number == TYPE_INTEGER || value.is_some_and(|value| value.number == TYPE_INTEGER) {
+        let verdict = (kind == SetKind::VerdictMap).then(|| encode_expression(EXPRESSION_VERDICT, &[]));
+        // When loading on top of the running ruleset, nft 1.0.6 accepts a map of ports only if its type uses the same
+        // protocol as its rule.
+        let named = DPORTS.into_iter().find(|(protocol, _)| name.split('_').any(|word| word == *protocol));
+        let type_of = |data| type_of(data, named.map_or(TH_DPORT, |(_, port)| port));
+        let expressions = [(KEY_TYPEOF, type_of(key)), (VALUE_TYPEOF, value.and_then(type_of).or(verdict))];
+        data.extend(expressions.into_iter().filter_map(|(tag, bytes)| Some(encode_attribute(tag, &bytes?))).flatten());
+    }
+    data
+}
+
+/// Encodes the byte order attribute. Without it, nft lists names and numbers byte-reversed.
+fn encode_byte_order(tag: u8, data: DataType) -> Vec<u8> {
+    let order = match data {
+        DataType::INTERFACE | DataType::MARK | DataType::ZONE | DataType::INDEX => HOST_ORDER,
+        DataType::VNI => NETWORK_ORDER,
+        _ => return Vec::new(),
+    };
+    encode_attribute(tag, &order.to_ne_bytes())
+}
+
+/// Returns a `typeof` expression for `data`. Only types that share a set with an integer are supported.
+fn type_of(data: DataType, port: [u32; 2]) -> Option<Vec<u8>> {
+    let payload = |fields: &[u32]| encode_expression(EXPRESSION_PAYLOAD, &encode_numbers(fields));
+    for (family, field) in [(Family::V4, IP_DADDR), (Family::V6, IP6_DADDR)] {
+        if data == DataType::address(family) {
+            return Some(payload(&field));
+        }
+        if data == DataType::address(family).and(DataType::PORT) {
+            let parts = [encode_attribute(0, &payload(&field)), encode_attribute(1, &payload(&port))];
+            return Some(encode_expression(EXPRESSION_CONCATENATION, &parts.concat()));
+        }
+    }
+    match data {
+        DataType::MAC => Some(payload(&ETHER_SADDR)),
+        DataType::VNI => Some(payload(&RAW_VNI)),
+        DataType::ZONE => Some(encode_expression(EXPRESSION_CT, &encode_numbers(&CT_ZONE))),
+        DataType::INDEX => Some(encode_expression(EXPRESSION_NUMGEN, &encode_numbers(&NUMGEN))),
+        _ => None,
+    }
+}
+
+fn encode_expression(kind: u32, fields: &[u8]) -> Vec<u8> {
+    [encode_attribute(0, &kind.to_ne_bytes()), encode_attribute(1, fields)].concat()
+}
+
+/// Encodes numbers as attributes with the tags 0, 1 and so on.
+fn encode_numbers(values: &[u32]) -> Vec<u8> {
+    (0..).zip(values).flat_map(|(tag, value)| encode_attribute(tag, &value.to_ne_bytes())).collect()
+}
+
+fn encode_attribute(tag: u8, value: &[u8]) -> Vec<u8> {
+    [&[tag, u8::try_from(value.len()).unwrap_or(u8::MAX)], value].concat()
+}
