@@ -3,8 +3,7 @@
 //!
 //! * At start: creates a cgroup in each hierarchy that libcontainer skips ([`TemporaryMembership`]).
 //! * At exit: detects OOM kills, kills leftover processes and removes the cgroups ([`CgroupDirs`]). The container's
-//!   shim
-//!   does this, or the engine if the shim was killed.
+//!   shim does this, or the engine if the shim was killed.
 //! * Lists the CPUs available to containers ([`ProcessorSet`]).
 
 mod cpu_set;

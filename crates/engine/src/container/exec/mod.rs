@@ -23,15 +23,21 @@ use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::watch;
 
 /// Maximum number of finished execs kept for inspection.
 const FINISHED_EXECS_MAX: usize = 512;
+/// How long a resize waits for its exec to start, as in Docker.
+const RESIZE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// All execs since the engine opened.
 #[derive(Debug, Default)]
 struct ExecTable {
     by_id: Mutex<BTreeMap<String, ExecInfo>>,
     ended: Mutex<std::collections::VecDeque<String>>,
+    /// Signals every change to an exec.
+    changed: watch::Sender<()>,
 }
 
 impl ExecTable {
@@ -43,6 +49,17 @@ impl ExecTable {
         if let Some(info) = lock(&self.by_id).get_mut(id) {
             edit(info);
         }
+        self.changed.send_replace(());
+    }
+
+    /// Waits until an exec's process has started or failed to start, or until `timeout`. Returns the exec in any case.
+    async fn wait_for_start(&self, id: &str, timeout: Duration) -> Result<ExecInfo> {
+        let mut changes = self.changed.subscribe();
+        let is_starting = || self.find(id).is_ok_and(|exec| exec.pid == 0 && exec.exit_code.is_none());
+        if tokio::time::timeout(timeout, changes.wait_for(|()| !is_starting())).await.is_err() {
+            tracing::debug!(id, "an exec has not started in time");
+        }
+        self.find(id)
     }
 
     /// Marks an exec as finished. The most recent ones are kept so that clients can read their exit codes.
@@ -243,7 +260,9 @@ impl Execs {
     }
 
     pub(crate) async fn resize(&self, id: &str, height: u16, width: u16) -> Result<()> {
-        let exec = self.table.find(id)?;
+        // The response to the start request is sent before the process exists. Docker's client resizes right after it,
+        // and retries for only 50 ms.
+        let exec = self.table.wait_for_start(id, RESIZE_WAIT_MAX).await?;
         if !exec.running {
             return Err(Error::conflict(format!("exec {id} is not running")));
         }
@@ -323,5 +342,25 @@ fn failure_kind(exit_code: i32) -> skep_model::ErrorKind {
         skep_model::ErrorKind::InvalidArgument
     } else {
         skep_model::ErrorKind::Internal
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_resize_waits_until_the_exec_has_started_or_failed() {
+        let outcomes: [fn(&mut ExecInfo); 2] = [|exec| exec.pid = 7, |exec| exec.exit_code = Some(126)];
+        for outcome in outcomes {
+            let table = ExecTable::default();
+            lock(&table.by_id).insert("e".into(), ExecInfo::default());
+            let mut waiting = std::pin::pin!(table.wait_for_start("e", Duration::from_secs(3600)));
+            assert!(futures_util::poll!(&mut waiting).is_pending());
+            table.change("e", |exec| exec.running = true);
+            assert!(futures_util::poll!(&mut waiting).is_pending());
+            table.change("e", outcome);
+            assert!(futures_util::poll!(&mut waiting).is_ready());
+        }
     }
 }
