@@ -24,7 +24,11 @@ pub(crate) const CRASHES: &[Scenario] =
 const KILLS: u32 = 10;
 const LATER: Duration = Duration::from_millis(110);
 
-const PASSWORD: &str = "hush-31415";
+/// Returns the SSH password of one host. It is unique, because a scenario searches all command lines of the machine
+/// for it while other scenarios pass theirs to clients.
+fn ssh_password(host: &Host) -> String {
+    format!("hush-{}-31415", host.scratch().file_name().unwrap_or_default().to_string_lossy())
+}
 
 /// Starts an SSH server on the host's loopback with a user that exists only for the test. `more` holds extra
 /// configuration lines.
@@ -34,7 +38,7 @@ pub(crate) fn start_sshd(host: &Host, more: &str) -> Result<KillOnDrop> {
     fs::create_dir_all(&home)?;
     fs::set_permissions(&home, fs::Permissions::from_mode(0o777))?;
     let at = |name: &str| folder.join(name).to_string_lossy().into_owned();
-    let hash = host.inside_ok(&["openssl", "passwd", "-6", PASSWORD])?;
+    let hash = host.inside_ok(&["openssl", "passwd", "-6", &ssh_password(host)])?;
     let system = |path: &str| fs::read_to_string(path).context(path.to_owned());
     fs::write(at("passwd"), format!("{}vagrant:x:4242:4242::{}:/bin/sh\n", system("/etc/passwd")?, at("home")))?;
     fs::write(at("shadow"), format!("{}vagrant:{hash}:19000:0:99999:7:::\n", system("/etc/shadow")?))?;
@@ -93,13 +97,14 @@ fn a_directory_over_ssh(host: &mut Host) -> Result<()> {
     let home = host.scratch().join("sshd/home");
     fs::write(home.join("there"), "already\n")?;
     let place = format!("sshcmd=vagrant@127.0.0.1:{}", home.display());
-    let password = format!("password={PASSWORD}");
+    let secret = ssh_password(host);
+    let password = format!("password={secret}");
     let create = ["volume", "create", "--driver", "vieux/sshfs", "-o", &place, "-o", &password, "-o", "port=2222"];
     ensure!(host.ok(&[&create[..], &["sshvolume"]].concat())? == "sshvolume");
     let listed = host.ok(&["volume", "ls", "--format", "{{.Driver}} {{.Name}}"])?;
     ensure!(listed == "vieux/sshfs:latest sshvolume", "{listed}");
     let shown = host.ok(&["volume", "inspect", "sshvolume"])?;
-    ensure!(shown.contains(&place["sshcmd=".len()..]) && !shown.contains(PASSWORD), "{shown}");
+    ensure!(shown.contains(&place["sshcmd=".len()..]) && !shown.contains(&secret), "{shown}");
 
     host.ok(&["run", "-d", "--name", "writer", "-v", "sshvolume:/app", "busybox", "sleep", "1000"])?;
     let seen = host.ok(&["exec", "writer", "sh", "-c", "cat /app/there; echo from a container > /app/test.txt"])?;
@@ -111,11 +116,11 @@ fn a_directory_over_ssh(host: &mut Host) -> Result<()> {
     let at = host.exec_root().join("volumes").to_string_lossy().into_owned();
     let programs = processes_with(&at)?;
     ensure!(programs.iter().any(|line| line.starts_with("sshfs ")), "{programs:?}");
-    ensure!(processes_with(PASSWORD)?.is_empty(), "the password is on a command line");
+    ensure!(processes_with(&secret)?.is_empty(), "the password is on a command line");
     let data_root = host.scratch().join("lib").to_string_lossy().into_owned();
-    let clear = host.inside(&["grep", "-rl", PASSWORD, &data_root]).output()?;
+    let clear = host.inside(&["grep", "-rl", &secret, &data_root]).output()?;
     ensure!(clear.stdout.is_empty(), "in clear: {}", String::from_utf8_lossy(&clear.stdout));
-    ensure!(!host.log().contains(PASSWORD), "the password is in the log");
+    ensure!(!host.log().contains(&secret), "the password is in the log");
 
     host.ok(&["rm", "-f", "writer"])?;
     wait::until("the end of sshfs", || {
