@@ -72,7 +72,8 @@ mod tests {
     fn a_name_stays_text_and_the_manual_gives_the_help() {
         let mut page = MetricsPage::default();
         page.count("skep_dns_queries_total", &[("name", "a\"} 1\nb\\"), ("stack", "")], 2);
-        let expected = "# HELP skep_dns_queries_total containers' queries\n# TYPE skep_dns_queries_total counter\n\
+        let expected = "# HELP skep_dns_queries_total DNS queries from containers\n\
+                        # TYPE skep_dns_queries_total counter\n\
                         skep_dns_queries_total{name=\"a\\\"} 1\\nb\\\\\"} 2\n";
         assert_eq!(page.text(), expected);
     }

@@ -36,7 +36,7 @@ fn golden_bytes_of_every_level_are_understood() {
         let golden: Samples = skep_model::stored::from_bytes(&fs::read(&file).unwrap()).unwrap();
         let check = |name: &str, exact, again: fn(&Value) -> Value| {
             // A level has no samples of the types that came later.
-            for value in golden.get(name).into_iter().flatten() {
+            for value in golden.get(samples::golden_name(name)).into_iter().flatten() {
                 compare(&format!("{}: {name}", file.display()), value, &again(value), exact);
             }
         };

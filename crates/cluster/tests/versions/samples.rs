@@ -26,6 +26,15 @@ macro_rules! with_types {
 }
 pub(crate) use with_types;
 
+/// Returns the name that the golden files use for a type. Those files never change, also when a type is renamed.
+pub(crate) fn golden_name(type_name: &str) -> &str {
+    match type_name {
+        "AttachmentRequest" => "AttachmentWish",
+        "ImageRequest" => "ImageWish",
+        other => other,
+    }
+}
+
 /// Round-trips a value through MessagePack.
 pub(crate) fn sent<T: DeserializeOwned>(value: &impl Serialize) -> T {
     skep_model::stored::from_bytes(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
@@ -35,7 +44,7 @@ pub(crate) fn samples() -> Samples {
     let filler = Filler::default();
     macro_rules! filled {
         ($($($name:ident)*);*) => {
-            Samples::from([$($((stringify!($name).into(), sent(&filler.values::<$name>())),)*)*])
+            Samples::from([$($((golden_name(stringify!($name)).into(), sent(&filler.values::<$name>())),)*)*])
         };
     }
     let mut samples = with_types!(filled);
