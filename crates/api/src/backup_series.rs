@@ -15,8 +15,8 @@ pub struct Series {
     pub volume: String,
     /// The series name, such as `db.1.data`.
     pub name: String,
-    /// Backups older than this (to the second) belong to a different volume, so rotation neither removes nor counts
-    /// them.
+    /// Backups up to this time belong to a different volume, so rotation neither removes nor counts them. That includes
+    /// a backup of the same second, because file names have no finer resolution.
     pub since: Timestamp,
 }
 
@@ -47,7 +47,7 @@ impl Series {
     ) -> BTreeSet<&'a str> {
         let since = format_time(self.since);
         let newest = format_time(at);
-        let is_rotated = |name: &&str| self.time_of(name).is_some_and(|time| time >= since.as_str() && time != newest);
+        let is_rotated = |name: &&str| self.time_of(name).is_some_and(|time| time > since.as_str() && time != newest);
         let others: BTreeSet<&str> = file_names.into_iter().filter(is_rotated).collect();
         others.into_iter().rev().skip(keep.saturating_sub(1)).collect()
     }
@@ -82,8 +82,9 @@ mod tests {
     #[test]
     fn backups_of_an_earlier_volume_are_neither_removed_nor_counted() {
         assert_eq!(expired_days(Timestamp::NEVER, 6, 2), [1, 2, 3, 4]);
-        assert_eq!(expired_days(day(3), 6, 2), [3, 4]);
-        assert!(expired_days(day(4), 6, 3).is_empty());
+        assert_eq!(expired_days(day(2), 6, 2), [3, 4]);
+        assert_eq!(expired_days(day(3), 6, 2), [4], "a backup of the same second may be the earlier volume's");
+        assert!(expired_days(day(3), 6, 3).is_empty());
     }
 
     #[test]

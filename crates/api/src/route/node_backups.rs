@@ -54,6 +54,7 @@ pub struct StoredBackup {
 pub(crate) fn paths() -> Router<Backend> {
     Router::new()
         .route("/skep/backups/check", post(check_directory))
+        .route("/skep/backups/series", post(current_series))
         .route("/skep/backups/store", post(store_backup))
         .route("/skep/backups/stream", post(stream_backup))
         .route("/skep/volumes/{name}/store", post(store_single_volume))
@@ -68,6 +69,21 @@ async fn check_directory(query: Query) -> Reply {
     })
     .await?;
     no_content()
+}
+
+/// Returns the series of a backup as they must be rotated; see [`since_last_restore`].
+async fn current_series(State(backend): State<Backend>, body: Body) -> Reply {
+    ok(&since_last_restore(&backend.engine, &read_request(body).await?))
+}
+
+/// Starts each series no earlier than its volume's last restore. The leader learns of a restore only from this node's
+/// next report, and a backup right after the restore must not rotate out those from before it.
+fn since_last_restore(engine: &Engine, backup: &NodeBackup) -> Vec<Series> {
+    let adjust = |series: &Series| {
+        let restored_at = engine.volume_find(&series.volume).map_or(Timestamp::NEVER, |volume| volume.restored_at);
+        Series { since: series.since.max(restored_at), ..series.clone() }
+    };
+    backup.series.iter().map(adjust).collect()
 }
 
 async fn store_backup(State(backend): State<Backend>, body: Body) -> Reply {
@@ -137,7 +153,7 @@ fn write_and_rotate(engine: &Engine, backup: &NodeBackup) -> Result<StoredBackup
     }
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
     files.0.clear();
-    Ok(StoredBackup { rotation_error: rotate_backups(backup).err().map(|error| failed(error).message) })
+    Ok(StoredBackup { rotation_error: rotate_backups(engine, backup).err().map(|error| failed(error).message) })
 }
 
 /// The files of an incomplete backup, which are removed on drop.
@@ -163,9 +179,9 @@ fn remove_partial_files(backup: &NodeBackup) -> io::Result<()> {
     Ok(())
 }
 
-fn rotate_backups(backup: &NodeBackup) -> io::Result<()> {
+fn rotate_backups(engine: &Engine, backup: &NodeBackup) -> io::Result<()> {
     let names = file_names(&backup.directory)?;
-    for series in &backup.series {
+    for series in since_last_restore(engine, backup) {
         for name in series.expired(names.iter().map(String::as_str), backup.at, backup.keep) {
             remove(&backup.directory.join(name))?;
         }

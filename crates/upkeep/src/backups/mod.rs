@@ -60,6 +60,8 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
         }
         let at = now();
         match due_trigger(&plan, status, at) {
+            // A backup from the first second of a series would never be rotated, so wait for the next one.
+            Some(_) if has_series_starting_at(context, &service, at) => {}
             Some(occasion) => {
                 if occasion != BackupTrigger::Retry {
                     memory.backed_up.clear();
@@ -72,6 +74,11 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
         }
         tokio::time::sleep(TICK).await;
     }
+}
+
+fn has_series_starting_at(context: &Context, service: &Service, at: Timestamp) -> bool {
+    let units = list_units(context, service);
+    units.iter().flat_map(|unit| &unit.volumes).any(|volume| volume.backups_since.as_secs() == at.as_secs())
 }
 
 fn due_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<BackupTrigger> {

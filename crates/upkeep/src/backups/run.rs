@@ -7,7 +7,7 @@ use crate::nodes::{self, read_json};
 use axum::body::Body;
 use futures_util::{StreamExt, TryStreamExt};
 use http::Method;
-use skep_api::{NodeBackup, StoredBackup};
+use skep_api::{NodeBackup, Series, StoredBackup};
 use skep_engine::volume::backup_frames::read_frame;
 use skep_manager::{BackupPlan, Control};
 use skep_model::id::NodeId;
@@ -127,13 +127,25 @@ async fn back_up_to_bucket(
         upload_from_old_node(control, node, backup, &mut uploads).await?;
     }
     bucket.publish(uploads).await?;
+    let all_series = match series_to_rotate(control, node, backup).await {
+        Ok(all_series) => all_series,
+        Err(error) => return Ok(Some(error.message)),
+    };
     let mut rotation_error = None;
-    for series in &backup.series {
+    for series in &all_series {
         if let Err(error) = bucket.rotate(series, backup.at, backup.keep).await {
             rotation_error = Some(error.message);
         }
     }
     Ok(rotation_error)
+}
+
+/// Asks the node where each series begins, because it may have restored a volume since its last report.
+async fn series_to_rotate(control: &Control, node: &NodeId, backup: &NodeBackup) -> Result<Vec<Series>> {
+    if !nodes::is_current(control, node) {
+        return Ok(backup.series.clone());
+    }
+    read_json(post(control, node, "/skep/backups/series", backup).await?).await
 }
 
 async fn upload_volumes(control: &Control, node: &NodeId, backup: &NodeBackup, uploads: &mut [Upload]) -> Result<()> {

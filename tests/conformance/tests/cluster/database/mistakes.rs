@@ -75,7 +75,8 @@ fn restored_from_an_empty_archive(manager: &Node, worker: &Node) -> Result<()> {
     })?;
     ensure!(shell(worker, &format!("tar -xOf {good} rows"))? == "live");
     let files = shell(worker, "ls /var/lib/backups")?;
-    ensure!(files.lines().count() == 2, "{files}");
+    // The first backup after the restore is kept too if it was made in the same second.
+    ensure!(!files.contains(names[2].trim_start_matches("/var/lib/backups/")), "{files}");
     Ok(())
 }
 
