@@ -22,6 +22,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 const CASES: usize = 200;
+const CASES_PER_HEARTBEAT: usize = 20;
 const METHODS: [&str; 11] = [
     "/skep.ca.v1.Ca/GetRootCaCertificate",
     "/skep.ca.v1.NodeCa/IssueNodeCertificate",
@@ -163,6 +164,10 @@ async fn a_worker_may_send_what_it_likes() {
     let strategy = messages(hostile.session_id.clone());
     let mut runner = TestRunner::new(Config::default());
     for case in 0..CASES * METHODS.len() {
+        // On a busy machine this loop outlasts the heartbeat timeout, and the honest node's task would be replaced.
+        if case % CASES_PER_HEARTBEAT == 0 {
+            honest.heartbeat().await.unwrap();
+        }
         let (method, body) = strategy.new_tree(&mut runner).unwrap().current();
         let code = send(&channel, METHODS[method], body.clone()).await;
         let broken = matches!(code, Code::Unknown | Code::Internal | Code::Cancelled | Code::DataLoss);
@@ -177,6 +182,9 @@ async fn a_worker_may_send_what_it_likes() {
     assert_eq!(stolen.err().map(|status| status.code()), Some(Code::NotFound));
 
     for case in 0..CASES {
+        if case % CASES_PER_HEARTBEAT == 0 {
+            honest.heartbeat().await.unwrap();
+        }
         let method = MANAGERS_METHODS[case % MANAGERS_METHODS.len()];
         let (_, body) = strategy.new_tree(&mut runner).unwrap().current();
         assert_eq!(send(&channel, method, body).await, Code::PermissionDenied, "{method}");
