@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
-use crate::pin::{PinTrigger, pin_image};
+use crate::pin::{PinOutcome, PinTrigger, pin_image};
 use crate::reach::forward;
 use crate::request::{Name, Query};
 use axum::extract::{Path, Request, State};
@@ -47,6 +47,10 @@ pub(crate) async fn pin(State(backend): State<Backend>, query: Query) -> Reply {
     let mut spec = ServiceSpec { followed_nodes, ..ServiceSpec::default() };
     query.get("image").clone_into(&mut spec.task.container.image);
     let pinned = pin_image(&backend.engine, &control, &spec, before.as_deref(), PinTrigger::Request).await;
+    // Responding with the current pin would make a deploy report the service as up to date.
+    if let PinOutcome::Unknown { reason } = pinned {
+        return Err(Error::unavailable(reason).into());
+    }
     let before = before.as_ref().and_then(|service| service.spec.task.container.image_pin.as_ref());
     let worker = pinned.worker().map(str::to_owned);
     ok(&json!({"ImageID": pinned.after(before).map(|pin| pin.id), "Worker": worker}))

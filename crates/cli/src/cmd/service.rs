@@ -102,7 +102,8 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outco
             }
         }
         // The image was built on a node, so the managers pin it by its content.
-        Err(Failure::Api(_)) if find_built_image(client, &image, "").await["ImageID"].is_string() => {}
+        Err(Failure::Api(_))
+            if find_built_image(client, &image, "").await.is_ok_and(|built| built["ImageID"].is_string()) => {}
         Err(Failure::Api(_)) => eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
         ),
@@ -113,9 +114,12 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outco
 
 /// Asks which node-built image a tag resolves to, as an update of `service` if that exists. The result has its
 /// `ImageID` and the `Worker` that built it. Docker daemons return neither.
-pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Value {
-    let answer = client.get(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await;
-    answer.unwrap_or_default()
+pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Outcome<Value> {
+    match client.get(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await {
+        // Docker and older versions lack this endpoint, and a proxy in front of the daemon may refuse it.
+        Err(Failure::Api(error)) if error.status < 500 || error.status == 501 => Ok(Value::Null),
+        response => response,
+    }
 }
 
 /// Returns an image's platforms for the scheduler. As in Docker, `arm` matches any architecture, because nodes name ARM

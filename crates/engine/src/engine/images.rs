@@ -7,8 +7,8 @@ use crate::image::{ImageStore, ImageUsersLookup, NewImage, Removed};
 use crate::image_usage::treat_needed_as_in_use;
 use crate::mutex::lock;
 use async_trait::async_trait;
+use skep_model::Result;
 use skep_model::image::ImageInfo;
-use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::sync::Weak;
 
@@ -89,8 +89,7 @@ impl Engine {
     ) -> Result<Vec<Removed>> {
         let images = self.images.clone();
         // Layers may have millions of files.
-        let removing = dedicated_thread::start("image", move || images.remove_with(remove))?;
-        removing.await.map_err(|_| Error::internal("the removal of images was broken off"))?
+        dedicated_thread::run("image", move || images.remove_with(remove)).await
     }
 
     /// Tags an image and emits an event. Blocks briefly.

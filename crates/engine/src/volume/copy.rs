@@ -103,12 +103,9 @@ fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
         let Some(value) = xattr::get(from, &name)? else { continue };
         match rustix::fs::setxattr(to, &name, &value, XattrFlags::empty()) {
             Ok(()) => {}
-            Err(Errno::NOTSUP) => {
-                tracing::debug!(path = %from.display(), name = %name.display(), "unsupported extended attribute left out");
-            }
-            // An NFS export with root squashing refuses attributes outside the `user` namespace, and a volume on it
-            // must stay usable.
-            Err(error @ (Errno::PERM | Errno::ACCESS)) => {
+            // The file system does not support the attribute, or refuses it, as NFS does with root squashing. The
+            // volume must stay usable.
+            Err(error @ (Errno::NOTSUP | Errno::PERM | Errno::ACCESS)) => {
                 tracing::warn!(path = %from.display(), name = %name.display(), %error, "extended attribute left out");
             }
             Err(error) => {

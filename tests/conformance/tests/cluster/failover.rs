@@ -109,6 +109,8 @@ fn a_leader_cut_off_refuses_writes(lab: &mut Lab) -> Result<()> {
     ensure!(status >= 500 && begin.elapsed() < Duration::from_secs(6), "{status} {text} after {:?}", begin.elapsed());
     let (status, info) = old.request("GET", "/info", None, Duration::from_secs(5))?;
     ensure!(status == 200 && info.contains("may be stale"), "reads do not say that they may be stale: {info}");
+    let (status, text) = old.request("GET", "/skep/images/pin?image=busybox", None, Duration::from_secs(20))?;
+    ensure!(status == 503 && text.contains("cannot look for builds"), "{status} {text}");
     let majority = lab.node(others[0]);
     wait::within(Duration::from_secs(10), "the majority to go on", || {
         let (status, text) = write(majority, "during")?;

@@ -138,7 +138,7 @@ async fn deploy_services(client: &Client, flags: &Deploy, name: &str, stack: &St
             let same = compare::specs_are_equal(&old["Spec"], &compare::with_network_ids(&spec, &networks));
             if same
                 && !needs_forced_update(old, auth.is_some())
-                && super::resolve::find_rebuilt_image(client, flags, old, &spec).await.is_none()
+                && super::resolve::find_rebuilt_image(client, flags, old, &spec).await?.is_none()
             {
                 println!("Service {} (id: {}) is up to date", wanted.name, text(&old["ID"]));
                 continue;

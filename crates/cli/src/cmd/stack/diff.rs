@@ -48,7 +48,7 @@ pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stac
         };
         let comparable = |spec: &Value| compare::comparable(&compare::with_network_ids(spec, &names));
         let mut lines = json_diff::diff_fields(&comparable(&old["Spec"]), &comparable(&spec));
-        if let Some(built) = resolve::find_rebuilt_image(client, flags, old, &spec).await {
+        if let Some(built) = resolve::find_rebuilt_image(client, flags, old, &spec).await? {
             lines.extend([
                 Line::Removed(format!("ImageID: {}", text(&old["Skep"]["ImageID"]))),
                 Line::Added(format!("ImageID: {built}")),

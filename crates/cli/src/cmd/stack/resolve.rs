@@ -59,15 +59,20 @@ async fn resolve_image(
 
 /// Returns the ID of the service's new image if its tag has been rebuilt on a node. An unpinned service only gets one
 /// for a worker's build, which its tasks cannot fetch by name.
-pub(super) async fn find_rebuilt_image(client: &Client, flags: &Deploy, old: &Value, spec: &Value) -> Option<String> {
+pub(super) async fn find_rebuilt_image(
+    client: &Client,
+    flags: &Deploy,
+    old: &Value,
+    spec: &Value,
+) -> Outcome<Option<String>> {
     let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
     if flags.resolve_image != "always" || image.contains('@') {
-        return None;
+        return Ok(None);
     }
     let present = &old["Skep"]["ImageID"];
-    let built = service::find_built_image(client, &image, &text(&old["ID"])).await;
+    let built = service::find_built_image(client, &image, &text(&old["ID"])).await?;
     let is_new = built["ImageID"] != *present && (present.is_string() || built["Worker"].is_string());
-    built["ImageID"].as_str().filter(|_| is_new).map(str::to_owned)
+    Ok(built["ImageID"].as_str().filter(|_| is_new).map(str::to_owned))
 }
 
 /// Sets the IDs in a spec's secret or config references, by looking up their names.

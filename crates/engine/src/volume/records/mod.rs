@@ -213,8 +213,7 @@ impl Records {
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         let dying = self.forget(name)?;
         // Delete on a dedicated thread: there may be millions of files, and lookups must not wait.
-        let removing = dedicated_thread::start("volume", move || delete_tree(&dying))?;
-        removing.await.map_err(|_| Error::internal(format!("the removal of volume {name} was broken off")))?
+        dedicated_thread::run("volume", move || delete_tree(&dying)).await
     }
 
     /// Unregisters a volume and renames its directory for removal. Returns the new path; the next startup removes any
