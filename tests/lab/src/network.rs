@@ -13,6 +13,9 @@ use std::process::{Command, Stdio};
 pub const OUTSIDE_ADDRESS: &str = "10.99.0.254";
 /// IPv6 address of the outside machine.
 pub const OUTSIDE_ADDRESS_IPV6: &str = "fd99::254";
+/// MAC address of the outside machine. A bridge without its own address borrows that of a port, and changes it when the
+/// port is removed. The other machines would then send their responses to the old address, and requests would time out.
+const OUTSIDE_MAC: &str = "02:00:0a:63:00:fe";
 /// Name suffix of the switch's network namespace.
 pub const SWITCH_SUFFIX: &str = "sw";
 
@@ -45,7 +48,7 @@ impl Switch {
         ip(&[
             format!("netns add {name}"),
             format!("-n {name} link set lo up"),
-            format!("-n {name} link add br0 type bridge stp_state 0 forward_delay 0"),
+            format!("-n {name} link add br0 address {OUTSIDE_MAC} type bridge stp_state 0 forward_delay 0"),
             format!("-n {name} link set br0 up"),
             format!("-n {name} addr add {OUTSIDE_ADDRESS}/24 dev br0"),
             format!("-n {name} addr add {OUTSIDE_ADDRESS_IPV6}/64 dev br0 nodad"),

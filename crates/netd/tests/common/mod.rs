@@ -229,11 +229,12 @@ impl Drop for Namespace {
     }
 }
 
-/// Creates the outside machine, which also acts as the switch between hosts.
+/// Creates the outside machine, which also acts as the switch between hosts. Its MAC address is set, because a bridge
+/// would otherwise change it as ports come and go.
 fn switch() -> Namespace {
     let outside = Namespace::new();
     outside.run(&format!(
-        "ip link set lo up; ip link add p1 type bridge stp_state 0 forward_delay 0; \
+        "ip link set lo up; ip link add p1 address 02:00:0a:63:00:fe type bridge stp_state 0 forward_delay 0; \
          ip addr add {OUTSIDE}/24 dev p1; ip link set p1 up"
     ));
     outside
