@@ -1,8 +1,9 @@
 //! Static checks that do not run the product.
 
 use crate::sh::{self, cmd, say};
-use crate::{setup, tidy};
+use crate::{setup, tidy, unpack};
 use anyhow::Result;
+use std::path::PathBuf;
 
 /// Runs all checks. Writes nothing except build output.
 pub(crate) fn run() -> Result<()> {
@@ -11,9 +12,34 @@ pub(crate) fn run() -> Result<()> {
     sh::run(&mut cmd("cargo", ["fmt", "--all", "--check"]))?;
     say("rules of the tree");
     tidy::run()?;
+    check_dependencies()?;
     say("clippy");
     let args = ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--", "-D", "warnings"];
     sh::run(&mut cmd("cargo", args))
+}
+
+/// Runs `cargo deny` with the rules in deny.toml.
+fn check_dependencies() -> Result<()> {
+    say("licences, bans and sources of dependencies");
+    let Some(program) = find_cargo_deny()? else {
+        println!("SKIPPED: install cargo-deny, or micromamba to have it installed from conda-forge");
+        return Ok(());
+    };
+    let deny = |args: &[&str]| cmd(&program.to_string_lossy(), [&["--locked"], args].concat());
+    sh::run(&mut deny(&["check", "licenses", "bans", "sources"]))?;
+    say("security advisories");
+    match sh::output(&mut deny(&["fetch", "db"])) {
+        Ok(_) => sh::run(&mut deny(&["check", "--disable-fetch", "advisories"])),
+        Err(error) => {
+            println!("SKIPPED: the advisory database cannot be fetched: {error:#}");
+            Ok(())
+        }
+    }
+}
+
+fn find_cargo_deny() -> Result<Option<PathBuf>> {
+    let is_installed = sh::output(&mut cmd("cargo-deny", ["--version"])).is_ok();
+    if is_installed { Ok(Some("cargo-deny".into())) } else { unpack::cargo_deny() }
 }
 
 /// Applies automatic lint and formatting fixes.

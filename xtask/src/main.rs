@@ -14,6 +14,7 @@ mod images;
 mod lab;
 mod lint;
 mod nightly;
+mod notices;
 mod programs;
 mod release;
 mod released;

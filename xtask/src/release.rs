@@ -1,7 +1,7 @@
 //! `cargo xtask release`: builds the release files, an archive for any Linux and a Debian package.
 
-use crate::setup;
 use crate::sh::{cmd, is_newer, output, root, run, say, target};
+use crate::{notices, setup};
 use anyhow::{Context, Result};
 use clap::Args;
 use std::fs;
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const SUMS: &str = "SHA256SUMS";
+const NOTICES: &str = "THIRD-PARTY-NOTICES";
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -27,8 +28,8 @@ pub(crate) fn run_with(options: &Options) -> Result<()> {
         Some(binary) => binary.clone(),
         None => build()?,
     };
-    let folder = options.output.clone().unwrap_or_else(|| target().join("release-files"));
-    for file in pack(&binary, &folder, 9)? {
+    let directory = options.output.clone().unwrap_or_else(|| target().join("release-files"));
+    for file in pack(&binary, &directory, 9)? {
         println!("{}", file.display());
     }
     Ok(())
@@ -36,32 +37,36 @@ pub(crate) fn run_with(options: &Options) -> Result<()> {
 
 /// Packages the binary under test, unless the packages are up to date.
 pub(crate) fn for_tests(binary: &Path) -> Result<PathBuf> {
-    let folder = binary.with_file_name("release-files");
-    if !is_newer(&folder.join(SUMS), &[binary, &root().join("deploy")])? {
-        pack(binary, &folder, 1)?;
+    let directory = binary.with_file_name("release-files");
+    if !is_newer(&directory.join(SUMS), &[binary, &root().join("deploy")])? {
+        pack(binary, &directory, 1)?;
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Builds the release binary.
 pub(crate) fn build() -> Result<PathBuf> {
     setup::packages_to_build()?;
     say("building skep: 20 minutes on two processors");
-    run(&mut cmd("cargo", ["build", "--profile=dist", "--locked", "--package", "skep"]))?;
+    // libseccomp is linked statically, so that the binary needs only glibc on its host.
+    let libraries = output(&mut cmd("pkg-config", ["--variable=libdir", "libseccomp"]))?;
+    run(cmd("cargo", ["build", "--profile=dist", "--locked", "--package", "skep"])
+        .env("LIBSECCOMP_LINK_TYPE", "static")
+        .env("LIBSECCOMP_LIB_PATH", libraries))?;
     Ok(target().join("dist/skep"))
 }
 
-/// Writes the archive, the Debian package and their checksums for `binary` to `folder`. `level` is the gzip compression
+/// Writes the archive, the Debian package and their checksums for `binary` to `directory`. `level` is the gzip compression
 /// level.
-pub(crate) fn pack(binary: &Path, folder: &Path, level: u32) -> Result<Vec<PathBuf>> {
+pub(crate) fn pack(binary: &Path, directory: &Path, level: u32) -> Result<Vec<PathBuf>> {
     let version = env!("CARGO_PKG_VERSION");
-    if folder.exists() {
-        fs::remove_dir_all(folder).with_context(|| folder.display().to_string())?;
+    if directory.exists() {
+        fs::remove_dir_all(directory).with_context(|| directory.display().to_string())?;
     }
     let name = format!("skep-{version}-linux-{}", std::env::consts::ARCH);
-    let stage = folder.join("stage");
+    let stage = directory.join("stage");
     archive_tree(binary, &stage.join(&name))?;
-    let archive = folder.join(format!("{name}.tar.gz"));
+    let archive = directory.join(format!("{name}.tar.gz"));
     say(&format!("packing {}", archive.display()));
     // Make the archive reproducible: no timestamps, no owners, sorted entries.
     let compress = format!("gzip --no-name -{level}");
@@ -69,7 +74,7 @@ pub(crate) fn pack(binary: &Path, folder: &Path, level: u32) -> Result<Vec<PathB
     run(cmd("tar", args).arg(compress).arg("-cf").arg(&archive).arg("-C").arg(&stage).arg(&name))?;
 
     let architecture = output(&mut cmd("dpkg", ["--print-architecture"]))?;
-    let package = folder.join(format!("skep_{version}_{architecture}.deb"));
+    let package = directory.join(format!("skep_{version}_{architecture}.deb"));
     say(&format!("packing {}", package.display()));
     let tree = stage.join("deb");
     package_tree(&stage.join(&name), &tree, version, &architecture)?;
@@ -84,8 +89,8 @@ pub(crate) fn pack(binary: &Path, folder: &Path, level: u32) -> Result<Vec<PathB
 
     let files = [archive, package];
     let names = files.iter().filter_map(|file| file.file_name());
-    let sums = output(cmd("sha256sum", names).current_dir(folder))?;
-    let sums_file = folder.join(SUMS);
+    let sums = output(cmd("sha256sum", names).current_dir(directory))?;
+    let sums_file = directory.join(SUMS);
     fs::write(&sums_file, format!("{sums}\n"))?;
     Ok(files.into_iter().chain([sums_file]).collect())
 }
@@ -101,6 +106,7 @@ fn archive_tree(binary: &Path, tree: &Path) -> Result<()> {
     for file in ["README.md", "LICENSE"] {
         copy(&root().join(file), &tree.join(file))?;
     }
+    fs::write(tree.join(NOTICES), notices::generate()?)?;
     for (shell, file) in [("bash", "skep"), ("zsh", "_skep"), ("fish", "skep.fish")] {
         fs::write(
             tree.join("completions").join(file),
@@ -123,6 +129,7 @@ fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) 
         ("daemon.json", "usr/share/doc/skep/examples/daemon.json"),
         ("docker-socket.conf", "usr/share/doc/skep/examples/docker-socket.conf"),
         ("LICENSE", "usr/share/doc/skep/copyright"),
+        (NOTICES, "usr/share/doc/skep/THIRD-PARTY-NOTICES"),
     ];
     for (from, to) in places {
         copy(&archive.join(from), &tree.join(to))?;
@@ -138,12 +145,12 @@ fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) 
     run(cmd("gzip", ["--no-name", "--best", "--recursive"]).arg(tree.join("usr/share/man/man1")))?;
     let control = tree.join("DEBIAN");
     fs::create_dir_all(&control)?;
-    let libc = newest_libc(&archive.join("skep"))?;
+    let depends = package_dependencies(&archive.join("skep"))?;
     fs::write(
         control.join("control"),
         format!(
             "Package: skep\nVersion: {version}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
-             Maintainer: skep\nDepends: libc6 (>= {libc}), libgcc-s1\n\
+             Maintainer: skep\nDepends: {depends}\n\
              Recommends: ca-certificates\nDescription: container engine and cluster orchestrator\n \
              Containers on one machine, services on many, in the manner of Docker Swarm.\n \
              Serves the Docker Engine API.\n"
@@ -154,6 +161,15 @@ fn package_tree(archive: &Path, tree: &Path, version: &str, architecture: &str) 
         fs::set_permissions(control.join(script), fs::Permissions::from_mode(0o755))?;
     }
     Ok(())
+}
+
+/// Returns the package's `Depends` field. A binary from a plain `cargo build` also needs libseccomp.
+fn package_dependencies(program: &Path) -> Result<String> {
+    let mut depends = format!("libc6 (>= {}), libgcc-s1", newest_libc(program)?);
+    if output(Command::new("objdump").arg("-p").arg(program))?.contains("libseccomp.so") {
+        depends.push_str(", libseccomp2");
+    }
+    Ok(depends)
 }
 
 /// Returns the newest glibc symbol version that the binary requires.
@@ -169,8 +185,8 @@ fn newest_libc(program: &Path) -> Result<String> {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    if let Some(folder) = to.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = to.parent() {
+        fs::create_dir_all(directory)?;
     }
     fs::copy(from, to).with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))?;
     Ok(())

@@ -1,5 +1,5 @@
 //! Checks repository rules that the compiler does not enforce: the crate dependency graph, names banned in pure crates,
-//! file sizes, licences, unused dependencies, and that the docs list every crate.
+//! file sizes, unused dependencies, and that the docs list every crate.
 
 mod circles;
 mod defaults;
@@ -21,12 +21,11 @@ const PURE: [&str; 5] = ["skep-model", "skep-cluster", "skep-compose", "skep-got
 const HELPERS: [&str; 3] = ["skep-os", "skep-recurring", "skep-units"];
 
 /// The allowed dependencies between workspace crates. All others are rejected.
-const ALLOWED: [(&str, &[&str]); 34] = [
+const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
     ("skep-units", &[]),
     ("base2histogram", &[]),
-    ("netlink-packet-route", &[]),
     ("rust-criu", &[]),
     ("skep-model", &["skep-derive"]),
     ("skep-cluster", &["skep-model"]),
@@ -81,15 +80,11 @@ const BANNED_EVERYWHERE: [&str; 3] = ["todo!(", "unimplemented!(", "dbg!("];
 #[derive(Deserialize)]
 struct Metadata {
     packages: Vec<Package>,
-    workspace_members: Vec<String>,
 }
 
 #[derive(Deserialize)]
 struct Package {
-    id: String,
     name: String,
-    version: String,
-    license: Option<String>,
     manifest_path: PathBuf,
     dependencies: Vec<Dependency>,
 }
@@ -106,13 +101,12 @@ struct Dependency {
 
 /// Checks every rule and reports all violations together.
 pub(crate) fn run() -> Result<()> {
-    let json = output(&mut cmd("cargo", ["metadata", "--format-version", "1", "--locked"]))?;
+    let json = output(&mut cmd("cargo", ["metadata", "--format-version", "1", "--locked", "--no-deps"]))?;
     let metadata: Metadata = serde_json::from_str(&json).context("cargo metadata")?;
-    let ours: Vec<&Package> = metadata.packages.iter().filter(|p| metadata.workspace_members.contains(&p.id)).collect();
+    let ours: Vec<&Package> = metadata.packages.iter().collect();
 
     let mut problems = Vec::new();
     problems.extend(crate_graph(&ours));
-    problems.extend(licences(&metadata.packages, &ours)?);
     problems.extend(documented(&ours)?);
     for package in &ours {
         problems.extend(sources(package)?);
@@ -129,7 +123,7 @@ pub(crate) fn run() -> Result<()> {
 }
 
 fn crate_graph(ours: &[&Package]) -> Vec<String> {
-    let allowed: BTreeMap<&str, &[&str]> = ALLOWED.into_iter().collect();
+    let allowed: BTreeMap<&str, &[&str]> = ALLOWED.iter().copied().collect();
     let mut problems = Vec::new();
     // `daemon` is the one crate that wires everything together.
     for package in ours.iter().filter(|p| p.name != "skep") {
@@ -149,62 +143,13 @@ fn crate_graph(ours: &[&Package]) -> Vec<String> {
     problems
 }
 
-#[derive(Deserialize)]
-struct DenyFile {
-    licenses: DenyLicenses,
-}
-
-#[derive(Deserialize)]
-struct DenyLicenses {
-    allow: Vec<String>,
-    #[serde(default)]
-    exceptions: Vec<DenyException>,
-    /// Packages that specify a licence file instead of a licence name, reviewed manually.
-    #[serde(default)]
-    clarify: Vec<DenyClarification>,
-}
-
-#[derive(Deserialize)]
-struct DenyClarification {
-    #[serde(rename = "crate")]
-    name: String,
-    expression: String,
-}
-
-#[derive(Deserialize)]
-struct DenyException {
-    #[serde(rename = "crate")]
-    name: String,
-    allow: Vec<String>,
-}
-
-/// Checks licences against deny.toml. Reimplemented here because cargo-deny takes longer to build than skep.
-fn licences(all: &[Package], ours: &[&Package]) -> Result<Vec<String>> {
-    let deny: DenyFile = toml::from_str(&fs::read_to_string(root().join("deny.toml"))?).context("deny.toml")?;
-    let mut problems = Vec::new();
-    for package in all.iter().filter(|p| !ours.iter().any(|o| o.id == p.id)) {
-        let extra = deny.licenses.exceptions.iter().filter(|e| e.name == package.name).flat_map(|e| &e.allow);
-        let allowed: Vec<&String> = deny.licenses.allow.iter().chain(extra).collect();
-        let clarified = deny.licenses.clarify.iter().find(|c| c.name == package.name).map(|c| c.expression.as_str());
-        let text = package.license.as_deref().or(clarified).unwrap_or("none");
-        let fits = spdx::Expression::parse_mode(text, spdx::ParseMode::LAX).is_ok_and(|expression| {
-            expression.evaluate(|requirement| {
-                let name = requirement.license.to_string();
-                allowed.iter().any(|allow| **allow == name)
-            })
-        });
-        if !fits {
-            problems.push(format!("{} {}: licence {text} is not allowed by deny.toml", package.name, package.version));
-        }
-    }
-    Ok(problems)
-}
-
 fn documented(ours: &[&Package]) -> Result<Vec<String>> {
     let text = fs::read_to_string(root().join("ARCHITECTURE.md"))?;
     let missing = |package: &&&Package| {
-        let folder = package.manifest_path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-        !folder.is_some_and(|folder| text.contains(&format!("{folder}/")) || text.contains(&format!("`{folder}`")))
+        let directory = package.manifest_path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
+        !directory.is_some_and(|directory| {
+            text.contains(&format!("{directory}/")) || text.contains(&format!("`{directory}`"))
+        })
     };
     let crates = ours.iter().filter(missing).map(|p| format!("ARCHITECTURE.md does not mention {}", p.name));
     let named = text.split('`').filter(|word| word.starts_with("crates/") && !word.contains(' '));
@@ -213,10 +158,10 @@ fn documented(ours: &[&Package]) -> Result<Vec<String>> {
 }
 
 fn sources(package: &Package) -> Result<Vec<String>> {
-    let folder = package.manifest_path.parent().context("a manifest has a folder")?;
+    let directory = package.manifest_path.parent().context("a manifest has a folder")?;
     let pure = PURE.contains(&package.name.as_str());
     let mut problems = Vec::new();
-    for path in rust_files(&folder.join("src"))? {
+    for path in rust_files(&directory.join("src"))? {
         let text = fs::read_to_string(&path)?;
         let shown = path.strip_prefix(root()).unwrap_or(&path).display().to_string();
         if let Some(warning) = length_warning(&shown, &text) {
@@ -230,12 +175,12 @@ fn sources(package: &Package) -> Result<Vec<String>> {
 
 /// Lists dependencies that no source file uses, which would slow down every build.
 fn unused_dependencies(package: &Package) -> Result<Vec<String>> {
-    let folder = package.manifest_path.parent().context("a manifest has a folder")?;
-    if !folder.starts_with(root().join("crates")) {
+    let directory = package.manifest_path.parent().context("a manifest has a folder")?;
+    if !directory.starts_with(root().join("crates")) {
         return Ok(Vec::new());
     }
     let texts: Vec<String> =
-        rust_files(&folder.join("src"))?.iter().map(fs::read_to_string).collect::<Result<_, _>>()?;
+        rust_files(&directory.join("src"))?.iter().map(fs::read_to_string).collect::<Result<_, _>>()?;
     let ordinary = package.dependencies.iter().filter(|found| found.kind.is_none() && found.target.is_none());
     let is_named = |found: &&Dependency| {
         let name = found.rename.as_ref().unwrap_or(&found.name).replace('-', "_");
@@ -274,9 +219,9 @@ fn source_problems(shown: &str, text: &str, pure: bool, is_tidy: bool) -> Vec<St
     problems
 }
 
-fn rust_files(folder: &Path) -> Result<Vec<PathBuf>> {
+fn rust_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+    for entry in fs::read_dir(directory).with_context(|| directory.display().to_string())? {
         let path = entry?.path();
         if path.is_dir() {
             found.extend(rust_files(&path)?);

@@ -17,26 +17,26 @@ const NEWER_CLIENTS: [&str; 3] = ["docker-cli", "docker-buildx", "docker-compose
 
 /// Returns the stock Docker CLI of the Debian release that this host runs.
 pub(crate) fn docker_cli() -> Result<PathBuf> {
-    let folder = target().join("tools/docker.io");
-    let program = folder.join("usr/bin/docker");
+    let directory = target().join("tools/docker.io");
+    let program = directory.join("usr/bin/docker");
     if !program.exists() {
         say("unpacking the stock docker command line from Debian's docker.io package");
         run(&mut cmd("apt-get", ["update", "-qq"]))?;
-        unpack(&["docker.io"], &[], &folder)?;
+        unpack(&["docker.io"], &[], &directory)?;
     }
     Ok(program)
 }
 
 /// Returns the Docker CLI of a newer Debian release. Its buildx and compose plugins are in the same tree.
 pub(crate) fn newer_docker_cli() -> Result<PathBuf> {
-    let folder = target().join("tools/docker-newer");
-    let program = folder.join("usr/bin/docker");
+    let directory = target().join("tools/docker-newer");
+    let program = directory.join("usr/bin/docker");
     if !program.exists() {
         say(&format!("unpacking {} of Debian's {NEWER_RELEASE}", NEWER_CLIENTS.join(", ")));
         let lists = tempfile::tempdir()?;
         let options = other_release(NEWER_RELEASE, lists.path())?;
         run(cmd("apt-get", &options).args(["update", "-qq"]))?;
-        unpack(&NEWER_CLIENTS, &options, &folder)?;
+        unpack(&NEWER_CLIENTS, &options, &directory)?;
     }
     Ok(program)
 }
@@ -49,6 +49,12 @@ pub(crate) fn docker_29_cli() -> Result<Option<PathBuf>> {
 /// An S3 server, from conda-forge. `None` without micromamba: its scenario is then reported as skipped.
 pub(crate) fn minio() -> Result<Option<PathBuf>> {
     from_conda_forge("minio-server", "minio", "minio")
+}
+
+/// The dependency checker, from conda-forge, because building it takes longer than building skep. `None` without
+/// micromamba.
+pub(crate) fn cargo_deny() -> Result<Option<PathBuf>> {
+    from_conda_forge("cargo-deny", "cargo-deny", "cargo-deny")
 }
 
 fn from_conda_forge(package: &str, directory: &str, program: &str) -> Result<Option<PathBuf>> {
@@ -69,8 +75,8 @@ fn from_conda_forge(package: &str, directory: &str, program: &str) -> Result<Opt
 
 /// Returns the root filesystem of a fresh Debian installation, used as a server in tests.
 pub(crate) fn fresh_debian() -> Result<PathBuf> {
-    let folder = target().join("tools/debian");
-    if !folder.exists() {
+    let directory = target().join("tools/debian");
+    if !directory.exists() {
         say("making a fresh Debian to install the release on");
         let partial = tempfile::tempdir_in(target())?;
         let root = partial.path().join("root");
@@ -78,9 +84,9 @@ pub(crate) fn fresh_debian() -> Result<PathBuf> {
         let args = ["--mount", "debootstrap", "--variant=minbase", "--include=systemd,curl,man-db,procps", RELEASE];
         output(cmd("unshare", args).arg(&root).arg(mirror()?))?;
         fs::create_dir_all(target().join("tools"))?;
-        fs::rename(root, &folder)?;
+        fs::rename(root, &directory)?;
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Returns the Debian mirror that this host uses.
@@ -93,13 +99,13 @@ pub(crate) fn mirror() -> Result<String> {
 }
 
 /// Returns apt options that select only the given release, from this host's mirror.
-fn other_release(release: &str, folder: &Path) -> Result<Vec<String>> {
+fn other_release(release: &str, directory: &Path) -> Result<Vec<String>> {
     let mirror = mirror()?;
-    let sources = folder.join("sources.list");
+    let sources = directory.join("sources.list");
     fs::write(&sources, format!("deb [signed-by={KEYRING}] {mirror} {release} main\n"))?;
-    fs::create_dir_all(folder.join("lists/partial"))?;
-    fs::create_dir_all(folder.join("cache/archives/partial"))?;
-    let path = |name: &str| folder.join(name).display().to_string();
+    fs::create_dir_all(directory.join("lists/partial"))?;
+    fs::create_dir_all(directory.join("cache/archives/partial"))?;
+    let path = |name: &str| directory.join(name).display().to_string();
     let options = [
         format!("Dir::Etc::sourcelist={}", sources.display()),
         "Dir::Etc::sourceparts=/dev/null".to_owned(),
@@ -112,12 +118,12 @@ fn other_release(release: &str, folder: &Path) -> Result<Vec<String>> {
     Ok(options.into_iter().flat_map(|option| ["-o".to_owned(), option]).collect())
 }
 
-/// Downloads packages and unpacks them into `folder`, which is created atomically.
-fn unpack(packages: &[&str], options: &[String], folder: &Path) -> Result<()> {
+/// Downloads packages and unpacks them into `directory`, which is created atomically.
+fn unpack(packages: &[&str], options: &[String], directory: &Path) -> Result<()> {
     let download = tempfile::tempdir()?;
     let apt = ["-o", "APT::Sandbox::User=root", "download", "-qq"];
     run(cmd("apt-get", options).args(apt).args(packages).current_dir(download.path()))?;
-    let partial = folder.with_extension("partial");
+    let partial = directory.with_extension("partial");
     if partial.exists() {
         fs::remove_dir_all(&partial)?;
     }
@@ -125,8 +131,8 @@ fn unpack(packages: &[&str], options: &[String], folder: &Path) -> Result<()> {
     for entry in fs::read_dir(download.path())? {
         run(cmd("dpkg-deb", ["-x"]).arg(entry?.path()).arg(&partial))?;
     }
-    if folder.exists() {
-        fs::remove_dir_all(folder)?;
+    if directory.exists() {
+        fs::remove_dir_all(directory)?;
     }
-    fs::rename(&partial, folder).with_context(|| format!("cannot make {}", folder.display()))
+    fs::rename(&partial, directory).with_context(|| format!("cannot make {}", directory.display()))
 }
