@@ -100,7 +100,8 @@ fn add_port_metrics(page: &mut MetricsPage) {
     let mut counts = BTreeMap::<_, [u64; 2]>::new();
     // A kernel without connection tracking has no published ports either.
     for flow in conntrack::to_published_ports().unwrap_or_default() {
-        counts.entry((flow.asked.port(), flow.protocol)).or_default()[usize::from(flow.is_answered())] += 1;
+        counts.entry((flow.original_destination.port(), flow.protocol)).or_default()
+            [usize::from(flow.is_answered())] += 1;
     }
     for ((port, protocol), counts) in counts {
         let protocol = match protocol {

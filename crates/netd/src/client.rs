@@ -159,25 +159,25 @@ impl NetdClient {
 
     pub async fn status(&self) -> Result<NetdStatus> {
         let caller = || Caller { version: env!("CARGO_PKG_VERSION").to_owned() };
-        let answer = self.call(|mut rpc| async move { rpc.status(caller()).await }).await?;
-        codec::decode(&answer.into_inner().body).map_err(|error| Error::internal(error.to_string()))
+        let response = self.call(|mut rpc| async move { rpc.status(caller()).await }).await?;
+        codec::decode(&response.into_inner().body).map_err(|error| Error::internal(error.to_string()))
     }
 
     /// Compares the desired state with the kernel, and returns one line per difference.
     pub async fn verify(&self) -> Result<Vec<String>> {
-        let answer = self.call(|mut rpc| async move { rpc.verify(Empty {}).await }).await?;
-        Ok(answer.into_inner().lines)
+        let response = self.call(|mut rpc| async move { rpc.verify(Empty {}).await }).await?;
+        Ok(response.into_inner().lines)
     }
 
     /// Traces the path of a service's packets on this node. `service` is an id or name.
     pub async fn trace(&self, service: &str) -> Result<ServiceTrace> {
-        let answer = self
+        let response = self
             .call(|mut rpc| {
                 let id = ObjectId { id: service.to_owned() };
                 async move { rpc.trace(id).await }
             })
             .await?;
-        codec::decode(&answer.into_inner().body).map_err(|error| Error::internal(error.to_string()))
+        codec::decode(&response.into_inner().body).map_err(|error| Error::internal(error.to_string()))
     }
 
     /// Makes a call, retrying if the connection is lost. This is safe because netd's operations are idempotent.
@@ -193,7 +193,7 @@ impl NetdClient {
             let status = match tokio::time::timeout(CALL_TIMEOUT, attempt(rpc)).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(status)) => status,
-                Err(_) => return Err(Error::unavailable("the network daemon did not answer in time")),
+                Err(_) => return Err(Error::unavailable("the network daemon did not respond in time")),
             };
             if !is_connection_loss(&status) {
                 return Err(status_to_error(&status));

@@ -6,6 +6,7 @@ use skep_model::net_trace::ServiceTrace;
 use skep_model::netstate::change::ClusterNetChange;
 use skep_model::netstate::{ClusterNetState, ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
 use tokio::sync::oneshot;
+use tracing::{Span, debug_span};
 
 type Reply<T> = oneshot::Sender<Result<T>>;
 
@@ -22,7 +23,7 @@ pub enum Command {
     ChangeCluster(ClusterNetChange, Reply<()>),
     ClearCluster(Reply<()>),
     /// Sets whether the managers have been unreachable for a while.
-    SetSilence(bool, Reply<()>),
+    SetManagersUnreachable(bool, Reply<()>),
     Status {
         /// The caller is of a version before 0.4.
         is_for_old_daemon: bool,
@@ -31,6 +32,44 @@ pub enum Command {
     Verify(Reply<Vec<String>>),
     /// Traces a service, given by id or name.
     Trace(String, Reply<ServiceTrace>),
+}
+
+impl Command {
+    /// Returns the tracing span in which the command runs. It names the command's object and never holds the state,
+    /// which contains encryption keys.
+    pub fn span(&self) -> Span {
+        match self {
+            Self::SyncLocal(state, _) => debug_span!("sync_local", endpoints = state.endpoints.len()),
+            Self::PutNetwork(network, _) => debug_span!("put_network", network = %network.id),
+            Self::RemoveNetwork(network, _) => debug_span!("remove_network", %network),
+            Self::Connect(request, _) => {
+                debug_span!(
+                    "connect",
+                    container = request.endpoints.first().map(|endpoint| endpoint.container.as_str())
+                )
+            }
+            Self::Disconnect(container, _) => debug_span!("disconnect", %container),
+            Self::DisconnectEndpoint(endpoint, _) => debug_span!("disconnect_endpoint", %endpoint),
+            Self::RenameEndpoints(..) => debug_span!("rename_endpoints"),
+            Self::SetCluster(state, _) => debug_span!("set_cluster", generation = state.generation),
+            Self::ChangeCluster(change, _) => debug_span!("change_cluster", generation = change.results_in),
+            Self::ClearCluster(_) => debug_span!("clear_cluster"),
+            Self::SetManagersUnreachable(unreachable, _) => debug_span!("set_managers_unreachable", unreachable),
+            Self::Status { .. } => debug_span!("status"),
+            Self::Verify(_) => debug_span!("verify"),
+            Self::Trace(service, _) => debug_span!("trace", service),
+        }
+    }
+}
+
+/// Sends a command's result to its caller.
+pub fn respond<T>(reply: Reply<T>, result: Result<T>) {
+    if let Err(error) = &result {
+        tracing::debug!(%error, "the command failed");
+    }
+    if reply.send(result).is_err() {
+        tracing::debug!("the caller no longer waits for the response");
+    }
 }
 
 /// An event that wakes the worker, other than a timer.

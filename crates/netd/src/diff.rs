@@ -20,75 +20,75 @@ pub enum Op {
     CreateNamespace(NetworkId),
     RemoveNamespace(NetworkId),
     DeleteLink {
-        place: NamespaceId,
+        netns: NamespaceId,
         name: String,
     },
     CreateLink {
-        place: NamespaceId,
+        netns: NamespaceId,
         name: String,
         link: Link,
     },
     UpdateLink {
-        place: NamespaceId,
+        netns: NamespaceId,
         name: String,
         link: Link,
     },
     AddAddress {
-        place: NamespaceId,
+        netns: NamespaceId,
         link: String,
         address: IpNet,
     },
     RemoveAddress {
-        place: NamespaceId,
+        netns: NamespaceId,
         link: String,
         address: IpNet,
     },
     SetSysctl {
-        place: NamespaceId,
+        netns: NamespaceId,
         key: String,
         value: String,
         optional: bool,
     },
     SetDefaultRoute {
-        place: NamespaceId,
+        netns: NamespaceId,
         route: DefaultRoute,
     },
     AddForwarding {
-        place: NamespaceId,
+        netns: NamespaceId,
         entry: Forwarding,
     },
     RemoveForwarding {
-        place: NamespaceId,
+        netns: NamespaceId,
         entry: Forwarding,
     },
     AddPolicyRule {
-        place: NamespaceId,
+        netns: NamespaceId,
         rule: PolicyRule,
     },
     RemovePolicyRule {
-        place: NamespaceId,
+        netns: NamespaceId,
         rule: PolicyRule,
     },
     SetTableRoute {
-        place: NamespaceId,
+        netns: NamespaceId,
         route: TableRoute,
     },
     RemoveTableRoute {
-        place: NamespaceId,
+        netns: NamespaceId,
         route: TableRoute,
     },
     /// Adds the route to ::1 on a link. The route is removed along with the link.
     SetLoopbackRoute {
-        place: NamespaceId,
+        netns: NamespaceId,
         link: String,
     },
     Rules {
-        place: NamespaceId,
+        netns: NamespaceId,
         family: TableFamily,
         changes: Vec<Change>,
     },
     Balance {
-        place: NamespaceId,
+        netns: NamespaceId,
         changes: Vec<ipvs::Change>,
     },
     /// Changes the host's IPsec state.
@@ -97,26 +97,26 @@ pub enum Op {
 
 impl Op {
     /// Returns the network namespace that the operation changes.
-    pub fn place(&self) -> Option<&NamespaceId> {
+    pub fn netns(&self) -> Option<&NamespaceId> {
         match self {
             Self::CreateNamespace(_) | Self::RemoveNamespace(_) => None,
             Self::Encrypt(_) => Some(&NamespaceId::Host),
-            Self::DeleteLink { place, .. }
-            | Self::CreateLink { place, .. }
-            | Self::UpdateLink { place, .. }
-            | Self::AddAddress { place, .. }
-            | Self::RemoveAddress { place, .. }
-            | Self::SetSysctl { place, .. }
-            | Self::SetDefaultRoute { place, .. }
-            | Self::AddForwarding { place, .. }
-            | Self::RemoveForwarding { place, .. }
-            | Self::AddPolicyRule { place, .. }
-            | Self::RemovePolicyRule { place, .. }
-            | Self::SetTableRoute { place, .. }
-            | Self::RemoveTableRoute { place, .. }
-            | Self::SetLoopbackRoute { place, .. }
-            | Self::Rules { place, .. }
-            | Self::Balance { place, .. } => Some(place),
+            Self::DeleteLink { netns, .. }
+            | Self::CreateLink { netns, .. }
+            | Self::UpdateLink { netns, .. }
+            | Self::AddAddress { netns, .. }
+            | Self::RemoveAddress { netns, .. }
+            | Self::SetSysctl { netns, .. }
+            | Self::SetDefaultRoute { netns, .. }
+            | Self::AddForwarding { netns, .. }
+            | Self::RemoveForwarding { netns, .. }
+            | Self::AddPolicyRule { netns, .. }
+            | Self::RemovePolicyRule { netns, .. }
+            | Self::SetTableRoute { netns, .. }
+            | Self::RemoveTableRoute { netns, .. }
+            | Self::SetLoopbackRoute { netns, .. }
+            | Self::Rules { netns, .. }
+            | Self::Balance { netns, .. } => Some(netns),
         }
     }
 }
@@ -126,39 +126,39 @@ impl fmt::Display for Op {
         match self {
             Self::CreateNamespace(network) => write!(f, "overlay {network}: namespace is missing"),
             Self::RemoveNamespace(network) => write!(f, "overlay {network}: namespace is not wanted"),
-            Self::DeleteLink { place, name } => write!(f, "{place}: link {name} is not wanted"),
-            Self::CreateLink { place, name, .. } => write!(f, "{place}: link {name} is missing"),
-            Self::UpdateLink { place, name, .. } => write!(f, "{place}: link {name} differs"),
-            Self::AddAddress { place, link, address } => write!(f, "{place}: address {address} of {link} is missing"),
-            Self::RemoveAddress { place, link, address } => {
-                write!(f, "{place}: address {address} of {link} is not wanted")
+            Self::DeleteLink { netns, name } => write!(f, "{netns}: link {name} is not wanted"),
+            Self::CreateLink { netns, name, .. } => write!(f, "{netns}: link {name} is missing"),
+            Self::UpdateLink { netns, name, .. } => write!(f, "{netns}: link {name} differs"),
+            Self::AddAddress { netns, link, address } => write!(f, "{netns}: address {address} of {link} is missing"),
+            Self::RemoveAddress { netns, link, address } => {
+                write!(f, "{netns}: address {address} of {link} is not wanted")
             }
-            Self::SetSysctl { place, key, value, .. } => write!(f, "{place}: sysctl {key} is not {value}"),
-            Self::SetDefaultRoute { place, route } => {
-                write!(f, "{place}: default route by {} over {} is missing", route.gateway, route.interface)
+            Self::SetSysctl { netns, key, value, .. } => write!(f, "{netns}: sysctl {key} is not {value}"),
+            Self::SetDefaultRoute { netns, route } => {
+                write!(f, "{netns}: default route by {} over {} is missing", route.gateway, route.interface)
             }
-            Self::AddForwarding { place, entry } => write!(f, "{place}: forwarding of {entry} is missing"),
-            Self::RemoveForwarding { place, entry } => write!(f, "{place}: forwarding of {entry} is not wanted"),
-            Self::AddPolicyRule { place, rule } => write!(f, "{place}: routing rule {rule} is missing"),
-            Self::RemovePolicyRule { place, rule } => write!(f, "{place}: routing rule {rule} is not wanted"),
-            Self::SetTableRoute { place, route } => {
-                write!(f, "{place}: route by {} of table {} is missing", route.gateway, route.table)
+            Self::AddForwarding { netns, entry } => write!(f, "{netns}: forwarding of {entry} is missing"),
+            Self::RemoveForwarding { netns, entry } => write!(f, "{netns}: forwarding of {entry} is not wanted"),
+            Self::AddPolicyRule { netns, rule } => write!(f, "{netns}: routing rule {rule} is missing"),
+            Self::RemovePolicyRule { netns, rule } => write!(f, "{netns}: routing rule {rule} is not wanted"),
+            Self::SetTableRoute { netns, route } => {
+                write!(f, "{netns}: route by {} of table {} is missing", route.gateway, route.table)
             }
-            Self::RemoveTableRoute { place, route } => {
-                write!(f, "{place}: route by {} of table {} is not wanted", route.gateway, route.table)
+            Self::RemoveTableRoute { netns, route } => {
+                write!(f, "{netns}: route by {} of table {} is not wanted", route.gateway, route.table)
             }
-            Self::SetLoopbackRoute { place, link } => write!(f, "{place}: route to ::1 of {link} is missing"),
-            Self::Rules { place, family, changes } => {
+            Self::SetLoopbackRoute { netns, link } => write!(f, "{netns}: route to ::1 of {link} is missing"),
+            Self::Rules { netns, family, changes } => {
                 let what = if *family == TableFamily::Inet { "packet rules" } else { "rules for frames" };
-                write!(f, "{place}: {what} differ in {} points", changes.len())
+                write!(f, "{netns}: {what} differ in {} points", changes.len())
             }
             Self::Encrypt(changes) => {
                 let first = changes.first().map(ToString::to_string).unwrap_or_default();
                 write!(f, "host: encryption differs in {} points: {first}", changes.len())
             }
-            Self::Balance { place, changes } => {
+            Self::Balance { netns, changes } => {
                 let first = changes.first().map(ToString::to_string).unwrap_or_default();
-                write!(f, "{place}: balancing differs in {} points: {first}", changes.len())
+                write!(f, "{netns}: balancing differs in {} points: {first}", changes.len())
             }
         }
     }
@@ -170,15 +170,15 @@ pub fn difference(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     let mut ops = Vec::new();
     push_removal_ops(wanted, seen, &mut ops);
     let missing = ObservedNamespace::default();
-    for (place, want) in &wanted.places {
-        match (place, seen.places.get(place)) {
-            (_, Some(have)) => diff_namespace(place, want, have, seen, &mut ops),
+    for (netns, want) in &wanted.namespaces {
+        match (netns, seen.namespaces.get(netns)) {
+            (_, Some(have)) => diff_namespace(netns, want, have, seen, &mut ops),
             (NamespaceId::Container(_), None) => {}
             (NamespaceId::Overlay(network), None) => {
                 ops.push(Op::CreateNamespace(network.clone()));
-                diff_namespace(place, want, &missing, seen, &mut ops);
+                diff_namespace(netns, want, &missing, seen, &mut ops);
             }
-            (NamespaceId::Host, None) => diff_namespace(place, want, &missing, seen, &mut ops),
+            (NamespaceId::Host, None) => diff_namespace(netns, want, &missing, seen, &mut ops),
         }
     }
     ops
@@ -186,24 +186,24 @@ pub fn difference(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
 
 /// Returns the ops that lead from `before` to `after`, without observing the kernel.
 pub fn change(before: &WantedState, after: &WantedState) -> Vec<Op> {
-    let places = before.places.iter().map(|(place, want)| (place.clone(), ObservedNamespace::of(want)));
-    difference(after, &ObservedState { places: places.collect(), unreadable: Vec::new() })
+    let namespaces = before.namespaces.iter().map(|(netns, want)| (netns.clone(), ObservedNamespace::of(want)));
+    difference(after, &ObservedState { namespaces: namespaces.collect(), unreadable: Vec::new() })
 }
 
 /// Returns the operations that connect containers: veth ports for missing interfaces, and everything inside the
 /// containers. The namespaces on the ports' side need not have been observed.
 pub fn container_connect_ops(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     let mut ops = Vec::new();
-    for (place, want) in &wanted.places {
-        if let (NamespaceId::Container(_), Some(have)) = (place, seen.places.get(place)) {
-            diff_namespace(place, want, have, seen, &mut ops);
+    for (netns, want) in &wanted.namespaces {
+        if let (NamespaceId::Container(_), Some(have)) = (netns, seen.namespaces.get(netns)) {
+            diff_namespace(netns, want, have, seen, &mut ops);
             continue;
         }
         for (name, link) in &want.links {
             let LinkKind::Port(port) = &link.kind else { continue };
-            let container = seen.places.get(&NamespaceId::Container(port.namespace.clone()));
+            let container = seen.namespaces.get(&NamespaceId::Container(port.namespace.clone()));
             if container.is_some_and(|container| !container.links.contains_key(&port.interface)) {
-                ops.push(Op::CreateLink { place: place.clone(), name: name.clone(), link: link.clone() });
+                ops.push(Op::CreateLink { netns: netns.clone(), name: name.clone(), link: link.clone() });
             }
         }
     }
@@ -212,36 +212,36 @@ pub fn container_connect_ops(wanted: &WantedState, seen: &ObservedState) -> Vec<
 
 fn push_removal_ops(wanted: &WantedState, seen: &ObservedState, ops: &mut Vec<Op>) {
     let nothing = WantedNamespace::default();
-    for (place, have) in &seen.places {
-        match (place, wanted.places.get(place)) {
+    for (netns, have) in &seen.namespaces {
+        match (netns, wanted.namespaces.get(netns)) {
             (NamespaceId::Container(_), _) => {}
             (NamespaceId::Overlay(network), None) => ops.push(Op::RemoveNamespace(network.clone())),
             (_, want) => {
                 let want = want.unwrap_or(&nothing);
-                let extra = have.links.iter().filter(|(name, link)| is_leftover_link(place, name, link, want));
-                ops.extend(extra.map(|(name, _)| Op::DeleteLink { place: place.clone(), name: name.clone() }));
-                remove_stale_routing(place, want, have, ops);
-                if !wanted.places.contains_key(place) {
+                let extra = have.links.iter().filter(|(name, link)| is_leftover_link(netns, name, link, want));
+                ops.extend(extra.map(|(name, _)| Op::DeleteLink { netns: netns.clone(), name: name.clone() }));
+                remove_stale_routing(netns, want, have, ops);
+                if !wanted.namespaces.contains_key(netns) {
                     let tables = [(TableFamily::Inet, &have.table), (TableFamily::Bridge, &have.guard)];
                     for (family, _) in tables.into_iter().filter(|(_, table)| table.is_some()) {
-                        ops.push(Op::Rules { place: place.clone(), family, changes: vec![Change::DeleteTable] });
+                        ops.push(Op::Rules { netns: netns.clone(), family, changes: vec![Change::DeleteTable] });
                     }
-                    diff_ipvs(place, want, have, ops, |_| true);
+                    diff_ipvs(netns, want, have, ops, |_| true);
                     diff_ipsec(want, have, ops);
                 }
             }
         }
-        let Some(want) = wanted.places.get(place) else { continue };
+        let Some(want) = wanted.namespaces.get(netns) else { continue };
         for name in broken_links(want, have, seen) {
-            ops.push(Op::DeleteLink { place: place.clone(), name });
+            ops.push(Op::DeleteLink { netns: netns.clone(), name });
         }
     }
 }
 
-fn remove_stale_routing(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
+fn remove_stale_routing(netns: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
     // The kernel identifies rules by their content, so remove a stale one before adding a new one.
     for rule in have.policy_rules.difference(&want.policy_rules) {
-        ops.push(Op::RemovePolicyRule { place: place.clone(), rule: rule.clone() });
+        ops.push(Op::RemovePolicyRule { netns: netns.clone(), rule: rule.clone() });
     }
     // A route is removed along with its link, and replaced by another in the same table.
     let is_replaced = |route: &TableRoute| {
@@ -250,16 +250,16 @@ fn remove_stale_routing(place: &NamespaceId, want: &WantedNamespace, have: &Obse
         want.table_routes.iter().any(|other| same(&other)) || !want.links.contains_key(&route.interface)
     };
     for route in have.table_routes.difference(&want.table_routes).filter(|route| !is_replaced(route)) {
-        ops.push(Op::RemoveTableRoute { place: place.clone(), route: route.clone() });
+        ops.push(Op::RemoveTableRoute { netns: netns.clone(), route: route.clone() });
     }
 }
 
 /// Whether a link is no longer wanted and is netd's to delete: marked as ours, or attached to an overlay's bridge.
-fn is_leftover_link(place: &NamespaceId, name: &str, link: &ObservedLink, want: &WantedNamespace) -> bool {
+fn is_leftover_link(netns: &NamespaceId, name: &str, link: &ObservedLink, want: &WantedNamespace) -> bool {
     if want.links.contains_key(name) {
         return false;
     }
-    link.is_ours() || (matches!(place, NamespaceId::Overlay(_)) && !link.bridge.is_empty())
+    link.is_ours() || (matches!(netns, NamespaceId::Overlay(_)) && !link.bridge.is_empty())
 }
 
 /// Lists the links that must be recreated: veth ports whose peer interface is missing from the container, and tunnels
@@ -269,8 +269,8 @@ fn broken_links(want: &WantedNamespace, have: &ObservedNamespace, seen: &Observe
         let Some(present) = have.links.get(name) else { return false };
         match &link.kind {
             LinkKind::Port(port) => {
-                let container = seen.places.get(&NamespaceId::Container(port.namespace.clone()));
-                container.is_some_and(|place| !place.links.contains_key(&port.interface))
+                let container = seen.namespaces.get(&NamespaceId::Container(port.namespace.clone()));
+                container.is_some_and(|netns| !netns.links.contains_key(&port.interface))
             }
             LinkKind::Vxlan(tunnel) => {
                 let mac_differs = tunnel.mac.is_some_and(|mac| present.mac != mac);
@@ -284,7 +284,7 @@ fn broken_links(want: &WantedNamespace, have: &ObservedNamespace, seen: &Observe
 }
 
 fn diff_namespace(
-    place: &NamespaceId,
+    netns: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
     seen: &ObservedState,
@@ -294,13 +294,13 @@ fn diff_namespace(
     // Apply the bridge rules first, since a new port may send immediately.
     let changes = table::difference(want.guard.as_ref(), have.guard.as_ref());
     if !changes.is_empty() {
-        ops.push(Op::Rules { place: place.clone(), family: TableFamily::Bridge, changes });
+        ops.push(Op::Rules { netns: netns.clone(), family: TableFamily::Bridge, changes });
     }
-    diff_links(place, want, have, seen, &broken, ops);
-    diff_addresses(place, want, have, &broken, ops);
+    diff_links(netns, want, have, seen, &broken, ops);
+    diff_addresses(netns, want, have, &broken, ops);
     let is_new = have.links.is_empty();
     for (key, value) in want.sysctls.iter().filter(|(key, value)| have.sysctls.get(*key) != Some(value)) {
-        ops.push(Op::SetSysctl { place: place.clone(), key: key.clone(), value: value.clone(), optional: false });
+        ops.push(Op::SetSysctl { netns: netns.clone(), key: key.clone(), value: value.clone(), optional: false });
     }
     // `net/ipv6/conf/LINK/KEY` exists only once its link does.
     let link_is_new = |key: &str| key.split('/').nth(3).is_some_and(|link| !have.links.contains_key(link));
@@ -310,31 +310,31 @@ fn diff_namespace(
     };
     let optional = want.optional_sysctls.iter().filter(|(key, value)| is_due(key, value));
     for (key, value) in optional.chain(want.initial_sysctls.iter().filter(|(key, _)| link_is_new(key))) {
-        ops.push(Op::SetSysctl { place: place.clone(), key: key.clone(), value: value.clone(), optional: true });
+        ops.push(Op::SetSysctl { netns: netns.clone(), key: key.clone(), value: value.clone(), optional: true });
     }
     for route in want.routes.difference(&have.routes) {
-        ops.push(Op::SetDefaultRoute { place: place.clone(), route: route.clone() });
+        ops.push(Op::SetDefaultRoute { netns: netns.clone(), route: route.clone() });
     }
-    diff_forwarding(place, want, have, &broken, ops);
+    diff_forwarding(netns, want, have, &broken, ops);
     let is_new = |link: &str| broken.iter().any(|name| name == link) || !have.links.contains_key(link);
     for route in want.table_routes.iter().filter(|route| is_new(&route.interface) || !have.table_routes.contains(route))
     {
-        ops.push(Op::SetTableRoute { place: place.clone(), route: route.clone() });
+        ops.push(Op::SetTableRoute { netns: netns.clone(), route: route.clone() });
     }
     for link in want.loopback_routes.iter().filter(|link| is_new(link) || !have.loopback_routes.contains(*link)) {
-        ops.push(Op::SetLoopbackRoute { place: place.clone(), link: link.clone() });
+        ops.push(Op::SetLoopbackRoute { netns: netns.clone(), link: link.clone() });
     }
     for rule in want.policy_rules.difference(&have.policy_rules) {
-        ops.push(Op::AddPolicyRule { place: place.clone(), rule: rule.clone() });
+        ops.push(Op::AddPolicyRule { netns: netns.clone(), rule: rule.clone() });
     }
     diff_ipsec(want, have, ops);
     // Marked packets must find their IPVS service, so add services before the marking rules and delete them after.
-    diff_ipvs(place, want, have, ops, |change| !matches!(change, ipvs::Change::DeleteService(_)));
+    diff_ipvs(netns, want, have, ops, |change| !matches!(change, ipvs::Change::DeleteService(_)));
     let changes = table::difference(want.table.as_ref(), have.table.as_ref());
     if !changes.is_empty() {
-        ops.push(Op::Rules { place: place.clone(), family: TableFamily::Inet, changes });
+        ops.push(Op::Rules { netns: netns.clone(), family: TableFamily::Inet, changes });
     }
-    diff_ipvs(place, want, have, ops, |change| matches!(change, ipvs::Change::DeleteService(_)));
+    diff_ipvs(netns, want, have, ops, |change| matches!(change, ipvs::Change::DeleteService(_)));
 }
 
 fn diff_ipsec(want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op>) {
@@ -345,16 +345,16 @@ fn diff_ipsec(want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op
 }
 
 /// Returns the ops for IPVS alone.
-pub fn ipvs_ops(place: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace) -> Vec<Op> {
+pub fn ipvs_ops(netns: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace) -> Vec<Op> {
     let mut ops = Vec::new();
-    diff_ipvs(place, want, have, &mut ops, |_| true);
+    diff_ipvs(netns, want, have, &mut ops, |_| true);
     ops
 }
 
 /// Adds the IPVS changes selected by `take`. On the host, only skep's own services are removed, since other software
 /// may use IPVS too.
 fn diff_ipvs(
-    place: &NamespaceId,
+    netns: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
     ops: &mut Vec<Op>,
@@ -362,18 +362,18 @@ fn diff_ipvs(
 ) {
     let nothing = ipvs::ObservedIpvs::default();
     let have = have.balanced.as_ref().unwrap_or(&nothing);
-    let is_ours = |service: &ipvs::Service| *place != NamespaceId::Host || is_mesh(service);
+    let is_ours = |service: &ipvs::Service| *netns != NamespaceId::Host || is_mesh(service);
     let mut changes = ipvs::difference(want.balanced.as_ref(), have, is_ours);
     changes.retain(take);
     if !changes.is_empty() {
-        ops.push(Op::Balance { place: place.clone(), changes });
+        ops.push(Op::Balance { netns: netns.clone(), changes });
     }
 }
 
 /// Adds the operations for static forwarding entries. All static entries on a tunnel are netd's, and a new link has
 /// none.
 fn diff_forwarding(
-    place: &NamespaceId,
+    netns: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
     broken: &[String],
@@ -382,18 +382,18 @@ fn diff_forwarding(
     let is_tunnel = |name: &str| want.links.get(name).is_some_and(|link| matches!(link.kind, LinkKind::Vxlan(_)));
     let is_new = |entry: &Forwarding| broken.iter().any(|name| name == entry.link());
     // An entry with the same key replaces the old one without a gap.
-    let places: BTreeSet<_> = want.forwarding.iter().map(Forwarding::place).collect();
-    let stale = have.forwarding.difference(&want.forwarding).filter(|entry| !places.contains(&entry.place()));
+    let keys: BTreeSet<_> = want.forwarding.iter().map(Forwarding::key).collect();
+    let stale = have.forwarding.difference(&want.forwarding).filter(|entry| !keys.contains(&entry.key()));
     for entry in stale.filter(|entry| is_tunnel(entry.link()) && !is_new(entry)) {
-        ops.push(Op::RemoveForwarding { place: place.clone(), entry: entry.clone() });
+        ops.push(Op::RemoveForwarding { netns: netns.clone(), entry: entry.clone() });
     }
     for entry in want.forwarding.iter().filter(|entry| is_new(entry) || !have.forwarding.contains(entry)) {
-        ops.push(Op::AddForwarding { place: place.clone(), entry: entry.clone() });
+        ops.push(Op::AddForwarding { netns: netns.clone(), entry: entry.clone() });
     }
 }
 
 fn diff_addresses(
-    place: &NamespaceId,
+    netns: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
     broken: &[String],
@@ -411,18 +411,18 @@ fn diff_addresses(
         if address.prefix_len() < address.max_prefix_len() {
             disturbed.insert(link);
         }
-        ops.push(Op::RemoveAddress { place: place.clone(), link: link.clone(), address: *address });
+        ops.push(Op::RemoveAddress { netns: netns.clone(), link: link.clone(), address: *address });
     }
     let is_missing = |(link, address): &&(String, IpNet)| {
         disturbed.contains(link) || broken.contains(link) || !have.addresses.contains(&(link.clone(), *address))
     };
     for (link, address) in want.addresses.iter().filter(is_missing) {
-        ops.push(Op::AddAddress { place: place.clone(), link: link.clone(), address: *address });
+        ops.push(Op::AddAddress { netns: netns.clone(), link: link.clone(), address: *address });
     }
 }
 
 fn diff_links(
-    place: &NamespaceId,
+    netns: &NamespaceId,
     want: &WantedNamespace,
     have: &ObservedNamespace,
     seen: &ObservedState,
@@ -437,22 +437,22 @@ fn diff_links(
         let present = have.links.get(name).filter(|_| !broken.contains(name));
         let op = match (&link.kind, present) {
             (LinkKind::Port(port), None)
-                if !seen.places.contains_key(&NamespaceId::Container(port.namespace.clone())) =>
+                if !seen.namespaces.contains_key(&NamespaceId::Container(port.namespace.clone())) =>
             {
                 continue;
             }
             // A container interface is created with its veth port, but is down. Loopback cannot be created.
             (LinkKind::VethPeer { .. }, None) => {
-                Op::UpdateLink { place: place.clone(), name: name.clone(), link: link.clone() }
+                Op::UpdateLink { netns: netns.clone(), name: name.clone(), link: link.clone() }
             }
             (LinkKind::Vlan { .. }, Some(present)) if present.up => continue,
             (LinkKind::Existing, None) if !have.links.is_empty() => continue,
             (LinkKind::Existing, None) => {
-                Op::UpdateLink { place: place.clone(), name: name.clone(), link: link.clone() }
+                Op::UpdateLink { netns: netns.clone(), name: name.clone(), link: link.clone() }
             }
-            (_, None) => Op::CreateLink { place: place.clone(), name: name.clone(), link: link.clone() },
+            (_, None) => Op::CreateLink { netns: netns.clone(), name: name.clone(), link: link.clone() },
             (_, Some(present)) if link_matches(link, present) => continue,
-            (_, Some(_)) => Op::UpdateLink { place: place.clone(), name: name.clone(), link: link.clone() },
+            (_, Some(_)) => Op::UpdateLink { netns: netns.clone(), name: name.clone(), link: link.clone() },
         };
         ops.push(op);
     }

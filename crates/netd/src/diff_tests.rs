@@ -11,7 +11,7 @@ fn link(kind: LinkKind, alias: &str) -> Link {
 /// A bridge, a container's port in it, and the container's side.
 fn wanted() -> WantedState {
     let mut wanted = WantedState::default();
-    let host = wanted.places.entry(NamespaceId::Host).or_default();
+    let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
     host.links.insert("a-port".into(), {
         let port = Port { namespace: NAMESPACE.into(), interface: "eth0".into(), mac: [2; 6] };
         let bridge = BridgePort { bridge: "br".into(), hairpin: true, isolated: false, learning: true };
@@ -19,7 +19,7 @@ fn wanted() -> WantedState {
     });
     host.links.insert("br".into(), link(LinkKind::Bridge { mac: [2; 6] }, "skep network n"));
     host.addresses.insert(("br".into(), "10.0.0.1/24".parse().unwrap()));
-    let container = wanted.places.entry(NamespaceId::Container(NAMESPACE.into())).or_default();
+    let container = wanted.namespaces.entry(NamespaceId::Container(NAMESPACE.into())).or_default();
     container.links.insert("eth0".into(), link(LinkKind::VethPeer { mac: [2; 6] }, ""));
     container.addresses.insert(("eth0".into(), "10.0.0.2/24".parse().unwrap()));
     wanted
@@ -44,12 +44,12 @@ fn seen_link(kind: &str, alias: &str, bridge: &str) -> ObservedLink {
 /// The observed state that matches `wanted`.
 fn seen() -> ObservedState {
     let mut seen = ObservedState::default();
-    let host = seen.places.entry(NamespaceId::Host).or_default();
+    let host = seen.namespaces.entry(NamespaceId::Host).or_default();
     host.links.insert("lo".into(), seen_link("", "", ""));
     host.links.insert("br".into(), seen_link("bridge", "skep network n", ""));
     host.links.insert("a-port".into(), seen_link("veth", "skep endpoint e", "br"));
     host.addresses.insert(("br".into(), "10.0.0.1/24".parse().unwrap()));
-    let container = seen.places.entry(NamespaceId::Container(NAMESPACE.into())).or_default();
+    let container = seen.namespaces.entry(NamespaceId::Container(NAMESPACE.into())).or_default();
     container.links.insert("eth0".into(), seen_link("veth", "", ""));
     container.addresses.insert(("eth0".into(), "10.0.0.2/24".parse().unwrap()));
     seen
@@ -64,7 +64,7 @@ fn check(change: impl FnOnce(&mut WantedState, &mut ObservedState), expect: &[&s
 }
 
 fn host(seen: &mut ObservedState) -> &mut ObservedNamespace {
-    seen.places.get_mut(&NamespaceId::Host).unwrap()
+    seen.namespaces.get_mut(&NamespaceId::Host).unwrap()
 }
 
 #[test]
@@ -75,8 +75,8 @@ fn nothing_differs_nothing_is_done() {
 #[test]
 fn a_kernel_that_is_as_wanted_needs_no_change() {
     let mut before = wanted();
-    before.places.retain(|place, _| *place == NamespaceId::Host);
-    let host = before.places.get_mut(&NamespaceId::Host).unwrap();
+    before.namespaces.retain(|netns, _| *netns == NamespaceId::Host);
+    let host = before.namespaces.get_mut(&NamespaceId::Host).unwrap();
     let tunnel = Tunnel { vni: 7, port: 4789, local: None, mac: Some([4; 6]), encrypted: true };
     host.links.insert("tunnel".into(), link(LinkKind::Vxlan(tunnel), "skep network t"));
     let entry = |last| Forwarding::Bridge { link: "tunnel".into(), mac: [last; 6] };
@@ -86,7 +86,7 @@ fn a_kernel_that_is_as_wanted_needs_no_change() {
     host.table = Some(table::Table::default());
     assert_eq!(change(&before, &before), []);
     let mut after = before.clone();
-    after.places.get_mut(&NamespaceId::Host).unwrap().forwarding = [entry(2)].into();
+    after.namespaces.get_mut(&NamespaceId::Host).unwrap().forwarding = [entry(2)].into();
     let lines: Vec<String> = change(&before, &after).iter().map(ToString::to_string).collect();
     assert_eq!(
         lines,
@@ -98,10 +98,10 @@ fn a_kernel_that_is_as_wanted_needs_no_change() {
 }
 
 #[test]
-fn bridges_come_before_ports_and_ports_before_legs() {
+fn bridges_are_created_before_ports_and_ports_before_container_interfaces() {
     check(
         |_, seen| {
-            seen.places.get_mut(&NamespaceId::Container(PathBuf::from(NAMESPACE))).unwrap().links.clear();
+            seen.namespaces.get_mut(&NamespaceId::Container(PathBuf::from(NAMESPACE))).unwrap().links.clear();
             *host(seen) = ObservedNamespace {
                 links: [("lo".to_owned(), seen_link("", "", ""))].into(),
                 ..ObservedNamespace::default()
@@ -120,7 +120,7 @@ fn bridges_come_before_ports_and_ports_before_legs() {
 fn a_dead_container_is_left_alone() {
     check(
         |_, seen| {
-            seen.places.remove(&NamespaceId::Container(NAMESPACE.into()));
+            seen.namespaces.remove(&NamespaceId::Container(NAMESPACE.into()));
             host(seen).links.remove("a-port");
         },
         &[],
@@ -128,10 +128,10 @@ fn a_dead_container_is_left_alone() {
 }
 
 #[test]
-fn a_port_whose_other_end_is_gone_is_made_anew() {
+fn a_port_whose_veth_peer_is_gone_is_recreated() {
     check(
         |_, seen| {
-            let container = seen.places.get_mut(&NamespaceId::Container(NAMESPACE.into())).unwrap();
+            let container = seen.namespaces.get_mut(&NamespaceId::Container(NAMESPACE.into())).unwrap();
             *container = ObservedNamespace {
                 links: [("lo".to_owned(), seen_link("", "", ""))].into(),
                 ..ObservedNamespace::default()
@@ -169,8 +169,8 @@ fn only_our_own_links_and_addresses_are_removed() {
 fn overlay_namespaces_come_and_go() {
     check(
         |wanted, seen| {
-            wanted.places.insert(NamespaceId::Overlay(NetworkId("new".into())), WantedNamespace::default());
-            seen.places.insert(NamespaceId::Overlay(NetworkId("old".into())), ObservedNamespace::default());
+            wanted.namespaces.insert(NamespaceId::Overlay(NetworkId("new".into())), WantedNamespace::default());
+            seen.namespaces.insert(NamespaceId::Overlay(NetworkId("old".into())), ObservedNamespace::default());
         },
         &["overlay old: namespace is not wanted", "overlay new: namespace is missing"],
     );

@@ -49,7 +49,7 @@ pub enum Policy {
 
 impl Policy {
     /// Returns the selector, for which there can be only one policy.
-    fn place(&self) -> (Option<(IpAddr, IpAddr, u16)>, bool) {
+    fn selector(&self) -> (Option<(IpAddr, IpAddr, u16)>, bool) {
         match self {
             Self::Encrypt { by, port } => (Some((by.source, by.destination, *port)), false),
             Self::Drop { ipv6 } => (None, *ipv6),
@@ -155,8 +155,8 @@ pub fn difference(want: &DesiredEncryption, have: &ObservedEncryption) -> Vec<Ch
     let missing = want.associations.iter().filter(|(one, _)| !have.associations.contains(one));
     let mut changes: Vec<Change> = missing.map(|(one, key)| Change::AddAssociation(*one, key.clone())).collect();
     changes.extend(want.policies.difference(&have.policies).copied().map(Change::SetPolicy));
-    let places: BTreeSet<_> = want.policies.iter().map(Policy::place).collect();
-    let stale = have.policies.difference(&want.policies).filter(|policy| !places.contains(&policy.place()));
+    let selectors: BTreeSet<_> = want.policies.iter().map(Policy::selector).collect();
+    let stale = have.policies.difference(&want.policies).filter(|policy| !selectors.contains(&policy.selector()));
     changes.extend(stale.copied().map(Change::RemovePolicy));
     let stale = have.associations.iter().filter(|one| !want.associations.contains_key(one));
     changes.extend(stale.copied().map(Change::RemoveAssociation));

@@ -66,19 +66,19 @@ fn a_filter_that_drops_nothing_is_left_alone() {
 #[test]
 fn our_packets_are_accepted_where_the_rest_is_refused() {
     let one = || Rule::new().iif_is("eth0").verdict(&Verdict::Drop);
-    let answers = || Rule::new().ct_state_any(CT_ESTABLISHED).verdict(&Verdict::Accept);
+    let responses = || Rule::new().ct_state_any(CT_ESTABLISHED).verdict(&Verdict::Accept);
     let refuse = || Rule::new().reject_port_unreachable();
     let refuse_tcp = || Rule::new().protocol_is(PROTOCOL_TCP).reject_tcp_reset();
     check(&forward(true, &[], &[]), &[(0, "SKEP-FORWARD")]);
-    check(&forward(true, &[answers(), one()], &[]), &[(2, "SKEP-FORWARD")]);
-    check(&forward(false, &[answers(), refuse_tcp(), refuse(), one()], &[]), &[(1, "SKEP-FORWARD")]);
+    check(&forward(true, &[responses(), one()], &[]), &[(2, "SKEP-FORWARD")]);
+    check(&forward(false, &[responses(), refuse_tcp(), refuse(), one()], &[]), &[(1, "SKEP-FORWARD")]);
     // Like ufw: everything left at the end is logged as blocked.
-    let ufw = [("before", &[answers()][..]), ("log", &[Rule::new().counter()]), ("reject", &[])];
+    let ufw = [("before", &[responses()][..]), ("log", &[Rule::new().counter()]), ("reject", &[])];
     check(&forward(true, &[jump("before"), jump("log"), jump("reject")], &ufw), &[(1, "SKEP-FORWARD")]);
     // Like firewalld: each zone has its own reject rule.
     let zone = Rule::new().verdict(&Verdict::Goto("public".into()));
-    let firewalld = [("zones", &[one(), zone][..]), ("public", &[jump("allow"), refuse()]), ("allow", &[answers()])];
-    check(&forward(false, &[answers(), jump("zones"), refuse()], &firewalld), &[(1, "SKEP-FORWARD")]);
+    let firewalld = [("zones", &[one(), zone][..]), ("public", &[jump("allow"), refuse()]), ("allow", &[responses()])];
+    check(&forward(false, &[responses(), jump("zones"), refuse()], &firewalld), &[(1, "SKEP-FORWARD")]);
 }
 
 #[test]

@@ -91,7 +91,7 @@ pub enum Forwarding {
 
 impl Forwarding {
     /// Returns the entry's key; the kernel holds at most one entry per key.
-    pub fn place(&self) -> (u8, &str, Option<IpAddr>, Option<[u8; 6]>) {
+    pub fn key(&self) -> (u8, &str, Option<IpAddr>, Option<[u8; 6]>) {
         match self {
             Self::Tunnel { link, mac, .. } => (0, link, None, Some(*mac)),
             Self::Bridge { link, mac } => (1, link, None, Some(*mac)),
@@ -215,7 +215,7 @@ pub struct WantedNamespace {
 /// The target kernel state of all network namespaces on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WantedState {
-    pub places: BTreeMap<NamespaceId, WantedNamespace>,
+    pub namespaces: BTreeMap<NamespaceId, WantedNamespace>,
     /// One message for each part of the desired state that cannot be applied.
     pub impossible: Vec<String>,
     /// Backends that accept new connections. When one is removed, its conntrack entries must be flushed.
@@ -275,7 +275,7 @@ pub struct ObservedNamespace {
 /// The observed kernel state of all network namespaces. Namespaces that no longer exist are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObservedState {
-    pub places: BTreeMap<NamespaceId, ObservedNamespace>,
+    pub namespaces: BTreeMap<NamespaceId, ObservedNamespace>,
     /// One message for each namespace that exists but could not be read.
     pub unreadable: Vec<String>,
 }

@@ -150,7 +150,7 @@ impl ReservedPorts {
     fn reserve_port(&mut self, port: &HostPort, holder: &PortOwner) -> Result<bool> {
         match self.try_reserve_port(port, holder) {
             Err(error) if matches!(holder, PortOwner::BestEffortRelay(..)) => {
-                tracing::debug!(%error, "a published port does not answer at all addresses");
+                tracing::debug!(%error, "cannot listen on all addresses of a published port");
                 Ok(false)
             }
             taken => taken,

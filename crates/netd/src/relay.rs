@@ -58,13 +58,11 @@ async fn proxy_tcp(listener: TcpListener, target: SocketAddr) {
             connections.join_next().await;
         }
         match listener.accept().await {
-            Ok((mut client, _)) => {
+            Ok((client, _)) => {
                 connections.spawn(async move {
                     // If nothing listens in the container, the client's connection is simply closed.
-                    if let Ok(mut server) = TcpStream::connect(target).await {
-                        // Without keep-alive, a peer that vanished silently would occupy a slot forever.
-                        let _ = sockets::keep_alive(&client).and_then(|()| sockets::keep_alive(&server));
-                        let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+                    if let Err(error) = relay_connection(client, target).await {
+                        tracing::debug!(%target, %error, "a relayed connection failed");
                     }
                 });
             }
@@ -76,10 +74,19 @@ async fn proxy_tcp(listener: TcpListener, target: SocketAddr) {
     }
 }
 
+async fn relay_connection(mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
+    let mut server = TcpStream::connect(target).await?;
+    // Without keep-alive, a peer that vanished silently would occupy a slot forever.
+    sockets::keep_alive(&client)?;
+    sockets::keep_alive(&server)?;
+    tokio::io::copy_bidirectional(&mut client, &mut server).await?;
+    Ok(())
+}
+
 /// The state of one UDP client.
 struct UdpClient {
-    partner: Arc<Upstream>,
-    answers: AbortHandle,
+    upstream: Arc<Upstream>,
+    reply_task: AbortHandle,
 }
 
 /// The socket that forwards one client's datagrams to the container.
@@ -100,12 +107,12 @@ impl Upstream {
 }
 
 fn evict_idle_clients(clients: &mut HashMap<SocketAddr, UdpClient>) {
-    let mut times: Vec<Instant> = clients.values().map(|client| client.partner.last_active()).collect();
+    let mut times: Vec<Instant> = clients.values().map(|client| client.upstream.last_active()).collect();
     let (_, &mut limit, _) = times.select_nth_unstable(EVICTION_BATCH);
     clients.retain(|_, client| {
-        let stays = client.partner.last_active() > limit;
+        let stays = client.upstream.last_active() > limit;
         if !stays {
-            client.answers.abort();
+            client.reply_task.abort();
         }
         stays
     });
@@ -114,42 +121,44 @@ fn evict_idle_clients(clients: &mut HashMap<SocketAddr, UdpClient>) {
 async fn proxy_udp(socket: UdpSocket, target: SocketAddr) {
     let socket = Arc::new(socket);
     let mut clients: HashMap<SocketAddr, UdpClient> = HashMap::new();
-    let mut answers = JoinSet::new();
+    let mut reply_tasks = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let (length, client) = tokio::select! {
-            Some(gone) = answers.join_next() => {
-                // A task that panicked only leaks its own client slot.
-                gone.into_iter().for_each(|client| drop(clients.remove(&client)));
-                continue;
-            }
-            received = socket.recv_from(&mut buffer) => match received {
-                Ok(received) => received,
-                // The error reports an earlier response that could not be delivered.
-                Err(_) => continue,
-            },
-        };
-        let partner = match clients.get(&client) {
-            Some(known) => known.partner.clone(),
+                            Some(gone) = reply_tasks.join_next() => {
+                                // A task that panicked only leaks its own client slot.
+                                if let Ok(client) = gone {
+        clients.remove(&client);
+        }
+                                continue;
+                            }
+                            received = socket.recv_from(&mut buffer) => match received {
+                                Ok(received) => received,
+                                // The error reports an earlier response that could not be delivered.
+                                Err(_) => continue,
+                            },
+                        };
+        let upstream = match clients.get(&client) {
+            Some(known) => known.upstream.clone(),
             None => match connect_udp(target).await {
                 Ok(to_container) => {
                     if clients.len() >= CLIENTS_MAX {
                         evict_idle_clients(&mut clients);
                     }
-                    let partner = Arc::new(Upstream { socket: to_container, active: Mutex::new(Instant::now()) });
-                    let answers = answers.spawn(proxy_udp_responses(socket.clone(), partner.clone(), client));
-                    clients.insert(client, UdpClient { partner: partner.clone(), answers });
-                    partner
+                    let upstream = Arc::new(Upstream { socket: to_container, active: Mutex::new(Instant::now()) });
+                    let reply_task = reply_tasks.spawn(proxy_udp_responses(socket.clone(), upstream.clone(), client));
+                    clients.insert(client, UdpClient { upstream: upstream.clone(), reply_task });
+                    upstream
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot pass a datagram on");
+                    tracing::debug!(%error, "cannot relay a datagram");
                     continue;
                 }
             },
         };
-        partner.mark_active();
+        upstream.mark_active();
         // Ignore send errors: UDP may lose datagrams.
-        let _ = partner.socket.send(&buffer[..length]).await;
+        let _ = upstream.socket.send(&buffer[..length]).await;
     }
 }
 
@@ -161,12 +170,13 @@ async fn connect_udp(target: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Forwards the container's responses to `client`, and returns the client's address after the idle timeout.
-async fn proxy_udp_responses(socket: Arc<UdpSocket>, partner: Arc<Upstream>, client: SocketAddr) -> SocketAddr {
+async fn proxy_udp_responses(socket: Arc<UdpSocket>, upstream: Arc<Upstream>, client: SocketAddr) -> SocketAddr {
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-    while let Ok(received) = tokio::time::timeout(UDP_IDLE_TIMEOUT, partner.socket.recv(&mut buffer)).await {
+    while let Ok(received) = tokio::time::timeout(UDP_IDLE_TIMEOUT, upstream.socket.recv(&mut buffer)).await {
         // Nothing is listening in the container at the moment.
         let Ok(length) = received else { continue };
-        partner.mark_active();
+        upstream.mark_active();
+        // Ignore send errors: UDP may lose datagrams.
         let _ = socket.send_to(&buffer[..length], client).await;
     }
     client
@@ -197,9 +207,9 @@ mod tests {
         served.read_to_string(&mut asked).await.unwrap();
         served.write_all(b"answer").await.unwrap();
         drop(served);
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.unwrap();
-        assert_eq!((asked.as_str(), answer.as_str()), ("question", "answer"));
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert_eq!((asked.as_str(), response.as_str()), ("question", "answer"));
         drop(relay);
         while TcpStream::connect(address).await.is_ok() {
             tokio::task::yield_now().await;

@@ -86,7 +86,7 @@ fn watch_kernel(inputs: mpsc::Sender<Input>, changed: Arc<AtomicBool>) -> Result
     let run = move || {
         loop {
             if let Err(error) = watch.wait() {
-                tracing::warn!(%error, "cannot watch the kernel any more, the timer goes on");
+                tracing::warn!(%error, "cannot receive kernel notifications any more; periodic checks continue");
                 return;
             }
             if !changed.swap(true, Ordering::AcqRel) && inputs.blocking_send(Input::KernelChanged).is_err() {
@@ -164,7 +164,7 @@ impl Netd for Service {
 
     async fn set_silence(&self, request: Request<Silence>) -> Result<Response<Ack>, Status> {
         let is_silent = request.into_inner().managers_are_silent;
-        self.send_command(|reply| Command::SetSilence(is_silent, reply)).await.map(ack)
+        self.send_command(|reply| Command::SetManagersUnreachable(is_silent, reply)).await.map(ack)
     }
 
     async fn status(&self, request: Request<Caller>) -> Result<Response<State>, Status> {

@@ -55,50 +55,50 @@ pub fn trace(facts: &TraceInputs<'_>, id: &ServiceId, name: String) -> ServiceTr
 }
 
 fn trace_network(facts: &TraceInputs<'_>, service: &DesiredService) -> NetworkTrace {
-    let place = NamespaceId::Overlay(service.network.clone());
+    let netns = NamespaceId::Overlay(service.network.clone());
     let name = facts.desired.network(&service.network).map(|network| network.name.clone()).unwrap_or_default();
-    let seen = facts.seen.places.get(&place);
+    let seen = facts.seen.namespaces.get(&netns);
     NetworkTrace {
         network: service.network.clone(),
         name,
         namespace: namespace_names::balancer_namespace_name(service.network.as_str()),
         vip: service.vip,
         balancer_address: facts.desired.cluster.load_balancer_addresses.get(&service.network).map(ipnet::IpNet::addr),
-        links: counters_by_link(facts, &place, &[OVERLAY_BRIDGE, OVERLAY_TUNNEL]),
+        links: counters_by_link(facts, &netns, &[OVERLAY_BRIDGE, OVERLAY_TUNNEL]),
         forged_frames: seen.and_then(|seen| seen.guard.as_ref()).map(anti_spoofing::dropped).unwrap_or_default(),
-        backends: service.backends.iter().map(|backend| trace_backend(facts, &place, service, backend)).collect(),
-        problems: namespace_problems(facts, &place),
+        backends: service.backends.iter().map(|backend| trace_backend(facts, &netns, service, backend)).collect(),
+        problems: namespace_problems(facts, &netns),
     }
 }
 
 fn trace_backend(
     facts: &TraceInputs<'_>,
-    place: &NamespaceId,
+    netns: &NamespaceId,
     service: &DesiredService,
     backend: &Backend,
 ) -> BackendTrace {
-    let matches_task_image = |asked: SocketAddr, answers: SocketAddr| {
-        answers.ip() == backend.address && service.vips().any(|vip| vip == asked.ip())
+    let matches_task_image = |original_destination: SocketAddr, reply_source: SocketAddr| {
+        reply_source.ip() == backend.address && service.vips().any(|vip| vip == original_destination.ip())
     };
     BackendTrace {
         task: backend.task.clone(),
         name: backend.name.clone(),
         target: SocketAddr::new(backend.address, 0),
         draining: backend.weight == 0,
-        way: overlay_path(facts, place, service, backend.address),
-        connections: count_connections(facts, place, None, matches_task_image),
+        way: overlay_path(facts, netns, service, backend.address),
+        connections: count_connections(facts, netns, None, matches_task_image),
     }
 }
 
-fn overlay_path(facts: &TraceInputs<'_>, place: &NamespaceId, service: &DesiredService, address: IpAddr) -> Way {
+fn overlay_path(facts: &TraceInputs<'_>, netns: &NamespaceId, service: &DesiredService, address: IpAddr) -> Way {
     let has_it = |endpoint: &&DesiredEndpoint| {
         endpoint.network == service.network && endpoint.addresses.iter().any(|net| net.addr() == address)
     };
     if let Some(endpoint) = facts.desired.local.endpoints.iter().find(has_it) {
-        return local_path(facts, place, endpoint);
+        return local_path(facts, netns, endpoint);
     }
     // Use the kernel's entries, because a missing or wrong entry is what the trace should reveal.
-    let entries = || facts.seen.places.get(place).into_iter().flat_map(|seen| &seen.forwarding);
+    let entries = || facts.seen.namespaces.get(netns).into_iter().flat_map(|seen| &seen.forwarding);
     let station = entries().find_map(|entry| match entry {
         Forwarding::Neighbour { address: known, mac, .. } if *known == address => Some(*mac),
         _ => None,
@@ -111,13 +111,13 @@ fn overlay_path(facts: &TraceInputs<'_>, place: &NamespaceId, service: &DesiredS
 }
 
 /// Returns the path to a local container's bridge port, with the counters of the bridge side.
-fn local_path(facts: &TraceInputs<'_>, place: &NamespaceId, endpoint: &DesiredEndpoint) -> Way {
+fn local_path(facts: &TraceInputs<'_>, netns: &NamespaceId, endpoint: &DesiredEndpoint) -> Way {
     let link = port_name(endpoint);
-    let is_there = facts.seen.places.get(place).is_some_and(|seen| seen.links.contains_key(&link));
+    let is_there = facts.seen.namespaces.get(netns).is_some_and(|seen| seen.links.contains_key(&link));
     if !is_there {
         return Way::Nowhere;
     }
-    let counters = link_counters(facts, place, &link);
+    let counters = link_counters(facts, netns, &link);
     Way::Here { link, counters }
 }
 
@@ -171,8 +171,9 @@ fn ingress_backend_trace(facts: &TraceInputs<'_>, port: &DesiredIngress, backend
     let (targets, way): (Vec<SocketAddr>, Way) = found.unwrap_or((Vec::new(), Way::Nowhere));
     let nowhere = SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), port.target_port);
     let target = targets.first().copied().unwrap_or(nowhere);
-    let matches_task_image =
-        |asked: SocketAddr, answers: SocketAddr| targets.contains(&answers) && asked.port() == port.published_port;
+    let matches_task_image = |original_destination: SocketAddr, reply_source: SocketAddr| {
+        targets.contains(&reply_source) && original_destination.port() == port.published_port
+    };
     let connections =
         count_connections(facts, &NamespaceId::Host, Some(protocol_number(port.protocol)), matches_task_image);
     BackendTrace { task: task.clone(), name: task_name(facts, task), target, draining, way, connections }
@@ -186,26 +187,26 @@ fn task_name(facts: &TraceInputs<'_>, task: &skep_model::id::TaskId) -> String {
 
 fn count_connections(
     facts: &TraceInputs<'_>,
-    place: &NamespaceId,
+    netns: &NamespaceId,
     protocol: Option<u8>,
     matches_task_image: impl Fn(SocketAddr, SocketAddr) -> bool,
 ) -> u64 {
-    let flows = facts.traffic.get(place).map_or(&[][..], |traffic| &traffic.flows);
+    let flows = facts.traffic.get(netns).map_or(&[][..], |traffic| &traffic.flows);
     let of_protocol = flows.iter().filter(|flow| protocol.is_none_or(|protocol| protocol == flow.protocol));
-    of_protocol.filter(|flow| matches_task_image(flow.asked, flow.answers)).count() as u64
+    of_protocol.filter(|flow| matches_task_image(flow.original_destination, flow.reply_source)).count() as u64
 }
 
-fn link_counters(facts: &TraceInputs<'_>, place: &NamespaceId, link: &str) -> LinkCounters {
-    facts.traffic.get(place).and_then(|traffic| traffic.links.get(link)).copied().unwrap_or_default()
+fn link_counters(facts: &TraceInputs<'_>, netns: &NamespaceId, link: &str) -> LinkCounters {
+    facts.traffic.get(netns).and_then(|traffic| traffic.links.get(link)).copied().unwrap_or_default()
 }
 
-fn counters_by_link(facts: &TraceInputs<'_>, place: &NamespaceId, names: &[&str]) -> BTreeMap<String, LinkCounters> {
-    let seen = facts.seen.places.get(place);
+fn counters_by_link(facts: &TraceInputs<'_>, netns: &NamespaceId, names: &[&str]) -> BTreeMap<String, LinkCounters> {
+    let seen = facts.seen.namespaces.get(netns);
     let there = names.iter().filter(|name| seen.is_some_and(|seen| seen.links.contains_key(**name)));
-    there.map(|name| ((*name).to_owned(), link_counters(facts, place, name))).collect()
+    there.map(|name| ((*name).to_owned(), link_counters(facts, netns, name))).collect()
 }
 
-fn namespace_problems(facts: &TraceInputs<'_>, place: &NamespaceId) -> Vec<String> {
+fn namespace_problems(facts: &TraceInputs<'_>, netns: &NamespaceId) -> Vec<String> {
     let ops = diff::difference(facts.wanted, facts.seen);
-    ops.iter().filter(|op| op.place() == Some(place)).map(ToString::to_string).collect()
+    ops.iter().filter(|op| op.netns() == Some(netns)).map(ToString::to_string).collect()
 }

@@ -108,7 +108,7 @@ pub fn wanted(desired: &DesiredState, circumstances: &HostProperties<'_>) -> Wan
                 let Some((below, id)) = parse_vlan_name(parent) else { continue };
                 let kind = LinkKind::Vlan { parent: below.to_owned(), id };
                 let link = Link { kind, mtu: 0, alias: link_alias("network", network.id.as_str()), port: None };
-                wanted.places.entry(NamespaceId::Host).or_default().links.insert(parent.clone(), link);
+                wanted.namespaces.entry(NamespaceId::Host).or_default().links.insert(parent.clone(), link);
             }
             // Handled below; there is at most one mesh.
             NetworkKind::Mesh { .. } => {}
@@ -123,9 +123,10 @@ pub fn wanted(desired: &DesiredState, circumstances: &HostProperties<'_>) -> Wan
     }
     remove_confined_routes(desired, &mut wanted);
     if desired.local.leaves_forwarding
-        && let Some(host) = wanted.places.get_mut(&NamespaceId::Host)
+        && let Some(host) = wanted.namespaces.get_mut(&NamespaceId::Host)
     {
-        [FORWARDING_IPV4, FORWARDING_IPV6].iter().for_each(|key| drop(host.sysctls.remove(*key)));
+        host.sysctls.remove(FORWARDING_IPV4);
+        host.sysctls.remove(FORWARDING_IPV6);
     }
     let mesh = Mesh::of(desired);
     if let Some(mesh) = &mesh {
@@ -145,7 +146,7 @@ pub fn wanted(desired: &DesiredState, circumstances: &HostProperties<'_>) -> Wan
         host_table(desired, mesh.as_ref(), &ingress, circumstances);
     wanted.udp_destinations.extend(udp_destinations);
     if let Some(table) = table {
-        let host = wanted.places.entry(NamespaceId::Host).or_default();
+        let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
         host.table = Some(table);
         host.guard = guard;
         if balanced.is_some() {
@@ -165,7 +166,7 @@ fn add_ipsec_state(desired: &DesiredState, circumstances: &HostProperties<'_>, w
         NetworkKind::Bridge { .. } | NetworkKind::Direct { .. } | NetworkKind::Mesh { .. } => None,
     });
     let Some(port) = port.filter(|_| circumstances.encrypts) else { return };
-    let host = wanted.places.entry(NamespaceId::Host).or_default();
+    let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
     host.encryption = match (desired.cluster.data_path_address, circumstances.source, &desired.keys) {
         (Some(own), Some(source), Some(keys)) => {
             DesiredEncryption::This(encryption::ipsec_state_for_peers(own, source, port, keys))
@@ -294,14 +295,14 @@ pub fn wanted_for_containers(
 fn remove_confined_routes(desired: &DesiredState, wanted: &mut WantedState) {
     let ids = confinement::without_default_route(desired);
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| ids.contains(&endpoint.id)) {
-        if let Some(container) = wanted.places.get_mut(&NamespaceId::Container(endpoint.netns.clone())) {
+        if let Some(container) = wanted.namespaces.get_mut(&NamespaceId::Container(endpoint.netns.clone())) {
             container.routes.clear();
         }
     }
 }
 
 fn add_bridge(network: &DesiredNetwork, bridge: &str, circumstances: &HostProperties<'_>, wanted: &mut WantedState) {
-    let host = wanted.places.entry(NamespaceId::Host).or_default();
+    let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
     host.links.insert(bridge.to_owned(), bridge_link(network, circumstances));
     for address in gateway_addresses(network) {
         host.addresses.insert((bridge.to_owned(), address));
@@ -320,28 +321,28 @@ fn add_bridge(network: &DesiredNetwork, bridge: &str, circumstances: &HostProper
 
 /// Disables ICMP redirects, source routing and IPv6 autoconfiguration on a link that faces containers, even one without
 /// IPv6. A new link inherits the host's defaults, which may accept router advertisements.
-fn harden_link(link: &str, place: &mut WantedNamespace) {
+fn harden_link(link: &str, netns: &mut WantedNamespace) {
     for key in ["accept_redirects", "accept_source_route"] {
-        place.optional_sysctls.insert(format!("net/ipv4/conf/{link}/{key}"), "0".into());
+        netns.optional_sysctls.insert(format!("net/ipv4/conf/{link}/{key}"), "0".into());
     }
-    disable_ipv6_autoconf(link, place);
+    disable_ipv6_autoconf(link, netns);
 }
 
 /// Disables IPv6 router advertisements, redirects and autoconfiguration on a link, because skep assigns all routers and
 /// addresses.
-fn disable_ipv6_autoconf(link: &str, place: &mut WantedNamespace) {
+fn disable_ipv6_autoconf(link: &str, netns: &mut WantedNamespace) {
     for key in ["accept_ra", "accept_redirects", "autoconf"] {
-        place.optional_sysctls.insert(format!("net/ipv6/conf/{link}/{key}"), "0".into());
+        netns.optional_sysctls.insert(format!("net/ipv6/conf/{link}/{key}"), "0".into());
     }
 }
 
 /// Adds the IPv6 sysctls for a link that skep creates.
-fn add_link_settings_ipv6(link: &str, place: &mut WantedNamespace) {
-    disable_ipv6_autoconf(link, place);
+fn add_link_settings_ipv6(link: &str, netns: &mut WantedNamespace) {
+    disable_ipv6_autoconf(link, netns);
     // Disable duplicate address detection: during the second or two it takes, the link cannot send neighbour
     // solicitations.
     for key in ["accept_dad", "dad_transmits"] {
-        place.optional_sysctls.insert(format!("net/ipv6/conf/{link}/{key}"), "0".into());
+        netns.optional_sysctls.insert(format!("net/ipv6/conf/{link}/{key}"), "0".into());
     }
 }
 
@@ -399,13 +400,13 @@ fn add_endpoint(
     // With `br_netfilter`, skep's rules already isolate containers. Isolating the bridge ports too would block one
     // container from another's published port, because the kernel bridges that traffic directly.
     let isolate = !circumstances.bridges_are_filtered;
-    let (place, bridge, isolated) = match &network.kind {
+    let (netns, bridge, isolated) = match &network.kind {
         NetworkKind::Bridge { bridge, inter_container, .. } => {
             (NamespaceId::Host, bridge.clone(), !inter_container && isolate)
         }
         NetworkKind::Overlay { .. } => (NamespaceId::Overlay(network.id.clone()), OVERLAY_BRIDGE.to_owned(), false),
         NetworkKind::Direct { parent, mode } => {
-            let container = wanted.places.entry(NamespaceId::Container(endpoint.netns.clone())).or_default();
+            let container = wanted.namespaces.entry(NamespaceId::Container(endpoint.netns.clone())).or_default();
             let kind = LinkKind::Direct { parent: parent.clone(), mode: *mode, mac: endpoint.mac };
             add_container_link(desired, endpoint, network, kind, circumstances, container);
             return;
@@ -423,8 +424,8 @@ fn add_endpoint(
         // Hairpin mode, because a published port may lead a container back to itself.
         port: Some(BridgePort { bridge, hairpin: true, isolated, learning: true }),
     };
-    wanted.places.entry(place).or_default().links.insert(port_name(endpoint), link);
-    let container = wanted.places.entry(NamespaceId::Container(endpoint.netns.clone())).or_default();
+    wanted.namespaces.entry(netns).or_default().links.insert(port_name(endpoint), link);
+    let container = wanted.namespaces.entry(NamespaceId::Container(endpoint.netns.clone())).or_default();
     add_container_link(desired, endpoint, network, LinkKind::VethPeer { mac: endpoint.mac }, circumstances, container);
 }
 
@@ -437,8 +438,8 @@ fn add_container_link(
     container: &mut WantedNamespace,
 ) {
     container.links.insert(LOOPBACK.into(), existing_link());
-    let leg = Link { kind, mtu: network_mtu(network, circumstances), alias: String::new(), port: None };
-    container.links.insert(endpoint.interface.clone(), leg);
+    let attachment = Link { kind, mtu: network_mtu(network, circumstances), alias: String::new(), port: None };
+    container.links.insert(endpoint.interface.clone(), attachment);
     container.addresses.extend(endpoint.addresses.iter().map(|address| (endpoint.interface.clone(), *address)));
     if first_address_in_family(&endpoint.addresses, Family::V6).is_some() {
         add_link_settings_ipv6(&endpoint.interface, container);

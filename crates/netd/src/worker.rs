@@ -2,7 +2,7 @@
 //! repairs external changes and retries failed operations.
 
 use crate::balance::Balancer;
-use crate::command::{Command, Input};
+use crate::command::{Command, Input, respond};
 use crate::desired::DesiredState;
 use crate::desired::file::StateFiles;
 use crate::diff::{self, Op};
@@ -205,21 +205,21 @@ impl Worker {
 
     /// Executes a command and returns whether it may have changed the kernel.
     fn handle(&mut self, command: Command) -> bool {
-        // Send errors are ignored: the caller is no longer waiting for the response.
+        let _span = command.span().entered();
         match command {
-            Command::SyncLocal(state, reply) => drop(reply.send(self.sync_local(state))),
-            Command::PutNetwork(network, reply) => drop(reply.send(self.put_network(network))),
-            Command::RemoveNetwork(id, reply) => drop(reply.send(self.remove_network(&id))),
-            Command::Connect(request, reply) => drop(reply.send(self.connect(&request))),
-            Command::Disconnect(id, reply) => drop(reply.send(self.disconnect(|endpoint| endpoint.container == id))),
-            Command::RenameEndpoints(names, reply) => drop(reply.send(self.rename(&names))),
-            Command::DisconnectEndpoint(id, reply) => drop(reply.send(self.disconnect(|endpoint| endpoint.id == id))),
-            Command::SetCluster(state, reply) => drop(reply.send(self.set_cluster(state))),
-            Command::ChangeCluster(change, reply) => drop(reply.send(self.change_cluster(change))),
-            Command::ClearCluster(reply) => drop(reply.send(self.clear_cluster())),
-            Command::SetSilence(is_silent, reply) => {
+            Command::SyncLocal(state, reply) => respond(reply, self.sync_local(state)),
+            Command::PutNetwork(network, reply) => respond(reply, self.put_network(network)),
+            Command::RemoveNetwork(id, reply) => respond(reply, self.remove_network(&id)),
+            Command::Connect(request, reply) => respond(reply, self.connect(&request)),
+            Command::Disconnect(id, reply) => respond(reply, self.disconnect(|endpoint| endpoint.container == id)),
+            Command::RenameEndpoints(names, reply) => respond(reply, self.rename(&names)),
+            Command::DisconnectEndpoint(id, reply) => respond(reply, self.disconnect(|endpoint| endpoint.id == id)),
+            Command::SetCluster(state, reply) => respond(reply, self.set_cluster(state)),
+            Command::ChangeCluster(change, reply) => respond(reply, self.change_cluster(change)),
+            Command::ClearCluster(reply) => respond(reply, self.clear_cluster()),
+            Command::SetManagersUnreachable(is_silent, reply) => {
                 self.write(|desired| desired.managers_are_silent = is_silent);
-                drop(reply.send(self.save()));
+                respond(reply, self.save());
                 return false;
             }
             Command::Status { is_for_old_daemon, reply } => {
@@ -227,15 +227,15 @@ impl Worker {
                 if std::mem::replace(&mut self.prepares_downgrade, is_for_old_daemon) != is_for_old_daemon {
                     self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
                 }
-                drop(reply.send(Ok(self.status())));
+                respond(reply, Ok(self.status()));
                 return false;
             }
             Command::Verify(reply) => {
-                drop(reply.send(self.verify()));
+                respond(reply, self.verify());
                 return false;
             }
             Command::Trace(service, reply) => {
-                drop(reply.send(self.trace(&service)));
+                respond(reply, self.trace(&service));
                 return false;
             }
         }
@@ -258,7 +258,7 @@ impl Worker {
 
     fn put_network(&mut self, network: DesiredNetwork) -> Result<()> {
         let before = self.read(|desired| desired.local.networks.clone());
-        let place = match &network.kind {
+        let netns = match &network.kind {
             NetworkKind::Direct { parent, .. } => {
                 if self.kernel.check_link(parent).is_err() {
                     self.kernel
@@ -271,7 +271,7 @@ impl Worker {
         };
         self.edit(|desired| desired.put_network(network))?;
         let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
-        if let Some((op, reason)) = failures.iter().find(|(op, _)| op.place() == Some(&place)) {
+        if let Some((op, reason)) = failures.iter().find(|(op, _)| op.netns() == Some(&netns)) {
             let error = Error::internal(format!("{op}: {reason}"));
             self.edit(|desired| {
                 desired.local.networks = before;
@@ -293,6 +293,7 @@ impl Worker {
     /// Reads the kernel state, compares it with the desired state and applies the difference. Returns the operations
     /// that newly failed.
     fn converge(&mut self, scope: ReconcileScope, cause: ReconcileCause) -> Vec<(Op, String)> {
+        let _span = tracing::debug_span!("reconcile", ?scope, ?cause).entered();
         let started = Instant::now();
         self.converge_resolvers();
         self.detect_underlay();
@@ -317,7 +318,7 @@ impl Worker {
         }
         self.failing.impossible = std::mem::take(&mut wanted.impossible);
         if scope == ReconcileScope::Networks {
-            wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
+            wanted.namespaces.retain(|netns, _| !matches!(netns, NamespaceId::Container(_)));
         }
         let new_failures = match self.kernel.observe_all(&wanted) {
             // The rules depend on the host's other VXLAN links, so start over.
@@ -336,7 +337,7 @@ impl Worker {
         self.reconcile_host_filters();
         let names = self.read(|desired| namespace_names::wanted(desired, &self.overlay_directory));
         if let Err(error) = namespace_names::converge(&self.names_directory, &names) {
-            tracing::warn!(%error, "cannot name the networks' namespaces");
+            tracing::warn!(%error, "cannot create the names of the networks' namespaces");
         }
         self.last_check = Instant::now();
         if scope == ReconcileScope::Everything {
@@ -370,8 +371,8 @@ impl Worker {
             tracing::warn!(repaired = %op, "the kernel's network state was different");
         }
         self.cache_tables(wanted, seen, &failed);
-        let is_made = |place: &NamespaceId| !failed.iter().any(|(op, _)| op.place() == Some(place));
-        let udp_destinations = wanted.udp_destinations.iter().filter(|(place, ..)| is_made(place)).cloned().collect();
+        let is_made = |netns: &NamespaceId| !failed.iter().any(|(op, _)| op.netns() == Some(netns));
+        let udp_destinations = wanted.udp_destinations.iter().filter(|(netns, ..)| is_made(netns)).cloned().collect();
         let before = self.udp_destinations.clone();
         self.replace_udp_destinations(&before, udp_destinations);
         let before = std::mem::take(&mut self.failing.ops);
@@ -390,24 +391,24 @@ impl Worker {
 
     /// Updates the cache of the nftables tables that are now in the kernel.
     fn cache_tables(&mut self, wanted: &WantedState, seen: &ObservedState, failed: &[(Op, std::io::Error)]) {
-        let has_failed = |place: &NamespaceId, which: TableFamily| {
+        let has_failed = |netns: &NamespaceId, which: TableFamily| {
             failed.iter().any(
-                |(op, _)| matches!(op, Op::Rules { place: other, family, .. } if other == place && *family == which),
+                |(op, _)| matches!(op, Op::Rules { netns: other, family, .. } if other == netns && *family == which),
             )
         };
-        let places = seen.places.keys().chain(wanted.places.keys());
-        for place in places.filter(|place| !matches!(place, NamespaceId::Container(_))) {
-            let want = wanted.places.get(place);
+        let namespaces = seen.namespaces.keys().chain(wanted.namespaces.keys());
+        for netns in namespaces.filter(|netns| !matches!(netns, NamespaceId::Container(_))) {
+            let want = wanted.namespaces.get(netns);
             for family in [TableFamily::Inet, TableFamily::Bridge] {
-                let table = want.and_then(|want| match (place, family) {
+                let table = want.and_then(|want| match (netns, family) {
                     // Only the host's table and the bridge tables are updated incrementally from the cache.
                     (NamespaceId::Host, TableFamily::Inet) => want.table.clone(),
                     (_, TableFamily::Inet) => None,
                     (_, TableFamily::Bridge) => want.guard.clone(),
                 });
-                match table.filter(|_| !has_failed(place, family)) {
-                    Some(table) => self.tables.insert((place.clone(), family), table),
-                    None => self.tables.remove(&(place.clone(), family)),
+                match table.filter(|_| !has_failed(netns, family)) {
+                    Some(table) => self.tables.insert((netns.clone(), family), table),
+                    None => self.tables.remove(&(netns.clone(), family)),
                 };
             }
         }

@@ -26,13 +26,13 @@ async fn a_published_port_answers_from_everywhere() {
     web.serve_tcp(80, "web");
     web.serve_udp(53, "udp");
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let mut leg = endpoint(1, 2, &web.path());
-    leg.ports = vec![
+    let mut attachment = endpoint(1, 2, &web.path());
+    attachment.ports = vec![
         port(None, 8080, 80, Protocol::Tcp),
         port(None, 5353, 53, Protocol::Udp),
         port(Some("127.0.0.1"), 8081, 80, Protocol::Tcp),
     ];
-    lab.client.connect(connect_request(vec![leg])).await.unwrap();
+    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
     lab.client.connect(connect_request(vec![endpoint(1, 3, &other.path())])).await.unwrap();
     lab.assert_converged().await;
 
@@ -105,10 +105,10 @@ async fn a_dual_stack_network_publishes_and_leaves_by_both() {
     let mut network = bridge_network(1);
     network.subnets.push(Subnet { net: "fd30::/64".parse().unwrap(), gateway: Some("fd30::1".parse().unwrap()) });
     lab.client.put_network(network).await.unwrap();
-    let mut leg = endpoint(1, 2, &web.path());
-    leg.addresses.push("fd30::2/64".parse().unwrap());
-    leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![leg])).await.unwrap();
+    let mut attachment = endpoint(1, 2, &web.path());
+    attachment.addresses.push("fd30::2/64".parse().unwrap());
+    attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
+    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
     lab.assert_converged().await;
     let listener = web.enter(|| TcpListener::bind("[::]:80").unwrap());
     std::thread::spawn(move || {
@@ -134,19 +134,19 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     let second = Namespace::new();
     let foreign = lab.host.enter(|| TcpListener::bind("0.0.0.0:9090").unwrap());
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let mut leg = endpoint(1, 2, &first.path());
-    leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
+    let mut attachment = endpoint(1, 2, &first.path());
+    attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
+    lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap();
     // Connecting again changes nothing.
-    lab.client.connect(connect_request(vec![leg])).await.unwrap();
+    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
 
-    let mut leg = endpoint(1, 3, &second.path());
-    leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    let error = lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap_err();
+    let mut attachment = endpoint(1, 3, &second.path());
+    attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
+    let error = lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Conflict);
     assert_eq!(error.message, "Bind for 0.0.0.0:8080 failed: port is already allocated");
-    leg.ports = vec![port(None, 8082, 80, Protocol::Tcp), port(None, 9090, 80, Protocol::Tcp)];
-    let error = lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap_err();
+    attachment.ports = vec![port(None, 8082, 80, Protocol::Tcp), port(None, 9090, 80, Protocol::Tcp)];
+    let error = lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap_err();
     assert!(error.message.ends_with("listen tcp4 0.0.0.0:9090: bind: address already in use"), "{}", error.message);
     let mut bad = endpoint(1, 4, &second.path());
     bad.interface = "eth1".into();
@@ -159,7 +159,7 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     drop(foreign);
     // A process that another test is spawning may hold the inherited socket until it calls exec.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(5);
-    while let Err(error) = lab.client.connect(connect_request(vec![leg.clone()])).await {
+    while let Err(error) = lab.client.connect(connect_request(vec![attachment.clone()])).await {
         assert!(std::time::Instant::now() < deadline, "{error}");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
@@ -172,11 +172,11 @@ async fn disconnecting_and_removing_leave_nothing() {
     let before = lab.kernel_state();
     let container = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let mut leg = endpoint(1, 2, &container.path());
-    leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
+    let mut attachment = endpoint(1, 2, &container.path());
+    attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
+    lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap();
     assert_eq!(lab.client.remove_network(&network_id(1)).await.unwrap_err().kind, ErrorKind::Forbidden);
-    lab.client.disconnect(&leg.container).await.unwrap();
+    lab.client.disconnect(&attachment.container).await.unwrap();
     assert_eq!(container.run("ip -o link | grep -v lo: || true"), "");
     lab.assert_converged().await;
     lab.client.remove_network(&network_id(1)).await.unwrap();
@@ -193,9 +193,9 @@ async fn many_containers_connect_quickly() {
     let started = Instant::now();
     let cpu_ms = lab.netd_cpu_ms();
     for (container, last) in containers.iter().zip(2..) {
-        let mut leg = endpoint(1, last, &container.path());
-        leg.ports = vec![port(None, 8000 + u16::from(last), 80, Protocol::Tcp)];
-        lab.client.connect(connect_request(vec![leg])).await.unwrap();
+        let mut attachment = endpoint(1, last, &container.path());
+        attachment.ports = vec![port(None, 8000 + u16::from(last), 80, Protocol::Tcp)];
+        lab.client.connect(connect_request(vec![attachment])).await.unwrap();
     }
     let took = started.elapsed();
     let cpu_ms = lab.netd_cpu_ms() - cpu_ms;

@@ -119,8 +119,11 @@ async fn a_slow_name_server_is_waited_for_and_the_next_one_asked_meanwhile() {
             upstream: upstream.iter().map(|server| server.parse().unwrap()).collect(),
             ..Default::default()
         };
-        let leg = endpoint(1, last, &namespace.path());
-        lab.client.connect(ConnectRequest { resolver: Some(resolver), ..connect_request(vec![leg]) }).await.unwrap();
+        let attachment = endpoint(1, last, &namespace.path());
+        lab.client
+            .connect(ConnectRequest { resolver: Some(resolver), ..connect_request(vec![attachment]) })
+            .await
+            .unwrap();
     }
     let begin = Instant::now();
     assert_eq!(ask_udp(&one, "example.com", TYPE::A), HOST);
@@ -144,12 +147,12 @@ async fn containers_resolve_each_other_and_the_world() {
     let two = Namespace::new();
     let three = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let with_upstream = |leg, server: &str| ConnectRequest {
+    let with_upstream = |attachment, server: &str| ConnectRequest {
         resolver: Some(skep_model::netstate::ResolverConfig {
             upstream: vec![server.parse().unwrap()],
             ..Default::default()
         }),
-        ..connect_request(vec![leg])
+        ..connect_request(vec![attachment])
     };
     lab.client.connect(with_upstream(endpoint(1, 2, &one.path()), OUTSIDE)).await.unwrap();
     // A container may run its own DNS server, also for other containers.

@@ -5,7 +5,7 @@
 mod common;
 
 use common::cluster::{host_address, state, task};
-use common::swarm::{gateway_bridge, legs, overlay_id};
+use common::swarm::{attachments, gateway_bridge, overlay_id};
 use common::{Lab, Namespace, connect_request};
 use libtest_mimic::{Arguments, Completion, Trial};
 use skep_model::cluster::SecretBytes;
@@ -84,14 +84,14 @@ async fn only_encrypted_packets_travel() {
     for ((host, namespace), (own, last)) in hosts.iter().zip(&tasks).zip([(1, 10), (2, 12)]) {
         host.client.put_network(gateway_bridge()).await.unwrap();
         host.client.set_cluster(encrypted(1, own, &[7])).await.unwrap();
-        host.client.connect(connect_request(legs(last, namespace))).await.unwrap();
+        host.client.connect(connect_request(attachments(last, namespace))).await.unwrap();
         namespace.serve_tcp(80, &last.to_string());
         assert!(namespace.run("ip link show eth0").contains("mtu 1416"));
         // The host received the task's ports before the task existed.
         host.wait_converged().await;
     }
-    let answers = || tasks[0].get("10.0.1.12", 80).unwrap() == "12 10.0.1.10";
-    assert!(answers());
+    let responses = || tasks[0].get("10.0.1.12", 80).unwrap() == "12 10.0.1.10";
+    assert!(responses());
     // Full-size packets fit too.
     tasks[0].run("busybox ping -c 2 -W 5 -s 1388 10.0.1.12");
     assert!(wire.passed("esp") > 10);
@@ -100,7 +100,7 @@ async fn only_encrypted_packets_travel() {
     for (generation, keys) in (2..).zip([&[7, 8][..], &[7, 8, 9], &[8, 9, 10]]) {
         for (host, own) in hosts.iter().zip(1..) {
             host.client.set_cluster(encrypted(generation, own, keys)).await.unwrap();
-            assert!(answers(), "{keys:?}, host {own}");
+            assert!(responses(), "{keys:?}, host {own}");
         }
     }
     // Each direction under each of three keys.
@@ -116,13 +116,13 @@ async fn only_encrypted_packets_travel() {
     hosts[0].kill_netd();
     hosts[0].start_netd();
     hosts[0].assert_converged().await;
-    assert!(answers());
+    assert!(responses());
     hosts[0].client.set_cluster(encrypted(4, 1, &[8, 9, 10])).await.unwrap();
     hosts[0].assert_converged().await;
     // Flushed associations are restored, and nothing is sent unencrypted meanwhile.
     hosts[0].host.run("ip xfrm state flush");
     hosts[0].wait_converged().await;
-    assert!(answers());
+    assert!(responses());
     assert_eq!(wire.passed("clear"), 0);
 
     // Unencrypted packets, as a misconfigured node would send, are dropped.
@@ -149,7 +149,7 @@ async fn packets_pass_a_translation_of_addresses() {
     for ((host, namespace), (own, last)) in hosts.iter().zip(&tasks).zip([(1, 10), (2, 12)]) {
         host.client.put_network(gateway_bridge()).await.unwrap();
         host.client.set_cluster(encrypted(1, own, &[7])).await.unwrap();
-        host.client.connect(connect_request(legs(last, namespace))).await.unwrap();
+        host.client.connect(connect_request(attachments(last, namespace))).await.unwrap();
         namespace.serve_tcp(80, &last.to_string());
         host.wait_converged().await;
     }
@@ -168,7 +168,7 @@ async fn refused() {
     assert!(status.failing.iter().any(|line| line == text), "{status:?}");
     assert_eq!(host.overlay_namespaces(), 0);
     let namespace = Namespace::new();
-    let error = host.client.connect(connect_request(legs(10, &namespace))).await.unwrap_err();
+    let error = host.client.connect(connect_request(attachments(10, &namespace))).await.unwrap_err();
     assert_eq!(error.message, "network mesh is encrypted, and the kernel of this node has no IPsec (ESP) for that");
     assert!(!namespace.run("ip link").contains("eth"));
 }

@@ -56,9 +56,9 @@ async fn published(lab: &Lab) -> Namespace {
     let web = Namespace::new();
     web.serve_tcp(80, "web");
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let mut leg = endpoint(1, 2, &web.path());
-    leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![leg])).await.unwrap();
+    let mut attachment = endpoint(1, 2, &web.path());
+    attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
+    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
     web
 }
 
@@ -140,7 +140,7 @@ async fn what_operators_forbid_stays_forbidden() {
 }
 
 #[tokio::test]
-async fn filters_are_left_alone_where_the_daemon_is_told_so() {
+async fn the_host_firewall_is_left_alone_when_so_configured() {
     let lab = Lab::new();
     lab.client.sync_local(LocalNetState { leaves_filters: true, ..LocalNetState::default() }).await.unwrap();
     lab.host.run("iptables -P FORWARD DROP");

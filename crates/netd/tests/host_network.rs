@@ -5,7 +5,7 @@
 mod common;
 
 use common::cluster::{Cluster, Task, state, task};
-use common::swarm::{gateway_bridge, legs};
+use common::swarm::{attachments, gateway_bridge};
 use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, port, wait_for};
 use skep_model::netstate::{ClusterNetState, HostFinding, LocalNetState, NetworkKind, Severity, Subnet};
 use skep_model::network::Protocol;
@@ -62,11 +62,11 @@ fn everything() -> DesiredState {
     cluster.ingress.push(cluster.ingress[0].clone());
     cluster.ingress[3].protocol = Protocol::Sctp;
     desired.set_cluster(cluster).unwrap();
-    let mut legs = legs(10, &Namespace::new());
-    legs[0].addresses.push("fd10::10/64".parse().unwrap());
-    legs[1].addresses.push("fd30::10/64".parse().unwrap());
-    legs[1].ports = vec![port(None, 81, 80, Protocol::Tcp), port(Some("fd99::1"), 82, 80, Protocol::Udp)];
-    desired.connect(&connect_request(legs)).unwrap();
+    let mut attachments = attachments(10, &Namespace::new());
+    attachments[0].addresses.push("fd10::10/64".parse().unwrap());
+    attachments[1].addresses.push("fd30::10/64".parse().unwrap());
+    attachments[1].ports = vec![port(None, 81, 80, Protocol::Tcp), port(Some("fd99::1"), 82, 80, Protocol::Udp)];
+    desired.connect(&connect_request(attachments)).unwrap();
     for switch in ["net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"] {
         desired.changed_sysctls.insert(switch.into(), BTreeMap::new());
     }
@@ -296,9 +296,9 @@ async fn containers_do_not_reach_a_tunnel_port() {
     let mut bridge = bridge_network(1);
     bridge.subnets.push(Subnet { net: "fd31::/64".parse().unwrap(), gateway: Some("fd31::1".parse().unwrap()) });
     first.client.put_network(bridge).await.unwrap();
-    let mut leg = endpoint(1, 2, &container.path());
-    leg.addresses.push("fd31::2/64".parse().unwrap());
-    first.client.connect(connect_request(vec![leg])).await.unwrap();
+    let mut attachment = endpoint(1, 2, &container.path());
+    attachment.addresses.push("fd31::2/64".parse().unwrap());
+    first.client.connect(connect_request(vec![attachment])).await.unwrap();
     cluster.outside().serve_udp(4789, "no node");
     assert_eq!(container.get_udp(OUTSIDE, 4789).unwrap(), format!("no node {HOST}"));
     container.run("ip addr add 10.99.0.2/32 dev lo && ip link set lo up");
@@ -338,7 +338,7 @@ async fn a_task_on_an_internal_overlay_only_replies() {
     };
     lab.client.put_network(gateway_bridge()).await.unwrap();
     lab.client.set_cluster(internal(1, 2, false)).await.unwrap();
-    lab.client.connect(connect_request(legs(12, &task))).await.unwrap();
+    lab.client.connect(connect_request(attachments(12, &task))).await.unwrap();
     for (server, word) in [(&task, "12"), (&lab.host, "host"), (&*lab.outside, "outside")] {
         server.serve_tcp(80, word);
     }

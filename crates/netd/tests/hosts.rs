@@ -6,7 +6,7 @@
 mod common;
 
 use common::cluster::{Cluster, Task, VIP, host_address, state, task};
-use common::swarm::{container, gateway_bridge, legs, overlay_id, spread};
+use common::swarm::{attachments, container, gateway_bridge, overlay_id, spread};
 use common::{Lab, Namespace, OUTSIDE, ask_udp, connect_request, wait_for};
 use skep_model::net_trace::Way;
 use skep_model::netstate::Subnet;
@@ -95,8 +95,8 @@ async fn a_client_with_an_address_of_the_overlays_range_is_answered() {
         // By tasks here and on the other host.
         let pages: BTreeSet<String> = (0..4).map(|_| cluster.outside().get(&address, 8080).unwrap()).collect();
         assert_eq!(pages, ["10 172.30.9.1".to_owned(), "12 172.30.9.1".to_owned()].into());
-        let answers = (0..4).map(|_| cluster.outside().get_udp(&address, 5353));
-        assert_eq!(spread(answers.map(Result::unwrap)), even(&tasks, 2));
+        let responses = (0..4).map(|_| cluster.outside().get_udp(&address, 5353));
+        assert_eq!(spread(responses.map(Result::unwrap)), even(&tasks, 2));
         // Other clients keep their source address.
         let page = cluster.outside().get(&format!("10.99.0.{number}"), 8080).unwrap();
         assert!(page.ends_with(OUTSIDE), "{page}");
@@ -269,24 +269,24 @@ async fn every_node_leads_to_every_task_and_keeps_the_client() {
     let tasks = [task(10, 1), task(11, 1), task(12, 2)];
     let cluster = Cluster::start(3, &tasks).await;
     for host in ["10.99.0.1", "10.99.0.2", "10.99.0.3"] {
-        let answers: Vec<String> = (0..12).map(|_| cluster.outside().get(host, 8080).unwrap()).collect();
-        assert!(answers.iter().all(|answer| answer.ends_with(OUTSIDE)), "{host}: {answers:?}");
-        assert_eq!(spread(answers.into_iter()), even(&tasks, 4), "by {host}");
-        let answers: Vec<String> = (0..6).map(|_| cluster.outside().get_udp(host, 5353).unwrap()).collect();
-        assert!(answers.iter().all(|answer| answer.ends_with(OUTSIDE)), "{host}: {answers:?}");
-        assert_eq!(spread(answers.into_iter()), even(&tasks, 2), "UDP by {host}");
+        let responses: Vec<String> = (0..12).map(|_| cluster.outside().get(host, 8080).unwrap()).collect();
+        assert!(responses.iter().all(|response| response.ends_with(OUTSIDE)), "{host}: {responses:?}");
+        assert_eq!(spread(responses.into_iter()), even(&tasks, 4), "by {host}");
+        let responses: Vec<String> = (0..6).map(|_| cluster.outside().get_udp(host, 5353).unwrap()).collect();
+        assert!(responses.iter().all(|response| response.ends_with(OUTSIDE)), "{host}: {responses:?}");
+        assert_eq!(spread(responses.into_iter()), even(&tasks, 2), "UDP by {host}");
     }
     for from in &cluster.hosts {
         for target in ["10.99.0.1", "10.99.0.2", "10.99.0.3", "127.0.0.1"] {
-            let answers = (0..6).map(|_| from.host.get(target, 8080).unwrap());
-            assert_eq!(spread(answers), even(&tasks, 2), "to {target}");
+            let responses = (0..6).map(|_| from.host.get(target, 8080).unwrap());
+            assert_eq!(spread(responses), even(&tasks, 2), "to {target}");
             assert_eq!(spread((0..3).map(|_| from.host.get_udp(target, 5353).unwrap())), even(&tasks, 1));
         }
     }
     for (last, namespace) in &cluster.tasks {
         for target in ["10.99.0.1", "10.99.0.2", "10.99.0.3"] {
-            let answers = (0..6).map(|_| namespace.get(target, 8080).unwrap());
-            assert_eq!(spread(answers), even(&tasks, 2), "task {last} to {target}");
+            let responses = (0..6).map(|_| namespace.get(target, 8080).unwrap());
+            assert_eq!(spread(responses), even(&tasks, 2), "task {last} to {target}");
         }
     }
     // The hosts' network has the mesh's range and still works.
@@ -311,7 +311,7 @@ async fn a_port_that_a_program_serves_stays_with_it_on_its_node() {
     // Other nodes still forward to the task on that node.
     assert_eq!(cluster.outside().get("10.99.0.1", 8080).unwrap(), format!("12 {OUTSIDE}"));
     drop(program);
-    wait_for("the task", || cluster.outside().get("10.99.0.2", 8080).is_ok_and(|answer| answer.starts_with("12 ")));
+    wait_for("the task", || cluster.outside().get("10.99.0.2", 8080).is_ok_and(|response| response.starts_with("12 ")));
 }
 
 /// A client may use the same source port for different destinations, so the connections can collide on the task's node.
@@ -327,9 +327,9 @@ async fn one_port_of_a_client_leads_through_several_nodes_at_once() {
         for stream in &mut streams {
             stream.set_read_timeout(Some(std::time::Duration::from_secs(3))).unwrap();
             stream.write_all(b"x").unwrap();
-            let mut answer = [0; 2];
-            stream.read_exact(&mut answer).unwrap();
-            assert_eq!(&answer, b"12");
+            let mut response = [0; 2];
+            stream.read_exact(&mut response).unwrap();
+            assert_eq!(&response, b"12");
         }
     }
     let socket = cluster.outside().enter(|| UdpSocket::bind("0.0.0.0:40000").unwrap());
@@ -337,9 +337,12 @@ async fn one_port_of_a_client_leads_through_several_nodes_at_once() {
     for entry in entries.into_iter().cycle().take(6) {
         let target: SocketAddr = format!("{entry}:5353").parse().unwrap();
         socket.send_to(b"x", target).unwrap();
-        let mut answer = [0; 100];
-        let (length, from) = socket.recv_from(&mut answer).unwrap();
-        assert_eq!((String::from_utf8_lossy(&answer[..length]).into_owned(), from), (format!("12 {OUTSIDE}"), target));
+        let mut response = [0; 100];
+        let (length, from) = socket.recv_from(&mut response).unwrap();
+        assert_eq!(
+            (String::from_utf8_lossy(&response[..length]).into_owned(), from),
+            (format!("12 {OUTSIDE}"), target)
+        );
     }
 }
 
@@ -368,13 +371,13 @@ async fn long_transfers_pass_the_mesh_both_ways() {
         const BYTES: usize = 200_000;
         let mut reader = stream.try_clone().unwrap();
         let writer = std::thread::spawn(move || stream.write_all(&vec![b'x'; BYTES]).map(|()| stream));
-        let mut answer = vec![0; 2 * BYTES];
-        reader.read_exact(&mut answer).unwrap();
-        assert!(answer.chunks(2).all(|word| word == b"12"));
+        let mut response = vec![0; 2 * BYTES];
+        reader.read_exact(&mut response).unwrap();
+        assert!(response.chunks(2).all(|word| word == b"12"));
         writer.join().unwrap().unwrap();
     }
     let large = "10.99.0.1:5353".parse::<SocketAddr>().unwrap();
-    let answer = cluster.outside().enter(|| {
+    let response = cluster.outside().enter(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         socket.set_read_timeout(Some(std::time::Duration::from_secs(2))).unwrap();
         socket.send_to(&[0; 1400], large).unwrap();
@@ -382,7 +385,7 @@ async fn long_transfers_pass_the_mesh_both_ways() {
         let (length, _) = socket.recv_from(&mut buffer).unwrap();
         String::from_utf8_lossy(&buffer[..length]).into_owned()
     });
-    assert_eq!(answer, format!("12 {OUTSIDE}"));
+    assert_eq!(response, format!("12 {OUTSIDE}"));
 }
 
 #[tokio::test]
@@ -398,9 +401,9 @@ async fn datagrams_over_ipv6_pass_the_mesh_and_are_traced() {
         host.client.put_network(bridge.clone()).await.unwrap();
     }
     let namespace = Namespace::new();
-    let mut legs = legs(12, &namespace);
-    legs[1].addresses.push("fd30::12/64".parse().unwrap());
-    cluster.host(2).client.connect(connect_request(legs)).await.unwrap();
+    let mut attachments = attachments(12, &namespace);
+    attachments[1].addresses.push("fd30::12/64".parse().unwrap());
+    cluster.host(2).client.connect(connect_request(attachments)).await.unwrap();
     let server = namespace.enter(|| UdpSocket::bind("[::]:53").unwrap());
     std::thread::spawn(move || {
         let mut buffer = [0; 2048];
@@ -441,13 +444,13 @@ async fn a_draining_task_keeps_what_it_has_and_serves_late_comers_from_other_nod
     for _ in 0..8 {
         cluster.outside().get("10.99.0.3", 8080).unwrap();
     }
-    let answers = spread((0..8).map(|_| cluster.outside().get("10.99.0.2", 8080).unwrap()));
-    assert_eq!(answers, even(&live[..1], 8), "its own node gives it nothing new");
+    let responses = spread((0..8).map(|_| cluster.outside().get("10.99.0.2", 8080).unwrap()));
+    assert_eq!(responses, even(&live[..1], 8), "its own node gives it nothing new");
     // Now all know.
     cluster.tell(&draining).await;
     for node in ["10.99.0.1", "10.99.0.2", "10.99.0.3"] {
-        let answers = spread((0..8).map(|_| cluster.outside().get(node, 8080).unwrap()));
-        assert_eq!(answers, even(&live[..1], 8), "{node}");
+        let responses = spread((0..8).map(|_| cluster.outside().get(node, 8080).unwrap()));
+        assert_eq!(responses, even(&live[..1], 8), "{node}");
     }
     let mut words = BTreeSet::new();
     for stream in &mut open {
@@ -460,7 +463,7 @@ async fn a_draining_task_keeps_what_it_has_and_serves_late_comers_from_other_nod
     assert_eq!(words, BTreeSet::from([*b"11", *b"12"]), "open connections live on");
     // Once the task is gone, UDP clients move to another task.
     cluster.tell(&live[..1]).await;
-    wait_for("the other task", || ask_udp(&socket, udp).is_ok_and(|answer| answer.starts_with("11 ")));
+    wait_for("the other task", || ask_udp(&socket, udp).is_ok_and(|response| response.starts_with("11 ")));
 }
 
 #[tokio::test]
@@ -469,10 +472,10 @@ async fn a_fresh_task_serves_others_before_its_own_node_hears_that_it_runs() {
     let mut cluster = Cluster::start(3, &live).await;
     cluster.generation += 1;
     cluster.tell_one(2, &live[..1]).await;
-    let answers = spread((0..8).map(|_| cluster.outside().get("10.99.0.3", 8080).unwrap()));
-    assert_eq!(answers, even(&live, 4));
-    let answers = spread((0..8).map(|_| cluster.outside().get("10.99.0.2", 8080).unwrap()));
-    assert_eq!(answers, even(&live[..1], 8), "its own node leads nobody to it yet");
+    let responses = spread((0..8).map(|_| cluster.outside().get("10.99.0.3", 8080).unwrap()));
+    assert_eq!(responses, even(&live, 4));
+    let responses = spread((0..8).map(|_| cluster.outside().get("10.99.0.2", 8080).unwrap()));
+    assert_eq!(responses, even(&live[..1], 8), "its own node leads nobody to it yet");
 }
 
 #[tokio::test]

@@ -25,9 +25,9 @@ async fn published(lab: &Lab) -> Namespace {
     web.serve_tcp(80, "web");
     web.serve_tcp_echo(90, "e");
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let mut leg = endpoint(1, 2, &web.path());
-    leg.ports = vec![port(None, 8080, 80, Protocol::Tcp), port(None, 9090, 90, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![leg])).await.unwrap();
+    let mut attachment = endpoint(1, 2, &web.path());
+    attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp), port(None, 9090, 90, Protocol::Tcp)];
+    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
     assert_eq!(lab.outside.get(HOST, 8080).unwrap(), format!("web {OUTSIDE}"));
     web
 }
@@ -128,11 +128,11 @@ async fn a_dead_container_is_no_failure_and_is_dropped_by_the_next_netd() {
 async fn a_sync_replaces_everything_and_is_idempotent() {
     let lab = Lab::new();
     let web = published(&lab).await;
-    let mut leg = endpoint(1, 2, &web.path());
-    leg.ports = vec![port(None, 8080, 80, Protocol::Tcp), port(None, 9090, 90, Protocol::Tcp)];
+    let mut attachment = endpoint(1, 2, &web.path());
+    attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp), port(None, 9090, 90, Protocol::Tcp)];
     let mut local = skep_model::netstate::LocalNetState {
         networks: vec![bridge_network(1)],
-        endpoints: vec![leg],
+        endpoints: vec![attachment],
         resolvers: [(web.path(), skep_model::netstate::ResolverConfig::default())].into(),
         ..Default::default()
     };

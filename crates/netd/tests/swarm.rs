@@ -4,7 +4,7 @@
 
 mod common;
 
-use common::swarm::{container, gateway_bridge, legs, overlay, overlay_id, service_id, spread};
+use common::swarm::{attachments, container, gateway_bridge, overlay, overlay_id, service_id, spread};
 use common::{
     HOST, Lab, Namespace, OUTSIDE, SteadySender, ask_udp, bridge_network, connect_request, endpoint, port, wait_for,
 };
@@ -78,7 +78,7 @@ async fn tasks(lab: &Lab, generation: u64) -> Vec<Namespace> {
     lab.client.set_cluster(state(generation, &[])).await.unwrap();
     let tasks: Vec<Namespace> = (0..3).map(|_| Namespace::new()).collect();
     for (task, last) in tasks.iter().zip(10..) {
-        lab.client.connect(connect_request(legs(last, task))).await.unwrap();
+        lab.client.connect(connect_request(attachments(last, task))).await.unwrap();
         task.serve_tcp(80, &last.to_string());
         task.serve_tcp_echo(90, &last.to_string());
         task.serve_udp(53, &last.to_string());
@@ -112,9 +112,12 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
     // Drained: open connections live on, new ones go elsewhere.
     let weights: Vec<(u8, u16)> = (10..13).map(|last| (last, u16::from(last != stuck))).collect();
     lab.client.set_cluster(state(3, &weights)).await.unwrap();
-    let answers = spread((0..20).map(|_| tasks[0].get(VIP, 80).unwrap()));
-    assert_eq!(answers.len(), 2);
-    assert!(!answers.contains_key(&stuck.to_string()) && answers.values().all(|count| *count == 10), "{answers:?}");
+    let responses = spread((0..20).map(|_| tasks[0].get(VIP, 80).unwrap()));
+    assert_eq!(responses.len(), 2);
+    assert!(
+        !responses.contains_key(&stuck.to_string()) && responses.values().all(|count| *count == 10),
+        "{responses:?}"
+    );
     for stream in &mut open {
         stream.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
         stream.write_all(b"x").unwrap();
@@ -122,13 +125,13 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
     }
     // UDP flows of a draining backend move at once, except with IPVS, which uses one service for TCP and UDP.
     if common::balancer() != BalancerChoice::Ipvs {
-        wait_for("a backend that stays", || ask_udp(&socket, service).is_ok_and(|answer| answer != first));
+        wait_for("a backend that stays", || ask_udp(&socket, service).is_ok_and(|response| response != first));
     }
 
     // Removed: its UDP conntrack entries are deleted.
     let rest: Vec<(u8, u16)> = weights.into_iter().filter(|(last, _)| *last != stuck).collect();
     lab.client.set_cluster(state(4, &rest)).await.unwrap();
-    wait_for("another backend", || ask_udp(&socket, service).is_ok_and(|answer| answer != first));
+    wait_for("another backend", || ask_udp(&socket, service).is_ok_and(|response| response != first));
     lab.assert_converged().await;
 }
 
@@ -142,9 +145,9 @@ async fn the_mesh_spreads_keeps_the_client_and_refuses_without_backends() {
 
     lab.client.set_cluster(state(2, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
     lab.assert_converged().await;
-    let answers: Vec<String> = (0..30).map(|_| lab.outside.get(HOST, 8080).unwrap()).collect();
-    assert!(answers.iter().all(|answer| answer.ends_with(OUTSIDE)), "{answers:?}");
-    assert_eq!(spread(answers.into_iter()), even(10));
+    let responses: Vec<String> = (0..30).map(|_| lab.outside.get(HOST, 8080).unwrap()).collect();
+    assert!(responses.iter().all(|response| response.ends_with(OUTSIDE)), "{responses:?}");
+    assert_eq!(spread(responses.into_iter()), even(10));
     assert_eq!(spread((0..6).map(|_| lab.host.get("127.0.0.1", 8080).unwrap())), even(2));
     assert_eq!(spread((0..6).map(|_| lab.host.get(HOST, 8080).unwrap())), even(2));
     assert_eq!(spread((0..6).map(|_| tasks[0].get(HOST, 8080).unwrap())), even(2));
@@ -161,9 +164,9 @@ async fn the_hosts_own_ipv6_loopback_is_answered_at_once() {
     lab.client.put_network(bridge).await.unwrap();
     lab.client.set_cluster(state(1, &[(10, 1)])).await.unwrap();
     let namespace = Namespace::new();
-    let mut legs = legs(10, &namespace);
-    legs[1].addresses.push("fd30::10/64".parse().unwrap());
-    lab.client.connect(connect_request(legs)).await.unwrap();
+    let mut attachments = attachments(10, &namespace);
+    attachments[1].addresses.push("fd30::10/64".parse().unwrap());
+    lab.client.connect(connect_request(attachments)).await.unwrap();
     lab.wait_converged().await;
     // Refused by the host or by the task, where nothing listens.
     let error = lab.host.get("::1", 8080).unwrap_err();
@@ -171,7 +174,7 @@ async fn the_hosts_own_ipv6_loopback_is_answered_at_once() {
 }
 
 #[tokio::test]
-async fn who_sends_without_a_pause_reaches_what_comes_later() {
+async fn a_continuous_udp_flow_reaches_a_backend_added_later() {
     let lab = Lab::new();
     let tasks = tasks(&lab, 1).await;
     let with_udp = |generation, backends: &[(u8, u16)]| {
@@ -188,8 +191,8 @@ async fn who_sends_without_a_pause_reaches_what_comes_later() {
     let web = Namespace::new();
     web.serve_udp(53, "web");
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let mut leg = endpoint(1, 2, &web.path());
-    leg.ports = vec![port(None, 5454, 53, Protocol::Udp)];
+    let mut attachment = endpoint(1, 2, &web.path());
+    attachment.ports = vec![port(None, 5454, 53, Protocol::Udp)];
     let senders = [
         SteadySender::start(&tasks[0], VIP, 53),
         SteadySender::start(&lab.outside, HOST, 5353),
@@ -202,24 +205,24 @@ async fn who_sends_without_a_pause_reaches_what_comes_later() {
             wait_for("datagrams in vain", || sender.in_vain() > 3);
         }
         lab.client.set_cluster(with_udp(2 + 2 * round, &[(10, 1)])).await.unwrap();
-        lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
+        lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap();
         for (number, sender) in senders.iter().enumerate() {
             wait_for(&format!("an answer to sender {number}"), || sender.in_vain() == 0);
         }
         lab.client.set_cluster(with_udp(3 + 2 * round, &[])).await.unwrap();
-        lab.client.disconnect(&leg.container).await.unwrap();
+        lab.client.disconnect(&attachment.container).await.unwrap();
     }
 }
 
 /// Returns the backend that answers each outside client, and each task that asks the virtual address.
 fn partners(lab: &Lab, tasks: &[Namespace]) -> Vec<String> {
     let outside = CLIENTS.map(|client| {
-        let mut answer = String::new();
-        lab.outside.enter(|| connect_from(client, HOST, 8080)).read_to_string(&mut answer).unwrap();
-        answer
+        let mut response = String::new();
+        lab.outside.enter(|| connect_from(client, HOST, 8080)).read_to_string(&mut response).unwrap();
+        response
     });
     let inside = tasks.iter().map(|task| task.get(VIP, 80).unwrap());
-    outside.chain(inside).map(|answer| answer.split(' ').next().unwrap().to_owned()).collect()
+    outside.chain(inside).map(|response| response.split(' ').next().unwrap().to_owned()).collect()
 }
 
 /// Connects from the given client address.
@@ -305,14 +308,14 @@ async fn a_mesh_port_may_not_take_a_published_one() {
     let lab = Lab::new();
     let web = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let mut leg = endpoint(1, 2, &web.path());
-    leg.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![leg.clone()])).await.unwrap();
+    let mut attachment = endpoint(1, 2, &web.path());
+    attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
+    lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap();
     lab.client.set_cluster(state(1, &[])).await.unwrap();
     let failing = lab.client.status().await.unwrap().failing;
     let taken = |address: &str| format!("Bind for {address}:8080 failed: port is already allocated");
     assert_eq!(failing, [taken("0.0.0.0"), taken("[::]")]);
-    lab.client.disconnect(&leg.container).await.unwrap();
+    lab.client.disconnect(&attachment.container).await.unwrap();
     lab.wait_not_failing().await;
 }
 
@@ -372,8 +375,8 @@ async fn ipvs_lets_open_connections_of_the_mesh_end_in_peace() {
     let mut stream = lab.outside.enter(|| TcpStream::connect((HOST, 8080)).unwrap());
     stream.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
     let mut ask = || {
-        let mut answer = [0; 2];
-        stream.write_all(b"x").and_then(|()| stream.read_exact(&mut answer)).map(|()| answer)
+        let mut response = [0; 2];
+        stream.write_all(b"x").and_then(|()| stream.read_exact(&mut response)).map(|()| response)
     };
     assert_eq!(&ask().unwrap(), b"10");
     let mut drained = cluster;
@@ -388,9 +391,9 @@ async fn ipvs_lets_open_connections_of_the_mesh_end_in_peace() {
     lab.client.set_cluster(drained).await.unwrap();
     assert_eq!(&ask().unwrap(), b"10", "the open connection stays");
     let mut other = lab.outside.enter(|| TcpStream::connect((HOST, 8080)).unwrap());
-    let mut answer = [0; 2];
-    other.write_all(b"x").and_then(|()| other.read_exact(&mut answer)).unwrap();
-    assert_eq!(&answer, b"11", "a new one goes elsewhere");
+    let mut response = [0; 2];
+    other.write_all(b"x").and_then(|()| other.read_exact(&mut response)).unwrap();
+    assert_eq!(&response, b"11", "a new one goes elsewhere");
 }
 
 #[tokio::test]
@@ -398,7 +401,7 @@ async fn an_unreadable_state_leaves_the_kernel_alone_until_its_sections_are_sent
     let mut lab = Lab::new();
     let tasks = tasks(&lab, 1).await;
     lab.client.set_cluster(state(2, &[(10, 1)])).await.unwrap();
-    let endpoints: Vec<_> = tasks.iter().zip(10..).flat_map(|(task, last)| legs(last, task)).collect();
+    let endpoints: Vec<_> = tasks.iter().zip(10..).flat_map(|(task, last)| attachments(last, task)).collect();
     let resolvers = tasks.iter().map(|task| (task.path(), Default::default())).collect();
     let local = LocalNetState { networks: vec![gateway_bridge()], endpoints, resolvers, ..LocalNetState::default() };
     let links = |lab: &Lab| lab.host.run("ip -o link | cut -d: -f1,2");
@@ -414,7 +417,7 @@ async fn an_unreadable_state_leaves_the_kernel_alone_until_its_sections_are_sent
     for (files, generation) in cases.into_iter().zip(3..) {
         lab.restart_netd_damaged(files);
         check(&lab, true).await;
-        lab.client.connect(connect_request(legs(10, &tasks[0]))).await.unwrap_err();
+        lab.client.connect(connect_request(attachments(10, &tasks[0]))).await.unwrap_err();
         // Neither a write nor another restart turns a lost section into an empty one.
         lab.client.set_silence(false).await.unwrap();
         lab.restart_netd_damaged(&[]);

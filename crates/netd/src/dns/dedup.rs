@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_late_answer_is_for_all_who_asked_and_ask_again_soon() {
+    async fn a_late_response_serves_all_waiting_clients_and_prompt_retries() {
         static QUESTIONS: InFlightQueries<u8> = InFlightQueries::new();
         let first = tokio::spawn(QUESTIONS.ask(1, after(6, 1)));
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_asks_after_one_that_went_away_gets_an_answer() {
+    async fn a_query_is_answered_after_an_identical_one_was_cancelled() {
         static QUESTIONS: InFlightQueries<u8> = InFlightQueries::new();
         let first = tokio::spawn(QUESTIONS.ask(1, pending()));
         tokio::task::yield_now().await;

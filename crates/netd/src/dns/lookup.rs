@@ -64,9 +64,11 @@ fn may_be_of_swarm(networks: &[&DesiredNetwork], name: &str) -> bool {
 
 /// Returns the namespace's networks that have DNS, swarm networks first.
 fn networks_of<'a>(desired: &'a DesiredState, namespace: &Path) -> Vec<&'a DesiredNetwork> {
-    let legs = desired.local.endpoints.iter().filter(|endpoint| endpoint.netns == namespace);
-    let mut networks: Vec<_> =
-        legs.filter_map(|leg| desired.network(&leg.network)).filter(|network| network.dns).collect();
+    let attachments = desired.local.endpoints.iter().filter(|endpoint| endpoint.netns == namespace);
+    let mut networks: Vec<_> = attachments
+        .filter_map(|attachment| desired.network(&attachment.network))
+        .filter(|network| network.dns)
+        .collect();
     networks.sort_by_key(|network| matches!(network.kind, NetworkKind::Bridge { .. }));
     networks
 }

@@ -16,6 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::Instrument;
 
 /// Maximum number of concurrent forwarded queries and TCP clients per container. Further clients must retry.
 const TASKS_MAX: usize = 256;
@@ -50,7 +51,7 @@ impl ResolverContext {
         while !self.share.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
             if !self.is_slowed.swap(true, Ordering::Relaxed) {
                 let namespace = self.namespace.display();
-                tracing::info!(%namespace, "a container asks for more than {QUERIES_PER_SECOND_MAX} names a second: it is slowed down");
+                tracing::info!(%namespace, "a container sends more than {QUERIES_PER_SECOND_MAX} DNS queries a second and is rate-limited");
             }
             tokio::time::sleep(RATE_LIMIT_PAUSE).await;
         }
@@ -82,7 +83,8 @@ impl ResolverContext {
     }
 
     async fn query_upstream(&self, query: &[u8], may_be_ours: bool, transport: Transport) -> Vec<u8> {
-        let reply = forward(query, &self.upstream(), transport).await;
+        let span = tracing::debug_span!("forward_dns", namespace = %self.namespace.display());
+        let reply = forward(query, &self.upstream(), transport).instrument(span).await;
         // Turn NXDOMAIN into SERVFAIL: clients retry after a failure but trust a denial.
         if may_be_ours && is_nxdomain(&reply) { server_failure(query) } else { reply }
     }
@@ -152,6 +154,13 @@ async fn wait_for_any_task(tasks: &mut JoinSet<()>) {
     }
 }
 
+/// A reply that cannot be sent, usually because the send buffer is full, is lost like any datagram: the client retries.
+fn log_unsent_reply(sent: io::Result<usize>) {
+    if let Err(error) = sent {
+        tracing::debug!(%error, "cannot send a DNS reply");
+    }
+}
+
 async fn pause_after_error(error: &io::Error) {
     tracing::debug!(%error, "a resolver's socket failed");
     tokio::time::sleep(ERROR_PAUSE).await;
@@ -179,19 +188,18 @@ fn answer_datagram(
     tasks: &mut JoinSet<()>,
 ) {
     match view.answer(&query, Transport::Udp) {
-        // If the send buffer is full, the response is dropped like any lost packet.
-        QueryOutcome::Reply(reply) => drop(udp.try_send_to(&reply, client)),
+        QueryOutcome::Reply(reply) => log_unsent_reply(udp.try_send_to(&reply, client)),
         QueryOutcome::Forward { may_be_ours } if tasks.len() < TASKS_MAX => {
             let udp = udp.clone();
             let view = view.clone();
             tasks.spawn(async move {
                 let reply = view.query_upstream(&query, may_be_ours, Transport::Udp).await;
-                drop(udp.send_to(&reply, client).await);
+                log_unsent_reply(udp.send_to(&reply, client).await);
             });
         }
         QueryOutcome::Forward { .. } => {
             view.count_dropped_query();
-            drop(udp.try_send_to(&server_failure(&query), client));
+            log_unsent_reply(udp.try_send_to(&server_failure(&query), client));
         }
         QueryOutcome::Ignore => {}
     }
@@ -233,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asks_too_much_waits_and_is_answered() {
+    async fn queries_over_the_rate_limit_are_delayed_but_answered() {
         let view = ResolverContext::new(Arc::default(), "/one".into(), Arc::default());
         for _ in 0..QUERIES_PER_SECOND_MAX + 500 {
             view.wait_for_token().await;

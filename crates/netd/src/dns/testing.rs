@@ -16,13 +16,13 @@ pub(crate) fn world() -> (LocalNetState, ClusterNetState) {
     let local = LocalNetState {
         networks: vec![network("a", "front", bridge.clone(), 1), network("b", "my.back", bridge, 2), closed],
         endpoints: vec![
-            leg("a", "/one", "10.0.1.2", &["one", "0123456789ab"]),
-            leg("b", "/one", "10.0.2.2", &["one"]),
-            leg("a", "/two", "10.0.1.3", &["Two"]),
-            leg("b", "/three", "10.0.2.3", &["three"]),
-            leg("c", "/four", "10.0.3.2", &["four"]),
-            leg("c", "/five", "10.0.3.3", &["five"]),
-            leg("ov", "/task", "10.0.9.10", &["web.1.x"]),
+            endpoint("a", "/one", "10.0.1.2", &["one", "0123456789ab"]),
+            endpoint("b", "/one", "10.0.2.2", &["one"]),
+            endpoint("a", "/two", "10.0.1.3", &["Two"]),
+            endpoint("b", "/three", "10.0.2.3", &["three"]),
+            endpoint("c", "/four", "10.0.3.2", &["four"]),
+            endpoint("c", "/five", "10.0.3.3", &["five"]),
+            endpoint("ov", "/task", "10.0.9.10", &["web.1.x"]),
         ],
         resolvers: [("/five".into(), own)].into(),
         ..LocalNetState::default()
@@ -51,7 +51,7 @@ fn network(id: &str, name: &str, kind: NetworkKind, third: u8) -> DesiredNetwork
     }
 }
 
-fn leg(network: &str, namespace: &str, address: &str, names: &[&str]) -> DesiredEndpoint {
+fn endpoint(network: &str, namespace: &str, address: &str, names: &[&str]) -> DesiredEndpoint {
     DesiredEndpoint {
         id: EndpointId(format!("{network}{address}")),
         network: NetworkId(network.into()),

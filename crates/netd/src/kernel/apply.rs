@@ -9,7 +9,7 @@ use crate::kernel::conntrack::{self, StaleFlows};
 use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::Request;
 use crate::kernel::netns::Namespace;
-use crate::kernel::{ipvs, neighbour, nft, observe, policy, route, sysctl, xfrm};
+use crate::kernel::{address, ipvs, link, link_dump, neighbour, nft, observe, policy, route, sysctl, xfrm};
 use crate::nft::table::TableFamily;
 use crate::plan::{
     FORWARDING_IPV6, Link, LinkKind, NamespaceId, OVERLAY_TUNNEL, ObservedState, WantedNamespace, WantedState,
@@ -58,7 +58,7 @@ impl Kernel {
     /// # Errors
     /// A namespace can be opened but not read.
     pub fn observe(&mut self, wanted: &WantedState) -> io::Result<ObservedState> {
-        let seen = self.observe_namespaces(wanted, wanted.places.keys().cloned());
+        let seen = self.observe_namespaces(wanted, wanted.namespaces.keys().cloned());
         self.release_namespaces();
         seen
     }
@@ -68,7 +68,7 @@ impl Kernel {
     /// # Errors
     /// A namespace can be opened but not read.
     pub fn observe_all(&mut self, wanted: &WantedState) -> io::Result<ObservedState> {
-        let mut ids: BTreeSet<NamespaceId> = wanted.places.keys().cloned().collect();
+        let mut ids: BTreeSet<NamespaceId> = wanted.namespaces.keys().cloned().collect();
         ids.insert(NamespaceId::Host);
         ids.extend(self.existing_overlays()?);
         // A namespace may have been removed externally.
@@ -86,19 +86,19 @@ impl Kernel {
         let nothing = WantedNamespace::default();
         let mut seen = ObservedState::default();
         for id in ids {
-            let want = wanted.places.get(&id).unwrap_or(&nothing);
+            let want = wanted.namespaces.get(&id).unwrap_or(&nothing);
             self.encrypted |= want.encryption != DesiredEncryption::Nothing;
             let reads_encryption = self.encrypted && id == NamespaceId::Host;
-            let observed = match self.place(&id) {
-                Ok(Some(place)) => observe::place(place, want).and_then(|mut seen| {
+            let observed = match self.open_namespace(&id) {
+                Ok(Some(netns)) => observe::read_namespace(netns, want).and_then(|mut seen| {
                     if !matches!(id, NamespaceId::Container(_)) {
-                        seen.guard = nft::read_table(&mut place.netfilter, TableFamily::Bridge)?;
+                        seen.guard = nft::read_table(&mut netns.netfilter, TableFamily::Bridge)?;
                     }
                     if reads_encryption {
                         seen.encryption = xfrm::read()?;
                     }
                     if !matches!(id, NamespaceId::Container(_)) {
-                        seen.balanced = ipvs::read(place, want.balanced.is_some())?;
+                        seen.balanced = ipvs::read(netns, want.balanced.is_some())?;
                     }
                     Ok(Some(seen))
                 }),
@@ -110,7 +110,7 @@ impl Kernel {
                 self.others.remove(&id);
             }
             match observed {
-                Ok(observed) => seen.places.extend(observed.map(|place| (id, place))),
+                Ok(observed) => seen.namespaces.extend(observed.map(|netns| (id, netns))),
                 // One unreadable container must not block the others.
                 Err(error) if matches!(id, NamespaceId::Container(_)) => seen.unreadable.push(format!("{id}: {error}")),
                 Err(error) => return Err(error),
@@ -131,7 +131,15 @@ impl Kernel {
                 [op] => vec![self.apply_one(op)],
                 entries => self.forward(entries),
             };
-            failed.extend(alike.iter().zip(outcomes).filter_map(|(op, outcome)| Some((op.clone(), outcome.err()?))));
+            for (op, outcome) in alike.iter().zip(outcomes) {
+                match outcome {
+                    Ok(()) => tracing::debug!(%op, "applied to the kernel"),
+                    Err(error) => {
+                        tracing::debug!(%op, %error, "rejected by the kernel");
+                        failed.push((op.clone(), error));
+                    }
+                }
+            }
         }
         self.release_namespaces();
         failed
@@ -139,8 +147,8 @@ impl Kernel {
 
     /// Applies a batch of static forwarding entry changes on one link.
     fn forward(&mut self, ops: &[Op]) -> Vec<io::Result<()>> {
-        let Some(place) = ops.first().and_then(Op::place) else { return Vec::new() };
-        let outcomes = self.required_namespace(place).and_then(|place| neighbour::apply(place, ops));
+        let Some(netns) = ops.first().and_then(Op::netns) else { return Vec::new() };
+        let outcomes = self.required_namespace(netns).and_then(|netns| neighbour::apply(netns, ops));
         outcomes.unwrap_or_else(|error| {
             let again = |_| Err(io::Error::new(error.kind(), error.to_string()));
             ops.iter().map(again).collect()
@@ -152,8 +160,8 @@ impl Kernel {
     /// # Errors
     /// The namespace cannot be opened.
     pub fn delete_flows(&mut self, id: &NamespaceId, stale: BTreeSet<StaleFlows>) -> io::Result<()> {
-        if let Some(place) = self.place(id)? {
-            let flows = place.flows()?;
+        if let Some(netns) = self.open_namespace(id)? {
+            let flows = netns.flows()?;
             self.later.forget(flows, stale);
         }
         Ok(())
@@ -164,10 +172,10 @@ impl Kernel {
     /// # Errors
     /// A system call failed.
     pub fn traffic(&mut self, id: &NamespaceId) -> io::Result<NamespaceTraffic> {
-        let traffic = match self.place(id)? {
-            Some(place) => NamespaceTraffic {
-                flows: conntrack::flows(&mut place.netfilter)?,
-                links: crate::kernel::counters::read(&place.route.dump(&route::dump_links())?),
+        let traffic = match self.open_namespace(id)? {
+            Some(netns) => NamespaceTraffic {
+                flows: conntrack::flows(&mut netns.netfilter)?,
+                links: crate::kernel::counters::read(&netns.route.dump(&link::dump())?),
             },
             None => NamespaceTraffic::default(),
         };
@@ -180,9 +188,9 @@ impl Kernel {
     /// # Errors
     /// A system call failed.
     pub fn link_mtu_of(&mut self, address: std::net::IpAddr) -> io::Result<Option<u32>> {
-        let addresses = route::read_addresses(&self.host.route.dump(&route::dump_addresses())?);
+        let addresses = address::read(&self.host.route.dump(&address::dump())?);
         let Some((index, _)) = addresses.iter().find(|(_, net)| net.addr() == address) else { return Ok(None) };
-        let links = route::read_links(&self.host.route.dump(&route::dump_links())?);
+        let links = link_dump::read(&self.host.route.dump(&link::dump())?);
         Ok(links.values().find(|link| link.index == *index).map(|link| link.mtu))
     }
 
@@ -199,8 +207,8 @@ impl Kernel {
     /// # Errors
     /// A system call failed.
     pub fn balanced(&mut self, id: &NamespaceId) -> io::Result<Option<ObservedIpvs>> {
-        let balanced = match self.place(id)? {
-            Some(place) => ipvs::read(place, true),
+        let balanced = match self.open_namespace(id)? {
+            Some(netns) => ipvs::read(netns, true),
             None => Ok(None),
         };
         self.release_namespaces();
@@ -225,17 +233,17 @@ impl Kernel {
         Ok(entries.filter_map(name).map(|name| NamespaceId::Overlay(NetworkId(name))).collect())
     }
 
-    fn place(&mut self, id: &NamespaceId) -> io::Result<Option<&mut NamespaceHandle>> {
+    fn open_namespace(&mut self, id: &NamespaceId) -> io::Result<Option<&mut NamespaceHandle>> {
         if *id == NamespaceId::Host {
             return Ok(Some(&mut self.host));
         }
         let path = self.path(id);
-        if matches!(id, NamespaceId::Overlay(_)) && self.others.get(id).is_some_and(|place| !place.is_at(&path)) {
+        if matches!(id, NamespaceId::Overlay(_)) && self.others.get(id).is_some_and(|netns| !netns.is_at(&path)) {
             self.close(id);
         }
         if !self.others.contains_key(id) {
-            let Some(place) = NamespaceHandle::open(&path)? else { return Ok(None) };
-            self.others.insert(id.clone(), place);
+            let Some(netns) = NamespaceHandle::open(&path)? else { return Ok(None) };
+            self.others.insert(id.clone(), netns);
         }
         Ok(self.others.get_mut(id))
     }
@@ -249,17 +257,17 @@ impl Kernel {
         self.others = overlays;
         self.others.values_mut().for_each(NamespaceHandle::forget);
         let containers: BTreeMap<NamespaceId, NamespaceHandle> = containers;
-        containers.into_values().for_each(|place| self.later.close(place));
+        containers.into_values().for_each(|netns| self.later.close(netns));
     }
 
     fn close(&mut self, id: &NamespaceId) {
-        if let Some(place) = self.others.remove(id) {
-            self.later.close(place);
+        if let Some(netns) = self.others.remove(id) {
+            self.later.close(netns);
         }
     }
 
     fn required_namespace(&mut self, id: &NamespaceId) -> io::Result<&mut NamespaceHandle> {
-        self.place(id)?.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{id} is gone")))
+        self.open_namespace(id)?.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{id} is gone")))
     }
 
     fn apply_one(&mut self, op: &Op) -> io::Result<()> {
@@ -267,74 +275,74 @@ impl Kernel {
             Op::CreateNamespace(network) => {
                 let namespace = Namespace::create(&self.overlay_directory.join(network.as_str()))?;
                 // The kernel reports changes only for namespaces that have an id (nsid).
-                ignore_already_exists(self.host.route.send_one(&route::assign_namespace_id(namespace.raw_fd())))
+                ignore_already_exists(self.host.route.send_one(&link::assign_namespace_id(namespace.raw_fd())))
             }
             Op::RemoveNamespace(network) => self.remove_overlay(network),
-            Op::DeleteLink { place, name } => {
+            Op::DeleteLink { netns, name } => {
                 // If the namespace is gone, so are its links.
-                let Some(place) = self.place(place)? else { return Ok(()) };
-                place.forget();
-                ignore_not_found(place.route.send_one(&route::delete_link(name)))
+                let Some(netns) = self.open_namespace(netns)? else { return Ok(()) };
+                netns.forget();
+                ignore_not_found(netns.route.send_one(&link::delete(name)))
             }
-            Op::CreateLink { place, name, link } => self.create_link(place, name, link),
-            Op::UpdateLink { place, name, link } => {
-                let place = self.required_namespace(place)?;
-                let requests = update_requests(place, name, link)?;
-                first_error(place.route.send_all(&requests)?)
+            Op::CreateLink { netns, name, link } => self.create_link(netns, name, link),
+            Op::UpdateLink { netns, name, link } => {
+                let netns = self.required_namespace(netns)?;
+                let requests = update_requests(netns, name, link)?;
+                first_error(netns.route.send_all(&requests)?)
             }
-            Op::AddAddress { place, link, address } => {
-                let place = self.required_namespace(place)?;
-                let index = place.index(link)?;
-                place.route.send_one(&route::add_address(index, *address))
+            Op::AddAddress { netns, link, address } => {
+                let netns = self.required_namespace(netns)?;
+                let index = netns.index(link)?;
+                netns.route.send_one(&address::add(index, *address))
             }
-            Op::RemoveAddress { place, link, address } => {
-                let place = self.required_namespace(place)?;
-                let index = place.index(link)?;
-                ignore_not_found(place.route.send_one(&route::delete_address(index, *address)))
+            Op::RemoveAddress { netns, link, address } => {
+                let netns = self.required_namespace(netns)?;
+                let index = netns.index(link)?;
+                ignore_not_found(netns.route.send_one(&address::delete(index, *address)))
             }
-            Op::SetSysctl { place, key, value, optional } => {
+            Op::SetSysctl { netns, key, value, optional } => {
                 let write = || {
                     if key == FORWARDING_IPV6 {
                         sysctl::keep_accepting_ra()?;
                     }
                     sysctl::write(key, value)
                 };
-                match self.required_namespace(place)?.run(write) {
+                match self.required_namespace(netns)?.run(write) {
                     Err(error) if *optional && error.kind() == io::ErrorKind::NotFound => Ok(()),
                     other => other,
                 }
             }
-            Op::SetDefaultRoute { place, route } => {
-                let place = self.required_namespace(place)?;
-                let index = place.index(&route.interface)?;
-                place.route.send_one(&route::set_default_route(index, route.gateway))
+            Op::SetDefaultRoute { netns, route } => {
+                let netns = self.required_namespace(netns)?;
+                let index = netns.index(&route.interface)?;
+                netns.route.send_one(&route::set_default(index, route.gateway))
             }
             Op::AddForwarding { .. } | Op::RemoveForwarding { .. } => {
                 first_error(self.forward(std::slice::from_ref(op)))
             }
-            Op::AddPolicyRule { place, rule } => {
-                ignore_already_exists(self.required_namespace(place)?.route.send_one(&policy::add_rule(rule)))
+            Op::AddPolicyRule { netns, rule } => {
+                ignore_already_exists(self.required_namespace(netns)?.route.send_one(&policy::add_rule(rule)))
             }
-            Op::RemovePolicyRule { place, rule } => {
-                ignore_not_found(self.required_namespace(place)?.route.send_one(&policy::delete_rule(rule)))
+            Op::RemovePolicyRule { netns, rule } => {
+                ignore_not_found(self.required_namespace(netns)?.route.send_one(&policy::delete_rule(rule)))
             }
-            Op::SetTableRoute { place, route } => {
-                let place = self.required_namespace(place)?;
-                let index = place.index(&route.interface)?;
-                place.route.send_one(&policy::set_route(route, index))
+            Op::SetTableRoute { netns, route } => {
+                let netns = self.required_namespace(netns)?;
+                let index = netns.index(&route.interface)?;
+                netns.route.send_one(&route::set_in_table(route, index))
             }
-            Op::RemoveTableRoute { place, route } => {
-                ignore_not_found(self.required_namespace(place)?.route.send_one(&policy::delete_route(route)))
+            Op::RemoveTableRoute { netns, route } => {
+                ignore_not_found(self.required_namespace(netns)?.route.send_one(&route::delete_from_table(route)))
             }
-            Op::SetLoopbackRoute { place, link } => {
-                let place = self.required_namespace(place)?;
-                let index = place.index(link)?;
-                ignore_already_exists(place.route.send_one(&policy::set_loopback_route(index)))
+            Op::SetLoopbackRoute { netns, link } => {
+                let netns = self.required_namespace(netns)?;
+                let index = netns.index(link)?;
+                ignore_already_exists(netns.route.send_one(&route::set_loopback(index)))
             }
-            Op::Rules { place, family, changes } => {
-                nft::apply(&mut self.required_namespace(place)?.netfilter, *family, changes)
+            Op::Rules { netns, family, changes } => {
+                nft::apply(&mut self.required_namespace(netns)?.netfilter, *family, changes)
             }
-            Op::Balance { place, changes } => ipvs::apply(self.required_namespace(place)?, changes),
+            Op::Balance { netns, changes } => ipvs::apply(self.required_namespace(netns)?, changes),
             Op::Encrypt(changes) => xfrm::apply(changes),
         }
     }
@@ -343,8 +351,8 @@ impl Kernel {
     /// the VNI would stay in use until then.
     fn remove_overlay(&mut self, network: &NetworkId) -> io::Result<()> {
         let id = NamespaceId::Overlay(network.clone());
-        if let Some(place) = self.place(&id)? {
-            ignore_not_found(place.route.send_one(&route::delete_link(OVERLAY_TUNNEL)))?;
+        if let Some(netns) = self.open_namespace(&id)? {
+            ignore_not_found(netns.route.send_one(&link::delete(OVERLAY_TUNNEL)))?;
         }
         self.close(&id);
         Namespace::remove(&self.overlay_directory.join(network.as_str()))
@@ -355,12 +363,12 @@ impl Kernel {
             LinkKind::Vxlan(_) => return self.create_tunnel(id, name, link),
             LinkKind::Direct { parent, mode, .. } => return self.create_direct_link(id, name, link, parent, *mode),
             LinkKind::Vlan { parent, id: tag } => {
-                let place = self.required_namespace(id)?;
-                place.forget();
-                let index = place.index(parent)?;
-                let made = place.route.send_one(&route::create_vlan(name, index, *tag));
-                made.map_err(|error| explain_unsupported(error, "this kernel has no links with VLAN tags"))?;
-                return place.route.send_one(&route::update_link(name, link, None));
+                let netns = self.required_namespace(id)?;
+                netns.forget();
+                let index = netns.index(parent)?;
+                let made = netns.route.send_one(&link::create_vlan(name, index, *tag));
+                made.map_err(|error| explain_unsupported(error, "this kernel does not support VLAN links"))?;
+                return netns.route.send_one(&link::update(name, link, None));
             }
             _ => {}
         }
@@ -371,24 +379,24 @@ impl Kernel {
             ),
             _ => None,
         };
-        let place = self.required_namespace(id)?;
-        place.forget();
-        let bridge = bridge_index(place, link)?;
-        let mut requests = vec![route::create_link(name, link, bridge, target.as_ref().map(Namespace::raw_fd))];
+        let netns = self.required_namespace(id)?;
+        netns.forget();
+        let bridge = bridge_index(netns, link)?;
+        let mut requests = vec![link::create(name, link, bridge, target.as_ref().map(Namespace::raw_fd))];
         // The bridge is already set; setting it again would detach and reattach the link.
-        requests.push(route::update_link(name, link, None));
-        requests.extend(link.port.as_ref().map(|port| route::update_port(name, port)));
-        let mut outcome = first_error(place.route.send_all(&requests)?);
+        requests.push(link::update(name, link, None));
+        requests.extend(link.port.as_ref().map(|port| link::update_port(name, port)));
+        let mut outcome = first_error(netns.route.send_all(&requests)?);
         if is_already_exists(&outcome) && matches!(link.kind, LinkKind::Port(_)) {
             // The name is unique to this endpoint, so the existing link is a leftover.
-            place.route.send_one(&route::delete_link(name))?;
-            outcome = first_error(place.route.send_all(&requests)?);
+            netns.route.send_one(&link::delete(name))?;
+            outcome = first_error(netns.route.send_all(&requests)?);
         }
         if outcome.is_err() && matches!(link.kind, LinkKind::Port(_)) {
             // Delete a half-configured port, which would only be in the way.
-            let created = place.index(name).is_ok();
+            let created = netns.index(name).is_ok();
             if created {
-                place.route.send_one(&route::delete_link(name))?;
+                netns.route.send_one(&link::delete(name))?;
             }
         }
         outcome
@@ -408,16 +416,16 @@ impl Kernel {
         self.host.forget();
         let parent_index =
             self.host.index(parent).map_err(|error| io::Error::other(format!("link {parent}: {error}")))?;
-        let request = route::create_direct_link(name, link, mode, parent_index, target.raw_fd());
+        let request = link::create_direct(name, link, mode, parent_index, target.raw_fd());
         self.host.route.send_one(&request).map_err(|error| match error.raw_os_error() {
             Some(nix::libc::EBUSY) => io::Error::other(format!(
                 "link {parent} is in use in another way (macvlan and ipvlan exclude each other)"
             )),
-            _ => explain_unsupported(error, "this kernel has no links of the network's driver"),
+            _ => explain_unsupported(error, "this kernel does not support the link type of the network's driver"),
         })?;
-        let place = self.required_namespace(id)?;
-        place.forget();
-        place.route.send_one(&route::update_link(name, link, None))
+        let netns = self.required_namespace(id)?;
+        netns.forget();
+        netns.route.send_one(&link::update(name, link, None))
     }
 
     /// Checks that the host has the parent link `name`.
@@ -439,12 +447,12 @@ impl Kernel {
                     .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the overlay's namespace is gone"))?,
             ),
         };
-        let request = route::create_link(name, link, None, target.as_ref().map(Namespace::raw_fd));
+        let request = link::create(name, link, None, target.as_ref().map(Namespace::raw_fd));
         self.host.forget();
         self.host.route.send_one(&request)?;
-        let place = self.required_namespace(id)?;
-        let requests = update_requests(place, name, link)?;
-        first_error(place.route.send_all(&requests)?)
+        let netns = self.required_namespace(id)?;
+        let requests = update_requests(netns, name, link)?;
+        first_error(netns.route.send_all(&requests)?)
     }
 }
 
@@ -453,17 +461,17 @@ fn is_encrypted_tunnel(op: &Op) -> bool {
 }
 
 fn is_needed_to_encrypt(op: &Op) -> bool {
-    matches!(op, Op::Encrypt(_) | Op::Rules { place: NamespaceId::Host, .. })
+    matches!(op, Op::Encrypt(_) | Op::Rules { netns: NamespaceId::Host, .. })
 }
 
-fn bridge_index(place: &mut NamespaceHandle, link: &Link) -> io::Result<Option<u32>> {
-    link.port.as_ref().map(|port| place.index(&port.bridge)).transpose()
+fn bridge_index(netns: &mut NamespaceHandle, link: &Link) -> io::Result<Option<u32>> {
+    link.port.as_ref().map(|port| netns.index(&port.bridge)).transpose()
 }
 
-fn update_requests(place: &mut NamespaceHandle, name: &str, link: &Link) -> io::Result<Vec<Request>> {
-    let bridge = bridge_index(place, link)?;
-    let mut requests = vec![route::update_link(name, link, bridge)];
-    requests.extend(link.port.as_ref().map(|port| route::update_port(name, port)));
+fn update_requests(netns: &mut NamespaceHandle, name: &str, link: &Link) -> io::Result<Vec<Request>> {
+    let bridge = bridge_index(netns, link)?;
+    let mut requests = vec![link::update(name, link, bridge)];
+    requests.extend(link.port.as_ref().map(|port| link::update_port(name, port)));
     Ok(requests)
 }
 

@@ -39,8 +39,8 @@ impl BackgroundJobs {
         Ok(Self { jobs })
     }
 
-    pub fn close(&self, place: NamespaceHandle) {
-        self.add(Job::Close(place));
+    pub fn close(&self, netns: NamespaceHandle) {
+        self.add(Job::Close(netns));
     }
 
     /// Queues the deletion of these UDP conntrack entries.
@@ -50,7 +50,7 @@ impl BackgroundJobs {
 
     fn add(&self, job: Job) {
         // Sending cannot fail: the thread exits only when this sender is dropped.
-        drop(self.jobs.send(job));
+        let _ = self.jobs.send(job);
     }
 }
 
@@ -70,7 +70,7 @@ impl PendingFlowDeletions {
         for (flows, stale) in self.0.drain(..) {
             let mut socket = flows.lock().unwrap_or_else(PoisonError::into_inner);
             if let Err(error) = flush_udp(&mut socket, &stale) {
-                tracing::warn!(%error, "cannot forget flows that lead the old way");
+                tracing::warn!(%error, "cannot delete stale conntrack entries");
             }
         }
     }
@@ -87,7 +87,7 @@ fn run(queue: &Receiver<Job>) {
             queue.recv_timeout(rest)
         };
         match job {
-            Ok(Job::Close(place)) => drop(place),
+            Ok(Job::Close(netns)) => drop(netns),
             Ok(Job::Forget { flows, stale }) => forgotten.add(flows, stale),
             Err(reason) => {
                 let begin = Instant::now();

@@ -2,7 +2,7 @@
 //! the old destination for as long as they arrive.
 
 use crate::kernel::netlink::{Request, Response, Socket};
-use crate::kernel::route::parse_ip;
+use crate::kernel::rtnl::parse_ip;
 use crate::mesh::is_hop_address;
 use crate::nft::expression::{Family, PROTOCOL_UDP};
 use crate::nlattr::{Attrs, attributes, be32};
@@ -62,9 +62,9 @@ pub struct Flow {
     pub protocol: u8,
     status: u32,
     /// The original destination.
-    pub asked: SocketAddr,
+    pub original_destination: SocketAddr,
     /// The source of the reply direction.
-    pub answers: SocketAddr,
+    pub reply_source: SocketAddr,
 }
 
 /// Lists the namespace's tracked TCP and UDP connections whose destination was translated.
@@ -72,8 +72,8 @@ pub struct Flow {
 /// # Errors
 /// A system call failed.
 pub fn flows(socket: &mut Socket) -> io::Result<Vec<Flow>> {
-    let answers = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
-    Ok(answers.iter().filter_map(parse_flow).filter(|flow| flow.asked != flow.answers).collect())
+    let responses = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
+    Ok(responses.iter().filter_map(parse_flow).filter(|flow| flow.original_destination != flow.reply_source).collect())
 }
 
 /// Lists the tracked connections that came to a published port of this machine from a client, and not from
@@ -83,12 +83,12 @@ pub fn flows(socket: &mut Socket) -> io::Result<Vec<Flow>> {
 /// A system call failed.
 pub fn to_published_ports() -> io::Result<Vec<Flow>> {
     let mut flows = flows(&mut Socket::open(NETLINK_NETFILTER)?)?;
-    flows.retain(|flow| !is_hop_address(flow.asked.ip()));
+    flows.retain(|flow| !is_hop_address(flow.original_destination.ip()));
     Ok(flows)
 }
 
-fn parse_flow(answer: &Response) -> Option<Flow> {
-    let found = attributes(&answer.body, HEADER);
+fn parse_flow(response: &Response) -> Option<Flow> {
+    let found = attributes(&response.body, HEADER);
     let status = be32(found.get(&STATUS)?)?;
     let original = attributes(found.get(&TUPLE_ORIGINAL)?, 0);
     let reply = attributes(found.get(&TUPLE_REPLY)?, 0);
@@ -99,7 +99,12 @@ fn parse_flow(answer: &Response) -> Option<Flow> {
         let ports = attributes(tuple.get(&2)?, 0);
         Some(SocketAddr::new(address, u16::from_be_bytes(ports.get(&port)?.get(..2)?.try_into().ok()?)))
     };
-    Some(Flow { protocol, status, asked: socket(&original, 2, 4, 3)?, answers: socket(&reply, 1, 3, 2)? })
+    Some(Flow {
+        protocol,
+        status,
+        original_destination: socket(&original, 2, 4, 3)?,
+        reply_source: socket(&reply, 1, 3, 2)?,
+    })
 }
 
 impl Flow {
@@ -109,25 +114,28 @@ impl Flow {
     }
 
     fn is_one_of(&self, stale: &BTreeSet<StaleFlows>) -> bool {
-        let asked = self.asked;
-        let answers = self.answers;
+        let original_destination = self.original_destination;
+        let reply_source = self.reply_source;
         if self.status & STATUS_DNAT != 0 {
-            return [None, Some(answers.port())]
+            return [None, Some(reply_source.port())]
                 .iter()
-                .any(|port| stale.contains(&StaleFlows::TranslatedTo(answers.ip(), *port)));
+                .any(|port| stale.contains(&StaleFlows::TranslatedTo(reply_source.ip(), *port)));
         }
         // Flows balanced by IPVS also have a different reply source.
-        let is_led = self.status & STATUS_SNAT != 0 || asked != answers;
-        let names =
-            [(asked.ip(), None), (asked.ip(), Some(asked.port())), (any(Family::of(asked.ip())), Some(asked.port()))];
+        let is_led = self.status & STATUS_SNAT != 0 || original_destination != reply_source;
+        let names = [
+            (original_destination.ip(), None),
+            (original_destination.ip(), Some(original_destination.port())),
+            (any(Family::of(original_destination.ip())), Some(original_destination.port())),
+        ];
         !is_led && names.iter().any(|(address, port)| stale.contains(&StaleFlows::UntranslatedTo(*address, *port)))
     }
 }
 
-fn delete_request(answer: &Response, stale: &BTreeSet<StaleFlows>) -> Option<Request> {
-    parse_flow(answer).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.is_one_of(stale))?;
-    let family = *answer.body.first()?;
-    let found = attributes(&answer.body, HEADER);
+fn delete_request(response: &Response, stale: &BTreeSet<StaleFlows>) -> Option<Request> {
+    parse_flow(response).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.is_one_of(stale))?;
+    let family = *response.body.first()?;
+    let found = attributes(&response.body, HEADER);
     let mut a = Attrs::new();
     a.bytes(TUPLE_ORIGINAL | NESTED, found.get(&TUPLE_ORIGINAL)?);
     if let Some(zone) = found.get(&ZONE) {
@@ -140,9 +148,10 @@ fn delete_request(answer: &Response, stale: &BTreeSet<StaleFlows>) -> Option<Req
 mod tests {
     use super::*;
 
-    fn check(status: u32, answers: &str, stale: StaleFlows, expect: bool) {
-        let asked = "10.0.1.100:53".parse().unwrap();
-        let flow = Flow { protocol: PROTOCOL_UDP, status, asked, answers: answers.parse().unwrap() };
+    fn check(status: u32, reply_source: &str, stale: StaleFlows, expect: bool) {
+        let original_destination = "10.0.1.100:53".parse().unwrap();
+        let flow =
+            Flow { protocol: PROTOCOL_UDP, status, original_destination, reply_source: reply_source.parse().unwrap() };
         assert_eq!(flow.is_one_of(&[stale].into()), expect, "{flow:?} {stale:?}");
     }
 

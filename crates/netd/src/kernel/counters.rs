@@ -10,12 +10,12 @@ const LINK_NAME: u16 = 3;
 const LINK_STATISTICS: u16 = 23;
 
 /// Extracts each link's counters, by link name, from a link dump.
-pub fn read(answers: &[Response]) -> BTreeMap<String, LinkCounters> {
-    answers.iter().filter_map(parse_link_message).collect()
+pub fn read(responses: &[Response]) -> BTreeMap<String, LinkCounters> {
+    responses.iter().filter_map(parse_link_message).collect()
 }
 
-fn parse_link_message(answer: &Response) -> Option<(String, LinkCounters)> {
-    let found = attributes(&answer.body, HEADER);
+fn parse_link_message(response: &Response) -> Option<(String, LinkCounters)> {
+    let found = attributes(&response.body, HEADER);
     let statistics = found.get(&LINK_STATISTICS)?;
     let number = |at: usize| {
         let bytes = statistics.get(at * 8..at * 8 + 8).and_then(|bytes| bytes.try_into().ok());

@@ -3,21 +3,25 @@
 use crate::kernel::neighbour;
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE, NETLINK_XFRM};
 use netlink_sys::{Socket, SocketAddr};
+use nix::libc::{RTM_DELNEIGH, RTM_NEWNEIGH};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use rtnetlink::MulticastGroup;
 use std::io;
 use std::os::fd::AsFd;
 
-const GROUP_LINK: u32 = 1;
-const GROUP_NEIGHBOUR: u32 = 3;
-const GROUP_IPV4_ADDRESS: u32 = 5;
-const GROUP_IPV4_ROUTE: u32 = 7;
-const GROUP_IPV4_RULE: u32 = 8;
-const GROUP_IPV6_ADDRESS: u32 = 9;
-const GROUP_IPV6_ROUTE: u32 = 11;
-const GROUP_IPV6_RULE: u32 = 19;
-/// Netlink group for changes of `forwarding`, `rp_filter` and other sysctls.
-const GROUP_IPV4_NETCONF: u32 = 24;
-const GROUP_IPV6_NETCONF: u32 = 25;
+/// The routing notifications that netd subscribes to. `Netconf` reports `forwarding`, `rp_filter` and other sysctls.
+const ROUTING_GROUPS: [MulticastGroup; 10] = [
+    MulticastGroup::Link,
+    MulticastGroup::Neigh,
+    MulticastGroup::Ipv4Ifaddr,
+    MulticastGroup::Ipv4Route,
+    MulticastGroup::Ipv4Rule,
+    MulticastGroup::Ipv4Netconf,
+    MulticastGroup::Ipv6Ifaddr,
+    MulticastGroup::Ipv6Route,
+    MulticastGroup::Ipv6Rule,
+    MulticastGroup::Ipv6Netconf,
+];
 const GROUP_NFTABLES: u32 = 7;
 /// Netlink groups for IPsec associations and policies.
 const GROUPS_XFRM: [u32; 2] = [3, 4];
@@ -37,18 +41,7 @@ impl NetlinkWatcher {
     /// # Errors
     /// The sockets cannot be opened.
     pub fn open() -> io::Result<Self> {
-        let routing = [
-            GROUP_LINK,
-            GROUP_NEIGHBOUR,
-            GROUP_IPV4_ADDRESS,
-            GROUP_IPV4_ROUTE,
-            GROUP_IPV4_RULE,
-            GROUP_IPV6_ADDRESS,
-            GROUP_IPV6_ROUTE,
-            GROUP_IPV6_RULE,
-            GROUP_IPV4_NETCONF,
-            GROUP_IPV6_NETCONF,
-        ];
+        let routing = ROUTING_GROUPS.map(|group| group as u32);
         let mut others = vec![subscribe(NETLINK_NETFILTER, &[GROUP_NFTABLES])?];
         // Not every kernel has IPsec.
         others.extend(subscribe(NETLINK_XFRM, &GROUPS_XFRM).ok());
@@ -84,7 +77,7 @@ fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
     // An overrun also just means that something changed, so it needs no error.
     socket.set_no_enobufs(true)?;
     if let Err(error) = socket.set_listen_all_namespaces(true) {
-        tracing::debug!(%error, "changes inside containers are seen by the timer only");
+        tracing::debug!(%error, "no notifications from container namespaces; changes there are found by the periodic check");
     }
     for group in groups {
         socket.add_membership(*group)?;
@@ -111,7 +104,7 @@ fn drain(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bool {
 fn is_of_interest(message: &[u8]) -> bool {
     let kind = message.get(4..6).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     let was_asked_for = message.get(12..MESSAGE_HEADER).is_some_and(|port| port != [0; 4]);
-    !matches!(kind, neighbour::NEW_NEIGHBOUR | neighbour::DELETE_NEIGHBOUR)
+    !matches!(kind, RTM_NEWNEIGH | RTM_DELNEIGH)
         || was_asked_for
         || neighbour::is_static_entry(message.get(MESSAGE_HEADER..).unwrap_or_default())
 }
@@ -122,11 +115,12 @@ mod tests {
 
     #[test]
     fn neighbours_matter_when_they_are_fixed_or_somebody_changes_them() {
+        const NEIGHBOUR_HEADER: usize = 12;
         const FAILED: u8 = 0x20;
         const PERMANENT: u8 = 0x80;
         let check = |state: u8, port: u8, expect: bool| {
-            let mut message = [0; MESSAGE_HEADER + neighbour::HEADER];
-            message[4..6].copy_from_slice(&neighbour::NEW_NEIGHBOUR.to_ne_bytes());
+            let mut message = [0; MESSAGE_HEADER + NEIGHBOUR_HEADER];
+            message[4..6].copy_from_slice(&RTM_NEWNEIGH.to_ne_bytes());
             message[12] = port;
             message[MESSAGE_HEADER + 8..MESSAGE_HEADER + 10].copy_from_slice(&u16::from(state).to_ne_bytes());
             assert_eq!(is_of_interest(&message), expect, "{state} {port}");

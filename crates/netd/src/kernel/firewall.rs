@@ -55,8 +55,8 @@ fn read_host_tables(
     matters: fn(&ObservedTable) -> bool,
 ) -> io::Result<BTreeMap<TableId, ObservedTable>> {
     let mut tables: BTreeMap<TableId, ObservedTable> = BTreeMap::new();
-    for answer in socket.dump(&request(FAMILY_ANY, GET_CHAIN, 0, &Attrs::new()))? {
-        if let Some((table, name, chain)) = parse_chain(&answer) {
+    for response in socket.dump(&request(FAMILY_ANY, GET_CHAIN, 0, &Attrs::new()))? {
+        if let Some((table, name, chain)) = parse_chain(&response) {
             tables.entry(table).or_default().insert(name, chain);
         }
     }
@@ -64,8 +64,8 @@ fn read_host_tables(
     for (table, chains) in &mut tables {
         let mut which = Attrs::new();
         which.text(1, &table.name);
-        for answer in socket.dump(&request(table.family, GET_RULE, 0, &which))? {
-            let found = attributes(&answer.body, HEADER);
+        for response in socket.dump(&request(table.family, GET_RULE, 0, &which))? {
+            let found = attributes(&response.body, HEADER);
             let chain = found.get(&2).and_then(|name| chains.get_mut(&text(name)));
             // Older kernels also return rules of other tables.
             let matches_task_image = found.get(&1).is_some_and(|name| text(name) == table.name);
@@ -88,17 +88,17 @@ fn read_sets(socket: &mut Socket, table: &TableId) -> io::Result<BTreeMap<String
         match socket.dump(&request(table.family, kind, 0, &which)) {
             // The set or table was deleted meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            answers => answers,
+            responses => responses,
         }
     };
     let mut sets = BTreeMap::new();
-    for answer in dump(GET_SET, None)? {
-        let found = attributes(&answer.body, HEADER);
+    for response in dump(GET_SET, None)? {
+        let found = attributes(&response.body, HEADER);
         let Some(name) = found.get(&2).map(|name| text(name)) else { continue };
         let number = |kind: u16| found.get(&kind).and_then(|value| be32(value)).unwrap_or_default();
         let mut set = HostSet::new(number(3), number(5));
-        for answer in dump(GET_ELEMENT, Some(&name))? {
-            let elements = attributes(&answer.body, HEADER).get(&3).copied().unwrap_or_default();
+        for response in dump(GET_ELEMENT, Some(&name))? {
+            let elements = attributes(&response.body, HEADER).get(&3).copied().unwrap_or_default();
             attribute_list(elements).into_iter().for_each(|(_, element)| set.add(element));
         }
         sets.insert(name, set);
@@ -106,9 +106,9 @@ fn read_sets(socket: &mut Socket, table: &TableId) -> io::Result<BTreeMap<String
     Ok(sets)
 }
 
-fn parse_chain(answer: &Response) -> Option<(TableId, String, ObservedChain)> {
-    let found = attributes(&answer.body, HEADER);
-    let table = TableId { family: *answer.body.first()?, name: text(found.get(&1)?) };
+fn parse_chain(response: &Response) -> Option<(TableId, String, ObservedChain)> {
+    let found = attributes(&response.body, HEADER);
+    let table = TableId { family: *response.body.first()?, name: text(found.get(&1)?) };
     let is_known = [FAMILY_INET, Family::V4.number(), Family::V6.number()].contains(&table.family);
     if !is_known || table.name == TABLE {
         return None;

@@ -34,8 +34,8 @@ pub fn is_usable() -> io::Result<bool> {
 ///
 /// # Errors
 /// A system call failed.
-pub fn read(place: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<ObservedIpvs>> {
-    place.run(|| {
+pub fn read(netns: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<ObservedIpvs>> {
+    netns.run(|| {
         if !is_wanted && !Path::new(LOADED).exists() {
             return Ok(None);
         }
@@ -49,8 +49,8 @@ pub fn read(place: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<Obser
 ///
 /// # Errors
 /// The first change that the kernel rejected. The others were still tried.
-pub fn apply(place: &NamespaceHandle, changes: &[Change]) -> io::Result<()> {
-    place.run(|| {
+pub fn apply(netns: &NamespaceHandle, changes: &[Change]) -> io::Result<()> {
+    netns.run(|| {
         let mut socket = Socket::open(NETLINK_GENERIC)?;
         let family = resolve_family_id(&mut socket)?.ok_or_else(|| io::Error::other("the kernel has no IPVS"))?;
         let mut outcome = Ok(());
@@ -68,8 +68,8 @@ pub fn apply(place: &NamespaceHandle, changes: &[Change]) -> io::Result<()> {
 fn resolve_family_id(socket: &mut Socket) -> io::Result<Option<u16>> {
     let mut a = Attrs::new();
     a.text(FAMILY_NAME, "IPVS");
-    let answer = match socket.ask(&Request::new(GENERIC_CONTROL, 0, &[GET_FAMILY, 1, 0, 0], &a)) {
-        Ok(answer) => answer,
+    let response = match socket.ask(&Request::new(GENERIC_CONTROL, 0, &[GET_FAMILY, 1, 0, 0], &a)) {
+        Ok(response) => response,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
@@ -77,7 +77,7 @@ fn resolve_family_id(socket: &mut Socket) -> io::Result<Option<u16>> {
         let found = attributes(body, CONTROL_HEADER);
         Some(u16::from_ne_bytes(found.get(&FAMILY_ID)?.get(..2)?.try_into().ok()?))
     };
-    Ok(answer.and_then(|answer| number(&answer.body)))
+    Ok(response.and_then(|response| number(&response.body)))
 }
 
 fn request(family: u16, body: Vec<u8>) -> Request {
@@ -86,24 +86,24 @@ fn request(family: u16, body: Vec<u8>) -> Request {
 
 fn read_table(socket: &mut Socket, family: u16) -> io::Result<ObservedIpvs> {
     let mut seen = ObservedIpvs { conntrack: conntrack_timeouts(), ..ObservedIpvs::default() };
-    for answer in socket.dump(&request(family, message::services_query()))? {
-        let Some((service, by_source)) = message::decode_service(&answer.body) else { continue };
+    for response in socket.dump(&request(family, message::services_query()))? {
+        let Some((service, by_source)) = message::decode_service(&response.body) else { continue };
         if by_source.is_none() {
             seen.altered.insert(service);
         }
         let destinations = read_destinations(socket, family, service)?.into_iter().collect();
         seen.services.insert(service, Balanced { by_source: by_source.unwrap_or_default(), destinations });
     }
-    let answer = socket.ask(&request(family, message::timeouts_query()))?;
-    if let Some(timeouts) = answer.and_then(|answer| message::decode_timeouts(&answer.body)) {
+    let response = socket.ask(&request(family, message::timeouts_query()))?;
+    if let Some(timeouts) = response.and_then(|response| message::decode_timeouts(&response.body)) {
         seen.timeouts = timeouts;
     }
     Ok(seen)
 }
 
 fn read_destinations(socket: &mut Socket, family: u16, service: Service) -> io::Result<Vec<(Destination, u32)>> {
-    let answers = socket.dump(&request(family, message::destinations_query(service)))?;
-    Ok(answers.iter().filter_map(|answer| message::decode_destination(&answer.body, service)).collect())
+    let responses = socket.dump(&request(family, message::destinations_query(service)))?;
+    Ok(responses.iter().filter_map(|response| message::decode_destination(&response.body, service)).collect())
 }
 
 /// Reads the conntrack timeouts of the calling thread's namespace.

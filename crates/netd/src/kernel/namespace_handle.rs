@@ -2,7 +2,7 @@
 
 use crate::kernel::netlink::Socket;
 use crate::kernel::netns::Namespace;
-use crate::kernel::route;
+use crate::kernel::{link, link_dump};
 use crate::plan::{Link, LinkKind};
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use std::collections::BTreeMap;
@@ -80,8 +80,12 @@ impl NamespaceHandle {
         if let Some(index) = self.indices.get(name) {
             return Ok(*index);
         }
-        let answer = self.route.ask(&route::get_link(name))?;
-        let index = answer.as_ref().and_then(route::link_index).ok_or(io::ErrorKind::NotFound)?;
+        // The name may come from a user, and a very long one does not fit into a netlink attribute.
+        if name.len() >= nix::libc::IFNAMSIZ {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let response = self.route.ask(&link::get(name))?;
+        let index = response.as_ref().and_then(link_dump::link_index).ok_or(io::ErrorKind::NotFound)?;
         self.indices.insert(name.to_owned(), index);
         Ok(index)
     }
@@ -102,7 +106,7 @@ fn open_sockets() -> io::Result<(Socket, Socket)> {
 /// A system call failed.
 pub fn loopback_up() -> io::Result<()> {
     let loopback = Link { kind: LinkKind::Existing, mtu: 0, alias: String::new(), port: None };
-    Socket::open(NETLINK_ROUTE)?.send_one(&route::update_link("lo", &loopback, None))
+    Socket::open(NETLINK_ROUTE)?.send_one(&link::update("lo", &loopback, None))
 }
 
 /// A shared conntrack socket for one network namespace.

@@ -5,30 +5,18 @@ use super::netlink::ignore_not_found;
 use crate::diff::Op;
 use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::{CREATE, REPLACE, Request, Response};
-use crate::kernel::route::{family_number, parse_ip};
-use crate::nft::expression::octets;
-use crate::nlattr::{Attrs, attributes, ne32};
+use crate::kernel::rtnl::{address_family, parse_attributes, parse_ip, request};
+use crate::nft::expression::Family;
 use crate::plan::{Forwarding, NamespaceId};
+use rtnetlink::packet_core::ParseableParametrized;
+use rtnetlink::packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourHeader, NeighbourMessage, NeighbourState,
+};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 
-pub(super) const NEW_NEIGHBOUR: u16 = 28;
-pub(super) const DELETE_NEIGHBOUR: u16 = 29;
-const GET_NEIGHBOUR: u16 = 30;
-pub(super) const HEADER: usize = 12;
-
-const FAMILY_BRIDGE: u8 = 7;
-/// `NUD_PERMANENT`: the entry is never probed and never expires.
-pub(super) const STATE_PERMANENT: u16 = 0x80;
-/// `NUD_NOARP`, the state of static entries on a bridge. There, "permanent" means the bridge's own address.
-pub(super) const STATE_NO_ARP: u16 = 0x40;
-const FLAG_SELF: u8 = 0x02;
-const FLAG_MASTER: u8 = 0x04;
-/// `NTF_STICKY`: the entry does not move when the MAC address appears on another port.
-const FLAG_STICKY: u8 = 0x40;
-
-const DESTINATION: u16 = 1;
-const LINK_ADDRESS: u16 = 2;
 /// Batch size, limited so that the responses to one batch fit the socket's receive buffer.
 const ENTRIES_PER_SEND: usize = 64;
 
@@ -39,7 +27,7 @@ pub fn have_same_link(one: &Op, other: &Op) -> bool {
 
 fn link_of(op: &Op) -> Option<(&NamespaceId, &str)> {
     match op {
-        Op::AddForwarding { place, entry } | Op::RemoveForwarding { place, entry } => Some((place, entry.link())),
+        Op::AddForwarding { netns, entry } | Op::RemoveForwarding { netns, entry } => Some((netns, entry.link())),
         _ => None,
     }
 }
@@ -48,13 +36,13 @@ fn link_of(op: &Op) -> Option<(&NamespaceId, &str)> {
 ///
 /// # Errors
 /// The link is gone or the socket fails.
-pub fn apply(place: &mut NamespaceHandle, ops: &[Op]) -> io::Result<Vec<io::Result<()>>> {
+pub fn apply(netns: &mut NamespaceHandle, ops: &[Op]) -> io::Result<Vec<io::Result<()>>> {
     let mut outcomes = Vec::with_capacity(ops.len());
     for batch in ops.chunks(ENTRIES_PER_SEND) {
         let Some((_, link)) = batch.first().and_then(link_of) else { break };
-        let index = place.index(link)?;
+        let index = netns.index(link)?;
         let requests: Vec<Request> = batch.iter().filter_map(|op| request_for_op(op, index)).collect();
-        let of_batch = batch.iter().zip(place.route.send_all(&requests)?);
+        let of_batch = batch.iter().zip(netns.route.send_all(&requests)?);
         outcomes.extend(of_batch.map(|(op, outcome)| match op {
             Op::RemoveForwarding { .. } => ignore_not_found(outcome),
             _ => outcome,
@@ -65,87 +53,121 @@ pub fn apply(place: &mut NamespaceHandle, ops: &[Op]) -> io::Result<Vec<io::Resu
 
 fn request_for_op(op: &Op, index: u32) -> Option<Request> {
     match op {
-        // Replaces an existing entry with the same key.
-        Op::AddForwarding { entry, .. } => Some(request(NEW_NEIGHBOUR, CREATE | REPLACE, entry, index)),
-        Op::RemoveForwarding { entry, .. } => Some(request(DELETE_NEIGHBOUR, 0, entry, index)),
+        Op::AddForwarding { entry, .. } => Some(add_or_replace(entry, index)),
+        Op::RemoveForwarding { entry, .. } => {
+            Some(request(&RouteNetlinkMessage::DelNeighbour(message(entry, index)), 0))
+        }
         _ => None,
     }
 }
 
-fn request(kind: u16, flags: u16, entry: &Forwarding, index: u32) -> Request {
-    let mut a = Attrs::new();
-    let (family, state, entry_flags) = match entry {
-        Forwarding::Tunnel { mac, node, .. } => {
-            a.bytes(LINK_ADDRESS, mac).bytes(DESTINATION, &octets(*node));
-            (FAMILY_BRIDGE, STATE_PERMANENT, FLAG_SELF)
-        }
-        Forwarding::Bridge { mac, .. } => {
-            a.bytes(LINK_ADDRESS, mac);
-            (FAMILY_BRIDGE, STATE_NO_ARP, FLAG_MASTER | FLAG_STICKY)
-        }
-        Forwarding::Neighbour { address, mac, .. } => {
-            a.bytes(DESTINATION, &octets(*address)).bytes(LINK_ADDRESS, mac);
-            (family_number(*address), STATE_PERMANENT, 0)
-        }
-    };
-    Request::new(kind, flags, &neighbour_header(family, index, state, entry_flags), &a)
+fn add_or_replace(entry: &Forwarding, index: u32) -> Request {
+    request(&RouteNetlinkMessage::NewNeighbour(message(entry, index)), CREATE | REPLACE)
 }
 
-fn neighbour_header(family: u8, index: u32, state: u16, flags: u8) -> [u8; HEADER] {
-    let mut header = [0; HEADER];
-    header[0] = family;
-    header[4..8].copy_from_slice(&index.to_ne_bytes());
-    header[8..10].copy_from_slice(&state.to_ne_bytes());
-    header[10] = flags;
-    header
+fn message(entry: &Forwarding, index: u32) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    let header = &mut message.header;
+    header.ifindex = index;
+    header.family = AddressFamily::Bridge;
+    header.state = NeighbourState::Permanent;
+    let (mac, destination) = match entry {
+        Forwarding::Tunnel { mac, node, .. } => {
+            header.flags = NeighbourFlags::Own;
+            (mac, Some(*node))
+        }
+        Forwarding::Bridge { mac, .. } => {
+            // On a bridge a static entry is `Noarp`, because `Permanent` means the bridge's own address. A sticky entry
+            // does not move when the MAC address appears on another port.
+            header.state = NeighbourState::Noarp;
+            header.flags = NeighbourFlags::Controller | NeighbourFlags::Sticky;
+            (mac, None)
+        }
+        Forwarding::Neighbour { address, mac, .. } => {
+            header.family = address_family(Family::of(*address));
+            (mac, Some(*address))
+        }
+    };
+    message.attributes.push(NeighbourAttribute::LinkLayerAddress(mac.to_vec()));
+    message.attributes.extend(destination.map(|address| NeighbourAttribute::Destination(address.into())));
+    message
 }
 
 /// Builds the request that dumps the FDBs of bridges and tunnels.
 pub fn dump_bridges() -> Request {
-    Request::new(GET_NEIGHBOUR, 0, &neighbour_header(FAMILY_BRIDGE, 0, 0, 0), &Attrs::new())
+    let mut message = NeighbourMessage::default();
+    message.header.family = AddressFamily::Bridge;
+    request(&RouteNetlinkMessage::GetNeighbour(message), 0)
 }
 
 /// Builds the request that dumps the neighbour tables of all address families.
 pub fn dump_neighbours() -> Request {
-    Request::new(GET_NEIGHBOUR, 0, &neighbour_header(0, 0, 0, 0), &Attrs::new())
+    request(&RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default()), 0)
 }
 
 /// Parses the static entries of the given links from a dump. `links` maps interface indices to names.
-pub fn read(answers: &[Response], links: &BTreeMap<u32, &String>) -> Vec<Forwarding> {
-    answers.iter().filter_map(|answer| parse_entry(answer, links)).collect()
+pub fn read(responses: &[Response], links: &BTreeMap<u32, &String>) -> Vec<Forwarding> {
+    responses.iter().filter_map(|response| parse_entry(response, links)).collect()
 }
 
-fn parse_entry(answer: &Response, links: &BTreeMap<u32, &String>) -> Option<Forwarding> {
-    let family = *answer.body.first()?;
-    let link = (*links.get(&ne32(answer.body.get(4..8)?)?)?).clone();
-    let state = u16::from_ne_bytes(answer.body.get(8..10)?.try_into().ok()?);
-    let flags = *answer.body.get(10)?;
-    let found = attributes(&answer.body, HEADER);
-    let mac: [u8; 6] = found.get(&LINK_ADDRESS)?.get(..6)?.try_into().ok()?;
-    let destination = found.get(&DESTINATION).and_then(|bytes| parse_ip(bytes));
-    let is_permanent = state & STATE_PERMANENT != 0;
-    match (family, destination) {
-        (FAMILY_BRIDGE, Some(node)) if flags & FLAG_SELF != 0 && is_permanent => {
+fn parse_entry(response: &Response, links: &BTreeMap<u32, &String>) -> Option<Forwarding> {
+    let header = NeighbourHeader::parse(&response.body).ok()?;
+    let link = (*links.get(&header.ifindex)?).clone();
+    let mut mac = None;
+    let mut destination = None;
+    for attribute in
+        parse_attributes(response, &header, |attribute| NeighbourAttribute::parse_with_param(attribute, header.family))
+    {
+        match attribute {
+            NeighbourAttribute::LinkLayerAddress(bytes) => mac = bytes.first_chunk().copied(),
+            NeighbourAttribute::Destination(address) => destination = ip_of(&address),
+            _ => {}
+        }
+    }
+    let mac = mac?;
+    let is_permanent = has_state(&header, NeighbourState::Permanent);
+    match (header.family, destination) {
+        (AddressFamily::Bridge, Some(node)) if header.flags.contains(NeighbourFlags::Own) && is_permanent => {
             Some(Forwarding::Tunnel { link, mac, node })
         }
         // A dump does not mark bridge entries as such, but only a bridge has sticky entries.
-        (FAMILY_BRIDGE, None) if flags & FLAG_STICKY != 0 => Some(Forwarding::Bridge { link, mac }),
-        (FAMILY_BRIDGE, _) => None,
+        (AddressFamily::Bridge, None) if header.flags.contains(NeighbourFlags::Sticky) => {
+            Some(Forwarding::Bridge { link, mac })
+        }
+        (AddressFamily::Bridge, _) => None,
         (_, Some(address)) if is_permanent => Some(Forwarding::Neighbour { link, address, mac }),
         _ => None,
     }
 }
 
+fn ip_of(address: &NeighbourAddress) -> Option<IpAddr> {
+    match address {
+        NeighbourAddress::Inet(ip) => Some((*ip).into()),
+        NeighbourAddress::Inet6(ip) => Some((*ip).into()),
+        // The remote end of a tunnel, whose family only its length tells.
+        NeighbourAddress::Other(bytes) => parse_ip(bytes),
+        _ => None,
+    }
+}
+
+/// Whether an entry's state includes `state`. The kernel's states are bits, and a tunnel's entry may have several.
+fn has_state(header: &NeighbourHeader, state: NeighbourState) -> bool {
+    u16::from(header.state) & u16::from(state) != 0
+}
+
 /// Returns whether a neighbour message concerns a static entry, as opposed to the dynamic entries that the kernel
 /// constantly learns and expires.
 pub(super) fn is_static_entry(body: &[u8]) -> bool {
-    let state = body.get(8..10).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
-    state & STATE_PERMANENT != 0 || (body.first() == Some(&FAMILY_BRIDGE) && state & STATE_NO_ARP != 0)
+    NeighbourHeader::parse(body).is_ok_and(|header| {
+        has_state(&header, NeighbourState::Permanent)
+            || (header.family == AddressFamily::Bridge && has_state(&header, NeighbourState::Noarp))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kernel::rtnl::echo;
 
     #[test]
     fn entries_round_trip() {
@@ -161,14 +183,14 @@ mod tests {
             Forwarding::Neighbour { link: link(), address: "fd00::9".parse().unwrap(), mac },
         ];
         for entry in entries {
-            let request = request(NEW_NEIGHBOUR, CREATE | REPLACE, &entry, 7);
-            let answer = Response { message_type: NEW_NEIGHBOUR, body: request.body.clone() };
-            let answers = [answer];
-            assert_eq!(read(&answers, &BTreeMap::new()), []);
-            assert_eq!(read(&answers, &links), [entry]);
-            assert!(is_static_entry(&request.body));
+            let responses = [echo(add_or_replace(&entry, 7))];
+            assert_eq!(read(&responses, &BTreeMap::new()), []);
+            assert_eq!(read(&responses, &links), [entry]);
+            assert!(is_static_entry(&responses[0].body));
         }
-        let learned = neighbour_header(FAMILY_BRIDGE, 7, 0x02, FLAG_MASTER);
-        assert!(!is_static_entry(&learned) && !is_static_entry(b""));
+        let mut learned = message(&Forwarding::Bridge { link: link(), mac }, 7);
+        learned.header.state = NeighbourState::Reachable;
+        assert!(!is_static_entry(&request(&RouteNetlinkMessage::NewNeighbour(learned), 0).body));
+        assert!(!is_static_entry(b""));
     }
 }

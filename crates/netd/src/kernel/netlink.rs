@@ -1,7 +1,7 @@
 //! Message encoding and a socket for the three netlink families that netd uses (routing, nftables, conntrack).
 //!
-//! Attributes are encoded by hand for two reasons: the netlink packet crates lack types for half of what nftables
-//! needs, and parsing a dump must not fail on attributes added by newer kernels. Unknown attributes are ignored.
+//! Routing messages come from the `rtnetlink` crate, through [`super::rtnl`]. The attributes of nftables and conntrack
+//! are encoded by hand, because the netlink crates lack types for half of what they need.
 
 use crate::nlattr::{Attrs, ne32};
 use netlink_packet_core::{NLMSG_DONE, NLMSG_ERROR};
@@ -180,7 +180,7 @@ impl Socket {
     pub fn dump(&mut self, request: &Request) -> io::Result<Vec<Response>> {
         for _ in 0..DUMP_ATTEMPTS_MAX {
             match self.dump_once(request) {
-                Ok(Some(answers)) => return Ok(answers),
+                Ok(Some(responses)) => return Ok(responses),
                 Ok(None) => {}
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -198,14 +198,14 @@ impl Socket {
         let mut buffer = Vec::new();
         request.write(self.sequence, ACK, &mut buffer);
         self.inner.send(&buffer, 0)?;
-        let mut answer = None;
+        let mut response = None;
         loop {
             let datagram = self.receive()?;
             for message in Messages(&datagram).filter(|message| message.sequence == self.sequence) {
                 if message.message_type == NLMSG_ERROR {
-                    return parse_error_message(message.body).map(|()| answer);
+                    return parse_error_message(message.body).map(|()| response);
                 }
-                answer = Some(Response { message_type: message.message_type, body: message.body.to_vec() });
+                response = Some(Response { message_type: message.message_type, body: message.body.to_vec() });
             }
         }
     }
@@ -215,7 +215,7 @@ impl Socket {
         let mut buffer = Vec::new();
         request.write(self.sequence, DUMP, &mut buffer);
         self.inner.send(&buffer, 0)?;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut interrupted = false;
         loop {
             let datagram = self.receive()?;
@@ -224,12 +224,12 @@ impl Socket {
                 match message.message_type {
                     NLMSG_DONE => {
                         return match parse_error_message(message.body) {
-                            Ok(()) => Ok((!interrupted).then_some(answers)),
+                            Ok(()) => Ok((!interrupted).then_some(responses)),
                             Err(error) => Err(error),
                         };
                     }
-                    NLMSG_ERROR => return parse_error_message(message.body).map(|()| Some(answers)),
-                    message_type => answers.push(Response { message_type, body: message.body.to_vec() }),
+                    NLMSG_ERROR => return parse_error_message(message.body).map(|()| Some(responses)),
+                    message_type => responses.push(Response { message_type, body: message.body.to_vec() }),
                 }
             }
         }

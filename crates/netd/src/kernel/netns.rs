@@ -65,7 +65,7 @@ impl Namespace {
             mount(Some(source.as_str()), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
             Ok(())
         })?;
-        Self::open(path)?.ok_or_else(|| io::Error::other("the namespace vanished while it was made"))
+        Self::open(path)?.ok_or_else(|| io::Error::other("the namespace disappeared during its creation"))
     }
 
     /// Unmounts and removes `path`. A missing path is not an error.

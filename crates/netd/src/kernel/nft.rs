@@ -72,13 +72,13 @@ pub fn read_table(socket: &mut Socket, family: TableFamily) -> io::Result<Option
         Err(error) => return Err(error),
     }
     let mut table = Table::default();
-    for answer in socket.dump(&request(family, GET_CHAIN, 0, &name))? {
-        if let Some((name, chain)) = parse_chain(&answer) {
+    for response in socket.dump(&request(family, GET_CHAIN, 0, &name))? {
+        if let Some((name, chain)) = parse_chain(&response) {
             table.chains.insert(name, chain);
         }
     }
-    for answer in socket.dump(&request(family, GET_RULE, 0, &name))? {
-        let found = attributes(&answer.body, HEADER);
+    for response in socket.dump(&request(family, GET_RULE, 0, &name))? {
+        let found = attributes(&response.body, HEADER);
         if let (Some(TABLE), Some(chain), Some(rule)) =
             (found.get(&1).map(|t| text(t)).as_deref(), found.get(&2), found.get(&4))
             && let Some(chain) = table.chains.get_mut(&text(chain))
@@ -86,12 +86,12 @@ pub fn read_table(socket: &mut Socket, family: TableFamily) -> io::Result<Option
             chain.rules.push(Rule(rule.to_vec()));
         }
     }
-    for answer in socket.dump(&request(family, GET_SET, 0, &name))? {
-        let Some((set_name, mut set)) = parse_set(&answer) else { continue };
+    for response in socket.dump(&request(family, GET_SET, 0, &name))? {
+        let Some((set_name, mut set)) = parse_set(&response) else { continue };
         let mut which = Attrs::new();
         which.text(1, TABLE).text(2, &set_name);
-        for answer in socket.dump(&request(family, GET_ELEMENT, 0, &which))? {
-            read_elements(&answer, &mut set);
+        for response in socket.dump(&request(family, GET_ELEMENT, 0, &which))? {
+            read_elements(&response, &mut set);
         }
         table.sets.insert(set_name, set);
     }
@@ -201,8 +201,8 @@ fn encode_elements(
     elements.chunks(ELEMENTS_PER_MESSAGE).map(encode_chunk).collect()
 }
 
-fn parse_chain(answer: &Response) -> Option<(String, Chain)> {
-    let found = attributes(&answer.body, HEADER);
+fn parse_chain(response: &Response) -> Option<(String, Chain)> {
+    let found = attributes(&response.body, HEADER);
     if text(found.get(&1)?) != TABLE {
         return None;
     }
@@ -216,8 +216,8 @@ pub(super) fn parse_hook(chain: &BTreeMap<u16, &[u8]>) -> Option<Hook> {
     Some(Hook { chain_type: text(chain.get(&7)?), hook: be32(hook.get(&1)?)?, priority })
 }
 
-fn parse_set(answer: &Response) -> Option<(String, Set)> {
-    let found = attributes(&answer.body, HEADER);
+fn parse_set(response: &Response) -> Option<(String, Set)> {
+    let found = attributes(&response.body, HEADER);
     let flags = found.get(&3).and_then(|flags| be32(flags)).unwrap_or_default();
     // An anonymous set belongs to a rule added with `nft`. It cannot be changed and is deleted with that rule.
     if text(found.get(&1)?) != TABLE || flags & SET_FLAG_ANONYMOUS != 0 {
@@ -233,8 +233,8 @@ fn parse_set(answer: &Response) -> Option<(String, Set)> {
     Some((text(found.get(&2)?), Set::new(key, kind)))
 }
 
-fn read_elements(answer: &Response, set: &mut Set) {
-    let found = attributes(&answer.body, HEADER);
+fn read_elements(response: &Response, set: &mut Set) {
+    let found = attributes(&response.body, HEADER);
     for (_, element) in attribute_list(found.get(&3).copied().unwrap_or_default()) {
         let element = attributes(element, 0);
         let Some(key) = element.get(&1).and_then(|key| attributes(key, 0).get(&1).copied()) else { continue };

@@ -1,384 +1,163 @@
-//! rtnetlink: builds requests for links, addresses and routes, and parses their dumps.
+//! Routes: the default route, the single route of each of skep's routing tables, and local routes to `::1`.
 
-use crate::kernel::netlink::{CREATE, EXCLUSIVE, REPLACE, Request, Response};
-use crate::nlattr::{Attrs, attributes, ne32, text};
-use crate::plan::{BridgePort, Link, LinkKind, ObservedLink, Tunnel};
-use ipnet::IpNet;
-use skep_model::netstate::DirectMode;
+use crate::kernel::netlink::{CREATE, REPLACE, Request, Response};
+use crate::kernel::rtnl::{parse_attributes, request};
+use crate::plan::{DefaultRoute, TableRoute};
+use nix::libc::RT_TABLE_LOCAL;
+use rtnetlink::RouteMessageBuilder;
+use rtnetlink::packet_core::ParseableParametrized;
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteLwEnCapType, RouteMessage, RouteProtocol, RouteType,
+};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::fd::RawFd;
 
-const NEW_LINK: u16 = 16;
-const DELETE_LINK: u16 = 17;
-const GET_LINK: u16 = 18;
-const NEW_ADDRESS: u16 = 20;
-const DELETE_ADDRESS: u16 = 21;
-const GET_ADDRESS: u16 = 22;
-const NEW_ROUTE: u16 = 24;
-const GET_ROUTE: u16 = 26;
+/// Routing protocol number that identifies skep's rules and routes; shown as `proto` in listings.
+pub(super) const SKEP_PROTOCOL: RouteProtocol = RouteProtocol::Other(83);
+/// Prefix length of a single IPv6 address.
+const HOST_PREFIX_LENGTH: u8 = 128;
 
-const NEW_NAMESPACE_ID: u16 = 88;
-
-const LINK_HEADER: usize = 16;
-const ADDRESS_HEADER: usize = 8;
-const ROUTE_HEADER: usize = 12;
-
-const IFF_UP: u32 = 1;
-const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
-const IFLA_MTU: u16 = 4;
-const IFLA_LINK: u16 = 5;
-const IFLA_MASTER: u16 = 10;
-const IFLA_LINKINFO: u16 = 18;
-const IFLA_IFALIAS: u16 = 20;
-const IFLA_NET_NS_FD: u16 = 28;
-const INFO_KIND: u16 = 1;
-const INFO_DATA: u16 = 2;
-const INFO_SLAVE_KIND: u16 = 4;
-const INFO_SLAVE_DATA: u16 = 5;
-const BRPORT_MODE: u16 = 4;
-const BRPORT_LEARNING: u16 = 8;
-const BRPORT_ISOLATED: u16 = 33;
-const VETH_PEER: u16 = 1;
-const VLAN_ID: u16 = 1;
-/// The mode attribute, which has the same number for macvlan and ipvlan.
-const DIRECT_MODE: u16 = 1;
-const BRIDGE_STP_STATE: u16 = 5;
-const BRIDGE_FORWARD_DELAY: u16 = 1;
-const VXLAN_ID: u16 = 1;
-const VXLAN_LOCAL: u16 = 4;
-const VXLAN_LEARNING: u16 = 7;
-const VXLAN_PROXY: u16 = 11;
-const VXLAN_PORT: u16 = 15;
-const VXLAN_LOCAL6: u16 = 17;
-const VXLAN_UDP_CHECKSUM: u16 = 18;
-
-const IFA_ADDRESS: u16 = 1;
-const IFA_LOCAL: u16 = 2;
-const IFA_BROADCAST: u16 = 4;
-const IFA_FLAGS: u16 = 8;
-/// Skips duplicate address detection: IPAM allocated the address, and the one-second delay is unacceptable.
-const ADDRESS_NO_DAD: u32 = 2;
-const SCOPE_LINK: u8 = 253;
-
-const RTA_DST: u16 = 1;
-const RTA_OIF: u16 = 4;
-const RTA_GATEWAY: u16 = 5;
-const TABLE_MAIN: u8 = 254;
-const PROTOCOL_STATIC: u8 = 4;
-const ROUTE_UNICAST: u8 = 1;
-
-fn link_header(index: u32, flags: u32, change: u32) -> [u8; LINK_HEADER] {
-    let mut header = [0; LINK_HEADER];
-    header[4..8].copy_from_slice(&index.to_ne_bytes());
-    header[8..12].copy_from_slice(&flags.to_ne_bytes());
-    header[12..16].copy_from_slice(&change.to_ne_bytes());
-    header
-}
-
-/// Builds the request that creates a link and brings it up. `bridge` is the index of its bridge; `target_namespace` is
-/// the namespace that receives the veth peer or the tunnel.
-pub fn create_link(name: &str, link: &Link, bridge: Option<u32>, target_namespace: Option<RawFd>) -> Request {
-    let mut a = Attrs::new();
-    a.text(IFLA_IFNAME, name);
-    if link.mtu > 0 {
-        a.u32(IFLA_MTU, link.mtu);
-    }
-    if let Some(bridge) = bridge {
-        a.u32(IFLA_MASTER, bridge);
-    }
-    // A tunnel moves to the target namespace itself; for a veth pair, only the peer does.
-    let mut flags = IFF_UP;
-    match &link.kind {
-        LinkKind::Bridge { mac } => {
-            a.bytes(IFLA_ADDRESS, mac).nest(IFLA_LINKINFO, |info| {
-                info.bytes(INFO_KIND, b"bridge").nest(INFO_DATA, |data| {
-                    data.u32(BRIDGE_STP_STATE, 0).u32(BRIDGE_FORWARD_DELAY, 0);
-                });
-            });
-        }
-        LinkKind::Port(port) => {
-            // The kernel refuses to create the peer in the up state, because the pair is not complete yet.
-            let mut peer = link_header(0, 0, 0).to_vec();
-            let mut p = Attrs::new();
-            p.text(IFLA_IFNAME, &port.interface).bytes(IFLA_ADDRESS, &port.mac);
-            if link.mtu > 0 {
-                p.u32(IFLA_MTU, link.mtu);
-            }
-            if let Some(fd) = target_namespace {
-                p.bytes(IFLA_NET_NS_FD, &fd.to_ne_bytes());
-            }
-            peer.extend_from_slice(&p.0);
-            a.nest(IFLA_LINKINFO, |info| {
-                info.bytes(INFO_KIND, b"veth").nest(INFO_DATA, |data| {
-                    data.bytes(VETH_PEER, &peer);
-                });
-            });
-        }
-        LinkKind::Vxlan(tunnel) => {
-            flags = 0;
-            write_tunnel(&mut a, tunnel, target_namespace);
-        }
-        // These are created by separate requests, which need the parent's interface index.
-        LinkKind::Direct { .. } | LinkKind::Vlan { .. } | LinkKind::VethPeer { .. } | LinkKind::Existing => {}
-    }
-    Request::new(NEW_LINK, CREATE | EXCLUSIVE, &link_header(0, flags, flags), &a)
-}
-
-/// Builds the request that creates a VLAN sub-interface of the link with index `parent`. The new link is down.
-pub fn create_vlan(name: &str, parent: u32, id: u16) -> Request {
-    let mut a = Attrs::new();
-    a.text(IFLA_IFNAME, name).u32(IFLA_LINK, parent).nest(IFLA_LINKINFO, |info| {
-        info.bytes(INFO_KIND, b"vlan").nest(INFO_DATA, |data| {
-            data.bytes(VLAN_ID, &id.to_ne_bytes());
-        });
-    });
-    Request::new(NEW_LINK, CREATE | EXCLUSIVE, &link_header(0, 0, 0), &a)
-}
-
-/// Builds the request that creates a macvlan or ipvlan link in a container's namespace, on the host link with index
-/// `parent`. The new link is down.
-pub fn create_direct_link(name: &str, link: &Link, mode: DirectMode, parent: u32, target_namespace: RawFd) -> Request {
-    let (kind, mode): (&[u8], &[u8]) = match mode {
-        DirectMode::MacvlanPrivate => (b"macvlan", &1_u32.to_ne_bytes()),
-        DirectMode::MacvlanVepa => (b"macvlan", &2_u32.to_ne_bytes()),
-        DirectMode::MacvlanBridge => (b"macvlan", &4_u32.to_ne_bytes()),
-        DirectMode::MacvlanPassthru => (b"macvlan", &8_u32.to_ne_bytes()),
-        DirectMode::IpvlanL2 => (b"ipvlan", &0_u16.to_ne_bytes()),
-        DirectMode::IpvlanL3 => (b"ipvlan", &1_u16.to_ne_bytes()),
-        DirectMode::IpvlanL3s => (b"ipvlan", &2_u16.to_ne_bytes()),
-    };
-    let mut a = Attrs::new();
-    a.text(IFLA_IFNAME, name).u32(IFLA_LINK, parent).bytes(IFLA_NET_NS_FD, &target_namespace.to_ne_bytes());
-    if link.mtu > 0 {
-        a.u32(IFLA_MTU, link.mtu);
-    }
-    a.nest(IFLA_LINKINFO, |info| {
-        info.bytes(INFO_KIND, kind).nest(INFO_DATA, |data| {
-            data.bytes(DIRECT_MODE, mode);
-        });
-    });
-    Request::new(NEW_LINK, CREATE | EXCLUSIVE, &link_header(0, 0, 0), &a)
-}
-
-fn write_tunnel(a: &mut Attrs, tunnel: &Tunnel, target_namespace: Option<RawFd>) {
-    if let Some(fd) = target_namespace {
-        a.bytes(IFLA_NET_NS_FD, &fd.to_ne_bytes());
-    }
-    if let Some(mac) = tunnel.mac {
-        a.bytes(IFLA_ADDRESS, &mac);
-    }
-    // The UDP checksum covers the addresses, which NAT may change, and NAT cannot fix a checksum inside an encrypted
-    // payload. ESP has its own integrity check.
-    let checksum = u8::from(!tunnel.encrypted);
-    a.nest(IFLA_LINKINFO, |info| {
-        info.bytes(INFO_KIND, b"vxlan").nest(INFO_DATA, |data| {
-            data.u32(VXLAN_ID, tunnel.vni).u8(VXLAN_LEARNING, 0).u8(VXLAN_PROXY, 1);
-            data.bytes(VXLAN_PORT, &tunnel.port.to_be_bytes()).u8(VXLAN_UDP_CHECKSUM, checksum);
-            match tunnel.local {
-                Some(IpAddr::V4(v4)) => drop(data.bytes(VXLAN_LOCAL, &v4.octets())),
-                Some(IpAddr::V6(v6)) => drop(data.bytes(VXLAN_LOCAL6, &v6.octets())),
-                None => {}
-            }
-        });
-    });
-}
-
-/// Builds the request that applies a link's settings, both those that cannot be set at creation and those that have
-/// drifted.
-pub fn update_link(name: &str, link: &Link, bridge: Option<u32>) -> Request {
-    let mut a = Attrs::new();
-    a.text(IFLA_IFNAME, name);
-    if link.mtu > 0 {
-        a.u32(IFLA_MTU, link.mtu);
-    }
-    if !link.alias.is_empty() {
-        a.bytes(IFLA_IFALIAS, link.alias.as_bytes());
-    }
-    if let Some(bridge) = bridge {
-        a.u32(IFLA_MASTER, bridge);
-    }
-    match link.kind {
-        LinkKind::VethPeer { mac } | LinkKind::Bridge { mac } => drop(a.bytes(IFLA_ADDRESS, &mac)),
-        LinkKind::Direct { mode, mac, .. } if mode.has_own_mac() => drop(a.bytes(IFLA_ADDRESS, &mac)),
-        _ => {}
-    }
-    Request::new(NEW_LINK, 0, &link_header(0, IFF_UP, IFF_UP), &a)
-}
-
-/// Builds the request that sets a bridge port's flags. The link must already be attached to the bridge.
-pub fn update_port(name: &str, port: &BridgePort) -> Request {
-    let mut a = Attrs::new();
-    a.text(IFLA_IFNAME, name).nest(IFLA_LINKINFO, |info| {
-        info.bytes(INFO_SLAVE_KIND, b"bridge").nest(INFO_SLAVE_DATA, |data| {
-            data.u8(BRPORT_MODE, u8::from(port.hairpin)).u8(BRPORT_ISOLATED, u8::from(port.isolated));
-            data.u8(BRPORT_LEARNING, u8::from(port.learning));
-        });
-    });
-    Request::new(NEW_LINK, 0, &link_header(0, 0, 0), &a)
-}
-
-pub fn delete_link(name: &str) -> Request {
-    let mut a = Attrs::new();
-    a.text(IFLA_IFNAME, name);
-    Request::new(DELETE_LINK, 0, &link_header(0, 0, 0), &a)
-}
-
-pub fn get_link(name: &str) -> Request {
-    let mut a = Attrs::new();
-    a.text(IFLA_IFNAME, name);
-    Request::new(GET_LINK, 0, &link_header(0, 0, 0), &a)
-}
-
-/// Builds the request that has the kernel assign a netns ID to `namespace` within the current namespace.
-pub fn assign_namespace_id(namespace: RawFd) -> Request {
-    const NUMBER: u16 = 1;
-    const DESCRIPTOR: u16 = 3;
-    const ANY: i32 = -1;
-    let mut a = Attrs::new();
-    a.bytes(NUMBER, &ANY.to_ne_bytes()).bytes(DESCRIPTOR, &namespace.to_ne_bytes());
-    Request::new(NEW_NAMESPACE_ID, 0, &[0; 4], &a)
-}
-
-pub fn dump_links() -> Request {
-    Request::new(GET_LINK, 0, &link_header(0, 0, 0), &Attrs::new())
-}
-
-pub fn dump_addresses() -> Request {
-    Request::new(GET_ADDRESS, 0, &[0; ADDRESS_HEADER], &Attrs::new())
-}
-
-pub fn dump_routes() -> Request {
-    Request::new(GET_ROUTE, 0, &[0; ROUTE_HEADER], &Attrs::new())
-}
-
-pub fn add_address(index: u32, address: IpNet) -> Request {
-    address_request(NEW_ADDRESS, CREATE | REPLACE, index, address)
-}
-
-pub fn delete_address(index: u32, address: IpNet) -> Request {
-    address_request(DELETE_ADDRESS, 0, index, address)
-}
-
-fn address_request(kind: u16, flags: u16, index: u32, address: IpNet) -> Request {
-    let family = family_number(address.addr());
-    let mut header = vec![family, address.prefix_len(), 0, 0];
-    header.extend_from_slice(&index.to_ne_bytes());
-    let bytes = crate::nft::expression::octets(address.addr());
-    let mut a = Attrs::new();
-    a.bytes(IFA_LOCAL, &bytes).bytes(IFA_ADDRESS, &bytes);
-    match address {
-        IpNet::V4(v4) if v4.prefix_len() < 31 => {
-            a.bytes(IFA_BROADCAST, &v4.broadcast().octets());
-        }
-        IpNet::V4(_) => {}
-        IpNet::V6(_) => {
-            a.u32(IFA_FLAGS, ADDRESS_NO_DAD);
-        }
-    }
-    Request::new(kind, flags, &header, &a)
+/// The parts of a route in the kernel that netd compares.
+pub struct ObservedRoute {
+    header: RouteHeader,
+    /// The ID of the routing table. The header has room only for IDs below 256.
+    table: u32,
+    destination: Option<IpAddr>,
+    interface: String,
+    gateway: Option<IpAddr>,
 }
 
 /// Adds or replaces the default route.
-pub fn set_default_route(index: u32, gateway: IpAddr) -> Request {
-    let header = [family_number(gateway), 0, 0, 0, TABLE_MAIN, PROTOCOL_STATIC, 0, ROUTE_UNICAST, 0, 0, 0, 0];
-    let mut a = Attrs::new();
-    a.u32(RTA_OIF, index).bytes(RTA_GATEWAY, &crate::nft::expression::octets(gateway));
-    Request::new(NEW_ROUTE, CREATE | REPLACE, &header, &a)
+pub fn set_default(index: u32, gateway: IpAddr) -> Request {
+    let mut message = default_route_via(gateway);
+    message.attributes.push(RouteAttribute::Oif(index));
+    request(&RouteNetlinkMessage::NewRoute(message), CREATE | REPLACE)
 }
 
-pub(super) fn family_number(address: IpAddr) -> u8 {
-    crate::nft::expression::Family::of(address).number()
+/// Builds the request that adds or replaces a routing table's default route.
+pub fn set_in_table(route: &TableRoute, index: u32) -> Request {
+    let mut message = table_route_message(route);
+    message.attributes.push(RouteAttribute::Oif(index));
+    request(&RouteNetlinkMessage::NewRoute(message), CREATE | REPLACE)
 }
 
-/// Returns the interface index in a link message.
-pub fn link_index(answer: &Response) -> Option<u32> {
-    ne32(answer.body.get(4..8)?)
+pub fn delete_from_table(route: &TableRoute) -> Request {
+    request(&RouteNetlinkMessage::DelRoute(table_route_message(route)), 0)
 }
 
-/// Parses a link dump into a map by link name. Bridges are referred to by name instead of index.
-pub fn read_links(answers: &[Response]) -> BTreeMap<String, ObservedLink> {
-    let names: BTreeMap<u32, String> = answers
-        .iter()
-        .filter_map(|answer| {
-            let name = text(attributes(&answer.body, LINK_HEADER).get(&IFLA_IFNAME)?);
-            Some((link_index(answer)?, name))
-        })
-        .collect();
-    answers.iter().filter_map(|answer| read_link(answer, &names)).collect()
+/// Builds the request that adds a local route to `::1` on a link.
+pub fn set_loopback(index: u32) -> Request {
+    let message = RouteMessageBuilder::<Ipv6Addr>::new()
+        .destination_prefix(Ipv6Addr::LOCALHOST, HOST_PREFIX_LENGTH)
+        .output_interface(index)
+        .table_id(RT_TABLE_LOCAL.into())
+        .protocol(SKEP_PROTOCOL)
+        .kind(RouteType::Local)
+        .build();
+    // No `REPLACE`: each link has its own route, which must not replace another link's.
+    request(&RouteNetlinkMessage::NewRoute(message), CREATE)
 }
 
-fn read_link(answer: &Response, names: &BTreeMap<u32, String>) -> Option<(String, ObservedLink)> {
-    let index = link_index(answer)?;
-    let flags = ne32(answer.body.get(8..12)?)?;
-    let found = attributes(&answer.body, LINK_HEADER);
-    let info = found.get(&IFLA_LINKINFO).map(|info| attributes(info, 0)).unwrap_or_default();
-    let port = info.get(&INFO_SLAVE_DATA).map(|data| attributes(data, 0)).unwrap_or_default();
-    let port_flag = |kind: u16| port.get(&kind).is_some_and(|value| value.first() == Some(&1));
-    let bridge = found.get(&IFLA_MASTER).and_then(|index| names.get(&ne32(index)?).cloned());
-    let kind = info.get(&INFO_KIND).map(|kind| text(kind)).unwrap_or_default();
-    let link = ObservedLink {
-        index,
-        kind: kind.clone(),
-        up: flags & IFF_UP != 0,
-        mtu: found.get(&IFLA_MTU).and_then(|mtu| ne32(mtu)).unwrap_or_default(),
-        mac: found.get(&IFLA_ADDRESS).map(|mac| mac.to_vec()).unwrap_or_default(),
-        alias: found.get(&IFLA_IFALIAS).map(|alias| text(alias)).unwrap_or_default(),
-        bridge: bridge.unwrap_or_default(),
-        hairpin: port_flag(BRPORT_MODE),
-        isolated: port_flag(BRPORT_ISOLATED),
-        learning: port_flag(BRPORT_LEARNING),
-        tunnel: info.get(&INFO_DATA).filter(|_| kind == "vxlan").and_then(|data| read_tunnel(data)),
-    };
-    Some((names.get(&index)?.clone(), link))
+pub fn dump() -> Request {
+    request(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), 0)
 }
 
-fn read_tunnel(data: &[u8]) -> Option<Tunnel> {
-    let found = attributes(data, 0);
-    let port = found.get(&VXLAN_PORT)?.get(..2)?.try_into().ok()?;
-    let local = found.get(&VXLAN_LOCAL).or_else(|| found.get(&VXLAN_LOCAL6)).and_then(|address| parse_ip(address));
-    Some(Tunnel {
-        vni: ne32(found.get(&VXLAN_ID)?)?,
-        port: u16::from_be_bytes(port),
-        local,
-        mac: None,
-        encrypted: false,
-    })
+/// Parses the default routes and skep's own routes from a dump. `links` maps interface indices to names.
+pub fn read(responses: &[Response], links: &BTreeMap<u32, &String>) -> Vec<ObservedRoute> {
+    responses.iter().filter_map(|response| parse(response, links)).collect()
 }
 
-/// Parses an address dump into (link index, address) pairs. Skips IPv6 link-local addresses, which the kernel manages.
-pub fn read_addresses(answers: &[Response]) -> Vec<(u32, IpNet)> {
-    let read = |answer: &Response| {
-        let prefix = *answer.body.get(1)?;
-        if *answer.body.get(3)? == SCOPE_LINK && *answer.body.first()? != family_number(Ipv4Addr::UNSPECIFIED.into()) {
-            return None;
+impl ObservedRoute {
+    /// Returns the route if it is a default route of the main table and has a gateway.
+    pub fn as_default(&self) -> Option<DefaultRoute> {
+        let gateway = self.gateway?;
+        let is_default = self.header.destination_prefix_length == 0 && self.header.table == RouteHeader::RT_TABLE_MAIN;
+        is_default.then(|| DefaultRoute { interface: self.interface.clone(), gateway })
+    }
+
+    /// Returns the route if it belongs to one of skep's routing tables.
+    pub fn as_table_route(&self) -> Option<TableRoute> {
+        let gateway = self.gateway?;
+        let is_own = self.header.destination_prefix_length == 0 && self.header.protocol == SKEP_PROTOCOL;
+        is_own.then(|| TableRoute { table: self.table, interface: self.interface.clone(), gateway })
+    }
+
+    /// Returns the link's name if this is skep's route to `::1`.
+    pub fn loopback_interface(&self) -> Option<String> {
+        let is_own = self.header.table == RT_TABLE_LOCAL && self.header.protocol == SKEP_PROTOCOL;
+        (is_own && self.destination == Some(Ipv6Addr::LOCALHOST.into())).then(|| self.interface.clone())
+    }
+}
+
+fn default_route_via(gateway: IpAddr) -> RouteMessage {
+    match gateway {
+        IpAddr::V4(gateway) => RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build(),
+        IpAddr::V6(gateway) => RouteMessageBuilder::<Ipv6Addr>::new().gateway(gateway).build(),
+    }
+}
+
+fn table_route_message(route: &TableRoute) -> RouteMessage {
+    let mut message = default_route_via(route.gateway);
+    message.header.table = RouteHeader::RT_TABLE_UNSPEC;
+    message.header.protocol = SKEP_PROTOCOL;
+    message.attributes.push(RouteAttribute::Table(route.table));
+    message
+}
+
+fn parse(response: &Response, links: &BTreeMap<u32, &String>) -> Option<ObservedRoute> {
+    let header = RouteHeader::parse(&response.body).ok()?;
+    // A router may have a million other routes.
+    if header.destination_prefix_length != 0 && header.protocol != SKEP_PROTOCOL {
+        return None;
+    }
+    let context = (header.address_family, header.kind, RouteLwEnCapType::None);
+    let mut table = header.table.into();
+    let mut destination = None;
+    let mut interface = None;
+    let mut gateway = None;
+    for attribute in
+        parse_attributes(response, &header, |attribute| RouteAttribute::parse_with_param(attribute, context))
+    {
+        match attribute {
+            RouteAttribute::Table(id) => table = id,
+            RouteAttribute::Destination(address) => destination = ip_of(&address),
+            RouteAttribute::Oif(index) => interface = links.get(&index),
+            RouteAttribute::Gateway(address) => gateway = ip_of(&address),
+            _ => {}
         }
-        let index = ne32(answer.body.get(4..8)?)?;
-        let found = attributes(&answer.body, ADDRESS_HEADER);
-        let address = parse_ip(found.get(&IFA_LOCAL).or_else(|| found.get(&IFA_ADDRESS))?)?;
-        Some((index, IpNet::new(address, prefix).ok()?))
-    };
-    answers.iter().filter_map(read).collect()
+    }
+    Some(ObservedRoute { header, table, destination, interface: (*interface?).clone(), gateway })
 }
 
-/// Default routes of the main table that have a gateway, as (link index, gateway).
-pub fn read_default_routes(answers: &[Response]) -> Vec<(u32, IpAddr)> {
-    let read = |answer: &Response| {
-        let found = attributes(&answer.body, ROUTE_HEADER);
-        let is_default = *answer.body.get(1)? == 0 && !found.contains_key(&RTA_DST);
-        if !is_default || *answer.body.get(4)? != TABLE_MAIN {
-            return None;
-        }
-        Some((ne32(found.get(&RTA_OIF)?)?, parse_ip(found.get(&RTA_GATEWAY)?)?))
-    };
-    answers.iter().filter_map(read).collect()
-}
-
-pub(super) fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
-    match bytes.len() {
-        4 => Some(Ipv4Addr::from(<[u8; 4]>::try_from(bytes).ok()?).into()),
-        16 => Some(Ipv6Addr::from(<[u8; 16]>::try_from(bytes).ok()?).into()),
+fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
+    match address {
+        RouteAddress::Inet(ip) => Some((*ip).into()),
+        RouteAddress::Inet6(ip) => Some((*ip).into()),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kernel::rtnl::echo;
+
+    #[test]
+    fn each_kind_of_route_is_read_back_as_that_kind_only() {
+        let name = "mesh".to_owned();
+        let links = BTreeMap::from([(5, &name)]);
+        let read_back = |request| {
+            let route = read(&[echo(request)], &links).remove(0);
+            (route.as_default(), route.as_table_route(), route.loopback_interface())
+        };
+        for gateway in ["198.18.0.2", "fd00::2"] {
+            let gateway = gateway.parse().unwrap();
+            let default = DefaultRoute { interface: name.clone(), gateway };
+            assert_eq!(read_back(set_default(5, gateway)), (Some(default), None, None));
+            let route = TableRoute { table: 79_460_002, interface: name.clone(), gateway };
+            assert_eq!(read_back(set_in_table(&route, 5)), (None, Some(route), None));
+        }
+        assert_eq!(read_back(set_loopback(5)), (None, None, Some(name.clone())));
     }
 }

@@ -116,7 +116,7 @@ pub fn raise_neighbour_limits() {
         if read(&key).is_some_and(|present| is_lower(&present, least))
             && let Err(error) = write(&key, &least.to_string())
         {
-            tracing::warn!(%error, "cannot raise the number of neighbours: large networks may lose packets");
+            tracing::warn!(%error, "cannot raise the size limit of the neighbour table: large networks may lose packets");
         }
     }
 }

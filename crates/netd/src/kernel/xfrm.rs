@@ -181,16 +181,16 @@ fn decode_address(address: &Address, family: u16) -> IpAddr {
 }
 
 /// Parses a security association from a dump message, or returns `None` if it is not skep's.
-pub fn association_of(answer: &Response) -> Option<SecurityAssociation> {
-    let info = UserSaInfo::parse(&answer.body).ok().filter(|info| info.reqid == REQUEST_ID)?;
+pub fn association_of(response: &Response) -> Option<SecurityAssociation> {
+    let info = UserSaInfo::parse(&response.body).ok().filter(|info| info.reqid == REQUEST_ID)?;
     let of = |one| decode_address(one, info.family);
     Some(SecurityAssociation { source: of(&info.saddr), destination: of(&info.id.daddr), spi: info.id.spi })
 }
 
 /// Parses an IPsec policy from a dump message, or returns `None` if it is not skep's.
-pub fn policy_of(answer: &Response) -> Option<Policy> {
-    let info = UserPolicyInfo::parse(&answer.body).ok()?;
-    let found = attributes(&answer.body, XFRM_USER_POLICY_INFO_LEN);
+pub fn policy_of(response: &Response) -> Option<Policy> {
+    let info = UserPolicyInfo::parse(&response.body).ok()?;
+    let found = attributes(&response.body, XFRM_USER_POLICY_INFO_LEN);
     let marked = Mark::parse(found.get(&XFRMA_MARK)?).ok()?;
     if (marked.value, info.direction) != (MARK, XFRM_POLICY_OUT) {
         return None;
@@ -233,8 +233,8 @@ mod tests {
     #[test]
     fn foreign_answers_are_no_ones_of_ours() {
         for length in [0, 7, 168, 224, 400] {
-            let answer = Response { message_type: 0, body: vec![0xff; length] };
-            assert_eq!((association_of(&answer), policy_of(&answer)), (None, None));
+            let response = Response { message_type: 0, body: vec![0xff; length] };
+            assert_eq!((association_of(&response), policy_of(&response)), (None, None));
         }
     }
 }

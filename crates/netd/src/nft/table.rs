@@ -126,7 +126,9 @@ impl Table {
             match change {
                 Change::DeleteTable => *self = Self::default(),
                 Change::AddTable => {}
-                Change::AddSet { name, key, kind } => drop(self.sets.insert(name.clone(), Set::new(*key, *kind))),
+                Change::AddSet { name, key, kind } => {
+                    self.sets.insert(name.clone(), Set::new(*key, *kind));
+                }
                 Change::AddChain { name, hook } => {
                     self.chains.insert(name.clone(), Chain { hook: hook.clone(), rules: Vec::new() });
                 }
@@ -136,14 +138,20 @@ impl Table {
                 }
                 Change::DeleteElements { set, elements } => {
                     let Some(set) = self.sets.get_mut(set) else { continue };
-                    elements.iter().for_each(|(gone, _)| drop(set.elements.remove(gone)));
+                    for (key, _) in elements {
+                        set.elements.remove(key);
+                    }
                 }
                 Change::AddElements { set, elements } => {
                     let Some(set) = self.sets.get_mut(set) else { continue };
                     set.elements.extend(elements.iter().cloned());
                 }
-                Change::DeleteChain { name } => drop(self.chains.remove(name)),
-                Change::DeleteSet { name } => drop(self.sets.remove(name)),
+                Change::DeleteChain { name } => {
+                    self.chains.remove(name);
+                }
+                Change::DeleteSet { name } => {
+                    self.sets.remove(name);
+                }
             }
         }
     }

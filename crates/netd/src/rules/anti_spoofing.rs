@@ -51,7 +51,7 @@ pub fn dropped(table: &Table) -> u64 {
 }
 
 fn anti_spoofing_rules() -> Vec<Rule> {
-    let drop = |rule: Rule| rule.counter().verdict(&Verdict::Drop);
+    let drop_matching = |rule: Rule| rule.counter().verdict(&Verdict::Drop);
     let of = |protocol| Rule::new().frame_is(protocol);
     let discovery = |kind| of(PROTOCOL_IPV6).protocol_is(PROTOCOL_ICMPV6).icmp_type_is(kind);
     let in_net = |net: Ipv6Net| Rule::new().frame_is(PROTOCOL_IPV6).frame_source_in(net.into());
@@ -60,16 +60,18 @@ fn anti_spoofing_rules() -> Vec<Rule> {
     vec![
         // Other nodes have already checked their own tasks' frames.
         Rule::new().iif_is(OVERLAY_TUNNEL).verdict(&Verdict::Accept),
-        drop(Rule::new().load_iif_name(0).load_source_mac(4).not_in_set(MACS)),
-        drop(of(PROTOCOL_IPV4).load_iif_name(0).load_source(Family::V4, 4).not_in_set(addresses_set(Family::V4))),
+        drop_matching(Rule::new().load_iif_name(0).load_source_mac(4).not_in_set(MACS)),
+        drop_matching(
+            of(PROTOCOL_IPV4).load_iif_name(0).load_source(Family::V4, 4).not_in_set(addresses_set(Family::V4)),
+        ),
         // Accept IPv4 early: it is most of the traffic and need not pass the remaining rules.
         of(PROTOCOL_IPV4).verdict(&Verdict::Accept),
-        drop(of(PROTOCOL_ARP).load_iif_name(0).load_arp_sender(4).not_in_set(addresses_set(Family::V4))),
+        drop_matching(of(PROTOCOL_ARP).load_iif_name(0).load_arp_sender(4).not_in_set(addresses_set(Family::V4))),
         // Neighbour advertisements are checked like ARP. Only a router may send router advertisements and redirects.
-        drop(discovery(ROUTER_ADVERTISEMENT)),
-        drop(discovery(REDIRECT)),
+        drop_matching(discovery(ROUTER_ADVERTISEMENT)),
+        drop_matching(discovery(REDIRECT)),
         discovery(NEIGHBOUR_ADVERTISEMENT).advertises_in(link_local.into()).verdict(&Verdict::Accept),
-        drop(
+        drop_matching(
             discovery(NEIGHBOUR_ADVERTISEMENT)
                 .load_iif_name(0)
                 .load_advertised_address(4)
@@ -78,11 +80,13 @@ fn anti_spoofing_rules() -> Vec<Rule> {
         // The kernel uses these source addresses on every link.
         in_net(unspecified).verdict(&Verdict::Accept),
         in_net(link_local).verdict(&Verdict::Accept),
-        drop(of(PROTOCOL_IPV6).load_iif_name(0).load_source(Family::V6, 4).not_in_set(addresses_set(Family::V6))),
+        drop_matching(
+            of(PROTOCOL_IPV6).load_iif_name(0).load_source(Family::V6, 4).not_in_set(addresses_set(Family::V6)),
+        ),
         of(PROTOCOL_ARP).verdict(&Verdict::Accept),
         of(PROTOCOL_IPV6).verdict(&Verdict::Accept),
         // Drop VLAN-tagged frames and other protocols, whose contents would go unchecked.
-        drop(Rule::new()),
+        drop_matching(Rule::new()),
     ]
 }
 

@@ -12,7 +12,7 @@ const SOURCE_BUCKETS: u32 = 512;
 
 /// The backend for each slot number, and whether slots are chosen by source hash or round robin.
 pub(super) struct BackendSlots<T> {
-    places: Vec<T>,
+    slots: Vec<T>,
     by_source: bool,
 }
 
@@ -20,22 +20,22 @@ impl<T: Copy + Hash> BackendSlots<T> {
     /// Distributes slots over `backends`, weighting each by how often it is listed. Returns `None` if the list is
     /// empty.
     pub(super) fn over(backends: Vec<T>, by_source: bool) -> Option<Self> {
-        let places = match by_source {
+        let slots = match by_source {
             true => (0..SOURCE_BUCKETS).filter_map(|number| rendezvous_hash(number, &backends)).collect(),
             false => backends,
         };
-        (!places.is_empty()).then_some(Self { places, by_source })
+        (!slots.is_empty()).then_some(Self { slots, by_source })
     }
 
     /// Returns the elements of the slot-to-backend map.
     pub(super) fn elements(&self, bytes: impl Fn(&T) -> Vec<u8>) -> BTreeMap<Vec<u8>, Value> {
         let element = |(number, backend): (u32, &T)| (number.to_ne_bytes().to_vec(), Value::Data(bytes(backend)));
-        (0..).zip(&self.places).map(element).collect()
+        (0..).zip(&self.slots).map(element).collect()
     }
 
     /// Extends `rule` to load the slot number for the current connection.
     pub(super) fn pick(&self, rule: Rule, family: Family) -> Rule {
-        let count = u32::try_from(self.places.len()).unwrap_or(u32::MAX);
+        let count = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
         if self.by_source { rule.source_hash(family, count) } else { rule.round_robin(count) }
     }
 }
@@ -59,8 +59,8 @@ fn rendezvous_hash<T: Copy + Hash>(number: u32, backends: &[T]) -> Option<T> {
 mod tests {
     use super::*;
 
-    fn places(backends: &[u8]) -> Vec<u8> {
-        BackendSlots::over(backends.to_vec(), true).unwrap().places
+    fn slots(backends: &[u8]) -> Vec<u8> {
+        BackendSlots::over(backends.to_vec(), true).unwrap().slots
     }
 
     #[test]
@@ -74,26 +74,26 @@ mod tests {
 
     #[test]
     fn only_clients_of_a_backend_that_goes_are_led_elsewhere() {
-        let all = places(&[1, 2, 3, 4]);
-        let less = places(&[1, 2, 4]);
+        let all = slots(&[1, 2, 3, 4]);
+        let less = slots(&[1, 2, 4]);
         for (before, after) in all.iter().zip(&less) {
             assert!(before == after || *before == 3);
         }
-        assert_eq!(places(&[4, 3, 2, 1]), all, "the order has no meaning");
+        assert_eq!(slots(&[4, 3, 2, 1]), all, "the order has no meaning");
     }
 
     #[test]
     fn every_backend_has_its_share() {
-        let share = |places: &[u8], backend| places.iter().filter(|place| **place == backend).count();
-        let even = places(&[1, 2, 3, 4]);
+        let share = |slots: &[u8], backend| slots.iter().filter(|slot| **slot == backend).count();
+        let even = slots(&[1, 2, 3, 4]);
         assert!((1..=4).all(|backend| (90..=170).contains(&share(&even, backend))));
-        let double = places(&[1, 2, 2]);
+        let double = slots(&[1, 2, 2]);
         assert!((130..=215).contains(&share(&double, 1)));
     }
 
     #[test]
     fn without_affinity_backends_take_turns() {
-        assert_eq!(BackendSlots::over(vec![7, 8, 8], false).unwrap().places, [7, 8, 8]);
+        assert_eq!(BackendSlots::over(vec![7, 8, 8], false).unwrap().slots, [7, 8, 8]);
         assert!([false, true].iter().all(|by_source| BackendSlots::<u8>::over(Vec::new(), *by_source).is_none()));
     }
 }

@@ -88,8 +88,8 @@ pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     let mut rules: Vec<Rule> = marked.then(super::marked::input_rule).into_iter().collect();
     rules.extend([reserved().protocol_is(PROTOCOL_TCP).reject_tcp_reset(), reserved().reject_port_unreachable()]);
     if mesh {
-        let answers = CT_ESTABLISHED | CT_RELATED;
-        rules.push(Rule::new().iif_is(MESH_TUNNEL).ct_state_any(answers).verdict(&Verdict::Accept));
+        let responses = CT_ESTABLISHED | CT_RELATED;
+        rules.push(Rule::new().iif_is(MESH_TUNNEL).ct_state_any(responses).verdict(&Verdict::Accept));
         rules.push(Rule::new().iif_is(MESH_TUNNEL).verdict(&Verdict::Drop));
     }
     rules

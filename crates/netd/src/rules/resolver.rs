@@ -33,18 +33,18 @@ pub fn table(port: u16) -> Table {
         let asks = Rule::new().destination_in(net).protocol_is(protocol).destination_port_is(PORT);
         asks.untracked().write_destination_port(protocol, port)
     };
-    let answer = |protocol: u8| {
-        let answers = Rule::new().source_in(net).protocol_is(protocol).source_port_is(port);
-        answers.untracked().write_source_port(protocol, PORT)
+    let response = |protocol: u8| {
+        let responses = Rule::new().source_in(net).protocol_is(protocol).source_port_is(port);
+        responses.untracked().write_source_port(protocol, PORT)
     };
     // While netd is down, pass on the kernel's ICMP errors so that clients fail fast.
     let refusal = Rule::new().source_in(net).protocol_is(PROTOCOL_ICMP).icmp_type_is(DESTINATION_UNREACHABLE);
     let rules = vec![
         Rule::new().oif_is_not("lo").verdict(&Verdict::Accept),
         question(PROTOCOL_UDP),
-        answer(PROTOCOL_UDP),
+        response(PROTOCOL_UDP),
         question(PROTOCOL_TCP),
-        answer(PROTOCOL_TCP),
+        response(PROTOCOL_TCP),
         refusal.refused_port_is(port).untracked().write_refused_port(PORT),
     ];
     let output = Chain::at("filter", HOOK_OUTPUT, PRIORITY_RAW, rules);

@@ -64,9 +64,10 @@ pub fn of(desired: &DesiredState, change: &ClusterNetChange) -> DesiredState {
         on_mesh.dedup();
     }
     let mut containers: BTreeSet<&ContainerId> = behind_ports.iter().copied().filter_map(container_of).collect();
-    let is_behind =
-        |leg: &&DesiredEndpoint| leg.service.as_ref().is_some_and(|id| ingress.iter().any(|port| port.service == *id));
-    containers.extend(desired.local.endpoints.iter().filter(is_behind).map(|leg| &leg.container));
+    let is_behind = |attachment: &&DesiredEndpoint| {
+        attachment.service.as_ref().is_some_and(|id| ingress.iter().any(|port| port.service == *id))
+    };
+    containers.extend(desired.local.endpoints.iter().filter(is_behind).map(|attachment| &attachment.container));
     DesiredState {
         local: bridge_endpoints_state(desired, &containers),
         cluster: ClusterNetState {
@@ -123,9 +124,12 @@ fn bridge_endpoints_state(desired: &DesiredState, containers: &BTreeSet<&Contain
     }
     let bridges = desired.local.networks.clone();
     let is_there = |id: &NetworkId| bridges.iter().any(|network| network.id == *id);
-    let legs = desired.local.endpoints.iter();
-    let legs = legs.filter(|leg| containers.contains(&leg.container) && is_there(&leg.network)).cloned().collect();
-    LocalNetState { networks: bridges, endpoints: legs, ..LocalNetState::default() }
+    let attachments = desired.local.endpoints.iter();
+    let attachments = attachments
+        .filter(|attachment| containers.contains(&attachment.container) && is_there(&attachment.network))
+        .cloned()
+        .collect();
+    LocalNetState { networks: bridges, endpoints: attachments, ..LocalNetState::default() }
 }
 
 #[cfg(test)]
@@ -236,7 +240,7 @@ mod tests {
     fn local() -> LocalNetState {
         let mut bridge = network(2);
         bridge.kind = NetworkKind::Bridge { bridge: "br".into(), inter_container: false, masquerade: true };
-        let leg = |task: u8| DesiredEndpoint {
+        let attachment = |task: u8| DesiredEndpoint {
             id: EndpointId(format!("e{task}")),
             container: ContainerId(format!("c{task}")),
             network: bridge.id.clone(),
@@ -250,14 +254,14 @@ mod tests {
             service: Some(format!("s{}", task % 3).as_str().into()),
             sysctls: BTreeMap::new(),
         };
-        let endpoints = (0..TASKS).step_by(usize::from(NODES)).map(leg).collect();
+        let endpoints = (0..TASKS).step_by(usize::from(NODES)).map(attachment).collect();
         LocalNetState { networks: vec![bridge.clone()], endpoints, ..LocalNetState::default() }
     }
 
     fn ops(before: &WantedState, after: &WantedState) -> Vec<String> {
         let networks = |wanted: &WantedState| {
             let mut wanted = wanted.clone();
-            wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
+            wanted.namespaces.retain(|netns, _| !matches!(netns, NamespaceId::Container(_)));
             wanted
         };
         let mut ops: Vec<String> =

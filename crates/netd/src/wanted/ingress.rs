@@ -59,7 +59,8 @@ fn build_ingress_port<'a>(
                 let addresses = local_addresses(desired, container);
                 // A draining task's container may be gone before its state is updated.
                 if addresses.is_empty() && !*is_draining {
-                    impossible.push(format!("ingress {published_port}: task {task} has no leg on the gateway bridge"));
+                    impossible
+                        .push(format!("ingress {published_port}: task {task} has no endpoint on the gateway bridge"));
                 }
                 let target_port = target_port.unwrap_or(port.target_port);
                 let targets = addresses.into_iter().map(|address| Target { address, port: target_port });

@@ -23,7 +23,7 @@ const PRIORITY_END: u32 = 982;
 
 pub(super) fn add(mesh: &Mesh<'_>, circumstances: &HostProperties<'_>, wanted: &mut WantedState) {
     let local = circumstances.underlay.map(|underlay| underlay.address);
-    let host = wanted.places.entry(NamespaceId::Host).or_default();
+    let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
     let tunnel = Tunnel { vni: mesh.vni, port: mesh.port, local, mac: Some(mac_of(mesh.own)), encrypted: false };
     let link = Link {
         kind: LinkKind::Vxlan(tunnel),

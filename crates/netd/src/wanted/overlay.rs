@@ -32,9 +32,9 @@ pub(super) fn add(
     let services: Vec<&DesiredService> =
         desired.cluster.services.iter().filter(|service| service.network == network.id).collect();
     let own = desired.cluster.load_balancer_addresses.get(&network.id).copied();
-    let mut place = WantedNamespace::default();
-    place.links.insert(LOOPBACK.into(), existing_link());
-    place.links.insert(OVERLAY_BRIDGE.into(), bridge_link(network, own, circumstances));
+    let mut netns = WantedNamespace::default();
+    netns.links.insert(LOOPBACK.into(), existing_link());
+    netns.links.insert(OVERLAY_BRIDGE.into(), bridge_link(network, own, circumstances));
     let local = circumstances.underlay.map(|underlay| underlay.address);
     let tunnel = Link {
         kind: LinkKind::Vxlan(Tunnel { vni, port, local, mac: None, encrypted: network.encrypted }),
@@ -43,31 +43,31 @@ pub(super) fn add(
         // Remote MAC addresses are configured statically, not learned, so that they cannot be spoofed.
         port: Some(BridgePort { bridge: OVERLAY_BRIDGE.into(), hairpin: false, isolated: false, learning: false }),
     };
-    place.links.insert(OVERLAY_TUNNEL.into(), tunnel);
+    netns.links.insert(OVERLAY_TUNNEL.into(), tunnel);
     wanted.impossible.extend(circumstances.underlay.and_then(|underlay| underlay.mtu_error(network)));
     for remote in desired.cluster.remotes.get(&network.id).into_iter().flatten() {
-        add_remote(remote, local, &mut place, &mut wanted.impossible);
+        add_remote(remote, local, &mut netns, &mut wanted.impossible);
     }
     let own_ipv6 = desired.cluster.load_balancer_addresses_ipv6.get(&network.id).copied();
     let own_addresses = || own.into_iter().chain(own_ipv6);
     for address in gateway_addresses(network).chain(own_addresses()) {
-        place.addresses.insert((OVERLAY_BRIDGE.into(), address));
+        netns.addresses.insert((OVERLAY_BRIDGE.into(), address));
     }
     for vip in services.iter().flat_map(|service| service.vips()) {
-        place.addresses.insert((OVERLAY_BRIDGE.into(), IpNet::from(vip)));
+        netns.addresses.insert((OVERLAY_BRIDGE.into(), IpNet::from(vip)));
     }
-    add_sysctls(network, &mut place);
+    add_sysctls(network, &mut netns);
     let gateways = gateway_addresses(network).map(|address| address.addr());
     let sources: Vec<IpAddr> = own_addresses().map(|address| address.addr()).chain(gateways).collect();
     let per_family = [Family::V4, Family::V6]
         .into_iter()
         .filter_map(|family| sources.iter().copied().find(|address| Family::of(*address) == family));
-    place.table = Some(circumstances.balancer.rules(&services, &per_family.collect::<Vec<_>>()));
-    let legs = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == network.id);
-    place.guard = Some(rules::anti_spoofing::table(legs));
-    place.balanced = circumstances.balancer.balanced(&services);
+    netns.table = Some(circumstances.balancer.rules(&services, &per_family.collect::<Vec<_>>()));
+    let endpoints = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == network.id);
+    netns.guard = Some(rules::anti_spoofing::table(endpoints));
+    netns.balanced = circumstances.balancer.balanced(&services);
     let settings = circumstances.balancer.settings().iter();
-    place.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
+    netns.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
     for service in services {
         let live: Vec<IpAddr> =
             service.backends.iter().filter(|backend| backend.weight > 0).map(|backend| backend.address).collect();
@@ -75,7 +75,7 @@ pub(super) fn add(
         wanted.udp_destinations.extend(service.vips().filter(is_served).map(|vip| (id.clone(), vip, None)));
         wanted.backends.extend(live.into_iter().map(|address| (id.clone(), address, None)));
     }
-    wanted.places.insert(id, place);
+    wanted.namespaces.insert(id, netns);
 }
 
 /// Returns the overlay's bridge. Its MAC address derives from this node's load balancer address, because the gateway
@@ -94,7 +94,7 @@ fn bridge_link(network: &DesiredNetwork, own: Option<IpNet>, circumstances: &Hos
 fn add_remote(
     remote: &RemoteEndpoint,
     local: Option<IpAddr>,
-    place: &mut WantedNamespace,
+    netns: &mut WantedNamespace,
     impossible: &mut Vec<String>,
 ) {
     let mac = remote.mac;
@@ -104,19 +104,19 @@ fn add_remote(
         return;
     }
     let link = || OVERLAY_TUNNEL.to_owned();
-    place.forwarding.insert(Forwarding::Tunnel { link: link(), mac, node });
-    place.forwarding.insert(Forwarding::Bridge { link: link(), mac });
+    netns.forwarding.insert(Forwarding::Tunnel { link: link(), mac, node });
+    netns.forwarding.insert(Forwarding::Bridge { link: link(), mac });
     for address in &remote.addresses {
-        place.forwarding.insert(Forwarding::Neighbour { link: link(), address: *address, mac });
+        netns.forwarding.insert(Forwarding::Neighbour { link: link(), address: *address, mac });
     }
 }
 
-fn add_sysctls(network: &DesiredNetwork, place: &mut WantedNamespace) {
-    super::harden_link(OVERLAY_BRIDGE, place);
+fn add_sysctls(network: &DesiredNetwork, netns: &mut WantedNamespace) {
+    super::harden_link(OVERLAY_BRIDGE, netns);
     if network.subnets.iter().any(|subnet| subnet.net.addr().is_ipv6()) {
-        place.sysctls.insert(FORWARDING_IPV6.into(), "1".into());
+        netns.sysctls.insert(FORWARDING_IPV6.into(), "1".into());
         for link in [OVERLAY_BRIDGE, OVERLAY_TUNNEL] {
-            super::add_link_settings_ipv6(link, place);
+            super::add_link_settings_ipv6(link, netns);
         }
     }
 
@@ -130,9 +130,9 @@ fn add_sysctls(network: &DesiredNetwork, place: &mut WantedNamespace) {
         // Almost all traffic here is forwarded, so skip the early socket lookup. This setting covers IPv6 too.
         ("net.ipv4.ip_early_demux", "0"),
     ];
-    place.sysctls.extend(settings.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    netns.sysctls.extend(settings.map(|(key, value)| (key.to_owned(), value.to_owned())));
     // Bridged frames must not pass the balancer's rules as if they were routed.
     for key in ["net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"] {
-        place.optional_sysctls.insert(key.into(), "0".into());
+        netns.optional_sysctls.insert(key.into(), "0".into());
     }
 }

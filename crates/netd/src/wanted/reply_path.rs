@@ -9,14 +9,17 @@ use std::collections::BTreeMap;
 
 /// For each endpoint that published ports lead to, returns the subnets of the container's other endpoints.
 pub(super) fn asymmetric_routes(desired: &DesiredState) -> AsymmetricRoutes {
-    let mut legs: BTreeMap<&ContainerId, Vec<&DesiredEndpoint>> = BTreeMap::new();
+    let mut attachments: BTreeMap<&ContainerId, Vec<&DesiredEndpoint>> = BTreeMap::new();
     for endpoint in &desired.local.endpoints {
-        legs.entry(&endpoint.container).or_default().push(endpoint);
+        attachments.entry(&endpoint.container).or_default().push(endpoint);
     }
     let mut asymmetric_routes = AsymmetricRoutes::new();
-    for legs in legs.values().filter(|legs| legs.len() > 1) {
-        for entrance in legs.iter().filter(|leg| receives_published_ports(desired, leg)) {
-            let others = legs.iter().filter(|leg| leg.id != entrance.id).flat_map(|leg| &leg.addresses);
+    for attachments in attachments.values().filter(|attachments| attachments.len() > 1) {
+        for entrance in attachments.iter().filter(|attachment| receives_published_ports(desired, attachment)) {
+            let others = attachments
+                .iter()
+                .filter(|attachment| attachment.id != entrance.id)
+                .flat_map(|attachment| &attachment.addresses);
             for (net, to) in others.flat_map(|net| entrance.addresses.iter().map(move |to| (net, to.addr()))) {
                 if net.addr().is_ipv4() == to.is_ipv4() {
                     asymmetric_routes.insert((net.trunc(), to));
@@ -27,10 +30,10 @@ pub(super) fn asymmetric_routes(desired: &DesiredState) -> AsymmetricRoutes {
     asymmetric_routes
 }
 
-fn receives_published_ports(desired: &DesiredState, leg: &DesiredEndpoint) -> bool {
-    let is_of_mesh = leg.service.is_some() && !desired.cluster.ingress.is_empty();
-    let network = desired.network(&leg.network);
-    (is_of_mesh || !leg.ports.is_empty())
+fn receives_published_ports(desired: &DesiredState, attachment: &DesiredEndpoint) -> bool {
+    let is_of_mesh = attachment.service.is_some() && !desired.cluster.ingress.is_empty();
+    let network = desired.network(&attachment.network);
+    (is_of_mesh || !attachment.ports.is_empty())
         && network.is_some_and(|network| matches!(network.kind, NetworkKind::Bridge { .. }))
 }
 
@@ -40,7 +43,7 @@ mod tests {
     use skep_model::netstate::{DesiredNetwork, DesiredPort, LocalNetState};
     use skep_model::network::Protocol;
 
-    fn leg(container: &str, network: &str, address: &str, port: Option<u16>) -> DesiredEndpoint {
+    fn attachment(container: &str, network: &str, address: &str, port: Option<u16>) -> DesiredEndpoint {
         let published = |number| DesiredPort {
             host_ip: None,
             host_port: number,
@@ -65,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn only_ranges_of_other_legs_are_answered_elsewhere() {
+    fn only_subnets_of_other_endpoints_need_a_reply_route() {
         let network = |id: &str| DesiredNetwork {
             id: id.to_owned().into(),
             name: id.into(),
@@ -77,12 +80,12 @@ mod tests {
             encrypted: false,
         };
         let endpoints = vec![
-            leg("web", "a", "172.30.1.2/24", Some(80)),
-            leg("web", "b", "10.0.1.2/24", None),
-            leg("web", "c", "fd00::2/64", None),
-            leg("lone", "a", "172.30.1.3/24", Some(81)),
-            leg("closed", "a", "172.30.1.4/24", None),
-            leg("closed", "b", "10.0.1.4/24", None),
+            attachment("web", "a", "172.30.1.2/24", Some(80)),
+            attachment("web", "b", "10.0.1.2/24", None),
+            attachment("web", "c", "fd00::2/64", None),
+            attachment("lone", "a", "172.30.1.3/24", Some(81)),
+            attachment("closed", "a", "172.30.1.4/24", None),
+            attachment("closed", "b", "10.0.1.4/24", None),
         ];
         let local =
             LocalNetState { networks: ["a", "b", "c"].map(network).into(), endpoints, ..LocalNetState::default() };

@@ -3,21 +3,29 @@
 use crate::balance::{Balancer, ipvs, nftables};
 use crate::{BalancerChoice, kernel};
 use skep_model::error::{Error, Result};
+use std::io;
 
 /// Returns the load balancer to use.
 ///
 /// # Errors
 /// The explicitly requested load balancer is unavailable.
 pub(super) fn choose(choice: BalancerChoice) -> Result<Box<dyn Balancer>> {
+    choose_with(choice, kernel::ipvs::is_usable)
+}
+
+/// `probe_ipvs` is called only if the result matters, because probing loads a kernel module.
+fn choose_with(choice: BalancerChoice, probe_ipvs: impl FnOnce() -> io::Result<bool>) -> Result<Box<dyn Balancer>> {
+    if choice == BalancerChoice::Nftables {
+        return Ok(Box::new(nftables::Nftables));
+    }
     let has_ipvs =
-        || kernel::ipvs::is_usable().map_err(|e| Error::internal(format!("cannot ask the kernel for IPVS: {e}")));
-    match choice {
-        BalancerChoice::Nftables => Ok(Box::new(nftables::Nftables)),
-        BalancerChoice::Auto if !has_ipvs()? => Ok(Box::new(nftables::Nftables)),
-        BalancerChoice::Ipvs if !has_ipvs()? => {
-            Err(Error::unavailable("the kernel has no IPVS: load the ip_vs module or use --balancer nftables"))
-        }
-        BalancerChoice::Auto | BalancerChoice::Ipvs => Ok(Box::new(ipvs::Ipvs)),
+        probe_ipvs().map_err(|error| Error::internal(format!("cannot probe the kernel for IPVS: {error}")))?;
+    if has_ipvs {
+        Ok(Box::new(ipvs::Ipvs))
+    } else if choice == BalancerChoice::Auto {
+        Ok(Box::new(nftables::Nftables))
+    } else {
+        Err(Error::unavailable("the kernel has no IPVS: load the ip_vs module or use --balancer nftables"))
     }
 }
 
@@ -26,15 +34,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_demanded_balancer_that_cannot_be_had_is_a_clear_error() {
-        let name = |choice| choose(choice).map(|balancer| balancer.name());
-        assert_eq!(name(BalancerChoice::Nftables).unwrap(), "nftables");
-        match name(BalancerChoice::Ipvs) {
-            Ok(found) => assert_eq!((found, name(BalancerChoice::Auto).unwrap()), ("ipvs", "ipvs")),
-            Err(error) => {
-                assert!(error.message.contains("use --balancer nftables"), "{}", error.message);
-                assert_eq!(name(BalancerChoice::Auto).unwrap(), "nftables");
-            }
-        }
+    fn ipvs_is_preferred_and_its_absence_is_an_error_only_if_it_was_requested() {
+        let chosen = |choice, has_ipvs| choose_with(choice, || Ok(has_ipvs)).map(|balancer| balancer.name());
+        assert_eq!(chosen(BalancerChoice::Auto, true).unwrap(), "ipvs");
+        assert_eq!(chosen(BalancerChoice::Auto, false).unwrap(), "nftables");
+        assert_eq!(chosen(BalancerChoice::Ipvs, true).unwrap(), "ipvs");
+        assert!(chosen(BalancerChoice::Ipvs, false).unwrap_err().message.contains("use --balancer nftables"));
+        let unprobed = choose_with(BalancerChoice::Nftables, || panic!("IPVS must not be probed"));
+        assert_eq!(unprobed.unwrap().name(), "nftables");
     }
 }

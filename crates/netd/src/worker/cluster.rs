@@ -34,7 +34,7 @@ impl Worker {
     pub(super) fn change_cluster(&mut self, mut change: ClusterNetChange) -> Result<()> {
         if self.files.lost().cluster {
             // The client responds to a conflict by sending the whole section.
-            return Err(Error::conflict("the state that the change applies to is lost"));
+            return Err(Error::conflict("the network state that the delta is based on is missing"));
         }
         // Encryption keys are never written to disk.
         let keys = change.frame.as_mut().map(|frame| std::mem::take(&mut frame.keys));
@@ -52,7 +52,7 @@ impl Worker {
         let of_part = |worker: &Self| {
             let part = worker.read(|desired| incremental::of(desired, change));
             let mut wanted = wanted(&part, &worker.host_properties());
-            wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
+            wanted.namespaces.retain(|netns, _| !matches!(netns, NamespaceId::Container(_)));
             wanted
         };
         let before = of_part(self);
@@ -69,7 +69,7 @@ impl Worker {
         let ops = diff::change(before, after);
         let failed = self.kernel.apply(&ops);
         for (op, reason) in &failed {
-            tracing::debug!(%op, %reason, "a change does not fit the kernel's state");
+            tracing::debug!(%op, %reason, "an incremental update failed; reconciling everything");
         }
         if !failed.is_empty() {
             // The kernel state was changed externally, so reconcile everything.
@@ -78,7 +78,7 @@ impl Worker {
             return first_failure(failures);
         }
         for op in &ops {
-            if let Op::Rules { place: NamespaceId::Host, family: TableFamily::Inet, changes } = op {
+            if let Op::Rules { netns: NamespaceId::Host, family: TableFamily::Inet, changes } = op {
                 let table = self.tables.entry((NamespaceId::Host, TableFamily::Inet)).or_default();
                 table.change(changes);
             }
@@ -132,12 +132,12 @@ impl Worker {
         which: fn(IpAddr, Option<u16>) -> StaleFlows,
     ) {
         let mut stale: BTreeMap<&NamespaceId, BTreeSet<StaleFlows>> = BTreeMap::new();
-        for (place, address, port) in flows {
-            stale.entry(place).or_default().insert(which(*address, *port));
+        for (netns, address, port) in flows {
+            stale.entry(netns).or_default().insert(which(*address, *port));
         }
-        for (place, stale) in stale {
-            if let Err(error) = self.kernel.delete_flows(place, stale) {
-                tracing::warn!(%place, %error, "cannot forget flows that lead the old way");
+        for (netns, stale) in stale {
+            if let Err(error) = self.kernel.delete_flows(netns, stale) {
+                tracing::warn!(%netns, %error, "cannot delete stale conntrack entries");
             }
         }
     }

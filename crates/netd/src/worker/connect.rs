@@ -122,7 +122,7 @@ impl Worker {
         }
         let wanted = self.read(|desired| wanted::wanted_for_containers(desired, &self.host_properties(), &namespaces));
         let mut containers = wanted.clone();
-        containers.places.retain(|place, _| matches!(place, NamespaceId::Container(_)));
+        containers.namespaces.retain(|netns, _| matches!(netns, NamespaceId::Container(_)));
         let seen = self.kernel.observe(&containers)?;
         if let Some(reason) = seen.unreadable.first() {
             return Err(Error::internal(format!("cannot attach: {reason}")));
@@ -208,12 +208,12 @@ impl Worker {
         self.update_ipvs(balanced)?;
         if self.update_host_table(TableFamily::Bridge, guard) && self.update_host_table(TableFamily::Inet, table) {
             let of_host =
-                self.udp_destinations.iter().filter(|(place, ..)| *place == NamespaceId::Host).cloned().collect();
+                self.udp_destinations.iter().filter(|(netns, ..)| *netns == NamespaceId::Host).cloned().collect();
             self.replace_udp_destinations(&of_host, udp_destinations);
             return Ok(());
         }
         let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Drift);
-        match failures.into_iter().find(|(op, _)| matches!(op, Op::Rules { place: NamespaceId::Host, .. })) {
+        match failures.into_iter().find(|(op, _)| matches!(op, Op::Rules { netns: NamespaceId::Host, .. })) {
             Some((op, reason)) => Err(Error::internal(format!("{op}: {reason}"))),
             None => Ok(()),
         }
@@ -226,7 +226,7 @@ impl Worker {
         if changes.is_empty() {
             return true;
         }
-        if !self.kernel.apply(&[Op::Rules { place: NamespaceId::Host, family, changes }]).is_empty() {
+        if !self.kernel.apply(&[Op::Rules { netns: NamespaceId::Host, family, changes }]).is_empty() {
             return false;
         }
         match want {
@@ -253,14 +253,14 @@ impl Worker {
             if changes.is_empty() {
                 continue;
             }
-            let failed = self.kernel.apply(&[Op::Rules { place: key.0.clone(), family: key.1, changes }]);
+            let failed = self.kernel.apply(&[Op::Rules { netns: key.0.clone(), family: key.1, changes }]);
             if failed.is_empty() {
                 self.tables.insert(key, want);
                 continue;
             }
             // The table was changed externally, so reconcile everything.
             let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Drift);
-            let is_it = |op: &Op| matches!(op, Op::Rules { place, family, .. } if (place, family) == (&key.0, &key.1));
+            let is_it = |op: &Op| matches!(op, Op::Rules { netns, family, .. } if (netns, family) == (&key.0, &key.1));
             if let Some((op, reason)) = failures.into_iter().find(|(op, _)| is_it(op)) {
                 return Err(Error::internal(format!("{op}: {reason}")));
             }
@@ -293,10 +293,10 @@ fn with_new_route_and_ports(desired: &DesiredState, new: &DesiredEndpoint) -> Op
 }
 
 fn delete_port(endpoint: &DesiredEndpoint, network: &DesiredNetwork) -> Op {
-    let place = match network.kind {
+    let netns = match network.kind {
         NetworkKind::Direct { .. } => {
             return Op::DeleteLink {
-                place: NamespaceId::Container(endpoint.netns.clone()),
+                netns: NamespaceId::Container(endpoint.netns.clone()),
                 name: endpoint.interface.clone(),
             };
         }
@@ -304,5 +304,5 @@ fn delete_port(endpoint: &DesiredEndpoint, network: &DesiredNetwork) -> Op {
         NetworkKind::Overlay { .. } => NamespaceId::Overlay(network.id.clone()),
         NetworkKind::Mesh { .. } => NamespaceId::Host,
     };
-    Op::DeleteLink { place, name: plan::port_name(endpoint) }
+    Op::DeleteLink { netns, name: plan::port_name(endpoint) }
 }

@@ -28,7 +28,7 @@ impl Worker {
                 continue;
             }
             match self.kernel.change_filter(table, &changes) {
-                Ok(()) => tracing::info!(%table, "changed the rules for containers' packets in a filter of the host's"),
+                Ok(()) => tracing::info!(%table, "updated the rules for container traffic in the host's firewall"),
                 Err(error) => failing.push(filter_failure_message(table, passage.as_ref(), &error)),
             }
         }
@@ -95,7 +95,7 @@ fn read_legacy_filter(
     ways: Vec<InterfaceDirection<'_>>,
 ) -> Option<Vec<InterfaceDirection<'_>>> {
     xtables::find_blocked_interfaces(family, hook, ways).unwrap_or_else(|error| {
-        tracing::debug!(%error, "cannot read the old packet filter");
+        tracing::debug!(%error, "cannot read the legacy iptables rules");
         None
     })
 }

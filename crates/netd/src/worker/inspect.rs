@@ -47,7 +47,7 @@ impl Worker {
 
     /// Finds the host's own rules and links that conflict with skep's.
     fn diagnose_host(&mut self, seen: &ObservedState) -> Result<()> {
-        let Some(host) = seen.places.get(&NamespaceId::Host) else { return Ok(()) };
+        let Some(host) = seen.namespaces.get(&NamespaceId::Host) else { return Ok(()) };
         let tables = self.kernel.ruleset()?;
         self.host_findings =
             self.read(|desired| diagnosis::diagnose_host_network(desired, &self.host_properties(), host, &tables));
@@ -59,11 +59,11 @@ impl Worker {
             return Ok(ServiceTrace { balancer: self.balancer.name().to_owned(), ..ServiceTrace::default() });
         };
         let mut wanted = self.read(|desired| wanted(desired, &self.host_properties()));
-        wanted.places.retain(|place, _| !matches!(place, NamespaceId::Container(_)));
+        wanted.namespaces.retain(|netns, _| !matches!(netns, NamespaceId::Container(_)));
         let seen = self.kernel.observe_all(&wanted)?;
         let mut traffic = BTreeMap::new();
-        for place in wanted.places.keys() {
-            traffic.insert(place.clone(), self.kernel.traffic(place)?);
+        for netns in wanted.namespaces.keys() {
+            traffic.insert(netns.clone(), self.kernel.traffic(netns)?);
         }
         let balancer = self.balancer.name();
         let taken_ports = &self.failing.ports;
@@ -76,13 +76,13 @@ impl Worker {
     /// Updates the counts of dropped spoofed frames and tunnel packets. The kernel counts from the time the rules were
     /// created.
     pub(super) fn update_drop_counters(&mut self, seen: &ObservedState) {
-        let guards = seen.places.iter().filter_map(|(place, seen)| match place {
+        let guards = seen.namespaces.iter().filter_map(|(netns, seen)| match netns {
             NamespaceId::Overlay(network) => Some((network, seen.guard.as_ref()?)),
             NamespaceId::Host | NamespaceId::Container(_) => None,
         });
         let dropped = guards.map(|(network, table)| (network.clone(), anti_spoofing::dropped(table)));
         self.forged_frames = dropped.filter(|(_, frames)| *frames > 0).collect();
-        let host = seen.places.get(&NamespaceId::Host).and_then(|host| host.table.as_ref());
+        let host = seen.namespaces.get(&NamespaceId::Host).and_then(|host| host.table.as_ref());
         self.foreign_tunnel_packets = host.map_or(0, rules::host::dropped);
     }
 }

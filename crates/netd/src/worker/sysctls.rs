@@ -12,7 +12,7 @@ impl Worker {
     /// whether there were any, because some rules depend on them.
     pub(super) fn save_and_restore_sysctls(&mut self, wanted: &WantedState) -> bool {
         let needed =
-            wanted.places.get(&NamespaceId::Host).map(|host| host.sysctls.iter().chain(&host.optional_sysctls));
+            wanted.namespaces.get(&NamespaceId::Host).map(|host| host.sysctls.iter().chain(&host.optional_sysctls));
         let needed: BTreeMap<&String, &String> = needed.into_iter().flatten().collect();
         let known = self.read(|desired| desired.changed_sysctls.clone());
         let new = needed.iter().filter(|(key, _)| !known.contains_key(**key));
@@ -22,7 +22,7 @@ impl Worker {
         for (key, changes) in known.iter().filter(|(key, _)| !needed.contains_key(key)) {
             match sysctl::undo(key, changes) {
                 Ok(()) => gone.push(key),
-                Err(error) => tracing::warn!(%error, "cannot put a setting of the host back, trying again"),
+                Err(error) => tracing::warn!(%error, "cannot restore a sysctl of the host, trying again"),
             }
         }
         if new.is_empty() && gone.is_empty() {
@@ -33,7 +33,7 @@ impl Worker {
             desired.changed_sysctls.extend(new);
         });
         if let Err(error) = self.save() {
-            tracing::warn!(%error, "the host's settings will not be put back after a restart");
+            tracing::warn!(%error, "cannot save the host's original sysctls; they will not be restored after a restart");
         }
         true
     }

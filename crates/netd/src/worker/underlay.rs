@@ -9,7 +9,7 @@ use crate::wanted::Underlay;
 impl Worker {
     /// Records the host's VXLAN links that skep did not create, and returns whether they changed.
     pub(super) fn record_foreign_tunnels(&mut self, seen: &ObservedState) -> bool {
-        let links = seen.places.get(&NamespaceId::Host).into_iter().flat_map(|host| &host.links);
+        let links = seen.namespaces.get(&NamespaceId::Host).into_iter().flat_map(|host| &host.links);
         let foreign =
             links.filter(|(name, link)| !link.is_ours() && *name != MESH_TUNNEL).filter_map(|(name, link)| {
                 link.tunnel.as_ref().map(|tunnel| (name.clone(), TunnelId { vni: tunnel.vni, port: tunnel.port }))

@@ -1,7 +1,7 @@
 //! A test cluster of several hosts, each a network namespace with its own netd, and the state that managers would send
 //! them.
 
-use super::swarm::{container, gateway_bridge, legs, overlay, overlay_id, service_id};
+use super::swarm::{attachments, container, gateway_bridge, overlay, overlay_id, service_id};
 use super::{Lab, Namespace, connect_request};
 use skep_model::id::{NetworkId, TaskId};
 use skep_model::netstate::{
@@ -137,7 +137,7 @@ impl Cluster {
         cluster.tell(&[]).await;
         for task in tasks {
             let namespace = Namespace::new();
-            cluster.host(task.host).client.connect(connect_request(legs(task.last, &namespace))).await.unwrap();
+            cluster.host(task.host).client.connect(connect_request(attachments(task.last, &namespace))).await.unwrap();
             namespace.serve_tcp(80, &task.last.to_string());
             namespace.serve_tcp_echo(90, &task.last.to_string());
             namespace.serve_udp(53, &task.last.to_string());

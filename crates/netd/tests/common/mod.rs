@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -327,6 +328,8 @@ impl Lab {
             .spawn()
             .unwrap();
         self.netd = Some(child);
+        // A client retries for a few seconds only, which is too short on an emulated or busy machine.
+        wait_for("netd to listen", || UnixStream::connect(self.socket()).is_ok());
     }
 
     pub fn netd_pid(&self) -> u32 {
@@ -416,8 +419,8 @@ impl Drop for Lab {
             let _ = netd.kill();
             let _ = netd.wait();
         }
-        for folder in ["netns", "overlays"] {
-            for entry in std::fs::read_dir(self.directory.join(folder)).into_iter().flatten().flatten() {
+        for directory in ["netns", "overlays"] {
+            for entry in std::fs::read_dir(self.directory.join(directory)).into_iter().flatten().flatten() {
                 let _ = nix::mount::umount2(&entry.path(), nix::mount::MntFlags::MNT_DETACH);
             }
         }

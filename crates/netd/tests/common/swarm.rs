@@ -41,12 +41,12 @@ pub fn gateway_bridge() -> DesiredNetwork {
 }
 
 /// Returns both endpoints of task `last`: first the overlay, then the gateway bridge.
-pub fn legs(last: u8, namespace: &Namespace) -> Vec<DesiredEndpoint> {
+pub fn attachments(last: u8, namespace: &Namespace) -> Vec<DesiredEndpoint> {
     let address: IpAddr = format!("10.0.1.{last}").parse().unwrap();
     let mut out = endpoint(9, last, &namespace.path());
     out.interface = "eth1".into();
     out.service = Some(service_id());
-    let overlay_leg = DesiredEndpoint {
+    let overlay_endpoint = DesiredEndpoint {
         id: EndpointId(format!("overlay{last}")),
         network: overlay_id(),
         interface: "eth0".into(),
@@ -55,7 +55,7 @@ pub fn legs(last: u8, namespace: &Namespace) -> Vec<DesiredEndpoint> {
         default_route: false,
         ..out.clone()
     };
-    vec![overlay_leg, out]
+    vec![overlay_endpoint, out]
 }
 
 pub fn container(last: u8) -> ContainerId {
@@ -63,10 +63,10 @@ pub fn container(last: u8) -> ContainerId {
 }
 
 /// Counts the responses by their first word.
-pub fn spread(answers: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
+pub fn spread(responses: impl Iterator<Item = String>) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
-    for answer in answers {
-        *counts.entry(answer.split(' ').next().unwrap_or_default().to_owned()).or_default() += 1;
+    for response in responses {
+        *counts.entry(response.split(' ').next().unwrap_or_default().to_owned()).or_default() += 1;
     }
     counts
 }

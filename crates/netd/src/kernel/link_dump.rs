@@ -1,0 +1,80 @@
+//! Parses the kernel's descriptions of links.
+//!
+//! The attributes are read here and not by `rtnetlink`, which parses a link's kind and all its settings as one unit. A
+//! setting that a newer kernel has changed would then hide the kind, and netd would replace a bridge that is in use.
+
+use crate::kernel::netlink::Response;
+use crate::kernel::rtnl::parse_ip;
+use crate::nlattr::{attributes, ne32, text};
+use crate::plan::{ObservedLink, Tunnel};
+use nix::libc::{
+    IFLA_ADDRESS, IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_INFO_SLAVE_DATA, IFLA_LINKINFO,
+    IFLA_MASTER, IFLA_MTU,
+};
+use rtnetlink::packet_route::link::{LinkFlags, LinkHeader};
+use std::collections::BTreeMap;
+
+/// The size of `struct ifinfomsg`.
+const LINK_HEADER: usize = 16;
+const BRPORT_MODE: u16 = 4;
+const BRPORT_LEARNING: u16 = 8;
+const BRPORT_ISOLATED: u16 = 33;
+const VXLAN_ID: u16 = 1;
+const VXLAN_LOCAL: u16 = 4;
+const VXLAN_PORT: u16 = 15;
+const VXLAN_LOCAL6: u16 = 17;
+
+/// Returns the interface index in a link message.
+pub fn link_index(response: &Response) -> Option<u32> {
+    LinkHeader::parse(&response.body).ok().map(|header| header.index)
+}
+
+/// Parses a link dump into a map by link name. Bridges are referred to by name instead of index.
+pub fn read(responses: &[Response]) -> BTreeMap<String, ObservedLink> {
+    let names: BTreeMap<u32, String> = responses
+        .iter()
+        .filter_map(|response| {
+            let name = text(attributes(&response.body, LINK_HEADER).get(&IFLA_IFNAME)?);
+            Some((link_index(response)?, name))
+        })
+        .collect();
+    responses.iter().filter_map(|response| read_link(response, &names)).collect()
+}
+
+fn read_link(response: &Response, names: &BTreeMap<u32, String>) -> Option<(String, ObservedLink)> {
+    let LinkHeader { index, flags, .. } = LinkHeader::parse(&response.body).ok()?;
+    let link_attributes = attributes(&response.body, LINK_HEADER);
+    let info = link_attributes.get(&IFLA_LINKINFO).map(|info| attributes(info, 0)).unwrap_or_default();
+    let port = info.get(&IFLA_INFO_SLAVE_DATA).map(|data| attributes(data, 0)).unwrap_or_default();
+    let port_flag = |kind: u16| port.get(&kind).is_some_and(|value| value.first() == Some(&1));
+    let bridge = link_attributes.get(&IFLA_MASTER).and_then(|index| names.get(&ne32(index)?).cloned());
+    let kind = info.get(&IFLA_INFO_KIND).map(|kind| text(kind)).unwrap_or_default();
+    let link = ObservedLink {
+        index,
+        kind: kind.clone(),
+        up: flags.contains(LinkFlags::Up),
+        mtu: link_attributes.get(&IFLA_MTU).and_then(|mtu| ne32(mtu)).unwrap_or_default(),
+        mac: link_attributes.get(&IFLA_ADDRESS).map(|mac| mac.to_vec()).unwrap_or_default(),
+        alias: link_attributes.get(&IFLA_IFALIAS).map(|alias| text(alias)).unwrap_or_default(),
+        bridge: bridge.unwrap_or_default(),
+        hairpin: port_flag(BRPORT_MODE),
+        isolated: port_flag(BRPORT_ISOLATED),
+        learning: port_flag(BRPORT_LEARNING),
+        tunnel: info.get(&IFLA_INFO_DATA).filter(|_| kind == "vxlan").and_then(|data| read_tunnel(data)),
+    };
+    Some((names.get(&index)?.clone(), link))
+}
+
+fn read_tunnel(data: &[u8]) -> Option<Tunnel> {
+    let settings = attributes(data, 0);
+    let port = settings.get(&VXLAN_PORT)?.get(..2)?.try_into().ok()?;
+    let local =
+        settings.get(&VXLAN_LOCAL).or_else(|| settings.get(&VXLAN_LOCAL6)).and_then(|address| parse_ip(address));
+    Some(Tunnel {
+        vni: ne32(settings.get(&VXLAN_ID)?)?,
+        port: u16::from_be_bytes(port),
+        local,
+        mac: None,
+        encrypted: false,
+    })
+}
