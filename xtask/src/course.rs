@@ -65,15 +65,15 @@ pub(crate) struct Bases {
 
 /// Returns the base image archives, building them if they are missing.
 pub(crate) fn bases() -> Result<Bases> {
-    let folder = target().join("tools/course");
-    let tar = |name: &str| folder.join(name).with_extension("tar");
+    let directory = target().join("tools/course");
+    let tar = |name: &str| directory.join(name).with_extension("tar");
     let bases =
         Bases { python: tar("python"), redis: tar("redis"), postgresql: tar("postgresql"), nginx: tar("nginx") };
     if [&bases.python, &bases.redis, &bases.postgresql, &bases.nginx].into_iter().all(|tar| tar.exists()) {
         return Ok(bases);
     }
     say("making base images from Debian's packages");
-    fs::create_dir_all(&folder)?;
+    fs::create_dir_all(&directory)?;
     run(&mut cmd("apt-get", ["update", "-qq"]))?;
     let python = tempfile::tempdir()?;
     unpack(&["python3-pip", "passwd"], python.path())?;
@@ -122,8 +122,8 @@ fn unpack(packages: &[&str], root: &Path) -> Result<()> {
             fs::remove_file(tar)?;
         }
     }
-    for folder in DOCUMENTS {
-        let path = root.join(folder);
+    for directory in DOCUMENTS {
+        let path = root.join(directory);
         if path.exists() {
             fs::remove_dir_all(&path).with_context(|| path.display().to_string())?;
         }
@@ -140,8 +140,8 @@ fn busybox(root: &Path) -> Result<()> {
             symlink("busybox", path)?;
         }
     }
-    for folder in ["etc", "tmp", "root", "proc", "sys", "dev", "var", "data", "home"] {
-        fs::create_dir_all(root.join(folder))?;
+    for directory in ["etc", "tmp", "root", "proc", "sys", "dev", "var", "data", "home"] {
+        fs::create_dir_all(root.join(directory))?;
     }
     fs::set_permissions(root.join("tmp"), fs::Permissions::from_mode(0o1777))?;
     fs::write(root.join("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n")?;

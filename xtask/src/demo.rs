@@ -49,7 +49,7 @@ impl Demo {
         command
     }
 
-    fn answers(&self) -> bool {
+    fn responds(&self) -> bool {
         self.skep.exists()
             && self.skep(["version"]).stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|s| s.success())
     }
@@ -105,11 +105,11 @@ pub(crate) fn up() -> Result<()> {
 /// Undoes everything that [`up`] did.
 pub(crate) fn down() -> Result<()> {
     let demo = Demo::new();
-    if !demo.answers() && demo.skep.exists() && demo.data_root.exists() {
+    if !demo.responds() && demo.skep.exists() && demo.data_root.exists() {
         // A daemon that was killed left containers behind; only a daemon can remove them.
         start_daemon(&demo)?;
     }
-    if demo.answers() {
+    if demo.responds() {
         say("leaving the swarm and removing all containers");
         if output(&mut demo.skep(["info", "--format", "{{.Swarm.LocalNodeState}}"]))? != "inactive" {
             run(&mut demo.skep(["swarm", "leave", "--force"]))?;
@@ -121,9 +121,9 @@ pub(crate) fn down() -> Result<()> {
         say("stopping the daemon");
         stop_daemon()?;
     }
-    for folder in [demo.data_root.as_path(), Path::new(EXEC_ROOT)] {
-        if folder.exists() {
-            fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+    for directory in [demo.data_root.as_path(), Path::new(EXEC_ROOT)] {
+        if directory.exists() {
+            fs::remove_dir_all(directory).with_context(|| format!("cannot remove {}", directory.display()))?;
         }
     }
     say("nothing of the demo is left");
@@ -131,7 +131,7 @@ pub(crate) fn down() -> Result<()> {
 }
 
 fn start_daemon(demo: &Demo) -> Result<()> {
-    if demo.answers() {
+    if demo.responds() {
         say("the demo's daemon already runs");
         return Ok(());
     }
@@ -152,7 +152,7 @@ fn start_daemon(demo: &Demo) -> Result<()> {
         .spawn()
         .with_context(|| format!("cannot start {}", demo.skep.display()))?;
     let begin = Instant::now();
-    while !demo.answers() {
+    while !demo.responds() {
         if let Some(status) = child.try_wait()? {
             bail!("the daemon ended with {status}; its log is {}", log_path.display());
         }
@@ -187,9 +187,9 @@ fn call() -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from(([127, 0, 0, 1], PORT)), CALL_MAX)?;
     stream.set_read_timeout(Some(CALL_MAX))?;
     stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 fn call_until_all_answered() -> Result<BTreeSet<String>> {

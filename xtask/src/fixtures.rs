@@ -16,7 +16,7 @@ pub(crate) fn prepare() -> Result<Fixtures> {
     let mut fixtures = vec![
         ("SKEP_TEST_DOCKER", unpack::docker_cli()?),
         ("SKEP_TEST_DOCKER_NEWER", unpack::newer_docker_cli()?),
-        ("SKEP_TEST_DOCKERD", Docker::unpack()?.folder().into()),
+        ("SKEP_TEST_DOCKERD", Docker::unpack()?.directory().into()),
         ("SKEP_TEST_DEBIAN", unpack::fresh_debian()?),
         ("SKEP_TEST_BUSYBOX_TAR", images::busybox_tar()?),
         ("SKEP_TEST_WHOAMI_CONTEXT", images::whoami_context()?),

@@ -47,12 +47,12 @@ pub(crate) fn copy_lock_file() -> Result<()> {
 
 /// Returns the path of cargo-fuzz, building it in the target directory on first use.
 fn cargo_fuzz() -> Result<String> {
-    let folder = target().join("tools/cargo-fuzz");
-    let program = folder.join("bin/cargo-fuzz");
+    let directory = target().join("tools/cargo-fuzz");
+    let program = directory.join("bin/cargo-fuzz");
     if !program.exists() {
         say("building cargo-fuzz");
         let version = format!("cargo-fuzz@{CARGO_FUZZ_VERSION}");
-        run(cmd("cargo", ["install", "--locked", "--quiet", &version, "--root"]).arg(&folder))?;
+        run(cmd("cargo", ["install", "--locked", "--quiet", &version, "--root"]).arg(&directory))?;
     }
     Ok(program.to_string_lossy().into_owned())
 }

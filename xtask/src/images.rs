@@ -12,8 +12,8 @@ pub(crate) fn busybox_tar() -> Result<PathBuf> {
     if tar.exists() {
         return Ok(tar);
     }
-    let folder = tempfile::tempdir()?;
-    let at = |path: &str| folder.path().join(path);
+    let directory = tempfile::tempdir()?;
+    let at = |path: &str| directory.path().join(path);
     for path in ["bin", "etc", "tmp", "root", "proc", "sys", "dev", "usr/bin", "var"] {
         fs::create_dir_all(at(path))?;
     }
@@ -30,7 +30,7 @@ pub(crate) fn busybox_tar() -> Result<PathBuf> {
     run(&mut cmd("chmod", ["1777".as_ref(), at("tmp").as_os_str()]))?;
     fs::create_dir_all(target().join("tools"))?;
     let partial = tar.with_extension("partial");
-    run(cmd("tar", ["--owner=0", "--group=0", "-C"]).arg(folder.path()).arg("-cf").arg(&partial).arg("."))?;
+    run(cmd("tar", ["--owner=0", "--group=0", "-C"]).arg(directory.path()).arg("-cf").arg(&partial).arg("."))?;
     fs::rename(partial, &tar)?;
     Ok(tar)
 }
@@ -38,11 +38,11 @@ pub(crate) fn busybox_tar() -> Result<PathBuf> {
 /// Returns the directory of the example volume plugin: its config and a root filesystem with a single binary.
 pub(crate) fn volume_plugin() -> Result<PathBuf> {
     let source = root().join("examples/volume-plugin");
-    let folder = target().join("tools/volume-plugin");
-    fs::create_dir_all(folder.join("rootfs"))?;
-    fs::copy(source.join("config.json"), folder.join("config.json"))?;
-    compile(&source.join("shelf.rs"), &folder.join("rootfs/shelf"))?;
-    Ok(folder)
+    let directory = target().join("tools/volume-plugin");
+    fs::create_dir_all(directory.join("rootfs"))?;
+    fs::copy(source.join("config.json"), directory.join("config.json"))?;
+    compile(&source.join("shelf.rs"), &directory.join("rootfs/shelf"))?;
+    Ok(directory)
 }
 
 /// Returns the build context of the example service, with its statically linked binary.

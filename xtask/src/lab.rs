@@ -83,7 +83,7 @@ fn up(nodes: usize, managers: Option<usize>, images: bool, program: &Path, with_
     let options = Options {
         name: NAME.to_owned(),
         hosts: (1..=nodes).map(|number| format!("h{number}")).collect(),
-        disk: if images { Disk::Image { size_mib: DISK_MIB } } else { Disk::Folder },
+        disk: if images { Disk::Image { size_mib: DISK_MIB } } else { Disk::Directory },
         client: Client { label: "skep", program: program.to_owned() },
         program: program.to_owned(),
         home: target(),

@@ -13,7 +13,7 @@ use std::time::Instant;
 pub(crate) struct Program {
     pub(crate) executable: PathBuf,
     /// The package directory, in which cargo would run the binary.
-    folder: PathBuf,
+    directory: PathBuf,
     /// The display name, such as `manager/tests/hostile.rs`.
     name: String,
 }
@@ -22,7 +22,7 @@ impl Program {
     /// Returns a command that runs the binary as cargo would.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.executable);
-        command.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder);
+        command.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
         command
     }
 }
@@ -43,10 +43,10 @@ fn program(message: &Value) -> Option<Program> {
     // Cargo also lists the non-test binaries that tests start.
     message["profile"]["test"].as_bool().filter(|&is_test| is_test && message["target"]["test"] == true)?;
     let executable = message["executable"].as_str()?.into();
-    let folder = Path::new(message["manifest_path"].as_str()?).parent()?.to_owned();
+    let directory = Path::new(message["manifest_path"].as_str()?).parent()?.to_owned();
     let source = Path::new(message["target"]["src_path"].as_str()?);
-    let name = source.strip_prefix(folder.parent()?).unwrap_or(source).display().to_string();
-    Some(Program { executable, folder, name })
+    let name = source.strip_prefix(directory.parent()?).unwrap_or(source).display().to_string();
+    Some(Program { executable, directory, name })
 }
 
 /// Runs all test binaries with `arguments`, `at_once` in parallel. Prints one line for each, and the full output of any

@@ -9,7 +9,7 @@ const SCRIPTS: &str = "tests/conformance/tests/clients/sdk";
 
 /// Installs the modules of `requirements.txt` and returns their directory.
 pub(crate) fn python_modules() -> Result<PathBuf> {
-    modules("python", SCRIPTS, "requirements.txt", &[], |folder, pinned| {
+    modules("python", SCRIPTS, "requirements.txt", &[], |directory, pinned| {
         run(cmd(
             "/usr/bin/python3",
             ["-m", "pip", "install", "--quiet", "--root-user-action=ignore", "--no-deps", "--use-pep517"],
@@ -17,7 +17,7 @@ pub(crate) fn python_modules() -> Result<PathBuf> {
         .args(["--only-binary", ":all:", "--requirement"])
         .arg(pinned)
         .arg("--target")
-        .arg(folder.join("modules")))
+        .arg(directory.join("modules")))
     })
 }
 
@@ -32,10 +32,10 @@ pub(crate) fn console_modules() -> Result<PathBuf> {
 }
 
 fn by_npm(name: &str, source: &str) -> Result<PathBuf> {
-    modules(name, source, "package-lock.json", &["package.json"], |folder, _| {
+    modules(name, source, "package-lock.json", &["package.json"], |directory, _| {
         let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
-        run(cmd("npm", install).current_dir(folder))?;
-        Ok(fs::rename(folder.join("node_modules"), folder.join("modules"))?)
+        run(cmd("npm", install).current_dir(directory))?;
+        Ok(fs::rename(directory.join("node_modules"), directory.join("modules"))?)
     })
 }
 
@@ -57,21 +57,21 @@ fn modules(
     more: &[&str],
     install: impl FnOnce(&Path, &Path) -> Result<()>,
 ) -> Result<PathBuf> {
-    let folder = target().join("tools/sdk").join(language);
-    let modules = folder.join("modules");
-    let pinned = folder.join(pins);
+    let directory = target().join("tools/sdk").join(language);
+    let modules = directory.join("modules");
+    let pinned = directory.join(pins);
     let wanted = root().join(source).join(pins);
     if modules.exists() && fs::read(&pinned).ok() == fs::read(&wanted).ok() {
         return Ok(modules);
     }
     say(&format!("installing what the tests' {pins} names"));
-    if folder.exists() {
-        fs::remove_dir_all(&folder)?;
+    if directory.exists() {
+        fs::remove_dir_all(&directory)?;
     }
-    fs::create_dir_all(&folder)?;
+    fs::create_dir_all(&directory)?;
     for name in more.iter().chain([&pins]) {
-        fs::copy(root().join(source).join(name), folder.join(name))?;
+        fs::copy(root().join(source).join(name), directory.join(name))?;
     }
-    install(&folder, &pinned)?;
+    install(&directory, &pinned)?;
     Ok(modules)
 }

@@ -122,10 +122,10 @@ impl Host {
     ///
     /// # Errors
     /// The directory cannot be read.
-    pub fn files_in_data_root(&self, folder: &str) -> Result<String> {
-        let folder = self.data.path().join("lib").join(folder);
+    pub fn files_in_data_root(&self, directory: &str) -> Result<String> {
+        let directory = self.data.path().join("lib").join(directory);
         let pid = self.daemon_pid().to_string();
-        self.inside_ok(&["nsenter", "-t", &pid, "-m", "find", &folder.to_string_lossy(), "-mindepth", "1"])
+        self.inside_ok(&["nsenter", "-t", &pid, "-m", "find", &directory.to_string_lossy(), "-mindepth", "1"])
     }
 
     /// Starts the daemon and waits until it responds.
@@ -248,7 +248,7 @@ impl Host {
     ///
     /// # Errors
     /// There is no `whoami` response.
-    pub fn who_answers(&self, url: &str) -> Result<String> {
+    pub fn responding_host(&self, url: &str) -> Result<String> {
         hostname_in(&self.inside_ok(&["curl", "--silent", "--show-error", "--max-time", "5", url])?)
     }
 
@@ -256,7 +256,7 @@ impl Host {
     ///
     /// # Errors
     /// There is no `whoami` response.
-    pub fn who_answers_outside(&self, url: &str) -> Result<String> {
+    pub fn responding_host_from_outside(&self, url: &str) -> Result<String> {
         hostname_in(&self.outside_ok(&["curl", "--silent", "--show-error", "--max-time", "5", url])?)
     }
 

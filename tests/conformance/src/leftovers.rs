@@ -19,8 +19,8 @@ pub fn find(host: &Host) -> Result<Vec<String>> {
     for role in ["shim", "netd"] {
         found.extend(host.role_pids(role)?.iter().map(|pid| format!("process: skep {role} {pid}")));
     }
-    for folder in skep_lab::below(host.cgroup_parent()) {
-        found.push(format!("cgroup: {}", folder.display()));
+    for directory in skep_lab::below(host.cgroup_parent()) {
+        found.push(format!("cgroup: {}", directory.display()));
     }
     for line in host.inside_ok(&["ip", "-o", "link"])?.lines() {
         let name = line.split(": ").nth(1).unwrap_or_default();

@@ -49,15 +49,15 @@ fn hierarchy(line: &str) -> Option<Hierarchy> {
 /// Creates the cgroup and its parents in every hierarchy.
 pub(crate) fn make(group: &str) -> Result<()> {
     for Hierarchy { path, .. } in hierarchies() {
-        let mut folder = path.clone();
+        let mut directory = path.clone();
         for part in group.split('/') {
-            let parent = folder.clone();
-            folder.push(part);
-            fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+            let parent = directory.clone();
+            directory.push(part);
+            fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
             // Version 1: a cpuset without processors takes no process.
             for name in ["cpuset.cpus", "cpuset.mems"] {
-                if path.ends_with("cpuset") && fs::read_to_string(folder.join(name))?.trim().is_empty() {
-                    fs::write(folder.join(name), fs::read_to_string(parent.join(name))?)?;
+                if path.ends_with("cpuset") && fs::read_to_string(directory.join(name))?.trim().is_empty() {
+                    fs::write(directory.join(name), fs::read_to_string(parent.join(name))?)?;
                 }
             }
         }
@@ -77,10 +77,10 @@ pub(crate) fn freeze(group: &str, frozen: bool) -> Result<()> {
             Ok(())
         });
     }
-    let folder = Path::new(ROOT).join(group);
-    fs::write(folder.join("cgroup.freeze"), if frozen { "1" } else { "0" })?;
+    let directory = Path::new(ROOT).join(group);
+    fs::write(directory.join("cgroup.freeze"), if frozen { "1" } else { "0" })?;
     wait::until("the freezer", || {
-        let seen = fs::read_to_string(folder.join("cgroup.events"))?;
+        let seen = fs::read_to_string(directory.join("cgroup.events"))?;
         ensure!(seen.contains(if frozen { "frozen 1" } else { "frozen 0" }), "{seen}");
         Ok(())
     })
@@ -89,8 +89,8 @@ pub(crate) fn freeze(group: &str, frozen: bool) -> Result<()> {
 /// Every process in the group and below it.
 pub(crate) fn processes(group: &str) -> Vec<u32> {
     let mut pids: Vec<u32> = Vec::new();
-    for folder in every_folder(group) {
-        let text = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+    for directory in all_directories(group) {
+        let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
         pids.extend(text.lines().filter_map(|line| line.parse::<u32>().ok()).filter(|pid| *pid != 0));
     }
     pids.sort_unstable();
@@ -99,7 +99,7 @@ pub(crate) fn processes(group: &str) -> Vec<u32> {
 }
 
 /// Lists the cgroup's directories and their descendants in every hierarchy, deepest first.
-fn every_folder(group: &str) -> Vec<PathBuf> {
+fn all_directories(group: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for Hierarchy { path, .. } in hierarchies() {
         let top = path.join(group.trim_start_matches('/'));
@@ -110,29 +110,29 @@ fn every_folder(group: &str) -> Vec<PathBuf> {
     found
 }
 
-fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
-    for child in folders(folder) {
+fn collect(directory: &Path, found: &mut Vec<PathBuf>) {
+    for child in directories(directory) {
         collect(&child, found);
     }
-    found.push(folder.to_owned());
+    found.push(directory.to_owned());
 }
 
 /// Lists the directories of the direct children of `group`, in every hierarchy.
 #[must_use]
 pub fn below(group: &str) -> Vec<PathBuf> {
     let tops = hierarchies().into_iter().map(|hierarchy| hierarchy.path.join(group.trim_start_matches('/')));
-    tops.flat_map(|top| folders(&top)).collect()
+    tops.flat_map(|top| directories(&top)).collect()
 }
 
 /// Removes the cgroup and its descendants, except those that still have processes.
 pub(crate) fn remove(group: &str) {
-    for folder in every_folder(group) {
+    for directory in all_directories(group) {
         // A cgroup that is still in use stays and is reported by the leftover check.
-        let _ = fs::remove_dir(folder);
+        let _ = fs::remove_dir(directory);
     }
 }
 
-fn folders(path: &Path) -> Vec<PathBuf> {
+fn directories(path: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(path) else { return Vec::new() };
     entries.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
 }

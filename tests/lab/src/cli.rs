@@ -13,7 +13,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a client command on a machine of normal speed.
 const VERB_SECONDS_MAX: u32 = 120;
 /// Timeout for other direct API requests.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client program bound to one daemon's socket.
 #[derive(Debug, Clone)]
@@ -135,11 +135,11 @@ impl Cli {
         let body = body.map(Value::to_string).unwrap_or_default();
         let head = "Host: skep\r\nContent-Type: application/json\r\nContent-Length";
         write!(stream, "{method} {path} HTTP/1.0\r\n{head}: {}\r\n\r\n{body}", body.len())?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer)?;
-        let answer = String::from_utf8_lossy(&answer);
-        let status = answer.split(' ').nth(1).and_then(|word| word.parse().ok()).context("no status line")?;
-        let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response)?;
+        let response = String::from_utf8_lossy(&response);
+        let status = response.split(' ').nth(1).and_then(|word| word.parse().ok()).context("no status line")?;
+        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
         Ok((status, body.to_owned()))
     }
 
@@ -148,7 +148,7 @@ impl Cli {
     /// # Errors
     /// There is no response, or it is an error.
     pub fn get(&self, path: &str) -> Result<Value> {
-        let (status, body) = self.request("GET", path, None, ANSWER_TIMEOUT)?;
+        let (status, body) = self.request("GET", path, None, RESPONSE_TIMEOUT)?;
         ensure!(status == 200, "GET {path}: {status}: {body}");
         serde_json::from_str(&body).with_context(|| body)
     }

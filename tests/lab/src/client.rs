@@ -41,7 +41,7 @@ impl Client {
     #[must_use]
     pub fn plugins(&self) -> Option<PathBuf> {
         let tree = self.program.parent()?.parent()?;
-        Some(tree.join("libexec/docker/cli-plugins")).filter(|folder| folder.exists())
+        Some(tree.join("libexec/docker/cli-plugins")).filter(|directory| directory.exists())
     }
 
     /// A command that talks to the daemon on `socket`.

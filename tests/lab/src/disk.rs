@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 pub enum Disk {
     /// A directory on the machine that runs the lab. Cheap, but cannot lose unsynced data.
     #[default]
-    Folder,
+    Directory,
     /// An ext4 file system in a sparse image file of this many MiB.
     Image { size_mib: u32 },
 }
@@ -28,14 +28,14 @@ const EXT4_SHUTDOWN_SCRIPT: &str =
 pub(crate) struct MachineDisk {
     kind: Disk,
     image: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl MachineDisk {
     /// A new, empty disk in `home`.
     pub(crate) fn create(kind: Disk, home: &Path) -> Result<Self> {
-        let disk = Self { kind, image: home.join("disk.img"), folder: home.join("disk") };
-        fs::create_dir_all(&disk.folder)?;
+        let disk = Self { kind, image: home.join("disk.img"), directory: home.join("disk") };
+        fs::create_dir_all(&disk.directory)?;
         if let Disk::Image { size_mib } = kind {
             fs::File::create(&disk.image)?.set_len(u64::from(size_mib) << 20)?;
             let options = "lazy_itable_init=1,lazy_journal_init=1,nodiscard";
@@ -45,15 +45,17 @@ impl MachineDisk {
     }
 
     /// Returns the disk's mount point on the machine.
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Returns the startup command that mounts the disk. An image's file system recovers from its journal.
     pub(crate) fn mount_line(&self) -> String {
         match self.kind {
-            Disk::Folder => String::new(),
-            Disk::Image { .. } => format!("mount -o loop,noatime {} {}", self.image.display(), self.folder.display()),
+            Disk::Directory => String::new(),
+            Disk::Image { .. } => {
+                format!("mount -o loop,noatime {} {}", self.image.display(), self.directory.display())
+            }
         }
     }
 
@@ -62,7 +64,7 @@ impl MachineDisk {
     pub(crate) fn drop_unsynced(&self) -> Option<Command> {
         let Disk::Image { .. } = self.kind else { return None };
         let mut command = Command::new("perl");
-        command.args(["-e", EXT4_SHUTDOWN_SCRIPT]).arg(&self.folder);
+        command.args(["-e", EXT4_SHUTDOWN_SCRIPT]).arg(&self.directory);
         Some(command)
     }
 

@@ -53,7 +53,7 @@ impl Options {
         Self {
             name: format!("skl{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)),
             hosts: (1..=nodes).map(|number| format!("h{number}")).collect(),
-            disk: Disk::Folder,
+            disk: Disk::Directory,
             client: Client::debian_docker(),
             home: scratch(),
             program: environment("SKEP_TEST_SKEP"),
@@ -332,6 +332,6 @@ fn pairs(from: &[usize], to: &[usize]) -> Vec<(usize, usize)> {
 }
 
 /// Mounts a small tmpfs, for state that does not survive a power cut.
-pub(crate) fn mount_memory(folder: &Path) -> Result<()> {
-    run(Command::new("mount").args(["-t", "tmpfs", "-o", "mode=755", "tmpfs"]).arg(folder))
+pub(crate) fn mount_memory(directory: &Path) -> Result<()> {
+    run(Command::new("mount").args(["-t", "tmpfs", "-o", "mode=755", "tmpfs"]).arg(directory))
 }

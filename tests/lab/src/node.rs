@@ -163,7 +163,7 @@ impl Node {
 
     /// Returns the script that process 1 runs before it sleeps for good.
     fn start_script(&self) -> String {
-        let disk = self.disk.folder().display();
+        let disk = self.disk.directory().display();
         let run = self.run.display();
         let mut lines = vec![
             "mount --make-rprivate /".to_owned(),
@@ -473,7 +473,7 @@ impl Node {
             found.push(format!("mount: {line}"));
         }
         let containers = format!("{}/skep", self.group());
-        found.extend(cgroups::below(&containers).iter().map(|folder| format!("cgroup: {}", folder.display())));
+        found.extend(cgroups::below(&containers).iter().map(|directory| format!("cgroup: {}", directory.display())));
         for line in self.inside_ok(&["ip", "-o", "link"])?.lines() {
             let name = line.split(": ").nth(1).unwrap_or_default();
             if name != "lo" && !name.starts_with("eth0") {

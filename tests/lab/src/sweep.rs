@@ -56,8 +56,8 @@ pub fn abandoned() {
 
 /// Kills everything that runs on the lab's machines.
 pub(crate) fn end_processes(name: &str) {
-    for folder in cgroups::below(name) {
-        if let Some(machine) = folder.file_name().and_then(|name| name.to_str()) {
+    for directory in cgroups::below(name) {
+        if let Some(machine) = directory.file_name().and_then(|name| name.to_str()) {
             // A frozen process does not die.
             let _ = cgroups::freeze(&format!("{name}/{machine}"), false);
         }
@@ -116,9 +116,9 @@ fn is_part(rest: &str) -> bool {
     rest == crate::network::SWITCH_SUFFIX || (!number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-fn is_mounted(folder: &Path) -> Result<bool> {
+fn is_mounted(directory: &Path) -> Result<bool> {
     let mounts = fs::read_to_string("/proc/self/mounts")?;
-    Ok(mounts.lines().any(|line| line.split(' ').nth(1).is_some_and(|place| Path::new(place) == folder)))
+    Ok(mounts.lines().any(|line| line.split(' ').nth(1).is_some_and(|place| Path::new(place) == directory)))
 }
 
 fn processes_in(namespace: &str) -> Vec<u32> {

@@ -318,7 +318,7 @@ impl World {
     fn agree(&mut self) {
         let reaches: Vec<bool> = (0..self.managers.len()).map(|manager| self.reaches_majority(manager)).collect();
         for committed in self.raft.tick(self.now_ms, &reaches) {
-            self.answer(committed);
+            self.acknowledge(committed);
         }
         for (manager, reaches) in reaches.into_iter().enumerate() {
             let leads = self.raft.leader == Some(manager);

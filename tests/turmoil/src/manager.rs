@@ -147,11 +147,11 @@ async fn ask(address: &str, token: &str) -> Result<StoredIdentity> {
         availability: String::new(),
         ..Default::default()
     };
-    let answer = NodeCaClient::new(channel).issue_node_certificate(message).await;
-    let answer = answer.map_err(|status| Error::unavailable(status.message()))?.into_inner();
+    let response = NodeCaClient::new(channel).issue_node_certificate(message).await;
+    let response = response.map_err(|status| Error::unavailable(status.message()))?.into_inner();
     Ok(StoredIdentity {
-        root_pem: answer.root_ca_pem,
-        chain_pem: answer.certificate_chain_pem,
+        root_pem: response.root_ca_pem,
+        chain_pem: response.certificate_chain_pem,
         key_pem: request.key_pem().to_owned().into(),
     })
 }

@@ -105,14 +105,14 @@ impl Oracle {
         &mut self,
         writer: usize,
         wish: &WriteRequest,
-        answer: &Result<u64, Error>,
+        response: &Result<u64, Error>,
     ) -> Option<String> {
         let state = &mut self.writers[writer];
-        match answer {
+        match response {
             Ok(_) => self.acknowledged += 1,
             Err(_) => self.refused += 1,
         }
-        match (wish, answer) {
+        match (wish, response) {
             (WriteRequest::CreateConfig { name }, Ok(_)) => drop(state.configs.insert(name.clone(), Config::Is)),
             (WriteRequest::CreateConfig { name }, Err(error)) if error.kind == ErrorKind::Conflict => {
                 return Some(format!("{name} was made twice: {}", error.message));

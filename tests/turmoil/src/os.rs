@@ -61,18 +61,18 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uin
 
 // SAFETY: as above.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn clock_gettime(clock: clockid_t, answer: *mut timespec) -> c_int {
+unsafe extern "C" fn clock_gettime(clock: clockid_t, response: *mut timespec) -> c_int {
     let is_time_of_day = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
-    let now = NOW.try_with(Cell::get).ok().flatten().filter(|_| is_time_of_day && !answer.is_null());
+    let now = NOW.try_with(Cell::get).ok().flatten().filter(|_| is_time_of_day && !response.is_null());
     // SAFETY: the caller's promise to the C library's function; checked for null.
     unsafe {
         if let Some(now) = now {
             let seconds = now.as_secs().cast_signed();
             let nanos = i64::from(now.subsec_nanos());
-            answer.write(timespec { tv_sec: seconds, tv_nsec: nanos });
+            response.write(timespec { tv_sec: seconds, tv_nsec: nanos });
             return 0;
         }
-        real_syscall(libc::SYS_clock_gettime, c_long::from(clock), answer as c_long, 0, 0, 0, 0) as c_int
+        real_syscall(libc::SYS_clock_gettime, c_long::from(clock), response as c_long, 0, 0, 0, 0) as c_int
     }
 }
 

@@ -26,14 +26,14 @@ pub(crate) async fn run(shared: Rc<Shared>, writer: usize, control: Control) {
             continue;
         }
         let wish = shared.oracle.borrow_mut().wish(writer);
-        let Ok(answer) = tokio::time::timeout(ANSWER_WITHIN, write(&control, &wish)).await else {
+        let Ok(response) = tokio::time::timeout(ANSWER_WITHIN, write(&control, &wish)).await else {
             return shared.broken(format!("writer{writer} {wish}: no answer in {ANSWER_WITHIN:?}"));
         };
-        match &answer {
+        match &response {
             Ok(count) => shared.note(format_args!("writer{writer} {wish}: done {count}")),
             Err(error) => shared.note(format_args!("writer{writer} {wish}: {}", error.message)),
         }
-        let broken = shared.oracle.borrow_mut().answered(writer, &wish, &answer);
+        let broken = shared.oracle.borrow_mut().answered(writer, &wish, &response);
         if let Some(rule) = broken {
             shared.broken(rule);
         }

@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 
 /// An API version that both engines speak.
 pub(super) const VERSION: &str = "v1.41";
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum idle time for reusing a connection. Engines close connections that stay idle for longer.
 const KEPT_FOR: Duration = Duration::from_secs(2);
 
@@ -54,13 +54,13 @@ impl Api {
                 }
             };
             sender.ready().await?;
-            let answer = sender.send_request(request).await?;
-            let status = answer.status().as_u16();
-            let body = answer.into_body().collect().await?.to_bytes();
+            let response = sender.send_request(request).await?;
+            let status = response.status().as_u16();
+            let body = response.into_body().collect().await?.to_bytes();
             anyhow::Ok((sender, status, body))
         };
-        let answer = self.runtime.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, call).await });
-        let (sender, status, body) = answer.context("no answer in time")??;
+        let response = self.runtime.block_on(async { tokio::time::timeout(RESPONSE_TIMEOUT, call).await });
+        let (sender, status, body) = response.context("no answer in time")??;
         self.sender = Some((sender, Instant::now()));
         Ok((status, body))
     }

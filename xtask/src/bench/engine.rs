@@ -11,11 +11,11 @@ pub(crate) trait Engine: Sync {
     fn label(&self) -> &'static str;
     /// Returns the command that starts the engine, with its state in `state` and its socket at `socket`. The engine may
     /// fork helpers.
-    fn command(&self, state: &Path, run_folder: &Path, socket: &str) -> Result<Command>;
+    fn command(&self, state: &Path, run_directory: &Path, socket: &str) -> Result<Command>;
     /// Returns the helper processes to start before the engine. They stop with the benchmark's namespace.
-    fn helpers(&self, state: &Path, run_folder: &Path) -> Result<Vec<Command>>;
+    fn helpers(&self, state: &Path, run_directory: &Path) -> Result<Vec<Command>>;
     /// Returns whether a command line belongs to the engine's daemon, helpers or shims. Containers do not count.
-    fn owns(&self, command_line: &str, run_folder: &str) -> bool;
+    fn owns(&self, command_line: &str, run_directory: &str) -> bool;
 }
 
 pub(crate) struct Skep {
@@ -29,7 +29,7 @@ impl Engine for Skep {
         "skep"
     }
 
-    fn command(&self, state: &Path, run_folder: &Path, socket: &str) -> Result<Command> {
+    fn command(&self, state: &Path, run_directory: &Path, socket: &str) -> Result<Command> {
         let mut command = match self.core {
             Some(core) => {
                 let mut pinned = Command::new("taskset");
@@ -38,18 +38,18 @@ impl Engine for Skep {
             }
             None => Command::new(&self.program),
         };
-        command.arg("daemon").arg("--data-root").arg(state).arg("--exec-root").arg(run_folder);
+        command.arg("daemon").arg("--data-root").arg(state).arg("--exec-root").arg(run_directory);
         command.args(["--host", &format!("unix://{socket}"), "--cgroup-parent", "/skep-bench", "--log-level", "warn"]);
-        command.arg("--pidfile").arg(run_folder.join("pid"));
+        command.arg("--pidfile").arg(run_directory.join("pid"));
         Ok(command)
     }
 
-    fn helpers(&self, _state: &Path, _run_folder: &Path) -> Result<Vec<Command>> {
+    fn helpers(&self, _state: &Path, _run_directory: &Path) -> Result<Vec<Command>> {
         Ok(Vec::new())
     }
 
-    fn owns(&self, command_line: &str, run_folder: &str) -> bool {
-        command_line.contains("skep") && command_line.contains(run_folder)
+    fn owns(&self, command_line: &str, run_directory: &str) -> bool {
+        command_line.contains("skep") && command_line.contains(run_directory)
     }
 }
 
@@ -81,7 +81,7 @@ impl Docker {
     }
 
     /// Returns the directory that contains Docker's binaries.
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.tools
     }
 
@@ -96,28 +96,28 @@ impl Engine for Docker {
         "Docker 20.10"
     }
 
-    fn command(&self, state: &Path, run_folder: &Path, socket: &str) -> Result<Command> {
+    fn command(&self, state: &Path, run_directory: &Path, socket: &str) -> Result<Command> {
         let mut command = Command::new(self.tools.join("usr/sbin/dockerd"));
         command.env("PATH", self.path());
-        command.arg("--data-root").arg(state.join("docker")).arg("--exec-root").arg(run_folder.join("docker"));
-        command.arg("--pidfile").arg(run_folder.join("pid")).args(["--host", &format!("unix://{socket}")]);
-        command.arg("--containerd").arg(run_folder.join("containerd.sock")).args(["--log-level", "warn"]);
+        command.arg("--data-root").arg(state.join("docker")).arg("--exec-root").arg(run_directory.join("docker"));
+        command.arg("--pidfile").arg(run_directory.join("pid")).args(["--host", &format!("unix://{socket}")]);
+        command.arg("--containerd").arg(run_directory.join("containerd.sock")).args(["--log-level", "warn"]);
         Ok(command)
     }
 
-    fn helpers(&self, state: &Path, run_folder: &Path) -> Result<Vec<Command>> {
+    fn helpers(&self, state: &Path, run_directory: &Path) -> Result<Vec<Command>> {
         let config = state.join("containerd.toml");
         fs::write(&config, "version = 2\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n")?;
         let mut containerd = Command::new(self.tools.join("usr/bin/containerd"));
         containerd.env("PATH", self.path()).arg("--config").arg(config);
-        containerd.arg("--root").arg(state.join("containerd")).arg("--state").arg(run_folder.join("containerd"));
-        containerd.arg("--address").arg(run_folder.join("containerd.sock")).args(["--log-level", "warn"]);
+        containerd.arg("--root").arg(state.join("containerd")).arg("--state").arg(run_directory.join("containerd"));
+        containerd.arg("--address").arg(run_directory.join("containerd.sock")).args(["--log-level", "warn"]);
         containerd.stdin(Stdio::null());
         Ok(vec![containerd])
     }
 
-    fn owns(&self, command_line: &str, run_folder: &str) -> bool {
-        let ours = command_line.contains(run_folder) || command_line.contains(&*self.tools.to_string_lossy());
+    fn owns(&self, command_line: &str, run_directory: &str) -> bool {
+        let ours = command_line.contains(run_directory) || command_line.contains(&*self.tools.to_string_lossy());
         ours && ["dockerd", "containerd", "docker-proxy"].iter().any(|name| command_line.contains(name))
     }
 }

@@ -195,23 +195,23 @@ fn make_image(bed: &TestBed<'_>, seed: u64) -> Result<String> {
     let base = format!("base{seed}");
     let image = format!("image{seed}");
     let mut noise = Noise(seed);
-    let folder = bed.scratch().join(&image);
-    fs::create_dir_all(folder.join("root"))?;
-    write_half_noise(&folder.join("root/base"), BASE_MB, &mut noise)?;
-    let tar = folder.join("base.tar");
-    let made = Command::new("tar").arg("-C").arg(folder.join("root")).arg("-cf").arg(&tar).arg(".").status()?;
+    let directory = bed.scratch().join(&image);
+    fs::create_dir_all(directory.join("root"))?;
+    write_half_noise(&directory.join("root/base"), BASE_MB, &mut noise)?;
+    let tar = directory.join("base.tar");
+    let made = Command::new("tar").arg("-C").arg(directory.join("root")).arg("-cf").arg(&tar).arg(".").status()?;
     ensure!(made.success(), "tar failed");
     bed.docker(&["import", &tar.to_string_lossy(), &base])?;
     fs::remove_file(&tar)?;
-    fs::remove_dir_all(folder.join("root"))?;
+    fs::remove_dir_all(directory.join("root"))?;
     let mut dockerfile = format!("FROM {base}\n");
     for (number, size) in LAYERS_MB.iter().enumerate() {
-        write_half_noise(&folder.join(number.to_string()), *size, &mut noise)?;
+        write_half_noise(&directory.join(number.to_string()), *size, &mut noise)?;
         dockerfile.push_str(&format!("COPY {number} /d/\n"));
     }
-    fs::write(folder.join("Dockerfile"), dockerfile)?;
-    bed.docker(&["build", "-q", "-t", &image, &folder.to_string_lossy()])?;
-    fs::remove_dir_all(&folder)?;
+    fs::write(directory.join("Dockerfile"), dockerfile)?;
+    bed.docker(&["build", "-q", "-t", &image, &directory.to_string_lossy()])?;
+    fs::remove_dir_all(&directory)?;
     Ok(image)
 }
 
@@ -249,15 +249,15 @@ impl Noise {
 /// Debian's registry on the test bed's loopback interface. Dropping it stops it and deletes its data.
 struct Registry {
     process: Child,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Registry {
     fn start(bed: &TestBed<'_>) -> Result<Self> {
-        let folder = bed.scratch().join("registry");
-        fs::create_dir_all(&folder)?;
-        let config = folder.join("config.yml");
-        let data = folder.join("data");
+        let directory = bed.scratch().join("registry");
+        fs::create_dir_all(&directory)?;
+        let config = directory.join("config.yml");
+        let data = directory.join("data");
         fs::write(
             &config,
             format!(
@@ -269,7 +269,7 @@ impl Registry {
         serve.arg("serve").arg(&config);
         let mut serve = bed.inside(&serve);
         let process = serve.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let registry = Self { process: process.context("docker-registry")?, folder };
+        let registry = Self { process: process.context("docker-registry")?, directory };
         let begin = Instant::now();
         let mut ask = Command::new("curl");
         ask.args(["-s", "-f", &format!("http://{REGISTRY}/v2/")]);
@@ -285,6 +285,6 @@ impl Drop for Registry {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }

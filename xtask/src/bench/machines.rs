@@ -21,7 +21,7 @@ struct Machine {
     namespace: String,
     address: String,
     state: PathBuf,
-    run_folder: PathBuf,
+    run_directory: PathBuf,
     holder: Child,
     helpers: Vec<Child>,
     daemon: Option<Child>,
@@ -70,15 +70,15 @@ impl<'a> Machines<'a> {
         ip(&namespace, &format!("addr add {address}/24 dev eth0"))?;
         ip(&namespace, "link set eth0 up")?;
         let state = target().join("bench").join(&self.name).join(number.to_string());
-        let run_folder = PathBuf::from(format!("/run/{}/{number}", self.name));
+        let run_directory = PathBuf::from(format!("/run/{}/{number}", self.name));
         fs::create_dir_all(&state)?;
-        fs::create_dir_all(&run_folder)?;
+        fs::create_dir_all(&run_directory)?;
         // A resolver that fails immediately; no lookup matters here.
-        fs::write(run_folder.join("resolv.conf"), "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n")?;
+        fs::write(run_directory.join("resolv.conf"), "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n")?;
         let script = format!(
             "hostname m{number}; mount --bind {} /etc/resolv.conf; mount --bind {} {RUN_INSIDE}; echo ready; exec sleep infinity",
-            run_folder.join("resolv.conf").display(),
-            run_folder.display()
+            run_directory.join("resolv.conf").display(),
+            run_directory.display()
         );
         let mut holder = Command::new("nsenter");
         holder.arg(format!("--net=/run/netns/{namespace}")).args(["--", "unshare", "--mount", "--uts"]);
@@ -90,7 +90,7 @@ impl<'a> Machines<'a> {
             namespace,
             address,
             state,
-            run_folder,
+            run_directory,
             holder,
             helpers: Vec::new(),
             daemon: None,
@@ -125,7 +125,7 @@ impl<'a> Machines<'a> {
     }
 
     pub(crate) fn socket(&self, number: usize) -> PathBuf {
-        self.machines[number].run_folder.join("api.sock")
+        self.machines[number].run_directory.join("api.sock")
     }
 
     fn docker(&self, number: usize, args: &[&str]) -> Result<String> {

@@ -68,7 +68,7 @@ pub(crate) fn lab(skep: &Path, machines: usize) -> Result<Lab> {
     Lab::up(&Options {
         name: format!("skl-n{}", std::process::id()),
         hosts: (1..=machines).map(|number| format!("h{number}")).collect(),
-        disk: Disk::Folder,
+        disk: Disk::Directory,
         client: Client { label: "skep", program: skep.to_owned() },
         program: skep.to_owned(),
         home: target(),
@@ -291,9 +291,9 @@ fn first_response_at(target: SocketAddr) -> Result<Duration> {
         let mut stream = TcpStream::connect_timeout(&target, Duration::from_millis(50))?;
         stream.set_read_timeout(Some(Duration::from_secs(1)))?;
         stream.write_all(b"GET /bench HTTP/1.0\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer.starts_with("HTTP/1.1 200"))
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response.starts_with("HTTP/1.1 200"))
     };
     let mut at = Duration::ZERO;
     until_every(Duration::from_millis(1), DEADLINE, "no answer", || {

@@ -47,7 +47,7 @@ pub(crate) struct TestBed<'a> {
     engine: &'a dyn Engine,
     cli: &'a Path,
     state: PathBuf,
-    run_folder: PathBuf,
+    run_directory: PathBuf,
     namespace: String,
     processes: Vec<Child>,
 }
@@ -65,14 +65,14 @@ impl<'a> TestBed<'a> {
     pub(crate) fn without_images(engine: &'a dyn Engine, cli: &'a Path) -> Result<Self> {
         let name = format!("skb{}", std::process::id());
         let state = target().join("bench").join(&name);
-        let run_folder = PathBuf::from(format!("/run/{name}"));
+        let run_directory = PathBuf::from(format!("/run/{name}"));
         fs::create_dir_all(&state)?;
-        fs::create_dir_all(&run_folder)?;
-        let mut bed = Self { engine, cli, state, run_folder, namespace: name, processes: Vec::new() };
+        fs::create_dir_all(&run_directory)?;
+        let mut bed = Self { engine, cli, state, run_directory, namespace: name, processes: Vec::new() };
         run(&mut cmd("ip", ["netns", "add", &bed.namespace]))?;
         run(&mut cmd("ip", ["-n", &bed.namespace, "link", "set", "lo", "up"]))?;
         run(&mut cmd("ip", ["-n", &bed.namespace, "addr", "add", "10.98.0.1/32", "dev", "lo"]))?;
-        for helper in engine.helpers(&bed.state, &bed.run_folder)? {
+        for helper in engine.helpers(&bed.state, &bed.run_directory)? {
             bed.spawn(helper)?;
         }
         bed.start_daemon()?;
@@ -85,7 +85,7 @@ impl<'a> TestBed<'a> {
     }
 
     pub(crate) fn socket(&self) -> String {
-        self.run_folder.join("api.sock").to_string_lossy().into_owned()
+        self.run_directory.join("api.sock").to_string_lossy().into_owned()
     }
 
     /// Starts a command inside the namespace. The last one started is the daemon.
@@ -113,7 +113,7 @@ impl<'a> TestBed<'a> {
 
     fn start_daemon(&mut self) -> Result<Duration> {
         let begin = Instant::now();
-        self.spawn(self.engine.command(&self.state, &self.run_folder, &self.socket())?)?;
+        self.spawn(self.engine.command(&self.state, &self.run_directory, &self.socket())?)?;
         let socket = self.socket();
         loop {
             let ping = Command::new("curl").args(["-s", "-f", "--unix-socket", &socket, "http://x/_ping"]).output()?;
@@ -166,13 +166,13 @@ impl<'a> TestBed<'a> {
 
     /// Returns the proportional set size of the engine's own processes, in MiB.
     pub(crate) fn memory_mib(&self) -> Result<f64> {
-        let run_folder = self.run_folder.to_string_lossy().into_owned();
+        let run_directory = self.run_directory.to_string_lossy().into_owned();
         let mut kib = 0;
         for entry in fs::read_dir("/proc")? {
             let path = entry?.path();
             let Ok(line) = fs::read(path.join("cmdline")) else { continue };
             let line = String::from_utf8_lossy(&line).replace('\0', " ");
-            if !self.engine.owns(&line, &run_folder) || line.contains("xtask") {
+            if !self.engine.owns(&line, &run_directory) || line.contains("xtask") {
                 continue;
             }
             let Ok(rollup) = fs::read_to_string(path.join("smaps_rollup")) else { continue };
@@ -203,8 +203,8 @@ impl Drop for TestBed<'_> {
             let _ = Command::new("kill").args(["-9", pid]).status();
         }
         let _ = Command::new("ip").args(["netns", "del", &self.namespace]).status();
-        for folder in [&self.state, &self.run_folder] {
-            let _ = fs::remove_dir_all(folder);
+        for directory in [&self.state, &self.run_directory] {
+            let _ = fs::remove_dir_all(directory);
         }
     }
 }

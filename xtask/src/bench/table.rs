@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_nobody_measured_is_left_out() {
+    fn an_unmeasured_row_is_left_out() {
         let line = |name| Line { name, title: name };
         let column = |label, value| Column { label, values: vec![("a", Measured::once(value, "ms"))] };
         let table = comparison(&[line("a"), line("b")], &[column("ours", 1.0), column("theirs", 4.0)]);

@@ -20,13 +20,13 @@ impl Writer {
         let head = format!("POST /{VERSION}/services/create HTTP/1.1\r\nHost: engine\r\n");
         let kind = format!("Content-Type: application/json\r\nContent-Length: {}\r\n\r\n", body.len());
         self.0.get_ref().write_all([head, kind, body].concat().as_bytes())?;
-        let (status, answer) = self.answer()?;
-        ensure!(status == "201", "create {name}: {status} {}", String::from_utf8_lossy(&answer));
+        let (status, response) = self.read_response()?;
+        ensure!(status == "201", "create {name}: {status} {}", String::from_utf8_lossy(&response));
         Ok(())
     }
 
     /// Reads a response's status and body. Both engines send `Content-Length` for short responses.
-    fn answer(&mut self) -> Result<(String, Vec<u8>)> {
+    fn read_response(&mut self) -> Result<(String, Vec<u8>)> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;
         let status = line.split(' ').nth(1).context("no answer")?.to_owned();

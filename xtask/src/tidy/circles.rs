@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn folders_form_circles_that_their_files_do_not() {
+    fn directories_form_cycles_that_their_files_do_not() {
         let files = [("a.rs", "mod x; pub struct A;"), ("a/x.rs", "use crate::b::B;"), ("b.rs", "use super::a::A;")];
         assert!(found(&files).contains("a -> b {\"B\"}"));
     }

@@ -43,9 +43,9 @@ pub(super) fn read(src: &Path) -> Result<Imports> {
 
 impl Crate {
     fn load(&mut self, src: &Path, at: Segments) -> Result<()> {
-        let folder = src.join(at.join("/"));
-        let files = ["lib.rs", "main.rs", "mod.rs"].map(|name| folder.join(name));
-        let Some(file) = [folder.with_extension("rs")].into_iter().chain(files).find(|file| file.exists()) else {
+        let directory = src.join(at.join("/"));
+        let files = ["lib.rs", "main.rs", "mod.rs"].map(|name| directory.join(name));
+        let Some(file) = [directory.with_extension("rs")].into_iter().chain(files).find(|file| file.exists()) else {
             return Ok(());
         };
         let syntax = syn::parse_file(&std::fs::read_to_string(&file)?).with_context(|| file.display().to_string())?;

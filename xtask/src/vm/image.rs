@@ -21,20 +21,20 @@ pub(crate) struct Image {
 
 /// Returns the boot files, creating those that are missing.
 pub(crate) fn prepare() -> Result<Image> {
-    let folder = target().join("tools/vm");
-    let unpacked = folder.join("kernel");
+    let directory = target().join("tools/vm");
+    let unpacked = directory.join("kernel");
     if !unpacked.exists() {
-        unpack_kernel(&folder, &unpacked)?;
+        unpack_kernel(&directory, &unpacked)?;
     }
     let modules = unpacked.join("lib/modules");
     let version = only_entry(&modules)?;
-    let initramfs = folder.join("initramfs.gz");
+    let initramfs = directory.join("initramfs.gz");
     // Always rebuilt: it takes a tenth of a second and contains the project's own script.
     make_initramfs(&modules.join(&version), &initramfs)?;
     Ok(Image { kernel: unpacked.join(format!("boot/vmlinuz-{version}")), initramfs, modules })
 }
 
-fn unpack_kernel(folder: &Path, unpacked: &Path) -> Result<()> {
+fn unpack_kernel(directory: &Path, unpacked: &Path) -> Result<()> {
     say("unpacking Debian's kernel for the virtual machine");
     run(&mut cmd("apt-get", ["update", "-qq"]))?;
     let depends = output(&mut cmd("apt-cache", ["depends", META_PACKAGE]))?;
@@ -45,7 +45,7 @@ fn unpack_kernel(folder: &Path, unpacked: &Path) -> Result<()> {
     let download = tempfile::tempdir()?;
     run(cmd("apt-get", ["-o", "APT::Sandbox::User=root", "download", "-qq", package]).current_dir(download.path()))?;
     let file = download.path().join(only_entry(download.path())?);
-    let partial = folder.join("kernel.partial");
+    let partial = directory.join("kernel.partial");
     if partial.exists() {
         fs::remove_dir_all(&partial)?;
     }
@@ -56,14 +56,14 @@ fn unpack_kernel(folder: &Path, unpacked: &Path) -> Result<()> {
     Ok(fs::rename(partial, unpacked)?)
 }
 
-fn only_entry(folder: &Path) -> Result<String> {
-    let entry = fs::read_dir(folder)?.next().with_context(|| format!("{} is empty", folder.display()))??;
+fn only_entry(directory: &Path) -> Result<String> {
+    let entry = fs::read_dir(directory)?.next().with_context(|| format!("{} is empty", directory.display()))??;
     Ok(entry.file_name().to_string_lossy().into_owned())
 }
 
 fn make_initramfs(modules: &Path, initramfs: &Path) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let at = |path: &str| folder.path().join(path);
+    let directory = tempfile::tempdir()?;
+    let at = |path: &str| directory.path().join(path);
     for path in ["bin", "modules", "proc", "sys", "dev", "lower", "written", "new"] {
         fs::create_dir(at(path))?;
     }
@@ -80,7 +80,7 @@ fn make_initramfs(modules: &Path, initramfs: &Path) -> Result<()> {
     fs::write(at("modules/order"), order)?;
     let partial = tempfile::NamedTempFile::new_in(initramfs.parent().context("the image has a folder")?)?;
     let pack = "busybox find . | busybox cpio -o -H newc 2>/dev/null | gzip -1";
-    run(cmd("sh", ["-c", pack]).current_dir(folder.path()).stdout(partial.reopen()?))?;
+    run(cmd("sh", ["-c", pack]).current_dir(directory.path()).stdout(partial.reopen()?))?;
     partial.persist(initramfs)?;
     Ok(())
 }

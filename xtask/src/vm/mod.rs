@@ -68,31 +68,31 @@ pub(crate) fn prepare() -> Result<Image> {
 
 /// A running virtual machine. Dropping it stops it.
 struct Machine {
-    folder: TempDir,
+    directory: TempDir,
     emulator: Child,
     servers: Vec<Child>,
 }
 
 impl Machine {
     fn start(image: &Image, job: &Job<'_>) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("skep-vm-").tempdir()?;
-        let shared = folder.path().join("job");
+        let directory = tempfile::Builder::new().prefix("skep-vm-").tempdir()?;
+        let shared = directory.path().join("job");
         fs::create_dir(&shared)?;
         fs::write(shared.join("start"), include_str!("start.sh"))?;
         fs::write(shared.join("modules"), image.modules.as_os_str().as_encoded_bytes())?;
         fs::write(shared.join("command"), script(job))?;
         File::create(shared.join("output"))?;
         let servers = vec![
-            serve_files(Path::new("/"), &folder.path().join("root.sock"), "always")?,
-            serve_files(&shared, &folder.path().join("job.sock"), "none")?,
+            serve_files(Path::new("/"), &directory.path().join("root.sock"), "always")?,
+            serve_files(&shared, &directory.path().join("job.sock"), "none")?,
         ];
-        let emulator = emulator(image, job, folder.path()).spawn().context("cannot start qemu-system-x86_64")?;
-        let machine = Self { folder, emulator, servers };
+        let emulator = emulator(image, job, directory.path()).spawn().context("cannot start qemu-system-x86_64")?;
+        let machine = Self { directory, emulator, servers };
         Ok(machine)
     }
 
     fn finish(mut self, timeout: Duration) -> Result<u8> {
-        let shared = self.folder.path().join("job");
+        let shared = self.directory.path().join("job");
         let begin = Instant::now();
         let mut output = File::open(shared.join("output"))?;
         loop {
@@ -114,7 +114,7 @@ impl Machine {
     }
 
     fn console(&self) -> String {
-        let text = fs::read(self.folder.path().join("console")).unwrap_or_default();
+        let text = fs::read(self.directory.path().join("console")).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).into_owned();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(CONSOLE_LINES)..].join("\n")
@@ -156,10 +156,10 @@ fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-fn serve_files(folder: &Path, socket: &Path, cache: &str) -> Result<Child> {
+fn serve_files(directory: &Path, socket: &Path, cache: &str) -> Result<Child> {
     let mut child = Command::new(FILE_SERVER)
         .arg(format!("--socket-path={}", socket.display()))
-        .args(["-o", &format!("source={}", folder.display()), "-o", &format!("cache={cache}")])
+        .args(["-o", &format!("source={}", directory.display()), "-o", &format!("cache={cache}")])
         // Leave the open file limit unchanged: raising it needs a capability that root may lack.
         .args(["-o", "sandbox=chroot", "--rlimit-nofile=0"])
         .stdin(Stdio::null())
@@ -173,7 +173,7 @@ fn serve_files(folder: &Path, socket: &Path, cache: &str) -> Result<Child> {
         if ended.is_some() || begin.elapsed() > SOCKET_DEADLINE {
             let _ = child.kill();
             let _ = child.wait();
-            bail!("{FILE_SERVER} does not serve {}", folder.display());
+            bail!("{FILE_SERVER} does not serve {}", directory.display());
         }
         std::thread::sleep(POLL);
     }
@@ -182,7 +182,7 @@ fn serve_files(folder: &Path, socket: &Path, cache: &str) -> Result<Child> {
 
 /// Returns the QEMU command. Uses full emulation, because a virtualized host often has a `/dev/kvm` on which a stock
 /// kernel never finishes booting.
-fn emulator(image: &Image, job: &Job<'_>, folder: &Path) -> Command {
+fn emulator(image: &Image, job: &Job<'_>, directory: &Path) -> Command {
     let mut command = Command::new("qemu-system-x86_64");
     let memory = format!("memory-backend-memfd,id=memory,size={}M,share=on", job.memory_mib);
     command
@@ -190,14 +190,14 @@ fn emulator(image: &Image, job: &Job<'_>, folder: &Path) -> Command {
         .args(["-smp", &job.processors.to_string(), "-m", &format!("{}M", job.memory_mib), "-object", &memory])
         .args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"])
         .arg("-serial")
-        .arg(format!("file:{}", folder.join("console").display()))
+        .arg(format!("file:{}", directory.join("console").display()))
         .arg("-kernel")
         .arg(&image.kernel)
         .arg("-initrd")
         .arg(&image.initramfs)
         .args(["-append", KERNEL_OPTIONS]);
     for tag in ["root", "job"] {
-        let socket: PathBuf = folder.join(format!("{tag}.sock"));
+        let socket: PathBuf = directory.join(format!("{tag}.sock"));
         command.arg("-chardev").arg(format!("socket,id={tag},path={}", socket.display()));
         command.args(["-device", &format!("vhost-user-fs-pci,chardev={tag},tag={tag}")]);
     }

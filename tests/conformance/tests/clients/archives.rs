@@ -1,7 +1,7 @@
 //! Tests that archives copied into and out of containers and builds are complete and unpacked in the right place.
 
 use crate::Scenario;
-use crate::builds::folder;
+use crate::builds::directory;
 use anyhow::{Result, ensure};
 use skep_conformance::{Host, KillOnDrop};
 use skep_lab::client::success;
@@ -17,7 +17,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("builds_keep_owners_and_volumes", builds_keep_owners_and_volumes),
 ];
 
-pub(crate) const OWN: &[Scenario] = &[("skep_sends_whole_folders", skep_sends_whole_folders)];
+pub(crate) const OWN: &[Scenario] = &[("skep_sends_whole_directories", skep_sends_whole_directories)];
 
 /// Names in an archive that `cp` writes, in order.
 fn names(host: &Host, path: &str) -> Result<Vec<String>> {
@@ -47,7 +47,7 @@ fn copies_land_where_the_path_says(host: &mut Host) -> Result<()> {
         ensure!(path != "/proc" || found.len() == 1, "the kernel's files were copied");
         ensure!(found[..first.len()] == *first, "{path}: {:?}", &found[..2.min(found.len())]);
     }
-    let place = folder(host, "out", &[("there/x", "")])?;
+    let place = directory(host, "out", &[("there/x", "")])?;
     let at = |name: &str| place.join(name).to_string_lossy().into_owned();
     for (path, target, expect) in [
         ("/d/.", "new", "new/one"),
@@ -83,7 +83,7 @@ fn copies_land_where_the_path_says(host: &mut Host) -> Result<()> {
 fn archives_of_every_kind_are_read(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     host.ok(&["run", "-d", "--name", "cc", "busybox", "sleep", "10000"])?;
-    let source = folder(host, "source", &[("a", "1"), ("z", "last")])?;
+    let source = directory(host, "source", &[("a", "1"), ("z", "last")])?;
     fs::hard_link(source.join("a"), source.join("b"))?;
     success(&Command::new("mkfifo").arg(source.join("pipe")).output()?)?;
     let sparse = fs::File::create(source.join("sparse"))?;
@@ -104,14 +104,14 @@ fn archives_of_every_kind_are_read(host: &mut Host) -> Result<()> {
         ("global", pack(&["--format=posix", "--pax-option=comment=x"])?),
         ("cut", sorted[..end].to_vec()),
     ] {
-        let folder = format!("/tmp/{}", kind.replace(' ', "-"));
-        host.ok(&["exec", "cc", "mkdir", &folder])?;
+        let directory = format!("/tmp/{}", kind.replace(' ', "-"));
+        host.ok(&["exec", "cc", "mkdir", &directory])?;
         let input = host.scratch().join("input.tar");
         fs::write(&input, &archive)?;
-        let copied = host.command(&["cp", "-", &format!("cc:{folder}")]).stdin(fs::File::open(&input)?).output()?;
+        let copied = host.command(&["cp", "-", &format!("cc:{directory}")]).stdin(fs::File::open(&input)?).output()?;
         success(&copied)?;
         let check = format!(
-            "cd {folder} && ls | tr '\\n' ' ' && stat -c %h a && test -p pipe && stat -c %s sparse && \
+            "cd {directory} && ls | tr '\\n' ' ' && stat -c %h a && test -p pipe && stat -c %s sparse && \
              dd if=sparse bs=1 skip=500000 count=4 2>/dev/null"
         );
         let found = host.ok(&["exec", "cc", "sh", "-c", &check])?;
@@ -132,7 +132,7 @@ RUN echo 2 >/data/after
 USER app
 WORKDIR /w/sub
 ";
-    let context = folder(host, "owners", &[("Dockerfile", dockerfile)])?.to_string_lossy().into_owned();
+    let context = directory(host, "owners", &[("Dockerfile", dockerfile)])?.to_string_lossy().into_owned();
     let classic = "7:8\n0:0\nbefore";
     let buildkit = "7:8\n55:66\nafter\nbefore";
     let version = host.ok(&["version", "--format", "{{.Client.Version}}"])?;
@@ -155,11 +155,11 @@ WORKDIR /w/sub
 }
 
 /// `build` and `cp` of the skep client.
-fn skep_sends_whole_folders(host: &mut Host) -> Result<()> {
+fn skep_sends_whole_directories(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let dockerfile = "FROM busybox\nCOPY . /x\nCMD [\"find\", \"/x\", \"-type\", \"f\"]\n";
     let files = [("Dockerfile", dockerfile), (".dockerignore", "data\n"), ("a", ""), ("data/big", ""), ("z", "")];
-    let context = folder(host, "context", &files)?;
+    let context = directory(host, "context", &files)?;
     let path = context.to_string_lossy().into_owned();
     let _socket = std::os::unix::net::UnixListener::bind(context.join("m.sock"))?;
     // A log that grows all the time.
@@ -180,7 +180,7 @@ fn skep_sends_whole_folders(host: &mut Host) -> Result<()> {
     };
     ensure!(seen(host)? == sorted(&all), "{:?}", seen(host)?);
     // The Dockerfile lies elsewhere, or comes from the standard input.
-    let other = folder(host, "other", &[("D", &dockerfile.replace("/x", "/x/y"))])?.join("D");
+    let other = directory(host, "other", &[("D", &dockerfile.replace("/x", "/x/y"))])?.join("D");
     host.ok(&["build", "-t", "whole", "-f", &other.to_string_lossy(), &path])?;
     let below: Vec<String> = all.iter().map(|name| format!("y/{name}")).collect();
     ensure!(seen(host)? == sorted(&below.iter().map(String::as_str).collect::<Vec<_>>()), "{:?}", seen(host)?);

@@ -55,23 +55,32 @@ fn ports_in_use(host: &mut Host) -> Result<()> {
 }
 
 fn broken_tars(host: &mut Host) -> Result<()> {
-    let folder = host.scratch().join("hostile");
-    fs::create_dir_all(&folder)?;
-    let tar = folder.join("x.tar").to_string_lossy().into_owned();
-    let outside = folder.join("outside").to_string_lossy().into_owned();
+    let directory = host.scratch().join("hostile");
+    fs::create_dir_all(&directory)?;
+    let tar = directory.join("x.tar").to_string_lossy().into_owned();
+    let outside = directory.join("outside").to_string_lossy().into_owned();
     fs::write(&tar, b"this is no tar file, however long it may be".repeat(100))?;
     host.refused(&["import", &tar, "broken"])?;
     host.refused(&["load", "-i", &tar])?;
 
     // One entry that climbs out of the root, made by renaming while archiving.
-    fs::write(folder.join("payload"), "escaped")?;
+    fs::write(directory.join("payload"), "escaped")?;
     let climbing = format!("s,payload,../../../../../../../../..{outside},");
     let status = Command::new("tar")
-        .args(["-C", &folder.to_string_lossy(), "--absolute-names", "--transform", &climbing, "-cf", &tar, "payload"])
+        .args([
+            "-C",
+            &directory.to_string_lossy(),
+            "--absolute-names",
+            "--transform",
+            &climbing,
+            "-cf",
+            &tar,
+            "payload",
+        ])
         .status()?;
     ensure!(status.success());
     host.refused(&["import", &tar, "climber"])?;
-    ensure!(!folder.join("outside").exists(), "an entry escaped");
+    ensure!(!directory.join("outside").exists(), "an entry escaped");
     ensure!(host.ok(&["images", "-q"])?.is_empty(), "an image was left half-made");
     still_answers(host)
 }
@@ -104,9 +113,9 @@ fn a_full_disk_breaks_only_what_needs_it(host: &mut Host) -> Result<()> {
     ensure!(said.to_lowercase().contains("no space left on device"), "{said}");
 
     ensure!(host.ok(&["images", "--all", "--no-trunc", "--quiet"])? == images, "an image was left half-made");
-    for folder in ["image/tmp", "overlay", "containers"] {
-        let left = host.files_in_data_root(folder)?;
-        ensure!(left.is_empty(), "left in {folder}: {left}");
+    for directory in ["image/tmp", "overlay", "containers"] {
+        let left = host.files_in_data_root(directory)?;
+        ensure!(left.is_empty(), "left in {directory}: {left}");
     }
     ensure!(host.ok(&["run", "--rm", "busybox", "echo", "fine"])? == "fine");
     still_answers(host)

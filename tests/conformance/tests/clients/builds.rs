@@ -22,14 +22,14 @@ pub(crate) const BUILDKIT: &[Scenario] =
 pub(crate) const OWN: &[Scenario] = &[("skep_build_shows_steps", skep_build_shows_steps)];
 
 /// Writes files into a new directory under the host's scratch directory.
-pub(crate) fn folder(host: &Host, name: &str, files: &[(&str, &str)]) -> Result<PathBuf> {
-    let folder = host.scratch().join(name);
+pub(crate) fn directory(host: &Host, name: &str, files: &[(&str, &str)]) -> Result<PathBuf> {
+    let directory = host.scratch().join(name);
     for (path, content) in files {
-        let path = folder.join(path);
+        let path = directory.join(path);
         fs::create_dir_all(path.parent().context("below the folder")?)?;
         fs::write(path, content)?;
     }
-    Ok(folder)
+    Ok(directory)
 }
 
 fn mounts_and_prune(host: &mut Host) -> Result<()> {
@@ -52,7 +52,7 @@ here $N
 FILE
 CMD cat /log /both /script /inline
 ";
-    let context = folder(host, "mounts", &[("Dockerfile", dockerfile), ("file", "context\n")])?;
+    let context = directory(host, "mounts", &[("Dockerfile", dockerfile), ("file", "context\n")])?;
     let path = context.to_string_lossy().into_owned();
     for n in ["N=1", "N=2"] {
         host.ok(&["build", "-t", "mounts", "--build-arg", n, &path])?;
@@ -75,7 +75,7 @@ CMD cat /log /both /script /inline
 fn takes_a_long_argument(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let dockerfile = "FROM busybox\nARG A\nRUN echo ${#A} > /length\n";
-    let context = folder(host, "long", &[("Dockerfile", dockerfile)])?.to_string_lossy().into_owned();
+    let context = directory(host, "long", &[("Dockerfile", dockerfile)])?.to_string_lossy().into_owned();
     let argument = format!("A={}", "x".repeat(120_000));
     let mut command = host.command(&["build", "-t", "long", "--build-arg", &argument, &context]);
     let output = command.env("DOCKER_BUILDKIT", "0").output()?;
@@ -92,7 +92,7 @@ fn errors_name_the_line(host: &mut Host) -> Result<()> {
         ("FROM scratch\nCOPY --chmod=q a /b\n", "line 2: invalid chmod parameter: 'q'"),
         ("FROM scratch\nADD --checksum=x http://127.0.0.1:1/a /b\n", "invalid checksum x"),
     ] {
-        let context = folder(host, "errors", &[("Dockerfile", dockerfile)])?;
+        let context = directory(host, "errors", &[("Dockerfile", dockerfile)])?;
         let said = host.refused(&["build", "-t", "never", &context.to_string_lossy()])?;
         ensure!(said.contains(expect), "{dockerfile}: {said}");
     }
@@ -127,12 +127,12 @@ RUN ls /src > /list
 CMD [\"cat\", \"/length\", \"/two\", \"/list\"]
 ";
     let large = "x".repeat(3_000_000);
-    let context = folder(
+    let context = directory(
         host,
         "session",
         &[("a", "1"), ("ignored/b", "2"), ("large", &large), (".dockerignore", "ignored\n"), ("sub/ü", "3")],
     )?;
-    let aside = folder(host, "aside", &[("Other", dockerfile), ("token", "top-secret-token")])?;
+    let aside = directory(host, "aside", &[("Other", dockerfile), ("token", "top-secret-token")])?;
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
     let secret = format!("id=token,src={}", text(aside.join("token")));
     let file = text(aside.join("Other"));
@@ -172,17 +172,17 @@ fn is_only_in(host: &Host, secret: &str, own: &Path) -> Result<()> {
 
 fn buildkit_upload_and_errors(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let context = folder(host, "upload", &[("Dockerfile", "FROM busybox\nCOPY x /x\n"), ("x", "sent\n")])?;
+    let context = directory(host, "upload", &[("Dockerfile", "FROM busybox\nCOPY x /x\n"), ("x", "sent\n")])?;
     let tar = host.inside(&["tar", "-C", &context.to_string_lossy(), "-c", "."]).output()?.stdout;
     success(&with_buildkit(host, &["build", "-t", "sent", "-"], Some(&tar))?)?;
     ensure!(host.ok(&["run", "--rm", "sent", "cat", "/x"])? == "sent");
     let from_stdin = with_buildkit(host, &["build", "-t", "piped", "-"], Some(b"FROM busybox\nRUN echo y > /y\n"))?;
     success(&from_stdin)?;
     ensure!(host.ok(&["run", "--rm", "piped", "cat", "/y"])? == "y");
-    let bad = folder(host, "bad", &[("Dockerfile", "FROM busybox\nRUN echo before && exit 9\n")])?;
+    let bad = directory(host, "bad", &[("Dockerfile", "FROM busybox\nRUN echo before && exit 9\n")])?;
     let said = failure(&with_buildkit(host, &["build", "-t", "never", &bad.to_string_lossy()], None)?)?;
     ensure!(said.contains("before") && said.contains("returned a non-zero code: 9"), "{said}");
-    let typo = folder(host, "typo", &[("Dockerfile", "FROM busybox\nRUNN x\n")])?;
+    let typo = directory(host, "typo", &[("Dockerfile", "FROM busybox\nRUNN x\n")])?;
     let said = failure(&with_buildkit(host, &["build", &typo.to_string_lossy()], None)?)?;
     ensure!(said.contains("dockerfile parse error line 2: unknown instruction: RUNN"), "{said}");
     ensure!(host.ok(&["ps", "-aq"])?.is_empty(), "a build left a container");
@@ -190,7 +190,7 @@ fn buildkit_upload_and_errors(host: &mut Host) -> Result<()> {
 }
 
 fn skep_build_shows_steps(host: &mut Host) -> Result<()> {
-    let odd = folder(host, "odd", &[("Dockerfile", "FROM scratch as One\nCMD sleep 1\n")])?;
+    let odd = directory(host, "odd", &[("Dockerfile", "FROM scratch as One\nCMD sleep 1\n")])?;
     let output = host.command(&["build", "--check", &odd.to_string_lossy()]).output()?;
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(
@@ -204,7 +204,7 @@ RUN --mount=type=secret,id=TOKEN test $(wc -c < /run/secrets/TOKEN) = 6 && print
 FROM base
 RUN echo last > /last
 ";
-    let context = folder(host, "steps", &[("Dockerfile", dockerfile), ("token", "s3cret")])?;
+    let context = directory(host, "steps", &[("Dockerfile", dockerfile), ("token", "s3cret")])?;
     let path = context.to_string_lossy().into_owned();
     let secret = format!("id=TOKEN,src={path}/token");
     let shown = host.ok(&["build", "--progress", "plain", "--secret", &secret, "-t", "steps", &path])?;

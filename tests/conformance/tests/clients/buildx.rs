@@ -1,7 +1,7 @@
 //! A real buildx, as it comes with a current docker.
 
 use crate::Scenario;
-use crate::builds::folder;
+use crate::builds::directory;
 use crate::images::start_registry;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -68,7 +68,7 @@ fn builds_and_pushes(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let builder = ok(host, &["inspect"])?;
     ensure!(builder.contains("running") && builder.contains("linux/"), "{builder}");
-    let context = folder(host, "kit", &[("Dockerfile", DOCKERFILE), ("token", "top-secret-token")])?;
+    let context = directory(host, "kit", &[("Dockerfile", DOCKERFILE), ("token", "top-secret-token")])?;
     let at = |name: &str| context.join(name).to_string_lossy().into_owned();
     let path = at("");
     let told = at("told");
@@ -96,13 +96,13 @@ fn builds_and_pushes(host: &mut Host) -> Result<()> {
     ensure!(usage.contains("Total:"), "{usage}");
     let pruned = ok(host, &["prune", "-f", "-a"])?;
     ensure!(pruned.contains("Total:"), "{pruned}");
-    let bad = folder(host, "bad", &[("Dockerfile", "FROM busybox\nRUN echo before && exit 9\n")])?;
+    let bad = directory(host, "bad", &[("Dockerfile", "FROM busybox\nRUN echo before && exit 9\n")])?;
     let said = failure(&buildx(host, &["build", &bad.to_string_lossy()])?)?;
     ensure!(said.contains("before") && said.contains("9"), "{said}");
     ok(host, &["build", "--check", &path])?;
     let said = ok(host, &["build", "--call=targets", &path])?;
     ensure!(said.lines().any(|line| line.contains("one")) && said.contains("default"), "{said}");
-    let odd = folder(host, "odd", &[("Dockerfile", "FROM busybox as One\nCMD sleep 1\n")])?;
+    let odd = directory(host, "odd", &[("Dockerfile", "FROM busybox as One\nCMD sleep 1\n")])?;
     let output = buildx(host, &["build", "--check", &odd.to_string_lossy()])?;
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(!output.status.success() && said.contains("StageNameCasing") && said.contains("Dockerfile:2"), "{said}");
@@ -119,8 +119,8 @@ fn contexts_and_outputs(host: &mut Host, command: fn(&Host, &[&str]) -> Result<C
     host.import_busybox()?;
     let dockerfile = "FROM base AS made\nRUN mkdir /out /out/d && echo $(cat /bin/../etc/hostname) > /out/d/f; ln -s d/f /out/l\n\
         FROM scratch\nCOPY --from=made /out /\nCOPY --from=other sub/x /x\nCOPY own /own\n";
-    let context = folder(host, "context", &[("Dockerfile", dockerfile), ("own", "own")])?;
-    let other = folder(host, "other", &[("sub/x", "x"), ("ignored", "no"), (".dockerignore", "ignored")])?;
+    let context = directory(host, "context", &[("Dockerfile", dockerfile), ("own", "own")])?;
+    let other = directory(host, "other", &[("sub/x", "x"), ("ignored", "no"), (".dockerignore", "ignored")])?;
     let at = |name: &str| host.scratch().join(name).to_string_lossy().into_owned();
     let path = context.to_string_lossy().into_owned();
     let other = format!("other={}", other.display());
@@ -169,7 +169,7 @@ fn bake(host: &mut Host) -> Result<()> {
         target \"left\" {\n inherits = [\"base\"]\n tags = [\"left:1\"]\n args = { SIDE = \"l\" }\n}\n\
         target \"right\" {\n inherits = [\"base\"]\n tags = [\"right:1\"]\n args = { SIDE = \"r\" }\n}\n";
     let dockerfile = "FROM busybox\nARG SIDE\nRUN echo $SIDE > /side\nCMD [\"cat\", \"/side\"]\n";
-    let context = folder(host, "bake", &[("docker-bake.hcl", file), ("Dockerfile", dockerfile)])?;
+    let context = directory(host, "bake", &[("docker-bake.hcl", file), ("Dockerfile", dockerfile)])?;
     let file = context.join("docker-bake.hcl").to_string_lossy().into_owned();
     let set = format!("*.context={}", context.display());
     ok(host, &["bake", "--allow", "fs.read=*", "-f", &file, "--set", &set])?;

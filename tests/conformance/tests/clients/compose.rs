@@ -43,28 +43,28 @@ volumes:
 /// A directory with a Compose file, and helpers to run Compose commands in it.
 pub(crate) struct Project<'h> {
     host: &'h Host,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl<'h> Project<'h> {
     pub(crate) fn new(host: &'h Host, text: &str) -> Result<Self> {
         host.import_busybox()?;
-        let folder = host.scratch().join("shop");
-        fs::create_dir_all(folder.join("notes"))?;
-        fs::write(folder.join("notes/one"), "from the host\n")?;
-        let project = Self { host, folder };
+        let directory = host.scratch().join("shop");
+        fs::create_dir_all(directory.join("notes"))?;
+        fs::write(directory.join("notes/one"), "from the host\n")?;
+        let project = Self { host, directory };
         project.write(text)?;
         Ok(project)
     }
 
     pub(crate) fn write(&self, text: &str) -> Result<()> {
         let context = environment("SKEP_TEST_WHOAMI_CONTEXT");
-        Ok(fs::write(self.folder.join("docker-compose.yml"), text.replace("CONTEXT", &context.to_string_lossy()))?)
+        Ok(fs::write(self.directory.join("docker-compose.yml"), text.replace("CONTEXT", &context.to_string_lossy()))?)
     }
 
     fn command(&self, program: PathBuf, before: &[&str], args: &[&str]) -> Command {
         let mut command = Command::new(program);
-        command.args(before).args(args).current_dir(&self.folder).stdin(Stdio::null());
+        command.args(before).args(args).current_dir(&self.directory).stdin(Stdio::null());
         command.env("DOCKER_HOST", format!("unix://{}", self.host.socket()));
         command
     }
@@ -105,7 +105,7 @@ impl<'h> Project<'h> {
 fn everyday(host: &mut Host) -> Result<()> {
     let shop = Project::new(host, SHOP)?;
     shop.skep(&["up", "-d", "--build"])?;
-    wait::until("an answer", || host.who_answers("http://127.0.0.1:8085/"))?;
+    wait::until("an answer", || host.responding_host("http://127.0.0.1:8085/"))?;
     let names = host.ok(&["ps", "--format", "{{.Names}}"])?;
     let mut names: Vec<&str> = names.lines().collect();
     names.sort_unstable();
@@ -148,7 +148,7 @@ fn everyday(host: &mut Host) -> Result<()> {
     let once = shop.skep(&["run", "--rm", "-T", "store", "echo", "once"])?;
     ensure!(once == "once", "{once}");
     shop.skep(&["cp", "store:/data/file", "copied"])?;
-    ensure!(fs::read_to_string(shop.folder.join("copied"))? == "kept\n");
+    ensure!(fs::read_to_string(shop.directory.join("copied"))? == "kept\n");
     ensure!(shop.skep(&["top", "store"])?.starts_with("SERVICE"));
     ensure!(shop.skep(&["images"])?.contains("whoami"));
     ensure!(shop.skep(&["ls"])?.contains("running(2)"));
@@ -156,7 +156,7 @@ fn everyday(host: &mut Host) -> Result<()> {
     shop.skep(&["stop"])?;
     ensure!(shop.skep(&["ps", "-q"])?.is_empty() && shop.skep(&["ps", "-aq"])?.lines().count() == 2, "stopped ones");
     shop.skep(&["start"])?;
-    wait::until("an answer after start", || host.who_answers("http://127.0.0.1:8085/"))?;
+    wait::until("an answer after start", || host.responding_host("http://127.0.0.1:8085/"))?;
 
     // Without its files, a project is addressed by name.
     let elsewhere = success(&shop.skep_command(&["-p", "shop", "ps", "-q"]).current_dir("/").output()?)?;
@@ -238,9 +238,9 @@ secrets: {word: {environment: WORD}}
 configs: {text: {content: "hello ${WORD}\n"}}
 "#;
     let shop = Project::new(host, text)?;
-    fs::write(shop.folder.join("values.env"), "ONE=1\nTWO=\"${ONE} and ${WORD}\"\n")?;
-    fs::write(shop.folder.join("special"), "WORD=magic\n")?;
-    fs::write(shop.folder.join("docker-compose.override.yml"), "services: {app: {environment: {MORE: there}}}\n")?;
+    fs::write(shop.directory.join("values.env"), "ONE=1\nTWO=\"${ONE} and ${WORD}\"\n")?;
+    fs::write(shop.directory.join("special"), "WORD=magic\n")?;
+    fs::write(shop.directory.join("docker-compose.override.yml"), "services: {app: {environment: {MORE: there}}}\n")?;
     let up = |more: &[&str]| -> Result<String> {
         let args = [&["--env-file", "special"], more, &["up", "-d"]].concat();
         success(&shop.skep_command(&args).env("OUTSIDE", "given").output()?)
@@ -269,14 +269,14 @@ configs: {text: {content: "hello ${WORD}\n"}}
     ensure!(config.contains("name: shop") && config.contains("TWO: \"1 and magic\""), "{config}");
 
     // The `.env` file may select the Compose files.
-    fs::write(shop.folder.join(".env"), "COMPOSE_FILE=one.yml:two.yml\nCOMPOSE_PROJECT_NAME=other\n")?;
-    fs::write(shop.folder.join("one.yml"), "services: {app: {image: busybox}}\n")?;
-    fs::write(shop.folder.join("two.yml"), "services: {app: {command: 'true'}, more: {image: busybox}}\n")?;
+    fs::write(shop.directory.join(".env"), "COMPOSE_FILE=one.yml:two.yml\nCOMPOSE_PROJECT_NAME=other\n")?;
+    fs::write(shop.directory.join("one.yml"), "services: {app: {image: busybox}}\n")?;
+    fs::write(shop.directory.join("two.yml"), "services: {app: {command: 'true'}, more: {image: busybox}}\n")?;
     ensure!(shop.skep(&["config", "--services"])? == "app\nmore" && shop.skep(&["config"])?.contains("name: other"));
-    fs::remove_file(shop.folder.join(".env"))?;
+    fs::remove_file(shop.directory.join(".env"))?;
 
     // What the files do not name any more is an orphan, removed only on demand.
-    fs::remove_file(shop.folder.join("docker-compose.override.yml"))?;
+    fs::remove_file(shop.directory.join("docker-compose.override.yml"))?;
     shop.write("services: {app: {image: busybox, command: sleep 1000, init: true, models: [x]}}")?;
     let output = shop.skep_command(&["up", "-d"]).output()?;
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -344,7 +344,7 @@ fn takes_over(host: &mut Host) -> Result<()> {
     let mut names: Vec<&str> = names.lines().collect();
     names.sort_unstable();
     ensure!(names == ["shop-store-1", "shop-web-1"], "{names:?}");
-    wait::until("an answer", || host.who_answers("http://127.0.0.1:8085/"))?;
+    wait::until("an answer", || host.responding_host("http://127.0.0.1:8085/"))?;
     let kept = shop.skep(&["exec", "-T", "store", "cat", "/data/file", "/scratch/file"])?;
     ensure!(kept == "kept\ntoo", "{kept}");
     shop.skep(&["down", "-v", "-t", "5"])?;
@@ -357,7 +357,7 @@ fn is_taken_over(host: &mut Host) -> Result<()> {
     shop.skep(&["exec", "-T", "store", "sh", "-c", "echo kept > /data/file; echo too > /scratch/file"])?;
     ensure!(shop.other(&["ps", "-q"])?.lines().count() == 2, "our containers are its");
     shop.other(&["up", "-d"])?;
-    wait::until("an answer", || host.who_answers("http://127.0.0.1:8085/"))?;
+    wait::until("an answer", || host.responding_host("http://127.0.0.1:8085/"))?;
     let kept = shop.other(&["exec", "-T", "store", "cat", "/data/file", "/scratch/file"])?;
     ensure!(kept == "kept\ntoo", "{kept}");
     ensure!(host.ok(&["ps", "-aq"])?.lines().count() == 2, "two containers, not more");

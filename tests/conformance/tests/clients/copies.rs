@@ -15,20 +15,20 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 /// Prepares the container `cc` and returns a directory with its mount sources and a file to copy.
 fn container(host: &Host) -> Result<PathBuf> {
     host.import_busybox()?;
-    let folder = host.scratch().join("cp");
-    fs::create_dir_all(folder.join("h"))?;
+    let directory = host.scratch().join("cp");
+    fs::create_dir_all(directory.join("h"))?;
     for (name, text) in [("h/f", "host"), ("s", "single"), ("f", "new")] {
-        fs::write(folder.join(name), text)?;
+        fs::write(directory.join(name), text)?;
     }
     host.ok(&["run", "--name", "linked", "busybox", "ln", "-s", "/vol", "/l"])?;
     host.ok(&["commit", "linked", "linked"])?;
-    let mount = |name: &str, target: &str| format!("{}:{target}", folder.join(name).display());
+    let mount = |name: &str, target: &str| format!("{}:{target}", directory.join(name).display());
     let readonly = mount("h", "/hro:ro");
     let single = mount("s", "/etc/single");
     let below = mount("h", "/vol/below:ro");
     let volumes = ["-v", "v1:/vol", "-v", &readonly, "-v", &single, "-v", &below];
     host.ok(&[&["create", "--name", "cc"], &volumes[..], &["linked", "sleep", "1000"]].concat())?;
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Unpacks a tar that has `file` with `text` at a path of its own.
@@ -44,8 +44,8 @@ fn put_tree(host: &Host, file: &str, text: &str, target: &str) -> Result<std::pr
 }
 
 fn cp_sees_all_mounts(host: &mut Host) -> Result<()> {
-    let folder = container(host)?;
-    let new = folder.join("f").to_string_lossy().into_owned();
+    let directory = container(host)?;
+    let new = directory.join("f").to_string_lossy().into_owned();
     for state in ["created", "running", "stopped"] {
         match state {
             "running" => drop(host.ok(&["start", "cc"])?),
@@ -69,12 +69,12 @@ fn cp_sees_all_mounts(host: &mut Host) -> Result<()> {
         for (path, text) in
             [("/hro/f", "host"), ("/vol/below/f", "host"), ("/l/below/f", "host"), ("/etc/single", "single")]
         {
-            let got = folder.join("got");
+            let got = directory.join("got");
             host.ok(&["cp", &format!("cc:{path}"), &got.to_string_lossy()])?;
             ensure!(fs::read_to_string(&got)? == text, "{state}: {path}");
         }
         if state != "created" {
-            let got = folder.join("hostname");
+            let got = directory.join("hostname");
             host.ok(&["cp", "cc:/etc/hostname", &got.to_string_lossy()])?;
             ensure!(!fs::read_to_string(&got)?.trim().is_empty(), "{state}: an empty host name");
         }
@@ -91,8 +91,8 @@ fn cp_sees_all_mounts(host: &mut Host) -> Result<()> {
 }
 
 fn cp_keeps_mounts_and_what_is_read_only(host: &mut Host) -> Result<()> {
-    let folder = container(host)?;
-    let new = folder.join("f").to_string_lossy().into_owned();
+    let directory = container(host)?;
+    let new = directory.join("f").to_string_lossy().into_owned();
     for running in [false, true] {
         if running {
             host.ok(&["start", "cc"])?;
@@ -103,7 +103,7 @@ fn cp_keeps_mounts_and_what_is_read_only(host: &mut Host) -> Result<()> {
         }
         let output = put_tree(host, "hro/x", "x", "cc:/")?;
         ensure!(!output.status.success());
-        ensure!(fs::read_dir(folder.join("h"))?.count() == 1, "the host's folder was written to");
+        ensure!(fs::read_dir(directory.join("h"))?.count() == 1, "the host's folder was written to");
         let files = if running { &["/etc/single", "/etc/hosts"][..] } else { &["/etc/single"] };
         for file in files {
             let said = host.refused(&["cp", &new, &format!("cc:{file}")])?;
@@ -114,7 +114,7 @@ fn cp_keeps_mounts_and_what_is_read_only(host: &mut Host) -> Result<()> {
         ensure!(!output.status.success(), "the folder of a mounted file was replaced");
     }
     host.ok(&["exec", "cc", "sh", "-c", "echo -n changed >/etc/single"])?;
-    ensure!(fs::read_to_string(folder.join("s"))? == "changed", "the file is not mounted any more");
+    ensure!(fs::read_to_string(directory.join("s"))? == "changed", "the file is not mounted any more");
     host.ok(&["create", "--name", "ro", "--read-only", "-v", "v1:/data", "busybox", "sleep", "1000"])?;
     for running in [false, true] {
         if running {

@@ -135,7 +135,7 @@ fn a_killed_daemon_stops_nothing(host: &mut Host) -> Result<()> {
     host.ok(&["run", "-d", "--name", "mortal", "-v", &bind, "busybox", "sh", "-c", script])?;
     let mortal = host.inspect(&["inspect", "mortal"])?["State"]["Pid"].as_u64().context("pid")?;
     for url in &urls {
-        wait::until(url, || host.who_answers(url))?;
+        wait::until(url, || host.responding_host(url))?;
     }
     let running_before = host.ok(&["ps", "-q", "--no-trunc"])?;
 
@@ -147,7 +147,7 @@ fn a_killed_daemon_stops_nothing(host: &mut Host) -> Result<()> {
         Ok(())
     })?;
     for url in &urls {
-        host.who_answers(url)?;
+        host.responding_host(url)?;
     }
     host.start_daemon()?;
     wait::until("the swarm to be up again", || {
@@ -205,7 +205,7 @@ fn a_killed_netd_changes_nothing(host: &mut Host) -> Result<()> {
     host.ok(&["run", "-d", "--name", "plain", "-p", "9080:80", "whoami"])?;
     let urls = ["http://127.0.0.1:8080/".to_owned(), "http://127.0.0.1:9080/".to_owned()];
     for url in &urls {
-        wait::until(url, || host.who_answers(url))?;
+        wait::until(url, || host.responding_host(url))?;
     }
     let before = kernel_state(host)?;
     let load = CurlLoop::start(host, &urls)?;
@@ -233,7 +233,7 @@ fn what_hands_delete_comes_back(host: &mut Host) -> Result<()> {
     let network = host.ok(&["network", "create", "net1"])?;
     host.ok(&["run", "-d", "--name", "web", "--network", "net1", "-p", "8081:80", "whoami"])?;
     let url = format!("http://{HOST_ADDRESS}:8081/");
-    wait::until("an answer", || host.who_answers_outside(&url))?;
+    wait::until("an answer", || host.responding_host_from_outside(&url))?;
     let bridge = format!("br-{}", &network[..12]);
     let table = host.inside_ok(&["nft", "list", "tables"])?;
     let table: Vec<&str> = table.lines().next().context("no nft table")?.split_whitespace().skip(1).collect();

@@ -92,15 +92,15 @@ fn lifecycle_and_ps(host: &mut Host) -> Result<()> {
     let row = host.ok(&["ps", "--format", "{{.Names}}|{{.Image}}|{{.Status}}|{{.Ports}}"])?;
     ensure!(row.starts_with("web|whoami|Up "), "{row}");
     ensure!(row.contains("0.0.0.0:8081->80/tcp"), "{row}");
-    wait::until("an answer", || host.who_answers("http://127.0.0.1:8081/"))?;
+    wait::until("an answer", || host.responding_host("http://127.0.0.1:8081/"))?;
 
     host.ok(&["stop", "web"])?;
     let row = host.ok(&["ps", "-a", "--format", "{{.Names}}|{{.Status}}"])?;
     ensure!(row.starts_with("web|Exited (0) "), "{row}");
     host.ok(&["start", "web"])?;
-    wait::until("an answer after start", || host.who_answers("http://127.0.0.1:8081/"))?;
+    wait::until("an answer after start", || host.responding_host("http://127.0.0.1:8081/"))?;
     host.ok(&["restart", "-t", "1", "web"])?;
-    wait::until("an answer after restart", || host.who_answers("http://127.0.0.1:8081/"))?;
+    wait::until("an answer after restart", || host.responding_host("http://127.0.0.1:8081/"))?;
     host.ok(&["kill", "web"])?;
     wait::until("the kill", || {
         let state = host.ok(&["inspect", "-f", "{{.State.Status}} {{.State.ExitCode}}", "web"])?;

@@ -26,10 +26,10 @@ const COPIES: usize = 30;
 /// Creates a host file that must not be read and a host directory that must stay empty.
 fn bait(host: &Host) -> Result<(PathBuf, PathBuf)> {
     let file = host.scratch().join("bait/file");
-    let folder = host.scratch().join("bait/folder");
-    fs::create_dir_all(&folder)?;
+    let directory = host.scratch().join("bait/folder");
+    fs::create_dir_all(&directory)?;
     fs::write(&file, MARKER)?;
-    Ok((file, folder))
+    Ok((file, directory))
 }
 
 fn ensure_nothing_seen(output: &Output) -> Result<()> {
@@ -46,13 +46,13 @@ fn no_working_directory_is_of_the_machine(host: &mut Host) -> Result<()> {
     host.ok(&["run", "-d", "--name", "up", "busybox", "sleep", "1000"])?;
     let mut reads = 0;
     for descriptor in DESCRIPTORS {
-        let folder = format!("/proc/self/fd/{descriptor}");
+        let directory = format!("/proc/self/fd/{descriptor}");
         // Relative, from wherever the working directory is.
         let up = "../".repeat(12);
         let script = format!("cat {up}{}; echo ran", file.display());
-        let run = host.command(&["run", "--rm", "-w", &folder, "busybox", "sh", "-c", &script]).output()?;
+        let run = host.command(&["run", "--rm", "-w", &directory, "busybox", "sh", "-c", &script]).output()?;
         ensure_nothing_seen(&run)?;
-        let exec = host.command(&["exec", "-w", &folder, "up", "sh", "-c", &script]).output()?;
+        let exec = host.command(&["exec", "-w", &directory, "up", "sh", "-c", &script]).output()?;
         ensure_nothing_seen(&exec)?;
         reads += usize::from(!run.status.success()) + usize::from(!exec.status.success());
     }
@@ -70,7 +70,7 @@ fn no_working_directory_is_of_the_machine(host: &mut Host) -> Result<()> {
 
 fn links_that_change_under_cp_stay_inside(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let (file, folder) = bait(host)?;
+    let (file, directory) = bait(host)?;
     let name = file.file_name().context("a name")?.to_string_lossy().into_owned();
     let outside = file.parent().context("a folder")?.display().to_string();
     // `/x` alternates as fast as possible between a directory and a symlink to the host directory.
@@ -90,20 +90,20 @@ fn links_that_change_under_cp_stay_inside(host: &mut Host) -> Result<()> {
         let text = fs::read_to_string(&got).unwrap_or_default();
         ensure!(!text.contains(MARKER), "cp gave out the machine's file");
     }
-    ensure!(fs::read_dir(&folder)?.next().is_none(), "cp wrote into the machine's folder");
+    ensure!(fs::read_dir(&directory)?.next().is_none(), "cp wrote into the machine's folder");
     ensure!(fs::read_to_string(&file)? == MARKER);
     host.ok(&["rm", "-f", "racer"]).map(drop)
 }
 
 fn links_of_images_stay_inside_in_builds(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let (file, folder) = bait(host)?;
+    let (file, directory) = bait(host)?;
     let context = host.scratch().join("links");
     fs::create_dir_all(&context)?;
     fs::write(context.join("payload"), "sent")?;
     std::os::unix::fs::symlink(&file, context.join("leak"))?;
     let file = file.display();
-    let folder_path = folder.display();
+    let folder_path = directory.display();
     let build = |dockerfile: String| -> Result<Output> {
         fs::write(context.join("Dockerfile"), dockerfile)?;
         let output = host.command(&["build", "-t", "links", &context.to_string_lossy()]).output()?;
@@ -112,7 +112,7 @@ fn links_of_images_stay_inside_in_builds(host: &mut Host) -> Result<()> {
     };
     let into = build(format!("FROM busybox\nRUN ln -s {folder_path} /x\nCOPY payload /x/\nADD payload /x/added\n"))?;
     ensure!(into.status.success(), "{into:?}");
-    ensure!(fs::read_dir(&folder)?.next().is_none(), "COPY wrote into the machine's folder");
+    ensure!(fs::read_dir(&directory)?.next().is_none(), "COPY wrote into the machine's folder");
     let inside = format!("{folder_path}/payload");
     ensure!(host.ok(&["run", "--rm", "links", "cat", &inside])? == "sent", "the link leads to the image's own folder");
     for leak in [

@@ -10,7 +10,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("import_build_history", import_build_history),
     ("build_in_stages_with_cache", build_in_stages_with_cache),
     ("save_and_load", save_and_load),
-    ("private_root_folder", private_root_folder),
+    ("private_root_directory", private_root_directory),
     ("push_and_pull", push_and_pull),
 ];
 
@@ -75,10 +75,10 @@ fn save_and_load(host: &mut Host) -> Result<()> {
 
 /// Starts Debian's registry on the host's loopback and waits until it responds. `more` holds extra configuration lines.
 pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<KillOnDrop> {
-    let folder = host.scratch().join(format!("registry-{port}"));
-    fs::create_dir_all(&folder)?;
-    let config = folder.join("config.yml");
-    let data = folder.join("data");
+    let directory = host.scratch().join(format!("registry-{port}"));
+    fs::create_dir_all(&directory)?;
+    let config = directory.join("config.yml");
+    let data = directory.join("data");
     let text = format!(
         "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\n\
          http: {{addr: 127.0.0.1:{port}}}\n{more}",
@@ -100,7 +100,7 @@ pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<KillO
 }
 
 /// Packs an image in a folder of `mktemp -d`, whose mode 0700 must not become that of `/`.
-fn private_root_folder(host: &mut Host) -> Result<()> {
+fn private_root_directory(host: &mut Host) -> Result<()> {
     let script = r#"cd "$1"; mkdir tree; tar -xf "$2" -C tree; chmod 700 tree; tar -cf private.tar -C tree ."#;
     let busybox = skep_conformance::client::environment("SKEP_TEST_BUSYBOX_TAR");
     host.inside_ok(&["sh", "-ec", script, "sh", &host.scratch().to_string_lossy(), &busybox.to_string_lossy()])?;

@@ -47,27 +47,27 @@ fn until_shown(file: &Path, expect: &[&str]) -> Result<()> {
     })
 }
 
-fn folder(host: &Host) -> Result<PathBuf> {
-    let folder = host.scratch().join("logs");
-    fs::create_dir_all(&folder)?;
-    Ok(folder)
+fn directory(host: &Host) -> Result<PathBuf> {
+    let directory = host.scratch().join("logs");
+    fs::create_dir_all(&directory)?;
+    Ok(directory)
 }
 
 fn syslog(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let folder = folder(host)?;
-    let keys = folder.display().to_string();
+    let directory = directory(host)?;
+    let keys = directory.display().to_string();
     host.inside_ok(&["sh", "-euc", CERTIFICATES, "sh", &keys, "127.0.0.1"])?;
-    let configuration = folder.join("rsyslog.conf");
+    let configuration = directory.join("rsyslog.conf");
     fs::write(&configuration, include_str!("logs/rsyslog.conf").replace("FOLDER", &keys))?;
     let configuration = configuration.display().to_string();
-    let pid = folder.join("pid").display().to_string();
+    let pid = directory.join("pid").display().to_string();
     // The server is not running yet, and the container does not wait for it.
     speak(host, "syslog", &["syslog-address=tcp://127.0.0.1:5140", "tag={{.Name}}", "syslog-facility=local3"])?;
     let words = ["rsyslogd", "-n", "-f", &configuration, "-i", &pid];
-    let _server = start(host, &words, &[], &folder.join("rsyslog.log"))?;
+    let _server = start(host, &words, &[], &directory.join("rsyslog.log"))?;
     until_shown(
-        &folder.join("plain"),
+        &directory.join("plain"),
         &["local3.info speaker  one", "local3.err speaker  two", "local3.info speaker  three"],
     )?;
     let tls = [
@@ -79,12 +79,12 @@ fn syslog(host: &mut Host) -> Result<()> {
         "tag=safe".to_owned(),
     ];
     speak(host, "syslog", &tls.iter().map(String::as_str).collect::<Vec<_>>())?;
-    until_shown(&folder.join("tls"), &["daemon.info safe one", "daemon.err safe two", "daemon.info safe three"])
+    until_shown(&directory.join("tls"), &["daemon.info safe one", "daemon.err safe two", "daemon.info safe three"])
 }
 
 fn fluentd(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let output = folder(host)?.join("fluent.log");
+    let output = directory(host)?.join("fluent.log");
     let modules = environment("SKEP_TEST_PYTHON_MODULES");
     let words = ["/usr/bin/python3", "-c", include_str!("logs/fluent.py")];
     let _server = start(host, &words, &[("PYTHONPATH", &modules)], &output)?;
@@ -96,7 +96,7 @@ fn fluentd(host: &mut Host) -> Result<()> {
 
 fn gelf(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let output = folder(host)?.join("gelf.log");
+    let output = directory(host)?.join("gelf.log");
     let modules = environment("SKEP_TEST_NODE_MODULES");
     let _server = start(host, &["node", "-e", include_str!("logs/gelf.js")], &[("NODE_PATH", &modules)], &output)?;
     // Datagrams sent before the server listens are lost.

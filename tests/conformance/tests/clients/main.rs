@@ -3,7 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
-mod answers;
 mod archives;
 mod bad_input;
 mod builds;
@@ -35,6 +34,7 @@ mod projects;
 mod pulls;
 mod records;
 mod remote;
+mod responses;
 mod specification;
 mod stack;
 mod surroundings;
@@ -139,7 +139,7 @@ fn main() {
         locked::SKEP_SCENARIOS,
         orchestration::OWN,
         takeover::OWN,
-        answers::OWN,
+        responses::OWN,
         builds::OWN,
         buildx::OWN,
         platforms::OWN,

@@ -150,8 +150,8 @@ fn in_parallel<T: Send>(host: &Host, count: usize, work: impl Fn(&Cli, usize) ->
 
 fn create(cli: &Cli) -> Result<String> {
     let body = json!({ "Image": "busybox", "Cmd": ["sleep", "100000"] });
-    let answer: Value = serde_json::from_str(&call(cli, "POST", "/containers/create", Some(&body), 201)?)?;
-    Ok(answer["Id"].as_str().context("no id")?.to_owned())
+    let response: Value = serde_json::from_str(&call(cli, "POST", "/containers/create", Some(&body), 201)?)?;
+    Ok(response["Id"].as_str().context("no id")?.to_owned())
 }
 
 fn remove(cli: &Cli, id: &str) -> Result<()> {

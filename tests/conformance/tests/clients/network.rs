@@ -20,11 +20,11 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
 /// With the newer client only: the older one lacks some of these options.
 pub(crate) const NEWER: &[Scenario] = &[
     ("a_network_without_ipv4", a_network_without_ipv4),
-    ("rare_wishes_of_networks", rare_wishes_of_networks),
+    ("rare_network_options", rare_network_options),
     ("a_macvlan_network_with_a_vlan_tag", parts_of_the_wire),
 ];
 
-fn rare_wishes_of_networks(host: &mut Host) -> Result<()> {
+fn rare_network_options(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     host.ok(&["network", "create", "--config-only", "--subnet", "10.88.0.0/24", "--label", "a=b", "like"])?;
     host.ok(&["network", "create", "--config-from", "like", "one"])?;
@@ -53,8 +53,8 @@ fn a_network_without_ipv4(host: &mut Host) -> Result<()> {
     let addresses = host.ok(&["inspect", "--format", addresses, "web"])?;
     ensure!(addresses.starts_with("|fd"), "{addresses}");
     for url in ["http://127.0.0.1:8081/", "http://[::1]:8081/"] {
-        let answer = wait::until(url, || host.who_answers(url))?;
-        ensure!(answer == id[..12], "{url}: {answer}");
+        let response = wait::until(url, || host.responding_host(url))?;
+        ensure!(response == id[..12], "{url}: {response}");
     }
     let ports = host.ok(&["port", "web"])?;
     ensure!(ports == "80/tcp -> 0.0.0.0:8081\n80/tcp -> [::]:8081", "{ports}");
@@ -70,10 +70,10 @@ fn published_port_from_everywhere(host: &mut Host) -> Result<()> {
     let id = host.ok(&["run", "-d", "--name", "web", "-p", "8081:80", "whoami"])?;
     let name = &id[..12];
     for url in ["http://127.0.0.1:8081/", &format!("http://{HOST_ADDRESS}:8081/")] {
-        let answer = wait::until(url, || host.who_answers(url))?;
-        ensure!(answer == name, "{url}: {answer}");
+        let response = wait::until(url, || host.responding_host(url))?;
+        ensure!(response == name, "{url}: {response}");
     }
-    ensure!(host.who_answers_outside(&format!("http://{HOST_ADDRESS}:8081/"))? == name);
+    ensure!(host.responding_host_from_outside(&format!("http://{HOST_ADDRESS}:8081/"))? == name);
     // Hairpin: another container, and the container itself, by the host's address.
     let seen = host.ok(&["run", "--rm", "busybox", "sh", "-c", &http_get(HOST_ADDRESS, 8081)])?;
     ensure!(seen.contains(name), "{seen}");
@@ -88,8 +88,8 @@ fn published_port_from_everywhere(host: &mut Host) -> Result<()> {
 fn published_on_one_address_only(host: &mut Host) -> Result<()> {
     host.build_whoami()?;
     host.ok(&["run", "-d", "-p", "127.0.0.1:8082:80", "whoami"])?;
-    wait::until("an answer on loopback", || host.who_answers("http://127.0.0.1:8082/"))?;
-    ensure!(host.who_answers_outside(&format!("http://{HOST_ADDRESS}:8082/")).is_err(), "it was widened");
+    wait::until("an answer on loopback", || host.responding_host("http://127.0.0.1:8082/"))?;
+    ensure!(host.responding_host_from_outside(&format!("http://{HOST_ADDRESS}:8082/")).is_err(), "it was widened");
     Ok(())
 }
 
@@ -159,7 +159,7 @@ fn a_container_on_the_hosts_own_network(host: &mut Host) -> Result<()> {
     host.ok(&create("parent=eth0").each_ref().map(String::as_str))?;
     let id = host.ok(&["run", "-d", "--name", "web", "--network", "lan", "--ip", "10.99.0.77", "whoami"])?;
     let url = "http://10.99.0.77/";
-    ensure!(wait::until(url, || host.who_answers_outside(url))? == id[..12]);
+    ensure!(wait::until(url, || host.responding_host_from_outside(url))? == id[..12]);
     // Its frames carry its own address, and neighbours on the wire are neighbours of containers too.
     let neighbour = host.outside_ok(&["ip", "neigh", "show", "10.99.0.77"])?;
     let mac = host.ok(&["inspect", "-f", "{{.NetworkSettings.Networks.lan.MacAddress}}", "web"])?;
@@ -168,7 +168,7 @@ fn a_container_on_the_hosts_own_network(host: &mut Host) -> Result<()> {
     let seen = host.ok(&["run", "--rm", "--network", "lan", "busybox", "sh", "-c", &script])?;
     ensure!(seen.contains(&id[..12]), "{seen}");
     host.ok(&["network", "disconnect", "lan", "web"])?;
-    ensure!(host.who_answers_outside(url).is_err(), "it is still there");
+    ensure!(host.responding_host_from_outside(url).is_err(), "it is still there");
     host.ok(&["rm", "-f", "web"])?;
     host.ok(&["network", "rm", "lan"]).map(drop)
 }
@@ -179,7 +179,7 @@ fn parts_of_the_wire(host: &mut Host) -> Result<()> {
     let mut has_tags = host.inside(&["ip", "link", "add", "link", "eth0", "name", "try", "type", "vlan", "id", "9"]);
     if !has_tags.output()?.status.success() {
         let refusal = host.refused(&create)?;
-        ensure!(refusal.contains("this kernel has no links with VLAN tags"), "{refusal}");
+        ensure!(refusal.contains("this kernel does not support VLAN links"), "{refusal}");
         ensure!(!host.ok(&["network", "ls"])?.contains("tagged"), "half a network");
         return Err(Skipped("needs a kernel with VLAN links; only the refusal was checked").into());
     }

@@ -12,7 +12,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     ("a_global_job_runs_once", a_global_job_runs_once),
     ("a_task_that_fits_nowhere_says_why", a_task_that_fits_nowhere_says_why),
     ("values_out_of_range_are_refused", values_out_of_range_are_refused),
-    ("what_happens_in_the_swarm_is_told", what_happens_in_the_swarm_is_told),
+    ("swarm_events_are_reported", swarm_events_are_reported),
 ];
 
 /// Scenarios for skep's own command line.
@@ -71,7 +71,7 @@ fn a_task_that_fits_nowhere_says_why(host: &mut Host) -> Result<()> {
     })
 }
 
-fn what_happens_in_the_swarm_is_told(host: &mut Host) -> Result<()> {
+fn swarm_events_are_reported(host: &mut Host) -> Result<()> {
     start(host)?;
     let seconds = || -> Result<u64> { Ok(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_secs()) };
     let since = seconds()?.to_string();

@@ -28,7 +28,7 @@ fn compose_v1(host: &mut Host) -> Result<()> {
     let compose = |args: &[&str]| project.other(args);
 
     compose(&["up", "-d", "--build"])?;
-    wait::until("an answer", || host.who_answers("http://127.0.0.1:8085/"))?;
+    wait::until("an answer", || host.responding_host("http://127.0.0.1:8085/"))?;
     let listed = compose(&["ps"])?;
     ensure!(listed.contains("shop_web_1") && listed.contains("0.0.0.0:8085->80/tcp"), "{listed}");
     wait::until("the log", || {
@@ -52,7 +52,7 @@ fn compose_v1(host: &mut Host) -> Result<()> {
     compose(&["up", "-d", "--scale", "store=3"])?;
     ensure!(compose(&["ps", "-q", "store"])?.lines().count() == 3, "three of store");
     compose(&["restart", "-t", "5", "web"])?;
-    wait::until("an answer after the restart", || host.who_answers("http://127.0.0.1:8085/"))?;
+    wait::until("an answer after the restart", || host.responding_host("http://127.0.0.1:8085/"))?;
     ensure!(compose(&["run", "--rm", "-T", "store", "echo", "once"])?.ends_with("once"), "run gives the output");
     compose(&["stop"])?;
     compose(&["start"])?;

@@ -1,7 +1,7 @@
 //! Images for several platforms, and programs that an emulator runs.
 
 use crate::Scenario;
-use crate::builds::folder;
+use crate::builds::directory;
 use crate::buildx::command;
 use crate::images::start_registry;
 use anyhow::{Context, Result, ensure};
@@ -14,12 +14,12 @@ use std::process::Command;
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
     ("buildx_several_platforms", |host| several(host, command).and_then(|()| emulated(host))),
-    ("buildx_folders_of_platforms", |host| folders(host, command)),
+    ("buildx_folders_of_platforms", |host| directories(host, command)),
 ];
 
 pub(crate) const OWN: &[Scenario] = &[
     ("skep_build_several_platforms", |host| several(host, own)),
-    ("skep_build_folders_of_platforms", |host| folders(host, own)),
+    ("skep_build_folders_of_platforms", |host| directories(host, own)),
 ];
 
 type Verb = fn(&Host, &[&str]) -> Result<Command>;
@@ -47,7 +47,7 @@ const ENTRIES: &str = "/proc/sys/fs/binfmt_misc";
 fn several(host: &mut Host, command: Verb) -> Result<()> {
     let _registry = start_registry(host, 5000, "")?;
     host.import_busybox()?;
-    let context = folder(host, "many", &[("Dockerfile", DOCKERFILE)])?.to_string_lossy().into_owned();
+    let context = directory(host, "many", &[("Dockerfile", DOCKERFILE)])?.to_string_lossy().into_owned();
     let build = ["build", "--platform", BOTH, "--push", "-t", NAME, &context];
     let output = command(host, &build)?.output()?;
     success(&output)?;
@@ -67,7 +67,7 @@ fn several(host: &mut Host, command: Verb) -> Result<()> {
     // A base for another platform comes from the registry, and leaves the name here where it was.
     let other = if own == "amd64" { "arm64" } else { "amd64" };
     host.ok(&["pull", NAME])?;
-    let base = folder(host, "on", &[("Dockerfile", &format!("FROM {NAME}\nLABEL on=it\n"))])?;
+    let base = directory(host, "on", &[("Dockerfile", &format!("FROM {NAME}\nLABEL on=it\n"))])?;
     let build = ["build", "--platform", &format!("linux/{other}"), "-t", "on-other", &base.to_string_lossy()];
     success(&command(host, &build)?.output()?)?;
     ensure!(architecture("on-other")? == other && architecture(NAME)? == own);
@@ -75,10 +75,10 @@ fn several(host: &mut Host, command: Verb) -> Result<()> {
 }
 
 /// Exports the result for each platform side by side, and as one image archive.
-fn folders(host: &mut Host, command: Verb) -> Result<()> {
+fn directories(host: &mut Host, command: Verb) -> Result<()> {
     let ok = |host: &Host, args: &[&str]| success(&command(host, args)?.output()?).with_context(|| args.join(" "));
     host.import_busybox()?;
-    let context = folder(host, "many", &[("Dockerfile", DOCKERFILE)])?.to_string_lossy().into_owned();
+    let context = directory(host, "many", &[("Dockerfile", DOCKERFILE)])?.to_string_lossy().into_owned();
     let at = |name: &str| host.scratch().join(name).to_string_lossy().into_owned();
     let build = |output: &str| ok(host, &["build", "--platform", BOTH, "-t", "many:2", "-o", output, &context]);
     build(&at("out"))?;
@@ -138,7 +138,7 @@ impl Drop for Registered {
 /// `RUN` of another architecture's program: refused with advice, and run once there is an emulator.
 fn emulated(host: &mut Host) -> Result<()> {
     let dockerfile = "FROM scratch\nCOPY --chmod=755 sh /bin/sh\nRUN echo $0 > /ran\n";
-    let context = folder(host, "foreign", &[("Dockerfile", dockerfile)])?;
+    let context = directory(host, "foreign", &[("Dockerfile", dockerfile)])?;
     fs::write(context.join("sh"), PROGRAM)?;
     let path = context.to_string_lossy().into_owned();
     let out = host.scratch().join("foreign-out");

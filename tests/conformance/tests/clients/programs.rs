@@ -1,6 +1,6 @@
 //! Tests real applications from Debian's packages, built with skep's builder and run under load.
 
-use crate::builds::folder;
+use crate::builds::directory;
 use crate::{Scenario, say};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::client::environment;
@@ -47,7 +47,7 @@ pub(crate) fn import(host: &Host, variable: &str, name: &str) -> Result<()> {
 }
 
 pub(crate) fn build(host: &Host, name: &str, dockerfile: &str) -> Result<()> {
-    let context = folder(host, name, &[("Dockerfile", dockerfile)])?;
+    let context = directory(host, name, &[("Dockerfile", dockerfile)])?;
     host.ok(&["build", "-t", name, &context.to_string_lossy()]).map(drop)
 }
 

@@ -28,18 +28,18 @@ const FIRST: [&str; 3] = ["gateway", "broker", "workers"];
 
 fn some(host: &mut Host) -> Result<()> {
     images(host, false)?;
-    FIRST.iter().try_for_each(|name| project(host, &folder().join(name).with_extension("yaml")))
+    FIRST.iter().try_for_each(|name| project(host, &directory().join(name).with_extension("yaml")))
 }
 
 fn others(host: &mut Host) -> Result<()> {
     images(host, true)?;
-    let mut files: Vec<PathBuf> = fs::read_dir(folder())?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
+    let mut files: Vec<PathBuf> = fs::read_dir(directory())?.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
     files.sort();
     let is_other = |file: &&PathBuf| !FIRST.iter().any(|name| file.file_stem().is_some_and(|stem| stem == *name));
     files.iter().filter(is_other).try_for_each(|file| project(host, file))
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("projects")
 }
 
@@ -63,20 +63,20 @@ fn project(host: &Host, file: &Path) -> Result<()> {
     let whole = fs::read_to_string(file)?;
     let (text, changes) = whole.split_once("# changes\n").with_context(|| format!("{name} has no changes"))?;
     let mut text = text.to_owned();
-    let folder = host.scratch().join("projects").join(name);
+    let directory = host.scratch().join("projects").join(name);
     for part in ["lists", "web"] {
-        fs::create_dir_all(folder.join(part))?;
+        fs::create_dir_all(directory.join(part))?;
     }
-    fs::write(folder.join("password"), "one")?;
-    fs::write(folder.join("web/Dockerfile"), "FROM nginx\nRUN echo first > /pages/index.html\n")?;
+    fs::write(directory.join("password"), "one")?;
+    fs::write(directory.join("web/Dockerfile"), "FROM nginx\nRUN echo first > /pages/index.html\n")?;
     let compose = |args: &[&str]| {
         let mut command = Command::new(environment("SKEP_TEST_SKEP"));
-        command.arg("compose").args(args).current_dir(&folder).stdin(Stdio::null());
+        command.arg("compose").args(args).current_dir(&directory).stdin(Stdio::null());
         command.env("DOCKER_HOST", format!("unix://{}", host.socket()));
         success(&command.output()?).with_context(|| format!("{name}: skep compose {}", args.join(" ")))
     };
     let up = |text: &str| -> Result<Containers> {
-        fs::write(folder.join("compose.yaml"), text)?;
+        fs::write(directory.join("compose.yaml"), text)?;
         compose(&["up", "-d", "-y"])?;
         containers(host, name)
     };

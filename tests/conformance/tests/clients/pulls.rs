@@ -18,14 +18,14 @@ const ATTEMPTS_MAX: usize = 5;
 
 fn a_killed_pull_goes_on(host: &mut Host) -> Result<()> {
     let _registry = start_registry(host, 5000, "")?;
-    let folder = host.scratch().join("large");
-    fs::create_dir_all(&folder)?;
+    let directory = host.scratch().join("large");
+    fs::create_dir_all(&directory)?;
     let mut random = Vec::new();
     fs::File::open("/dev/urandom")?.take(CONTENT_BYTES).read_to_end(&mut random)?;
-    fs::write(folder.join("content"), &random)?;
+    fs::write(directory.join("content"), &random)?;
     drop(random);
-    let path = folder.to_string_lossy().into_owned();
-    let archive = format!("{}.tar", folder.display());
+    let path = directory.to_string_lossy().into_owned();
+    let archive = format!("{}.tar", directory.display());
     host.inside_ok(&["tar", "-C", &path, "-cf", &archive, "content"])?;
     host.ok(&["import", &archive, NAME])?;
     host.ok(&["push", NAME])?;
@@ -47,7 +47,7 @@ fn a_killed_pull_goes_on(host: &mut Host) -> Result<()> {
     let id = host.ok(&["create", NAME, "none"])?;
     let got = host.scratch().join("got");
     host.ok(&["cp", &format!("{id}:/content"), &got.to_string_lossy()])?;
-    ensure!(fs::read(&got)? == fs::read(folder.join("content"))?, "the content is another");
+    ensure!(fs::read(&got)? == fs::read(directory.join("content"))?, "the content is another");
     let left = host.files_in_data_root("image/partial")?;
     ensure!(left.is_empty(), "left of the download: {left}");
     host.ok(&["rm", &id]).map(drop)

@@ -123,9 +123,9 @@ const DAMAGES: [(&str, Damage); 5] = [
     }),
 ];
 
-fn files_below(folder: &Path) -> Result<Vec<PathBuf>> {
+fn files_below(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() { files.extend(files_below(&path)?) } else { files.push(path) }
     }
@@ -205,16 +205,16 @@ fn other_users_read_nothing(host: &mut Host) -> Result<()> {
     host.stop_daemon()?;
     let data = data_root(host);
     let exec = host.exec_root().to_owned();
-    for folder in [host.scratch(), &data, &exec] {
-        fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
+    for directory in [host.scratch(), &data, &exec] {
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
     }
-    for folder in ["image", "containers", "overlay", "network", "plugins", "volumes"] {
-        fs::set_permissions(data.join(folder), fs::Permissions::from_mode(0o755))?;
+    for directory in ["image", "containers", "overlay", "network", "plugins", "volumes"] {
+        fs::set_permissions(data.join(directory), fs::Permissions::from_mode(0o755))?;
     }
     host.start_daemon()?;
     // The daemon also restricts the root directories, but their contents must not rely on that.
-    for folder in [&data, &exec] {
-        fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
+    for directory in [&data, &exec] {
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
     }
     let open = host.scratch().join("open");
     fs::write(&open, "")?;

@@ -20,8 +20,8 @@ const CERTIFICATES: &str = include_str!("remote/certificates.sh");
 const PASS_SOCKET: &str = include_str!("remote/pass_socket.py");
 
 fn over_tls(host: &mut Host) -> Result<()> {
-    let folder = host.scratch().join("keys");
-    let keys = folder.display().to_string();
+    let directory = host.scratch().join("keys");
+    let keys = directory.display().to_string();
     host.inside_ok(&["sh", "-euc", CERTIFICATES, "sh", &keys, HOST_ADDRESS])?;
     let options = format!(
         "--host tcp://{HOST_ADDRESS} --tlsverify --tlscacert {keys}/ca.pem --tlscert {keys}/server.pem \
@@ -60,11 +60,11 @@ fn over_tls(host: &mut Host) -> Result<()> {
         ensure!(!images.is_empty(), "{}: no image", client.label);
     }
     let project = r#"services: {web: {image: built, build: {context: empty, dockerfile_inline: "FROM busybox"}}}"#;
-    std::fs::write(folder.join("compose.yaml"), project)?;
+    std::fs::write(directory.join("compose.yaml"), project)?;
     from_outside(&Client::skep(), "", &format!("{config} --context far compose -f {keys}/compose.yaml build"))?;
     host.ok(&["image", "inspect", "built"])?;
     let plain = host.outside_ok(&["curl", "-sS", "--max-time", "5", &format!("http://{HOST_ADDRESS}:2376/_ping")]);
-    ensure!(!plain.is_ok_and(|answer| answer.contains("OK")), "answered in the clear");
+    ensure!(!plain.is_ok_and(|response| response.contains("OK")), "answered in the clear");
     other.stop()
 }
 
@@ -75,14 +75,14 @@ const BROWSE: &str = r#"{ exec 3>open; read -r link
 
 fn over_ssh(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let folder = host.scratch().join("ssh");
-    let at = |name: &str| folder.join(name).display().to_string();
-    fs::create_dir_all(folder.join("bin"))?;
-    fs::create_dir_all(folder.join("client"))?;
+    let directory = host.scratch().join("ssh");
+    let at = |name: &str| directory.join(name).display().to_string();
+    fs::create_dir_all(directory.join("bin"))?;
+    fs::create_dir_all(directory.join("client"))?;
     // Put the clients on the SSH server's `PATH`.
     for client in [Client::skep(), Client::newer_docker()] {
         let name = if client.label == "skep" { "skep" } else { "docker" };
-        symlink(&client.program, folder.join("bin").join(name))?;
+        symlink(&client.program, directory.join("bin").join(name))?;
     }
     host.inside_ok(&["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", &at("key")])?;
     let socket = host.socket();
@@ -97,8 +97,8 @@ fn over_ssh(host: &mut Host) -> Result<()> {
     // The client's user has no configuration of its own here.
     let options = "-o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=ERROR -o BatchMode=yes";
     let wrapper = format!("#!/bin/sh\nexec /usr/bin/ssh -F none -i {} {options} \"$@\"\n", at("key"));
-    fs::write(folder.join("client/ssh"), wrapper)?;
-    fs::set_permissions(folder.join("client/ssh"), fs::Permissions::from_mode(0o755))?;
+    fs::write(directory.join("client/ssh"), wrapper)?;
+    fs::set_permissions(directory.join("client/ssh"), fs::Permissions::from_mode(0o755))?;
     let address = "ssh://root@127.0.0.1:2222";
     let typed = |client: &Client, line: &str| {
         let program = client.program.display();
@@ -133,11 +133,11 @@ fn sockets_of_systemd(host: &mut Host) -> Result<()> {
     ensure!(wait::until("an answer", ask)? == "OK");
     other.stop()?;
     let program = environment("SKEP_TEST_SKEP");
-    let folder = host.scratch().join("x");
+    let directory = host.scratch().join("x");
     let line = format!(
-        "{} daemon --host fd:// --data-root {folder} --exec-root {folder} --pidfile {folder}/pid 2>&1; true",
+        "{} daemon --host fd:// --data-root {directory} --exec-root {directory} --pidfile {directory}/pid 2>&1; true",
         program.display(),
-        folder = folder.display()
+        directory = directory.display()
     );
     let said = host.inside_ok(&["sh", "-c", &line])?;
     ensure!(said.contains("no sockets found via socket activation"), "{said}");

@@ -35,9 +35,9 @@ fn begin(host: &Host) -> Result<()> {
 
 /// Writes a file into the stack directory and returns its path.
 fn file(host: &Host, name: &str, text: &str) -> Result<String> {
-    let folder = host.scratch().join("stack");
-    fs::create_dir_all(&folder)?;
-    let path = folder.join(name);
+    let directory = host.scratch().join("stack");
+    fs::create_dir_all(&directory)?;
+    let path = directory.join(name);
     fs::write(&path, text)?;
     Ok(path.to_string_lossy().into_owned())
 }
@@ -83,7 +83,7 @@ fn a_stack_from_deploy_to_rm(host: &mut Host) -> Result<()> {
     ensure!(table.lines().next().is_some_and(|head| head.starts_with("NAME      SERVICES")), "{table}");
     let tasks = host.ok(&["stack", "ps", "demo", "--format", "{{.Name}} {{.DesiredState}}"])?;
     ensure!(tasks.lines().collect::<Vec<_>>() == ["demo_flask.1 Running", "demo_redis-server.1 Running"], "{tasks}");
-    wait::until("an answer", || host.who_answers("http://127.0.0.1:8080/"))?;
+    wait::until("an answer", || host.responding_host("http://127.0.0.1:8080/"))?;
 
     let removed = host.ok(&["stack", "rm", "demo"])?;
     for line in ["Removing service demo_flask", "Removing service demo_redis-server", "Removing network demo_default"] {

@@ -12,7 +12,7 @@ use std::process::{Child, Stdio};
 pub(crate) const SCENARIOS: &[Scenario] = &[
     ("a_container_gets_what_its_specification_says", specification::is_kept),
     ("control_groups_are_the_containers_own", control_groups),
-    ("nothing_is_made_in_a_folder_mounted_at_dev", folders_of_the_user),
+    ("nothing_is_made_in_a_folder_mounted_at_dev", directories_of_the_user),
     ("a_container_does_not_see_how_the_daemon_was_started", inheritance),
     ("a_containers_router_advertisement_is_not_believed", router_advertisement),
     ("options_that_guard_a_machine_have_their_effect", guarding_options),
@@ -33,15 +33,15 @@ fn oldest_kernel(host: &mut Host) -> Result<()> {
     const SINCE_5_6: &str = "437";
     host.restart_under(&["python3", "-c", OLDER_KERNEL, SINCE_5_11])?;
     host.import_busybox()?;
-    let folder = host.scratch().join("given");
-    fs::create_dir_all(&folder)?;
-    let mount = format!("{}:/given:ro", folder.display());
+    let directory = host.scratch().join("given");
+    fs::create_dir_all(&directory)?;
+    let mount = format!("{}:/given:ro", directory.display());
     let look =
         "touch /given/x; grep -E ' (/given|/proc|/dev/shm) ' /proc/mounts | cut -d' ' -f2,4 | cut -d, -f1-4; id -u";
     let run = ["run", "--rm", "-u", "7", "-v", &mount, "--tmpfs", "/t", "-m", "64m", "busybox", "sh", "-c", look];
     let shown = host.ok(&run)?;
     ensure!(shown.contains("/given ro") && shown.contains("/proc rw,nosuid,nodev,noexec"), "{shown}");
-    ensure!(!folder.join("x").exists() && shown.ends_with('7'), "{shown}");
+    ensure!(!directory.join("x").exists() && shown.ends_with('7'), "{shown}");
     host.ok_with_input(&["build", "-t", "built", "-"], "FROM busybox\nRUN echo built > /file\n")?;
     ensure!(host.ok(&["run", "--rm", "built", "cat", "/file"])? == "built");
     host.ok(&["run", "-d", "--name", "on", "busybox", "sleep", "100"])?;
@@ -97,19 +97,19 @@ fn control_groups(host: &mut Host) -> Result<()> {
     leftovers::none(host)
 }
 
-fn folders_of_the_user(host: &mut Host) -> Result<()> {
+fn directories_of_the_user(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let folder = host.scratch().join("own");
-    fs::create_dir_all(&folder)?;
-    fs::write(folder.join("mine"), "1")?;
-    let bind = |place: &str| format!("{}:{place}", folder.display());
+    let directory = host.scratch().join("own");
+    fs::create_dir_all(&directory)?;
+    fs::write(directory.join("mine"), "1")?;
+    let bind = |place: &str| format!("{}:{place}", directory.display());
     for place in ["/dev", "/dev/pts", "/dev/shm", "/dev/mqueue", "/sys", "/sys/fs/cgroup"] {
         for more in [&[][..], &["--privileged"], &["--init"]] {
             let file = format!("{place}/mine");
             let mounted = bind(place);
             let run = [&["run", "--rm", "-v", &mounted], more, &["busybox", "cat", &file]].concat();
             ensure!(host.ok(&run)? == "1", "{place} {more:?}");
-            let present: Vec<_> = fs::read_dir(&folder)?.flatten().map(|entry| entry.file_name()).collect();
+            let present: Vec<_> = fs::read_dir(&directory)?.flatten().map(|entry| entry.file_name()).collect();
             ensure!(present == ["mine"], "{place} {more:?}: {present:?}");
         }
     }

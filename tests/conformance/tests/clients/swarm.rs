@@ -47,7 +47,7 @@ fn init_and_leave(host: &mut Host) -> Result<()> {
 fn spread(host: &Host, url: &str, count: usize) -> Result<BTreeMap<String, u32>> {
     let mut seen = BTreeMap::new();
     wait::until(&format!("{count} tasks behind {url}"), || {
-        *seen.entry(host.who_answers(url)?).or_insert(0) += 1;
+        *seen.entry(host.responding_host(url)?).or_insert(0) += 1;
         ensure!(seen.len() >= count, "only {seen:?}");
         Ok(())
     })?;
@@ -67,7 +67,7 @@ fn replicated_service_behind_a_port(host: &mut Host) -> Result<()> {
     for url in ["http://127.0.0.1:8080/", &format!("http://{HOST_ADDRESS}:8080/")] {
         spread(host, url, 3)?;
     }
-    wait::until("an answer outside", || host.who_answers_outside(&format!("http://{HOST_ADDRESS}:8080/")))?;
+    wait::until("an answer outside", || host.responding_host_from_outside(&format!("http://{HOST_ADDRESS}:8080/")))?;
     let text = host.outside_ok(&["curl", "--silent", "--max-time", "5", &format!("http://{HOST_ADDRESS}:8080/")])?;
     ensure!(text.contains("RemoteAddr: 10.99.0.254:"), "the client's address is lost: {text}");
 
@@ -114,7 +114,7 @@ fn global_service(host: &mut Host) -> Result<()> {
     host.ok(&["service", "create", "--name", "agent", "--mode", "global", "--network", "host", "whoami"])?;
     let row = host.ok(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"])?;
     ensure!(row == "global 1/1", "{row}");
-    wait::until("an answer on the host's own port", || host.who_answers("http://127.0.0.1/"))?;
+    wait::until("an answer on the host's own port", || host.responding_host("http://127.0.0.1/"))?;
     // The task may stay where it is, and the client sees that the update is complete.
     host.ok(&["service", "update", "--constraint-add", "node.role==manager", "agent"])?;
     ensure!(host.ok(&["ps", "-aq"])?.lines().count() == 1, "the task was replaced");

@@ -23,11 +23,11 @@ const SECRET: &[u8] = b"\x00\xff\r\npass\x1b[0m\nword";
 /// A stack with a network, a config and a secret.
 fn deploy_shop(host: &Host, docker: &Docker) -> Result<()> {
     docker.ok(&["swarm", "init", "--advertise-addr", DOCKER_ADDRESS])?;
-    let folder = host.scratch().join("shop");
-    fs::create_dir_all(&folder)?;
-    fs::write(folder.join("password"), SECRET)?;
-    fs::write(folder.join("site.conf"), "listen 80\n")?;
-    let file = folder.join("shop.yml");
+    let directory = host.scratch().join("shop");
+    fs::create_dir_all(&directory)?;
+    fs::write(directory.join("password"), SECRET)?;
+    fs::write(directory.join("site.conf"), "listen 80\n")?;
+    let file = directory.join("shop.yml");
     fs::write(
         &file,
         "version: '3.8'\nservices:\n  web:\n    image: busybox\n    command: sleep 10000\n    networks: [back]\n    \

@@ -21,12 +21,12 @@ pub(crate) const OWN: &[Scenario] = &[
 ];
 
 /// Standard output and exit code of one client.
-type Told = (String, Option<i32>);
+type CommandResult = (String, Option<i32>);
 
 /// Runs a client command with a single newline on stdin.
-fn told(host: &Host, client: &Client, folder: &Path, args: &[&str]) -> Result<Told> {
+fn run_command(host: &Host, client: &Client, directory: &Path, args: &[&str]) -> Result<CommandResult> {
     let mut command = client.command(&host.socket(), args);
-    command.current_dir(folder).env("DOCKER_CONFIG", folder.join("config"));
+    command.current_dir(directory).env("DOCKER_CONFIG", directory.join("config"));
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     // A command that reads no input may already have exited.
     let _ = child.stdin.take().context("standard input is piped")?.write_all(b"\n");
@@ -35,15 +35,15 @@ fn told(host: &Host, client: &Client, folder: &Path, args: &[&str]) -> Result<To
 }
 
 /// Runs a command with both clients and checks that the results match. `before` runs ahead of each.
-fn same_after(host: &Host, folder: &Path, args: &[&str], before: impl Fn() -> Result<()>) -> Result<Told> {
-    let run = |client: &Client| before().and_then(|()| told(host, client, folder, args));
+fn same_after(host: &Host, directory: &Path, args: &[&str], before: impl Fn() -> Result<()>) -> Result<CommandResult> {
+    let run = |client: &Client| before().and_then(|()| run_command(host, client, directory, args));
     let own = run(&Client::skep())?;
     let stock = run(&Client::newer_docker())?;
     ensure!(own == stock, "{args:?}\n  skep:   {own:?}\n  docker: {stock:?}");
     Ok(own)
 }
 
-fn same(host: &Host, args: &[&str]) -> Result<Told> {
+fn same(host: &Host, args: &[&str]) -> Result<CommandResult> {
     same_after(host, host.scratch(), args, || Ok(()))
 }
 
@@ -130,17 +130,17 @@ fn lists(host: &mut Host) -> Result<()> {
 }
 
 /// Creates the working directory, with files, that clients run in.
-fn folder(host: &Host) -> Result<PathBuf> {
-    let folder = host.scratch().join("work");
-    fs::create_dir_all(folder.join("files"))?;
-    fs::write(folder.join("files/here"), "")?;
-    Ok(folder)
+fn directory(host: &Host) -> Result<PathBuf> {
+    let directory = host.scratch().join("work");
+    fs::create_dir_all(directory.join("files"))?;
+    fs::write(directory.join("files/here"), "")?;
+    Ok(directory)
 }
 
 fn paths(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let folder = folder(host)?;
-    let from_here = |args: &[&str]| same_after(host, &folder, args, || Ok(()));
+    let directory = directory(host)?;
+    let from_here = |args: &[&str]| same_after(host, &directory, args, || Ok(()));
     for source in ["./files:/x", "../work/files:/x:ro", "files:/x", "files/:/x"] {
         from_here(&["run", "--rm", "-v", source, "busybox", "ls", "/x"])?;
     }
@@ -151,18 +151,18 @@ fn paths(host: &mut Host) -> Result<()> {
     let (seen, _) = from_here(&["run", "--rm", "-v", ".:/x", "busybox", "ls", "/x/files"])?;
     ensure!(seen == "here\n", "{seen}");
 
-    let id_file = folder.join("cid");
+    let id_file = directory.join("cid");
     let fresh = || if id_file.exists() { Ok(fs::remove_file(&id_file)?) } else { Ok(()) };
     let with_id = ["run", "--rm", "--cidfile", "cid", "busybox", "true"];
-    same_after(host, &folder, &with_id, fresh)?;
+    same_after(host, &directory, &with_id, fresh)?;
     let (_, code) = from_here(&with_id)?;
     ensure!(code == Some(125), "a second container took the file: {code:?}");
 
-    fs::write(folder.join("env"), "\u{feff}FIRST=1\r\n# none\r\n  SECOND=a b \r\n")?;
+    fs::write(directory.join("env"), "\u{feff}FIRST=1\r\n# none\r\n  SECOND=a b \r\n")?;
     let (seen, _) =
         from_here(&["run", "--rm", "--env-file", "env", "busybox", "sh", "-c", "echo \"$FIRST,$SECOND,\""])?;
     ensure!(seen == "1,a b ,\n", "{seen}");
-    fs::write(folder.join("env"), "TWO WORDS=1\n")?;
+    fs::write(directory.join("env"), "TWO WORDS=1\n")?;
     from_here(&["run", "--rm", "--env-file", "env", "busybox", "true"])?;
     Ok(())
 }

@@ -27,8 +27,8 @@ fn own_users(host: &mut Host) -> Result<()> {
     let serve = "mkdir /www; echo served >/www/index.html; touch /data/x; exec httpd -f -h /www";
     let options = ["--name", "web", "-v", "shelf:/data", "-v", &bind, "--tmpfs", "/t", "-p", "8090:80", "--init"];
     host.ok(&[&["run", "-d"], &options[..], &["busybox", "sh", "-c", serve]].concat())?;
-    let answer = wait::until("an answer", || host.inside_ok(&["curl", "-sSf", "http://127.0.0.1:8090/"]))?;
-    ensure!(answer == "served", "{answer}");
+    let response = wait::until("an answer", || host.inside_ok(&["curl", "-sSf", "http://127.0.0.1:8090/"]))?;
+    ensure!(response == "served", "{response}");
     let pid = host.ok(&["inspect", "--format", "{{.State.Pid}}", "web"])?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let user = status.lines().find_map(|line| line.strip_prefix("Uid:\t")?.split('\t').next()?.parse::<u32>().ok());

@@ -20,12 +20,12 @@ fn begin(host: &Host) -> Result<()> {
 
 fn copying_in_and_out(host: &mut Host) -> Result<()> {
     begin(host)?;
-    let folder = host.scratch().join("copy");
-    fs::create_dir_all(folder.join("dir/sub"))?;
-    fs::write(folder.join("file"), "hello\n")?;
-    fs::write(folder.join("dir/sub/inner"), "inner\n")?;
-    std::os::unix::fs::symlink("inner", folder.join("dir/sub/link"))?;
-    let at = |name: &str| folder.join(name).to_string_lossy().into_owned();
+    let directory = host.scratch().join("copy");
+    fs::create_dir_all(directory.join("dir/sub"))?;
+    fs::write(directory.join("file"), "hello\n")?;
+    fs::write(directory.join("dir/sub/inner"), "inner\n")?;
+    std::os::unix::fs::symlink("inner", directory.join("dir/sub/link"))?;
+    let at = |name: &str| directory.join(name).to_string_lossy().into_owned();
     for (from, to) in [
         (at("file"), "box:/tmp/"),
         (at("file"), "box:/tmp/renamed"),

@@ -33,11 +33,11 @@ fn ssh_password(host: &Host) -> String {
 /// Starts an SSH server on the host's loopback with a user that exists only for the test. `more` holds extra
 /// configuration lines.
 pub(crate) fn start_sshd(host: &Host, more: &str) -> Result<KillOnDrop> {
-    let folder = host.scratch().join("sshd");
-    let home = folder.join("home");
+    let directory = host.scratch().join("sshd");
+    let home = directory.join("home");
     fs::create_dir_all(&home)?;
     fs::set_permissions(&home, fs::Permissions::from_mode(0o777))?;
-    let at = |name: &str| folder.join(name).to_string_lossy().into_owned();
+    let at = |name: &str| directory.join(name).to_string_lossy().into_owned();
     let hash = host.inside_ok(&["openssl", "passwd", "-6", &ssh_password(host)])?;
     let system = |path: &str| fs::read_to_string(path).context(path.to_owned());
     fs::write(at("passwd"), format!("{}vagrant:x:4242:4242::{}:/bin/sh\n", system("/etc/passwd")?, at("home")))?;
@@ -139,11 +139,11 @@ fn a_directory_over_ssh(host: &mut Host) -> Result<()> {
 fn a_managed_plugin(host: &mut Host) -> Result<()> {
     let _registry = start_registry(host, 5000, "")?;
     host.import_busybox()?;
-    let folder = environment("SKEP_TEST_VOLUME_PLUGIN").to_string_lossy().into_owned();
+    let directory = environment("SKEP_TEST_VOLUME_PLUGIN").to_string_lossy().into_owned();
     let name = "127.0.0.1:5000/team/shelf:1";
     let images = host.ok(&["images", "-aq"])?;
     let layers = host.files_in_data_root("image/layers")?;
-    host.ok(&["plugin", "create", name, &folder])?;
+    host.ok(&["plugin", "create", name, &directory])?;
     ensure!(host.ok(&["plugin", "ls", "--format", "{{.Name}} {{.Enabled}}"])? == format!("{name} false"));
     ensure!(host.ok(&["images", "-aq"])? == images, "a plugin is no image");
     let pushed = host.ok(&["plugin", "push", name])?;
@@ -181,9 +181,9 @@ fn a_managed_plugin(host: &mut Host) -> Result<()> {
 
 /// Upgrades the plugin to another version, which keeps its name and settings.
 fn upgraded(host: &Host, name: &str) -> Result<()> {
-    let folder = environment("SKEP_TEST_VOLUME_PLUGIN").to_string_lossy().into_owned();
+    let directory = environment("SKEP_TEST_VOLUME_PLUGIN").to_string_lossy().into_owned();
     let newer = "127.0.0.1:5000/team/shelf:2";
-    host.ok(&["plugin", "create", newer, &folder])?;
+    host.ok(&["plugin", "create", newer, &directory])?;
     host.ok(&["plugin", "push", newer])?;
     host.ok(&["plugin", "rm", newer])?;
     let upgrade = ["plugin", "upgrade", "--grant-all-permissions", "--skip-remote-check", name, newer];
@@ -202,9 +202,9 @@ fn upgraded(host: &Host, name: &str) -> Result<()> {
 
 fn a_daemon_killed_anywhere_leaves_no_half_plugin(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
-    let folder = environment("SKEP_TEST_VOLUME_PLUGIN").to_string_lossy().into_owned();
+    let directory = environment("SKEP_TEST_VOLUME_PLUGIN").to_string_lossy().into_owned();
     let life: [&[&str]; 8] = [
-        &["plugin", "create", "local/shelf:1", &folder],
+        &["plugin", "create", "local/shelf:1", &directory],
         &["plugin", "enable", "local/shelf:1"],
         &["volume", "create", "-d", "local/shelf:1", "books"],
         &["run", "--name", "reader", "-v", "books:/books", "busybox", "touch", "/books/one"],
@@ -247,8 +247,8 @@ fn nothing_is_half(host: &Host) -> Result<()> {
             wait::until(name, || host.ok(&[remove, &[name]].concat()))?;
         }
     }
-    for folder in ["plugins", "containers", "overlay", "volumes"] {
-        let left = host.files_in_data_root(folder)?;
+    for directory in ["plugins", "containers", "overlay", "volumes"] {
+        let left = host.files_in_data_root(directory)?;
         ensure!(left.is_empty(), "{left}");
     }
     ensure!(host.role_pids("shim")?.is_empty(), "a container of a plugin goes on");

@@ -102,8 +102,8 @@ fn shared(host: &mut Host) -> Result<()> {
     for address in ["127.0.0.1", "[::1]"] {
         let url = format!("http://{address}:8085/passwd");
         wait::until("an answer", || {
-            let answer = host.inside_ok(&["curl", "--silent", "--fail", "--globoff", &url])?;
-            ensure!(answer.contains("root"), "{answer}");
+            let response = host.inside_ok(&["curl", "--silent", "--fail", "--globoff", &url])?;
+            ensure!(response.contains("root"), "{response}");
             Ok(())
         })?;
     }
@@ -117,9 +117,9 @@ fn talk(host: &Host, path: &str, body: &str, input: &str) -> Result<String> {
     let kind = "Content-Type: application/json";
     let request = format!("POST {path} HTTP/1.1\r\nHost: d\r\n{kind}\r\nContent-Length: {length}\r\n\r\n{body}{input}");
     stream.write_all(request.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
 fn conversations(host: &mut Host) -> Result<()> {
@@ -127,8 +127,8 @@ fn conversations(host: &mut Host) -> Result<()> {
     let echo = "read line; echo got:$line; exit 3";
     host.ok(&["create", "-i", "--name", "old-way", "busybox", "sh", "-c", echo])?;
     host.ok(&["start", "old-way"])?;
-    let answer = talk(host, "/v1.41/containers/old-way/attach?stream=1&stdin=1&stdout=1&logs=1", "", "hello\n")?;
-    ensure!(answer.starts_with("HTTP/1.1 200 OK") && answer.contains("got:hello"), "{answer}");
+    let response = talk(host, "/v1.41/containers/old-way/attach?stream=1&stdin=1&stdout=1&logs=1", "", "hello\n")?;
+    ensure!(response.starts_with("HTTP/1.1 200 OK") && response.contains("got:hello"), "{response}");
     // When the output has ended the exit is known.
     let state = host.ok(&["inspect", "-f", "{{.State.Running}} {{.State.ExitCode}}", "old-way"])?;
     ensure!(state == "false 3", "{state}");
@@ -144,8 +144,8 @@ fn conversations(host: &mut Host) -> Result<()> {
         "http://d/v1.41/containers/stays/exec",
     ])?;
     let id = serde_json::from_str::<serde_json::Value>(&made)?["Id"].as_str().unwrap_or_default().to_owned();
-    let answer = talk(host, &format!("/v1.41/exec/{id}/start"), r#"{"Tty": false}"#, "")?;
-    ensure!(answer.ends_with("\u{1}\0\0\0\0\0\0\u{4}hi\r\n"), "{answer:?}");
+    let response = talk(host, &format!("/v1.41/exec/{id}/start"), r#"{"Tty": false}"#, "")?;
+    ensure!(response.ends_with("\u{1}\0\0\0\0\0\0\u{4}hi\r\n"), "{response:?}");
 
     // `wait` returns when the container exits, even if the restart policy then restarts it.
     host.ok(&["run", "-d", "--name", "again", "--restart", "always", "busybox", "sleep", "0.3"])?;

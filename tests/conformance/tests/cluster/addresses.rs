@@ -65,8 +65,8 @@ fn all_answer(lab: &Lab, address: &str) -> Result<()> {
     wait::until("answers of all machines", || {
         let mut seen = BTreeSet::new();
         for _ in 0..9 {
-            let answer = lab.outside_ok(&["curl", "-sS", "--max-time", "1", &format!("http://{address}:8080/")])?;
-            seen.extend(answer.lines().find(|line| line.starts_with("Hostname: ")).map(str::to_owned));
+            let response = lab.outside_ok(&["curl", "-sS", "--max-time", "1", &format!("http://{address}:8080/")])?;
+            seen.extend(response.lines().find(|line| line.starts_with("Hostname: ")).map(str::to_owned));
         }
         ensure!(seen.len() == lab.nodes().len(), "{seen:?}");
         Ok(())

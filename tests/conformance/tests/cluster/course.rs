@@ -41,19 +41,19 @@ struct Course<'a> {
     /// Holds a `docker`, which is the client under test.
     bin: PathBuf,
     /// Where the course's files are.
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl<'a> Course<'a> {
     fn new(lab: &'a Lab) -> Result<Self> {
         let home = lab.node(1).scratch();
-        let course = Self { lab, bin: home.join("bin"), folder: home.join("course") };
+        let course = Self { lab, bin: home.join("bin"), directory: home.join("course") };
         fs::create_dir_all(&course.bin)?;
         symlink(&lab.node(1).client().program, course.bin.join("docker"))?;
-        success(&Command::new("cp").arg("-r").arg(environment("SKEP_TEST_COURSE")).arg(&course.folder).output()?)?;
+        success(&Command::new("cp").arg("-r").arg(environment("SKEP_TEST_COURSE")).arg(&course.directory).output()?)?;
         lab.outside_ok(&["ip", "addr", "add", &format!("{THE_INTERNET}/32"), "dev", "br0"])?;
         // The course waits half a minute for its health check; nothing else of it changes.
-        let dockerfile = course.folder.join("flask-redis/Dockerfile");
+        let dockerfile = course.directory.join("flask-redis/Dockerfile");
         let text = fs::read_to_string(&dockerfile)?;
         ensure!(text.contains("--interval=30s"), "{text}");
         fs::write(&dockerfile, text.replace("--interval=30s", "--interval=1s"))?;
@@ -62,10 +62,10 @@ impl<'a> Course<'a> {
     }
 
     fn start_hub(&self) -> Result<()> {
-        let folder = self.lab.node(1).scratch().join("hub");
-        fs::create_dir_all(&folder)?;
-        let config = folder.join("config.yml");
-        let data = folder.join("data");
+        let directory = self.lab.node(1).scratch().join("hub");
+        fs::create_dir_all(&directory)?;
+        let config = directory.join("config.yml");
+        let data = directory.join("data");
         fs::write(
             &config,
             format!(
@@ -87,14 +87,14 @@ impl<'a> Course<'a> {
         self.on_in(host, Path::new("/"), line)
     }
 
-    fn on_in(&self, host: &str, folder: &Path, line: &str) -> Result<String> {
+    fn on_in(&self, host: &str, directory: &Path, line: &str) -> Result<String> {
         let script = format!(
             "export PATH={}:$PATH DOCKER_HOST=unix:///run/skep/skep.sock DOCKER_BUILDKIT=0 DOCKER_CLI_HINTS=false\n\
              export DOCKER_CONFIG={}/config\n\
              cd {}\n{line}",
             self.bin.display(),
-            self.folder.display(),
-            folder.display()
+            self.directory.display(),
+            directory.display()
         );
         let begin = Instant::now();
         let outcome = self.lab.by_name(host)?.inside_ok(&["timeout", COMMAND_SECONDS_MAX, "sh", "-c", &script]);
@@ -121,8 +121,8 @@ impl<'a> Course<'a> {
         .map(drop)
     }
 
-    fn build(&self, folder: &str, name: &str) -> Result<()> {
-        self.on_in(MANAGER, &self.folder.join(folder), &format!("docker build -t {name} .")).map(drop)
+    fn build(&self, directory: &str, name: &str) -> Result<()> {
+        self.on_in(MANAGER, &self.directory.join(directory), &format!("docker build -t {name} .")).map(drop)
     }
 
     fn import(&self, tar: &str, name: &str) -> Result<()> {
@@ -237,15 +237,15 @@ fn counts_up(course: &Course, host: &str, address: &str) -> Result<()> {
 
 /// 8.8: built, pushed to one's own registry and deployed.
 fn stacks(course: &Course) -> Result<()> {
-    let folder = course.folder.join("flask-redis");
-    let file = folder.join("docker-compose.yml");
+    let directory = course.directory.join("flask-redis");
+    let file = directory.join("docker-compose.yml");
     let image = format!("{HUB}/xiaopeng163/flask-redis");
     let text = fs::read_to_string(&file)?;
     ensure!(text.contains("image: xiaopeng163/flask-redis:latest"), "{text}");
     fs::write(&file, text.replace("xiaopeng163/flask-redis", &image))?;
     course.on(MANAGER, "docker system prune -a -f")?;
     let compose =
-        |verb: &str| course.on_in(MANAGER, &folder, &format!("REDIS_PASSWORD=ABC123 docker-compose {verb} 2>&1"));
+        |verb: &str| course.on_in(MANAGER, &directory, &format!("REDIS_PASSWORD=ABC123 docker-compose {verb} 2>&1"));
     compose("build")?;
     let listing = course.on(MANAGER, "docker image ls")?;
     ensure!(row(&listing, &image)?[1] == "latest", "{listing}");
@@ -253,7 +253,7 @@ fn stacks(course: &Course) -> Result<()> {
     ensure!(said.contains("Login Succeeded"), "{said}");
     compose("push")?;
     let deploy = "env REDIS_PASSWORD=ABC123 docker stack deploy --compose-file docker-compose.yml flask-demo";
-    let said = course.on_in(MANAGER, &folder, &format!("{deploy} 2>&1"))?;
+    let said = course.on_in(MANAGER, &directory, &format!("{deploy} 2>&1"))?;
     for line in [
         "Creating network flask-demo_default",
         "Creating service flask-demo_flask",
@@ -273,7 +273,7 @@ fn stacks(course: &Course) -> Result<()> {
     let listing = course.on(MANAGER, "docker service ls")?;
     ensure!(row(&listing, "flask-demo_redis-server")?[3] == "1/1", "{listing}");
     counts_up(course, MANAGER, "127.0.0.1:8080")?;
-    let said = course.on_in(MANAGER, &folder, &format!("{deploy} 2>&1"))?;
+    let said = course.on_in(MANAGER, &directory, &format!("{deploy} 2>&1"))?;
     // docker sends the same once more; skep sees that it is the same.
     let again = ["Updating service flask-demo_flask", "flask-demo_flask (id: "];
     ensure!(again.iter().any(|line| said.contains(line)) && !said.contains("Creating"), "{said}");
@@ -287,7 +287,7 @@ fn stacks(course: &Course) -> Result<()> {
 
 /// 8.9.
 fn secrets(course: &Course) -> Result<()> {
-    let folder = &course.folder;
+    let directory = &course.directory;
     let id = course.on(MANAGER, "echo abc123 | docker secret create mysql_pass -")?;
     let listing = course.on(MANAGER, "docker secret ls")?;
     ensure!(row(&listing, "mysql_pass")?[0] == id, "{listing}");
@@ -297,7 +297,7 @@ fn secrets(course: &Course) -> Result<()> {
         course.on(MANAGER, "docker secret rm mysql_pass")? == "mysql_pass"
             || course.on(MANAGER, "docker secret ls -q")?.is_empty()
     );
-    course.on_in(MANAGER, folder, "docker secret create mysql_pass mysql_pass.txt")?;
+    course.on_in(MANAGER, directory, "docker secret create mysql_pass mysql_pass.txt")?;
     course.on(
         MANAGER,
         "docker service create --name mysql-demo --secret mysql_pass \
@@ -319,8 +319,8 @@ fn secrets(course: &Course) -> Result<()> {
 
 /// 8.10: a volume keeps its data when the task is replaced, on the machine where it is.
 fn volumes(course: &Course) -> Result<()> {
-    let folder = &course.folder;
-    course.on_in(MANAGER, folder, "docker stack deploy --compose-file docker-compose.yml db")?;
+    let directory = &course.directory;
+    course.on_in(MANAGER, directory, "docker stack deploy --compose-file docker-compose.yml db")?;
     let host = settled(course.manager(), "db_db", 1)?[0].node.clone();
     ensure!(course.on(&host, "docker volume ls -q")?.lines().any(|name| name == "db_data"));
     let exec = "docker container exec $(docker container ls -q --filter name=db_db)";

@@ -56,8 +56,8 @@ fn names_and_virtual_address(node: &Node, vip: &str) -> Result<()> {
         Ok(found)
     })?;
     let ask = |name: &str| {
-        let answer = node.ok(&["exec", &found, "nslookup", "-type=aaaa", name])?;
-        let addresses = answer.lines().filter_map(|line| line.strip_prefix("Address: "));
+        let response = node.ok(&["exec", &found, "nslookup", "-type=aaaa", name])?;
+        let addresses = response.lines().filter_map(|line| line.strip_prefix("Address: "));
         Ok::<_, anyhow::Error>(addresses.map(|line| line.trim().to_owned()).collect::<BTreeSet<_>>())
     };
     wait::until("the tasks' names", || {

@@ -16,9 +16,9 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         every_client: false,
     },
     Scenario {
-        name: "a_manager_that_lost_its_log_joins_anew",
+        name: "a_manager_that_lost_its_log_rejoins",
         options: || Options::for_test(3),
-        run: a_manager_that_lost_its_log_joins_anew,
+        run: a_manager_that_lost_its_log_rejoins,
         every_client: false,
     },
 ];
@@ -62,7 +62,7 @@ fn another_managers_address_is_no_second_vote(lab: &mut Lab) -> Result<()> {
     same_state(lab, &[1, 2, 3])
 }
 
-fn a_manager_that_lost_its_log_joins_anew(lab: &mut Lab) -> Result<()> {
+fn a_manager_that_lost_its_log_rejoins(lab: &mut Lab) -> Result<()> {
     formed(lab, 3)?;
     create(lab.node(1), "web", &["--replicas", "3", "busybox", "sleep", "100000"])?;
     settled(lab.node(1), "web", 3)?;

@@ -144,7 +144,7 @@ fn no_trace_stays(lab: &mut Lab) -> Result<()> {
     for path in [format!("/run/{name}"), format!("/proc/{pid}"), options.home.join(&name).display().to_string()] {
         ensure!(!std::path::Path::new(&path).exists(), "{path} stays");
     }
-    ensure!(skep_lab::below("/").iter().all(|folder| !folder.ends_with(&name)), "control groups stay");
+    ensure!(skep_lab::below("/").iter().all(|directory| !directory.ends_with(&name)), "control groups stay");
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     ensure!(!mounts.contains(&name), "mounts stay");
     let namespaces: Vec<_> = fs::read_dir("/run/netns")?.flatten().map(|entry| entry.file_name()).collect();

@@ -131,19 +131,19 @@ fn connect(target: SocketAddr) -> Result<TcpStream> {
 /// Sends one request and returns whether the connection can be reused.
 fn ask(stream: &mut TcpStream, request: &[u8]) -> Result<bool> {
     stream.write_all(request).context("send")?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The response body is a single byte after the blank line.
-    while !answer.ends_with(b"\r\n\r\n1") {
+    while !response.ends_with(b"\r\n\r\n1") {
         let mut buffer = [0; 512];
         let count = match stream.read(&mut buffer) {
             // Interrupted by a signal; retry the read.
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
             read => read.context("receive")?,
         };
-        ensure!(count > 0, "answer {:?}", String::from_utf8_lossy(&answer));
-        answer.extend_from_slice(&buffer[..count]);
+        ensure!(count > 0, "answer {:?}", String::from_utf8_lossy(&response));
+        response.extend_from_slice(&buffer[..count]);
     }
-    let answer = String::from_utf8_lossy(&answer);
-    ensure!(answer.starts_with("HTTP/1.1 200 "), "answer {answer:?}");
-    Ok(answer.contains("Connection: keep-alive"))
+    let response = String::from_utf8_lossy(&response);
+    ensure!(response.starts_with("HTTP/1.1 200 "), "answer {response:?}");
+    Ok(response.contains("Connection: keep-alive"))
 }

@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 mod addresses;
-mod answers;
 mod attachable;
 mod balancing;
 mod churn;
@@ -36,6 +35,7 @@ mod quiet;
 mod reach;
 mod readme;
 mod registries;
+mod responses;
 mod roles;
 mod security;
 mod shutdown;
@@ -55,7 +55,7 @@ const LONG: &[&str] = &[
     "a_follower_that_stops_reading_holds_up_nothing",
     "a_hostile_container_hurts_nobody_else",
     "a_lone_task_moves_and_fails_no_request",
-    "a_manager_that_is_off_is_told_once",
+    "an_unreachable_manager_is_logged_once",
     "a_storm_leaves_no_difference",
     "a_worker_behind_a_slow_line_gets_what_it_needs",
     "another_managers_address_is_no_second_vote",
@@ -124,7 +124,7 @@ fn main() {
         readme::SCENARIOS,
         roles::SCENARIOS,
         members::SCENARIOS,
-        answers::SCENARIOS,
+        responses::SCENARIOS,
         reach::SCENARIOS,
         registries::SCENARIOS,
         lab::SCENARIOS,

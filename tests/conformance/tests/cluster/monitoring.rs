@@ -115,7 +115,7 @@ fn prometheus(lab: &Lab) -> Result<()> {
     run(&own(home), &format!("stack deploy -c {example}/compose.yaml -c {example}/own.json monitoring"))?;
     let query = |expression: &str| {
         let url = format!("http://{}:9090/api/v1/query", home.address());
-        let answer = lab.outside_ok(&[
+        let response = lab.outside_ok(&[
             "curl",
             "-sS",
             "--max-time",
@@ -124,8 +124,8 @@ fn prometheus(lab: &Lab) -> Result<()> {
             "--data-urlencode",
             &format!("query={expression}"),
         ])?;
-        let found = serde_json::from_str::<Value>(&answer)?["data"]["result"].take();
-        ensure!(found.as_array().is_some_and(|series| !series.is_empty()), "{expression}: {answer}");
+        let found = serde_json::from_str::<Value>(&response)?["data"]["result"].take();
+        ensure!(found.as_array().is_some_and(|series| !series.is_empty()), "{expression}: {response}");
         Ok(found)
     };
     wait::until("all nodes' metrics", || query("sum(up) == 4"))?;

@@ -128,7 +128,7 @@ fn sends_garbage(node: &Node) -> Result<()> {
         "for i in $(seq 200); do head -c $((i * 5)) /dev/urandom > /dev/udp/127.0.0.11/53; done; \
          for i in $(seq 20); do head -c 3000 /dev/urandom > /dev/tcp/127.0.0.11/53; done 2> /dev/null; true",
     )?;
-    answers(node, "client")?;
+    check_responds(node, "client")?;
     let after = counters(node)?;
     let more = |field: &str| after[field].as_u64().unwrap_or(0) - before[field].as_u64().unwrap_or(0);
     ensure!(more("DNSQueries") > 100 && more("DNSMalformed") > 50, "{before} became {after}");
@@ -136,7 +136,7 @@ fn sends_garbage(node: &Node) -> Result<()> {
 }
 
 /// Checks that a task promptly resolves names and reaches its service on every attempt.
-fn answers(node: &Node, service: &str) -> Result<()> {
+fn check_responds(node: &Node, service: &str) -> Result<()> {
     let requests = REQUESTS.div_ceil(wait::patience());
     let unnoticed = UNNOTICED * wait::patience();
     let line = format!(
@@ -168,7 +168,7 @@ fn floods(lab: &Lab, store: &Store) -> Result<()> {
         let send = format!("dd if=/dev/urandom bs=48 {burst} 2> /dev/null > /dev/udp/{target}");
         let line = format!("while :; do {send}; {pause} done");
         let _flood = Flood(node.spawn_inside(&["nsenter", &path, "timeout", &limit, "bash", "-c", &line])?);
-        let outcome = lab.nodes().iter().try_for_each(|node| answers(node, "client"));
+        let outcome = lab.nodes().iter().try_for_each(|node| check_responds(node, "client"));
         outcome.with_context(|| format!("while {target} is flooded"))?;
     }
     let after = counters(node)?;
@@ -243,7 +243,7 @@ fn dead_managers(lab: &Lab) -> Result<()> {
 
 fn on_workers(lab: &Lab) -> Result<()> {
     for number in [4, 5] {
-        answers(lab.node(number), "client").context("without managers")?;
+        check_responds(lab.node(number), "client").context("without managers")?;
     }
     for node in lab.nodes() {
         for _ in 0..5 {

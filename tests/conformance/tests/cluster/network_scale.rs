@@ -109,9 +109,9 @@ fn page(target: SocketAddr) -> Result<String> {
     let mut stream = TcpStream::connect_timeout(&target, TIMEOUT * wait::patience())?;
     stream.set_read_timeout(Some(TIMEOUT * wait::patience()))?;
     stream.write_all(b"GET / HTTP/1.0\r\nHost: web\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 fn gone_without_a_trace(lab: &Lab, store: &Store) -> Result<()> {

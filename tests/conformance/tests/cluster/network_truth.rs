@@ -26,8 +26,8 @@ pub(crate) fn verified(lab: &Lab) -> Result<()> {
 fn no_difference(lab: &Lab) -> Result<()> {
     let timeout = Duration::from_secs(20);
     let (status, body) = lab.node(1).request("GET", "/skep/networks/verify?all=1", None, timeout)?;
-    let answer: Value = serde_json::from_str(&body).with_context(|| body.clone())?;
-    let nodes = answer["Nodes"].as_array().with_context(|| body.clone())?;
+    let response: Value = serde_json::from_str(&body).with_context(|| body.clone())?;
+    let nodes = response["Nodes"].as_array().with_context(|| body.clone())?;
     ensure!(status == 200 && nodes.len() == lab.nodes().len(), "{body}");
     for node in nodes {
         let is_empty = |field: &str| node[field].as_array().is_some_and(Vec::is_empty);
@@ -267,9 +267,9 @@ fn names_and_traffic_agree(store: &Store, node: &Node, client: &str) -> Result<(
         }
     }
     let shown = node.inside_ok(&["nsenter", &format!("--net={}", task_path(node, client)?), "sh", "-c", &script])?;
-    let mut answers = shown.split(SEPARATOR);
+    let mut responses = shown.split(SEPARATOR);
     expect.iter().try_for_each(|asked| {
-        let mut next = || answers.next().with_context(|| shown.clone());
+        let mut next = || responses.next().with_context(|| shown.clone());
         asked
             .is_answered([next()?, next()?, next()?])
             .with_context(|| format!("{} by {}", asked.service.name, asked.vip))

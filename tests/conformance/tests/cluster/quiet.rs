@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
-        name: "a_manager_that_is_off_is_told_once",
+        name: "an_unreachable_manager_is_logged_once",
         options: || Options::for_test(3),
-        run: a_manager_that_is_off_is_told_once,
+        run: an_unreachable_manager_is_logged_once,
         every_client: false,
     },
     Scenario {
@@ -45,7 +45,7 @@ fn line_with(node: &Node, seen: usize, words: &[&str]) -> Result<()> {
     })
 }
 
-fn a_manager_that_is_off_is_told_once(lab: &mut Lab) -> Result<()> {
+fn an_unreachable_manager_is_logged_once(lab: &mut Lab) -> Result<()> {
     let program = client::environment("SKEP_TEST_SKEP");
     for node in lab.nodes() {
         let quiet = node.scratch().join("quiet");

@@ -86,8 +86,8 @@ fn form_and_deploy(lab: &Lab, servers: &[Machine]) -> Result<()> {
         let url = format!("http://{}/", node.address());
         let mut seen = BTreeSet::new();
         wait::until(&format!("each replica to answer at {url}"), || {
-            let answer = lab.outside_ok(&["curl", "-sS", "--max-time", "5", &url])?;
-            seen.extend(answer.lines().find(|line| line.starts_with("Hostname: ")).map(str::to_owned));
+            let response = lab.outside_ok(&["curl", "-sS", "--max-time", "5", &url])?;
+            seen.extend(response.lines().find(|line| line.starts_with("Hostname: ")).map(str::to_owned));
             ensure!(seen.len() == 3, "{seen:?}");
             Ok(())
         })?;

@@ -18,9 +18,9 @@ const LOGIN: &str = "u:$2b$05$FgrQGzKAMbuBzZXr5Jj1q.1Ne/roQbFLSeB3R8g3HTQYEmozsV
 
 /// Debian's registry over TLS, behind a password. Gives the folder with its certificate.
 fn serve(node: &Node) -> Result<KillOnDrop> {
-    let folder = node.scratch().join("registry");
-    fs::create_dir_all(&folder)?;
-    let path = |name: &str| folder.join(name).to_string_lossy().into_owned();
+    let directory = node.scratch().join("registry");
+    fs::create_dir_all(&directory)?;
+    let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
     let subject = format!("subjectAltName=IP:{}", node.address());
     // As most guides say.
     node.inside_ok(&[
@@ -69,10 +69,10 @@ fn own_certificates(lab: &mut Lab) -> Result<()> {
     let refusal = node.refused(&login)?;
     ensure!(refusal.contains("certificate"), "{refusal}");
     // The certificate is trusted from now on, without a daemon restart.
-    let folder = format!("/etc/docker/certs.d/{registry}");
-    node.inside_ok(&["mkdir", "-p", &folder])?;
+    let directory = format!("/etc/docker/certs.d/{registry}");
+    node.inside_ok(&["mkdir", "-p", &directory])?;
     let certificate = other.scratch().join("registry/certificate.pem");
-    node.inside_ok(&["cp", text(&certificate)?, &format!("{folder}/ca.crt")])?;
+    node.inside_ok(&["cp", text(&certificate)?, &format!("{directory}/ca.crt")])?;
     let refusal = node.refused(&["login", "-u", "u", "-p", "wrong", &registry])?;
     ensure!(refusal.contains("401 Unauthorized"), "{refusal}");
     node.ok(&login)?;

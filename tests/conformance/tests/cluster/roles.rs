@@ -105,8 +105,8 @@ fn steps_that_break_quorum_are_refused(lab: &mut Lab) -> Result<()> {
     // Reads still succeed, with a warning that they may be stale.
     let socket = lab.node(leads).socket();
     let asked = ["--silent", "--include", "--unix-socket", &socket, "http://skep/services"];
-    let answer = success(&Command::new("curl").args(asked).output()?)?;
-    ensure!(answer.to_lowercase().contains("warning: 110 - "), "{answer}");
+    let response = success(&Command::new("curl").args(asked).output()?)?;
+    ensure!(response.to_lowercase().contains("warning: 110 - "), "{response}");
     for number in others {
         lab.node(number).start_daemon()?;
     }

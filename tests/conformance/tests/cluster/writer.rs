@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// After this long, a client gives up on a manager and tries the next.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between attempts while no manager accepts writes.
 const RETRY: Duration = Duration::from_millis(5);
 /// Each write of a service carries the next number in this label.
@@ -266,8 +266,8 @@ impl OneWriter {
     fn version(&mut self, name: &str, before: u64, after: u64) -> Result<Option<u64>> {
         let begin = Instant::now();
         while !self.stop.load(Ordering::Relaxed) {
-            let answer = self.managers[self.at].request("GET", &format!("/services/{name}"), None, ANSWER_TIMEOUT);
-            let said = match answer {
+            let response = self.managers[self.at].request("GET", &format!("/services/{name}"), None, RESPONSE_TIMEOUT);
+            let said = match response {
                 Ok((200, body)) => {
                     let service: Value = serde_json::from_str(&body)?;
                     let number = number_of(&service)?;
@@ -298,7 +298,7 @@ impl OneWriter {
     fn write(&mut self, method: &str, path: &str, body: Option<&Value>) -> Result<WriteOutcome> {
         loop {
             let begun = Instant::now();
-            match self.managers[self.at].request(method, path, body, ANSWER_TIMEOUT) {
+            match self.managers[self.at].request(method, path, body, RESPONSE_TIMEOUT) {
                 Ok((200..=299, _)) => {
                     self.accepted.fetch_add(1, Ordering::Relaxed);
                     self.times.lock().unwrap().push(Accepted { begun, ended: Instant::now() });

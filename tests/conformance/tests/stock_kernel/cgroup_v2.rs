@@ -120,14 +120,14 @@ fn build_and_publish(host: &Host) -> Result<()> {
     fs::write(context.join("Dockerfile"), steps)?;
     host.ok(&["build", "-t", "layered", &context.to_string_lossy()])?;
     host.ok(&["run", "-d", "--name", "web", "-p", "8081:80", "layered", "httpd", "-f", "-h", "/www"])?;
-    let seen = wait::until("an answer", || answer(host))?;
+    let seen = wait::until("an answer", || fetch_response(host))?;
     ensure!(seen == steps.trim_end(), "{seen}");
     let seen = host.ok(&["exec", "web", "sh", "-c", "ls -d /a /www; id -un"])?;
     ensure!(seen == "/www\nroot", "{seen}");
     Ok(())
 }
 
-fn answer(host: &Host) -> Result<String> {
+fn fetch_response(host: &Host) -> Result<String> {
     let url = format!("http://{HOST_ADDRESS}:8081/b");
     host.outside_ok(&["curl", "--silent", "--show-error", "--fail", "--max-time", "5", &url])
 }
@@ -135,7 +135,7 @@ fn answer(host: &Host) -> Result<String> {
 fn a_killed_daemon_stops_nothing(host: &mut Host) -> Result<()> {
     let pid = host.ok(&["inspect", "--format", "{{.State.Pid}}", "limited"])?;
     host.kill_daemon()?;
-    answer(host)?;
+    fetch_response(host)?;
     host.start_daemon()?;
     ensure!(host.ok(&["inspect", "--format", "{{.State.Pid}}", "limited"])? == pid, "another process");
     host.ok(&["stop", "--time", "1", "limited"])?;

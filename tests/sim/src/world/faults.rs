@@ -125,7 +125,7 @@ impl Faults {
             Kind::LeaderShake => {
                 world.note(format_args!("the leader is shaken"));
                 for committed in world.raft.shake(world.now_ms) {
-                    world.answer(committed);
+                    world.acknowledge(committed);
                 }
             }
             Kind::AgentCrash | Kind::AgentCrashWithoutRecords | Kind::PowerLoss => {

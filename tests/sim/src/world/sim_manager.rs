@@ -125,7 +125,7 @@ impl World {
     }
 
     /// The result of a proposal reaches the manager that made it, if it is still there.
-    pub fn answer(&mut self, committed: Committed) {
+    pub fn acknowledge(&mut self, committed: Committed) {
         let Committed { manager, origin, result, command } = committed;
         let index = self.raft.log.len();
         self.note(format_args!("log: {index} {} {:?} {}", command.id, origin_name(&origin), command.writes.len()));

@@ -50,9 +50,9 @@ services:
       - {path: ./notes/lock, action: rebuild}
 "#;
     let shop = Project::new(host, &text.replace("WAITS", WAITS))?;
-    let notes = shop.folder.join("notes");
+    let notes = shop.directory.join("notes");
     fs::write(notes.join("lock"), "1\n")?;
-    let said = shop.folder.join("said");
+    let said = shop.directory.join("said");
     let child = shop.skep_command(&["watch"]).stdout(Stdio::null()).stderr(File::create(&said)?).spawn()?;
     let watch = KillOnDrop(child);
     wait::until("the watch", || {

@@ -11,9 +11,9 @@ fn flask_redis(desk: &Desk<'_>) -> Result<()> {
     desk.has_image("SKEP_TEST_REDIS_TAR", "redis:latest")?;
     let from = environment("SKEP_TEST_COURSE").join("flask-redis");
     for name in ["app.py", "Dockerfile"] {
-        fs::copy(from.join(name), desk.folder.join(name))?;
+        fs::copy(from.join(name), desk.directory.join(name))?;
     }
-    let file = desk.folder.join("Dockerfile");
+    let file = desk.directory.join("Dockerfile");
     let text = fs::read_to_string(&file)?;
     ensure!(text.contains("--interval=30s"), "{text}");
     Ok(fs::write(&file, text.replace("--interval=30s", "--interval=200ms"))?)

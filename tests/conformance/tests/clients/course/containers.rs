@@ -38,7 +38,7 @@ pub(super) fn containers(host: &mut Host) -> Result<()> {
     desk.at_a_terminal(&line, &[("#", "hostname; exit\n")])?;
     // 2.7
     desk.types("docker container run -d --publish 80:80 --name webhost nginx")?;
-    wait::until("an answer", || host.who_answers("http://127.0.0.1:80/"))?;
+    wait::until("an answer", || host.responding_host("http://127.0.0.1:80/"))?;
     let row = desk.types("docker ps --filter name=webhost")?;
     ensure!(row.contains("0.0.0.0:80->80/tcp") && row.contains("webhost"), "{row}");
     desk.types("docker container rm -f $(docker container ps -aq)")?;
@@ -184,7 +184,7 @@ pub(super) fn bridge(host: &mut Host) -> Result<()> {
         ensure!(shown.contains("Hostname:"), "{shown}");
         Ok(())
     })?;
-    wait::until("an answer outside", || host.who_answers_outside(&format!("http://{HOST_ADDRESS}:8080/")))?;
+    wait::until("an answer outside", || host.responding_host_from_outside(&format!("http://{HOST_ADDRESS}:8080/")))?;
     ensure!(desk.types("docker port web")?.contains("80/tcp -> 0.0.0.0:8080"));
     // A network of its own has names, and may be joined and left.
     desk.types("docker network create -d bridge mybridge")?;

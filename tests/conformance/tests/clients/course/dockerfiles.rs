@@ -139,10 +139,10 @@ pub(super) fn flask_and_users(host: &mut Host) -> Result<()> {
         })?;
     }
     desk.write("secret/sudoers", "root ALL\n")?;
-    let line = format!("docker run -it -v {}/secret/sudoers:/root/sudoers busybox sh", desk.folder.display());
+    let line = format!("docker run -it -v {}/secret/sudoers:/root/sudoers busybox sh", desk.directory.display());
     desk.at_a_terminal(&line, &[("#", "echo demo >> /root/sudoers; more /root/sudoers | grep demo; exit\n")])?;
-    ensure!(fs::read_to_string(desk.folder.join("secret/sudoers"))? == "root ALL\ndemo\n");
-    let line = format!("docker run -it -v {}/secret/:/root/tmp busybox sh", desk.folder.display());
+    ensure!(fs::read_to_string(desk.directory.join("secret/sudoers"))? == "root ALL\ndemo\n");
+    let line = format!("docker run -it -v {}/secret/:/root/tmp busybox sh", desk.directory.display());
     let shown = desk.at_a_terminal(&line, &[("#", "cd /root/tmp; ls -l; exit\n")])?;
     ensure!(shown.contains("sudoers"), "{shown}");
     Ok(())

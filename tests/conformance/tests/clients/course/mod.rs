@@ -36,7 +36,7 @@ struct Desk<'h> {
     /// Holds `docker` and `docker-compose`, which are the clients under test.
     bin: PathBuf,
     /// The working directory for commands.
-    folder: PathBuf,
+    directory: PathBuf,
     /// Whether `docker build` uses buildx, as in a current Docker installation.
     buildx: bool,
 }
@@ -44,9 +44,9 @@ struct Desk<'h> {
 impl<'h> Desk<'h> {
     fn new(host: &'h Host) -> Result<Self> {
         let bin = host.scratch().join("bin");
-        let folder = host.scratch().join("course");
+        let directory = host.scratch().join("course");
         fs::create_dir_all(&bin)?;
-        fs::create_dir_all(&folder)?;
+        fs::create_dir_all(&directory)?;
         let client = host.client();
         symlink(&client.program, bin.join("docker"))?;
         let compose = bin.join("docker-compose");
@@ -62,14 +62,14 @@ impl<'h> Desk<'h> {
         } else {
             symlink("/usr/bin/docker-compose", &compose)?;
         }
-        Ok(Self { host, bin, folder, buildx: plugins.is_some() })
+        Ok(Self { host, bin, directory, buildx: plugins.is_some() })
     }
 
     fn command(&self, line: &str) -> Command {
         let mut command = self.host.inside(&["sh", "-c", line]);
         let path = format!("{}:{}", self.bin.display(), std::env::var("PATH").unwrap_or_default());
         command
-            .current_dir(&self.folder)
+            .current_dir(&self.directory)
             .env("PATH", path)
             .env("DOCKER_HOST", format!("unix://{}", self.host.socket()))
             .env("DOCKER_CONFIG", &self.bin)
@@ -114,7 +114,7 @@ impl<'h> Desk<'h> {
     }
 
     fn write(&self, path: &str, text: &str) -> Result<()> {
-        let path = self.folder.join(path);
+        let path = self.directory.join(path);
         fs::create_dir_all(path.parent().context("a file has a folder")?)?;
         Ok(fs::write(path, text)?)
     }

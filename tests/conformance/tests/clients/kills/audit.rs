@@ -28,9 +28,9 @@ pub(super) fn whole(host: &Host) -> Result<()> {
 /// Checks that only the state of an empty engine remains.
 pub(super) fn nothing_is_left(host: &Host) -> Result<()> {
     whole(host)?;
-    for folder in ["containers", "overlay", "volumes", "image/layers", "image/blobs/sha256", "image/tmp"] {
-        let left = entries(&host.scratch().join("lib").join(folder))?;
-        ensure!(left.is_empty(), "{folder} holds {left:?}");
+    for directory in ["containers", "overlay", "volumes", "image/layers", "image/blobs/sha256", "image/tmp"] {
+        let left = entries(&host.scratch().join("lib").join(directory))?;
+        ensure!(left.is_empty(), "{directory} holds {left:?}");
     }
     Ok(())
 }
@@ -91,9 +91,9 @@ fn layers(host: &Host) -> Result<()> {
 /// Checks that directories exist for exactly the known containers.
 fn containers(host: &Host) -> Result<()> {
     let known: BTreeSet<String> = host.ok(&["ps", "-aq", "--no-trunc"])?.lines().map(str::to_owned).collect();
-    for folder in ["containers", "overlay"] {
-        let found = entries(&host.scratch().join("lib").join(folder))?;
-        ensure!(found == known, "{folder} {found:?}, there are {known:?}");
+    for directory in ["containers", "overlay"] {
+        let found = entries(&host.scratch().join("lib").join(directory))?;
+        ensure!(found == known, "{directory} {found:?}, there are {known:?}");
     }
     for id in &known {
         host.inspect(&["inspect", id])?;
@@ -117,15 +117,15 @@ fn volumes(host: &Host) -> Result<()> {
     Ok(())
 }
 
-fn entries(folder: &Path) -> Result<BTreeSet<String>> {
-    let read = fs::read_dir(folder).with_context(|| folder.display().to_string())?;
+fn entries(directory: &Path) -> Result<BTreeSet<String>> {
+    let read = fs::read_dir(directory).with_context(|| directory.display().to_string())?;
     read.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 /// Returns the total size of the regular files under a directory.
-fn content_bytes(folder: &Path) -> Result<u64> {
+fn content_bytes(directory: &Path) -> Result<u64> {
     let mut bytes = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let metadata = entry.metadata()?;
         bytes += match metadata.is_dir() {

@@ -154,8 +154,8 @@ async fn containers(docker: &Docker) -> Result<()> {
     Ok(())
 }
 
-fn status_code<T>(answer: Result<T, Error>) -> Option<u16> {
-    match answer {
+fn status_code<T>(response: Result<T, Error>) -> Option<u16> {
+    match response {
         Err(Error::DockerResponseServerError { status_code, .. }) => Some(status_code),
         _ => None,
     }

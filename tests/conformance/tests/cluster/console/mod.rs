@@ -67,8 +67,8 @@ fn ask(node: &Node, token: &str, request: &str, more: &[&str]) -> Result<String>
 
 fn log_in(node: &Node, user: &str, password: &str) -> Result<String> {
     let said = ask(node, "", "POST /session", &["-d", &json!({"user": user, "password": password}).to_string()])?;
-    let answer: Value = serde_json::from_str(said.strip_suffix(" 200").with_context(|| said.clone())?)?;
-    Ok(answer["token"].as_str().context("no token")?.to_owned())
+    let response: Value = serde_json::from_str(said.strip_suffix(" 200").with_context(|| said.clone())?)?;
+    Ok(response["token"].as_str().context("no token")?.to_owned())
 }
 
 fn users_and_top(lab: &Lab) -> Result<()> {
@@ -163,12 +163,12 @@ fn top(manager: &Node) -> Result<()> {
 /// `browser.js` has the steps, and says on its output when the leader is to die.
 fn in_chromium(lab: &Lab) -> Result<()> {
     let home = lab.node(2);
-    let folder = lab.node(2).scratch().join("browser").display().to_string();
+    let directory = lab.node(2).scratch().join("browser").display().to_string();
     let modules = client::environment("SKEP_TEST_CONSOLE_MODULES").display().to_string();
     let files = format!("{ROOT}/tests/conformance/tests/cluster/console/*.* {ROOT}/crates/console/web");
     shell(
         home,
-        &format!("mkdir {folder}; cd {folder}; cp -r {files} .; cp -r {modules} node_modules; sh check.sh >&2"),
+        &format!("mkdir {directory}; cd {directory}; cp -r {files} .; cp -r {modules} node_modules; sh check.sh >&2"),
     )?;
     let worker = lab.node(4);
     [home, worker].into_iter().try_for_each(serve_users)?;
@@ -185,9 +185,9 @@ fn in_chromium(lab: &Lab) -> Result<()> {
     let pictures = if std::env::var_os("SKEP_TEST_WRITE_PICTURES").is_some() {
         format!("{ROOT}/docs/pictures")
     } else {
-        folder.clone()
+        directory.clone()
     };
-    let script = format!("cd {folder}; exec node browser.js {skep} {pictures} '{PASSWORD}' 2>&1");
+    let script = format!("cd {directory}; exec node browser.js {skep} {pictures} '{PASSWORD}' 2>&1");
     let mut browser = KillOnDrop(home.spawn_inside(&["sh", "-c", &script])?);
     let mut said = Vec::new();
     for line in BufReader::new(browser.0.stdout.take().context("no output")?).lines() {

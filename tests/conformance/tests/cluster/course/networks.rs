@@ -23,7 +23,7 @@ pub(super) fn networks(lab: &mut Lab) -> Result<()> {
     course.import("SKEP_TEST_PYTHON_TAR", "python:3.9.5-slim")?;
     let whoami = environment("SKEP_TEST_WHOAMI_CONTEXT");
     course.on_in(MANAGER, &whoami, "docker build -t containous/whoami:latest .")?;
-    let net_box = course.folder.join("net-box");
+    let net_box = course.directory.join("net-box");
     fs::create_dir_all(&net_box)?;
     fs::write(net_box.join("Dockerfile"), "FROM python:3.9.5-slim\nRUN apt-get update && apt-get install -y curl\n")?;
     course.build("net-box", "xiaopeng163/net-box:latest")?;

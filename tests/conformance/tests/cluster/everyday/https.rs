@@ -111,7 +111,7 @@ pub(super) fn by_acme(lab: &Lab) -> Result<()> {
         &format!("service create -d --name app {flags} --label skep.https=app.test:80,nowhere.test:80 whoami"),
     )?;
     for node in lab.nodes() {
-        let answer = wait::until("a trusted answer", || {
+        let response = wait::until("a trusted answer", || {
             get(
                 lab,
                 node,
@@ -121,15 +121,19 @@ pub(super) fn by_acme(lab: &Lab) -> Result<()> {
                     .concat(),
             )
         })?;
-        let client = answer.lines().last().and_then(|own| own.strip_suffix(" 2")).with_context(|| answer.clone())?;
-        ensure!(answer.contains(&format!("x-forwarded-for: {client}\n")) && !answer.contains("192.0.2.1"), "{answer}");
+        let client =
+            response.lines().last().and_then(|own| own.strip_suffix(" 2")).with_context(|| response.clone())?;
+        ensure!(
+            response.contains(&format!("x-forwarded-for: {client}\n")) && !response.contains("192.0.2.1"),
+            "{response}"
+        );
     }
     settled(manager, "app", 2)?;
     wait::until("both tasks to answer", || {
-        let answers = get(lab, manager, "app.test", "/[1-4]", &trust)?;
+        let responses = get(lab, manager, "app.test", "/[1-4]", &trust)?;
         ensure!(
-            answers.lines().filter(|line| line.starts_with("Hostname")).collect::<BTreeSet<_>>().len() == 2,
-            "{answers}"
+            responses.lines().filter(|line| line.starts_with("Hostname")).collect::<BTreeSet<_>>().len() == 2,
+            "{responses}"
         );
         Ok(())
     })?;

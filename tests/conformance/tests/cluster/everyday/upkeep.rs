@@ -200,12 +200,12 @@ pub(super) fn compose_beside_a_stack(lab: &Lab) -> Result<()> {
 pub(super) fn example(lab: &Lab) -> Result<()> {
     let manager = lab.node(1);
     let skep = own(lab.node(1));
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/everyday");
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/everyday");
     // No ACME CA is reachable, so a self-signed certificate is used.
     configure(manager, r#"{"acme-directory": "https://127.0.0.1:1/dir"}"#)?;
     form(lab, 1)?;
-    skep.ok(&["build", "-t", "site", folder])?;
-    skep.ok(&["stack", "deploy", "-c", &format!("{folder}/compose.yaml"), "everyday"])?;
+    skep.ok(&["build", "-t", "site", directory])?;
+    skep.ok(&["stack", "deploy", "-c", &format!("{directory}/compose.yaml"), "everyday"])?;
     settled(manager, "everyday_site", 3)?;
     becomes("hello", || get(lab, lab.node(2), "app.example.com", "/", &["--insecure"]))?;
     let home = settled(manager, "everyday_notes", 1)?.remove(0).node;
