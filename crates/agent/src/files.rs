@@ -1,6 +1,6 @@
 //! Turns the secrets and configs of this node's tasks, which are held only in memory, into container files.
 
-use crate::template::{NodeFacts, TemplateValues, expand, expand_file};
+use crate::template::{NodeFacts, TemplateSource, TemplateValues, expand, expand_file};
 use skep_model::container::InjectedFile;
 use skep_model::id::TaskId;
 use skep_model::secret::{Config, Secret};
@@ -33,21 +33,23 @@ impl Dependencies {
         let templates = secrets.iter().any(|(_, secret)| !secret.spec.template_driver.is_empty())
             || configs.iter().any(|(_, config)| !config.spec.template_driver.is_empty());
         let template_values = if templates { Some(template_values(task, node, &secrets, &configs)?) } else { None };
-        let content = |kind: &str, name: &str, driver: &str, data: &[u8]| match (driver, &template_values) {
+        let content = |kind: &str, source, name: &str, driver: &str, data: &[u8]| match (driver, &template_values) {
             ("", _) | (_, None) => Ok(data.to_vec()),
-            ("golang", Some(template_values)) => expand_file(data, task, node, template_values)
+            ("golang", Some(template_values)) => expand_file(data, source, task, node, template_values)
                 .map_err(|error| error.context(format!("expanding {kind} {name} failed"))),
             (other, Some(_)) => Err(Error::invalid(format!("{kind} {name}: unknown template driver \"{other}\""))),
         };
         let mut files = Vec::new();
         for (reference, secret) in secrets {
             let name = &reference.secret_name;
-            let data = content("secret", name, &secret.spec.template_driver, &secret.spec.data)?;
+            let data =
+                content("secret", TemplateSource::Secret, name, &secret.spec.template_driver, &secret.spec.data)?;
             files.push(build_injected_file(&reference.file, name, SECRETS_DIRECTORY, data)?);
         }
         for (reference, config) in configs {
             let name = &reference.config_name;
-            let data = content("config", name, &config.spec.template_driver, &config.spec.data)?;
+            let data =
+                content("config", TemplateSource::Config, name, &config.spec.template_driver, &config.spec.data)?;
             files.push(build_injected_file(&reference.file, name, "", data)?);
         }
         Ok(files)

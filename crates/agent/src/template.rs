@@ -1,24 +1,34 @@
-//! Go templates, by the gtmpl crate, in host names, environment and mounts
-//! (`{{.Node.Hostname}}`, `{{.Task.Slot}}`) and in secrets and configs, which may also
-//! say `{{env "X"}}`, `{{secret "x"}}` and `{{config "x"}}`.
+//! Go templates in host names, environment variables and mounts (`{{.Node.Hostname}}`, `{{.Task.Slot}}`), and in
+//! secrets and configs, which may also use `{{env "X"}}`, `{{secret "x"}}` and `{{config "x"}}`.
 
-use gtmpl::{Context, Func, FuncError, Template, Value};
+mod functions;
+
+use skep_gotemplate::{Error as TemplateError, Functions, Limits, Map, Template, Value};
 use skep_model::id::NodeId;
 use skep_model::node::Platform;
 use skep_model::task::Task;
 use skep_model::{Error, Result};
-use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
-use std::io::{self, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Maximum size of a rendered template: twice the largest config.
 const OUTPUT_BYTES_MAX: usize = 2 << 20;
-/// Maximum number of blocks (`if`, `with`, `range`, `else`) and parentheses in a template. The parser and evaluator
-/// recurse into them, and could overflow the stack.
-const NESTING_MAX: usize = 64;
-/// gtmpl's output for a missing field.
+/// Maximum number of evaluation steps, which bounds the time that a template takes.
+const STEPS_MAX: usize = 2_000_000;
+/// Go's output for a missing field.
 const NO_VALUE: &str = "<no value>";
+/// Prefixes of the error reasons that never quote a value or the template, except for the name of a secret or config.
+const PUBLIC_REASONS: [&str; 9] = [
+    "error calling env: ",
+    "error calling secret: ",
+    "error calling config: ",
+    "wrong number of args for ",
+    "the result is larger than ",
+    "more than ",
+    "exceeded maximum template depth",
+    "unclosed ",
+    "unexpected EOF",
+];
 
 /// Facts about the node a task runs on.
 #[derive(Debug, Clone, Default)]
@@ -37,221 +47,95 @@ pub(crate) struct TemplateValues {
     pub(crate) configs: BTreeMap<String, Vec<u8>>,
 }
 
+/// Where a template comes from, which decides what its errors may quote. Errors end up in the task's status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TemplateSource {
+    /// The task's spec, which has no access to secrets.
+    Spec,
+    /// A config: its text is public, but the values that it computes may come from secrets.
+    Config,
+    /// A secret: neither its text nor its values are public.
+    Secret,
+}
+
 /// Renders a template in a task's spec.
 ///
 /// # Errors
-/// The template is malformed or refers to something that does not exist.
+/// The template is malformed, exceeds a limit, or refers to something that does not exist.
 pub(crate) fn expand(text: &str, task: &Task, node: &NodeFacts) -> Result<String> {
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    render(text, task, node, None)
+    render(text, TemplateSource::Spec, functions::for_spec(), &template_context(task, node))
 }
 
 /// Renders a templated secret or config.
 ///
 /// # Errors
-/// As for [`expand`]. The message never quotes the template, which may be secret.
+/// As for [`expand`]. The message never contains the content of a secret.
 pub(crate) fn expand_file(
     data: &[u8],
+    source: TemplateSource,
     task: &Task,
     node: &NodeFacts,
     template_values: &TemplateValues,
 ) -> Result<Vec<u8>> {
     let text = std::str::from_utf8(data).map_err(|_| Error::invalid("the template is not text"))?;
-    render(text, task, node, Some(template_values.clone())).map(String::into_bytes)
+    let functions = functions::for_file(text, template_values);
+    render(text, source, functions, &template_context(task, node)).map(String::into_bytes)
 }
 
-fn render(text: &str, task: &Task, node: &NodeFacts, template_values: Option<TemplateValues>) -> Result<String> {
-    check_actions_closed(text)?;
-    check_actions(text)?;
-    let with_files = template_values.is_some();
-    TEMPLATE_VALUES.set(template_values);
-    // Templates are untrusted input, and a task must not crash its node.
-    let rendered = catch_unwind(AssertUnwindSafe(|| evaluate(text, &template_context(task, node), with_files)));
-    TEMPLATE_VALUES.set(None);
-    let rendered = rendered.unwrap_or_else(|_| Err(Error::invalid("the template cannot be evaluated")))?;
+fn render(text: &str, source: TemplateSource, functions: Functions, context: &Value) -> Result<String> {
+    let limits = Limits { output_bytes: OUTPUT_BYTES_MAX, steps: STEPS_MAX };
+    let template = Template::parse(text, functions).map_err(|error| public_error(&error, source))?;
+    let rendered = template.render_within(context, limits).map_err(|error| public_error(&error, source))?;
     if rendered.contains(NO_VALUE) && !text.contains(NO_VALUE) {
-        return Err(Error::invalid("the template names a field that is not there"));
+        return Err(Error::invalid("the template refers to a field that does not exist"));
     }
     Ok(rendered)
 }
 
-/// Rejects unclosed actions, on which gtmpl's parser would loop forever.
-fn check_actions_closed(text: &str) -> Result<()> {
-    let bytes = text.as_bytes();
-    let mut rest = 0;
-    while let Some(begin) = text[rest..].find("{{") {
-        let mut at = rest + begin + 2;
-        let mut quote = None;
-        loop {
-            match (bytes.get(at), quote) {
-                (None, _) => return Err(Error::invalid("template parsing error: unclosed action")),
-                (Some(b'\\'), Some(b'"' | b'\'')) => at += 1,
-                (Some(byte), Some(open)) if *byte == open => quote = None,
-                (Some(byte @ (b'"' | b'\'' | b'`')), None) => quote = Some(*byte),
-                (Some(b'{'), None) => {
-                    return Err(Error::invalid("template parsing error: unexpected \"{\" in an action"));
-                }
-                (Some(b'}'), None) if bytes.get(at + 1) == Some(&b'}') => break,
-                _ => {}
-            }
-            at += 1;
-        }
-        rest = at + 2;
-    }
-    Ok(())
+/// Converts a template's error, leaving out the parts that could reveal a secret.
+fn public_error(error: &TemplateError, source: TemplateSource) -> Error {
+    let (stage, line, reason, may_reveal_secret) = match error {
+        TemplateError::Parse { line, why } => ("parsing", line, why, source == TemplateSource::Secret),
+        TemplateError::Execute { line, why, .. } => ("execution", line, why, source != TemplateSource::Spec),
+    };
+    let details = if !may_reveal_secret {
+        error.to_string()
+    } else if PUBLIC_REASONS.iter().any(|prefix| reason.starts_with(prefix)) {
+        format!("line {line}: {reason}")
+    } else {
+        format!("line {line} (details are omitted because they could reveal a secret)")
+    };
+    Error::invalid(format!("template {stage} error: {details}"))
 }
 
-/// Rejects templates with unbounded cost: recursion, nested loops or deep nesting.
-fn check_actions(text: &str) -> Result<()> {
-    let mut nesting = text.matches('(').count();
-    let mut loops = 0;
-    for action in text.split("{{").skip(1) {
-        let action = action.trim_start_matches('-').trim_start();
-        match action.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default() {
-            word @ ("define" | "template" | "block") => {
-                return Err(Error::invalid(format!("template action \"{word}\" is not supported")));
-            }
-            "range" => loops += 1,
-            "if" | "with" | "else" => nesting += 1,
-            _ => {}
-        }
-    }
-    if loops > 1 {
-        return Err(Error::invalid("a template with more than one loop is not supported"));
-    }
-    if nesting > NESTING_MAX {
-        return Err(Error::invalid(format!("the template has more than {NESTING_MAX} blocks and parentheses")));
-    }
-    Ok(())
-}
-
-fn evaluate(text: &str, facts: &Context, with_files: bool) -> Result<String> {
-    let mut template = Template::default();
-    template.add_funcs::<&str>(&[("join", join as Func), ("index", index)]);
-    if with_files {
-        template.add_funcs::<&str>(&[("env", env as Func), ("secret", secret), ("config", config)]);
-    }
-    template.parse(text).map_err(|error| Error::invalid(format!("template parsing error: {error}")))?;
-    let mut output = LimitedBuffer::default();
-    let executed = template.execute(&mut output, facts);
-    executed.map_err(|error| Error::invalid(format!("template execution error: {error}")))?;
-    String::from_utf8(output.0).map_err(|_| Error::invalid("the template's result is not text"))
-}
-
-fn template_context(task: &Task, node: &NodeFacts) -> Context {
+fn template_context(task: &Task, node: &NodeFacts) -> Value {
     // Tasks of a global service have no slot number, so the node id is used.
     let slot = if task.public_slot() == 0 { task.node_id.to_string() } else { task.public_slot().to_string() };
-    let labels = task.service_labels.iter().map(|(key, value)| (key.clone(), Value::from(value.as_str()))).collect();
-    let platform = map([("Architecture", text(&node.platform.architecture)), ("OS", text(&node.platform.os))]);
-    Context::from(map([
-        (
-            "Service",
-            map([
-                ("ID", text(task.service_id.as_str())),
-                ("Name", text(&task.service_name)),
-                ("Labels", Value::Map(labels)),
-            ]),
-        ),
-        ("Node", map([("ID", text(node.id.as_str())), ("Hostname", text(&node.hostname)), ("Platform", platform)])),
-        ("Task", map([("ID", text(task.id.as_str())), ("Name", text(&task.container_name())), ("Slot", text(&slot))])),
-    ]))
+    let labels = map(task.service_labels.iter().map(|(key, value)| (key.as_str(), Value::text(value))));
+    let service_fields = map([
+        ("ID", Value::text(task.service_id.as_str())),
+        ("Name", Value::text(&task.service_name)),
+        ("Labels", labels),
+    ]);
+    let platform =
+        map([("Architecture", Value::text(&node.platform.architecture)), ("OS", Value::text(&node.platform.os))]);
+    let node_fields =
+        map([("ID", Value::text(node.id.as_str())), ("Hostname", Value::text(&node.hostname)), ("Platform", platform)]);
+    let task_fields = map([
+        ("ID", Value::text(task.id.as_str())),
+        ("Name", Value::text(task.container_name())),
+        ("Slot", Value::text(slot)),
+    ]);
+    map([("Service", service_fields), ("Node", node_fields), ("Task", task_fields)])
 }
 
-fn text(text: &str) -> Value {
-    Value::String(text.to_owned())
-}
-
-fn map<const N: usize>(fields: [(&str, Value); N]) -> Value {
-    Value::Map(fields.into_iter().map(|(key, value)| (key.to_owned(), value)).collect::<HashMap<_, _>>())
-}
-
-/// An output buffer with a size limit.
-#[derive(Default)]
-struct LimitedBuffer(Vec<u8>);
-
-impl Write for LimitedBuffer {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() + bytes.len() > OUTPUT_BYTES_MAX {
-            return Err(io::Error::other(format!("the result is larger than {OUTPUT_BYTES_MAX} bytes")));
-        }
-        self.0.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-thread_local! {
-    /// Values for the template being evaluated on this thread, since gtmpl's functions are plain function pointers
-    /// without state. Set only inside [`render`].
-    static TEMPLATE_VALUES: RefCell<Option<TemplateValues>> = const { RefCell::new(None) };
-}
-
-fn env(arguments: &[Value]) -> Result<Value, FuncError> {
-    let name = name_argument("env", arguments)?;
-    let found = TEMPLATE_VALUES.with_borrow(|template_values| {
-        template_values.as_ref().and_then(|template_values| template_values.env.get(name).cloned())
-    });
-    Ok(Value::String(found.unwrap_or_default()))
-}
-
-fn secret(arguments: &[Value]) -> Result<Value, FuncError> {
-    let name = name_argument("secret", arguments)?;
-    file_content_value(
-        "secret",
-        name,
-        TEMPLATE_VALUES.with_borrow(|template_values| template_values.as_ref()?.secrets.get(name).cloned()),
-    )
-}
-
-fn config(arguments: &[Value]) -> Result<Value, FuncError> {
-    let name = name_argument("config", arguments)?;
-    file_content_value(
-        "config",
-        name,
-        TEMPLATE_VALUES.with_borrow(|template_values| template_values.as_ref()?.configs.get(name).cloned()),
-    )
-}
-
-fn name_argument<'a>(function: &str, arguments: &'a [Value]) -> Result<&'a str, FuncError> {
-    match arguments {
-        [Value::String(name)] => Ok(name),
-        _ => Err(FuncError::ExactlyXArgs(function.to_owned(), 1)),
-    }
-}
-
-fn file_content_value(kind: &str, name: &str, data: Option<Vec<u8>>) -> Result<Value, FuncError> {
-    let data = data.ok_or_else(|| FuncError::Generic(format!("{kind} target {name} not found")))?;
-    let text = String::from_utf8(data).map_err(|_| FuncError::Generic(format!("{kind} target {name} is not text")))?;
-    Ok(Value::String(text))
-}
-
-/// The `join` template function, as in `join "-" .Service.Name .Task.Slot`.
-fn join(arguments: &[Value]) -> Result<Value, FuncError> {
-    let words: Option<Vec<&str>> = arguments.iter().map(as_text).collect();
-    match words.as_deref() {
-        Some([separator, words @ ..]) => Ok(Value::String(words.join(separator))),
-        Some([]) | None => Err(FuncError::AtLeastXArgs("join".into(), 1)),
-    }
-}
-
-/// Go's `index` function for string maps. A missing key yields an empty string.
-fn index(arguments: &[Value]) -> Result<Value, FuncError> {
-    match arguments {
-        [Value::Map(map), Value::String(key)] => Ok(map.get(key).cloned().unwrap_or_else(|| text(""))),
-        _ => Err(FuncError::Generic("index needs labels and a name".into())),
-    }
-}
-
-fn as_text(value: &Value) -> Option<&str> {
-    match value {
-        Value::String(text) => Some(text),
-        _ => None,
-    }
+/// Builds a map in which `index` yields an empty string for a missing key.
+fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
+    let entries = entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+    Value::Map(Arc::new(Map { entries, is_nil: false, zero: Value::text("") }))
 }
 
 #[cfg(test)]
@@ -278,14 +162,17 @@ mod tests {
         assert_eq!(expand(text, &task(), &node()).ok().as_deref(), expect, "{text}");
     }
 
-    fn check_file(text: &str, expect: Result<&str, &str>) {
+    fn render_file(text: &str, source: TemplateSource) -> Result<Vec<u8>> {
         let template_values = TemplateValues {
             env: [("PORT".to_owned(), "80".to_owned())].into(),
             secrets: [("pw".to_owned(), b"hush".to_vec()), ("bin".to_owned(), vec![0xff])].into(),
             configs: [("/etc/app".to_owned(), b"{{not again}}".to_vec())].into(),
         };
-        let got = expand_file(text.as_bytes(), &task(), &node(), &template_values);
-        match (got, expect) {
+        expand_file(text.as_bytes(), source, &task(), &node(), &template_values)
+    }
+
+    fn check_file(text: &str, expect: Result<&str, &str>) {
+        match (render_file(text, TemplateSource::Config), expect) {
             (Ok(data), Ok(expect)) => assert_eq!(String::from_utf8(data).unwrap(), expect, "{text}"),
             (Err(error), Err(part)) => assert!(error.message.contains(part), "{text}: {error}"),
             (got, expect) => panic!("{text}: {got:?}, not {expect:?}"),
@@ -295,7 +182,7 @@ mod tests {
     proptest::proptest! {
         /// Templates come from users: any input must yield a result within the size limit.
         #[test]
-        fn any_template_is_answered(
+        fn any_template_stays_within_the_size_limit(
             text in "\\PC{0,80}",
             pieces in proptest::collection::vec(proptest::sample::select(vec![
                 "{{", "}}", ".", ".Task.Slot", ".Service.Labels", " ", "range ", "end", "if ", "else", "else if ", "index ",
@@ -307,7 +194,7 @@ mod tests {
             let template_values = TemplateValues { secrets: [("pw".to_owned(), vec![0xff; 10])].into(), ..TemplateValues::default() };
             for template in [text, pieces.concat()] {
                 let of_spec = expand(&template, &task(), &node());
-                let of_file = expand_file(template.as_bytes(), &task(), &node(), &template_values);
+                let of_file = expand_file(template.as_bytes(), TemplateSource::Secret, &task(), &node(), &template_values);
                 let lengths = [of_spec.map_or(0, |text| text.len()), of_file.map_or(0, |data| data.len())];
                 proptest::prop_assert!(lengths.iter().all(|length| *length <= OUTPUT_BYTES_MAX), "{lengths:?}");
             }
@@ -328,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_not_kept() {
+    fn invalid_templates_are_rejected() {
         for bad in [
             "{{.Service.Nme}}",
             "{{range .X}}",
@@ -354,7 +241,29 @@ mod tests {
     }
 
     #[test]
-    fn nothing_takes_without_bounds() {
+    fn functions_give_the_same_results_as_in_earlier_versions() {
+        check("{{urlquery \"a b/c@d?\"}}", Some("a%20b/c@d%3F"));
+        check("{{eq .Task.Slot 3}} {{ne .Task.Slot 3}} {{eq 1 1}}", Some("false true true"));
+        check("{{eq .Task.Slot \"3\" \"4\"}}", Some("false"));
+        check("{{if .Service.Labels.nosuch}}set{{else}}unset{{end}}", Some("unset"));
+    }
+
+    #[test]
+    fn errors_never_contain_a_secret() {
+        for text in ["{{range secret \"pw\"}}{{end}}", "{{secret (secret \"pw\")}}", "{{config (secret \"pw\")}}"] {
+            let error = render_file(text, TemplateSource::Config).unwrap_err();
+            assert!(!error.message.contains("hush"), "{error}");
+        }
+        for text in ["{{hush}}", "{{.Task.ID.hush}}", "{{$hush}}", "{{len \"hush\" 1}}"] {
+            let error = render_file(text, TemplateSource::Secret).unwrap_err();
+            assert!(!error.message.contains("hush") && error.message.contains("line 1"), "{error}");
+        }
+        check_file("{{nosuch}}", Err("function \"nosuch\" not defined"));
+    }
+
+    #[test]
+    fn time_and_size_are_limited() {
+        check_file("{{range 1000000000}}{{end}}", Err("steps"));
         check("{{define \"x\"}}{{template \"x\"}}{{end}}{{template \"x\"}}", None);
         check(&"{{range .Service.Labels}}".repeat(20), None);
         check(&format!("{{{{{}", "(".repeat(100_000)), None);

@@ -31,6 +31,10 @@ pub(crate) fn plain(value: &Value) -> String {
 
 /// Prints one value with one verb.
 pub(crate) fn write(out: &mut String, value: &Value, verb: char, flags: Flags) {
+    // A width applies to each item of a list or map, so one verb could otherwise exhaust memory.
+    if out.len() > TEXT_BYTES_MAX {
+        return;
+    }
     match (value, verb) {
         (_, 'T') => write_padded(out, &value.type_name(), flags),
         (Value::Nil | Value::NilPointer(_), 'v') => write_padded(out, "<nil>", flags),

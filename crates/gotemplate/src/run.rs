@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 /// Maximum depth of nested templates and blocks. Deeper than any real template, and safe for the stack.
 const DEPTH_MAX: usize = 150;
+/// The amount of text in a function's arguments or result that counts as one step.
+const BYTES_PER_STEP: usize = 64;
 
 /// An execution error, with its position in the template.
 pub(crate) struct EvalError {
@@ -89,7 +91,18 @@ impl<'a> Evaluator<'a> {
 
     /// Counts one evaluation step and enforces the step limit, so that nested loops terminate.
     fn count_step(&mut self, begin: usize, end: usize) -> EvalResult {
-        self.steps += 1;
+        self.count_steps(1, begin, end)
+    }
+
+    /// Counts the text that a function reads or produces as steps, because its time and memory grow with that text.
+    fn count_text(&mut self, values: &[Value], term: &Term) -> EvalResult {
+        let length = |value: &Value| if let Value::Text(text) = value { text.len() } else { 0 };
+        let bytes: usize = values.iter().map(length).sum();
+        self.count_steps(bytes / BYTES_PER_STEP, term.begin, term.end)
+    }
+
+    fn count_steps(&mut self, steps: usize, begin: usize, end: usize) -> EvalResult {
+        self.steps = self.steps.saturating_add(steps);
         match self.steps > self.limits.steps {
             true => Err(EvalError { at: begin, begin, end, why: format!("more than {} steps", self.limits.steps) }),
             false => Ok(()),
@@ -306,12 +319,16 @@ impl<'a> Evaluator<'a> {
         let function =
             function.ok_or_else(|| term_error(term, format!("{} is not a defined function", print::quote(name))))?;
         let end = rest.last().map_or(term.end, |last| last.end);
+        self.count_text(&arguments, term)?;
         let value = function(&arguments).map_err(|why| call_error(term, end, name, why))?;
         match &value {
             Value::Text(text) if text.len() > self.limits.output_bytes => {
                 Err(term_error(term, format!("the result is larger than {} bytes", self.limits.output_bytes)))
             }
-            _ => Ok(value),
+            _ => {
+                self.count_text(std::slice::from_ref(&value), term)?;
+                Ok(value)
+            }
         }
     }
 
