@@ -10,8 +10,8 @@ use skep_model::id::{AttachmentId, NetworkId, NodeId};
 use skep_model::net_trace::ServiceTrace;
 use skep_model::netstate::NetdStatus;
 use skep_model::node::{AttachmentRequest, Availability};
-use skep_model::service::Service;
 use skep_model::{Error, Result};
+use skep_operations::backup::BackupPlans;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -84,23 +84,6 @@ pub trait Swarm: Send + Sync + 'static {
     fn backup_plans(&self) -> Result<Box<dyn BackupPlans>> {
         Err(Error::not_implemented("this node does not back up services"))
     }
-}
-
-/// Operations that users can request on a service's backup plan.
-#[async_trait]
-pub trait BackupPlans: Send + Sync {
-    /// Tests the destination and the credentials, within a few seconds.
-    async fn check(&self, service: &Service) -> Result<()>;
-    /// Asks the leader to run the backup now, and waits until it finishes.
-    async fn run_now(&self, service: &str) -> Result<BackupReport>;
-}
-
-/// The result of a backup that has succeeded.
-#[derive(Debug)]
-pub struct BackupReport {
-    /// Each file as `NODE:PATH`, or each object as a URL.
-    pub written: Vec<String>,
-    pub warnings: Vec<String>,
 }
 
 /// Read-only access to this node's network daemon (netd).

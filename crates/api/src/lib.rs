@@ -7,7 +7,6 @@
 
 mod attachment;
 pub mod backend;
-mod backup_series;
 mod case_insensitive;
 mod connection;
 mod detach;
@@ -17,7 +16,6 @@ mod filters;
 pub mod fuzzing;
 mod json;
 mod log_query;
-mod pin;
 mod reach;
 mod request;
 mod request_head;
@@ -32,11 +30,7 @@ mod upload;
 mod version;
 
 pub use backend::Backend;
-pub use backup_series::Series;
 pub use json::service_from_model::replicas;
-pub use pin::{PinOutcome, PinTrigger, pin_image, registry_auth};
-pub use reach::ask_node;
-pub use route::node_backups::{NodeBackup, StoredBackup};
 pub use router::router;
 pub use server::{Listener, serve};
 pub use swarm_events::publish_swarm_events;

@@ -4,13 +4,12 @@ use crate::address::host_of;
 use crate::role::preconditions::{LOCKED, not_in_swarm_error, not_manager_error, not_ready_error};
 use crate::role::{Participant, Roles, State};
 use async_trait::async_trait;
-use skep_api::backend::{
-    AddressRequest, Attachment, BackupPlans, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus,
-};
+use skep_api::backend::{AddressRequest, Attachment, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus};
 use skep_manager::Control;
 use skep_model::id::NodeId;
 use skep_model::node::AttachmentRequest;
 use skep_model::{Error, Result};
+use skep_operations::backup::BackupPlans;
 
 #[async_trait]
 impl Swarm for Roles {

@@ -5,7 +5,6 @@ use crate::nodes::{self, read_json};
 use axum::body::Body;
 use http::Method;
 use serde::Deserialize;
-use skep_api::ask_node;
 use skep_engine::sys::disk_space::DiskSpace;
 use skep_manager::volumes::CopyStatus;
 use skep_manager::{Control, volumes};
@@ -13,6 +12,7 @@ use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{MovePhase, VolumeMove};
 use skep_model::{Error, ErrorKind, Result};
+use skep_operations::node_client::call_node;
 use skep_units::size::format_binary;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -194,7 +194,7 @@ async fn remove_copies(
         let path = path(&format!("/skep/volumes/{volume}/{verb}"), &[("move", &moving.id)]);
         // While the node was unreachable, a user may have made this copy the current one.
         while !is_current(control, node, volume)
-            && let Err(error) = ask_node(control, node, method.clone(), &path, Body::empty()).await
+            && let Err(error) = call_node(control, node, method.clone(), &path, Body::empty()).await
         {
             if error.kind != ErrorKind::Unavailable || control.node(node.as_str()).is_err() {
                 tracing::warn!(volume, %node, %error, "a copy that a move has left stays");

@@ -3,11 +3,11 @@
 use axum::body::Body;
 use http::Method;
 use serde::de::DeserializeOwned;
-use skep_api::ask_node;
 use skep_manager::Control;
 use skep_model::id::NodeId;
 use skep_model::level::Level;
 use skep_model::{Error, Result};
+use skep_operations::node_client::call_node;
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
@@ -27,7 +27,7 @@ pub(crate) async fn send_request(
     path: &str,
     body: Body,
 ) -> Result<Body> {
-    Box::pin(ask_node(control, node, method, path, body)).await.map_err(|error| on_node(control, node, error))
+    Box::pin(call_node(control, node, method, path, body)).await.map_err(|error| on_node(control, node, error))
 }
 
 /// Sends a request to a node and discards the response body.

@@ -4,8 +4,8 @@
 use crate::context::{Context, path};
 use axum::body::Body;
 use http::Method;
-use skep_api::ask_node;
 use skep_manager::volumes::StaleMark;
+use skep_operations::node_client::call_node;
 use std::time::Duration;
 
 /// Delay before retrying a mark that is still needed.
@@ -16,7 +16,7 @@ pub(crate) async fn mark(context: &Context, mark: &StaleMark) {
     let created = mark.created.0.to_string();
     let since = mark.stale_since.0.to_string();
     let path = path(&format!("/skep/volumes/{}/stale", mark.volume), &[("created", &created), ("since", &since)]);
-    if let Err(error) = ask_node(&context.control, &mark.node, Method::POST, &path, Body::empty()).await {
+    if let Err(error) = call_node(&context.control, &mark.node, Method::POST, &path, Body::empty()).await {
         tracing::debug!(volume = mark.volume, node = %mark.node, %error, "cannot mark a copy of a volume yet");
     }
     tokio::time::sleep(RETRY_DELAY).await;

@@ -1,12 +1,12 @@
 //! Updates a service when its image tag points to a new image, and rolls back if the update fails.
 
 use crate::context::{Context, TICK};
-use skep_api::{PinOutcome, PinTrigger, pin_image, registry_auth};
 use skep_manager::follow_period;
 use skep_model::id::ServiceId;
 use skep_model::image::Reference;
 use skep_model::service::{Service, TaskContainer, UpdateState};
 use skep_model::{Error, Result};
+use skep_operations::pin::{PinOutcome, PinTrigger, pin_image, registry_auth};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 

@@ -6,15 +6,14 @@ use crate::version::{API_VERSION, ApiVersion};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use skep_manager::Control;
 use skep_model::id::NodeId;
-use skep_model::{Error, ErrorKind, Result};
+use skep_model::{Error, Result};
+use skep_operations::node_client::send;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-
-const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// Forwards a request to `node`. The request's path must have no version prefix.
 pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Request) -> Result<Response, ApiError> {
@@ -41,37 +40,6 @@ pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Reque
 pub(crate) async fn get(control: &Control, node: &NodeId, path: &str) -> Result<Response> {
     let request = Request::get(path).header(header::HOST, "node").body(Body::empty());
     send(control, node, request.map_err(|_| Error::invalid("malformed request path"))?).await
-}
-
-/// Sends an API request to `node` and returns the response body. `path` must have no version prefix.
-///
-/// # Errors
-/// The node is unreachable, or it responds with an error, which is passed on.
-pub async fn ask_node(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<Body> {
-    let request = Request::builder().method(method).uri(format!("/v{API_VERSION}{path}")).header(header::HOST, "node");
-    let answer = send(control, node, request.body(body).map_err(|_| Error::invalid("malformed request path"))?).await?;
-    let kind = match answer.status() {
-        status if status.is_success() => return Ok(answer.into_body()),
-        StatusCode::NOT_FOUND => ErrorKind::NotFound,
-        StatusCode::CONFLICT => ErrorKind::Conflict,
-        StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
-        _ => ErrorKind::Internal,
-    };
-    let said = axum::body::to_bytes(answer.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default();
-    let said: serde_json::Value = serde_json::from_slice(&said).unwrap_or_default();
-    Err(Error::new(kind, said["message"].as_str().unwrap_or("the node's answer is malformed")))
-}
-
-async fn send(control: &Control, node: &NodeId, request: Request) -> Result<Response> {
-    let broken = |error: hyper::Error| Error::unavailable(format!("the stream to node {node} broke off: {error}"));
-    let tunnel = control.reach(node).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tunnel)).await.map_err(broken)?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a request to another node ended early");
-        }
-    });
-    Ok(sender.send_request(request).await.map_err(broken)?.map(Body::new))
 }
 
 /// Copies bytes in both directions until the node's output ends. EOF from the client only closes the node's input.

@@ -5,7 +5,6 @@ pub(crate) mod call;
 mod forward;
 pub(crate) mod lines;
 
-pub use forward::ask_node;
 pub(crate) use forward::{forward, get};
 pub(crate) use lines::{RemoteLines, remote_lines};
 

@@ -1,11 +1,11 @@
 //! Warnings about data that would be lost when a service's task is replaced.
 
 use crate::backend::Backend;
-use crate::pin::registry_auth;
 use skep_manager::Control;
 use skep_model::container::{Mount, MountKind};
 use skep_model::inventory::has_registry_host;
 use skep_model::service::{ServiceSpec, TaskContainer};
+use skep_operations::pin::registry_auth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;

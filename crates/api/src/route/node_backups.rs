@@ -1,7 +1,6 @@
 //! The node side of service backups. Only managers call these endpoints.
 
 use crate::backend::Backend;
-use crate::backup_series::Series;
 use crate::error::{Reply, no_content, ok};
 use crate::request::{Name, Query};
 use axum::Router;
@@ -9,10 +8,10 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::post;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use skep_engine::{BackupRequest, Engine, dedicated_thread};
 use skep_model::{Error, Result, Timestamp};
+use skep_operations::backup::{NodeBackup, Series, StoredBackup};
 use std::fs::{self, File};
 use std::io::{self, Cursor};
 use std::os::unix::fs::OpenOptionsExt;
@@ -26,30 +25,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Extension of a backup that is being written.
 const PARTIAL: &str = ".partial";
-
-/// A request for a node to back up all volumes of one slot at the same point in time.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct NodeBackup {
-    pub series: Vec<Series>,
-    /// See [`BackupRequest::command`].
-    pub command: String,
-    pub container_prefix: String,
-    /// The timestamp used in all file names of this backup.
-    pub at: Timestamp,
-    /// The directory that `store` writes the files to.
-    pub directory: PathBuf,
-    /// The number of backups per series that `store` keeps.
-    pub keep: usize,
-}
-
-/// The response to a backup that has been written to a directory.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct StoredBackup {
-    /// The error, if older backups could not be removed.
-    pub rotation_error: Option<String>,
-}
 
 pub(crate) fn paths() -> Router<Backend> {
     Router::new()

@@ -9,7 +9,6 @@ use crate::json::container::ignored_option_warnings;
 use crate::json::list_or_null;
 use crate::json::service::{Service, ServiceSpec, ServiceStatus};
 use crate::json::task::{FILTERS as TASK_FILTERS, Task, TaskFilters};
-use crate::pin::{PinOutcome, PinTrigger, pin_image};
 use crate::request::{Json, Name, Query, registry_auth};
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -23,6 +22,7 @@ use skep_model::service::{ClusterNetwork, PullAuth, Service as Model, ServiceMod
 use skep_model::stored::Unknown;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
+use skep_operations::pin::{PinOutcome, PinTrigger, pin_image};
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -2,7 +2,6 @@
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
-use crate::pin::{PinOutcome, PinTrigger, pin_image};
 use crate::reach::forward;
 use crate::request::{Name, Query};
 use axum::extract::{Path, Request, State};
@@ -12,6 +11,7 @@ use skep_model::Error;
 use skep_model::id::NodeId;
 use skep_model::level::Level;
 use skep_model::service::{ServiceSpec, TaskContainer};
+use skep_operations::pin::{PinOutcome, PinTrigger, pin_image};
 
 pub(super) fn hostname(control: &Control, node: &NodeId) -> String {
     control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())

@@ -5,7 +5,6 @@ use super::{FAILURE_TOPIC, NOTE_TOPIC, check};
 use crate::context::{AcmeSettings, Context};
 use crate::nodes;
 use async_trait::async_trait;
-use skep_api::backend::{BackupPlans, BackupReport};
 use skep_engine::Engine;
 use skep_manager::{BackupPlan, Control, backup_plan};
 use skep_model::id::ServiceId;
@@ -13,6 +12,7 @@ use skep_model::level::Level;
 use skep_model::schedule::BackupStatus;
 use skep_model::service::Service;
 use skep_model::{Error, Result, Timestamp};
+use skep_operations::backup::{BackupPlans, BackupReport, Series};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -108,8 +108,7 @@ impl Backups {
         let control = &self.0.control;
         let place = plan.to.trim_end_matches('/');
         let node = nodes::hostname(control, &unit.node);
-        let location = |series: skep_api::Series| match (plan.is_to_directory(), nodes::is_current(control, &unit.node))
-        {
+        let location = |series: Series| match (plan.is_to_directory(), nodes::is_current(control, &unit.node)) {
             (false, _) => format!("{place}/{}", series.file_name(at)),
             (true, true) => format!("{node}:{place}/{}", series.file_name(at)),
             // A version 0.3 node chooses the timestamp itself.

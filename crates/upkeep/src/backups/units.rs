@@ -1,12 +1,12 @@
 //! Groups a service's volumes into units, which are backed up at the same instant.
 
 use crate::context::Context;
-use skep_api::Series;
 use skep_manager::volumes::BackupUnit;
 use skep_model::Timestamp;
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::service::Service;
 use skep_model::volume::Volume;
+use skep_operations::backup::Series;
 use std::sync::Arc;
 
 /// The volumes of one service slot, which are backed up together.

@@ -8,8 +8,8 @@ use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use skep_api::Series;
 use skep_model::{Result, Timestamp};
+use skep_operations::backup::Series;
 use std::collections::BTreeSet;
 
 /// Maximum number of pages to read for one listing. A page has about 1000 keys.

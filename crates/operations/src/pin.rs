@@ -168,7 +168,7 @@ impl PinOutcome {
     }
 
     /// Returns the host name of the worker whose build was chosen.
-    pub(crate) fn worker(&self) -> Option<&str> {
+    pub fn worker(&self) -> Option<&str> {
         match self {
             Self::To { worker, .. } => worker.as_deref(),
             Self::Refused { .. } | Self::Needless | Self::Nowhere | Self::Unknown { .. } => None,
@@ -176,7 +176,7 @@ impl PinOutcome {
     }
 
     /// Returns the warning to show the user about the build chosen for `image`, if any.
-    pub(crate) fn warning(&self, image: &str) -> Option<String> {
+    pub fn warning(&self, image: &str) -> Option<String> {
         match self {
             Self::To { pin, worker: Some(worker) } => Some(format!(
                 "image {image} ({}) was built on worker {worker}, and the service runs that build on every node. \

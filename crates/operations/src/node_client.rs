@@ -1,0 +1,58 @@
+//! An HTTP client for the restricted API that each node serves to managers through a tunnel.
+
+use axum::body::Body;
+use http::{Method, Request, Response, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use skep_manager::Control;
+use skep_model::id::NodeId;
+use skep_model::{Error, ErrorKind, Result};
+
+/// The API version of these requests, which every node that can share a swarm with this one must support.
+const VERSION_PREFIX: &str = "/v1.50";
+/// Maximum size of an error response.
+const ERROR_BYTES_MAX: usize = 64 << 10;
+
+/// Sends an API request to `node` and returns the response body. `path` must have no version prefix.
+///
+/// # Errors
+/// The node is unreachable, or it responds with an error, which is passed on.
+pub async fn call_node(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<Body> {
+    let request = Request::builder().method(method).uri(format!("{VERSION_PREFIX}{path}")).header(header::HOST, "node");
+    let request = request.body(body).map_err(|_| Error::invalid("malformed request path"))?;
+    let response = send(control, node, request).await?;
+    let kind = match response.status() {
+        status if status.is_success() => return Ok(response.into_body()),
+        StatusCode::NOT_FOUND => ErrorKind::NotFound,
+        StatusCode::CONFLICT => ErrorKind::Conflict,
+        StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
+        _ => ErrorKind::Internal,
+    };
+    let message = error_message(response.into_body()).await;
+    Err(Error::new(kind, message.as_deref().unwrap_or("the node's response is malformed")))
+}
+
+/// Reads the message of an error response. Returns `None` if the body is truncated or not in Docker's format.
+async fn error_message(body: Body) -> Option<String> {
+    let bytes = axum::body::to_bytes(body, ERROR_BYTES_MAX).await.ok()?;
+    let error: serde_json::Value = serde_json::from_slice(&bytes).ok()?;
+    error["message"].as_str().map(str::to_owned)
+}
+
+/// Sends a request to `node` unchanged, and returns its response whatever the status. The connection can be upgraded.
+///
+/// # Errors
+/// The node is unreachable, or the connection breaks before the response begins.
+pub async fn send(control: &Control, node: &NodeId, request: Request<Body>) -> Result<Response<Body>> {
+    let broken = |error: hyper::Error| Error::unavailable(format!("the stream to node {node} broke off: {error}"));
+    tracing::debug!(%node, method = %request.method(), path = request.uri().path(), "sending a request to a node");
+    let tunnel = control.reach(node).await?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tunnel)).await.map_err(broken)?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.with_upgrades().await {
+            tracing::debug!(%error, "a request to another node ended early");
+        }
+    });
+    let response = sender.send_request(request).await.map_err(broken)?;
+    tracing::debug!(%node, status = response.status().as_u16(), "the node responded");
+    Ok(response.map(Body::new))
+}
