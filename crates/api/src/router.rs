@@ -154,14 +154,7 @@ fn swarm_routes() -> Router<Backend> {
         .route("/nodes", get(swarm::list_nodes))
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
         .route("/nodes/{name}/update", post(swarm::update_node))
-        .route("/secrets", get(secrets::secrets))
-        .route("/secrets/create", post(secrets::create_secret))
-        .route("/secrets/{name}", get(secrets::inspect_secret).delete(secrets::remove_secret))
-        .route("/secrets/{name}/update", post(secrets::update_secret))
-        .route("/configs", get(secrets::list_configs))
-        .route("/configs/create", post(secrets::create_config))
-        .route("/configs/{name}", get(secrets::inspect_config).delete(secrets::remove_config))
-        .route("/configs/{name}/update", post(secrets::update_config))
+        .merge(secrets::paths())
 }
 
 fn service_routes() -> Router<Backend> {

@@ -1,77 +1,94 @@
-//! `/secrets` and `/configs`.
+//! `/secrets` and `/configs`, which have the same endpoints.
 
 use crate::backend::Backend;
-use crate::error::{Reply, json_reply, ok};
+use crate::error::{Reply, json_reply, no_content, ok};
 use crate::json::secret::{Body, FILTERS, Id, SecretOrConfig, matches_filters};
 use crate::request::{Json, Name, Query};
 use axum::extract::State;
 use axum::response::IntoResponse;
+use axum::routing::{get, post};
+use axum::{Extension, Router};
 use http::StatusCode;
 
-pub(crate) async fn secrets(State(backend): State<Backend>, query: Query) -> Reply {
+/// The kind of object that a request is about.
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Secret,
+    Config,
+}
+
+pub(crate) fn paths() -> Router<Backend> {
+    paths_of("/secrets", Kind::Secret).merge(paths_of("/configs", Kind::Config))
+}
+
+fn paths_of(prefix: &str, kind: Kind) -> Router<Backend> {
+    Router::new()
+        .route(prefix, get(list))
+        .route(&format!("{prefix}/create"), post(create))
+        .route(&format!("{prefix}/{{name}}"), get(inspect).delete(remove))
+        .route(&format!("{prefix}/{{name}}/update"), post(update))
+        .route_layer(Extension(kind))
+}
+
+async fn list(State(backend): State<Backend>, Extension(kind): Extension<Kind>, query: Query) -> Reply {
     let filters = query.filters(&FILTERS)?;
-    let all = backend.swarm.control()?.secrets();
-    let chosen = all.iter().filter(|s| matches_filters(s.id.as_str(), &s.spec.name, &s.spec.labels, &filters));
-    ok(&chosen.map(|secret| SecretOrConfig::of_secret(secret)).collect::<Vec<_>>())
+    let control = backend.swarm.control()?;
+    let matching: Vec<SecretOrConfig> = match kind {
+        Kind::Secret => control
+            .secrets()
+            .iter()
+            .filter(|secret| matches_filters(secret.id.as_str(), &secret.spec.name, &secret.spec.labels, &filters))
+            .map(|secret| SecretOrConfig::of_secret(secret))
+            .collect(),
+        Kind::Config => control
+            .configs()
+            .iter()
+            .filter(|config| matches_filters(config.id.as_str(), &config.spec.name, &config.spec.labels, &filters))
+            .map(|config| SecretOrConfig::of_config(config))
+            .collect(),
+    };
+    ok(&matching)
 }
 
-pub(crate) async fn create_secret(State(backend): State<Backend>, Json(body): Json<Body>) -> Reply {
-    let id = backend.swarm.control()?.create_secret(body.into_secret()?).await?;
-    Ok(json_reply(StatusCode::CREATED, &Id { id: id.to_string() }))
+async fn create(State(backend): State<Backend>, Extension(kind): Extension<Kind>, Json(body): Json<Body>) -> Reply {
+    let control = backend.swarm.control()?;
+    let id = match kind {
+        Kind::Secret => control.create_secret(body.into_secret()?).await?.to_string(),
+        Kind::Config => control.create_config(body.into_config()?).await?.to_string(),
+    };
+    Ok(json_reply(StatusCode::CREATED, &Id { id }))
 }
 
-pub(crate) async fn inspect_secret(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    ok(&SecretOrConfig::of_secret(&*backend.swarm.control()?.secret(&name)?))
+async fn inspect(State(backend): State<Backend>, Extension(kind): Extension<Kind>, Name(name): Name) -> Reply {
+    let control = backend.swarm.control()?;
+    match kind {
+        Kind::Secret => ok(&SecretOrConfig::of_secret(&*control.secret(&name)?)),
+        Kind::Config => ok(&SecretOrConfig::of_config(&*control.config(&name)?)),
+    }
 }
 
-pub(crate) async fn remove_secret(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    backend.swarm.control()?.remove_secret(&name).await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+async fn remove(State(backend): State<Backend>, Extension(kind): Extension<Kind>, Name(name): Name) -> Reply {
+    let control = backend.swarm.control()?;
+    match kind {
+        Kind::Secret => control.remove_secret(&name).await?,
+        Kind::Config => control.remove_config(&name).await?,
+    }
+    no_content()
 }
 
-/// Updates a secret's labels, and its data if new data is given. Changed data restarts the services that use the
-/// secret.
-pub(crate) async fn update_secret(
+/// Updates the labels, and the data if new data is given. Changed data restarts the services that use the object.
+async fn update(
     State(backend): State<Backend>,
+    Extension(kind): Extension<Kind>,
     Name(name): Name,
     query: Query,
     Json(body): Json<Body>,
 ) -> Reply {
     let control = backend.swarm.control()?;
-    control.update_secret(&name, query.object_version()?, body.into_secret()?).await?;
-    Ok(StatusCode::OK.into_response())
-}
-
-pub(crate) async fn list_configs(State(backend): State<Backend>, query: Query) -> Reply {
-    let filters = query.filters(&FILTERS)?;
-    let all = backend.swarm.control()?.configs();
-    let chosen = all.iter().filter(|c| matches_filters(c.id.as_str(), &c.spec.name, &c.spec.labels, &filters));
-    ok(&chosen.map(|config| SecretOrConfig::of_config(config)).collect::<Vec<_>>())
-}
-
-pub(crate) async fn create_config(State(backend): State<Backend>, Json(body): Json<Body>) -> Reply {
-    let id = backend.swarm.control()?.create_config(body.into_config()?).await?;
-    Ok(json_reply(StatusCode::CREATED, &Id { id: id.to_string() }))
-}
-
-pub(crate) async fn inspect_config(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    ok(&SecretOrConfig::of_config(&*backend.swarm.control()?.config(&name)?))
-}
-
-pub(crate) async fn remove_config(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    backend.swarm.control()?.remove_config(&name).await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
-}
-
-/// Updates a config's labels, and its data if new data is given. Changed data restarts the services that use the
-/// config.
-pub(crate) async fn update_config(
-    State(backend): State<Backend>,
-    Name(name): Name,
-    query: Query,
-    Json(body): Json<Body>,
-) -> Reply {
-    let control = backend.swarm.control()?;
-    control.update_config(&name, query.object_version()?, body.into_config()?).await?;
+    let version = query.object_version()?;
+    match kind {
+        Kind::Secret => control.update_secret(&name, version, body.into_secret()?).await?,
+        Kind::Config => control.update_config(&name, version, body.into_config()?).await?,
+    }
     Ok(StatusCode::OK.into_response())
 }
