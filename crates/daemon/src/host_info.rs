@@ -2,6 +2,7 @@
 
 use crate::config::Config;
 use anyhow::{Context, Result};
+use procfs::{Current, Meminfo};
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
@@ -139,11 +140,15 @@ fn hostname() -> String {
     nix::unistd::gethostname().map_or_else(|_| "localhost".into(), |name| name.to_string_lossy().into_owned())
 }
 
+/// Returns the host's total memory, or 0 if it is unknown.
 fn memory_bytes() -> i64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = line.and_then(|rest| rest.split_whitespace().next()).and_then(|number| number.parse::<i64>().ok());
-    kib.unwrap_or(0).saturating_mul(1024)
+    match Meminfo::current() {
+        Ok(memory) => i64::try_from(memory.mem_total).unwrap_or(i64::MAX),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read /proc/meminfo; the node reports no memory");
+            0
+        }
+    }
 }
 
 /// Returns the engine ID, which is generated randomly once per data root.

@@ -7,6 +7,7 @@ use crate::reach::is_task;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::IntoResponse;
+use procfs::{CpuTime, Current, CurrentSI, KernelStats, Meminfo};
 use serde_json::{Value, json};
 use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result};
@@ -49,7 +50,7 @@ async fn measure_usage(backend: &Backend, is_shown: fn(&ContainerInfo) -> bool) 
         };
         let running = engine.list().into_iter().filter(|info| info.state.pid != 0 && is_shown(info));
         let containers: Vec<Value> = running.filter_map(|info| container(&info)).collect();
-        let mut node = host_usage(&read_or_empty("/proc/stat"), &read_or_empty("/proc/meminfo"));
+        let mut node = host_usage();
         if let Ok(disk) = rustix::fs::statvfs(engine.images().root()) {
             let used = disk.f_blocks - disk.f_bfree;
             node["Disk"] = json!(used * disk.f_frsize);
@@ -66,24 +67,32 @@ async fn measure_usage(backend: &Backend, is_shown: fn(&ContainerInfo) -> bool) 
     Ok(node)
 }
 
-fn read_or_empty(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
+/// Returns the host's CPU and memory usage. Figures that cannot be read are 0.
+fn host_usage() -> Value {
+    let (ticks, busy_ticks) = match KernelStats::current() {
+        Ok(stats) => total_and_busy_ticks(&stats.total),
+        Err(error) => {
+            tracing::debug!(%error, "cannot read /proc/stat");
+            (0, 0)
+        }
+    };
+    let (total_bytes, used_bytes) = match Meminfo::current() {
+        // The page cache counts as available.
+        Ok(memory) => (memory.mem_total, memory.mem_total.saturating_sub(memory.mem_available.unwrap_or(0))),
+        Err(error) => {
+            tracing::debug!(%error, "cannot read /proc/meminfo");
+            (0, 0)
+        }
+    };
+    json!({"Ticks": ticks, "BusyTicks": busy_ticks, "Memory": used_bytes, "MemoryLimit": total_bytes})
 }
 
-fn host_usage(stat: &str, meminfo: &str) -> Value {
-    let numbers = |text: &str, start: &str| -> Vec<u64> {
-        let line = text.lines().find_map(|line| line.strip_prefix(start)).unwrap_or_default();
-        line.split_whitespace().filter_map(|word| word.parse().ok()).collect()
-    };
-    let bytes = |key| numbers(meminfo, key).first().map_or(0, |kib| kib * 1024);
-    // Fields 4 and 5 are idle and iowait. Guest time is already included in the first two.
-    let ticks = numbers(stat, "cpu ");
-    let all = ticks.iter().take(8).sum::<u64>();
-    let idle = ticks.iter().skip(3).take(2).sum::<u64>();
-    json!({
-        "Ticks": all, "BusyTicks": all - idle,
-        "Memory": bytes("MemTotal:").saturating_sub(bytes("MemAvailable:")), "MemoryLimit": bytes("MemTotal:"),
-    })
+/// Sums up CPU time in clock ticks. Waiting for I/O counts as idle, and guest time is already part of user time.
+fn total_and_busy_ticks(cpu: &CpuTime) -> (u64, u64) {
+    let interrupts = cpu.irq.unwrap_or(0) + cpu.softirq.unwrap_or(0);
+    let busy = cpu.user + cpu.nice + cpu.system + interrupts + cpu.steal.unwrap_or(0);
+    let idle = cpu.idle + cpu.iowait.unwrap_or(0);
+    (busy + idle, busy)
 }
 
 /// Streams a line whenever the engine or swarm state changes, and empty lines as keep-alives. Unlike Docker's events,
@@ -112,13 +121,19 @@ pub(crate) async fn changes(State(backend): State<Backend>) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use procfs::FromBufReadSI;
 
     #[test]
-    fn waiting_for_a_disk_is_not_busy_and_page_cache_is_not_used() {
-        let read = host_usage(
-            "cpu  10 1 5 80 4 0 0 0 7 0\ncpu0 1 1 1 1\n",
-            "MemTotal: 8 kB\nMemFree: 1 kB\nMemAvailable: 6 kB\n",
-        );
-        assert_eq!(read, json!({"Ticks": 100, "BusyTicks": 16, "Memory": 2048, "MemoryLimit": 8192}));
+    fn waiting_for_a_disk_is_not_busy() {
+        let text = "cpu  10 1 5 80 4 0 0 0 7 0\ncpu0 1 1 1 1\nctxt 1\nbtime 1\nprocesses 1\n";
+        let stats = KernelStats::from_buf_read(text.as_bytes(), procfs::current_system_info()).unwrap();
+        assert_eq!(total_and_busy_ticks(&stats.total), (100, 16));
+    }
+
+    #[test]
+    fn this_host_uses_part_of_its_memory() {
+        let usage = host_usage();
+        let limit = usage["MemoryLimit"].as_u64().unwrap();
+        assert!((1..limit).contains(&usage["Memory"].as_u64().unwrap()), "{usage}");
     }
 }
