@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use tracing::Instrument;
 
 /// Timeout for a single call to a manager.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -120,12 +121,14 @@ impl SessionLoop {
                 self.handle_session_end(&SessionEnd::NoManager);
                 return;
             };
+            let span = tracing::debug_span!("session", manager = address);
+            tracing::debug!(parent: &span, "connecting");
             let ended = tokio::select! {
-                ended = self.session(&address, &mut backoff) => ended,
+                ended = self.session(&address, &mut backoff).instrument(span.clone()) => ended,
                 () = stop.cancelled() => return,
             };
+            tracing::debug!(parent: &span, reason = %ended, redirect = ended.leader(), "session ended");
             if matches!(ended, SessionEnd::Renewed) {
-                tracing::debug!("beginning a new session to tell what has changed here");
                 leader = Some(address);
                 continue;
             }
@@ -300,6 +303,12 @@ async fn receive_assignments(
     let mut stream = with_call_timeout(client.assignments(request)).await??.into_inner();
     loop {
         let message = stream.message().await?.ok_or(SessionEnd::Closed)?;
+        tracing::debug!(
+            kind = message.kind().as_str_name(),
+            generation = message.results_in,
+            changes = message.changes.len(),
+            "assignments received"
+        );
         let (answer, taken) = oneshot::channel();
         worker.send(ApplyAssignments { message, answer }).await.map_err(|_| SessionEnd::Worker)?;
         taken.await.map_err(|_| SessionEnd::Worker)??;
@@ -315,8 +324,13 @@ async fn send_status_reports(
 ) -> Result<std::convert::Infallible, SessionEnd> {
     loop {
         let batch = reporter.next_batch().await;
-        match await_response(contents, client.update_task_status(batch.to_request(session_id))).await? {
-            Ok(_) => reporter.acknowledge(&batch),
+        let request = batch.to_request(session_id);
+        let tasks = request.updates.len();
+        match await_response(contents, client.update_task_status(request)).await? {
+            Ok(_) => {
+                tracing::debug!(tasks, "task statuses reported");
+                reporter.acknowledge(&batch);
+            }
             Err(status) if is_permanent_rejection(&status) => {
                 tracing::warn!(%status, "the manager refuses a status report");
                 reporter.acknowledge(&batch);
@@ -358,6 +372,7 @@ async fn send_network_reports(
         let generation = network.next_applied_generation(told).await;
         let request = ReportNetworkRequest { session_id: session_id.to_owned(), generation };
         await_response(contents, client.report_network(request)).await??;
+        tracing::debug!(generation, "network generation reported as applied");
         told = Some(generation);
     }
 }
@@ -373,6 +388,7 @@ async fn await_network_generations(
         let generation = network.next_awaited_generation().await;
         let request = AwaitNetworkRequest { session_id: session_id.to_owned(), generation };
         if await_response(contents, client.await_network(request)).await??.into_inner().reached {
+            tracing::debug!(generation, "all nodes have applied the network generation");
             network.record_applied_everywhere(generation);
         }
     }

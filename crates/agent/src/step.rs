@@ -8,6 +8,7 @@ use skep_model::Timestamp;
 use skep_model::service::PortConfig;
 use skep_model::task::{TaskContainerStatus, TaskState, TaskStatus};
 use skep_recurring::Backoff;
+use std::fmt;
 use std::time::Duration;
 
 /// Maximum number of transient failures while preparing or starting.
@@ -58,6 +59,21 @@ pub(crate) enum ActionOutcome {
         message: String,
         passing: bool,
     },
+}
+
+impl fmt::Display for ActionOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Prepared => f.write_str("prepared"),
+            Self::Started(started) => write!(f, "started container {}", started.container.container_id),
+            Self::Healthy => f.write_str("healthy"),
+            Self::Unhealthy => f.write_str("unhealthy"),
+            Self::Exited { container, .. } => write!(f, "exited with code {}", container.exit_code),
+            Self::Stopped(_) | Self::StoppedUnhealthy(_) => f.write_str("stopped"),
+            Self::Removed => f.write_str("removed"),
+            Self::Failed { message, .. } => write!(f, "failed: {message}"),
+        }
+    }
 }
 
 /// A container that was started.

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use tracing::Instrument;
 
 /// State shared by all task loops of a node.
 pub(crate) struct TaskLoopContext {
@@ -83,7 +84,14 @@ impl TaskLoop {
     pub(crate) fn run(self) -> impl Future<Output = ()> {
         // Registered before the loop is first polled, so that a shutdown cannot miss it.
         let phases = self.shared.host_shutdown.register();
-        self.run_steps(phases)
+        let span = tracing::debug_span!(
+            parent: None,
+            "task",
+            id = %self.task.id,
+            service = self.task.service_name,
+            slot = self.task.public_slot(),
+        );
+        self.run_steps(phases).instrument(span)
     }
 
     async fn run_steps(mut self, phases: ShutdownPhaseTokens) {
@@ -113,13 +121,20 @@ impl TaskLoop {
             }
             // Do not interrupt a stop in progress: restarting it would send the signal twice.
             let is_stop = matches!(next.action, Action::Stop | Action::StopUnhealthy);
-            let came = tokio::select! {
-                came = self.perform_action(next.action) => came,
+            if next.action != Action::Again {
+                tracing::debug!(action = ?next.action, desired = wanted.desired.as_str(), "action started");
+            }
+            let started = Instant::now();
+            let performed = tokio::select! {
+                performed = self.perform_action(next.action) => performed,
                 () = host_shutdown.cancelled(), if !is_stop => Some(None),
             };
-            let Some(came) = came else { return };
-            self.removed |= came == Some(ActionOutcome::Removed);
-            outcome = came;
+            let Some(performed) = performed else { return };
+            if let Some(outcome) = &performed {
+                tracing::debug!(action = ?next.action, %outcome, duration = ?started.elapsed(), "action finished");
+            }
+            self.removed |= performed == Some(ActionOutcome::Removed);
+            outcome = performed;
         }
     }
 
@@ -163,7 +178,7 @@ impl TaskLoop {
         if status == self.task.status {
             return;
         }
-        tracing::debug!(task = %self.task.id, state = status.state.as_str(), err = status.err, "task");
+        tracing::debug!(task = %self.task.id, state = status.state.as_str(), err = status.err, "task status changed");
         if status.state != self.task.status.state {
             self.failures = 0;
         }
@@ -178,6 +193,7 @@ impl TaskLoop {
     }
 
     async fn forget(&self) {
+        tracing::debug!("the task is no longer assigned, and its container is removed");
         self.log_write_result(self.shared.db.remove_task(&self.task.id).await);
         self.shared.reporter.forget(&self.task.id);
     }

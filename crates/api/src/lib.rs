@@ -19,6 +19,7 @@ mod log_query;
 mod reach;
 mod request;
 mod request_head;
+mod request_log;
 mod route;
 mod router;
 mod server;

@@ -2,6 +2,7 @@
 
 use crate::backend::Backend;
 use crate::reach::TaskForwarder;
+use crate::request_log::log_request;
 use crate::route::{
     build, buildkit, containers, disk, events, exec, files, images, live, networks, networks_trace, networks_verify,
     nodes_health, orchestrate, plugins, secrets, service_backups, service_logs, services, streams, swarm, swarm_backup,
@@ -11,7 +12,7 @@ use crate::stale_warning::add_stale_warning;
 use crate::upload::drain_body_on_drop;
 use crate::version::{VersionMiddleware, page_not_found};
 use axum::extract::DefaultBodyLimit;
-use axum::middleware::{from_fn_with_state, map_request};
+use axum::middleware::{from_fn, from_fn_with_state, map_request};
 use axum::routing::{any, delete, get, post};
 use axum::{Extension, Router};
 use skep_buildkit::BuildKit;
@@ -37,7 +38,10 @@ pub fn router(backend: Backend) -> Router {
         .layer(Extension(BuildKit::new(backend.engine.clone())))
         .with_state(backend.clone());
     let reaching = Router::new().fallback_service(TaskForwarder::new(inner, backend));
-    Router::new().fallback_service(VersionMiddleware::new(reaching)).layer(map_request(drain_body_on_drop))
+    Router::new()
+        .fallback_service(VersionMiddleware::new(reaching))
+        .layer(map_request(drain_body_on_drop))
+        .layer(from_fn(log_request))
 }
 
 fn system_routes() -> Router<Backend> {

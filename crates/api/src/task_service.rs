@@ -7,6 +7,7 @@ use crate::connection::connection_builder;
 use crate::error::ApiError;
 use crate::reach::call::ForwardableCall;
 use crate::reach::is_task;
+use crate::request_log::log_request;
 use crate::route::{
     build, containers, events, exec, files, images, live, networks, networks_trace, networks_verify, node_backups,
     streams, volume_copies, volumes,
@@ -16,7 +17,7 @@ use crate::version::{VersionMiddleware, page_not_found};
 use async_trait::async_trait;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::middleware::{Next, from_fn_with_state, map_request};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_request};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use http::Method;
@@ -76,7 +77,10 @@ impl TaskService {
             .layer(from_fn_with_state(backend.clone(), restrict_to_tasks))
             .with_state(backend);
         Self {
-            app: Router::new().fallback_service(VersionMiddleware::new(inner)).layer(map_request(drain_body_on_drop)),
+            app: Router::new()
+                .fallback_service(VersionMiddleware::new(inner))
+                .layer(map_request(drain_body_on_drop))
+                .layer(from_fn(log_request)),
         }
     }
 

@@ -16,6 +16,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 /// Maximum time to batch changes before planning. Changes are batched for as long as the last plan took, so that a slow
 /// plan is not repeated for each one.
@@ -76,7 +77,8 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
                 tokio::time::sleep(leader.cost.min(GATHER_MAX)).await;
             }
             leader.dirty.mark_pending_changes(&mut changes);
-            leader.plan_and_propose().await?;
+            let span = tracing::debug_span!("plan", from_index = *leader.replicator.store().version().borrow());
+            leader.plan_and_propose().instrument(span).await?;
         }
     }
 }
@@ -113,11 +115,16 @@ impl Leader {
         let dirty = self.dirty.take();
         let store = self.replicator.store().snapshot();
         let planned_all = dirty.is_empty();
+        let changed_objects = (!planned_all).then_some(dirty.len());
         let started = Instant::now();
         let planned = blocking(move || plan(&store, &dirty, now(), &mut RandomIds)).await;
         let Plan { writes, wake_at, report } = planned.map_err(|e| Error::internal(format!("planning failed: {e}")))?;
         self.cost = started.elapsed();
         crate::timings::PLANS.add(self.cost);
+        // Most rounds only confirm that the previous round's writes left nothing to do.
+        if !writes.is_empty() {
+            tracing::debug!(changed_objects, writes = writes.len(), duration = ?self.cost, "planned");
+        }
         for line in report {
             tracing::debug!(target: "skep_manager::plan", "{line}");
         }
@@ -137,7 +144,9 @@ impl Leader {
             let chunk = std::mem::replace(&mut writes, rest);
             match self.replicator.propose(chunk.clone(), true).await {
                 Ok(applied) if applied.dropped.is_empty() => {}
-                Ok(applied) => tracing::debug!(dropped = ?applied.dropped, "writes were overtaken"),
+                Ok(applied) => {
+                    tracing::debug!(dropped = ?applied.dropped, "writes lost a version conflict and are planned again")
+                }
                 Err(ProposeError::TooLarge(_)) if chunk.len() > 1 => {
                     size = chunk.len() / 2;
                     writes = chunk.into_iter().chain(std::mem::take(&mut writes)).collect();

@@ -72,7 +72,10 @@ pub(crate) async fn keep(context: &Context, host: &str) {
         let is_fresh = |life: Validity| now() < life.not_before.plus(life.not_after.since(life.not_before) * 2 / 3);
         let outcome = match present.is_some_and(|secret| validity(&secret).is_ok_and(is_fresh)) {
             true => Ok(()),
-            false => renew(context, host, &name).await,
+            false => {
+                tracing::debug!("the certificate is missing or due for renewal");
+                renew(context, host, &name).await
+            }
         };
         for service in
             context.control.services().iter().filter(|service| routes(service).iter().any(|route| route.host == host))

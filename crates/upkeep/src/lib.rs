@@ -61,11 +61,14 @@ pub async fn run(engine: Engine, control: Control, acme: AcmeSettings) -> Infall
         if now != seen || running.values().any(|job| job.is_finished()) {
             seen = now;
             let desired_jobs = if now.is_some() { desired_jobs(&control).await } else { BTreeSet::new() };
+            for job in running.keys().filter(|job| !desired_jobs.contains(job)) {
+                tracing::debug!(?job, "stopping an upkeep job that is no longer needed on this manager");
+            }
             running.retain(|job, handle| desired_jobs.contains(job) && !handle.is_finished());
             for job in desired_jobs {
                 running
                     .entry(job.clone())
-                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(run_job(context.clone(), job))));
+                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(run_logged_job(context.clone(), job))));
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -125,6 +128,14 @@ fn topics(job: &UpkeepJob) -> Vec<String> {
         UpkeepJob::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
         UpkeepJob::PeerCertificate | UpkeepJob::Move(..) | UpkeepJob::Mark(_) => Vec::new(),
     }
+}
+
+/// Runs a job inside a span that names it.
+#[tracing::instrument(name = "upkeep", level = "debug", skip(context))]
+async fn run_logged_job(context: Arc<Context>, job: UpkeepJob) {
+    tracing::debug!("job started");
+    run_job(context, job).await;
+    tracing::debug!("job finished");
 }
 
 /// Returns the future that runs a job. It is restarted if it returns while the job is still needed.

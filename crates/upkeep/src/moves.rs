@@ -32,6 +32,7 @@ pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
     else {
         return;
     };
+    tracing::debug!(volumes = ?moving.volumes, to = %moving.to, phase = ?moving.phase, "running a phase of a volume move");
     let outcome = match moving.phase {
         MovePhase::Copying => begin_move(control, from, &moving).await.map(|()| Some(MovePhase::Stopping)),
         MovePhase::Stopping => finish_move(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),

@@ -81,6 +81,7 @@ async fn check_tag(context: &Context, service: &Service) -> Result<()> {
         }
     }
     let found = image_version(&next).unwrap_or_default();
+    tracing::debug!(tag, version = found, "resolved the followed tag");
     if image_version(present).as_ref() == Some(&found) {
         return Ok(());
     }

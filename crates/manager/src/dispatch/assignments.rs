@@ -66,6 +66,12 @@ async fn send_assignments(
             if network_differs {
                 inner.routes.sent(node, session, store.index());
             }
+            tracing::debug!(
+                complete,
+                generation = message.results_in,
+                changes = message.changes.len(),
+                "sending assignments"
+            );
             permit.send(Ok(message));
             complete = false;
         }

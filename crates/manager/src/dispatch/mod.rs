@@ -42,6 +42,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
+use tracing::Instrument;
 
 pub(crate) use inventories::Inventories;
 pub(crate) use tunnels::Tunnels;
@@ -109,8 +110,10 @@ impl DispatcherLoop {
         let inner = &self.inner;
         let work = async {
             tokio::try_join!(
-                heartbeat::run(&inner.replicator, &inner.sessions, &inner.stop),
-                status::run(&inner.replicator, self.reports, &inner.stop),
+                heartbeat::run(&inner.replicator, &inner.sessions, &inner.stop)
+                    .instrument(tracing::debug_span!("heartbeats")),
+                status::run(&inner.replicator, self.reports, &inner.stop)
+                    .instrument(tracing::debug_span!("task_statuses")),
                 routes::run(inner.replicator.store(), &inner.routes),
             )
         };
@@ -230,18 +233,24 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let inner = self.inner.clone();
         // Spawned so that the session is still closed if the agent cancels this call while its node is being marked
         // ready.
-        self.inner.streams.spawn(async move {
+        let span = tracing::debug_span!("agent_session", %node, address = %caller.address);
+        let serve_session = async move {
             let marked = tokio::select! {
                 marked = inner.mark_ready(&node, &description, &caller, &request.data_path_address) => marked,
                 () = inner.stop.cancelled() => return,
             };
+            if let Err(error) = &marked {
+                tracing::debug!(%error, "cannot mark the node as ready");
+            }
             let is_ready = marked.is_ok();
             if done.send(marked).is_ok() && is_ready {
-                tracing::debug!(%node, "session opened");
+                tracing::debug!("session opened");
                 session::stream(&inner, &node, &opened, sender).await;
             }
+            tracing::debug!("session closed");
             inner.session_closed(&node, &opened).await;
-        });
+        };
+        self.inner.streams.spawn(serve_session.instrument(span));
         ready.await.map_err(|_| shutting_down_status())?.map_err(status_of)?;
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
@@ -272,6 +281,9 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         for update in request.updates {
             updates.push((update.task_id, decode_known(&update.status)?));
         }
+        for (task, status) in &updates {
+            tracing::debug!(%node, task, state = status.state.as_str(), "task status received");
+        }
         let (done, answer) = oneshot::channel();
         self.inner.reports.send(TaskStatusReport { node, updates, done }).await.map_err(|_| shutting_down_status())?;
         answer.await.map_err(|_| shutting_down_status())?.map_err(status_of)?;
@@ -289,7 +301,9 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_MAX);
         let inner = self.inner.clone();
         let names = request.asks_for_contents;
-        self.inner.streams.spawn(async move { assignments::stream(&inner, &node, &session, names, sender).await });
+        let span = tracing::debug_span!("assignments", %node);
+        let stream = async move { assignments::stream(&inner, &node, &session, names, sender).await };
+        self.inner.streams.spawn(stream.instrument(span));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 

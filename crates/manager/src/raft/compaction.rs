@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 /// How long to wait for a snapshot. The next round checks again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,7 +39,7 @@ impl Replicator {
                 () = wait_for_settings_change(&mut changes) => continue,
                 reached = version.wait_for(|applied| *applied >= goal) => drop(reached),
             }
-            self.snapshot(policy, goal).await?;
+            self.snapshot(policy, goal).instrument(tracing::debug_span!("snapshot", due_at = goal)).await?;
         }
     }
 
@@ -48,7 +49,7 @@ impl Replicator {
         let waiting = self.raft.wait(Some(SNAPSHOT_TIMEOUT));
         let is_new = |m: &RaftMetrics<TypeConfig>| index_of(&m.snapshot) >= goal;
         let Ok(seen) = waiting.metrics(is_new, "a snapshot").await else {
-            tracing::warn!(index = goal, "the snapshot is not finished in time");
+            tracing::warn!(index = goal, "the snapshot timed out");
             return Ok(());
         };
         let index = index_of(&seen.snapshot);
@@ -60,6 +61,7 @@ impl Replicator {
         }
         let upto = index.saturating_sub(policy.entries_kept);
         if upto > index_of(&seen.purged) {
+            tracing::debug!(up_to = upto, "purging the log");
             self.raft.trigger().purge_log(upto).await.map_err(|e| stopped(&e))?;
         }
         Ok(())

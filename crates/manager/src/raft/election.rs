@@ -24,19 +24,19 @@ struct ElectionTimer {
     /// When this manager last voted, stood for election or started.
     voted: Instant,
     /// Random jitter from 0 to 1, which keeps two managers from standing at once.
-    dice: f64,
+    jitter: f64,
 }
 
 impl ElectionTimer {
     fn begin() -> Self {
-        Self { heard: None, voted: Instant::now(), dice: rand::random() }
+        Self { heard: None, voted: Instant::now(), jitter: rand::random() }
     }
 
     /// Returns when the election timeout expires: not before the leader's lease has ended, nor while votes may be in
     /// flight.
     fn expires_at(&self, pace: &AdaptiveTimeouts) -> Instant {
         let span = ELECTION_TIMEOUT_MAX.saturating_sub(ELECTION_TIMEOUT_MIN);
-        let timeout = pace.scale_timeout(ELECTION_TIMEOUT_MIN + span.mul_f64(self.dice));
+        let timeout = pace.scale_timeout(ELECTION_TIMEOUT_MIN + span.mul_f64(self.jitter));
         let after_vote = self.voted + 2 * pace.round_trip() + timeout;
         self.heard.map_or(after_vote, |heard| after_vote.max(heard + leader_lease(pace) + timeout))
     }
@@ -108,6 +108,7 @@ impl Replicator {
     pub(super) async fn pre_vote(&self, candidate: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>, Error> {
         let (vote, last_log_id, _) = self.log_end().await?;
         let grants = !self.has_leader() && candidate.last_log_id >= last_log_id && candidate.vote >= vote;
+        tracing::debug!(candidate = %candidate.vote, granted = grants, "responding to a pre-vote request");
         Ok(VoteResponse::new(vote, last_log_id, grants))
     }
 
@@ -124,10 +125,11 @@ impl Replicator {
     }
 
     /// Starts an election whenever the leader has been silent for too long. Returns only if Raft fails.
+    #[tracing::instrument(name = "election", level = "debug", skip_all, fields(member = self.raft_id()))]
     pub(super) async fn run_elections(&self) -> Result<(), Error> {
         let mut metrics = self.raft.server_metrics();
-        let mut silence = ElectionTimer::begin();
-        let mut canvass = PreVoteRound::default();
+        let mut timer = ElectionTimer::begin();
+        let mut pre_votes = PreVoteRound::default();
         loop {
             let (vote, state, members) = {
                 let metrics = metrics.borrow_and_update();
@@ -137,41 +139,52 @@ impl Replicator {
             let may_stand =
                 state != ServerState::Leader && voters.iter().any(|voters| voters.contains(&self.raft_id()));
             let heard = self.contact.last();
-            if canvass.vote.replace(vote) != Some(vote) {
-                silence = ElectionTimer::begin();
-                canvass.granted.clear();
+            if pre_votes.vote.replace(vote) != Some(vote) {
+                tracing::debug!(%vote, ?state, "vote changed");
+                timer = ElectionTimer::begin();
+                pre_votes.granted.clear();
             }
-            if std::mem::replace(&mut canvass.heard, heard) != heard {
-                canvass.granted.clear();
+            if std::mem::replace(&mut pre_votes.heard, heard) != heard {
+                pre_votes.granted.clear();
             }
-            silence.heard = heard;
-            let mut ends = silence.expires_at(self.network.pace());
+            timer.heard = heard;
+            let mut ends = timer.expires_at(self.network.pace());
             if may_stand && ends <= Instant::now() {
                 let (_, last_log_id, term) = self.log_end().await?;
-                let term = canvass.term.max(term) + 1;
+                let term = pre_votes.term.max(term) + 1;
+                tracing::debug!(
+                    term,
+                    last_index = last_log_id.map(|id| id.index),
+                    "election timeout; requesting pre-votes"
+                );
                 let request = VoteRequest::new(Vote::new(term, self.raft_id()), last_log_id);
                 let is_other_voter =
                     |id: &u64| *id != self.raft_id() && voters.iter().any(|voters| voters.contains(id));
-                canvass.send_pre_votes(&self.network, members.nodes().filter(|(id, _)| is_other_voter(id)), &request);
-                silence = ElectionTimer { heard, ..ElectionTimer::begin() };
-                ends = silence.expires_at(self.network.pace());
-                if canvass.is_won(self.raft_id(), voters) {
-                    canvass.granted.clear();
-                    self.raft.trigger().elect(false).await.map_err(|_| raft_stopped_error())?;
+                pre_votes.send_pre_votes(&self.network, members.nodes().filter(|(id, _)| is_other_voter(id)), &request);
+                timer = ElectionTimer { heard, ..ElectionTimer::begin() };
+                ends = timer.expires_at(self.network.pace());
+                if pre_votes.is_won(self.raft_id(), voters) {
+                    self.start_election(&mut pre_votes).await?;
                 }
             }
             tokio::select! {
                 changed = metrics.changed() => changed.map_err(|_| raft_stopped_error())?,
                 () = tokio::time::sleep_until(ends), if may_stand => {}
-                Some(answer) = canvass.asked.next(), if may_stand => {
-                    canvass.record_response(answer);
-                    if canvass.is_won(self.raft_id(), voters) {
-                        canvass.granted.clear();
-                        self.raft.trigger().elect(false).await.map_err(|_| raft_stopped_error())?;
+                Some(answer) = pre_votes.asked.next(), if may_stand => {
+                    pre_votes.record_response(answer);
+                    if pre_votes.is_won(self.raft_id(), voters) {
+                        self.start_election(&mut pre_votes).await?;
                     }
                 }
             }
         }
+    }
+
+    /// Starts the election for which a quorum has granted pre-votes.
+    async fn start_election(&self, pre_votes: &mut PreVoteRound) -> Result<(), Error> {
+        tracing::debug!(granted_by = ?pre_votes.granted, "pre-vote won; starting an election");
+        pre_votes.granted.clear();
+        self.raft.trigger().elect(false).await.map_err(|_| raft_stopped_error())
     }
 }
 
@@ -186,9 +199,9 @@ mod tests {
     #[test]
     fn who_hears_a_leader_or_has_voted_waits() {
         let begin = Instant::now();
-        let after = |heard: Option<u64>, voted: u64, dice: f64, pace: &AdaptiveTimeouts| {
+        let after = |heard: Option<u64>, voted: u64, jitter: f64, pace: &AdaptiveTimeouts| {
             let at = |ms| begin + Duration::from_millis(ms);
-            (ElectionTimer { heard: heard.map(at), voted: at(voted), dice }.expires_at(pace) - begin).as_millis()
+            (ElectionTimer { heard: heard.map(at), voted: at(voted), jitter }.expires_at(pace) - begin).as_millis()
         };
         let near = AdaptiveTimeouts::default();
         assert_eq!(after(None, 0, 0.0, &near), 100);
@@ -204,10 +217,10 @@ mod tests {
 
     #[test]
     fn each_set_of_voters_must_agree() {
-        let canvass = PreVoteRound { granted: [2, 3].into(), ..PreVoteRound::default() };
-        assert!(canvass.is_won(1, &[[1, 2, 3, 4, 5].into()]));
-        assert!(canvass.is_won(1, &[[1].into()]));
-        assert!(!canvass.is_won(1, &[[1, 2, 3].into(), [1, 4, 5].into()]), "the members are being changed");
-        assert!(!canvass.is_won(1, &[[1, 4].into()]));
+        let pre_votes = PreVoteRound { granted: [2, 3].into(), ..PreVoteRound::default() };
+        assert!(pre_votes.is_won(1, &[[1, 2, 3, 4, 5].into()]));
+        assert!(pre_votes.is_won(1, &[[1].into()]));
+        assert!(!pre_votes.is_won(1, &[[1, 2, 3].into(), [1, 4, 5].into()]), "the members are being changed");
+        assert!(!pre_votes.is_won(1, &[[1, 4].into()]));
     }
 }

@@ -181,7 +181,7 @@ impl Replicator {
         others.filter(stays).max_by_key(matched)
     }
 
-    /// Transfers leadership to the voter `heir`, and waits until another manager is the leader.
+    /// Transfers leadership to the voter `transfer_target`, and waits until another manager is the leader.
     pub(crate) async fn transfer_leadership(&self, transfer_target: u64) -> Result<(), Error> {
         if let Some((_, member)) = self.members().all().find(|(id, _)| **id == transfer_target) {
             let transfer_target = node_name_by_id(&self.store.snapshot(), &member.node_id);
@@ -208,6 +208,7 @@ impl Replicator {
 
     /// Adds a node as a voter once it has caught up, or records its new address. Rejects nodes whose desired role in
     /// the store is not manager. Runs on the leader.
+    #[tracing::instrument(level = "debug", skip_all, fields(node = %join.member.node_id, member = join.raft_id))]
     pub(crate) async fn admit(&self, join: &Join) -> Result<(), MembershipError> {
         self.check_is_leader().await?;
         let membership = self.raft.server_metrics().borrow_watched().membership_config.membership().clone();
@@ -242,6 +243,7 @@ impl Replicator {
             return Ok(());
         }
         self.add_learner(join).await?;
+        tracing::debug!("added as a learner; waiting until it has caught up");
         self.wait_caught_up(join.raft_id).await?;
         self.change(ChangeMembers::AddVoterIds([join.raft_id].into()), true).await?;
         let name = node_name_by_id(&self.store.snapshot(), &join.member.node_id);
@@ -271,6 +273,7 @@ impl Replicator {
     }
 
     /// Demotes a node at its own request and waits until it is removed from Raft. Runs on the leader.
+    #[tracing::instrument(level = "debug", skip_all, fields(node = %leave.member.node_id, member = leave.raft_id))]
     pub(crate) async fn dismiss(&self, leave: &Join) -> Result<(), MembershipError> {
         self.check_is_leader().await?;
         super::manager_status::refresh_manager_status(self).await;
@@ -326,6 +329,7 @@ impl Replicator {
 
     async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), MembershipError> {
         let _changing = self.changing.lock().await;
+        tracing::debug!(?change, "changing the membership");
         let made = self.retry_while_leader(|| self.raft.change_membership(change.clone(), retain));
         map_change_result(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| change_timeout_error())?)
     }
@@ -364,5 +368,6 @@ fn map_change_result(result: MembershipChangeResult) -> Result<(), MembershipErr
 }
 
 fn refused(reason: &str) -> MembershipError {
+    tracing::debug!(reason, "the membership change failed");
     MembershipError::Refused(Status::unavailable(reason))
 }

@@ -57,6 +57,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
+use tracing::Instrument;
 use types::{Outcome, Proposal};
 
 pub use dump::DumpSummary;
@@ -255,8 +256,10 @@ impl Replicator {
             }
             let command = Arc::new(command);
             let timeout = PROPOSE_TIMEOUT + chunked::transfer_time_allowance(bytes);
-            let proposed = tokio::time::timeout(timeout, self.propose_with_retry(&command)).await;
-            match proposed.unwrap_or(Err(ProposeError::NoLeader))? {
+            let span = tracing::debug_span!("proposal", command = %command.id, writes = command.writes.len(), bytes);
+            let proposing = self.propose_with_retry(&command).instrument(span.clone());
+            let proposed = tokio::time::timeout(timeout, proposing).await.unwrap_or(Err(ProposeError::NoLeader));
+            match proposed.inspect_err(|error| tracing::debug!(parent: &span, %error, "not committed"))? {
                 Outcome::Applied(applied) => Ok(applied),
                 Outcome::Rejected(rejection) => Err(rejection.into()),
                 Outcome::Nothing => Ok(Applied::default()),
@@ -301,8 +304,12 @@ impl Replicator {
     /// Proposes a command to the local Raft. Returns `None` if Raft does not accept it at present.
     async fn propose_here(&self, command: &Arc<Command>) -> Result<Option<Outcome>, ProposeError> {
         match self.raft.client_write(Proposal(command.clone())).await {
-            Ok(written) => Ok(Some(written.data)),
+            Ok(written) => {
+                tracing::debug!(index = written.log_id.index, outcome = %written.data, "committed");
+                Ok(Some(written.data))
+            }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_))) => {
+                tracing::debug!("this manager lost the leadership; retrying");
                 Ok(None)
             }
             Err(e) => Err(ProposeError::Stopped(e.to_string())),
@@ -324,6 +331,12 @@ impl Replicator {
             self.network.drop_leader_channel();
         }
         let proposed: Proposed = skep_proto::codec::decode(&answer.ok()?.body).ok()?;
+        tracing::debug!(
+            index = proposed.index,
+            outcome = %proposed.outcome,
+            leader = %leader.node_id,
+            "committed by the leader"
+        );
         self.store.wait_applied(proposed.index).await;
         Some(proposed.outcome)
     }

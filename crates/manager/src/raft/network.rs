@@ -432,6 +432,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        tracing::debug!(member = self.target, bytes = snapshot.snapshot.len(), "sending a snapshot");
         let header = SnapshotHeader { vote, meta: snapshot.meta, epoch: self.network.epoch.get(), target: self.target };
         let message = self.network.message(self.target, &header);
         let moved = || self.network.record_chunk_ack(self.target);

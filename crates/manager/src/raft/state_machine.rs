@@ -60,6 +60,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     Err(rejection) => Outcome::Rejected(rejection),
                 },
                 EntryPayload::Membership(membership) => {
+                    tracing::debug!(index, voters = ?membership.get_joint_config(), "membership applied");
                     self.membership = Membership::new(Some(entry.log_id), membership);
                     self.store.advance(index);
                     Outcome::Nothing
@@ -90,7 +91,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let file = self.file.clone();
         let kept = meta.clone();
         run_blocking(move || file.write(&kept, &snapshot)).await?;
-        self.store.replace(store, meta.last_log_id.map_or(0, |id| id.index));
+        let index = meta.last_log_id.map_or(0, |id| id.index);
+        self.store.replace(store, index);
+        tracing::debug!(index, "installed the leader's snapshot");
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         Ok(())

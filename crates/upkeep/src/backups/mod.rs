@@ -66,7 +66,9 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
                 if occasion != BackupTrigger::Retry {
                     memory.backed_up.clear();
                 }
+                tracing::debug!(trigger = ?occasion, "backup started");
                 let outcome = Box::pin(back_up(context, &service, &plan, at, &mut memory.backed_up)).await;
+                tracing::debug!(succeeded = outcome.is_ok(), "backup finished");
                 Box::pin(record_result(context, id, status.requested, at, outcome)).await;
             }
             None if status.failures == 0 => Box::pin(watch_destination(context, &service, &plan, &mut memory)).await,
