@@ -21,6 +21,7 @@ use std::convert::Infallible;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tracing::Instrument;
 
 pub(crate) const RAW_STREAM: &str = "application/vnd.docker.raw-stream";
 pub(crate) const MULTIPLEXED_STREAM: &str = "application/vnd.docker.multiplexed-stream";
@@ -313,7 +314,7 @@ where
     F: Future<Output = skep_model::Result<T>> + Send + 'static,
 {
     let (sender, mut reports) = mpsc::channel(PROGRESS_QUEUE);
-    let task = tokio::spawn(work(sender));
+    let task = tokio::spawn(work(sender).in_current_span());
     let is_told = move |progress: &Progress| !(quiet && matches!(progress, Progress::Status { .. }));
     let mut first = reports.recv().await;
     // Some clients treat the response head as completion, so delay it until there is something to send.

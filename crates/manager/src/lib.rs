@@ -5,39 +5,32 @@
 //! listener, and a task per open agent stream. If a loop dies, the manager stops ([`Manager::failed`]). Only [`raft`]
 //! proposes; only committed commands change the store. Never touches containers or the network of this node.
 
-mod access;
 mod admission;
 mod autolock;
-mod backup;
 mod blocking;
 mod ca;
 mod caller;
 mod chunk_size;
-mod clock_skew;
 mod config;
 pub mod control;
 mod dispatch;
 mod event_log;
-mod external_ca;
 mod grpc_status;
 mod ids;
 mod leader;
+mod listener;
 mod manager;
 mod member_reconciler;
 #[cfg(test)]
 mod member_tests;
 mod new_swarm;
 mod node_name;
-mod own_certificate;
 #[cfg(test)]
 mod partition_tests;
 mod raft;
-mod restore;
-mod root_certificate;
-mod rotation;
+mod recovery;
 #[cfg(skep_simulated)]
 mod sabotage;
-mod server;
 mod store_handle;
 pub mod timings;
 

@@ -1,12 +1,12 @@
 //! The initial state of a swarm: ids, a root certificate, tokens, and the first manager's certificate.
 
 use crate::autolock;
+use crate::ca::external::ExternalSigner;
 use crate::ca::issue_certificate;
+use crate::ca::root_certificate::{Root, key_without_certificate_error, new_join_token};
 use crate::config::{SwarmInit, host_of};
-use crate::external_ca::ExternalSigner;
 use crate::ids::RandomIds;
 use crate::raft::member_id::FIRST_RAFT_ID;
-use crate::root_certificate::{Root, key_without_certificate_error, new_join_token};
 use skep_cluster::edit::{Bootstrap, check_spec};
 use skep_cluster::ids::IdSource;
 use skep_identity::{CertificateRequest, IdentityError, StoredIdentity};

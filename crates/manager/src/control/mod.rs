@@ -14,8 +14,8 @@ mod upkeep;
 mod volume_records;
 
 use crate::autolock::LockStatus;
+use crate::ca::external::ExternalSigner;
 use crate::dispatch::Inventories;
-use crate::external_ca::ExternalSigner;
 use crate::raft::{Member, Replicator, edit};
 use names::{resolve, resolve_exact};
 use skep_cluster::command::Write;

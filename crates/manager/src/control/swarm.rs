@@ -1,9 +1,11 @@
 //! The swarm's own settings and join tokens.
 
 use super::Control;
+use crate::autolock;
 use crate::blocking::blocking;
-use crate::root_certificate::new_join_token;
-use crate::{autolock, backup, rotation};
+use crate::ca::root_certificate::new_join_token;
+use crate::ca::rotation;
+use crate::recovery::backup;
 use skep_cluster::command::{Object, Write};
 use skep_cluster::edit as decide;
 use skep_identity::{IdentityError, Issuer};

@@ -1,13 +1,19 @@
-//! Issues node certificates: to joining nodes that present a token, and to members that present their current
-//! certificate.
+//! The swarm's certificate authority. Issues node certificates: to joining nodes that present a token, and to members
+//! that present their current certificate.
+
+mod clock_skew;
+pub(crate) mod external;
+pub(crate) mod own_certificate;
+pub(crate) mod root_certificate;
+pub(crate) mod rotation;
 
 use crate::admission::RejectionLog;
 use crate::caller::Caller;
-use crate::external_ca::ExternalSigner;
 use crate::grpc_status::status_of;
 use crate::ids::RandomIds;
 use crate::raft::{Replicator, edit};
-use crate::root_certificate::of_root;
+use external::ExternalSigner;
+use root_certificate::of_root;
 use skep_cluster::Store;
 use skep_cluster::command::{Object, Write};
 use skep_cluster::edit::join_node;

@@ -1,28 +1,23 @@
 //! Restores a backup as a new single-manager swarm with the same cluster id, root certificate, services and secrets.
 //! The previous managers are removed. Running workers reconnect if the new manager has the address of an old one.
 
-use crate::backup;
+use super::{Manager, listen, mark_joined, remove_dir};
 use crate::blocking::blocking;
+use crate::ca::external::ExternalSigner;
 use crate::ca::issue_certificate;
 use crate::config::{ManagerConfig, SwarmInit};
-use crate::external_ca::ExternalSigner;
 use crate::ids::RandomIds;
-use crate::manager::{Manager, listen, mark_joined, remove_dir};
 use crate::new_swarm::first_manager_node;
 use crate::raft::member_id::FIRST_RAFT_ID;
 use crate::raft::{Member, Replicator, edit};
+use crate::recovery::{backup, replace_managers};
 use futures_util::future::BoxFuture;
-use skep_cluster::Store;
-use skep_cluster::command::{Key, Kind, Object, Write};
-use skep_cluster::edit::lock_out;
 use skep_cluster::ids::IdSource;
 use skep_cluster::plan::adopt_volumes;
 use skep_identity::{CertificateRequest, Identity, StoredIdentity};
-use skep_model::cluster::Cluster;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, Role};
 use skep_model::{Error, Result};
-use std::sync::Arc;
 
 impl Manager {
     /// Creates a swarm from `backup`, with this node as its only manager. Only the node's own settings in `init` are
@@ -81,25 +76,4 @@ impl Manager {
             }
         })
     }
-}
-
-/// Returns the writes that add this node, and remove and block the backup's managers, which have their own Raft log.
-fn replace_managers(store: &Store, own: &Node, now: skep_model::Timestamp) -> Vec<Write> {
-    let is_former = |node: &Node| node.role == Role::Manager || node.spec.role == Role::Manager;
-    let former: Vec<&Node> = store.nodes().map(AsRef::as_ref).filter(|node| is_former(node)).collect();
-    let mut removed: Option<Cluster> = None;
-    let mut writes = Vec::new();
-    for node in former {
-        for write in lock_out(store, &node.id, now) {
-            if let Write::Put { object: Object::Cluster(cluster), .. } = write {
-                let all = removed.get_or_insert_with(|| cluster.as_ref().clone());
-                all.removed_nodes.extend(cluster.removed_nodes.clone());
-            }
-        }
-        let key = Key::new(Kind::Node, node.id.as_str());
-        writes.push(Write::Remove { key, expected: node.meta.version });
-    }
-    writes.extend(removed.map(|cluster| Write::put(Object::Cluster(cluster.into()))));
-    writes.push(Write::put(Object::Node(Arc::new(own.clone()))));
-    writes
 }

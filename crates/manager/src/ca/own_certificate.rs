@@ -3,7 +3,7 @@
 //! is a wrong local clock, the certificate is kept and becomes valid again once the clock is set.
 
 use crate::ca::CaService;
-use crate::clock_skew::{self, ClockReading, ClockSkewVerdict};
+use crate::ca::clock_skew::{self, ClockReading, ClockSkewVerdict};
 use crate::raft::{Leadership, Replicator};
 use skep_identity::{CertStore, Identity, Validity};
 use skep_model::{Error, Result, Timestamp};

@@ -1,8 +1,8 @@
 //! Requests certificates from external CAs over HTTPS, trying each in turn. Their responses are verified as untrusted
 //! input.
 
-use crate::root_certificate::{Root, of_root};
-use crate::rotation;
+use crate::ca::root_certificate::{Root, of_root};
+use crate::ca::rotation;
 use skep_identity::{
     CA_RESPONSE_BYTES_MAX, CertificateRequest, Identity, NodeSubject, RootDigest, check_issued, cross_sign_request,
     https_config, read_sign_response, root_cause_message, sign_request,

@@ -1,18 +1,21 @@
 //! The manager's lifecycle: starts its components in order, reports the first loop that dies, and stops them in reverse
 //! order.
 
+mod restore;
+
 use crate::admission::RejectionLog;
 use crate::ca::CaService;
+use crate::ca::external::ExternalSigner;
+use crate::ca::{own_certificate, rotation};
 use crate::config::{ManagerConfig, SwarmInit};
 use crate::control::Control;
 use crate::dispatch::{self, Inventories, Tunnels};
-use crate::external_ca::ExternalSigner;
 use crate::ids::RandomIds;
+use crate::listener::{self, Services};
 use crate::new_swarm::NewSwarm;
 use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
 use crate::raft::{self, ANY_MEMBER, DumpSummary, Member, Replicator, edit, retirement};
-use crate::server::{self, Services};
-use crate::{autolock, event_log, leader, member_reconciler, own_certificate, rotation};
+use crate::{autolock, event_log, leader, member_reconciler};
 use futures_util::future::BoxFuture;
 use skep_cluster::edit::{bootstrap, demote_others};
 use skep_cluster::ids::IdSource;
@@ -275,7 +278,7 @@ impl Manager {
         let tended = replicator.clone();
         let tend_stop = stop.clone();
         loops.spawn(run_until_stopped(stop.clone(), async move { tended.run_log_compaction(&tend_stop).await }));
-        loops.spawn(server::run(listener, identity.clone(), services, stop.clone()));
+        loops.spawn(listener::run(listener, identity.clone(), services, stop.clone()));
         let (failed, failure) = watch::channel(None);
         let raft = replicator.clone();
         let raft_failed = async move { raft.failed().await };

@@ -1,8 +1,8 @@
 //! Root certificate rotation. Once it starts, the new root signs all certificates and nodes trust both roots. The
 //! leader asks nodes to renew, a few at a time. When all have, the old root and its join tokens are dropped.
 
+use crate::ca::root_certificate::{Root, key_without_certificate_error, new_join_token, of_root};
 use crate::raft::{Replicator, edit};
-use crate::root_certificate::{Root, key_without_certificate_error, new_join_token, of_root};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
 use skep_cluster::command::{Kind, Object, Write};

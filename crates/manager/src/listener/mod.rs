@@ -1,10 +1,12 @@
 //! The manager's gRPC server, which serves all services on one TLS listener.
 
-use crate::access::AccessLayer;
+mod access;
+
 use crate::admission::{Acceptor, RejectionLog};
 use crate::ca::CaService;
 use crate::dispatch::{Dispatcher, Inventories};
 use crate::raft::{RAFT_MESSAGE_BYTES_MAX, RaftService, Replicator};
+use access::AccessLayer;
 use skep_identity::Identity;
 use skep_identity::net::TcpListener;
 use skep_model::Error;

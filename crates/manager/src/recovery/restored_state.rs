@@ -1,0 +1,30 @@
+//! Adapts the state from a backup to the manager that restores it.
+
+use skep_cluster::Store;
+use skep_cluster::command::{Key, Kind, Object, Write};
+use skep_cluster::edit::lock_out;
+use skep_model::Timestamp;
+use skep_model::cluster::Cluster;
+use skep_model::node::{Node, Role};
+use std::sync::Arc;
+
+/// Returns the writes that add this node, and remove and block the backup's managers, which have their own Raft log.
+pub(crate) fn replace_managers(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
+    let is_manager = |node: &Node| node.role == Role::Manager || node.spec.role == Role::Manager;
+    let previous_managers: Vec<&Node> = store.nodes().map(AsRef::as_ref).filter(|node| is_manager(node)).collect();
+    let mut removed: Option<Cluster> = None;
+    let mut writes = Vec::new();
+    for node in previous_managers {
+        for write in lock_out(store, &node.id, now) {
+            if let Write::Put { object: Object::Cluster(cluster), .. } = write {
+                let all = removed.get_or_insert_with(|| cluster.as_ref().clone());
+                all.removed_nodes.extend(cluster.removed_nodes.clone());
+            }
+        }
+        let key = Key::new(Kind::Node, node.id.as_str());
+        writes.push(Write::Remove { key, expected: node.meta.version });
+    }
+    writes.extend(removed.map(|cluster| Write::put(Object::Cluster(cluster.into()))));
+    writes.push(Write::put(Object::Node(Arc::new(own.clone()))));
+    writes
+}
