@@ -114,8 +114,10 @@ impl AssignedSet {
             Item::ProxyTable(bytes) => self.proxy = Arc::new(decode(bytes)?),
             Item::NetworkState(bytes) => self.network = if update { Some(decode(bytes)?) } else { None },
             Item::NetworkChange(bytes) => {
-                let network =
-                    self.network.as_mut().ok_or(AssignmentError::Malformed("a change of no network state"))?;
+                let network = self
+                    .network
+                    .as_mut()
+                    .ok_or(AssignmentError::Malformed("a network change arrived before any network state"))?;
                 network.change(&decode(bytes)?).map_err(AssignmentError::Network)?;
             }
         }

@@ -72,7 +72,8 @@ impl Attachments {
         let _ = tokio::time::timeout(GRANT_TIMEOUT, answer).await;
         let last = self.attached.borrow().clone();
         let attachment = last.attachments.get(&id).cloned().ok_or_else(|| {
-            let silence = || Error::unavailable(format!("no manager answers for network {}", wish.network));
+            let silence =
+                || Error::unavailable(format!("no manager responded to the request for network {}", wish.network));
             last.refused.get(&id).cloned().unwrap_or_else(silence)
         })?;
         given.network = attachment.network;

@@ -42,7 +42,7 @@ pub(crate) async fn run(
                 *pause
             }
             (RenewalAction::Trust(_), Ok(())) => {
-                tracing::info!("this node trusts other roots from now on");
+                tracing::info!("the trusted root certificates have changed");
                 Duration::ZERO
             }
             (RenewalAction::Renew, Ok(())) => {

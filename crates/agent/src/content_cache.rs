@@ -177,7 +177,7 @@ impl Contents {
                 return Ok(Some(bytes));
             }
             if piece.data.is_empty() || piece.total > CONTENT_BYTES_MAX {
-                return Err(Status::out_of_range("a secret or config without an end"));
+                return Err(Status::out_of_range("a secret or config is truncated"));
             }
         }
     }
@@ -221,14 +221,14 @@ impl Call {
         let request = ContentRequest { session_id: self.session_id.clone(), wanted: Some(wanted), offset: has as u64 };
         // If the stream is closed, the read below returns the reason.
         let _ = self.requests.send(request).await;
-        let closed = || Status::unavailable("the manager sends no more secrets and configs");
+        let closed = || Status::unavailable("the manager closed the stream of secrets and configs");
         with_chunk_timeout(self.pieces.message()).await?.ok_or_else(closed)
     }
 }
 
 async fn with_chunk_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let answer = tokio::time::timeout(CHUNK_TIMEOUT, call).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no piece of a secret or config came in time")))
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for a chunk of a secret or config")))
 }
 
 #[cfg(test)]

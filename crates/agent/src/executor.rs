@@ -210,7 +210,7 @@ impl EngineExecutor {
     fn record_volume_user(&self, task: &Task) {
         for volume in SlotMounts::of_task(task).names() {
             if let Err(error) = self.engine.volume_set_used_by(&volume, &task.slot_name()) {
-                tracing::warn!(volume, %error, "cannot note which task uses a volume");
+                tracing::warn!(volume, %error, "cannot record which task uses a volume");
             }
         }
     }
@@ -222,7 +222,7 @@ impl EngineExecutor {
                 let network = leg.network_id.as_str();
                 let container = info.id.as_str();
                 if let Err(error) = self.engine.network_disconnect(network, container, true).await {
-                    tracing::warn!(container, network, %error, "cannot take a container off a network of the swarm");
+                    tracing::warn!(container, network, %error, "cannot disconnect a container from a swarm network");
                 }
             }
         }
@@ -240,7 +240,7 @@ impl EngineExecutor {
         for info in known.filter(|info| !wanted.contains_key(&info.id)) {
             if let Err(error) = self.engine.network_remove(info.id.as_str()).await {
                 // A container may still be stopping on it. Nothing depends on the removal, and the next state retries.
-                tracing::debug!(network = %info.id, %error, "a network of the swarm stays known");
+                tracing::debug!(network = %info.id, %error, "cannot remove a swarm network from the engine");
             }
         }
         for info in wanted.into_values() {

@@ -30,7 +30,7 @@ impl HostShutdown {
         self.draining.close();
         self.stopping.close();
         if tokio::time::timeout(DRAIN_TIMEOUT, self.draining.wait()).await.is_err() {
-            tracing::warn!("not all of this node's tasks have left the balancers; the shutdown goes on");
+            tracing::warn!("timed out draining this node's tasks from the load balancers; continuing the shutdown");
         }
     }
 

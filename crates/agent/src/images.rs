@@ -55,7 +55,7 @@ impl Images {
         match cancel.run_until_cancelled(fetch).await.ok_or_else(pull_cancelled_error)? {
             FetchOutcome::Here => Ok(None),
             FetchOutcome::OldLeader => self.ensure(task, &container.image, cancel).await,
-            FetchOutcome::Pull(_) => Err(Error::internal("the leader has a pinned image pulled")),
+            FetchOutcome::Pull(_) => Err(Error::internal("the leader asked this node to pull a pinned image")),
             FetchOutcome::Failed(error) => {
                 let name = Reference::parse(&container.image)?.with_default_tag().familiar();
                 Err(error.context(format!("No such image: {name} ({})", pin.id.get(7..19).unwrap_or(&pin.id))))

@@ -132,7 +132,7 @@ async fn with_call_timeout<T>(call: impl Future<Output = Result<tonic::Response<
     match tokio::time::timeout(ISSUE_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status_to_error(&status)),
-        Err(_) => Err(Error::unavailable("the manager did not answer in time")),
+        Err(_) => Err(Error::unavailable("the manager did not respond in time")),
     }
 }
 

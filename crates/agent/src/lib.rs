@@ -236,7 +236,7 @@ impl Agent {
         let network_db = self.db.clone();
         let removed = match self.end().await {
             Some(mut worker) => worker.remove_all().await,
-            None => Err(Error::internal("the agent's worker did not end")),
+            None => Err(Error::internal("the agent's worker did not stop")),
         };
         let cleared = executor.clear_network().await;
         network_db.clear().await?;

@@ -44,7 +44,7 @@ impl LocalDb {
                 let aside = skep_records::put_aside(directory)?;
                 tracing::error!(
                     %error, kept_as = %aside.display(),
-                    "this node's task database begins anew; its tasks go on, and managers tell them again"
+                    "recreated this node's task database; its tasks keep running, and the managers will resend them"
                 );
                 Records::open(directory, settings)
             }

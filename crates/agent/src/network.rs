@@ -111,7 +111,7 @@ impl NetworkReconciler {
         let mut everywhere = self.everywhere.subscribe();
         let known = everywhere.wait_for(|known| *known >= generation);
         if tokio::time::timeout(max, known).await.is_err() {
-            tracing::warn!(task = %task.id, "stopping a task although not all nodes' balancers have let go of it");
+            tracing::warn!(task = %task.id, "stopping a task although some nodes' load balancers still route to it");
         }
     }
 
@@ -156,7 +156,7 @@ impl NetworkReconciler {
     ) {
         let note = async |are_silent| {
             if let Err(error) = executor.set_managers_unreachable(are_silent).await {
-                tracing::warn!(%error, are_silent, "cannot tell the name servers whether managers are silent");
+                tracing::warn!(%error, are_silent, "cannot notify the DNS servers of the manager outage");
             }
         };
         loop {

@@ -92,7 +92,7 @@ impl ProxySupervisor {
             self.status.send_replace(Some(ProxyStatus::default()));
             if let Err(error) = kept {
                 if troubles.failed(&error, Instant::now()).is_some() {
-                    tracing::error!(%error, "this node's HTTPS proxy does not run; starting it again");
+                    tracing::error!(%error, "this node's HTTPS proxy is not running; restarting it");
                 }
                 if began.elapsed() > START_MAX {
                     backoff.reset();
@@ -176,7 +176,7 @@ impl ProxySupervisor {
             let running = containers.iter().filter(|info| info.state.status.is_running());
             let running: Vec<&String> = running.filter_map(|info| info.config.labels.get(TASK_ID_LABEL)).collect();
             if let Some(task) = status.in_use.iter().find(|task| !running.contains(&&task.0)) {
-                tracing::warn!(%task, "an older HTTPS proxy routes to a task that has ended: it is stopped until a manager answers");
+                tracing::warn!(%task, "an older HTTPS proxy routes to a task that has ended: it is stopped until a manager responds");
                 return;
             }
         }
@@ -205,7 +205,7 @@ impl ProxySupervisor {
         let output = command.spawn()?.stdout.take().ok_or_else(|| io::Error::other("it has no output"))?;
         match timeout(START_MAX, BufReader::new(output).lines().next_line()).await?? {
             Some(said) if said == READY => self.connect().await,
-            said => Err(io::Error::other(said.unwrap_or_else(|| "it ended at its start".into()))),
+            said => Err(io::Error::other(said.unwrap_or_else(|| "it exited during startup".into()))),
         }
     }
 

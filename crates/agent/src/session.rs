@@ -54,7 +54,7 @@ enum SessionEnd {
     NoManager,
     #[error("{0}")]
     Connect(Error),
-    #[error("no answer within {CALL_TIMEOUT:?}")]
+    #[error("no response within {CALL_TIMEOUT:?}")]
     Deadline,
     #[error("{}: {}", code_name(.0), reason(.0))]
     Call(#[from] Status),
@@ -62,13 +62,13 @@ enum SessionEnd {
     Closed,
     #[error(transparent)]
     AssignmentError(#[from] AssignmentError),
-    #[error("a secret or config did not come: {0}")]
+    #[error("cannot fetch a secret or config: {0}")]
     Content(#[from] FetchError),
     #[error("malformed session message: {0}")]
     Malformed(#[from] codec::DecodeError),
     #[error("the worker is gone")]
     Worker,
-    #[error("what this node tells of itself has changed")]
+    #[error("this node's description or certificate has changed")]
     Renewed,
 }
 
@@ -332,7 +332,7 @@ async fn send_status_reports(
                 reporter.acknowledge(&batch);
             }
             Err(status) if is_permanent_rejection(&status) => {
-                tracing::warn!(%status, "the manager refuses a status report");
+                tracing::warn!(%status, "the manager rejected a status report");
                 reporter.acknowledge(&batch);
             }
             Err(status) => return Err(status.into()),

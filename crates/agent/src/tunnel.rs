@@ -89,7 +89,7 @@ async fn serve_tunnel(
         let answer = DispatcherClient::new(channel).open_tunnel(ReceiverStream::new(pieces)).await;
         answer.map_err(|status| Error::unavailable(status.message()))
     };
-    let late = |_| Error::unavailable("the manager does not answer");
+    let late = |_| Error::unavailable("the manager does not respond");
     let incoming = tokio::time::timeout(OPEN_TIMEOUT, opened).await.map_err(late)??.into_inner();
     let (served, tunnels) = buffer();
     // A tunnel that ends at another node never carries this node's HTTP.

@@ -54,7 +54,7 @@ pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> R
             (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
         }
         Err(error) => {
-            tracing::error!(%error, "cannot encode an answer");
+            tracing::error!(%error, "cannot encode a response");
             StatusCode::INTERNAL_SERVER_ERROR.into_response()
         }
     }

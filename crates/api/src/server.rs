@@ -122,7 +122,7 @@ async fn accept_loop(listener: Listener, app: axum::Router, slots: Arc<Semaphore
     drop(listener);
     let drained = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
-        tracing::info!(open = connections.len(), "cutting requests that did not end in time");
+        tracing::info!(open = connections.len(), "aborting requests that did not finish in time");
     }
     connections.shutdown().await;
 }
@@ -167,7 +167,7 @@ impl Accepted {
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
             Ok(Ok(stream)) => Ok(Box::new(stream)),
             Ok(Err(error)) => Err(refused(error.to_string())),
-            Err(_) => Err(refused("it took too long".into())),
+            Err(_) => Err(refused("it timed out".into())),
         }
     }
 }

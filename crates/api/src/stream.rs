@@ -351,7 +351,7 @@ where
 }
 
 fn flatten_join_result<T>(outcome: Result<skep_model::Result<T>, tokio::task::JoinError>) -> skep_model::Result<T> {
-    outcome.unwrap_or_else(|error| Err(Error::internal(format!("the work ended unexpectedly: {error}"))))
+    outcome.unwrap_or_else(|error| Err(Error::internal(format!("the operation ended unexpectedly: {error}"))))
 }
 
 #[cfg(test)]

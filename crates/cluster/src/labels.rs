@@ -293,7 +293,9 @@ pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
     let is_url = to.starts_with("https://") || to.starts_with("http://");
     // Do not quote the value: it may contain a password.
     if !to.starts_with('/') && (!is_url || to.contains('@')) {
-        return Err(format!("label {BACKUP_TO}: give a folder such as /mnt/backups, or https://HOST/BUCKET[/FOLDER]"));
+        return Err(format!(
+            "label {BACKUP_TO}: give a directory such as /mnt/backups, or https://HOST/BUCKET[/DIRECTORY]"
+        ));
     }
     if is_url && secret.is_empty() {
         return Err(format!("label {BACKUP_SECRET}: name the secret with the keys of the bucket"));

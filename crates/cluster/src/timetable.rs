@@ -73,7 +73,9 @@ impl Timetable {
         let (zone, pattern) = prefixed.unwrap_or((zone, pattern));
         let zone = match zone {
             "" => TimeZone::UTC,
-            name => ZONES.get(name).map_err(|_| format!("{name:?} is no time zone: name one such as Europe/Berlin"))?,
+            name => {
+                ZONES.get(name).map_err(|_| format!("{name:?} is not a time zone: name one such as Europe/Berlin"))?
+            }
         };
         if let Some(span) = pattern.strip_prefix("@every ") {
             let seconds = skep_units::duration::parse(span.trim()).and_then(|span| i64::try_from(span.as_secs()).ok());

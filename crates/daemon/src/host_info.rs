@@ -159,7 +159,7 @@ fn engine_id(data_root: &Path) -> Result<String> {
     {
         return Ok(id.trim().to_owned());
     }
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("cannot make an engine id")?;
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("cannot generate an engine id")?;
     let file = AtomicFile::new(&path).mode(0o666).durability(Durability::Whole);
     file.write(id.as_bytes()).with_context(|| path.display().to_string())?;
     Ok(id.trim().to_owned())

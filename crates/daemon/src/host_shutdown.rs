@@ -39,7 +39,7 @@ pub(crate) async fn is_host_shutting_down() -> Option<bool> {
     match tokio::time::timeout(SYSTEMCTL_TIMEOUT, asked).await.unwrap_or_else(timed_out) {
         Ok(output) => Some(output.stdout.trim_ascii() == b"stopping"),
         Err(error) => {
-            tracing::warn!(%error, "cannot ask systemd whether the host is shutting down; containers go on");
+            tracing::warn!(%error, "cannot ask systemd whether the host is shutting down; containers keep running");
             Some(false)
         }
     }
@@ -113,7 +113,7 @@ impl SavedArguments {
 
     pub(crate) fn remove(&self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
-            tracing::debug!(%error, "the record of the daemon's arguments is not removed");
+            tracing::debug!(%error, "cannot remove the record of the daemon's arguments");
         }
     }
 }

@@ -166,7 +166,7 @@ fn reexec_with_proxies(proxies: &[(String, String)]) -> Result<()> {
     let program = std::env::current_exe()?;
     let args = std::env::args_os().skip(1);
     let error = std::process::Command::new(program).args(args).envs(proxies.iter().cloned()).exec();
-    Err(error).context("cannot start anew with the proxies of the configuration")
+    Err(error).context("cannot re-execute the daemon with the configured proxies")
 }
 
 fn run_cli(args: Vec<OsString>) -> ExitCode {

@@ -75,7 +75,7 @@ impl ManagerSupervisor {
     pub(crate) async fn shutdown(self) {
         self.stop.cancel();
         if let Err(error) = self.task.await {
-            tracing::error!(%error, "the manager's keeper died");
+            tracing::error!(%error, "the manager's supervisor panicked");
         }
     }
 }
@@ -114,7 +114,7 @@ async fn supervise(
             }
         } else {
             let opened = AssertUnwindSafe(open(&params, &stop)).catch_unwind().await;
-            match opened.unwrap_or_else(|_| Err(Error::internal("it panicked while it was started"))) {
+            match opened.unwrap_or_else(|_| Err(Error::internal("it panicked during startup"))) {
                 Ok(opened) => {
                     let control = Some(opened.control());
                     state.send_replace(ManagerState { wanted: true, control, error: String::new() });
@@ -174,7 +174,7 @@ async fn run(
             () = stop.cancelled() => return StopReason::Stop,
             changed = renewed.changed() => {
                 if changed.is_ok() && params.identity.role() == Role::Worker {
-                    tracing::info!("this node is no manager any more");
+                    tracing::info!("this node is no longer a manager");
                     return StopReason::Demoted;
                 }
             }

@@ -204,7 +204,7 @@ impl NetdProcess {
         self.stop.cancel();
         let Ok(mut running) = self.supervisor.await else { return };
         if let Err(error) = end(&mut running).await {
-            tracing::warn!(%error, "cannot end the network daemon");
+            tracing::warn!(%error, "cannot stop the network daemon");
         }
     }
 }
@@ -219,12 +219,12 @@ async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle>
     let pid = Pid::from_raw(i32::try_from(status.pid).ok()?)?;
     let mut adopted = NetdHandle::Adopted(pidfd_open(pid, PidfdFlags::empty()).ok()?);
     if is_same_program(status.pid) && command.balancer.is_met_by(&status.balancer) {
-        tracing::info!(pid = status.pid, "taking up the running network daemon");
+        tracing::info!(pid = status.pid, "adopting the running network daemon");
         return Some(adopted);
     }
     tracing::info!(pid = status.pid, "replacing a network daemon of another version or with another balancer");
     if let Err(error) = end(&mut adopted).await {
-        tracing::warn!(%error, "cannot end the old network daemon");
+        tracing::warn!(%error, "cannot stop the old network daemon");
     }
     None
 }
@@ -246,11 +246,11 @@ async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<NetdHandle
     };
     tokio::select! {
         () = ready => Ok(NetdHandle::Child(child)),
-        ended = child.wait() => Err(anyhow!("netd ended at its start ({}): {}", describe_exit(ended), command.last_log_line())),
+        ended = child.wait() => Err(anyhow!("netd exited during startup ({}): {}", describe_exit(ended), command.last_log_line())),
         () = tokio::time::sleep(READY_TIMEOUT) => {
             // Kill it, or it would hold the socket during the next attempt.
             let _ = child.kill().await;
-            Err(anyhow!("netd does not answer within {READY_TIMEOUT:?}: {}", command.last_log_line()))
+            Err(anyhow!("netd did not respond within {READY_TIMEOUT:?}: {}", command.last_log_line()))
         }
     }
 }
@@ -274,8 +274,8 @@ async fn supervise(
             () = stop.cancelled() => return running,
             how = wait_for_exit(&mut running) => how,
             () = wait_until_unresponsive(&client) => {
-                tracing::error!("the network daemon does not answer");
-                end(&mut running).await.map_or_else(|error| format!("cannot be ended: {error:#}"), |()| "ended by force".into())
+                tracing::error!("the network daemon does not respond");
+                end(&mut running).await.map_or_else(|error| format!("cannot be killed: {error:#}"), |()| "ended by force".into())
             }
         };
         if since.elapsed() >= STABLE_AFTER {
@@ -315,7 +315,7 @@ async fn wait_for_exit(running: &mut NetdHandle) -> String {
             while !has_exited(pidfd) {
                 tokio::time::sleep(EXIT_POLL_INTERVAL).await;
             }
-            "taken up from an earlier daemon".into()
+            "adopted from a previous daemon".into()
         }
     }
 }

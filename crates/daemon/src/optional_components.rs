@@ -69,7 +69,7 @@ async fn supervise_console(mut command: Command) -> Infallible {
         };
         let reason = run.await.map_or_else(|error| error.to_string(), |status| status.to_string());
         if ends.failed(&reason, Instant::now()).is_some() {
-            tracing::warn!(reason, "the console has ended; starting it again");
+            tracing::warn!(reason, "the console exited; restarting it");
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }

@@ -12,7 +12,7 @@ const KEY_BYTES_MAX: u64 = 1024;
 
 pub(crate) fn run(args: Vec<OsString>) -> Result<()> {
     let matches = command().try_get_matches_from(args)?;
-    let Some(("dump", dump)) = matches.subcommand() else { bail!("a verb is needed: skep raft dump") };
+    let Some(("dump", dump)) = matches.subcommand() else { bail!("a subcommand is required: skep raft dump") };
     let path = |name: &str| dump.get_one::<PathBuf>(name).cloned();
     let data_root = path("data-root").unwrap_or_default();
     crate::format::check_version(&data_root)?;
@@ -46,7 +46,7 @@ fn command() -> Command {
     Command::new("skep raft")
         .bin_name("skep raft")
         .no_binary_name(true)
-        .about("Looks into a manager's files")
+        .about("Inspects a manager's Raft files")
         .subcommand_required(true)
         .subcommand(dump)
 }

@@ -199,7 +199,7 @@ async fn run_on_runtime<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
-    runtime.spawn(work).await.map_err(|e| Error::internal(format!("the change died: {e}")))?
+    runtime.spawn(work).await.map_err(|e| Error::internal(format!("the role change panicked: {e}")))?
 }
 
 impl RolesInner {
@@ -236,7 +236,7 @@ impl RolesInner {
             }
         };
         self.set(resumed.await.unwrap_or_else(|error: Error| {
-            tracing::error!(%error, retry_in = ?RESUME_INTERVAL, "cannot take up this node's part in the swarm");
+            tracing::error!(%error, retry_in = ?RESUME_INTERVAL, "cannot resume this node's swarm membership");
             State::Broken(error.message)
         }));
     }
@@ -310,7 +310,7 @@ impl RolesInner {
         };
         if let Some(parts) = parts {
             if let Err(error) = parts.agent.leave().await {
-                tracing::warn!(%error, "not everything of the swarm could be removed; trying once more");
+                tracing::warn!(%error, "cannot remove all of the swarm's state; retrying once");
             }
             parts.supervisor.shutdown().await;
         }
@@ -352,7 +352,7 @@ impl RolesInner {
         let managers = own.into_iter().chain(settings.managers.clone()).collect();
         if let Err(error) = self.deps.engine.gateway_network().await {
             // Tasks that need the network try to create it again.
-            tracing::warn!(%error, "cannot make the gateway network");
+            tracing::warn!(%error, "cannot create the gateway network");
         }
         let description = host_info::watch_node_description(self.deps.system.clone(), self.deps.engine.clone()).await;
         let executor = self.executor(identity.node_id()).in_swarm(
@@ -460,9 +460,9 @@ async fn wait_for_demotion(participant: &Participant) {
 async fn leave_raft(participant: &Participant) {
     let Some(control) = participant.control() else { return };
     let retired = tokio::time::timeout(RETIRE_TIMEOUT, control.retire()).await;
-    match retired.unwrap_or_else(|_| Err(Error::unavailable("no answer in time"))) {
+    match retired.unwrap_or_else(|_| Err(Error::unavailable("no response in time"))) {
         Ok(()) => {}
-        Err(error) => tracing::warn!(%error, "this manager leaves without the others' consent"),
+        Err(error) => tracing::warn!(%error, "this manager is leaving without being removed from Raft"),
     }
 }
 

@@ -47,7 +47,7 @@ impl Signals {
                 _ = self.unused.recv() => {}
             }
         };
-        tracing::info!(signal = name, "the daemon was asked to end");
+        tracing::info!(signal = name, "the daemon received a signal to stop");
         watchdog::notify_systemd(&[sd_notify::NotifyState::Stopping]);
     }
 
@@ -58,12 +58,14 @@ impl Signals {
                 reloaded(&config);
                 tracing::info!(
                     level = %config.log_level,
-                    "reloaded configuration: log level, labels, insecure registries and mirrors count from now on, \
-                     other options from the next start"
+                    "reloaded configuration: log level, labels, insecure registries and mirrors apply now, other options at the next start"
                 );
             }
             Err(error) => {
-                tracing::error!(error = format!("{error:#}"), "cannot reload the configuration; the present one stays");
+                tracing::error!(
+                    error = format!("{error:#}"),
+                    "cannot reload the configuration; keeping the current one"
+                );
             }
         }
     }

@@ -79,7 +79,7 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
     // One crypto provider for every TLS user in the process; a second call is harmless.
     let _ = rustls::crypto::ring::default_provider().install_default();
     if let Some(score) = config.oom_score_adj {
-        std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot follow --oom-score-adjust")?;
+        std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot apply --oom-score-adjust")?;
     }
     let reloaded_args = args.clone();
     let signals = Signals::listen(Box::new(move || crate::config::load(reloaded_args.clone())))?;
@@ -169,7 +169,7 @@ async fn serve(
     if host_goes_down {
         host_shutdown::stop_containers(&engine, &roles, &facts).await;
     } else {
-        tracing::info!("ending; containers go on");
+        tracing::info!("stopping; containers keep running");
     }
     drop(postponed);
     let asked = Instant::now();
@@ -236,7 +236,7 @@ async fn clear_network(netd: &NetdClient) -> skep_model::Result<()> {
 
 async fn stop_by_deadline(deadline: Instant, what: &str, end: impl Future<Output = ()>) {
     if tokio::time::timeout_at(deadline.into(), end).await.is_err() {
-        tracing::warn!("{what} did not end in time");
+        tracing::warn!("{what} did not stop in time");
     }
 }
 

@@ -97,7 +97,7 @@ pub(crate) fn enforce_shutdown_timeout(end_asked: ShutdownRequest, limit: Durati
             std::thread::sleep(TICK_INTERVAL);
             waited = if counts { waited + TICK_INTERVAL } else { Duration::ZERO };
         }
-        force_exit(&format!("the daemon did not end within {limit:?}"));
+        force_exit(&format!("the daemon did not stop within {limit:?}"));
     };
     std::thread::Builder::new().name("skep-end".into()).spawn(run).map(drop)
 }
@@ -110,7 +110,7 @@ pub(crate) fn watch(mut parts: Vec<Component>) -> io::Result<()> {
             let stuck: Vec<&str> = parts.iter_mut().filter_map(|part| part.tick().then_some(part.name)).collect();
             if !stuck.is_empty() {
                 let looks = SILENT_TICKS_MAX;
-                force_exit(&format!("no answer for {looks} s from: {}", stuck.join(", ")));
+                force_exit(&format!("no response for {looks} s from: {}", stuck.join(", ")));
             }
             notify_systemd(&[NotifyState::Watchdog]);
         }
@@ -121,7 +121,7 @@ pub(crate) fn watch(mut parts: Vec<Component>) -> io::Result<()> {
 /// Sends a notification to systemd, if it provided a notification socket.
 pub(crate) fn notify_systemd(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::debug!(%error, "cannot tell systemd");
+        tracing::debug!(%error, "cannot notify systemd");
     }
 }
 
@@ -130,12 +130,12 @@ fn force_exit(reason: &str) {
     let reason = reason.to_owned();
     let (told, telling) = mpsc::channel();
     let tell = move || {
-        tracing::error!(reason, "ending by force; containers go on, and the next start takes them up");
+        tracing::error!(reason, "exiting by force; containers keep running, and the next start adopts them");
         log_threads();
         let _ = told.send(());
     };
     // Log from another thread, because a blocked log reader may be what the daemon is stuck on.
-    if std::thread::Builder::new().name("skep-last-word".into()).spawn(tell).is_ok() {
+    if std::thread::Builder::new().name("skep-final-log".into()).spawn(tell).is_ok() {
         let _ = telling.recv_timeout(FINAL_LOG_TIMEOUT);
     }
     let _ = kill(Pid::this(), Signal::SIGKILL);

@@ -136,7 +136,7 @@ impl Parser<'_> {
 
     fn parse_nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
         if self.nesting == NESTING_MAX {
-            return self.syntax_error(format!("more than {NESTING_MAX} blocks and parentheses within one another"));
+            return self.syntax_error(format!("more than {NESTING_MAX} nested blocks and parentheses"));
         }
         self.nesting += 1;
         let parsed = parse(self);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub enum IdentityError {
     #[error("invalid join token: {0}")]
     Token(&'static str),
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Make(#[from] rcgen::Error),
     #[error("invalid certificate: {0}")]
     Certificate(String),

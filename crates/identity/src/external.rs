@@ -106,13 +106,13 @@ pub fn read_sign_response(body: &[u8]) -> Result<String> {
     let refused = |reason: String| Err(IdentityError::External(reason));
     let answer: SignResponse = match serde_json::from_slice(body) {
         Ok(answer) => answer,
-        Err(error) => return refused(format!("its answer is malformed: {error}")),
+        Err(error) => return refused(format!("its response is malformed: {error}")),
     };
     match answer.result {
         Some(signed) if answer.success && !signed.certificate.is_empty() => Ok(signed.certificate),
         _ => match answer.errors.first() {
             Some(Message { code, message }) => refused(format!("it refused: {message} (code {code})")),
-            None => refused("it answered without a certificate".into()),
+            None => refused("it responded without a certificate".into()),
         },
     }
 }
@@ -134,7 +134,7 @@ pub fn check_issued(chain_pem: &str, csr_pem: &str, subject: &NodeSubject, root_
     }
     let named = dns_names_of(&leaf)?;
     if let Some(missing) = subject.names().iter().find(|name| !named.contains(name)) {
-        return refused(&format!("its certificate does not hold for the name {missing}"));
+        return refused(&format!("its certificate is not valid for the name {missing}"));
     }
     crate::tls::check_trusted(chain_pem, root_pem)
 }
@@ -172,7 +172,7 @@ mod tests {
             let error = read_sign_response(body).unwrap_err().to_string();
             assert!(error.contains(expect), "{error}");
         };
-        check(b"<html>", "its answer is malformed");
+        check(b"<html>", "its response is malformed");
         check(br#"{"success":false,"errors":[{"code":5300,"message":"policy"}]}"#, "it refused: policy (code 5300)");
         check(br#"{"success":true,"result":null}"#, "without a certificate");
         check(br#"{"success":false,"result":{"certificate":"PEM"}}"#, "without a certificate");

@@ -37,6 +37,6 @@ pub async fn accept(identity: &Identity, stream: TcpStream) -> io::Result<(NodeI
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     match leaf.and_then(|leaf| Peer::from_der(leaf).ok()).filter(|caller| caller.cluster_id == identity.cluster_id()) {
         Some(caller) => Ok((caller.node_id, stream.into())),
-        None => Err(io::Error::new(io::ErrorKind::PermissionDenied, "the caller is no node of this swarm")),
+        None => Err(io::Error::new(io::ErrorKind::PermissionDenied, "the caller is not a node of this swarm")),
     }
 }

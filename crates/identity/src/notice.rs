@@ -42,7 +42,7 @@ pub async fn receive(identity: &Identity, stream: TcpStream) -> io::Result<Socke
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let caller = leaf.and_then(|leaf| Peer::from_der(leaf).ok());
         if !caller.is_some_and(|caller| caller.role == Role::Manager && caller.cluster_id == identity.cluster_id()) {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the caller is no manager of this swarm"));
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the caller is not a manager of this swarm"));
         }
         let mut text = String::new();
         stream.take(NOTICE_BYTES_MAX).read_to_string(&mut text).await?;

@@ -72,7 +72,7 @@ pub(crate) async fn run(
             let certificates = certificates.clone();
             let cluster = cluster.clone();
             let applied = blocking(move || apply(&vault, &certificates, &cluster)).await;
-            let applied = applied.map_err(|e| Error::internal(format!("locking died: {e}")))?;
+            let applied = applied.map_err(|e| Error::internal(format!("locking the keys panicked: {e}")))?;
             failed = applied.is_err();
             match applied {
                 Ok(()) => settled.send_replace(LockStatus { version, error: String::new() }),
@@ -105,7 +105,7 @@ pub(crate) async fn run(
 fn apply(vault: &Vault, certificates: &CertStore, cluster: &Cluster) -> Result<()> {
     let key = unlock_key_of(cluster)?;
     if vault.relock(key.as_ref(), cluster.unlock_key_version)? {
-        tracing::info!(locked = key.is_some(), "this manager's keys are under the swarm's lock as it is now");
+        tracing::info!(locked = key.is_some(), "this manager's keys now match the swarm's autolock setting");
     }
     Ok(certificates.reseal()?)
 }

@@ -81,7 +81,7 @@ impl LeaderLog {
                 managers,
                 answering,
                 needed = managers / 2 + 1,
-                "the swarm has no leader: nothing in it can be changed until enough managers answer each other"
+                "the swarm has no leader: nothing in it can be changed until a quorum of managers can reach each other"
             );
         }
     }
@@ -107,7 +107,7 @@ impl ReachabilityLog {
         // A follower calls no other manager, so only the leader knows.
         let Some(reachable) = replicator.reachable_members() else { return *self = Self::default() };
         let members = replicator.members();
-        let failure = |id: u64| replicator.failure_of(id).unwrap_or_else(|| "no answer in time".into());
+        let failure = |id: u64| replicator.failure_of(id).unwrap_or_else(|| "no response in time".into());
         for (id, seen) in self.compare(&members, &reachable, failure, Instant::now()) {
             let Some((_, member)) = members.all().find(|(other, _)| **other == id) else { continue };
             let name = node_name_by_id(&replicator.store().snapshot(), &member.node_id);
@@ -264,7 +264,7 @@ impl LastSeenStates {
         let has_failed =
             matches!(status.state, UpdateState::Paused | UpdateState::RollbackStarted | UpdateState::RollbackPaused);
         if before != Some(status.state) && has_failed && tells {
-            tracing::warn!(service = service.spec.name, reason = status.message, "an update does not go on");
+            tracing::warn!(service = service.spec.name, reason = status.message, "a service update has failed");
         }
     }
 }
@@ -279,7 +279,7 @@ impl TaskFailureLog {
         let state = task.status.state.as_str();
         let reason = &task.status.err;
         let node = node_name_by_id(store, &task.node_id);
-        tracing::warn!(task = task.slot_name(), node, state, reason, not_logged = left_out, "a task has ended badly");
+        tracing::warn!(task = task.slot_name(), node, state, reason, not_logged = left_out, "a task has failed");
     }
 }
 

@@ -50,9 +50,11 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
                 && let Some(better) = find_better_leader(&members, &replicator.reachable(), &replicator.heard_by())
             {
                 stepped_aside = Some(Instant::now());
-                tracing::info!("a manager cannot be reached from here, but from another one, which is to lead");
+                tracing::info!(
+                    "a manager cannot be reached from here; transferring the leadership to a manager that reaches it"
+                );
                 if let Err(error) = replicator.transfer_leadership(better).await {
-                    tracing::warn!(%error, "this manager goes on leading");
+                    tracing::warn!(%error, "this manager remains the leader");
                 }
             }
         }
@@ -95,7 +97,7 @@ async fn announce_own_address(
         if let Err(error) = &told
             && troubles.announce.failed(error, std::time::Instant::now()).is_some()
         {
-            tracing::warn!(%error, "cannot tell this manager's new address");
+            tracing::warn!(%error, "cannot announce this manager's new address");
         }
         return told.is_ok();
     }
@@ -104,7 +106,7 @@ async fn announce_own_address(
     for (id, other) in others {
         match replicator.join(*id, &other.address, own.clone(), None).await {
             Ok(()) => return true,
-            Err(error) => tracing::debug!(%error, "cannot tell this manager's new address"),
+            Err(error) => tracing::debug!(%error, "cannot announce this manager's new address"),
         }
     }
     false
@@ -135,7 +137,7 @@ async fn remove_demoted_members(replicator: &Replicator, troubles: &FailureLogs)
     if let Some(reason) = failed
         && troubles.dismiss.failed(&reason, std::time::Instant::now()).is_some()
     {
-        tracing::warn!(?step, reason, "the managers cannot be changed now; trying again");
+        tracing::warn!(?step, reason, "cannot change the Raft membership now; retrying");
     }
 }
 

@@ -76,7 +76,7 @@ async fn a_store_that_differs_is_found_and_mended() {
     write(&first.control(), "later").await.unwrap();
 
     let reason = tokio::time::timeout(DEADLINE, second.failed()).await.expect("it is not noticed");
-    assert!(reason.message.contains("begins anew"), "{reason}");
+    assert!(reason.message.contains("rejoins with"), "{reason}");
     let second = begin_anew(&dirs[1], second, &first).await;
     eventually("all stores are the same", || {
         let digests = [&first, &second, &third].map(|manager| manager.control().digest());

@@ -138,7 +138,7 @@ fn remove_damaged_config(path: &Path) -> io::Result<()> {
     if ["segment_size: ", "use_compression: ", "version: "].into_iter().all(says) {
         return Ok(());
     }
-    tracing::warn!(file = %file.display(), "the settings of a database are damaged, and are written anew");
+    tracing::warn!(file = %file.display(), "the settings of a database are damaged; rewriting them");
     std::fs::remove_file(file)
 }
 

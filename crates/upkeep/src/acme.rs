@@ -51,7 +51,7 @@ pub(crate) async fn order_certificate(context: &Context, host: &str) -> Result<S
         Ok(format!("{}\n{}", chain.trim_end(), key.serialize_pem()))
     };
     let ordered =
-        timeout(ORDER_TIMEOUT, ordered).await.unwrap_or_else(|_| Err(Error::unavailable("no answer in time")));
+        timeout(ORDER_TIMEOUT, ordered).await.unwrap_or_else(|_| Err(Error::unavailable("no response in time")));
     ordered.map_err(|error| error.context(&context.acme.directory))
 }
 

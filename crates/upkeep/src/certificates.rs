@@ -54,7 +54,7 @@ pub(crate) async fn ensure_peer_certificate(context: &Context) {
                 }
                 Err(error) => Err(Error::internal(error.to_string())),
             };
-            stored.unwrap_or_else(|error| tracing::warn!(%error, "the proxies have no certificate for each other yet"));
+            stored.unwrap_or_else(|error| tracing::warn!(%error, "cannot create the proxies' peer certificate yet"));
         }
         tokio::time::sleep(TICK).await;
     }

@@ -52,7 +52,7 @@ pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
     let (next, error) =
         outcome.map_or_else(|error| (Some(MovePhase::Failed), error.message), |next| (next, String::new()));
     if control.advance_move(from, &moving, next, &error).await.is_ok() {
-        tracing::info!(volumes = ?moving.volumes, %from, to = %moving.to, phase = ?next, error, "a move of volumes has gone on");
+        tracing::info!(volumes = ?moving.volumes, %from, to = %moving.to, phase = ?next, error, "a volume move has advanced");
     }
 }
 
@@ -198,7 +198,7 @@ async fn remove_copies(
             && let Err(error) = call_node(control, node, method.clone(), &path, Body::empty()).await
         {
             if error.kind != ErrorKind::Unavailable || control.node(node.as_str()).is_err() {
-                tracing::warn!(volume, %node, %error, "a copy that a move has left stays");
+                tracing::warn!(volume, %node, %error, "cannot remove a copy that a volume move left behind");
                 removed.remove(volume);
                 break;
             }

@@ -92,7 +92,7 @@ impl ImageSharing {
         if !wish.failed.is_empty()
             && let Err(error) = self.engine.images().collect().await
         {
-            tracing::warn!(%error, "leftovers of a transfer stay until the next start");
+            tracing::warn!(%error, "cannot remove the temporary files of a transfer; they stay until the next start");
         }
         outcome
     }

@@ -93,7 +93,7 @@ impl ImageSharing {
             let is_connected = view.borrow().connected;
             let pause = match self.report().await {
                 Err(status) if is_connected && status.code() != Code::Unimplemented => {
-                    tracing::debug!(%status, "the leader did not take the list of images and volumes");
+                    tracing::debug!(%status, "the leader did not accept the inventory of images and volumes");
                     RETRY_PAUSE
                 }
                 _ => POLL_INTERVAL,
@@ -185,14 +185,14 @@ impl ImageSharing {
 }
 
 async fn with_call_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    timeout(CALL_TIMEOUT, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not answer"))?
+    timeout(CALL_TIMEOUT, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not respond"))?
 }
 
 #[async_trait]
 impl VolumeWatcher for ImageSharing {
     async fn volumes_changed(&self) {
         if timeout(CHANGE_REPORT_MAX, self.report_now()).await.is_err() {
-            tracing::debug!("the leader learns later that the volumes have changed");
+            tracing::debug!("cannot report the changed volumes to the leader yet");
         }
     }
 }
@@ -212,7 +212,7 @@ impl ImageGuard for ImageSharing {
             Err(status) => {
                 tracing::warn!(
                     reason = status.message(),
-                    "the leader cannot be asked: the prune leaves images that are in no registry"
+                    "cannot reach the leader: the prune keeps images that are in no registry"
                 );
                 images.iter().filter(|image| image.repo_digests.is_empty()).map(|image| image.id.clone()).collect()
             }
@@ -227,7 +227,7 @@ impl ImageGuard for ImageSharing {
         };
         // A leader before 0.4 does not know the call.
         with_call_timeout(asked).await.unwrap_or_else(|status| {
-            tracing::debug!(%status, image = id, "the leader does not say whether another node keeps an image");
+            tracing::debug!(%status, image = id, "cannot ask the leader whether another node has an image");
             false
         })
     }

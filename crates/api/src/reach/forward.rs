@@ -25,11 +25,13 @@ pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Reque
     let mut response = send(control, node, request).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let there = hyper::upgrade::on(&mut response);
-        let here = upgrade.ok_or_else(|| Error::internal("the node took over a connection that is none"))?;
+        let here = upgrade.ok_or_else(|| {
+            Error::internal("the node upgraded the connection although the client did not request it")
+        })?;
         tokio::spawn(async move {
             match tokio::try_join!(here, there) {
                 Ok((here, there)) => splice(TokioIo::new(here), TokioIo::new(there)).await,
-                Err(error) => tracing::debug!(%error, "a side left before the upgrade"),
+                Err(error) => tracing::debug!(%error, "the client or the node disconnected before the upgrade"),
             }
         });
     }

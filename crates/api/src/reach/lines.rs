@@ -48,7 +48,7 @@ pub(crate) async fn remote_lines(control: &Control, task: &Task, options: LogOpt
     let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
     let body = body.map(|collected| collected.to_bytes()).unwrap_or_default();
     let answer: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let message = answer["message"].as_str().unwrap_or("the node's answer is malformed").to_owned();
+    let message = answer["message"].as_str().unwrap_or("the node's response is malformed").to_owned();
     Err(if status == StatusCode::NOT_FOUND { Error::not_found(message) } else { Error::internal(message) })
 }
 
@@ -87,9 +87,9 @@ impl RemoteLines {
             }
             match self.body.next().await {
                 Some(Ok(data)) => self.buffer.extend_from_slice(&data),
-                Some(Err(error)) => return Err(Error::unavailable(format!("the log stream broke off: {error}"))),
+                Some(Err(error)) => return Err(Error::unavailable(format!("the log stream was interrupted: {error}"))),
                 None if self.buffer.is_empty() => return Ok(None),
-                None => return Err(Error::unavailable("the log stream broke off")),
+                None => return Err(Error::unavailable("the log stream was interrupted")),
             }
         }
     }

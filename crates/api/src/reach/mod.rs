@@ -226,7 +226,7 @@ async fn read_body(body: Body) -> Result<bytes::Bytes> {
 }
 
 fn malformed_response_error() -> Error {
-    Error::internal("the node's answer is malformed")
+    Error::internal("the node's response is malformed")
 }
 
 fn no_container_error(name: &str, task: &Task) -> Error {

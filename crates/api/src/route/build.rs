@@ -126,7 +126,7 @@ fn parse_time_or_age(text: &str, now: DateTime<Utc>) -> Result<Timestamp> {
     match duration::parse(text).filter(|_| text != "0") {
         Some(age) => Ok(Timestamp::from_chrono(now - age)),
         None => parse_time(text)
-            .ok_or_else(|| Error::invalid(format!("\"until\" filter is no duration and no time: {text}"))),
+            .ok_or_else(|| Error::invalid(format!("\"until\" filter is neither a duration nor a timestamp: {text}"))),
     }
 }
 

@@ -70,7 +70,8 @@ fn upgrade_to_h2c<F: Future<Output = ()> + Send + 'static>(
 ) -> std::result::Result<Response, ApiError> {
     let wants = wants_http2(request.headers());
     let upgrade = request.extensions_mut().remove::<OnUpgrade>().filter(|_| wants);
-    let upgrade = upgrade.ok_or_else(|| Error::invalid("this path wants an upgrade of the connection to h2c"))?;
+    let upgrade =
+        upgrade.ok_or_else(|| Error::invalid("this endpoint requires an upgrade of the connection to h2c"))?;
     tokio::spawn(serve(upgrade));
     let headers = [(header::CONNECTION, "Upgrade"), (header::UPGRADE, HTTP2)];
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())

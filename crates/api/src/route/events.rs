@@ -67,7 +67,7 @@ impl EventStream {
                 event = live.recv() => match event {
                     Ok(event) => self.send(&event).await?,
                     Err(broadcast::error::RecvError::Lagged(count)) => {
-                        tracing::warn!(count, "a slow reader of events lost some");
+                        tracing::warn!(count, "dropped events for a slow client");
                     }
                     Err(broadcast::error::RecvError::Closed) => return Ok(()),
                 },

@@ -39,7 +39,7 @@ pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value>
         let control = control.clone();
         async move {
             let answer = tokio::time::timeout(NODE_TIMEOUT, query_node(&control, &node, path)).await;
-            let late = || Err(Error::unavailable("it did not answer in time"));
+            let late = || Err(Error::unavailable("it did not respond in time"));
             let mut facts = answer.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
             facts["ID"] = json!(node.id);
             facts["Hostname"] = json!(node.description.hostname);
@@ -80,12 +80,12 @@ pub(crate) async fn verify_local(State(backend): State<Backend>) -> Reply {
 async fn query_node(control: &Control, node: &Node, path: &str) -> Result<Value> {
     let response = reach::get(control, &node.id, &format!("/v{API_VERSION}{path}")).await?;
     let status = response.status();
-    let malformed = || Error::internal("its answer is malformed");
+    let malformed = || Error::internal("its response is malformed");
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await.map_err(|_| malformed())?;
     let answer: Value = serde_json::from_slice(&body.to_bytes()).map_err(|_| malformed())?;
     match (status, &answer) {
         (StatusCode::OK, Value::Object(_)) => Ok(answer),
         (StatusCode::OK, _) => Err(malformed()),
-        _ => Err(Error::internal(answer["message"].as_str().unwrap_or("it refuses to answer").to_owned())),
+        _ => Err(Error::internal(answer["message"].as_str().unwrap_or("it rejected the request").to_owned())),
     }
 }

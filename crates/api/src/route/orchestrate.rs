@@ -50,7 +50,7 @@ fn no_leader_message(nodes: &[Arc<Node>]) -> String {
         .map(|(node, _)| node.description.hostname.as_str())
         .collect();
     let who = if away.is_empty() { String::new() } else { format!(" ({} cannot be reached)", away.join(", ")) };
-    format!("the swarm has no leader{who}: nothing is planned, and what is said here may be old")
+    format!("the swarm has no leader{who}: nothing is scheduled, and this information may be stale")
 }
 
 #[cfg(test)]

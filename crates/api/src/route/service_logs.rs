@@ -240,7 +240,7 @@ impl TaskLogReader {
 
     /// Emits a warning as a log line of the task, because a followed stream has no end at which to report errors.
     async fn warn(&self, error: &Error, details: &str) {
-        let data = format!("warning: this task's logs are interrupted and go on when possible: {error}\n").into();
+        let data = format!("warning: this task's logs are interrupted and will resume when possible: {error}\n").into();
         let line = LogLine { stream: Stream::Stderr, at: skep_os::now(), data };
         // A send error only means that the client has disconnected.
         let _ = self.lines.send(log_line(&line, details, self.format)).await;

@@ -46,7 +46,7 @@ pub(crate) async fn info(State(backend): State<Backend>) -> Reply {
             status.balancer
         }
         Err(error) => {
-            warnings.push(format!("WARNING: the network service does not answer: {error}"));
+            warnings.push(format!("WARNING: the network service does not respond: {error}"));
             "unknown".into()
         }
     };
@@ -127,8 +127,8 @@ pub(crate) async fn auth(State(backend): State<Backend>, Json(body): Json<AuthBo
         // Do not fail here: the login itself succeeded, and manual pulls must work without a leader.
         match control.renew_login(registry_of(&server), &login).await {
             Ok(services) if services.is_empty() => {}
-            Ok(services) => tracing::info!(?services, "services have the renewed login"),
-            Err(error) => tracing::warn!(%error, "services keep their former login"),
+            Ok(services) => tracing::info!(?services, "updated the registry credentials of services"),
+            Err(error) => tracing::warn!(%error, "services keep their previous registry credentials"),
         }
     }
     ok(&serde_json::json!({ "IdentityToken": "", "Status": "Login Succeeded" }))

@@ -79,9 +79,10 @@ async fn send_volume(State(backend): State<Backend>, Name(name): Name, query: Qu
         containers.iter().find(|info| !is_task(info) && info.mounts.iter().any(|mount| mount.name == name))
     {
         let other = other.name.trim_start_matches('/');
-        return Err(
-            Error::conflict(format!("volume {name} is in use by container {other}, which would not go along")).into()
-        );
+        return Err(Error::conflict(format!(
+            "volume {name} is in use by container {other}, which would not move with it"
+        ))
+        .into());
     }
     streaming_response(backend.engine.volume_send(&name, parse_copy_pass(&query)).await?)
 }

@@ -96,7 +96,7 @@ impl AttachmentDraft {
         if is_encrypted(&network.spec) && !supports_encryption(&self.node) {
             let node = &self.node.description.hostname;
             return Err(super::precondition_error(format!(
-                "network {name} is encrypted, which the kernel of {node} cannot"
+                "network {name} is encrypted, which the kernel of {node} does not support"
             )));
         }
         // A newly created network may not be allocated yet.

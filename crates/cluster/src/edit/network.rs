@@ -183,14 +183,14 @@ fn check_subnet(store: &Store, spec: &NetworkSpec, config: &IpamConfig, before: 
             "invalid pool request: Pool overlaps with other one on this address space: {subnet} with {net} of \
              network {name}{}",
             // Say so, because such a network is no longer listed.
-            if leaving { ", which was removed but has tasks that still stop" } else { "" }
+            if leaving { ", which was removed but has tasks that are still stopping" } else { "" }
         ))),
         None => Ok(()),
     }
 }
 
 fn unusable_subnet_error(subnet: IpNet) -> Error {
-    Error::invalid(format!("invalid network config: subnet {subnet} is no range for hosts"))
+    Error::invalid(format!("invalid network config: subnet {subnet} is not a range of host addresses"))
 }
 
 fn check_subnet_ipv6(spec: &NetworkSpec, subnet: Ipv6Net) -> Result<()> {
@@ -325,15 +325,15 @@ mod tests {
         };
         let invalid = |text: &str| format!("invalid network config: subnet {text}");
         for (text, wrong) in [
-            ("127.0.0.0/8", "is no range for hosts"),
-            ("127.5.0.0/16", "is no range for hosts"),
-            ("224.0.0.0/24", "is no range for hosts"),
-            ("0.0.0.0/0", "is no range for hosts"),
+            ("127.0.0.0/8", "is not a range of host addresses"),
+            ("127.5.0.0/16", "is not a range of host addresses"),
+            ("224.0.0.0/24", "is not a range of host addresses"),
+            ("0.0.0.0/0", "is not a range of host addresses"),
             ("fd00::/126", "is too small"),
             ("fd00::1/64", "has host bits set"),
-            ("fe80::/64", "is no range for hosts"),
-            ("ff05::/64", "is no range for hosts"),
-            ("::ffff:0.0.0.0/96", "is no range for hosts"),
+            ("fe80::/64", "is not a range of host addresses"),
+            ("ff05::/64", "is not a range of host addresses"),
+            ("::ffff:0.0.0.0/96", "is not a range of host addresses"),
         ] {
             check(&mut world, with(true, &[text]), Err(&invalid(&format!("{text} {wrong}"))));
         }
@@ -350,7 +350,7 @@ mod tests {
         let mut leaving = (**world.store.network_by_name("first").unwrap()).clone();
         leaving.pending_delete = true;
         world.apply(vec![Write::put(Object::Network(leaving.into()))]).unwrap();
-        let text = format!("{text}, which was removed but has tasks that still stop");
+        let text = format!("{text}, which was removed but has tasks that are still stopping");
         check(&mut world, with(true, &["fd00:0:0:7::/64"]), Err(&text));
     }
 

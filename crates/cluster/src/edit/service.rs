@@ -127,7 +127,9 @@ pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Writ
         return Err(precondition_error(reason));
     }
     match (&service.schedule, &mut service.job_status) {
-        (_, None) => return Err(invalid(format!("service {name} is no job: skep service restart replaces its tasks"))),
+        (_, None) => {
+            return Err(invalid(format!("service {name} is not a job: skep service restart replaces its tasks")));
+        }
         (None, Some(job)) => {
             job.iteration += 1;
             job.last_execution = now;
@@ -138,7 +140,7 @@ pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Writ
                 || (schedule.overlap == Overlap::Queue && !schedule.queued.is_set());
             if let Some(run) = schedule.running().filter(|_| !has_room) {
                 return Err(precondition_error(format!(
-                    "run {} of service {name} goes on: wait for its end",
+                    "run {} of service {name} is in progress: wait until it finishes",
                     run.number
                 )));
             }
@@ -210,7 +212,7 @@ fn check_host_network(store: &Store, spec: &ServiceSpec) -> Result<()> {
         None => Ok(()),
         Some(PortConfig { target_port, .. }) => Err(invalid(format!(
             "service {} cannot publish port {target_port} through the routing mesh, because it is on the host's \
-             network: remove the port, and each task answers on port {target_port} of its node; or remove the network",
+             network: remove the port, and each task listens on port {target_port} of its node; or remove the network",
             spec.name
         ))),
     }

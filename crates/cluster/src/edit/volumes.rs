@@ -139,7 +139,7 @@ pub fn advance_move(
 ) -> Result<Vec<Write>> {
     let mut node = find_node(store, from)?;
     let at = node.moves.iter().position(|moving| (&moving.id, moving.phase) == (&seen.id, seen.phase));
-    let at = at.ok_or_else(|| Error::conflict("the move has gone on meanwhile"))?;
+    let at = at.ok_or_else(|| Error::conflict("the move has advanced in the meantime"))?;
     let mut writes = Vec::new();
     let outcome = match next {
         Some(MovePhase::Removing) => match switch_to_target(store, &node, seen, now) {

@@ -32,7 +32,7 @@ pub(super) fn failure_causes(store: &Store, service: &Service, now: Timestamp) -
     let more = others.len().saturating_sub(SLOTS_MAX);
     lines.extend(others.into_iter().take(SLOTS_MAX));
     if more > 0 {
-        lines.push(format!("{more} more slots had such ends"));
+        lines.push(format!("{more} more slots had tasks that failed"));
     }
     lines
 }

@@ -41,7 +41,7 @@ pub(super) fn run(draft: &mut Draft<'_>) {
         keys.push(OverlayKey { made_at, key, unknown: Unknown::NONE });
         keys.drain(..keys.len().saturating_sub(KEYS_MAX));
     });
-    draft.record_action(|| "overlays: a new key".into());
+    draft.record_action(|| "rotating the overlay encryption key".into());
     draft.wake(made_at.plus(PERIOD));
 }
 

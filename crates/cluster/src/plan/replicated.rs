@@ -106,7 +106,7 @@ fn scale_down(
         {
             *count -= 1;
         }
-        draft.record_action(|| format!("service {}: slot {number} is not wanted any more", service.spec.name));
+        draft.record_action(|| format!("service {}: slot {number} is no longer needed", service.spec.name));
         for task in slots.get(&SlotKey::Number(number)).into_iter().flatten() {
             draft.raise_desired_state(task.id.as_str(), TaskState::Remove);
         }

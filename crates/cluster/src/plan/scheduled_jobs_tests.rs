@@ -130,7 +130,7 @@ fn malformed_labels_are_refused_with_the_next_step() {
         ("skep.pid", "container:x", "is not host"),
         ("skep.security-opt", "seccomp=/profile.json", "seccomp=unconfined"),
         ("skep.follow-tag", "5", "such as 5m"),
-        ("skep.backup", "@daily", "give a folder"),
+        ("skep.backup", "@daily", "give a directory"),
         ("skep.https", "A.example/:81", "in use by service 'web'"),
     ] {
         let refusal = world.try_create(labelled("job", ONCE, &[(key, value)])).unwrap_err().message;

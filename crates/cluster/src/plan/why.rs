@@ -125,7 +125,7 @@ fn describe_abandoned_slot(service: &Service, key: &SlotKey, slot: &Slot, now: T
             format!("{} attempts were made; the next may begin at {}", policy.max_attempts, at.to_rfc3339())
         }
         (None, RestartCondition::None) => "its restart condition is none".into(),
-        (None, _) if last.status.state == TaskState::Complete => "it ended well".into(),
+        (None, _) if last.status.state == TaskState::Complete => "it completed successfully".into(),
         (None, RestartCondition::OnFailure | RestartCondition::Any) => {
             format!("all {} attempts were made", policy.max_attempts)
         }
@@ -146,8 +146,8 @@ fn task_reason(store: &Store, service: &Service, task: &Task, now: Timestamp) ->
     let away = node.is_some_and(|node| node.status.state == NodeState::Down);
     let since = now.since(task.status.timestamp).as_secs();
     let reason = match (stopping, task.status.state) {
-        (true, _) if away => "it was told to stop, but its node is down".into(),
-        (true, _) => "it was told to stop and has not said that it has".into(),
+        (true, _) if away => "it should stop, but its node is down".into(),
+        (true, _) => "it should stop, but its node has not confirmed that yet".into(),
         (false, _) if !task.status.err.is_empty() => task.status.err.clone(),
         (false, TaskState::New) => format!("waits for its addresses and ports since {since} s"),
         (false, TaskState::Pending) => format!("waits for a node since {since} s"),

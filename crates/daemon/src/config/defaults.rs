@@ -49,7 +49,7 @@ pub(super) fn read(values: &OptionValues, warnings: &mut Vec<String>) -> Result<
         inter_container: is("icc", usual.inter_container),
         masquerade: is("ip-masq", usual.masquerade),
         publish_address: match text("ip") {
-            Some(ip) => ip.parse().with_context(|| format!("invalid ip \"{ip}\": it is no address"))?,
+            Some(ip) => ip.parse().with_context(|| format!("invalid ip \"{ip}\": not an IP address"))?,
             None => usual.publish_address,
         },
         mtu: number("mtu")?.filter(|mtu| *mtu != 0).unwrap_or(usual.mtu),
@@ -64,7 +64,7 @@ pub(super) fn read(values: &OptionValues, warnings: &mut Vec<String>) -> Result<
     let relays_ports = !(is("iptables", true) && is("ip6tables", true));
     if relays_ports {
         warnings.push(
-            "--iptables=false does not hold for ports that services publish by the routing mesh: they are open whatever \
+            "--iptables=false does not apply to ports that services publish by the routing mesh: they are open whatever \
              the host's own rules for incoming packets say. Those published with mode=host obey them"
                 .into(),
         );
@@ -110,7 +110,7 @@ fn parse_choice(option: &str, text: Option<&str>, known: &[&str]) -> Result<Stri
 }
 
 fn parse_host_gateway(text: &str) -> Result<IpAddr> {
-    text.parse().with_context(|| format!("invalid host-gateway-ip \"{text}\": it is no address"))
+    text.parse().with_context(|| format!("invalid host-gateway-ip \"{text}\": not an IP address"))
 }
 
 /// Loads the default seccomp profile. `text` is `builtin`, `unconfined` or a file path.
@@ -285,12 +285,12 @@ mod tests {
     #[test]
     fn malformed_values_are_refused_with_their_reason() {
         for (line, text) in [
-            ("--ip x", "it is no address"),
+            ("--ip x", "not an IP address"),
             ("--mtu x", "invalid mtu"),
             ("--fixed-cidr fd00::/64", "want an IPv4 subnet"),
             ("--bip6 10.0.0.1/8", "want an IPv6 subnet"),
             ("--default-ipc-mode host", "use private or shareable"),
-            ("--host-gateway-ip x", "it is no address"),
+            ("--host-gateway-ip x", "not an IP address"),
             ("--seccomp-profile /nowhere", "seccomp-profile /nowhere"),
             ("--default-shm-size 1q", "invalid size"),
             ("--default-ulimit nofiles=1", "there is no limit nofiles"),

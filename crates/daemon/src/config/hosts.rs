@@ -100,7 +100,7 @@ fn resolve_address(text: &str, port: u16) -> Result<SocketAddr> {
         return Ok(SocketAddr::new(address, port));
     }
     let (name, port) = match text.rsplit_once(':') {
-        Some((name, number)) => (name, number.parse().with_context(|| format!("{number} is no port"))?),
+        Some((name, number)) => (name, number.parse().with_context(|| format!("{number} is not a port"))?),
         None => (text, port),
     };
     let name = if name.is_empty() { "localhost" } else { name };

@@ -24,7 +24,7 @@ impl RolesInner {
             }
             let _changing = self.changing.lock().await;
             if let Err(error) = self.move_to_current_addresses().await {
-                tracing::warn!(%error, "cannot follow this machine to its new address");
+                tracing::warn!(%error, "cannot switch to this machine's new address");
             }
         }
     }
@@ -124,7 +124,7 @@ async fn verify_manager_address(participant: &Participant, typed: &str) -> Resul
     match identity.connect(&address).await {
         Ok(_) => Ok(address),
         Err(error) => Err(Error::unavailable(format!(
-            "no manager of this swarm answers: {error}. \"skep swarm join-token worker\" on a manager shows its address"
+            "no manager of this swarm responds: {error}. \"skep swarm join-token worker\" on a manager shows its address"
         ))),
     }
 }

@@ -24,7 +24,10 @@ pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: w
     let (Some(former), Ok(present)) = (settings.moved_from, settings.advertise_addr.parse()) else { return };
     // A clone of a manager's disk also looks like a moved manager, and must not take over the original's workers.
     if identity.connect(&former).await.is_ok() {
-        tracing::info!(address = former, "a manager answers at this node's former address; workers are left to it");
+        tracing::info!(
+            address = former,
+            "a manager responds at this node's previous address; workers are not redirected"
+        );
         return;
     }
     let begin = Instant::now();
@@ -33,7 +36,7 @@ pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: w
         let workers = manager.borrow().control.as_ref().map(disconnected_workers).unwrap_or_default();
         let tell = |worker| async move {
             if let Err(error) = notice::send(identity, worker, present).await {
-                tracing::debug!(%worker, %error, "cannot tell a worker this manager's new address");
+                tracing::debug!(%worker, %error, "cannot notify a worker of this manager's new address");
             }
         };
         stream::iter(workers).for_each_concurrent(CONCURRENT_CALLS_MAX, tell).await;

@@ -120,7 +120,7 @@ impl Acceptor {
         stream.set_nodelay(true).map_err(|e| e.to_string())?;
         let acceptor = TlsAcceptor::from(self.identity.server_config());
         let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
-        let stream = stream.map_err(|_| "no TLS handshake in time".to_owned())?;
+        let stream = stream.map_err(|_| "the TLS handshake timed out".to_owned())?;
         let stream = stream.map_err(|e| format!("TLS handshake failed: {e}"))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let peer = certificate.map(|der| Peer::from_der(der)).transpose().map_err(|e| e.to_string())?;
@@ -136,7 +136,7 @@ impl Acceptor {
     }
 
     fn guest(&self, address: SocketAddr) -> Result<QuotaPermit, String> {
-        self.guests.take(address.ip()).ok_or_else(|| "too many callers that are no members".to_owned())
+        self.guests.take(address.ip()).ok_or_else(|| "too many connections from peers that are not members".to_owned())
     }
 
     /// Closes the connections of nodes as they are removed. Never returns.

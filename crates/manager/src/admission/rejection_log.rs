@@ -28,7 +28,7 @@ impl RejectionLog {
         match self.check_rate_limit(peer, Instant::now()) {
             Some(0) => tracing::warn!(%peer, %reason, "refused a peer on the cluster port"),
             Some(silent) => {
-                tracing::warn!(%peer, %reason, not_logged = silent, "refused a peer on the cluster port again and again");
+                tracing::warn!(%peer, %reason, not_logged = silent, "refused a peer on the cluster port repeatedly");
             }
             None => tracing::debug!(%peer, %reason, "refused a peer on the cluster port"),
         }

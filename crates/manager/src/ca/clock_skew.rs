@@ -75,7 +75,7 @@ pub(crate) async fn compare_clocks(replicator: &Replicator, identity: &Identity)
         let root_pem = identity.root_pem();
         async move {
             let says = query_manager_time(&member.address, &root_pem).await;
-            let says = says.inspect_err(|error| tracing::debug!(manager, %error, "a manager does not say the time"));
+            let says = says.inspect_err(|error| tracing::debug!(manager, %error, "cannot get the time from a manager"));
             says.ok().map(|says| ClockReading { manager, says, ours: now() })
         }
     });
@@ -94,10 +94,10 @@ pub(crate) async fn query_manager_time(address: &str, root_pem: &str) -> Result<
         answer.map_err(|status| status.message().to_owned())
     };
     let answer = tokio::time::timeout(QUERY_TIMEOUT, answer).await;
-    let answer = answer.unwrap_or_else(|_| Err("no answer in time".into())).map_err(failed)?;
+    let answer = answer.unwrap_or_else(|_| Err("no response in time".into())).map_err(failed)?;
     let date = answer.metadata().get(http::header::DATE.as_str()).and_then(|date| date.to_str().ok());
     let date = date.and_then(|date| chrono::DateTime::parse_from_rfc2822(date).ok());
-    date.map(|date| Timestamp::from_chrono(date.to_utc())).ok_or_else(|| failed("its answer has no date".into()))
+    date.map(|date| Timestamp::from_chrono(date.to_utc())).ok_or_else(|| failed("its response has no date".into()))
 }
 
 fn tls_client_config(root_pem: &str) -> Result<ClientConfig, rustls::Error> {

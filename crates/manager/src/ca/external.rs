@@ -144,7 +144,7 @@ async fn post(url: &str, body: Vec<u8>, config: rustls::ClientConfig) -> Result<
     let mut answer = Vec::new();
     while let Some(piece) = response.chunk().await.map_err(failed)? {
         if answer.len() + piece.len() > CA_RESPONSE_BYTES_MAX {
-            return Err(Error::unavailable(format!("the answer is longer than {CA_RESPONSE_BYTES_MAX} bytes")));
+            return Err(Error::unavailable(format!("the response is longer than {CA_RESPONSE_BYTES_MAX} bytes")));
         }
         answer.extend_from_slice(&piece);
     }

@@ -145,7 +145,7 @@ impl CaService {
         let decide = |store: &Store, _, _: &mut dyn IdSource| {
             let node = member(store)?;
             if node.role != role {
-                return Err(Error::unavailable("the node's role changes right now: ask again"));
+                return Err(Error::unavailable("the node's role is changing: try again"));
             }
             let renewed = Node { certificate: issued.certificate.clone(), ..Node::clone(&node) };
             Ok(((), vec![Write::put(Object::Node(Arc::new(renewed)))]))

@@ -35,7 +35,7 @@ pub(crate) async fn run(
             let verdict = clock_skew::compare_clocks(&replicator, &identity).await;
             log_clock_skew(&verdict, &troubles);
             if !holds && matches!(verdict, ClockSkewVerdict::Right | ClockSkewVerdict::OthersWrong(_)) {
-                tracing::warn!("this manager's certificate does not hold now; signing a new one");
+                tracing::warn!("this manager's certificate is not valid now; signing a new one");
                 if let Err(error) = ca.renew_own_certificate(&identity, &certificates).await {
                     tracing::error!(%error, "cannot renew this manager's own certificate");
                 }

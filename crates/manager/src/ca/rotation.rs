@@ -132,7 +132,7 @@ async fn advance_rotation(replicator: &Replicator, troubles: &LogLimiter) -> boo
     });
     decided.await.unwrap_or_else(|error| {
         if troubles.failed(&error, std::time::Instant::now()).is_some() {
-            tracing::warn!(%error, "cannot go on with the rotation of the root certificate");
+            tracing::warn!(%error, "cannot continue the rotation of the root certificate");
         }
         true
     })

@@ -63,7 +63,7 @@ impl Control {
         self.replicator.propose(Vec::new(), false).await?;
         let store = self.store();
         let written = blocking(move || backup::write(&store, passphrase.as_deref(), now())).await;
-        written.map_err(|e| Error::internal(format!("writing the backup died: {e}")))?
+        written.map_err(|e| Error::internal(format!("writing the backup panicked: {e}")))?
     }
 
     /// Returns the description of a node whose trust and certificate are up to date: only the fields about

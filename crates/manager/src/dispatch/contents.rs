@@ -66,7 +66,8 @@ impl ContentStream {
             self.size.record_transfer_time(self.sent_at.elapsed());
         }
         let has = usize::try_from(request.offset).unwrap_or(usize::MAX);
-        let rest = self.whole.get(has..).ok_or_else(|| Status::out_of_range("there is no more of it"))?;
+        let rest =
+            self.whole.get(has..).ok_or_else(|| Status::out_of_range("the offset is beyond the end of the content"))?;
         let data = rest[..rest.len().min(self.size.bytes())].to_vec();
         self.sent_at = Instant::now();
         Ok(ContentPiece { data, total: self.whole.len() as u64, gone: false })

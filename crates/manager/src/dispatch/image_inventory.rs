@@ -71,7 +71,7 @@ pub(super) fn authorise_image_request(store: &Store, node: &NodeId, wish: &Image
         })
     };
     let found = task.and_then(|task| task_images(&task.spec.container).find(|(image, _)| is_it(image)));
-    found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("that is no image of a task of this node"))
+    found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("no task of this node uses that image"))
 }
 
 /// Whether a node can be asked to send an image. An older node would serve its HTTP API in the tunnel instead.

@@ -102,7 +102,7 @@ impl Inventories {
             // A leader that lost power never responds.
             _ = leadership.changed() => None,
         };
-        let answer = answer.unwrap_or_else(|| Err(Error::unavailable("the leader does not answer")));
+        let answer = answer.unwrap_or_else(|| Err(Error::unavailable("the leader does not respond")));
         answer.inspect_err(|_| network.drop_leader_channel())
     }
 
@@ -182,7 +182,7 @@ impl Inventories {
     ) -> Result<(), Status> {
         let first = timeout(CALL_TIMEOUT, incoming.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("no wish came"))??;
+            .map_err(|_| Status::deadline_exceeded("the image request is missing"))??;
         let wish: ImageRequest = decode(&first.unwrap_or_default().data)?;
         let lease = tokio::select! {
             lease = self.wait_for_image_source(&node, &wish) => lease?,

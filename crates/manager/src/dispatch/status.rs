@@ -78,7 +78,9 @@ async fn commit_reports(replicator: &Replicator, round: Vec<TaskStatusReport>, f
         }
     }
     for node in updates.keys() {
-        failed.entry(node.clone()).or_insert_with(|| Error::unavailable("statuses were overtaken again and again"));
+        failed
+            .entry(node.clone())
+            .or_insert_with(|| Error::unavailable("the task statuses lost too many version conflicts"));
     }
     for report in round {
         let result = failed.get(&report.node).map_or(Ok(()), |error| Err(error.clone()));

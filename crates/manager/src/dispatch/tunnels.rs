@@ -171,7 +171,7 @@ impl Tunnels {
             client.reach_node(ReceiverStream::new(pieces)).await.map_err(|status| status_to_error(&status))
         };
         let answer = tokio::time::timeout(FORWARD_MAX, reached).await;
-        let answer = answer.map_err(|_| Error::unavailable("the leader does not answer"))??;
+        let answer = answer.map_err(|_| Error::unavailable("the leader does not respond"))??;
         Ok(self.relayed_stream(answer.into_inner(), outgoing, |piece| piece, None))
     }
 
@@ -199,10 +199,10 @@ impl Tunnels {
             let asked = state.awaited.get(&tunnel_id).is_some_and(|awaited| awaited.node == *node);
             if asked { state.awaited.remove(&tunnel_id) } else { None }
         };
-        let awaited = awaited.ok_or_else(|| Status::not_found("nobody asked this node for that tunnel"))?;
+        let awaited = awaited.ok_or_else(|| Status::not_found("that tunnel was not requested from this node"))?;
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         let opened = awaited.opened.send(OpenedTunnel { incoming, outgoing });
-        opened.map_err(|_| Status::cancelled("the tunnel is not wanted any more"))?;
+        opened.map_err(|_| Status::cancelled("the tunnel is no longer needed"))?;
         Ok(ReceiverStream::new(pieces))
     }
 
@@ -246,7 +246,7 @@ impl Tunnels {
                 () = stop.cancelled() => {}
                 relayed_stream = carry(io, incoming, outgoing, wrap) => {
                     if let Err(error) = relayed_stream {
-                        tracing::debug!(%error, "a tunnel broke off");
+                        tracing::debug!(%error, "a tunnel was interrupted");
                     }
                 }
             }
@@ -274,7 +274,7 @@ impl Drop for PendingTunnelGuard<'_> {
 
 async fn read_tunnel_target(incoming: &mut Streaming<TunnelPiece>) -> Result<String, Status> {
     let first = tokio::time::timeout(OPEN_TIMEOUT, incoming.message()).await;
-    let first = first.map_err(|_| Status::deadline_exceeded("the tunnel was not named in time"))??;
+    let first = first.map_err(|_| Status::deadline_exceeded("timed out waiting for the tunnel's first message"))??;
     first.map(|piece| piece.target).ok_or_else(|| Status::invalid_argument("an empty tunnel"))
 }
 

@@ -128,7 +128,7 @@ impl Manager {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
             retirement::forget(&config.raft_dir())
-                .map_err(|e| Error::internal(format!("cannot go on with the former state: {e}")))?;
+                .map_err(|e| Error::internal(format!("cannot continue from the previous state: {e}")))?;
             let (listener, address, advertise_addr) = listen(&config).await?;
             let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
             Replicator::reset_to_single_member(&config.raft_dir(), &config.vault, own).await?;
@@ -181,7 +181,7 @@ impl Manager {
             }
             let former = tokio::select! {
                 former = set_aside_retired_member(&config, &identity, managers) => former?,
-                () = stop.cancelled() => return Err(Error::unavailable("joining was given up")),
+                () = stop.cancelled() => return Err(Error::unavailable("joining was cancelled")),
             };
             let (listener, address, advertise_addr) = listen(&config).await?;
             let new_raft_id = (RandomIds.next() as u64).max(FIRST_RAFT_ID + 1);
@@ -206,11 +206,11 @@ impl Manager {
             };
             let joined = tokio::select! {
                 joined = joining => joined,
-                () = stop.cancelled() => Err(Error::unavailable("joining was given up")),
+                () = stop.cancelled() => Err(Error::unavailable("joining was cancelled")),
             };
             let settled = || {
                 retirement::forget(&config.raft_dir())
-                    .map_err(|e| Error::internal(format!("cannot forget the former state: {e}")))?;
+                    .map_err(|e| Error::internal(format!("cannot remove the previous state: {e}")))?;
                 mark_joined(&config)
             };
             match joined.and_then(|()| settled()) {
@@ -344,7 +344,7 @@ impl Manager {
                 && let Some(transfer_target) = self.replicator.transfer_target()
                 && let Err(error) = self.replicator.transfer_leadership(transfer_target).await
             {
-                tracing::info!(%error, "the others elect a leader themselves");
+                tracing::info!(%error, "cannot transfer the leadership; the other managers will elect a leader");
             }
             self.stop.cancel();
             if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.supervisor).await.is_err() {
@@ -371,16 +371,15 @@ async fn set_aside_retired_member(
         match identity.connect(address).await {
             Ok(_) => {
                 let failed =
-                    |e| Error::internal(format!("cannot set the former state in {} aside: {e}", dir.display()));
+                    |e| Error::internal(format!("cannot set the previous state in {} aside: {e}", dir.display()));
                 return retirement::move_retired_files(&dir).map_err(failed);
             }
             Err(error) => failure = format!("{address}: {error}"),
         }
     }
     Err(Error::unavailable(format!(
-        "this manager, whose log in {} was lost or damaged, has to join the others anew, but cannot reach any \
-         ({failure}). If they are lost for good, \"skep swarm init --force-new-cluster\" goes on with what this \
-         one has",
+        "this manager, whose log in {} was lost or damaged, has to rejoin the others, but cannot reach any \
+         ({failure}). If they are lost for good, \"skep swarm init --force-new-cluster\" continues from this manager's state",
         dir.display()
     )))
 }
@@ -409,7 +408,7 @@ async fn supervise(
         ended = loops.join_next() => match ended {
             Some(Ok(Ok(()))) | None => Error::internal("a loop of the manager ended"),
             Some(Ok(Err(error))) => error,
-            Some(Err(panic)) => Error::internal(format!("a loop of the manager died: {panic}")),
+            Some(Err(panic)) => Error::internal(format!("a loop of the manager panicked: {panic}")),
         },
         error = raft_failed => error,
         () = stop.cancelled() => {
@@ -493,7 +492,7 @@ mod tests {
     async fn a_dead_loop_is_reported_and_ends_the_others() {
         type Loop = std::pin::Pin<Box<dyn Future<Output = Result<()>> + Send>>;
         let deaths: [(Loop, &str); 3] = [
-            (Box::pin(async { panic!("a bug") }), "a loop of the manager died"),
+            (Box::pin(async { panic!("a bug") }), "a loop of the manager panicked"),
             (Box::pin(async { Err(Error::internal("no disk")) }), "no disk"),
             (Box::pin(async { Ok(()) }), "a loop of the manager ended"),
         ];

@@ -38,7 +38,7 @@ impl Manager {
                 return Err(Error::unavailable("This node is already part of a swarm."));
             }
             let opened = blocking(move || backup::read(&backup, &secret)).await;
-            let store = opened.map_err(|e| Error::internal(format!("reading the backup died: {e}")))??;
+            let store = opened.map_err(|e| Error::internal(format!("reading the backup panicked: {e}")))??;
             let cluster = store.cluster().cloned().ok_or_else(|| Error::invalid("the backup holds no swarm"))?;
             remove_dir(&config.raft_dir())?;
 

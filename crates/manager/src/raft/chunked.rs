@@ -99,7 +99,7 @@ pub(super) async fn install_snapshot(
 
 async fn with_timeout<T>(limit: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let answer = tokio::time::timeout(limit, call).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
 }
 
 /// Sends `data` in chunks in place of the message's body. A snapshot keeps its body as the header.

@@ -80,7 +80,7 @@ impl Replicator {
                         release = self.request_rejoin(&own).await?;
                     }
                     if release == RemovalOutcome::Done {
-                        return Err(Error::internal("its store was not the leader's: it begins anew with that one"));
+                        return Err(Error::internal("its store differed from the leader's: it rejoins with the leader's store"));
                     }
                 }
             }
@@ -95,7 +95,7 @@ impl Replicator {
             return;
         }
         if let Err(error) = self.propose(Vec::new(), true).await {
-            tracing::debug!(%error, "the stores are not compared");
+            tracing::debug!(%error, "cannot compare the stores");
         }
     }
 
@@ -133,7 +133,7 @@ impl Replicator {
                 }
                 Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
                     retirement::cancel_retirement(&self.dir).map_err(failed)?;
-                    tracing::info!(reason = status.message(), "this manager does not begin anew yet");
+                    tracing::info!(reason = status.message(), "this manager cannot rejoin with a fresh store yet");
                     return Ok(RemovalOutcome::Refused);
                 }
                 // That manager is not the leader, or does not respond.
@@ -159,7 +159,7 @@ impl Replicator {
             DivergenceVerdict::Same => Err(refusal_error("the stores are the same by now")),
             DivergenceVerdict::NotKnown => Err(refusal_error("not all managers have compared their stores yet")),
             DivergenceVerdict::LeaderDiffers(transfer_target) => {
-                tracing::error!("what this manager has stored is not what most managers have: another one is to lead");
+                tracing::error!("this manager's store differs from the majority's: transferring the leadership");
                 self.transfer_leadership(transfer_target).await.map_err(|error| refusal_error(&error.message))?;
                 Err(refusal_error("it was the leader's store that differed"))
             }
@@ -168,7 +168,7 @@ impl Replicator {
                 let reachable = self.reachable();
                 let answering = others.clone().filter(|id| reachable.contains(id)).count();
                 if !has_quorum(others.count(), answering) {
-                    return Err(refusal_error("the other managers that can be reached are no majority"));
+                    return Err(refusal_error("the other reachable managers do not form a quorum"));
                 }
                 self.remove_member(member).await
             }

@@ -32,7 +32,7 @@ pub(crate) async fn edit<T>(
             Ok(_) => return Ok(answer),
             // The leader already has the conflicting change; a follower may have to wait for it.
             Err(ProposeError::Rejected(Rejection::OutOfSequence(key))) => {
-                tracing::debug!(?key, "a write was overtaken, deciding again");
+                tracing::debug!(?key, "a write lost a version conflict; retrying");
                 let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, version.changed()).await;
             }
             Err(error) => return Err(error.into()),

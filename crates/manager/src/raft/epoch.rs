@@ -55,7 +55,7 @@ impl Epoch {
             ours if ours == theirs => Ok(()),
             ours => {
                 tracing::debug!(ours, theirs, "a message of another epoch is refused");
-                Err(Status::failed_precondition("this swarm was made anew and does not know its former managers"))
+                Err(Status::failed_precondition("this swarm was recreated and no longer accepts its previous managers"))
             }
         }
     }

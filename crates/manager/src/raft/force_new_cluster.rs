@@ -33,7 +33,7 @@ pub(super) async fn reset_to_single_member(dir: &Path, seal: RecordCipher, own: 
     machine.apply(tokio_stream::iter(rest)).await?;
     let (applied, _) = machine.applied_state().await?;
     let Some(last) = applied else {
-        let text = "this manager has nothing left to go on with: restore a backup with \"skep swarm restore\", or give \
+        let text = "this manager has no state to continue from: restore a backup with \"skep swarm restore\", or give \
                     the swarm up with \"skep swarm leave --force\"";
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     };

@@ -127,7 +127,7 @@ impl Replicator {
                     if let Err(error) = &applied
                         && troubles.failed(error, std::time::Instant::now()).is_some()
                     {
-                        tracing::info!(%error, "a new leader does not have everything yet");
+                        tracing::info!(%error, "the new leader has not applied all committed entries yet");
                     }
                     self.publish(applied.map_or_else(|_| no_leader(), |()| Leadership::Us));
                     alone && self.is_leader()
@@ -205,7 +205,7 @@ impl Replicator {
         let read = self.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
         match tokio::time::timeout(self.network.pace().scale_timeout(CATCH_UP_TIMEOUT), read).await {
             Ok(read) => read.map(|_| ()).map_err(|e| Error::unavailable(e.to_string())),
-            Err(_) => Err(Error::unavailable("no majority answers")),
+            Err(_) => Err(Error::unavailable("no quorum responds")),
         }
     }
 

@@ -125,7 +125,7 @@ impl Replicator {
         let join = Join { replaces: former, ..self.own_membership_request(own) };
         let message = self.network.message(target, &join);
         let answer = with_progress_timeout(JOIN_TIMEOUT, || self.contact.last(), client.join(message)).await;
-        let answer = answer.unwrap_or_else(|| Err(Status::deadline_exceeded("no answer in time")));
+        let answer = answer.unwrap_or_else(|| Err(Status::deadline_exceeded("no response in time")));
         let answer = answer.and_then(|answer| response_from(target, answer));
         let failed =
             |status: Status| Error::unavailable(format!("cannot join through {address}: {}", status.message()));
@@ -148,7 +148,7 @@ impl Replicator {
         let target = self.raft_id_of(&leader);
         let message = self.network.message(target, &self.own_membership_request(own));
         let answer = tokio::time::timeout(CHANGE_TIMEOUT, client.leave(message)).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
         answer.and_then(|answer| response_from(target, answer)).map(drop).map_err(refused)
     }
 
@@ -190,7 +190,7 @@ impl Replicator {
         let triggered = self.raft.trigger().transfer_leader(transfer_target).await;
         triggered.map_err(|e| Error::internal(format!("Raft has stopped: {e}")))?;
         let taken = self.wait_for_other_leader().await;
-        taken.map(drop).ok_or_else(|| Error::unavailable("nobody took leadership over"))
+        taken.map(drop).ok_or_else(|| Error::unavailable("no other manager took over the leadership"))
     }
 
     /// Briefly waits until another manager is the leader, and returns it.
@@ -354,7 +354,7 @@ impl Replicator {
 }
 
 fn change_timeout_error() -> MembershipError {
-    refused("the change of the managers was not committed in time")
+    refused("the membership change was not committed in time")
 }
 
 fn map_change_result(result: MembershipChangeResult) -> Result<(), MembershipError> {

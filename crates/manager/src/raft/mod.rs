@@ -171,7 +171,7 @@ impl Replicator {
 
     /// Makes the stopped manager in `dir` the only member of its swarm.
     pub(crate) async fn reset_to_single_member(dir: &Path, vault: &Vault, own: Member) -> Result<(), Error> {
-        let failed = |e: std::io::Error| Error::internal(format!("cannot make the swarm anew: {e}"));
+        let failed = |e: std::io::Error| Error::internal(format!("cannot force a new cluster: {e}"));
         force_new_cluster::reset_to_single_member(dir, RecordCipher::of(vault)?, own).await.map_err(failed)
     }
 

@@ -358,7 +358,7 @@ impl MemberClient {
                 send(client).await
             });
         let answer = answer.await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
         let answer = answer.and_then(|answer| response_from(self.target, answer)).map_err(|status| {
             let reason = innermost(&status);
             self.network.record_failure(self.target, &reason);
@@ -455,7 +455,7 @@ pub(crate) fn response_from(target: u64, answer: Response<RaftMessage>) -> Resul
     if [answer.sender, target].contains(&ANY_MEMBER) || answer.sender == target {
         return Ok(answer);
     }
-    Err(Status::failed_precondition("another manager answers at its address"))
+    Err(Status::failed_precondition("another manager responds at its address"))
 }
 
 /// Returns the innermost cause of a status, which says why a connection broke, such as an expired certificate.

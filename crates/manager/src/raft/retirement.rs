@@ -144,8 +144,7 @@ pub(super) async fn check_log_intact(
     let members: Vec<u64> = membership.membership().nodes().map(|(id, _)| *id).collect();
     if members == [raft_id] {
         return Err(Error::unavailable(format!(
-            "{lost}, and the swarm has no other manager. \"skep swarm init --force-new-cluster\" goes on with what is left of \
-             it; \"skep swarm leave --force\" gives the swarm up"
+            "{lost}, and the swarm has no other manager. \"skep swarm init --force-new-cluster\" continues from the remaining state; \"skep swarm leave --force\" gives the swarm up"
         )));
     }
     mark_retired(dir).map_err(failed)?;

@@ -264,7 +264,7 @@ impl RaftService {
         if is_own || join.forwarded {
             return Ok(join);
         }
-        Err(Status::permission_denied("a manager comes and goes only for itself"))
+        Err(Status::permission_denied("a manager may only add or remove itself"))
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) async fn is_downgrade(
     match control.holdings("").await {
         Ok(all) => reported_tag_time(&all, running).is_none_or(|named_at| found.named_at < named_at),
         Err(error) => {
-            tracing::debug!(%error, service = service.spec.name, "the age of a service's build is not known");
+            tracing::debug!(%error, service = service.spec.name, "cannot determine the age of a service's build");
             true
         }
     }

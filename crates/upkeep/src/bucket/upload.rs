@@ -59,7 +59,7 @@ impl Bucket {
     async fn delete_published(&self, paths: &[Path]) {
         for path in paths {
             if let Err(error) = self.store.delete(path).await {
-                tracing::warn!(key = %path, error = %self.library_error(&error), "a part of a failed backup stays");
+                tracing::warn!(key = %path, error = %self.library_error(&error), "cannot remove a part of a failed backup");
             }
         }
     }

@@ -36,7 +36,7 @@ pub(super) fn receive_chunks(
     Box::pin(futures_util::stream::try_unfold(Some(arriving), |arriving| async move {
         let Some(mut arriving) = arriving else { return Ok(None) };
         let part = tokio::time::timeout(SILENCE_MAX, arriving.parts.message()).await;
-        let part = part.map_err(|_| Status::deadline_exceeded("no part of the message came in time"))??;
+        let part = part.map_err(|_| Status::deadline_exceeded("timed out waiting for a chunk of the message"))??;
         Ok(Some(match part {
             Some(part) => {
                 arriving.take(part)?;
@@ -54,7 +54,11 @@ impl PartialMessage {
             self.purpose = purpose.ok_or_else(|| Status::permission_denied("not by this call"))?;
             self.head = Some(head);
         }
-        let sender = self.head.as_ref().ok_or_else(|| Status::invalid_argument("a part without a head"))?.sender;
+        let sender = self
+            .head
+            .as_ref()
+            .ok_or_else(|| Status::invalid_argument("a chunk arrived without a message header"))?
+            .sender;
         let limit = match self.purpose {
             Purpose::InstallSnapshot => SNAPSHOT_BYTES_MAX,
             Purpose::AppendEntries | Purpose::Propose => RAFT_MESSAGE_BYTES_MAX,
@@ -68,7 +72,7 @@ impl PartialMessage {
     }
 
     async fn finish(self) -> Result<RaftMessage, Status> {
-        let head = self.head.ok_or_else(|| Status::invalid_argument("a message without a part"))?;
+        let head = self.head.ok_or_else(|| Status::invalid_argument("a message has no chunk"))?;
         let answer = match self.purpose {
             Purpose::AppendEntries => {
                 self.service.append_entries(Request::new(RaftMessage { body: self.data, ..head })).await?
