@@ -44,7 +44,9 @@ pub struct Attachment {
 
 impl Drop for Attachment {
     fn drop(&mut self) {
-        self.pending.send_modify(|pending| drop(pending.remove(&self.id)));
+        self.pending.send_modify(|pending| {
+            pending.remove(&self.id);
+        });
     }
 }
 
@@ -61,7 +63,9 @@ impl Attachments {
     pub async fn request(&self, wish: AttachmentRequest) -> Result<Attachment> {
         let id = AttachmentId(swarm_id(rand::random()));
         let mut attached = self.attached.subscribe();
-        self.pending.send_modify(|pending| drop(pending.insert(id.clone(), wish.clone())));
+        self.pending.send_modify(|pending| {
+            pending.insert(id.clone(), wish.clone());
+        });
         let pending = self.pending.clone();
         let mut given = Attachment { id: id.clone(), network: NetworkId::default(), addresses: Vec::new(), pending };
         let is_final = |error: &Error| error.kind != ErrorKind::Unavailable;

@@ -118,8 +118,12 @@ impl Contents {
         let known = self.known.borrow();
         for (key, version) in &known.named {
             match known.objects.get(key).filter(|object| object.version() >= *version) {
-                Some(ContentObject::Secret(secret)) => drop(dependencies.secrets.insert(key.1.clone(), secret.clone())),
-                Some(ContentObject::Config(config)) => drop(dependencies.configs.insert(key.1.clone(), config.clone())),
+                Some(ContentObject::Secret(secret)) => {
+                    dependencies.secrets.insert(key.1.clone(), secret.clone());
+                }
+                Some(ContentObject::Config(config)) => {
+                    dependencies.configs.insert(key.1.clone(), config.clone());
+                }
                 None => {}
             }
         }
@@ -157,8 +161,12 @@ impl Contents {
                 (Kind::Config, Some(bytes)) => Some(ContentObject::Config(Arc::new(decode(&bytes)?))),
             };
             self.known.send_modify(|known| match object {
-                Some(object) => drop(known.objects.insert(key, object)),
-                None => drop(known.gone.insert(key)),
+                Some(object) => {
+                    known.objects.insert(key, object);
+                }
+                None => {
+                    known.gone.insert(key);
+                }
             });
         }
     }

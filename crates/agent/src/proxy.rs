@@ -73,7 +73,9 @@ impl ProxySupervisor {
     pub(crate) async fn drain(&self, task: &TaskId, limit: Duration) {
         let mut status = self.status.subscribe();
         let is_unused = status.wait_for(|status| status.as_ref().is_some_and(|status| !status.in_use.contains(task)));
-        drop(timeout(limit, is_unused).await);
+        if timeout(limit, is_unused).await.is_err() {
+            tracing::debug!(%task, "timed out waiting for the HTTPS proxy to drain a task");
+        }
     }
 
     /// Stops the proxy, if one is running.

@@ -332,7 +332,9 @@ impl TaskLoop {
         }
         let known = self.wanted.wait_for(|wanted| wanted.draining || wanted.desired >= TaskState::Shutdown);
         match tokio::time::timeout(drain_timeout(&self.task), known).await {
-            Ok(known) => drop(known.ok()?),
+            Ok(Ok(_)) => {}
+            // The worker is gone.
+            Ok(Err(_)) => return None,
             Err(_) => return Some(()),
         }
         self.shared.network.drain(&self.task).await;

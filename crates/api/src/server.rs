@@ -58,6 +58,7 @@ impl Listener {
         }
         // Bind under a temporary name first, so that the socket is never reachable with wider permissions.
         let hidden = path.with_extension(format!("{}.new", std::process::id()));
+        // The file normally does not exist. After any other failure, `bind` reports the problem.
         let _ = std::fs::remove_file(&hidden);
         let listener = UnixListener::bind(&hidden).map_err(what)?;
         std::fs::set_permissions(&hidden, std::fs::Permissions::from_mode(0o660)).map_err(what)?;
@@ -79,7 +80,7 @@ pub async fn serve<F: Future>(backend: Backend, listeners: Vec<Listener>, shutdo
         tasks.spawn(accept_loop(listener, app.clone(), Arc::clone(&slots), stopped.clone()));
     }
     shutdown.await;
-    let _ = stop.send(true);
+    stop.send_replace(true);
     while tasks.join_next().await.is_some() {}
     Ok(())
 }

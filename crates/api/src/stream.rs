@@ -187,6 +187,7 @@ async fn copy_attach_streams(stream: impl AsyncRead + AsyncWrite, attached: Atta
                 return;
             }
         }
+        // Fails only if the client has disconnected.
         let _ = writer.shutdown().await;
         // Closing with unread input would make the kernel reset the client's connection.
         tokio::time::sleep(LINGER).await;
@@ -195,6 +196,7 @@ async fn copy_attach_streams(stream: impl AsyncRead + AsyncWrite, attached: Atta
         if forward_input(&mut reader, input, keys).await == InputEnd::Detached {
             return;
         }
+        // A read error ends the input just as EOF does.
         let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
         // The client half-closed the connection. Output continues.
         std::future::pending::<()>().await;
@@ -219,6 +221,7 @@ async fn forward_input(
 ) -> InputEnd {
     let Some(input) = input else {
         // Discard the input, so that a client that sends some does not block forever.
+        // A read error ends the input just as EOF does.
         let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
         return InputEnd::Closed;
     };
@@ -344,6 +347,7 @@ where
             Err(error) => vec![error_line(&error)],
         };
         for line in last {
+            // Fails only if the client has disconnected.
             let _ = lines.send(line).await;
         }
     });

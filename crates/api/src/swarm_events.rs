@@ -27,8 +27,12 @@ pub async fn publish_swarm_events(engine: &Engine, control: &Control) -> Infalli
             let event = event_between(key.0.name(), &key.1, last.get(&key), present.as_ref(), now());
             event.into_iter().for_each(|event| engine.events().emit(event));
             match present {
-                Some(seen) => drop(last.insert(key, seen)),
-                None => drop(last.remove(&key)),
+                Some(seen) => {
+                    last.insert(key, seen);
+                }
+                None => {
+                    last.remove(&key);
+                }
             }
         }
     }

@@ -312,8 +312,12 @@ fn parse_resources(given: &[String]) -> Result<Resources> {
         }
         match value.parse::<i64>() {
             Ok(count) if count < 0 => bail!(malformed()),
-            Ok(count) => drop(counted.insert(kind.to_owned(), count)),
-            Err(_) => drop(named.entry(kind.to_owned()).or_insert_with(BTreeSet::new).insert(value.to_owned())),
+            Ok(count) => {
+                counted.insert(kind.to_owned(), count);
+            }
+            Err(_) => {
+                named.entry(kind.to_owned()).or_insert_with(BTreeSet::new).insert(value.to_owned());
+            }
         }
         if counted.contains_key(kind) && named.contains_key(kind) {
             bail!("mixed discrete and named resources in expression '{}'", given.join(","));

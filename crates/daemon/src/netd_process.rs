@@ -215,8 +215,10 @@ async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle>
     if !command.is_listening().await {
         return None;
     }
-    let status = client.status().await.ok()?;
+    let status = client.status().await;
+    let status = status.inspect_err(|error| tracing::debug!(%error, "cannot query the running network daemon")).ok()?;
     let pid = Pid::from_raw(i32::try_from(status.pid).ok()?)?;
+    // If the process has exited in the meantime (ESRCH), there is nothing to adopt.
     let mut adopted = NetdHandle::Adopted(pidfd_open(pid, PidfdFlags::empty()).ok()?);
     if is_same_program(status.pid) && command.balancer.is_met_by(&status.balancer) {
         tracing::info!(pid = status.pid, "adopting the running network daemon");

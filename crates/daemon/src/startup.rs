@@ -349,7 +349,9 @@ fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Compo
     let manager = roles.manager_runtime();
     let roles = roles.clone();
     vec![
-        Component::new("the API's threads", move |answer| drop(api.spawn(async move { answered(answer) }))),
+        Component::new("the API's threads", move |answer| {
+            api.spawn(async move { answered(answer) });
+        }),
         Component::new("the containers", move |answer| {
             let engine = engine.clone();
             containers.spawn(async move {
@@ -357,7 +359,9 @@ fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Compo
                 answered(answer);
             });
         }),
-        Component::new("the manager's threads", move |answer| drop(manager.spawn(async move { answered(answer) }))),
+        Component::new("the manager's threads", move |answer| {
+            manager.spawn(async move { answered(answer) });
+        }),
         Component::new("this node's part in the swarm", move |answer| {
             let roles = roles.clone();
             swarm.spawn(async move {

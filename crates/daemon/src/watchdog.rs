@@ -132,12 +132,14 @@ fn force_exit(reason: &str) {
     let tell = move || {
         tracing::error!(reason, "exiting by force; containers keep running, and the next start adopts them");
         log_threads();
+        // Fails only after the timeout below.
         let _ = told.send(());
     };
     // Log from another thread, because a blocked log reader may be what the daemon is stuck on.
     if std::thread::Builder::new().name("skep-final-log".into()).spawn(tell).is_ok() {
         let _ = telling.recv_timeout(FINAL_LOG_TIMEOUT);
     }
+    // A process may always signal itself.
     let _ = kill(Pid::this(), Signal::SIGKILL);
 }
 

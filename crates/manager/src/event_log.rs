@@ -210,11 +210,15 @@ impl LastSeenStates {
             match key.kind {
                 Kind::Node => match store.node(&key.id) {
                     Some(node) => self.check_node(node, tells),
-                    None => drop(self.nodes.remove(&NodeId::from(key.id.as_str()))),
+                    None => {
+                        self.nodes.remove(&NodeId::from(key.id.as_str()));
+                    }
                 },
                 Kind::Service => match store.service(&key.id) {
                     Some(service) => self.check_update(service, tells),
-                    None => drop(self.updates.remove(&ServiceId::from(key.id.as_str()))),
+                    None => {
+                        self.updates.remove(&ServiceId::from(key.id.as_str()));
+                    }
                 },
                 Kind::Cluster
                 | Kind::Task

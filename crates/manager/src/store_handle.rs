@@ -98,6 +98,7 @@ impl StoreHandle {
     pub(crate) fn replace(&self, store: Store, index: u64) {
         *self.inner.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(store);
         self.inner.version.send_replace(index);
+        // Sending fails only if there are no subscribers.
         let _ = self.inner.changes.send(Changes::All);
     }
 

@@ -165,7 +165,10 @@ impl Records {
         look: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (sender, receiver) = oneshot::channel();
-        let request = Request::Read(Box::new(|view| drop(sender.send(look(view)))));
+        let request = Request::Read(Box::new(|view| {
+            // Sending fails only if the caller no longer waits.
+            let _ = sender.send(look(view));
+        }));
         self.sender.send(request).map_err(|_| stopped())?;
         receiver.await.unwrap_or_else(|_| Err(stopped()))
     }
@@ -180,7 +183,10 @@ impl Records {
         look: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-        let request = Request::Read(Box::new(move |view| drop(sender.send(look(view)))));
+        let request = Request::Read(Box::new(move |view| {
+            // Sending fails only if the caller no longer waits.
+            let _ = sender.send(look(view));
+        }));
         self.sender.send(request).map_err(|_| stopped())?;
         receiver.recv().unwrap_or_else(|_| Err(stopped()))
     }

@@ -108,7 +108,9 @@ async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
             tokio::time::sleep(NODE_PAUSE).await;
         }
     }));
-    drop(timeout(PROXY_WAIT_MAX, all).await);
+    if timeout(PROXY_WAIT_MAX, all).await.is_err() {
+        tracing::debug!("not every node's proxy responds on port 80; continuing with the order");
+    }
 }
 
 async fn complete_challenges(order: &mut Order) -> Result<()> {

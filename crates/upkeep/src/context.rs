@@ -49,11 +49,17 @@ impl Context {
             tracing::warn!(service = present.spec.name, reason, "{topic} failed");
         }
         let note = |service: &mut skep_model::service::Service| match &reason {
-            Some(reason) => drop(service.troubles.insert(topic.to_owned(), reason.clone())),
-            None => drop(service.troubles.remove(topic)),
+            Some(reason) => {
+                service.troubles.insert(topic.to_owned(), reason.clone());
+            }
+            None => {
+                service.troubles.remove(topic);
+            }
         };
         // Without a quorum the failure cannot be stored. The next leader detects it again.
-        drop(self.control.note_service(service, &note).await);
+        if let Err(error) = self.control.note_service(service, &note).await {
+            tracing::debug!(%error, topic, "cannot store the outcome of a job");
+        }
     }
 }
 

@@ -84,12 +84,11 @@ async fn desired_jobs(control: &Control) -> BTreeSet<UpkeepJob> {
         let jobs = jobs_of(service);
         let topics: Vec<String> = jobs.iter().flat_map(topics).collect();
         if !service.troubles.keys().all(|topic| topics.contains(topic)) {
-            // If this fails, the next change in the store triggers a retry.
-            drop(
-                control
-                    .note_service(&service.id, &|service| service.troubles.retain(|topic, _| topics.contains(topic)))
-                    .await,
-            );
+            let clear = |service: &mut Service| service.troubles.retain(|topic, _| topics.contains(topic));
+            if let Err(error) = control.note_service(&service.id, &clear).await {
+                // The next change in the store triggers a retry.
+                tracing::debug!(service = service.spec.name, %error, "cannot clear the failures of removed jobs");
+            }
         }
         desired_jobs.extend(jobs);
     }

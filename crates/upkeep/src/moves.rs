@@ -41,7 +41,9 @@ pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
             // Wait until the node reports the removal, so that the removed copy is not mistaken for a live one. A copy
             // that stays listed is in use again.
             let is_reported = || Ok(control.node(from.as_str())?.volumes.is_disjoint(&removed));
-            drop(tokio::time::timeout(REPORT_TIMEOUT, wait_until(control, &[], is_reported)).await);
+            if !matches!(tokio::time::timeout(REPORT_TIMEOUT, wait_until(control, &[], is_reported)).await, Ok(Ok(_))) {
+                tracing::debug!("the source node has not reported the removal of its copies");
+            }
             Ok(None)
         }
         MovePhase::Failed => {

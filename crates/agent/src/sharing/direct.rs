@@ -79,7 +79,13 @@ impl DirectListener {
         if let Some(listener) = shared.upgrade() {
             return Some(listener);
         }
-        let listener = Arc::new(TcpListener::bind(self.address).await.ok()?);
+        let listener = match TcpListener::bind(self.address).await {
+            Ok(listener) => Arc::new(listener),
+            Err(error) => {
+                tracing::debug!(%error, address = %self.address, "cannot listen for direct image transfers");
+                return None;
+            }
+        };
         *shared = Arc::downgrade(&listener);
         Some(listener)
     }
@@ -95,6 +101,7 @@ impl DirectListener {
             let Ok(place) = self.handshakes.clone().try_acquire_owned() else { continue };
             let identity = self.identity.clone();
             let expected = self.expected.clone();
+            // A connection that fails here is closed, and the transfer falls back to the tunnel.
             tokio::spawn(timeout(CONNECT_MAX, async move {
                 let _place = place;
                 let (node, mut link) = link::accept(&identity, stream).await.ok()?;
@@ -115,6 +122,7 @@ impl DirectListener {
         let token =
             timeout(OFFER_MAX, tunnel.read_u128()).await?.map_err(|_| io::Error::other("it cannot be reached"))?;
         let address = source.address.parse().ok().filter(|_| token != NO_TOKEN);
+        // After any failure, the image comes through the tunnel.
         let connect = async {
             let mut link =
                 link::connect(&self.identity, &source.node, SocketAddr::new(address?, IMAGE_PORT)).await.ok()?;

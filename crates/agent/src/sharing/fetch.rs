@@ -167,7 +167,9 @@ impl ImageSharing {
         };
         let carried = async {
             // A direct transfer survives the loss of the leader; a tunnelled one fails by itself.
-            drop(carry(far_end, incoming, outgoing, |piece| piece).await);
+            if let Err(error) = carry(far_end, incoming, outgoing, |piece| piece).await {
+                tracing::debug!(%error, "the tunnel of a transfer ended early");
+            }
             std::future::pending().await
         };
         tokio::select! {

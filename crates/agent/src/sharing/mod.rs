@@ -126,7 +126,9 @@ impl ImageSharing {
 
     /// Reports the inventory immediately. On failure, the reporting loop retries.
     pub(crate) async fn report_now(&self) {
-        drop(self.report().await);
+        if let Err(error) = self.report().await {
+            tracing::debug!(%error, "cannot report the inventory now");
+        }
     }
 
     /// Makes sure that the swarm knows of a task's new volumes. If this node were lost after the task has written to

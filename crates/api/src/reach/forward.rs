@@ -52,12 +52,14 @@ async fn splice(here: impl AsyncRead + AsyncWrite, there: impl AsyncRead + Async
         if tokio::io::copy(&mut from_node, &mut to_client).await.is_err() {
             return;
         }
+        // Fails only if the client has disconnected.
         let _ = to_client.shutdown().await;
         // Closing with unread input would make the kernel reset the client's connection.
         tokio::time::sleep(LINGER).await;
     };
     let inward = async {
         if tokio::io::copy(&mut from_client, &mut to_node).await.is_ok() {
+            // Fails only if the tunnel is closed, which also ends the other direction.
             let _ = to_node.shutdown().await;
         }
         std::future::pending::<()>().await;

@@ -56,12 +56,14 @@ pub(crate) async fn build(
         .collect();
     let work = move |progress: tokio::sync::mpsc::Sender<_>| async move {
         for warning in warnings {
+            // Fails only if the client has disconnected.
             let _ = progress.send(Progress::Stream(warning)).await;
         }
         let style = options.style;
         let told = progress.clone();
         let built = run_build(&backend.engine, input, options, progress).await?;
         if built.images.len() > 1 {
+            // Fails only if the client has disconnected.
             let _ = told.send(Progress::Images(built.images)).await;
         }
         if style == Style::Events {

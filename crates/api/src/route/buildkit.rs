@@ -128,6 +128,7 @@ where
     let (lines, body) = mpsc::channel(PROGRESS_QUEUE);
     let task = tokio::spawn(work(sender));
     tokio::spawn(async move {
+        // Sending a line fails only if the client has disconnected, so those errors are ignored.
         let mut tracer = StatusEncoder::new(&hex::encode(rand::random::<[u8; 16]>()));
         loop {
             let report = tokio::select! {

@@ -83,6 +83,7 @@ fn image_usage(backend: &Backend, version: ApiVersion) -> (u64, Value) {
 async fn container_usage(backend: &Backend) -> Value {
     let mut summaries = Vec::new();
     for info in backend.engine.list() {
+        // A container that was removed in the meantime is listed without a size.
         let size = backend.engine.size(info.id.as_str()).await.ok();
         summaries.push(ContainerSummary::of(&info, size, now()));
     }

@@ -42,7 +42,9 @@ pub fn set_attachments(
     for (id, wish) in wishes {
         match draft.attachment(draft.node.container_attachments.get(id), wish) {
             Ok(attachment) => draft.insert_attachment(id.clone(), attachment),
-            Err(error) => drop(refused.insert(id.clone(), error)),
+            Err(error) => {
+                refused.insert(id.clone(), error);
+            }
         }
     }
     let attached = GrantedAttachments { attachments: draft.node.container_attachments.clone(), refused };

@@ -65,7 +65,9 @@ fn plan_replicated_job(draft: &mut Draft<'_>, service: &Service, max_concurrent:
         }
         match slot_state(draft, service, key, slot) {
             SlotState::Vacant => {}
-            slot_state => drop(taken.insert(number, slot_state)),
+            slot_state => {
+                taken.insert(number, slot_state);
+            }
         }
     }
     let count = |wanted: SlotState| taken.values().filter(|slot_state| **slot_state == wanted).count() as u64;

@@ -248,7 +248,7 @@ fn change_group(group: &mut IdSetTable, id: &Id, old: Option<Id>, new: Option<Id
     {
         Arc::make_mut(members).remove(id);
         if members.is_empty() {
-            drop(group.take_id(&old));
+            group.take_id(&old);
         }
     }
     if let Some(new) = new {

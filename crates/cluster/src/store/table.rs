@@ -72,7 +72,7 @@ impl<T: ?Sized> Table<T> {
     }
 
     pub(super) fn remove(&mut self, id: &str) {
-        drop(self.take(id));
+        self.take(id);
     }
 
     /// Removes an object and returns it.

@@ -103,7 +103,7 @@ impl Acceptor {
                 match entered {
                     // Sending fails only if the server has stopped.
                     Ok((stream, limits)) => {
-                        drop(accepted.send(Ok(Connection::new(stream, limits.with_permit(permit)))).await);
+                        let _ = accepted.send(Ok(Connection::new(stream, limits.with_permit(permit)))).await;
                     }
                     Err(reason) => door.refusals.note(address.ip(), &reason),
                 }

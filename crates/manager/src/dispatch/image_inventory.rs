@@ -212,7 +212,10 @@ impl ImageInventory {
     pub(super) fn end(&mut self, node: &NodeId, wish: &ImageRequest, source: &ImageSource) {
         if source.node.is_empty() && !wish.layers.is_empty() {
             let own = self.downloading.iter().position(|(of, layers)| of == node && *layers == wish.layers);
-            return drop(own.map(|at| self.downloading.swap_remove(at)));
+            if let Some(index) = own {
+                self.downloading.swap_remove(index);
+            }
+            return;
         }
         let count = match source.node.is_empty() {
             true => inventory_name(&wish.image).and_then(|name| self.pulling.get_mut(&name)),

@@ -167,7 +167,8 @@ impl Inventories {
                     return Err(Status::permission_denied("no manager has that tag: build it on one, or push it"));
                 }
                 FetchDecision::AwaitSender | FetchDecision::AwaitPull => {
-                    drop(timeout(RECHECK_INTERVAL, changes.changed()).await)
+                    // Decide again after a change or after the interval, whichever comes first.
+                    let _ = timeout(RECHECK_INTERVAL, changes.changed()).await;
                 }
             }
         }

@@ -97,7 +97,9 @@ fn merge_reports(round: &[TaskStatusReport]) -> StatusesByNode {
         for (task, status) in &report.updates {
             match tasks.get(task) {
                 Some(before) if before.state > status.state => {}
-                _ => drop(tasks.insert(task.clone(), status.clone())),
+                _ => {
+                    tasks.insert(task.clone(), status.clone());
+                }
             }
         }
     }
@@ -110,7 +112,9 @@ fn status_writes(store: &Store, updates: &StatusesByNode, failed: &mut BTreeMap<
         let tasks: Vec<(String, TaskStatus)> = tasks.iter().map(|(id, status)| (id.clone(), status.clone())).collect();
         match task_status(store, node, &tasks) {
             Ok(decided) => writes.extend(decided),
-            Err(error) => drop(failed.insert(node.clone(), error)),
+            Err(error) => {
+                failed.insert(node.clone(), error);
+            }
         }
     }
     writes

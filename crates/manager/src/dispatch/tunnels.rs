@@ -208,7 +208,9 @@ impl Tunnels {
 
     /// Registers the channel on which a node's agent receives tunnel requests, until [`Tunnels::unlisten`].
     pub(crate) fn listen(&self, node: &NodeId, requests: TunnelRequestSender) {
-        self.shared.listening.send_modify(|listening| drop(listening.insert(node.clone(), requests)));
+        self.shared.listening.send_modify(|listening| {
+            listening.insert(node.clone(), requests);
+        });
     }
 
     /// Unregisters an agent's request channel, unless a newer one has replaced it.

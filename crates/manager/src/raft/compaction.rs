@@ -37,7 +37,8 @@ impl Replicator {
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = wait_for_settings_change(&mut changes) => continue,
-                reached = version.wait_for(|applied| *applied >= goal) => drop(reached),
+                // This cannot fail, because `self.store` holds the sender.
+                _ = version.wait_for(|applied| *applied >= goal) => {}
             }
             self.snapshot(policy, goal).instrument(tracing::debug_span!("snapshot", due_at = goal)).await?;
         }

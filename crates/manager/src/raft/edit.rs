@@ -33,6 +33,7 @@ pub(crate) async fn edit<T>(
             // The leader already has the conflicting change; a follower may have to wait for it.
             Err(ProposeError::Rejected(Rejection::OutOfSequence(key))) => {
                 tracing::debug!(?key, "a write lost a version conflict; retrying");
+                // After a timeout, the next attempt uses the store as it is.
                 let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, version.changed()).await;
             }
             Err(error) => return Err(error.into()),

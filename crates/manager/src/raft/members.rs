@@ -319,6 +319,7 @@ impl Replicator {
         let mut leadership = self.leadership();
         let somebody = leadership.wait_for(|now| !matches!(now, Leadership::Nobody { .. }));
         let timeout = self.network.pace().scale_timeout(LEADER_TRANSFER_TIMEOUT);
+        // After a timeout there is still no leader, which is reported below.
         let _ = tokio::time::timeout(timeout, async { somebody.await.is_ok() }).await;
         match &*self.leadership.borrow() {
             Leadership::Us => Ok(()),

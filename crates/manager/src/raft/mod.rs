@@ -330,7 +330,9 @@ impl Replicator {
         if answer.is_err() {
             self.network.drop_leader_channel();
         }
-        let proposed: Proposed = skep_proto::codec::decode(&answer.ok()?.body).ok()?;
+        let proposed: Proposed = skep_proto::codec::decode(&answer.ok()?.body)
+            .inspect_err(|error| tracing::debug!(%error, "the leader's response is malformed"))
+            .ok()?;
         tracing::debug!(
             index = proposed.index,
             outcome = %proposed.outcome,
