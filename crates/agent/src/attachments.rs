@@ -60,24 +60,24 @@ impl Attachments {
     /// # Errors
     /// The network does not exist, is not attachable, or does not have the requested address. `Unavailable` if no
     /// manager responds.
-    pub async fn request(&self, wish: AttachmentRequest) -> Result<Attachment> {
+    pub async fn request(&self, request: AttachmentRequest) -> Result<Attachment> {
         let id = AttachmentId(swarm_id(rand::random()));
         let mut attached = self.attached.subscribe();
         self.pending.send_modify(|pending| {
-            pending.insert(id.clone(), wish.clone());
+            pending.insert(id.clone(), request.clone());
         });
         let pending = self.pending.clone();
         let mut given = Attachment { id: id.clone(), network: NetworkId::default(), addresses: Vec::new(), pending };
         let is_final = |error: &Error| error.kind != ErrorKind::Unavailable;
-        let answer = attached.wait_for(|attached| {
+        let decided = attached.wait_for(|attached| {
             attached.attachments.contains_key(&id) || attached.refused.get(&id).is_some_and(is_final)
         });
         // Use the latest response, whether or not the wait timed out.
-        let _ = tokio::time::timeout(GRANT_TIMEOUT, answer).await;
+        let _ = tokio::time::timeout(GRANT_TIMEOUT, decided).await;
         let last = self.attached.borrow().clone();
         let attachment = last.attachments.get(&id).cloned().ok_or_else(|| {
             let silence =
-                || Error::unavailable(format!("no manager responded to the request for network {}", wish.network));
+                || Error::unavailable(format!("no manager responded to the request for network {}", request.network));
             last.refused.get(&id).cloned().unwrap_or_else(silence)
         })?;
         given.network = attachment.network;
@@ -89,9 +89,9 @@ impl Attachments {
     /// Returns all attachments that this node currently needs.
     pub(crate) fn requested_attachments(&self) -> AttachmentRequests {
         // Read the pending ones first: a container may take over its attachment between the two reads.
-        let mut wishes = self.pending.borrow().clone();
-        wishes.extend(self.executor.attachments());
-        wishes
+        let mut requests = self.pending.borrow().clone();
+        requests.extend(self.executor.attachments());
+        requests
     }
 
     /// Records a response from the managers.

@@ -198,7 +198,7 @@ impl Contents {
         loop {
             let until = begin.max(*self.arrival.borrow()) + silence_max;
             match tokio::time::timeout_at(until, &mut call).await {
-                Ok(answer) => return Some(answer),
+                Ok(response) => return Some(response),
                 Err(_) if *self.arrival.borrow() + silence_max > until => {}
                 Err(_) => return None,
             }
@@ -235,8 +235,8 @@ impl Call {
 }
 
 async fn with_chunk_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let answer = tokio::time::timeout(CHUNK_TIMEOUT, call).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for a chunk of a secret or config")))
+    let response = tokio::time::timeout(CHUNK_TIMEOUT, call).await;
+    response.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for a chunk of a secret or config")))
 }
 
 #[cfg(test)]
@@ -245,7 +245,7 @@ mod tests {
     use skep_model::service::ConfigReference;
 
     #[tokio::test]
-    async fn an_answer_may_be_late_while_bytes_come() {
+    async fn a_response_may_be_late_while_bytes_arrive() {
         const MAX: Duration = Duration::from_millis(500);
         let contents = Contents::default();
         let late = || tokio::time::sleep(3 * MAX);

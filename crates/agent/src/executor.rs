@@ -218,8 +218,8 @@ impl EngineExecutor {
     /// Disconnects standalone containers, which remain when the node leaves the swarm, from the swarm's networks.
     async fn disconnect_containers(&self) {
         for info in self.engine.list() {
-            for leg in attached_endpoints(&info) {
-                let network = leg.network_id.as_str();
+            for endpoint in attached_endpoints(&info) {
+                let network = endpoint.network_id.as_str();
                 let container = info.id.as_str();
                 if let Err(error) = self.engine.network_disconnect(network, container, true).await {
                     tracing::warn!(container, network, %error, "cannot disconnect a container from a swarm network");
@@ -384,8 +384,11 @@ impl Executor for EngineExecutor {
 
     fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentRequest> {
         let containers = self.engine.list();
-        let legs = containers.iter().flat_map(|info| attached_endpoints(info).map(move |leg| (info, leg)));
-        legs.map(|(info, leg)| (leg.config.attachment.clone(), attachment_request(info, leg))).collect()
+        let endpoints =
+            containers.iter().flat_map(|info| attached_endpoints(info).map(move |endpoint| (info, endpoint)));
+        endpoints
+            .map(|(info, endpoint)| (endpoint.config.attachment.clone(), attachment_request(info, endpoint)))
+            .collect()
     }
 
     fn container_events(&self) -> Option<broadcast::Receiver<Event>> {
@@ -409,14 +412,14 @@ fn append_pull_error(error: Error, not_pulled: Option<Error>) -> Error {
 
 /// Returns a standalone container's endpoints on swarm networks.
 fn attached_endpoints(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
-    info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty())
+    info.endpoints.values().filter(|endpoint| !endpoint.config.attachment.is_empty())
 }
 
-fn attachment_request(info: &ContainerInfo, leg: &EndpointInfo) -> AttachmentRequest {
-    let addresses = leg.config.ipv4_address.into_iter().chain(leg.config.ipv6_address);
+fn attachment_request(info: &ContainerInfo, endpoint: &EndpointInfo) -> AttachmentRequest {
+    let addresses = endpoint.config.ipv4_address.into_iter().chain(endpoint.config.ipv6_address);
     // DNS names must not resolve to a stopped container.
-    let names = if leg.endpoint_id.is_empty() { Vec::new() } else { dns_names(info, &leg.config) };
-    AttachmentRequest { network: leg.network_id.0.clone(), addresses: addresses.collect(), names }
+    let names = if endpoint.endpoint_id.is_empty() { Vec::new() } else { dns_names(info, &endpoint.config) };
+    AttachmentRequest { network: endpoint.network_id.0.clone(), addresses: addresses.collect(), names }
 }
 
 /// Lists the ports on which a task's process is to listen: the published ones, and those of its HTTPS routes.
@@ -466,7 +469,7 @@ fn health_of(info: &ContainerInfo) -> HealthStatus {
 }
 
 fn container_status(info: &ContainerInfo) -> TaskContainerStatus {
-    let ipv6 = info.endpoints.get(GATEWAY_NETWORK).is_some_and(|leg| leg.ipv6_address.is_some());
+    let ipv6 = info.endpoints.get(GATEWAY_NETWORK).is_some_and(|endpoint| endpoint.ipv6_address.is_some());
     TaskContainerStatus {
         container_id: info.id.clone(),
         hostname: info.config.hostname.clone(),
@@ -541,10 +544,10 @@ mod tests {
     #[test]
     fn a_container_has_names_on_the_swarms_networks_while_it_runs() {
         let info = ContainerInfo { name: "one".into(), ..ContainerInfo::default() };
-        let mut leg = EndpointInfo { endpoint_id: "e1".into(), ..EndpointInfo::default() };
-        assert_eq!(attachment_request(&info, &leg).names, ["one"]);
-        leg.endpoint_id = Default::default();
-        assert!(attachment_request(&info, &leg).names.is_empty());
+        let mut endpoint = EndpointInfo { endpoint_id: "e1".into(), ..EndpointInfo::default() };
+        assert_eq!(attachment_request(&info, &endpoint).names, ["one"]);
+        endpoint.endpoint_id = Default::default();
+        assert!(attachment_request(&info, &endpoint).names.is_empty());
     }
 
     #[test]

@@ -143,7 +143,7 @@ impl Agent {
             network: network.clone(),
             dependencies: std::sync::RwLock::default(),
             contents: contents.clone(),
-            told: watch::Sender::new(false),
+            has_assignments: watch::Sender::new(false),
             troubles: Default::default(),
             host_shutdown: host_shutdown.clone(),
         });
@@ -176,15 +176,15 @@ impl Agent {
             attachments: attachments.clone(),
             contents,
         };
-        let keeper = network.clone();
+        let reconciler = network.clone();
         let executor = config.executor.clone();
-        let keeper_stop = stop.clone();
-        loops.spawn(async move { keeper.run(executor, keeper_stop).await });
-        let keeper = network.clone();
+        let reconciler_stop = stop.clone();
+        loops.spawn(async move { reconciler.run(executor, reconciler_stop).await });
+        let reconciler = network.clone();
         let executor = config.executor.clone();
         let sessions_view = view.clone();
         loops.spawn(stop.clone().run_until_cancelled_owned(async move {
-            keeper.watch_manager_outage(executor.as_ref(), sessions_view, SILENCE_MAX).await;
+            reconciler.watch_manager_outage(executor.as_ref(), sessions_view, SILENCE_MAX).await;
         }));
         let executor = config.executor.clone();
         let executor_view = view.clone();
@@ -268,7 +268,7 @@ async fn run_worker(
                 Some(apply) => {
                     let taken = worker.apply(&apply.message).await;
                     // The session may have ended meanwhile; the assignments are applied regardless.
-                    let _ = apply.answer.send(taken);
+                    let _ = apply.result.send(taken);
                 }
                 None => stop.cancelled().await,
             },

@@ -62,10 +62,10 @@ impl NetworkReconciler {
         self.assigned.send_replace(generation);
     }
 
-    /// Waits until the kernel has a generation other than `told`, and returns it.
-    pub(crate) async fn next_applied_generation(&self, told: Option<u64>) -> u64 {
+    /// Waits until the kernel has a generation other than `reported`, and returns it.
+    pub(crate) async fn next_applied_generation(&self, reported: Option<u64>) -> u64 {
         let mut applied = self.applied.subscribe();
-        let next = applied.wait_for(|applied| applied.generation.is_some() && applied.generation != told).await;
+        let next = applied.wait_for(|applied| applied.generation.is_some() && applied.generation != reported).await;
         match next.map(|applied| applied.generation) {
             Ok(Some(generation)) => generation,
             // The sender lives as long as `self`.
@@ -188,8 +188,8 @@ impl NetworkReconciler {
     }
 
     async fn wait_for_networks_within(&self, task: &Task, max: Duration) -> Result<()> {
-        let attached = task.attachments.iter().filter(|leg| !leg.addresses.is_empty());
-        self.wait_within(&attached.map(|leg| &leg.network).collect::<Vec<_>>(), max).await
+        let attached = task.attachments.iter().filter(|attachment| !attachment.addresses.is_empty());
+        self.wait_within(&attached.map(|attachment| &attachment.network).collect::<Vec<_>>(), max).await
     }
 
     async fn wait_within(&self, ids: &[&NetworkId], max: Duration) -> Result<()> {
@@ -273,7 +273,7 @@ fn remove_backend(state: &mut ClusterNetState, task: &TaskId) {
 /// Whether a load balancer on any node may forward connections to the task.
 pub(crate) fn takes_connections(task: &Task) -> bool {
     let published = task.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress);
-    published || task.attachments.iter().any(|leg| !leg.addresses.is_empty())
+    published || task.attachments.iter().any(|attachment| !attachment.addresses.is_empty())
 }
 
 #[cfg(test)]
@@ -303,27 +303,27 @@ mod tests {
     async fn tasks_wait_for_their_networks_and_failures_are_retried() {
         let executor = Arc::new(FakeExecutor::default());
         executor.fail_network(2);
-        let keeper = Arc::new(NetworkReconciler::new());
+        let reconciler = Arc::new(NetworkReconciler::new());
         let stop = CancellationToken::new();
         let running = tokio::spawn({
-            let keeper = keeper.clone();
+            let reconciler = reconciler.clone();
             let executor = executor.clone();
             let stop = stop.clone();
-            async move { keeper.run(executor, stop).await }
+            async move { reconciler.run(executor, stop).await }
         });
-        keeper.want(state(1, &["n1"]));
-        keeper.wait_for_networks(&task("n1")).await.unwrap();
-        let late = keeper.wait_for_networks_within(&task("n2"), Duration::from_millis(10)).await.unwrap_err();
+        reconciler.want(state(1, &["n1"]));
+        reconciler.wait_for_networks(&task("n1")).await.unwrap();
+        let late = reconciler.wait_for_networks_within(&task("n2"), Duration::from_millis(10)).await.unwrap_err();
         assert_eq!(late.message, "network n2 has not reached this node yet");
-        keeper.want(state(2, &["n1", "n2"]));
-        assert_eq!(keeper.next_applied_generation(Some(1)).await, 2);
+        reconciler.want(state(2, &["n1", "n2"]));
+        assert_eq!(reconciler.next_applied_generation(Some(1)).await, 2);
         assert_eq!(executor.network_generations(), [1, 2]);
-        keeper.want(state(2, &["n1", "n2"]));
-        keeper.resync();
-        keeper.want(state(3, &["n1"]));
-        while keeper.next_applied_generation(Some(2)).await != 3 {}
-        let told = executor.network_generations();
-        assert!(told == [1, 2, 3] || told == [1, 2, 2, 3] || told == [1, 2, 3, 3], "{told:?}");
+        reconciler.want(state(2, &["n1", "n2"]));
+        reconciler.resync();
+        reconciler.want(state(3, &["n1"]));
+        while reconciler.next_applied_generation(Some(2)).await != 3 {}
+        let reported = executor.network_generations();
+        assert!(reported == [1, 2, 3] || reported == [1, 2, 2, 3] || reported == [1, 2, 3, 3], "{reported:?}");
         stop.cancel();
         running.await.unwrap();
     }
@@ -331,47 +331,47 @@ mod tests {
     #[tokio::test]
     async fn name_servers_know_when_managers_are_silent_until_the_next_assignments() {
         let executor = FakeExecutor::default();
-        let keeper = NetworkReconciler::new();
+        let reconciler = NetworkReconciler::new();
         let session = watch::Sender::new(SwarmView::default());
         let connect = |connected| drop(session.send_replace(SwarmView { connected, ..SwarmView::default() }));
         let test = async {
-            let mut told = executor.silences.subscribe();
-            told.wait_for(|told| *told == [true]).await.unwrap();
+            let mut reported = executor.silences.subscribe();
+            reported.wait_for(|reported| *reported == [true]).await.unwrap();
             connect(true);
-            keeper.record_assigned_generation(1);
-            told.wait_for(|told| *told == [true, false]).await.unwrap();
+            reconciler.record_assigned_generation(1);
+            reported.wait_for(|reported| *reported == [true, false]).await.unwrap();
             connect(false);
-            told.wait_for(|told| *told == [true, false, true]).await.unwrap();
+            reported.wait_for(|reported| *reported == [true, false, true]).await.unwrap();
         };
         tokio::select! {
             () = test => {}
-            () = keeper.watch_manager_outage(&executor, session.subscribe(), Duration::from_millis(20)) => panic!("it ended"),
+            () = reconciler.watch_manager_outage(&executor, session.subscribe(), Duration::from_millis(20)) => panic!("it ended"),
             () = tokio::time::sleep(Duration::from_secs(10)) => panic!("{:?}", executor.silences.borrow()),
         }
     }
 
     #[tokio::test]
     async fn a_task_in_balancers_waits_for_all_nodes_and_not_for_ever() {
-        let keeper = NetworkReconciler::new();
-        keeper.record_assigned_generation(7);
-        keeper.drain(&Task::default()).await;
-        assert_eq!(*keeper.awaited.borrow(), 0, "nobody balances to a task without networks and ports");
+        let reconciler = NetworkReconciler::new();
+        reconciler.record_assigned_generation(7);
+        reconciler.drain(&Task::default()).await;
+        assert_eq!(*reconciler.awaited.borrow(), 0, "nobody balances to a task without networks and ports");
         let task = task("n1");
         let drained = async {
-            keeper.drain(&task).await;
-            *keeper.everywhere.borrow()
+            reconciler.drain(&task).await;
+            *reconciler.everywhere.borrow()
         };
         let manager = async {
-            assert_eq!(keeper.next_awaited_generation().await, 7);
-            keeper.record_applied_everywhere(6);
-            assert_eq!(keeper.next_awaited_generation().await, 7, "older news is no answer");
-            keeper.record_applied_everywhere(8);
+            assert_eq!(reconciler.next_awaited_generation().await, 7);
+            reconciler.record_applied_everywhere(6);
+            assert_eq!(reconciler.next_awaited_generation().await, 7, "older news is no answer");
+            reconciler.record_applied_everywhere(8);
         };
         assert_eq!(tokio::join!(drained, manager).0, 8);
-        keeper.drain(&task).await;
-        keeper.record_assigned_generation(9);
-        keeper.drain_within(&task, Duration::from_millis(5)).await;
-        assert_eq!(*keeper.everywhere.borrow(), 8, "given up");
+        reconciler.drain(&task).await;
+        reconciler.record_assigned_generation(9);
+        reconciler.drain_within(&task, Duration::from_millis(5)).await;
+        assert_eq!(*reconciler.everywhere.borrow(), 8, "given up");
     }
 
     #[test]
@@ -393,13 +393,13 @@ mod tests {
             };
             ClusterNetState { generation, ingress: vec![port], ..ClusterNetState::default() }
         };
-        let keeper = NetworkReconciler::new();
-        keeper.want(listing(1, &["a", "b"]));
-        keeper.remove_ended_task(&"a".into());
-        assert_eq!(keeper.wanted.borrow().as_deref(), Some(&listing(1, &["b"])));
-        keeper.want(listing(2, &["a", "b", "c"]));
-        assert_eq!(keeper.wanted.borrow().as_deref(), Some(&listing(2, &["b", "c"])));
-        keeper.want(listing(3, &["b"]));
-        assert!(keeper.ended.lock().unwrap().is_empty());
+        let reconciler = NetworkReconciler::new();
+        reconciler.want(listing(1, &["a", "b"]));
+        reconciler.remove_ended_task(&"a".into());
+        assert_eq!(reconciler.wanted.borrow().as_deref(), Some(&listing(1, &["b"])));
+        reconciler.want(listing(2, &["a", "b", "c"]));
+        assert_eq!(reconciler.wanted.borrow().as_deref(), Some(&listing(2, &["b", "c"])));
+        reconciler.want(listing(3, &["b"]));
+        assert!(reconciler.ended.lock().unwrap().is_empty());
     }
 }

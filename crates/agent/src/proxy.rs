@@ -107,37 +107,37 @@ impl ProxySupervisor {
     /// Supervises one proxy process until it dies or is stopped.
     async fn supervise(&self) -> io::Result<()> {
         let mut wanted = self.wanted.subscribe();
-        let (proxy, former) = match self.connect().await {
+        let (proxy, previous) = match self.connect().await {
             Ok(proxy) if runs_same_binary(&proxy) => (proxy, None),
-            former => {
+            previous => {
                 self.status.send_replace(Some(ProxyStatus::default()));
                 let has_sites =
                     |table: &Option<Arc<ProxyTable>>| table.as_ref().is_some_and(|table| !table.sites.is_empty());
-                let is_due = |table: &Option<_>| has_sites(table) || (table.is_some() && former.is_ok());
+                let is_due = |table: &Option<_>| has_sites(table) || (table.is_some() && previous.is_ok());
                 let is_needed = tokio::select! {
                     table = wanted.wait_for(is_due) => has_sites(&*table.map_err(io::Error::other)?),
-                    () = self.wait_until_stale(), if former.is_ok() => false,
+                    () = self.wait_until_stale(), if previous.is_ok() => false,
                 };
-                match former {
-                    Ok(former) if !is_needed => {
-                        retire(former).await;
+                match previous {
+                    Ok(previous) if !is_needed => {
+                        retire(previous).await;
                         return Ok(());
                     }
-                    former => (self.start(former.is_ok()).await?, former.ok()),
+                    previous => (self.start(previous.is_ok()).await?, previous.ok()),
                 }
             }
         };
         let (mut reports, mut orders) = proxy.into_split();
         let ordering = async {
-            let mut former = former;
+            let mut previous = previous;
             let mut events = self.engine.events().subscribe(None).1;
             loop {
                 let table = wanted.borrow_and_update().clone();
                 if let Some(table) = &table {
                     timeout(CONTROL_TIMEOUT, control::write(&mut orders, &self.with_container_addresses(table)))
                         .await??;
-                    if let Some(former) = former.take() {
-                        retire(former).await;
+                    if let Some(previous) = previous.take() {
+                        retire(previous).await;
                     }
                     if table.sites.is_empty() {
                         // The proxy exits once its requests finish. Remove the socket so that it is not mistaken for a
@@ -178,7 +178,10 @@ impl ProxySupervisor {
             let running = containers.iter().filter(|info| info.state.status.is_running());
             let running: Vec<&String> = running.filter_map(|info| info.config.labels.get(TASK_ID_LABEL)).collect();
             if let Some(task) = status.in_use.iter().find(|task| !running.contains(&&task.0)) {
-                tracing::warn!(%task, "an older HTTPS proxy routes to a task that has ended: it is stopped until a manager responds");
+                tracing::warn!(
+                    %task,
+                    "an older HTTPS proxy routes to a task that has ended: it is stopped until a manager responds"
+                );
                 return;
             }
         }
@@ -206,8 +209,8 @@ impl ProxySupervisor {
         // tokio reaps a child that is dropped.
         let output = command.spawn()?.stdout.take().ok_or_else(|| io::Error::other("it has no output"))?;
         match timeout(START_MAX, BufReader::new(output).lines().next_line()).await?? {
-            Some(said) if said == READY => self.connect().await,
-            said => Err(io::Error::other(said.unwrap_or_else(|| "it exited during startup".into()))),
+            Some(first_line) if first_line == READY => self.connect().await,
+            first_line => Err(io::Error::other(first_line.unwrap_or_else(|| "it exited during startup".into()))),
         }
     }
 

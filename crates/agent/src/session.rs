@@ -44,7 +44,7 @@ const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// An assignments message for the worker, with a channel for the result of applying it.
 pub(crate) struct ApplyAssignments {
     pub(crate) message: AssignmentsMessage,
-    pub(crate) answer: oneshot::Sender<Result<(), AssignmentError>>,
+    pub(crate) result: oneshot::Sender<Result<(), AssignmentError>>,
 }
 
 /// Why a session ended.
@@ -255,9 +255,9 @@ impl SessionLoop {
 }
 
 /// Waits until a value that was sent at the start of the session changes.
-async fn wait_for_change<T>(told: Option<&mut watch::Receiver<T>>) {
-    let changed = match told {
-        Some(told) => told.changed().await.is_ok(),
+async fn wait_for_change<T>(last_sent: Option<&mut watch::Receiver<T>>) {
+    let changed = match last_sent {
+        Some(last_sent) => last_sent.changed().await.is_ok(),
         None => false,
     };
     if !changed {
@@ -284,9 +284,9 @@ async fn send_heartbeats(
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
         tokio::time::sleep(period.mul_f64(share)).await;
         let request = HeartbeatRequest { session_id: session_id.to_owned() };
-        let answered = await_response(contents, client.heartbeat(request)).await??.into_inner();
-        if answered.period_ms > 0 {
-            period = Duration::from_millis(answered.period_ms);
+        let response = await_response(contents, client.heartbeat(request)).await??.into_inner();
+        if response.period_ms > 0 {
+            period = Duration::from_millis(response.period_ms);
         }
     }
 }
@@ -309,9 +309,9 @@ async fn receive_assignments(
             changes = message.changes.len(),
             "assignments received"
         );
-        let (answer, taken) = oneshot::channel();
-        worker.send(ApplyAssignments { message, answer }).await.map_err(|_| SessionEnd::Worker)?;
-        taken.await.map_err(|_| SessionEnd::Worker)??;
+        let (result, applied) = oneshot::channel();
+        worker.send(ApplyAssignments { message, result }).await.map_err(|_| SessionEnd::Worker)?;
+        applied.await.map_err(|_| SessionEnd::Worker)??;
         backoff.reset();
     }
 }
@@ -349,7 +349,7 @@ async fn serve_tunnel_requests(
 ) -> Result<std::convert::Infallible, SessionEnd> {
     let request = TunnelRequestsRequest { session_id: session_id.to_owned() };
     let mut requests = match with_call_timeout(client.tunnel_requests(request)).await? {
-        Ok(answer) => answer.into_inner(),
+        Ok(response) => response.into_inner(),
         // An older manager, which never requests tunnels.
         Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
         Err(status) => return Err(status.into()),
@@ -367,13 +367,13 @@ async fn send_network_reports(
     network: &NetworkReconciler,
     contents: &Contents,
 ) -> Result<std::convert::Infallible, SessionEnd> {
-    let mut told = None;
+    let mut last_sent = None;
     loop {
-        let generation = network.next_applied_generation(told).await;
+        let generation = network.next_applied_generation(last_sent).await;
         let request = ReportNetworkRequest { session_id: session_id.to_owned(), generation };
         await_response(contents, client.report_network(request)).await??;
         tracing::debug!(generation, "network generation reported as applied");
-        told = Some(generation);
+        last_sent = Some(generation);
     }
 }
 
@@ -403,22 +403,23 @@ async fn sync_attachments(
     contents: &Contents,
 ) -> Result<std::convert::Infallible, SessionEnd> {
     let mut changes = attachments.changes();
-    let mut told = if any { None } else { Some(BTreeMap::new()) };
+    let mut last_sent = if any { None } else { Some(BTreeMap::new()) };
     loop {
-        let wishes = attachments.requested_attachments();
+        let requested = attachments.requested_attachments();
         let mut ask_again = false;
-        if told.as_ref() != Some(&wishes) {
-            let request = AttachContainersRequest { session_id: session_id.to_owned(), wishes: codec::encode(&wishes) };
-            let answered = match await_response(contents, client.attach_containers(request)).await? {
-                Ok(answer) => answer.into_inner(),
+        if last_sent.as_ref() != Some(&requested) {
+            let request =
+                AttachContainersRequest { session_id: session_id.to_owned(), wishes: codec::encode(&requested) };
+            let response = match await_response(contents, client.attach_containers(request)).await? {
+                Ok(response) => response.into_inner(),
                 // A manager of an older version.
                 Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
                 Err(status) => return Err(status.into()),
             };
-            let attached: GrantedAttachments = codec::decode(&answered.attached)?;
+            let attached: GrantedAttachments = codec::decode(&response.attached)?;
             ask_again = attached.refused.values().any(|error| error.kind == ErrorKind::Unavailable);
             attachments.note(attached);
-            told = (!ask_again).then_some(wishes);
+            last_sent = (!ask_again).then_some(requested);
         }
         changes.next(ask_again).await;
     }

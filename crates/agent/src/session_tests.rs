@@ -177,17 +177,22 @@ impl Dispatcher for FakeManager {
         state.attached.push(wishes.len());
         let early = state.attached.len() == 1;
         let mut attached = GrantedAttachments::default();
-        for (id, wish) in wishes {
+        for (id, attachment_request) in wishes {
             if early {
                 attached.refused.insert(id, Error::unavailable("no subnet yet"));
-            } else if wish.network == "closed" {
+            } else if attachment_request.network == "closed" {
                 attached.refused.insert(id, Error::forbidden("not attachable"));
             } else {
                 let addresses = vec!["10.0.1.2/24".parse().unwrap()];
-                let network = wish.network.as_str().into();
+                let network = attachment_request.network.as_str().into();
                 attached.attachments.insert(
                     id,
-                    ContainerAttachment { network, addresses, names: wish.names, unknown: Default::default() },
+                    ContainerAttachment {
+                        network,
+                        addresses,
+                        names: attachment_request.names,
+                        unknown: Default::default(),
+                    },
                 );
             }
         }
@@ -303,7 +308,7 @@ async fn runs_what_is_assigned_and_reports_it() {
 }
 
 #[tokio::test]
-async fn comes_back_after_a_lost_session_and_tells_what_was_missed() {
+async fn reconnects_after_a_lost_session_and_reports_what_was_missed() {
     let (manager, address) = FakeManager::serve().await;
     let directory = tempfile::tempdir().unwrap();
     let executor = Arc::new(FakeExecutor::default());
@@ -319,15 +324,15 @@ async fn comes_back_after_a_lost_session_and_tells_what_was_missed() {
 }
 
 #[tokio::test]
-async fn a_node_tells_again_what_it_is_when_that_changes() {
+async fn a_node_resends_its_description_when_it_changes() {
     let (manager, address) = FakeManager::serve().await;
     let directory = tempfile::tempdir().unwrap();
     let description = watch::Sender::new(NodeDescription { memory_bytes: 1, ..NodeDescription::default() });
     let agent = described_agent(directory.path(), Arc::new(FakeExecutor::default()), address, &description).await;
-    let mut told = manager.described.subscribe();
+    let mut descriptions = manager.described.subscribe();
     for memory_bytes in [1, 2, 3] {
         description.send_modify(|description| description.memory_bytes = memory_bytes);
-        let heard = told.wait_for(|description| description.memory_bytes == memory_bytes);
+        let heard = descriptions.wait_for(|description| description.memory_bytes == memory_bytes);
         tokio::time::timeout(Duration::from_secs(10), heard).await.expect("never told").unwrap();
     }
     assert!(agent.view().error.is_empty(), "no session was lost");
@@ -471,15 +476,16 @@ async fn a_tunnel_that_is_asked_for_is_opened_and_served() {
 }
 
 #[tokio::test]
-async fn an_attachment_is_asked_for_until_it_is_there_and_given_back_when_nobody_has_it() {
+async fn an_attachment_is_requested_until_granted_and_released_when_unused() {
     let (manager, address) = FakeManager::serve().await;
     let directory = tempfile::tempdir().unwrap();
     let agent = agent(directory.path(), Arc::new(FakeExecutor::default()), address).await;
     let attachments = agent.attachments();
-    let wish = |network: &str| AttachmentRequest { network: network.into(), ..AttachmentRequest::default() };
-    let given = attachments.request(wish("open")).await.unwrap();
+    let attachment_request =
+        |network: &str| AttachmentRequest { network: network.into(), ..AttachmentRequest::default() };
+    let given = attachments.request(attachment_request("open")).await.unwrap();
     assert_eq!(given.addresses, ["10.0.1.2/24".parse().unwrap()]);
-    assert_eq!(attachments.request(wish("closed")).await.err(), Some(Error::forbidden("not attachable")));
+    assert_eq!(attachments.request(attachment_request("closed")).await.err(), Some(Error::forbidden("not attachable")));
     drop(given);
     let asked = || manager.state.lock().unwrap().attached.clone();
     let until = tokio::time::Instant::now() + Duration::from_secs(10);

@@ -33,8 +33,9 @@ pub(crate) fn needs_gateway(task: &Task) -> bool {
 
 /// Returns the node-local network (`host`, `bridge`, `none`) that the task uses, if any.
 pub(crate) fn local_network(task: &Task) -> Option<&str> {
-    let local = task.attachments.iter().find(|leg| leg.addresses.is_empty() && !leg.network_name.is_empty());
-    local.map(|leg| leg.network_name.as_str())
+    let local =
+        task.attachments.iter().find(|interface| interface.addresses.is_empty() && !interface.network_name.is_empty());
+    local.map(|interface| interface.network_name.as_str())
 }
 
 /// Builds the container spec for `task`. `gateway` is the name of the gateway network, if the task needs it.
@@ -68,15 +69,15 @@ pub(crate) fn container_spec(
 /// Builds one endpoint per attachment, with the addresses allocated by the swarm, plus one on the gateway network.
 fn endpoint_configs(task: &Task, node: &NodeFacts, gateway: Option<&str>) -> Result<BTreeMap<String, EndpointConfig>> {
     let mut endpoints = BTreeMap::new();
-    for attachment in task.attachments.iter().filter(|leg| !leg.addresses.is_empty()) {
+    for attachment in task.attachments.iter().filter(|interface| !interface.addresses.is_empty()) {
         let address = |v4: bool| attachment.addresses.iter().map(ipnet::IpNet::addr).find(|ip| ip.is_ipv4() == v4);
-        let leg = EndpointConfig {
+        let interface = EndpointConfig {
             ipv4_address: address(true),
             ipv6_address: address(false),
             driver_opts: driver_options(task, node, attachment.network.as_str())?,
             ..EndpointConfig::default()
         };
-        endpoints.insert(attachment.network.to_string(), leg);
+        endpoints.insert(attachment.network.to_string(), interface);
     }
     if let Some(gateway) = gateway {
         endpoints.insert(gateway.to_owned(), EndpointConfig::default());
@@ -93,23 +94,24 @@ fn driver_options(task: &Task, node: &NodeFacts, network: &str) -> Result<BTreeM
 }
 
 fn container_config(task: &Task, node: &NodeFacts) -> Result<ContainerConfig> {
-    let wish = &task.spec.container;
-    let env = wish.env.iter().map(|pair| expand(pair, task, node).map_err(|e| e.context("expanding env failed")));
-    let (entrypoint, cmd) = entrypoint_and_command(wish);
+    let container_spec = &task.spec.container;
+    let env =
+        container_spec.env.iter().map(|pair| expand(pair, task, node).map_err(|e| e.context("expanding env failed")));
+    let (entrypoint, cmd) = entrypoint_and_command(container_spec);
     Ok(ContainerConfig {
-        hostname: expand(&wish.hostname, task, node).map_err(|e| e.context("expanding hostname failed"))?,
-        user: wish.user.clone(),
-        tty: wish.tty,
-        open_stdin: wish.open_stdin,
+        hostname: expand(&container_spec.hostname, task, node).map_err(|e| e.context("expanding hostname failed"))?,
+        user: container_spec.user.clone(),
+        tty: container_spec.tty,
+        open_stdin: container_spec.open_stdin,
         env: env.chain(resource_env(task).map(Ok)).collect::<Result<_>>()?,
         entrypoint,
         cmd,
-        image: wish.image.clone(),
-        working_dir: wish.dir.clone(),
+        image: container_spec.image.clone(),
+        working_dir: container_spec.dir.clone(),
         labels: container_labels(task, node),
-        stop_signal: wish.stop_signal.clone(),
-        stop_timeout_s: wish.stop_grace_period.map(whole_seconds),
-        healthcheck: wish.healthcheck.clone(),
+        stop_signal: container_spec.stop_signal.clone(),
+        stop_timeout_s: container_spec.stop_grace_period.map(whole_seconds),
+        healthcheck: container_spec.healthcheck.clone(),
         exposed_ports: host_ports(task).map(|(key, _)| key).collect(),
         ..ContainerConfig::default()
     })
@@ -128,9 +130,9 @@ fn resource_env(task: &Task) -> impl Iterator<Item = String> + '_ {
 
 /// Returns the entrypoint and command. A service's command replaces the image's entrypoint; arguments alone replace
 /// only the image's command.
-fn entrypoint_and_command(wish: &TaskContainer) -> (Option<Vec<String>>, Option<Vec<String>>) {
+fn entrypoint_and_command(container_spec: &TaskContainer) -> (Option<Vec<String>>, Option<Vec<String>>) {
     let given = |words: &Vec<String>| (!words.is_empty()).then(|| words.clone());
-    (given(&wish.command), given(&wish.args))
+    (given(&container_spec.command), given(&container_spec.args))
 }
 
 fn whole_seconds(time: Duration) -> i64 {
@@ -155,29 +157,33 @@ fn container_labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
 }
 
 fn host_config(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
-    let wish = &task.spec.container;
-    let access = &wish.host_access;
+    let container_spec = &task.spec.container;
+    let access = &container_spec.host_access;
     let mut port_bindings: BTreeMap<PortKey, Vec<PortBinding>> = BTreeMap::new();
     for (key, binding) in host_ports(task) {
         port_bindings.entry(key).or_default().push(binding);
     }
     Ok(HostConfig {
-        mounts: wish.mounts.iter().map(|mount| expand_mount_templates(mount, task, node)).collect::<Result<_>>()?,
+        mounts: container_spec
+            .mounts
+            .iter()
+            .map(|mount| expand_mount_templates(mount, task, node))
+            .collect::<Result<_>>()?,
         port_bindings,
-        readonly_rootfs: wish.read_only,
-        cap_add: wish.capability_add.clone(),
-        cap_drop: wish.capability_drop.clone(),
-        group_add: wish.groups.clone(),
-        dns: wish.dns_nameservers.iter().map(|text| parse_name_server(text)).collect::<Result<_>>()?,
-        dns_search: wish.dns_search.clone(),
-        dns_options: wish.dns_options.clone(),
-        extra_hosts: wish.hosts.iter().flat_map(|line| extra_hosts(line)).collect(),
-        sysctls: wish.sysctls.clone(),
-        ulimits: wish.ulimits.clone(),
-        init: wish.init,
+        readonly_rootfs: container_spec.read_only,
+        cap_add: container_spec.capability_add.clone(),
+        cap_drop: container_spec.capability_drop.clone(),
+        group_add: container_spec.groups.clone(),
+        dns: container_spec.dns_nameservers.iter().map(|text| parse_name_server(text)).collect::<Result<_>>()?,
+        dns_search: container_spec.dns_search.clone(),
+        dns_options: container_spec.dns_options.clone(),
+        extra_hosts: container_spec.hosts.iter().flat_map(|line| extra_hosts(line)).collect(),
+        sysctls: container_spec.sysctls.clone(),
+        ulimits: container_spec.ulimits.clone(),
+        init: container_spec.init,
         resources: resource_limits(&task.spec.resources),
-        oom_score_adj: wish.oom_score_adj,
-        security_opt: [wish.security_opt.as_slice(), &access.security_opt].concat(),
+        oom_score_adj: container_spec.oom_score_adj,
+        security_opt: [container_spec.security_opt.as_slice(), &access.security_opt].concat(),
         privileged: access.privileged,
         devices: access.devices.clone(),
         device_requests: gpu_device_request(task).into_iter().collect(),
@@ -243,12 +249,12 @@ fn extra_hosts(line: &str) -> Vec<String> {
 
 /// Converts task resources to container limits. Reservations only affect scheduling, except that the memory reservation
 /// becomes the soft limit.
-fn resource_limits(wish: &TaskResources) -> Resources {
+fn resource_limits(container_spec: &TaskResources) -> Resources {
     Resources {
-        memory_bytes: wish.limit_memory_bytes,
-        memory_reservation_bytes: wish.reserve_memory_bytes,
-        nano_cpus: wish.limit_nano_cpus,
-        pids_limit: wish.limit_pids,
+        memory_bytes: container_spec.limit_memory_bytes,
+        memory_reservation_bytes: container_spec.reserve_memory_bytes,
+        nano_cpus: container_spec.limit_nano_cpus,
+        pids_limit: container_spec.limit_pids,
         ..Resources::default()
     }
 }
@@ -313,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overlay_leg_or_an_ingress_port_needs_the_gateway() {
+    fn an_overlay_endpoint_or_an_ingress_port_needs_the_gateway() {
         let plain = check(&task());
         assert_eq!((plain.host.network_mode.as_str(), plain.networks.len()), ("default", 0));
 
@@ -344,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_the_node_replaces_all_legs() {
+    fn a_local_network_replaces_all_endpoints() {
         let mut task = task();
         task.attachments =
             vec![TaskAttachment { network: "n1".into(), network_name: "host".into(), ..TaskAttachment::default() }];
@@ -384,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn assigned_resources_are_told_in_the_environment() {
+    fn assigned_resources_are_passed_in_the_environment() {
         let mut task = task();
         task.resources.insert("gpu".into(), AssignedResource::Named(["u1".to_owned(), "u2".to_owned()].into()));
         task.resources.insert("ssd".into(), AssignedResource::Count(3));

@@ -130,7 +130,7 @@ fn passing_errors_are_tried_again_with_growing_delay_and_a_limit() {
 }
 
 #[test]
-fn holds_at_ready_while_nobody_wants_more() {
+fn holds_at_ready_while_the_desired_state_is_no_higher() {
     check(Ready, Ready, None, (Ready, "before", "", Action::Hold));
     check(Assigned, Ready, None, (Accepted, "accepted", "", Action::Again));
     check(Preparing, Accepted, None, (Preparing, "before", "", Action::Prepare));

@@ -32,7 +32,7 @@ pub(crate) struct TaskLoopContext {
     pub(crate) contents: Contents,
     /// Whether assignments have been received since startup. Until then no task is prepared or started, since it may
     /// have been moved elsewhere.
-    pub(crate) told: watch::Sender<bool>,
+    pub(crate) has_assignments: watch::Sender<bool>,
     /// Rate-limits the logging of database errors. Shared because a full disk fails every state change of every task.
     pub(crate) troubles: LogLimiter,
     pub(crate) host_shutdown: HostShutdown,
@@ -254,9 +254,9 @@ impl TaskLoop {
 
     /// Waits for the first assignments from a manager. Returns `Some(false)` if the desired state changes first.
     async fn wait_for_first_assignments(&mut self) -> Option<bool> {
-        let mut told = self.shared.told.subscribe();
+        let mut has_assignments = self.shared.has_assignments.subscribe();
         tokio::select! {
-            outcome = told.wait_for(|told| *told) => outcome.ok().map(|_| true),
+            outcome = has_assignments.wait_for(|has_assignments| *has_assignments) => outcome.ok().map(|_| true),
             changed = self.wanted.changed() => changed.ok().map(|()| false),
         }
     }

@@ -194,7 +194,8 @@ mod tests {
             let template_values = TemplateValues { secrets: [("pw".to_owned(), vec![0xff; 10])].into(), ..TemplateValues::default() };
             for template in [text, pieces.concat()] {
                 let of_spec = expand(&template, &task(), &node());
-                let of_file = expand_file(template.as_bytes(), TemplateSource::Secret, &task(), &node(), &template_values);
+                let source = TemplateSource::Secret;
+                let of_file = expand_file(template.as_bytes(), source, &task(), &node(), &template_values);
                 let lengths = [of_spec.map_or(0, |text| text.len()), of_file.map_or(0, |data| data.len())];
                 proptest::prop_assert!(lengths.iter().all(|length| *length <= OUTPUT_BYTES_MAX), "{lengths:?}");
             }

@@ -212,7 +212,7 @@ pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskL
         network: Arc::new(NetworkReconciler::new()),
         dependencies: std::sync::RwLock::default(),
         contents: Default::default(),
-        told: watch::Sender::new(false),
+        has_assignments: watch::Sender::new(false),
         troubles: Default::default(),
         host_shutdown: Default::default(),
     })

@@ -86,8 +86,8 @@ async fn serve_tunnel(
     let _ = outgoing.try_send(opening(request.tunnel_id));
     let opened = async {
         let channel = dial.dial(address).await?;
-        let answer = DispatcherClient::new(channel).open_tunnel(ReceiverStream::new(pieces)).await;
-        answer.map_err(|status| Error::unavailable(status.message()))
+        let response = DispatcherClient::new(channel).open_tunnel(ReceiverStream::new(pieces)).await;
+        response.map_err(|status| Error::unavailable(status.message()))
     };
     let late = |_| Error::unavailable("the manager does not respond");
     let incoming = tokio::time::timeout(OPEN_TIMEOUT, opened).await.map_err(late)??.into_inner();
@@ -98,6 +98,6 @@ async fn serve_tunnel(
         (receiver, "") => executor.send_image(ImageGrant::Image(&request.image_id), receiver.into(), served),
         (receiver, digest) => executor.send_image(ImageGrant::LayersOf(digest), receiver.into(), served),
     };
-    let (carried, ()) = tokio::join!(carry(tunnels, incoming, outgoing, |piece| piece), serving);
-    carried.map_err(Error::from)
+    let (relayed, ()) = tokio::join!(carry(tunnels, incoming, outgoing, |piece| piece), serving);
+    relayed.map_err(Error::from)
 }

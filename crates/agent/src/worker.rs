@@ -71,7 +71,7 @@ impl Worker {
         if first {
             self.remove_unknown_containers().await;
         }
-        self.shared.told.send_replace(true);
+        self.shared.has_assignments.send_replace(true);
         Ok(())
     }
 

@@ -73,8 +73,8 @@ fn is_swarm_network(backend: &Backend, name: &str) -> bool {
 async fn acquire_attachment(backend: &Backend, network: &str, config: &mut EndpointConfig) -> Result<Attachment> {
     let addresses = config.ipv4_address.into_iter().chain(config.ipv6_address).collect();
     // The container's DNS names are added once it exists.
-    let wish = AttachmentRequest { network: network.to_owned(), addresses, names: Vec::new() };
-    let attachment = backend.swarm.request_attachment(wish).await?;
+    let request = AttachmentRequest { network: network.to_owned(), addresses, names: Vec::new() };
+    let attachment = backend.swarm.request_attachment(request).await?;
     let addresses = || attachment.addresses.iter().map(ipnet::IpNet::addr);
     config.attachment = attachment.id.clone();
     config.ipv4_address = addresses().find(IpAddr::is_ipv4);

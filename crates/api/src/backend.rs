@@ -74,8 +74,8 @@ pub trait Swarm: Send + Sync + 'static {
     ///
     /// # Errors
     /// The network does not exist or is not attachable.
-    async fn request_attachment(&self, wish: AttachmentRequest) -> Result<Attachment> {
-        Err(Error::not_found(format!("network {} not found", wish.network)))
+    async fn request_attachment(&self, request: AttachmentRequest) -> Result<Attachment> {
+        Err(Error::not_found(format!("network {} not found", request.network)))
     }
     /// Returns the control handle of this node's manager. Fails with 503 and Docker's message if there is none.
     fn control(&self) -> Result<Control>;

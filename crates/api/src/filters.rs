@@ -92,19 +92,19 @@ impl Filters {
     /// # Errors
     /// The filter has both `true` and `false`, or a non-boolean value.
     pub(crate) fn boolean(&self, key: &str) -> Result<Option<bool>> {
-        let mut answer = None;
+        let mut flag = None;
         for value in self.values(key) {
             let one = match value.to_ascii_lowercase().as_str() {
                 "1" | "true" => true,
                 "0" | "false" => false,
                 _ => return Err(Error::invalid(format!("invalid filter '{key}=[{value}]'"))),
             };
-            if answer.is_some_and(|other| other != one) {
+            if flag.is_some_and(|other| other != one) {
                 return Err(Error::invalid(format!("invalid filter '{key}': both true and false")));
             }
-            answer = Some(one);
+            flag = Some(one);
         }
-        Ok(answer)
+        Ok(flag)
     }
 }
 

@@ -64,7 +64,7 @@ pub(crate) struct HeadRewriter<S> {
     inner: S,
     state: State,
     taken: RemovedQuery,
-    answer: ResponseRewrite,
+    rewrite: ResponseRewrite,
 }
 
 /// How the next response is rewritten.
@@ -89,7 +89,7 @@ enum State {
 
 impl<S> HeadRewriter<S> {
     pub(crate) fn new(inner: S, taken: RemovedQuery) -> Self {
-        Self { inner, state: State::Start, taken, answer: ResponseRewrite::AsItIs }
+        Self { inner, state: State::Start, taken, rewrite: ResponseRewrite::AsItIs }
     }
 }
 
@@ -160,7 +160,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeadRewriter<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { inner, state, taken, answer } = &mut *self;
+        let Self { inner, state, taken, rewrite } = &mut *self;
         loop {
             match state {
                 State::Passing => return Pin::new(inner).poll_read(context, buffer),
@@ -177,7 +177,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeadRewriter<S> {
                     let mut request = taken.shorten(std::mem::take(line));
                     if let Some(at) = missing_upgrade_offset(&request) {
                         request.splice(at..at, *UPGRADE);
-                        *answer = ResponseRewrite::WithoutUpgrade;
+                        *rewrite = ResponseRewrite::WithoutUpgrade;
                     }
                     *state = State::Rest(request, 0);
                 }
@@ -210,9 +210,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeadRewriter<S> {
 impl<S: AsyncWrite + Unpin> HeadRewriter<S> {
     /// Writes the remainder of a rewritten response.
     fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let ResponseRewrite::Rest(rest) = &mut self.answer {
+        while let ResponseRewrite::Rest(rest) = &mut self.rewrite {
             if rest.is_empty() {
-                self.answer = ResponseRewrite::AsItIs;
+                self.rewrite = ResponseRewrite::AsItIs;
                 break;
             }
             let count = ready!(Pin::new(&mut self.inner).poll_write(context, rest))?;
@@ -228,8 +228,8 @@ impl<S: AsyncWrite + Unpin> HeadRewriter<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for HeadRewriter<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_rest(context))?;
-        if self.answer == ResponseRewrite::WithoutUpgrade && !bytes.is_empty() {
-            self.answer = ResponseRewrite::Rest(without_upgrade(bytes));
+        if self.rewrite == ResponseRewrite::WithoutUpgrade && !bytes.is_empty() {
+            self.rewrite = ResponseRewrite::Rest(without_upgrade(bytes));
             return Poll::Ready(Ok(bytes.len()));
         }
         Pin::new(&mut self.inner).poll_write(context, bytes)
@@ -240,7 +240,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HeadRewriter<S> {
         context: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.answer != ResponseRewrite::AsItIs {
+        if self.rewrite != ResponseRewrite::AsItIs {
             let first = pieces.iter().find(|piece| !piece.is_empty()).map_or(&[][..], |piece| piece);
             return self.poll_write(context, first);
         }
@@ -263,8 +263,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HeadRewriter<S> {
 }
 
 /// Rewrites a `101 UPGRADED` response to a `200 OK` whose body lasts until the connection closes.
-fn without_upgrade(answer: &[u8]) -> Vec<u8> {
-    let Some(rest) = answer.strip_prefix(b"HTTP/1.1 101 UPGRADED\r\n") else { return answer.to_vec() };
+fn without_upgrade(rewrite: &[u8]) -> Vec<u8> {
+    let Some(rest) = rewrite.strip_prefix(b"HTTP/1.1 101 UPGRADED\r\n") else { return rewrite.to_vec() };
     [b"HTTP/1.1 200 OK\r\n", rest].concat()
 }
 
@@ -328,9 +328,9 @@ mod tests {
         ours.write_all(b"HTTP/1.1 101 UPGRADED\r\nA: b\r\n\r\n").await.unwrap();
         ours.write_all(b"output").await.unwrap();
         drop(ours);
-        let mut told = String::new();
-        client.read_to_string(&mut told).await.unwrap();
-        assert_eq!(told, "HTTP/1.1 200 OK\r\nA: b\r\n\r\noutput");
+        let mut received = String::new();
+        client.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "HTTP/1.1 200 OK\r\nA: b\r\n\r\noutput");
         // A client that asks for the upgrade gets the upgrade response.
         let asked = b"POST /exec/a/start HTTP/1.1\r\nUpgrade: tcp\r\n\r\n";
         assert!(

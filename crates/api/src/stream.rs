@@ -318,10 +318,10 @@ where
 {
     let (sender, mut reports) = mpsc::channel(PROGRESS_QUEUE);
     let task = tokio::spawn(work(sender).in_current_span());
-    let is_told = move |progress: &Progress| !(quiet && matches!(progress, Progress::Status { .. }));
+    let is_shown = move |progress: &Progress| !(quiet && matches!(progress, Progress::Status { .. }));
     let mut first = reports.recv().await;
     // Some clients treat the response head as completion, so delay it until there is something to send.
-    while first.as_ref().is_some_and(|report| !is_told(report)) {
+    while first.as_ref().is_some_and(|report| !is_shown(report)) {
         first = reports.recv().await;
     }
     if first.is_none() {
@@ -334,7 +334,7 @@ where
         let mut report = first;
         while let Some(progress) = report {
             // A client disconnect cancels the work, which fails at its next report.
-            if is_told(&progress) && lines.send(progress_line(&progress)).await.is_err() {
+            if is_shown(&progress) && lines.send(progress_line(&progress)).await.is_err() {
                 return;
             }
             report = tokio::select! {

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn unknown_paths_answer_404_with_the_common_headers() {
+    async fn unknown_paths_return_404_with_the_common_headers() {
         let (status, headers, body) = ask("/v1.41/nosuchpath").await;
         assert_eq!(status, 404);
         assert_eq!(body, "{\"message\":\"page not found\"}\n");

@@ -115,13 +115,13 @@ async fn read(response: Response<Body>) -> (StatusCode, Value) {
     (status, serde_json::from_slice(&body).unwrap_or_else(|_| json!(String::from_utf8_lossy(&body))))
 }
 
-fn message(answer: (StatusCode, Value), status: u16) -> String {
-    assert_eq!(answer.0, status, "{}", answer.1);
-    answer.1["message"].as_str().unwrap().to_owned()
+fn message(response: (StatusCode, Value), status: u16) -> String {
+    assert_eq!(response.0, status, "{}", response.1);
+    response.1["message"].as_str().unwrap().to_owned()
 }
 
 #[tokio::test]
-async fn ping_tells_versions_and_role() {
+async fn ping_reports_versions_and_role() {
     let daemon = Daemon::new().await;
     for method in ["GET", "HEAD"] {
         let request = Request::builder().method(method).uri("/_ping").body(Body::empty()).unwrap();
@@ -152,7 +152,7 @@ async fn info_and_version_name_the_balancer_and_the_engine() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_is_said_in_dockers_words() {
+async fn missing_objects_get_dockers_error_messages() {
     let daemon = Daemon::new().await;
     assert_eq!(message(daemon.get("/v1.41/containers/nosuch/json").await, 404), "No such container: nosuch");
     assert!(message(daemon.get("/images/a.b/c/nosuch/json").await, 404).starts_with("No such image: a.b/c/nosuch"));
@@ -166,7 +166,7 @@ async fn what_is_not_there_is_said_in_dockers_words() {
 }
 
 #[tokio::test]
-async fn swarm_paths_outside_a_swarm_answer_503() {
+async fn swarm_paths_outside_a_swarm_return_503() {
     let daemon = Daemon::new().await;
     for path in
         ["/swarm", "/nodes", "/services", "/tasks", "/secrets", "/configs", "/services/x", "/tasks/x/logs?stdout=1"]
@@ -246,7 +246,7 @@ async fn past_events_end_the_stream() {
 }
 
 #[tokio::test]
-async fn the_listener_answers_over_its_socket_and_ends_when_told() {
+async fn the_listener_serves_its_socket_and_stops_on_shutdown() {
     let daemon = Daemon::new().await;
     let path = daemon._root.path().join("api.sock");
     let listener = Listener::bind_unix(&path).unwrap();
@@ -260,9 +260,9 @@ async fn the_listener_answers_over_its_socket_and_ends_when_told() {
     follower.read_exact(&mut head).await.unwrap();
     assert_eq!(&head, b"HTTP/1.1 200");
     client.write_all(b"GET /v1.41/_ping HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("\r\n\r\nOK"), "{answer}");
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("\r\n\r\nOK"), "{response}");
     stop.send(()).unwrap();
     tokio::time::timeout(TIMEOUT, serving).await.unwrap().unwrap().unwrap();
     assert!(tokio::net::UnixStream::connect(&path).await.is_err(), "nobody listens any more");

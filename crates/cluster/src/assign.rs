@@ -148,8 +148,8 @@ fn networks_of(store: &Store, node: &Node) -> Vec<Arc<ClusterNetwork>> {
 /// Returns the networks of the node's containers, both of tasks and standalone.
 pub(crate) fn networks_in_use<'a>(store: &'a Store, node: &'a Node) -> BTreeSet<&'a NetworkId> {
     let tasks = store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal());
-    let legs = tasks.flat_map(|task| task.attachments.iter().map(|leg| &leg.network));
-    legs.chain(node.container_attachments.values().map(|leg| &leg.network)).collect()
+    let interfaces = tasks.flat_map(|task| task.attachments.iter().map(|interface| &interface.network));
+    interfaces.chain(node.container_attachments.values().map(|interface| &interface.network)).collect()
 }
 
 fn desired_network(network: &ClusterNetwork, vxlan_port: u16) -> DesiredNetwork {
@@ -232,13 +232,13 @@ fn address_owners<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<NodeAdd
             }
             AddressOwner::Task(id) => {
                 let task = store.task(id).filter(|task| may_have_endpoints(task))?;
-                let legs = task.attachments.iter().filter(|leg| leg.network == network.id);
-                let addresses = legs.flat_map(|leg| leg.addresses.iter().map(IpNet::addr)).collect();
+                let interfaces = task.attachments.iter().filter(|interface| interface.network == network.id);
+                let addresses = interfaces.flat_map(|interface| interface.addresses.iter().map(IpNet::addr)).collect();
                 (store.node(task.node_id.as_str())?, addresses)
             }
             AddressOwner::Container { node, attachment } => {
-                let (node, leg) = find_container_attachment(store, node, attachment)?;
-                (node, leg.addresses.iter().map(IpNet::addr).collect())
+                let (node, interface) = find_container_attachment(store, node, attachment)?;
+                (node, interface.addresses.iter().map(IpNet::addr).collect())
             }
             AddressOwner::Service(_) => return None,
         };
@@ -254,7 +254,7 @@ fn find_container_attachment<'a>(
     id: &str,
 ) -> Option<(&'a Arc<Node>, &'a ContainerAttachment)> {
     let node = store.node(node)?;
-    node.container_attachments.get(id).map(|leg| (node, leg))
+    node.container_attachments.get(id).map(|interface| (node, interface))
 }
 
 fn balancer_addresses(node: &Node, network: &ClusterNetwork) -> Vec<IpAddr> {
@@ -348,8 +348,8 @@ fn containers_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService>
     // A container appears once per address, so deduplicate.
     let ids: BTreeSet<(&str, &str)> = ids.collect();
     let found = ids.into_iter().filter_map(|(node, attachment)| {
-        let (node, leg) = find_container_attachment(store, node, attachment)?;
-        let (name, aliases) = leg.names.split_first().filter(|_| node.status.state != NodeState::Down)?;
+        let (node, interface) = find_container_attachment(store, node, attachment)?;
+        let (name, aliases) = interface.names.split_first().filter(|_| node.status.state != NodeState::Down)?;
         let backend = |net: &IpNet| Backend {
             task: attachment.into(),
             address: net.addr(),
@@ -365,7 +365,7 @@ fn containers_on(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService>
             vip: None,
             vip_ipv6: None,
             by_source: false,
-            backends: leg.addresses.iter().map(backend).collect(),
+            backends: interface.addresses.iter().map(backend).collect(),
         })
     });
     found.collect()
@@ -386,8 +386,8 @@ fn service_backends(store: &Store, service: &Service, network: &NetworkId) -> Ve
     let has_balancer = service.endpoint.spec.mode == EndpointMode::Vip;
     let has_names = |task: &&Arc<Task>| is_serving(store, task) || (is_starting(task) && is_on_live_node(store, task));
     for task in store.tasks_of_service(service.id.as_str()).filter(has_names) {
-        let legs = task.attachments.iter().filter(|leg| leg.network == *network);
-        let addresses = legs.flat_map(|leg| leg.addresses.iter().map(IpNet::addr));
+        let interfaces = task.attachments.iter().filter(|interface| interface.network == *network);
+        let addresses = interfaces.flat_map(|interface| interface.addresses.iter().map(IpNet::addr));
         backends.extend(addresses.map(|address| Backend {
             task: task.id.clone(),
             address,

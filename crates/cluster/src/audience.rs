@@ -112,8 +112,8 @@ impl AffectedNodes {
         self.sessions.insert(id.into());
         self.all_sessions |= old.and_then(manager_fields) != new.and_then(manager_fields);
         if old.map(|node| &node.container_attachments) != new.map(|node| &node.container_attachments) {
-            let legs = old.into_iter().chain(new).flat_map(|node| node.container_attachments.values());
-            self.networks.extend(legs.map(|leg| leg.network.clone()));
+            let attachments = old.into_iter().chain(new).flat_map(|node| node.container_attachments.values());
+            self.networks.extend(attachments.map(|attachment| attachment.network.clone()));
         }
         if old.map(visible_node_fields) == new.map(visible_node_fields) {
             return;
@@ -137,7 +137,7 @@ impl AffectedNodes {
 
     /// Adds the nodes that can see this task through its networks, ports or routes.
     fn add_task_observers(&mut self, after: &Store, task: &Task) {
-        self.networks.extend(task.attachments.iter().map(|leg| leg.network.clone()));
+        self.networks.extend(task.attachments.iter().map(|attachment| attachment.network.clone()));
         let service = after.service(task.service_id.as_str());
         self.everyone |= !task.endpoint.ports.is_empty()
             || service.is_some_and(|service| has_ingress_port(service) || has_routes(service));
@@ -219,7 +219,7 @@ mod tests {
     struct Watched {
         world: TestCluster,
         /// Number of node notifications over all steps.
-        told: usize,
+        notified: usize,
     }
 
     impl Watched {
@@ -249,7 +249,7 @@ mod tests {
                 let named = audience.everyone
                     || audience.nodes.contains(&node)
                     || interests.intersection(&audience.networks).next().is_some();
-                self.told += usize::from(named);
+                self.notified += usize::from(named);
                 if !named {
                     assert_eq!(assignments(&before, &node), assignments(after, &node), "{node}: {audience:?}");
                 }
@@ -291,8 +291,8 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_not_named_has_nothing_new_to_hear() {
-        let mut watched = Watched { world: TestCluster::with_nodes(NODES), told: 0 };
+    fn nodes_outside_the_audience_have_unchanged_assignments() {
+        let mut watched = Watched { world: TestCluster::with_nodes(NODES), notified: 0 };
         for name in ["one", "two"] {
             let net = NetworkSpec { name: name.into(), attachable: true, ..NetworkSpec::default() };
             watched.step(|world| {
@@ -347,15 +347,15 @@ mod tests {
 
     #[test]
     fn a_task_without_ports_and_networks_concerns_its_own_node_alone() {
-        let mut watched = Watched { world: TestCluster::with_nodes(NODES), told: 0 };
+        let mut watched = Watched { world: TestCluster::with_nodes(NODES), notified: 0 };
         watched.step(|world| drop(world.create(spec("plain", 5))));
         work(&mut watched);
         // Assigned to five nodes at once; then two reports each.
-        assert_eq!(watched.told, NODES + 2 * NODES);
+        assert_eq!(watched.notified, NODES + 2 * NODES);
     }
 
     #[test]
-    fn a_new_secret_concerns_nobody_and_a_changed_one_all() {
+    fn a_new_secret_concerns_no_node_and_a_changed_one_all() {
         let mut world = TestCluster::with_nodes(2);
         let secret = SecretSpec { name: "key".into(), data: b"x".to_vec(), ..SecretSpec::default() };
         let (id, writes) = crate::edit::create_secret(&world.store, secret.clone(), &mut world.ids).unwrap();

@@ -150,8 +150,8 @@ mod tests {
         let mut world = TestCluster::with_nodes(1);
         runs(&mut world, "n1", "0.2.0");
         assert_eq!(incompatibility(&world.store, Level(1, 0), Level(0, 2)), None);
-        let told = incompatibility(&world.store, Level(1, 0), Level(0, 5)).unwrap();
-        assert_eq!(told, "skep 1.0 is too new for this swarm: first upgrade n1 (0.2) to 0.5");
+        let reason = incompatibility(&world.store, Level(1, 0), Level(0, 5)).unwrap();
+        assert_eq!(reason, "skep 1.0 is too new for this swarm: first upgrade n1 (0.2) to 0.5");
     }
 
     #[test]

@@ -80,19 +80,21 @@ fn previous_version_name(name: &str, version: u64) -> String {
 /// Copies a secret's current content into a previous-version object.
 pub(crate) fn previous_secret(present: &Secret) -> Secret {
     let version = present.meta.version;
-    let mut former = Secret { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Secret::default() };
-    former.id = SecretId(previous_version_id(present.id.as_str(), version));
-    former.spec.name = previous_version_name(&present.spec.name, version);
-    former
+    let mut previous_version =
+        Secret { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Secret::default() };
+    previous_version.id = SecretId(previous_version_id(present.id.as_str(), version));
+    previous_version.spec.name = previous_version_name(&present.spec.name, version);
+    previous_version
 }
 
 /// Copies a config's current content into a previous-version object.
 pub(crate) fn previous_config(present: &Config) -> Config {
     let version = present.meta.version;
-    let mut former = Config { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Config::default() };
-    former.id = ConfigId(previous_version_id(present.id.as_str(), version));
-    former.spec.name = previous_version_name(&present.spec.name, version);
-    former
+    let mut previous_version =
+        Config { former_of: Some(present.id.clone()), spec: present.spec.clone(), ..Config::default() };
+    previous_version.id = ConfigId(previous_version_id(present.id.as_str(), version));
+    previous_version.spec.name = previous_version_name(&present.spec.name, version);
+    previous_version
 }
 
 /// Turns a removed secret into a previous-version object, keeping its content.
@@ -110,20 +112,20 @@ pub(crate) fn removed_config(present: &Config) -> Config {
 }
 
 /// Forces a rolling update of the services that use `id`, and points their previous specs at the previous version
-/// `former`. Jobs are not rerun; their next run gets the new content.
-pub(crate) fn update_dependent_services(store: &Store, file: FileKind, id: &str, former: &str) -> Vec<Write> {
+/// `previous_version`. Jobs are not rerun; their next run gets the new content.
+pub(crate) fn update_dependent_services(store: &Store, file: FileKind, id: &str, previous_version: &str) -> Vec<Write> {
     let is_it = |found: &str| found == id || file.original_id(store, found).as_deref() == Some(id);
-    let to_former = |spec: &mut ServiceSpec| {
-        file.rewrite_ids(&mut spec.task.container, |found| (found == id).then(|| former.to_owned()));
+    let to_previous_versions = |spec: &mut ServiceSpec| {
+        file.rewrite_ids(&mut spec.task.container, |found| (found == id).then(|| previous_version.to_owned()));
     };
     let renewed = |service: &Arc<Service>| {
         let mut changed = (**service).clone();
         if let Some(previous) = &mut changed.previous_spec {
-            to_former(previous);
+            to_previous_versions(previous);
         }
         if !service.spec.mode.is_job() && file.ids(&service.spec.task.container).into_iter().any(is_it) {
             let mut before = service.spec.clone();
-            to_former(&mut before);
+            to_previous_versions(&mut before);
             changed.previous_spec = Some(Box::new(previous_spec(store, &changed, before)));
             file.rewrite_ids(&mut changed.spec.task.container, |found| is_it(found).then(|| id.to_owned()));
             changed.spec.task.force_update += 1;
@@ -162,11 +164,11 @@ fn differs_in_content_only(store: &Store, previous: &ServiceSpec, present: &Serv
         }
         spec
     };
-    let has_former = |file: FileKind| {
+    let has_previous_version = |file: FileKind| {
         let ids = file.ids(&previous.task.container);
         ids.into_iter().any(|id| file.original_id(store, id).is_some())
     };
-    FILES.into_iter().any(has_former) && with_originals(previous) == with_originals(present)
+    FILES.into_iter().any(has_previous_version) && with_originals(previous) == with_originals(present)
 }
 
 /// Whether a task already has the previous content that `wanted` refers to, although its own spec names the
@@ -176,9 +178,10 @@ pub(crate) fn has_content(store: &Store, wanted: &TaskContainer, task: &Task) ->
     for file in FILES {
         file.rewrite_ids(&mut own, |id| {
             let mut wanted = file.ids(wanted).into_iter();
-            let former = wanted.find(|former| file.original_id(store, former).as_deref() == Some(id))?;
-            let ran_before = task.running_at.is_set() && task.running_at <= file.replaced_at(store, former);
-            ran_before.then(|| former.to_owned())
+            let previous_version =
+                wanted.find(|previous_version| file.original_id(store, previous_version).as_deref() == Some(id))?;
+            let ran_before = task.running_at.is_set() && task.running_at <= file.replaced_at(store, previous_version);
+            ran_before.then(|| previous_version.to_owned())
         });
     }
     own == *wanted

@@ -132,15 +132,15 @@ impl TestCluster {
 
     /// Attaches `count` standalone containers on a node to a network.
     pub(crate) fn request_attachments(&mut self, node: &str, network: &str, count: usize) {
-        let wish = |number| {
+        let request = |number| {
             let name = format!("{node}-{number}");
             (
                 name.as_str().into(),
                 AttachmentRequest { network: network.into(), names: vec![name], ..Default::default() },
             )
         };
-        let wishes = (0..count).map(wish).collect();
-        let (attached, writes) = crate::edit::set_attachments(&self.store, &node.into(), &wishes).unwrap();
+        let requests = (0..count).map(request).collect();
+        let (attached, writes) = crate::edit::set_attachments(&self.store, &node.into(), &requests).unwrap();
         assert!(attached.refused.is_empty(), "{attached:?}");
         self.apply(writes).unwrap();
     }

@@ -376,9 +376,9 @@ mod tests {
     fn unsupported_options_warn_or_are_refused() {
         let config = parse("--min-api-version 1.24 --storage-driver btrfs --icc=false --live-restore").unwrap();
         assert_eq!(config.warnings.len(), 2);
-        let said = ["--storage-driver btrfs", "--min-api-version"]
+        let expected = ["--storage-driver btrfs", "--min-api-version"]
             .map(|o| format!("{o} is not supported yet and has no effect"));
-        assert_eq!(config.warnings, said);
+        assert_eq!(config.warnings, expected);
         let usual =
             "-s overlay2 --exec-opt native.cgroupdriver=cgroupfs --userland-proxy=false --feature buildkit=true";
         assert!(parse(usual).unwrap().warnings.is_empty());

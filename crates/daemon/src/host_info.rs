@@ -80,7 +80,7 @@ pub(crate) async fn watch_node_description(
             }
             let facts = system.borrow_and_update().clone();
             let now = describe(facts).await;
-            sender.send_if_modified(|told| std::mem::replace(told, now) != *told);
+            sender.send_if_modified(|reported| std::mem::replace(reported, now) != *reported);
         }
     });
     receiver
@@ -186,11 +186,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn installed_plugins_are_told_by_every_name_that_a_mount_may_use() {
+    async fn installed_plugins_are_reported_by_every_name_that_a_mount_may_use() {
         let installed = ["acme/vol:latest".to_owned(), "acme/vol:2".to_owned()];
-        let told = node_description(SystemInfo::default(), &installed).await.plugins;
+        let reported = node_description(SystemInfo::default(), &installed).await.plugins;
         for name in ["local", "acme/vol", "acme/vol:latest", "acme/vol:2"] {
-            assert!(told.contains(&("Volume".to_owned(), name.to_owned())), "{name}");
+            assert!(reported.contains(&("Volume".to_owned(), name.to_owned())), "{name}");
         }
     }
 }

@@ -99,7 +99,7 @@ async fn a_rotation_of_the_root_moves_every_node_while_tasks_run() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_refused_is_told_why() {
+async fn a_refused_client_gets_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let manager = Manager::bootstrap(config(dir.path()), SwarmInit::default()).await.unwrap();
     let control = manager.control();
@@ -120,8 +120,8 @@ async fn who_is_refused_is_told_why() {
     {
         let agent = agent(&dir.path().join(name), identity, &address, Arc::default()).await;
         let mut view = agent.watch();
-        let told = tokio::time::timeout(Duration::from_secs(20), view.wait_for(|view| view.error.contains(expect)));
-        assert!(told.await.is_ok(), "{:?}", agent.view());
+        let reported = tokio::time::timeout(Duration::from_secs(20), view.wait_for(|view| view.error.contains(expect)));
+        assert!(reported.await.is_ok(), "{:?}", agent.view());
         agent.shutdown().await;
     }
     manager.shutdown().await;

@@ -145,7 +145,7 @@ pub(crate) async fn run_alongside_manager(
 ) {
     loop {
         let control = state.borrow_and_update().control.clone();
-        let told = async {
+        let background = async {
             match &control {
                 Some(control) => {
                     let upkeep = Box::pin(skep_upkeep::run(engine.clone(), control.clone(), acme.clone()));
@@ -155,7 +155,7 @@ pub(crate) async fn run_alongside_manager(
             }
         };
         tokio::select! {
-            never = told => match never {},
+            never = background => match never {},
             changed = state.changed() => if changed.is_err() { return },
         }
     }

@@ -101,7 +101,7 @@ impl NetdCommand {
 
     /// Returns whether a netd is listening, waiting for one that a previous daemon has only just started.
     async fn is_listening(&self) -> bool {
-        let answers = async {
+        let becomes_ready = async {
             // A killed netd leaves a socket file without a listener, which the client would retry until its deadline.
             while std::os::unix::net::UnixStream::connect(self.socket()).is_err() {
                 if !matches!(self.lock(), Ok(None)) {
@@ -111,7 +111,7 @@ impl NetdCommand {
             }
             true
         };
-        tokio::time::timeout(READY_TIMEOUT, answers).await.unwrap_or(false)
+        tokio::time::timeout(READY_TIMEOUT, becomes_ready).await.unwrap_or(false)
     }
 
     /// Spawns netd in its own process group, so that Ctrl-C in a terminal stops only the daemon.
@@ -248,7 +248,9 @@ async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<NetdHandle
     };
     tokio::select! {
         () = ready => Ok(NetdHandle::Child(child)),
-        ended = child.wait() => Err(anyhow!("netd exited during startup ({}): {}", describe_exit(ended), command.last_log_line())),
+        ended = child.wait() => {
+            Err(anyhow!("netd exited during startup ({}): {}", describe_exit(ended), command.last_log_line()))
+        }
         () = tokio::time::sleep(READY_TIMEOUT) => {
             // Kill it, or it would hold the socket during the next attempt.
             let _ = child.kill().await;
@@ -277,7 +279,8 @@ async fn supervise(
             how = wait_for_exit(&mut running) => how,
             () = wait_until_unresponsive(&client) => {
                 tracing::error!("the network daemon does not respond");
-                end(&mut running).await.map_or_else(|error| format!("cannot be killed: {error:#}"), |()| "ended by force".into())
+                let killed = end(&mut running).await;
+                killed.map_or_else(|error| format!("cannot be killed: {error:#}"), |()| "ended by force".into())
             }
         };
         if since.elapsed() >= STABLE_AFTER {

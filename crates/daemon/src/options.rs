@@ -334,8 +334,8 @@ pub(crate) fn from_json(text: &str) -> Result<OptionValues, String> {
         Some(_) => return Err(format!("{GROUP_KEY}: wrong kind of value")),
         None => {}
     }
-    for (former, present) in LEGACY_KEYS {
-        if let Some(value) = object.remove(former) {
+    for (legacy, present) in LEGACY_KEYS {
+        if let Some(value) = object.remove(legacy) {
             let list = if value.is_array() { value } else { vec![value].into() };
             object.insert(present.to_owned(), list);
         }

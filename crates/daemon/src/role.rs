@@ -447,8 +447,8 @@ impl RolesInner {
 async fn wait_for_demotion(participant: &Participant) {
     let stored = participant.control().and_then(|control| control.node(participant.node_id.as_str()).ok());
     // Raft may have removed this manager before it learned of the demotion, so check the agent's session too.
-    let told = participant.view.borrow().node.as_ref().map(|node| node.spec.role);
-    if [stored.map(|node| node.spec.role), told].contains(&Some(Role::Worker)) {
+    let reported = participant.view.borrow().node.as_ref().map(|node| node.spec.role);
+    if [stored.map(|node| node.spec.role), reported].contains(&Some(Role::Worker)) {
         let mut manager = participant.manager.clone();
         let worker = manager.wait_for(|manager| !manager.wanted);
         let _ended = tokio::time::timeout(RETIRE_TIMEOUT, worker).await;

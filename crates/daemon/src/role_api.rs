@@ -53,12 +53,12 @@ impl Swarm for Roles {
         .await
     }
 
-    async fn request_attachment(&self, wish: AttachmentRequest) -> Result<Attachment> {
+    async fn request_attachment(&self, request: AttachmentRequest) -> Result<Attachment> {
         let participant = match self.shared.state() {
             State::Participant(participant) => participant,
             State::Outside | State::Locked(_) | State::Pending | State::Broken(_) => return Err(not_ready_error()),
         };
-        let given = participant.attachments.request(wish).await?;
+        let given = participant.attachments.request(request).await?;
         let id = given.id.clone();
         let network = given.network.clone();
         let addresses = given.addresses.clone();

@@ -341,7 +341,7 @@ fn remove_sockets(config: &Config) {
 
 /// Returns the essential components that the watchdog probes.
 fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Component> {
-    let answered = |answer: watchdog::ProbeFlag| answer.store(true, Ordering::Relaxed);
+    let acknowledge = |flag: watchdog::ProbeFlag| flag.store(true, Ordering::Relaxed);
     let api = api.clone();
     let containers = Handle::current();
     let engine = engine.clone();
@@ -349,24 +349,24 @@ fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Compo
     let manager = roles.manager_runtime();
     let roles = roles.clone();
     vec![
-        Component::new("the API's threads", move |answer| {
-            api.spawn(async move { answered(answer) });
+        Component::new("the API's threads", move |flag| {
+            api.spawn(async move { acknowledge(flag) });
         }),
-        Component::new("the containers", move |answer| {
+        Component::new("the containers", move |flag| {
             let engine = engine.clone();
             containers.spawn(async move {
                 engine.list();
-                answered(answer);
+                acknowledge(flag);
             });
         }),
-        Component::new("the manager's threads", move |answer| {
-            manager.spawn(async move { answered(answer) });
+        Component::new("the manager's threads", move |flag| {
+            manager.spawn(async move { acknowledge(flag) });
         }),
-        Component::new("this node's part in the swarm", move |answer| {
+        Component::new("this node's part in the swarm", move |flag| {
             let roles = roles.clone();
             swarm.spawn(async move {
                 roles.status();
-                answered(answer);
+                acknowledge(flag);
             });
         }),
     ]

@@ -390,9 +390,9 @@ async fn ask(control: &Control, node: &NodeId, question: &str) -> Result<String>
     let mut tunnel = control.reach(node).await?;
     tunnel.write_all(question.as_bytes()).await?;
     tunnel.shutdown().await?;
-    let mut answer = String::new();
-    tunnel.read_to_string(&mut answer).await?;
-    Ok(answer)
+    let mut response = String::new();
+    tunnel.read_to_string(&mut response).await?;
+    Ok(response)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_goes_first_and_who_works_on_files_does_not() {
+    fn async_threads_have_priority_over_blocking_threads() {
         let given = getpriority_process(None).unwrap();
         let allowed = std::thread::spawn(|| setpriority_process(None, PREFERRED_NICENESS).is_ok()).join().unwrap();
         let preferred = if allowed { PREFERRED_NICENESS } else { given };

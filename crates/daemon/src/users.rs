@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn ranges_are_those_of_the_machine() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = ["subuid", "subgid"].map(|name| folder.path().join(name));
+        let directory = tempfile::tempdir().unwrap();
+        let files = ["subuid", "subgid"].map(|name| directory.path().join(name));
         let range =
             |wanted: &str| range_from_files(wanted, [&files[0], &files[1]]).map(|range| (range.first, range.count));
         assert!(range("ann").unwrap_err().to_string().contains("has no range for ann"));

@@ -28,27 +28,27 @@ pub(crate) type ProbeFlag = Arc<AtomicBool>;
 pub(crate) struct Component {
     name: &'static str,
     ask: Box<dyn Fn(ProbeFlag) + Send>,
-    answer: ProbeFlag,
+    responded: ProbeFlag,
     looks: u32,
 }
 
 impl Component {
     /// Creates a watched component. `ask` must not block, and must have the component's own threads set the flag.
     pub(crate) fn new(name: &'static str, ask: impl Fn(ProbeFlag) + Send + 'static) -> Self {
-        Self { name, ask: Box::new(ask), answer: Arc::new(AtomicBool::new(true)), looks: TICKS_BETWEEN_PROBES }
+        Self { name, ask: Box::new(ask), responded: Arc::new(AtomicBool::new(true)), looks: TICKS_BETWEEN_PROBES }
     }
 
     /// Advances by one tick and sends a probe if one is due. Returns `true` if the component is stuck.
     fn tick(&mut self) -> bool {
         self.looks += 1;
-        if !self.answer.load(Ordering::Relaxed) {
+        if !self.responded.load(Ordering::Relaxed) {
             return self.looks > SILENT_TICKS_MAX;
         }
         if self.looks > TICKS_BETWEEN_PROBES {
             self.looks = 0;
             // Use a new flag, so that a late response does not count for the next probe.
-            self.answer = Arc::new(AtomicBool::new(false));
-            (self.ask)(self.answer.clone());
+            self.responded = Arc::new(AtomicBool::new(false));
+            (self.ask)(self.responded.clone());
         }
         false
     }
@@ -128,16 +128,16 @@ pub(crate) fn notify_systemd(states: &[NotifyState<'_>]) {
 /// Logs the reason and kills the process with SIGKILL.
 fn force_exit(reason: &str) {
     let reason = reason.to_owned();
-    let (told, telling) = mpsc::channel();
-    let tell = move || {
+    let (logged_sender, logged) = mpsc::channel();
+    let log_reason = move || {
         tracing::error!(reason, "exiting by force; containers keep running, and the next start adopts them");
         log_threads();
         // Fails only after the timeout below.
-        let _ = told.send(());
+        let _ = logged_sender.send(());
     };
     // Log from another thread, because a blocked log reader may be what the daemon is stuck on.
-    if std::thread::Builder::new().name("skep-final-log".into()).spawn(tell).is_ok() {
-        let _ = telling.recv_timeout(FINAL_LOG_TIMEOUT);
+    if std::thread::Builder::new().name("skep-final-log".into()).spawn(log_reason).is_ok() {
+        let _ = logged.recv_timeout(FINAL_LOG_TIMEOUT);
     }
     // A process may always signal itself.
     let _ = kill(Pid::this(), Signal::SIGKILL);
@@ -166,10 +166,10 @@ mod tests {
 
     #[test]
     fn a_part_is_stuck_when_it_stays_silent_and_not_before() {
-        let mut answers = Component::new("answers", |answer| answer.store(true, Ordering::Relaxed));
+        let mut responds = Component::new("answers", |responded| responded.store(true, Ordering::Relaxed));
         let mut silent = Component::new("silent", |_| {});
         let stuck = |part: &mut Component| (0..SILENT_TICKS_MAX * 3).position(|_| part.tick());
-        assert_eq!(stuck(&mut answers), None);
+        assert_eq!(stuck(&mut responds), None);
         assert_eq!(stuck(&mut silent), Some(SILENT_TICKS_MAX as usize + 1));
     }
 }

@@ -24,7 +24,7 @@ fn a_reader_that_left_ends_it_as_sigpipe_ends_others() {
 }
 
 #[test]
-fn a_full_disk_is_told() {
+fn a_full_disk_is_reported() {
     for verb in VERBS {
         let (code, error) = run(verb, File::options().write(true).open("/dev/full").unwrap());
         assert_eq!(code, Some(1), "{verb:?}: {error}");

@@ -25,8 +25,8 @@ use std::collections::BTreeSet;
 pub struct Limits {
     /// Maximum size of the result and of each intermediate string, in bytes.
     pub output_bytes: usize,
-    /// Maximum number of nodes, commands and loop iterations evaluated. Long arguments and results of functions count as
-    /// further steps.
+    /// Maximum number of nodes, commands and loop iterations evaluated. Long arguments and results of functions count
+    /// as further steps.
     pub steps: usize,
 }
 

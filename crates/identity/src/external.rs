@@ -104,13 +104,13 @@ pub fn cross_sign_request(csr_pem: &str) -> Vec<u8> {
 /// The response is malformed or reports an error.
 pub fn read_sign_response(body: &[u8]) -> Result<String> {
     let refused = |reason: String| Err(IdentityError::External(reason));
-    let answer: SignResponse = match serde_json::from_slice(body) {
-        Ok(answer) => answer,
+    let response: SignResponse = match serde_json::from_slice(body) {
+        Ok(response) => response,
         Err(error) => return refused(format!("its response is malformed: {error}")),
     };
-    match answer.result {
-        Some(signed) if answer.success && !signed.certificate.is_empty() => Ok(signed.certificate),
-        _ => match answer.errors.first() {
+    match response.result {
+        Some(signed) if response.success && !signed.certificate.is_empty() => Ok(signed.certificate),
+        _ => match response.errors.first() {
             Some(Message { code, message }) => refused(format!("it refused: {message} (code {code})")),
             None => refused("it responded without a certificate".into()),
         },
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_taken_or_say_why_not() {
+    fn responses_are_accepted_or_rejected_with_a_reason() {
         let good = br#"{"success":true,"result":{"certificate":"PEM"},"errors":[],"messages":[]}"#;
         assert_eq!(read_sign_response(good).unwrap(), "PEM");
         let check = |body: &[u8], expect: &str| {

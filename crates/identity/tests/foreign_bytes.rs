@@ -57,7 +57,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn answers_of_an_external_ca_are_read_or_refused(body: Vec<u8>, chain in "\\PC{0,200}") {
+    fn responses_of_an_external_ca_are_read_or_refused(body: Vec<u8>, chain in "\\PC{0,200}") {
         let quoted = serde_json::json!({"success": true, "result": {"certificate": chain}}).to_string();
         prop_assert_eq!(read_sign_response(quoted.as_bytes()).ok(), (!chain.is_empty()).then(|| chain.clone()));
         let _ = read_sign_response(&body);

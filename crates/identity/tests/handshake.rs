@@ -144,7 +144,7 @@ async fn roots_change_under_running_nodes() {
 }
 
 #[tokio::test]
-async fn nobody_at_home_is_a_clear_error() {
+async fn a_closed_port_is_a_clear_error() {
     let authority = CertificateAuthority::create(now()).unwrap();
     let node = identity(&authority, "node1", Role::Worker);
     let error = node.connect("127.0.0.1:1").await.unwrap_err().to_string();

@@ -115,10 +115,10 @@ async fn join(swarm: &Swarm) -> Result<Identity, Failure> {
             Ok::<_, Failure>(NodeCaClient::new(channel).issue_node_certificate(message).await?.into_inner())
         };
         match asked.await {
-            Ok(answer) => {
+            Ok(response) => {
                 return Ok(Identity::new(&StoredIdentity {
-                    root_pem: answer.root_ca_pem,
-                    chain_pem: answer.certificate_chain_pem,
+                    root_pem: response.root_ca_pem,
+                    chain_pem: response.certificate_chain_pem,
                     key_pem: request.key_pem().to_owned().into(),
                 })?);
             }

@@ -49,24 +49,24 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
 /// The leader that was logged last.
 #[derive(Default)]
 struct LeaderLog {
-    told: Option<NodeId>,
+    logged: Option<NodeId>,
     missing: LogLimiter,
 }
 
 impl LeaderLog {
     fn look(&mut self, replicator: &Replicator) {
         let Some(leader) = replicator.leader() else { return self.log_missing_quorum(replicator) };
-        let is_new = self.told.as_ref() != Some(&leader.node_id);
+        let is_new = self.logged.as_ref() != Some(&leader.node_id);
         if self.missing.worked() || is_new {
             let name = node_name_by_id(&replicator.store().snapshot(), &leader.node_id);
             tracing::info!(leader = name, address = leader.address, "a manager leads the swarm");
         }
-        self.told = Some(leader.node_id);
+        self.logged = Some(leader.node_id);
     }
 
     fn log_missing_quorum(&mut self, replicator: &Replicator) {
         let since = match &*replicator.leadership().borrow() {
-            Leadership::Nobody { since } => *since,
+            Leadership::NoLeader { since } => *since,
             Leadership::Us | Leadership::Other(_) => return,
         };
         let members = replicator.members();
@@ -99,7 +99,7 @@ enum ReachabilityChange {
 #[derive(Default)]
 struct ReachabilityLog {
     silent_since: BTreeMap<u64, Instant>,
-    told: KeyedLogLimiter<u64>,
+    logged: KeyedLogLimiter<u64>,
 }
 
 impl ReachabilityLog {
@@ -136,13 +136,13 @@ impl ReachabilityLog {
         for (id, _) in members.all() {
             if reachable.contains(id) {
                 self.silent_since.remove(id);
-                seen.extend(self.told.worked(id).then_some((*id, ReachabilityChange::Back)));
+                seen.extend(self.logged.worked(id).then_some((*id, ReachabilityChange::Back)));
                 continue;
             }
             let since = *self.silent_since.entry(*id).or_insert(now);
             if now.saturating_duration_since(since) >= LOG_DELAY {
                 seen.extend(
-                    self.told.failed(id, failure(*id), now).map(|left_out| (*id, ReachabilityChange::Lost(left_out))),
+                    self.logged.failed(id, failure(*id), now).map(|left_out| (*id, ReachabilityChange::Lost(left_out))),
                 );
             }
         }
@@ -198,24 +198,24 @@ impl LastSeenStates {
             return;
         }
         let store = replicator.store().snapshot();
-        let tells = self.has_looked && replicator.is_leader();
+        let should_log = self.has_looked && replicator.is_leader();
         self.has_looked = true;
         let Some(changed) = changed else {
-            store.nodes().for_each(|node| self.check_node(node, tells));
-            store.services().for_each(|service| self.check_update(service, tells));
+            store.nodes().for_each(|node| self.check_node(node, should_log));
+            store.services().for_each(|service| self.check_update(service, should_log));
             self.nodes.retain(|id, _| store.node(id.as_str()).is_some());
             return self.updates.retain(|id, _| store.service(id.as_str()).is_some());
         };
         for key in changed {
             match key.kind {
                 Kind::Node => match store.node(&key.id) {
-                    Some(node) => self.check_node(node, tells),
+                    Some(node) => self.check_node(node, should_log),
                     None => {
                         self.nodes.remove(&NodeId::from(key.id.as_str()));
                     }
                 },
                 Kind::Service => match store.service(&key.id) {
-                    Some(service) => self.check_update(service, tells),
+                    Some(service) => self.check_update(service, should_log),
                     None => {
                         self.updates.remove(&ServiceId::from(key.id.as_str()));
                     }
@@ -231,14 +231,14 @@ impl LastSeenStates {
         }
     }
 
-    fn check_node(&mut self, node: &Node, tells: bool) {
+    fn check_node(&mut self, node: &Node, should_log: bool) {
         let state = node.status.state;
         // A new leader marks all nodes as unknown, which is not a real change.
         if state == NodeState::Unknown {
             return;
         }
         let before = self.nodes.insert(node.id.clone(), state);
-        if before == Some(state) || !tells {
+        if before == Some(state) || !should_log {
             return;
         }
         let name = node_display_name(node);
@@ -262,12 +262,12 @@ impl LastSeenStates {
         }
     }
 
-    fn check_update(&mut self, service: &Service, tells: bool) {
+    fn check_update(&mut self, service: &Service, should_log: bool) {
         let Some(status) = &service.update_status else { return };
         let before = self.updates.insert(service.id.clone(), status.state);
         let has_failed =
             matches!(status.state, UpdateState::Paused | UpdateState::RollbackStarted | UpdateState::RollbackPaused);
-        if before != Some(status.state) && has_failed && tells {
+        if before != Some(status.state) && has_failed && should_log {
             tracing::warn!(service = service.spec.name, reason = status.message, "a service update has failed");
         }
     }
@@ -293,7 +293,7 @@ mod tests {
     use crate::raft::Member;
 
     #[test]
-    fn a_lost_manager_is_told_once_then_seldom_and_when_it_is_back() {
+    fn a_lost_manager_is_logged_once_then_seldom_and_when_it_is_back() {
         let member = |id: u64| (id, Member::default());
         let members = Members { voters: (1..=3).map(member).collect(), ..Members::default() };
         let mut managers = ReachabilityLog::default();

@@ -93,13 +93,13 @@ async fn announce_own_address(
         return true;
     }
     if replicator.is_leader() {
-        let told = replicator.set_own_address(own.clone()).await;
-        if let Err(error) = &told
+        let announced = replicator.set_own_address(own.clone()).await;
+        if let Err(error) = &announced
             && troubles.announce.failed(error, std::time::Instant::now()).is_some()
         {
             tracing::warn!(%error, "cannot announce this manager's new address");
         }
-        return told.is_ok();
+        return announced.is_ok();
     }
     // The leader may be unknown until it can reach us, so ask any voter.
     let others = members.voters.iter().filter(|(id, _)| **id != replicator.raft_id());
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_goes_whoever_answers() {
+    fn a_learner_is_removed_regardless_of_reachability() {
         let learners = [member(3)].into();
         let members = Members { voters: [member(1), member(2)].into(), learners, leader: Some(1) };
         assert_eq!(next_step(&store(&[1, 2]), &members, 1, &[1].into()), Some(RemovalStep::Remove(3)));

@@ -88,13 +88,13 @@ async fn a_store_that_differs_is_found_and_mended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_manager_without_its_log_is_no_member_until_it_has_joined_anew() {
+async fn a_manager_without_its_log_is_not_a_member_until_it_has_rejoined() {
     let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
     let (first, mut others) = three(&dirs).await;
     write(&first.control(), "kept").await.unwrap();
     let third = others.pop().unwrap();
     let second = others.pop().unwrap();
-    let former_id = second.replicator().raft_id();
+    let previous_id = second.replicator().raft_id();
     let identity = second.identity().clone();
     second.shutdown().await;
     std::fs::remove_dir_all(dirs[1].path().join("raft/log")).unwrap();
@@ -111,16 +111,16 @@ async fn a_manager_without_its_log_is_no_member_until_it_has_joined_anew() {
 
     let through = [first.advertise_addr().to_owned()];
     let second = Manager::join_through(config.clone(), identity, &through).await.unwrap();
-    assert_ne!(second.replicator().raft_id(), former_id);
+    assert_ne!(second.replicator().raft_id(), previous_id);
     eventually("it has the config", || second.control().configs().len() == 1).await;
     let members = first.replicator().members();
-    assert!(members.voters.len() == 3 && !members.voters.contains_key(&former_id), "{members:?}");
+    assert!(members.voters.len() == 3 && !members.voters.contains_key(&previous_id), "{members:?}");
     assert!(Manager::exists(&config) && !dirs[1].path().join("raft/former").exists());
     stop([second, third, first]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_manager_without_its_log_goes_on_from_its_snapshot_when_told_to() {
+async fn a_single_manager_without_its_log_continues_from_its_snapshot_when_forced() {
     let dir = tempfile::tempdir().unwrap();
     let mut init = SwarmInit::default();
     init.spec.snapshot_interval = 10;

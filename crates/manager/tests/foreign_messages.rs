@@ -96,11 +96,11 @@ async fn send(channel: &Channel, method: &'static str, body: Vec<u8>) -> Code {
     let calling = async {
         grpc.ready().await.map_err(|e| Status::unavailable(e.to_string()))?;
         // Read only the first response message, so that a session that does open is dropped again.
-        let mut answer = grpc.server_streaming(Request::new(body), path, Raw).await?.into_inner();
-        answer.message().await
+        let mut response = grpc.server_streaming(Request::new(body), path, Raw).await?.into_inner();
+        response.message().await
     };
-    let answer = tokio::time::timeout(DEADLINE, calling).await.expect("no answer");
-    answer.err().map_or(Code::Ok, |status| status.code())
+    let response = tokio::time::timeout(DEADLINE, calling).await.expect("no answer");
+    response.err().map_or(Code::Ok, |status| status.code())
 }
 
 /// Generates encoded messages: valid, truncated, or with arbitrary bytes in the fields that hold nested encodings.

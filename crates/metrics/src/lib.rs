@@ -66,11 +66,11 @@ pub async fn serve(address: String, backend: Backend) -> Infallible {
 async fn bind(address: &str) -> TcpListener {
     let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
     let mut backoff = BIND_BACKOFF;
-    let mut has_told = false;
+    let mut has_logged = false;
     loop {
         match TcpListener::bind(&whole).await {
             Ok(listener) => return listener,
-            Err(error) if !std::mem::replace(&mut has_told, true) => {
+            Err(error) if !std::mem::replace(&mut has_logged, true) => {
                 tracing::warn!(address, %error, "cannot listen on metrics-addr; trying again");
             }
             Err(_) => {}
@@ -91,10 +91,10 @@ impl Server {
             },
             _ => (StatusCode::NOT_FOUND, "text/plain", "see /metrics\n".into()),
         };
-        let mut answer = Response::new(Full::new(body));
-        *answer.status_mut() = status;
-        answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-        answer
+        let mut response = Response::new(Full::new(body));
+        *response.status_mut() = status;
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+        response
     }
 
     async fn page(&self) -> Bytes {

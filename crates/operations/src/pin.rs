@@ -53,7 +53,7 @@ pub async fn pin_image(
     control: &Control,
     spec: &ServiceSpec,
     present: Option<&Service>,
-    occasion: PinTrigger,
+    trigger: PinTrigger,
 ) -> PinOutcome {
     let container = &spec.task.container;
     let image = container.image.as_str();
@@ -61,25 +61,25 @@ pub async fn pin_image(
     if image.contains('@') || image.is_empty() || control.level() < Level::INVENTORIES {
         return PinOutcome::Needless;
     }
-    let mut holdings = match list_builds(control, image).await {
-        Ok(holdings) => holdings,
+    let mut images_by_node = match list_builds(control, image).await {
+        Ok(images_by_node) => images_by_node,
         Err(error) => {
             return PinOutcome::Unknown { reason: format!("cannot look for builds of image {image}: {error}") };
         }
     };
     // A build that just finished on this node may not have been reported yet.
-    holdings.insert(control.node_id().clone(), engine.images().inventory_of(image));
+    images_by_node.insert(control.node_id().clone(), engine.images().inventory_of(image));
     let find = |node: &NodeId| control.node(node.as_str()).ok();
-    let Some((node, held)) = find_best_build(&holdings, spec, find) else { return PinOutcome::Nowhere };
+    let Some((node, held)) = find_best_build(&images_by_node, spec, find) else { return PinOutcome::Nowhere };
     if held.is_in_registry_of(image) {
         return PinOutcome::Needless;
     }
     // Prefer this node's image, which is the one the user sees. A tag on another node must not override the registry.
     let is_same =
         |own: &InventoryImage| own.id == held.id || (own.content == held.content && node.role == Role::Manager);
-    let mut own = holdings.get(control.node_id()).into_iter().flatten();
+    let mut own = images_by_node.get(control.node_id()).into_iter().flatten();
     let is_own = node.id == *control.node_id() || own.any(|own| is_same(own) && own.matches_task_image(image, None));
-    let refusal = rejection_reason(&node, spec, occasion).filter(|_| node.id != *control.node_id());
+    let refusal = rejection_reason(&node, spec, trigger).filter(|_| node.id != *control.node_id());
     if !is_own || (refusal.is_some() && node.role == Role::Worker) {
         let asked = engine.images().tag_digest(image, registry_auth(&container.pull_auth));
         if matches!(tokio::time::timeout(REGISTRY_LOOKUP_TIMEOUT, asked).await, Ok(Ok(_))) {
@@ -93,7 +93,7 @@ pub async fn pin_image(
     }
     let hostname = &node.description.hostname;
     if let Some(service) = present
-        && Box::pin(age::is_downgrade(control, service, image, &pin, &holdings)).await
+        && Box::pin(age::is_downgrade(control, service, image, &pin, &images_by_node)).await
     {
         let reason = format!(
             "service {} keeps its build of {image}, because the one on node {hostname} is older. To run the older \
@@ -109,7 +109,7 @@ pub async fn pin_image(
 async fn list_builds(control: &Control, image: &str) -> skep_model::Result<ImagesByNode> {
     let deadline = Instant::now() + LEADER_WAIT_MAX;
     loop {
-        match Box::pin(control.holdings(image)).await {
+        match Box::pin(control.images_by_node(image)).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(LEADER_RETRY_PAUSE).await,
             result => return result,
         }
@@ -118,12 +118,12 @@ async fn list_builds(control: &Control, image: &str) -> skep_model::Result<Image
 
 /// Finds the newest build on a manager or followed node, falling back to other workers.
 fn find_best_build<'a>(
-    holdings: &'a ImagesByNode,
+    images_by_node: &'a ImagesByNode,
     spec: &ServiceSpec,
     find: impl Fn(&NodeId) -> Option<Arc<Node>>,
 ) -> Option<(Arc<Node>, &'a InventoryImage)> {
     let rank = |id: &NodeId| find(id).map(|node| (is_trusted(&node, spec), node.status.state != NodeState::Down));
-    let (node, held) = most_recently_tagged(holdings, &spec.task.container.image, rank)?;
+    let (node, held) = most_recently_tagged(images_by_node, &spec.task.container.image, rank)?;
     Some((find(node)?, held))
 }
 
@@ -133,7 +133,7 @@ fn is_trusted(node: &Node, spec: &ServiceSpec) -> bool {
 }
 
 /// Returns the reason why the build on `node` must not be used, or `None` if it may be used.
-fn rejection_reason(node: &Node, spec: &ServiceSpec, occasion: PinTrigger) -> Option<String> {
+fn rejection_reason(node: &Node, spec: &ServiceSpec, trigger: PinTrigger) -> Option<String> {
     let image = &spec.task.container.image;
     let name = &node.description.hostname;
     if node.status.state == NodeState::Down {
@@ -146,7 +146,7 @@ fn rejection_reason(node: &Node, spec: &ServiceSpec, occasion: PinTrigger) -> Op
              push it, or build it on a manager"
         ))
     } else {
-        (occasion == PinTrigger::Following).then(|| {
+        (trigger == PinTrigger::Following).then(|| {
             format!(
                 "image {image} was built on worker {name}, which is not followed: roll it out with service update \
                  --force, or follow that node with --follow-tag-nodes {}",
@@ -205,7 +205,7 @@ mod tests {
 
     /// Returns the node whose build is used. `builders` built the image in the given order, and `ci` is a followed
     /// worker.
-    fn used(image: &str, builders: &[&str], occasion: PinTrigger) -> Option<String> {
+    fn used(image: &str, builders: &[&str], trigger: PinTrigger) -> Option<String> {
         let mut spec = ServiceSpec { followed_nodes: [("ci".into(), "ci".into())].into(), ..ServiceSpec::default() };
         spec.task.container.image = image.into();
         let build = |at| InventoryImage {
@@ -213,15 +213,16 @@ mod tests {
             named_at: Timestamp(at),
             ..InventoryImage::default()
         };
-        let holdings = builders.iter().zip(1..).map(|(node, at)| (NodeId::from(*node), vec![build(at)])).collect();
+        let images_by_node =
+            builders.iter().zip(1..).map(|(node, at)| (NodeId::from(*node), vec![build(at)])).collect();
         let find = |id: &NodeId| {
             let role = if id.as_str().starts_with("manager") { Role::Manager } else { Role::Worker };
             let mut node = Node { id: id.clone(), role, ..Node::default() };
             node.status.state = if id.as_str().ends_with("down") { NodeState::Down } else { NodeState::Ready };
             Some(Arc::new(node))
         };
-        let (node, _) = find_best_build(&holdings, &spec, find)?;
-        rejection_reason(&node, &spec, occasion).is_none().then(|| node.id.to_string())
+        let (node, _) = find_best_build(&images_by_node, &spec, find)?;
+        rejection_reason(&node, &spec, trigger).is_none().then(|| node.id.to_string())
     }
 
     #[test]

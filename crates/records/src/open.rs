@@ -131,11 +131,11 @@ fn remove_damaged_config(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     };
-    let says = |key: &str| {
+    let has_key = |key: &str| {
         let mut lines = text.split(|byte| *byte == b'\n').filter_map(|line| std::str::from_utf8(line).ok());
         lines.any(|line| line.strip_prefix(key).is_some_and(|value| !value.trim().is_empty()))
     };
-    if ["segment_size: ", "use_compression: ", "version: "].into_iter().all(says) {
+    if ["segment_size: ", "use_compression: ", "version: "].into_iter().all(has_key) {
         return Ok(());
     }
     tracing::warn!(file = %file.display(), "the settings of a database are damaged; rewriting them");

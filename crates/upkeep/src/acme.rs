@@ -89,22 +89,22 @@ async fn load_or_create_account(context: &Context) -> Result<Account> {
 
 /// Waits until all ready nodes answer challenges for `host`, because failed validations count against a rate limit.
 async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
-    let answers = async |address: IpAddr| {
+    let probe = async |address: IpAddr| {
         let mut stream = tokio::net::TcpStream::connect(SocketAddr::new(address, HTTP_PORT)).await.ok()?;
         stream
             .write_all(format!("GET {CHALLENGE_PATH}ready HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes())
             .await
             .ok()?;
-        let mut answer = String::new();
-        stream.take(RESPONSE_BYTES_MAX as u64).read_to_string(&mut answer).await.ok()?;
-        answer.ends_with(thumbprint).then_some(())
+        let mut response = String::new();
+        stream.take(RESPONSE_BYTES_MAX as u64).read_to_string(&mut response).await.ok()?;
+        response.ends_with(thumbprint).then_some(())
     };
     let mut nodes = context.control.nodes();
     nodes.retain(|node| node.status.state == NodeState::Ready);
     let addresses: Vec<IpAddr> = nodes.iter().filter_map(|node| node.status.address.parse().ok()).collect();
-    let answers = &answers;
+    let probe = &probe;
     let all = join_all(addresses.into_iter().map(|address| async move {
-        while answers(address).await.is_none() {
+        while probe(address).await.is_none() {
             tokio::time::sleep(NODE_PAUSE).await;
         }
     }));

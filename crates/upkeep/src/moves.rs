@@ -32,7 +32,7 @@ pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
     else {
         return;
     };
-    tracing::debug!(volumes = ?moving.volumes, to = %moving.to, phase = ?moving.phase, "running a phase of a volume move");
+    tracing::debug!(volumes = ?moving.volumes, to = %moving.to, phase = ?moving.phase, "starting a phase of a move");
     let outcome = match moving.phase {
         MovePhase::Copying => begin_move(control, from, &moving).await.map(|()| Some(MovePhase::Stopping)),
         MovePhase::Stopping => finish_move(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
@@ -54,7 +54,8 @@ pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
     let (next, error) =
         outcome.map_or_else(|error| (Some(MovePhase::Failed), error.message), |next| (next, String::new()));
     if control.advance_move(from, &moving, next, &error).await.is_ok() {
-        tracing::info!(volumes = ?moving.volumes, %from, to = %moving.to, phase = ?next, error, "a volume move has advanced");
+        let volumes = &moving.volumes;
+        tracing::info!(?volumes, %from, to = %moving.to, phase = ?next, error, "a volume move has advanced");
     }
 }
 

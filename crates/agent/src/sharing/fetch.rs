@@ -54,16 +54,16 @@ impl ImageSharing {
             .image_fetch_lock(pin.map_or_else(|| inventory_name(name).unwrap_or_default(), |pin| pin.id.clone()))
             .lock_owned()
             .await;
-        let mut wish =
+        let mut image_request =
             ImageRequest { task: task.id.clone(), image: name.to_owned(), may_pull, ..ImageRequest::default() };
         let mut failure = None;
         let outcome = loop {
             if is_here() {
                 break FetchOutcome::Here;
             }
-            let (source, call) = match self.request_source_with_retry(&wish).await {
+            let (source, call) = match self.request_source_with_retry(&image_request).await {
                 Ok((source, call)) if source.node.is_empty() => return FetchOutcome::Pull(Box::new((call, turn))),
-                Ok(answer) => answer,
+                Ok(response) => response,
                 Err(status) if status.code() == Code::Unimplemented => break FetchOutcome::OldLeader,
                 Err(status) if status.code() == Code::Unavailable => {
                     break FetchOutcome::Failed(Error::unavailable(status.message()));
@@ -83,13 +83,13 @@ impl ImageSharing {
             let Err(error) = received else { break FetchOutcome::Here };
             tracing::warn!(image = name, node = %source.node, %error, "an image did not come from a node");
             let error = Error::internal(format!("from {}: {}", source.address, error.message));
-            wish.failed.insert(source.node);
-            if wish.failed.len() == SENDERS_MAX {
+            image_request.failed.insert(source.node);
+            if image_request.failed.len() == SENDERS_MAX {
                 break FetchOutcome::Failed(error);
             }
             failure = Some(error);
         };
-        if !wish.failed.is_empty()
+        if !image_request.failed.is_empty()
             && let Err(error) = self.engine.images().collect().await
         {
             tracing::warn!(%error, "cannot remove the temporary files of a transfer; they stay until the next start");
@@ -108,11 +108,11 @@ impl ImageSharing {
     /// Asks the leader for a source, retrying during a leader change.
     pub(super) async fn request_source_with_retry(
         &self,
-        wish: &ImageRequest,
+        image_request: &ImageRequest,
     ) -> Result<(ImageSource, FetchCall), Status> {
         let mut give_up = None;
         loop {
-            match self.request_image_source(wish).await {
+            match self.request_image_source(image_request).await {
                 Err(status)
                     if !matches!(status.code(), Code::Unimplemented | Code::NotFound | Code::PermissionDenied) =>
                 {
@@ -121,15 +121,15 @@ impl ImageSharing {
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }
 
-    async fn request_image_source(&self, wish: &ImageRequest) -> Result<(ImageSource, FetchCall), Status> {
+    async fn request_image_source(&self, image_request: &ImageRequest) -> Result<(ImageSource, FetchCall), Status> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         // Cannot fail: the queue is empty.
-        let _ = outgoing.try_send(TunnelPiece { data: encode(wish), ..TunnelPiece::default() });
+        let _ = outgoing.try_send(TunnelPiece { data: encode(image_request), ..TunnelPiece::default() });
         let opened = async { self.connect(&self.session()?.1).await?.fetch(ReceiverStream::new(pieces)).await };
         let mut incoming = with_call_timeout(opened).await?.into_inner();
         // No timeout: the response comes when it is this node's turn, and keepalives detect a dead leader.
@@ -149,7 +149,7 @@ impl ImageSharing {
         let offered =
             OfferedImage { id: source.image_id.clone(), name: name.to_owned(), is_trusted: source.is_manager };
         let received = async {
-            let direct = self.door.accept_offer(source, &mut tunnel).await?;
+            let direct = self.direct_listener.accept_offer(source, &mut tunnel).await?;
             let way = if direct.is_some() { "directly" } else { "through the leader" };
             // Keep the tunnel open during a direct transfer: the leader uses it to count the sender as busy.
             let (stream, _tunnel): (Box<dyn Duplex>, _) = match direct {
@@ -165,7 +165,7 @@ impl ImageSharing {
             self.report_now().await;
             Ok(())
         };
-        let carried = async {
+        let relaying = async {
             // A direct transfer survives the loss of the leader; a tunnelled one fails by itself.
             if let Err(error) = carry(far_end, incoming, outgoing, |piece| piece).await {
                 tracing::debug!(%error, "the tunnel of a transfer ended early");
@@ -174,7 +174,7 @@ impl ImageSharing {
         };
         tokio::select! {
             received = Box::pin(received) => received,
-            never = Box::pin(carried) => never,
+            never = Box::pin(relaying) => never,
         }
     }
 }

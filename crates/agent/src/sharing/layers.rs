@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 /// The swarm as a source of the layers of one image.
 pub(crate) struct SwarmLayers<'a> {
     sharing: &'a ImageSharing,
-    wish: ImageRequest,
+    image_request: ImageRequest,
     /// This node's turn to download the remaining layers. Other nodes that need them wait while it is held.
     turn: Mutex<Option<FetchCall>>,
 }
@@ -19,33 +19,34 @@ pub(crate) struct SwarmLayers<'a> {
 impl<'a> SwarmLayers<'a> {
     /// Creates a layer source for `image`, which must be the task's reference including its digest.
     pub(crate) fn new(sharing: &'a ImageSharing, task: &Task, image: &str) -> Self {
-        let wish =
+        let image_request =
             ImageRequest { task: task.id.clone(), image: image.to_owned(), may_pull: true, ..ImageRequest::default() };
-        Self { sharing, wish, turn: Mutex::default() }
+        Self { sharing, image_request, turn: Mutex::default() }
     }
 }
 
 #[async_trait]
 impl LayerSource for SwarmLayers<'_> {
     async fn fetch_layers(&self, image: &ImageDescription) {
-        let mut wish = self.wish.clone();
+        let mut image_request = self.image_request.clone();
         let mut turn = self.turn.lock().await;
         // A mirror failed midway. Release the turn, since its holder must never wait for another node.
         *turn = None;
-        while wish.failed.len() < SENDERS_MAX {
-            wish.layers = self.sharing.engine.images().missing_layers(image);
-            if wish.layers.is_empty() {
+        while image_request.failed.len() < SENDERS_MAX {
+            image_request.layers = self.sharing.engine.images().missing_layers(image);
+            if image_request.layers.is_empty() {
                 return;
             }
             // If the leader is unreachable, pull all layers from the registry.
-            let Ok((source, call)) = self.sharing.request_source_with_retry(&wish).await else { return };
+            let Ok((source, call)) = self.sharing.request_source_with_retry(&image_request).await else { return };
             if source.node.is_empty() {
                 *turn = Some(call);
                 return;
             }
-            if let Err(error) = self.sharing.receive(&source, &wish.image, Some(image), call).await {
-                tracing::warn!(image = wish.image, node = %source.node, %error, "layers did not come from a node");
-                wish.failed.insert(source.node);
+            if let Err(error) = self.sharing.receive(&source, &image_request.image, Some(image), call).await {
+                let image = &image_request.image;
+                tracing::warn!(image, node = %source.node, %error, "layers did not come from a node");
+                image_request.failed.insert(source.node);
             }
         }
     }

@@ -48,7 +48,7 @@ const LAYERS_MAX: usize = 50_000;
 pub(crate) struct ImageSharing {
     engine: Engine,
     identity: Identity,
-    door: DirectListener,
+    direct_listener: DirectListener,
     view: OnceLock<watch::Receiver<SwarmView>>,
     /// The last report that the leader accepted in full, with its session number. Locked while reporting, so that an
     /// older report cannot overtake a newer one.
@@ -64,11 +64,11 @@ pub(crate) struct ImageSharing {
 impl ImageSharing {
     /// Starts image sharing, and registers as the engine's image guard for as long as the result lives.
     pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
-        let door = DirectListener::new(identity.clone(), address);
+        let direct_listener = DirectListener::new(identity.clone(), address);
         let sharing = Arc::new(Self {
             engine,
             identity,
-            door,
+            direct_listener,
             view: OnceLock::new(),
             reported: Default::default(),
             fetches: Mutex::default(),
@@ -174,7 +174,7 @@ impl ImageSharing {
 
     /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
     pub(crate) async fn send(&self, granted: ImageGrant<'_>, receiver: NodeId, tunnel: DuplexStream) {
-        let sent = match self.door.offer(&receiver, tunnel).await {
+        let sent = match self.direct_listener.offer(&receiver, tunnel).await {
             // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.
             Ok((Some(direct), _tunnel)) => self.engine.images().send(granted, Box::new(direct)).await,
             Ok((None, tunnel)) => self.engine.images().send(granted, Box::new(tunnel)).await,
@@ -205,8 +205,8 @@ impl ImageGuard for ImageSharing {
         let ids: BTreeSet<&str> = images.iter().map(|image| image.id.as_str()).collect();
         let asked = async {
             self.report().await?;
-            let answer = self.connect(&self.session()?.1).await?.release(Encoded { value: encode(&ids) }).await?;
-            Ok(decode(&answer.into_inner().value)?)
+            let response = self.connect(&self.session()?.1).await?.release(Encoded { value: encode(&ids) }).await?;
+            Ok(decode(&response.into_inner().value)?)
         };
         match with_call_timeout(asked).await {
             Ok(needed) => needed,
@@ -224,8 +224,8 @@ impl ImageGuard for ImageSharing {
     async fn is_kept_elsewhere(&self, id: &str) -> bool {
         let asked = async {
             self.report().await?;
-            let answer = self.connect(&self.session()?.1).await?.release_copy(Encoded { value: encode(&id) }).await?;
-            Ok(decode(&answer.into_inner().value)?)
+            let response = self.connect(&self.session()?.1).await?.release_copy(Encoded { value: encode(&id) }).await?;
+            Ok(decode(&response.into_inner().value)?)
         };
         // A leader before 0.4 does not know the call.
         with_call_timeout(asked).await.unwrap_or_else(|status| {

@@ -47,8 +47,8 @@ pub(crate) async fn remote_lines(control: &Control, task: &Task, options: LogOpt
     let status = response.status();
     let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
     let body = body.map(|collected| collected.to_bytes()).unwrap_or_default();
-    let answer: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-    let message = answer["message"].as_str().unwrap_or("the node's response is malformed").to_owned();
+    let error_body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let message = error_body["message"].as_str().unwrap_or("the node's response is malformed").to_owned();
     Err(if status == StatusCode::NOT_FOUND { Error::not_found(message) } else { Error::internal(message) })
 }
 

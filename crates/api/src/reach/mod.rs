@@ -167,8 +167,8 @@ impl TaskForwarder {
     async fn record_exec_node(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
         let (parts, body) = response.into_parts();
         let body = read_body(body).await?;
-        let answer: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed_response_error())?;
-        let id = answer["Id"].as_str().ok_or_else(malformed_response_error)?.to_owned();
+        let created: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed_response_error())?;
+        let id = created["Id"].as_str().ok_or_else(malformed_response_error)?.to_owned();
         let mut execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
         if execs.len() >= EXECS_MAX {
             execs.pop_front();

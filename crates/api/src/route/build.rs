@@ -60,15 +60,15 @@ pub(crate) async fn build(
             let _ = progress.send(Progress::Stream(warning)).await;
         }
         let style = options.style;
-        let told = progress.clone();
+        let result_sender = progress.clone();
         let built = run_build(&backend.engine, input, options, progress).await?;
         if built.images.len() > 1 {
             // Fails only if the client has disconnected.
-            let _ = told.send(Progress::Images(built.images)).await;
+            let _ = result_sender.send(Progress::Images(built.images)).await;
         }
         if style == Style::Events {
             // The other output styles already include the image ID.
-            let _ = told.send(Progress::ImageId(built.image)).await;
+            let _ = result_sender.send(Progress::ImageId(built.image)).await;
         }
         Ok(())
     };
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dropped_is_said_and_what_cannot_be_is_refused() {
+    fn ignored_options_warn_and_invalid_ones_are_refused() {
         let (options, warnings) = read_options(&Query::parse("cpuquota=5&cachefrom=%5B%22a%22%5D")).unwrap();
         assert_eq!((warnings.len(), options.cache_from), (1, vec!["a".to_owned()]));
         for bad in ["version=3", "squash=1", "outputs=x", "t=UP", "platform=windows", "labels=x", "memory=x"] {

@@ -65,10 +65,12 @@ async fn image_volumes(
         return Some(local.config.volumes);
     }
     let unknown = |error: &skep_model::Error| tracing::debug!(%error, image, "the volumes of an image are not known");
-    let reported = tokio::time::timeout(LOOKUP_TIMEOUT, control.holdings(image)).await.ok()?;
-    let holdings = reported.inspect_err(unknown).unwrap_or_default();
-    let copies =
-        holdings.into_values().flatten().filter(|held| held.volumes.is_some() && held.matches_task_image(image, pin));
+    let reported = tokio::time::timeout(LOOKUP_TIMEOUT, control.images_by_node(image)).await.ok()?;
+    let images_by_node = reported.inspect_err(unknown).unwrap_or_default();
+    let copies = images_by_node
+        .into_values()
+        .flatten()
+        .filter(|held| held.volumes.is_some() && held.matches_task_image(image, pin));
     if let Some(newest) = copies.max_by_key(|held| held.named_at) {
         return newest.volumes;
     }

@@ -41,23 +41,23 @@ pub(crate) async fn start(
         Ok(collected) => collected.to_bytes(),
         Err(error) => return Err(Error::invalid(format!("cannot read the request body: {error}")).into()),
     };
-    let wish: ExecStart = if body.is_empty() { ExecStart::default() } else { decode(&body)? };
+    let exec_config: ExecStart = if body.is_empty() { ExecStart::default() } else { decode(&body)? };
     let config = backend.engine.exec_inspect(&id)?.config;
     let keys = DetachKeys::parse(&config.detach_keys)?;
-    let size = wish.console_size.unwrap_or_default();
-    if wish.detach {
+    let size = exec_config.console_size.unwrap_or_default();
+    if exec_config.detach {
         backend.engine.exec_start(&id, true, size).await?;
         return Ok(StatusCode::OK.into_response());
     }
     // The `Tty` flag of this request decides the stream format, whether or not the process has a TTY.
-    let conversation = AttachStreamOptions { tty: wish.tty, keys, version };
+    let conversation = AttachStreamOptions { tty: exec_config.tty, keys, version };
     let process = async move {
         let mut attached = match backend.engine.exec_start(&id, false, size).await {
             Ok(Some(attached)) => attached,
-            Ok(None) => text_output_stream(wish.tty, ""),
-            Err(error) => text_output_stream(wish.tty, &format!("{error}\r\n")),
+            Ok(None) => text_output_stream(exec_config.tty, ""),
+            Err(error) => text_output_stream(exec_config.tty, &format!("{error}\r\n")),
         };
-        attached.tty = wish.tty;
+        attached.tty = exec_config.tty;
         if !upgrading {
             // The body held only the start options, so no input follows.
             attached.input = None;

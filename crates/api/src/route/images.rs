@@ -310,9 +310,9 @@ pub(crate) async fn load(State(backend): State<Backend>, query: Query, body: Bod
         Ok(names)
     };
     // The engine itself reports each name it loaded.
-    let answer = with_progress(work, quiet, |_names| vec![]).await;
+    let response = with_progress(work, quiet, |_names| vec![]).await;
     // Docker responds with a stream even for a bad archive, and clients expect the error in the stream.
-    answer
+    response
         .or_else(|error| Ok(streaming_response("application/json", futures_util::stream::iter([error_line(&error.0)]))))
 }
 

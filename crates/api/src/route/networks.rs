@@ -28,7 +28,7 @@ pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply 
 
 fn networks_in_use(backend: &Backend) -> Vec<String> {
     let containers = backend.engine.list();
-    containers.iter().flat_map(|info| info.endpoints.values().map(|leg| leg.network_id.to_string())).collect()
+    containers.iter().flat_map(|info| info.endpoints.values().map(|endpoint| endpoint.network_id.to_string())).collect()
 }
 
 /// Lists swarm networks, then local ones. A swarm network that also exists on this node is listed once.

@@ -28,8 +28,8 @@ pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
     if !query.flag("all") {
         return verify_local(state).await;
     }
-    let answers = query_all_nodes(&state.0.swarm.control()?, PATH).await;
-    ok(&json!({ "Nodes": answers }))
+    let responses = query_all_nodes(&state.0.swarm.control()?, PATH).await;
+    ok(&json!({ "Nodes": responses }))
 }
 
 /// Sends a GET request for `path` to every node. Returns the responses in store order, each with the node's ID and
@@ -38,9 +38,9 @@ pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value>
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
         async move {
-            let answer = tokio::time::timeout(NODE_TIMEOUT, query_node(&control, &node, path)).await;
+            let parsed = tokio::time::timeout(NODE_TIMEOUT, query_node(&control, &node, path)).await;
             let late = || Err(Error::unavailable("it did not respond in time"));
-            let mut facts = answer.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
+            let mut facts = parsed.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
             facts["ID"] = json!(node.id);
             facts["Hostname"] = json!(node.description.hostname);
             facts
@@ -82,10 +82,10 @@ async fn query_node(control: &Control, node: &Node, path: &str) -> Result<Value>
     let status = response.status();
     let malformed = || Error::internal("its response is malformed");
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await.map_err(|_| malformed())?;
-    let answer: Value = serde_json::from_slice(&body.to_bytes()).map_err(|_| malformed())?;
-    match (status, &answer) {
-        (StatusCode::OK, Value::Object(_)) => Ok(answer),
+    let parsed: Value = serde_json::from_slice(&body.to_bytes()).map_err(|_| malformed())?;
+    match (status, &parsed) {
+        (StatusCode::OK, Value::Object(_)) => Ok(parsed),
         (StatusCode::OK, _) => Err(malformed()),
-        _ => Err(Error::internal(answer["message"].as_str().unwrap_or("it rejected the request").to_owned())),
+        _ => Err(Error::internal(parsed["message"].as_str().unwrap_or("it rejected the request").to_owned())),
     }
 }

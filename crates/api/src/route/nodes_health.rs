@@ -46,16 +46,16 @@ async fn clock_offset_seconds(control: &Control, node: &Node) -> Option<i64> {
     // Every response has a `Date` header, even a 404.
     let path = format!("/v{API_VERSION}{PATH}");
     let before = Utc::now();
-    let answer = tokio::time::timeout(NODE_TIMEOUT, reach::get(control, &node.id, &path)).await.ok()?.ok()?;
-    let date = DateTime::parse_from_rfc2822(answer.headers().get(DATE)?.to_str().ok()?).ok()?;
+    let response = tokio::time::timeout(NODE_TIMEOUT, reach::get(control, &node.id, &path)).await.ok()?.ok()?;
+    let date = DateTime::parse_from_rfc2822(response.headers().get(DATE)?.to_str().ok()?).ok()?;
     Some(offset_seconds(before, date.into(), Utc::now()))
 }
 
-/// Returns how many seconds `told`, a time truncated to whole seconds, lies outside the interval from `before` to
+/// Returns how many seconds `node_time`, a time truncated to whole seconds, lies outside the interval from `before` to
 /// `after`.
-fn offset_seconds(before: DateTime<Utc>, told: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
-    let ahead = told - after;
-    let behind = before - told - chrono::Duration::seconds(1);
+fn offset_seconds(before: DateTime<Utc>, node_time: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
+    let ahead = node_time - after;
+    let behind = before - node_time - chrono::Duration::seconds(1);
     ahead.num_seconds().max(0) - behind.num_seconds().max(0)
 }
 
@@ -64,9 +64,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_is_apart_only_where_the_answers_way_does_not_explain_it() {
+    fn clock_offset_excludes_the_round_trip_time() {
         let at = |millis: i64| DateTime::from_timestamp_millis(1_000_000_000 + millis).unwrap();
-        let check = |told: i64, expect: i64| assert_eq!(offset_seconds(at(500), at(told), at(2500)), expect, "{told}");
+        let check = |node_time: i64, expect: i64| {
+            assert_eq!(offset_seconds(at(500), at(node_time), at(2500)), expect, "{node_time}")
+        };
         check(0, 0);
         check(2000, 0);
         check(10_000, 7);

@@ -101,11 +101,11 @@ async fn pull(backend: Backend, query: &Query, headers: &HeaderMap, granted: Vec
     let auth = registry_auth(headers);
     let work =
         move |progress| async move { backend.engine.plugin_install(&remote, &alias, granted, auth, progress).await };
-    let mut answer = with_progress(work, false, |_| vec![]).await?;
+    let mut response = with_progress(work, false, |_| vec![]).await?;
     if let Ok(name) = HeaderValue::from_str(&name) {
-        answer.headers_mut().insert(NAME_HEADER, name);
+        response.headers_mut().insert(NAME_HEADER, name);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 async fn create(backend: &Backend, query: &Query, body: Body) -> Reply {

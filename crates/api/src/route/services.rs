@@ -81,8 +81,8 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
     let mut warnings = pin_and_collect_warnings(&backend, &control, &mut spec, None, true).await?;
     let id = control.create_service(spec).await?;
     warnings.extend(service_backups::destination_warning(&backend, id.as_str(), None).await);
-    let answer = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
-    Ok(json_reply(StatusCode::CREATED, &answer))
+    let response = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
+    Ok(json_reply(StatusCode::CREATED, &response))
 }
 
 /// Pins the image of a new or updated spec, and returns the warnings for the response. `present` is the service being
@@ -92,14 +92,14 @@ async fn pin_and_collect_warnings(
     control: &Control,
     spec: &mut ModelSpec,
     present: Option<&Model>,
-    is_anew: bool,
+    should_resolve: bool,
 ) -> Result<Vec<String>> {
     let before = present.map(|present| &present.spec);
     spec.followed_nodes = control.followed_nodes(spec, before)?;
     let container = &spec.task.container;
     let same = present
         .filter(|present| inventory_name(&present.spec.task.container.image) == inventory_name(&container.image));
-    let pinned = look_up_image(backend, control, spec, same, is_anew).await;
+    let pinned = look_up_image(backend, control, spec, same, should_resolve).await;
     let mut all = spec_warnings(spec, &control.networks());
     all.extend(pinned.warning(&container.image));
     all.extend(mount_warnings(backend, control, spec, before).await);
@@ -118,10 +118,10 @@ async fn look_up_image(
     control: &Control,
     spec: &ModelSpec,
     same: Option<&Model>,
-    is_anew: bool,
+    should_resolve: bool,
 ) -> PinOutcome {
     let unforced = same.map(|same| &same.spec).filter(|same| same.task.force_update == spec.task.force_update);
-    if unforced.is_some() && !is_anew {
+    if unforced.is_some() && !should_resolve {
         return PinOutcome::Nowhere;
     }
     match pin_image(&backend.engine, control, spec, same, PinTrigger::Request).await {
@@ -199,7 +199,7 @@ pub(crate) async fn update(
         other => return Err(Error::invalid(format!("unrecognized rollback option {other}")).into()),
     };
     // Specs returned by the API always include the runtime. Specs built from a file never do.
-    let is_anew = body.task_template.runtime.is_empty() || query.flag("resolveImage");
+    let should_resolve = body.task_template.runtime.is_empty() || query.flag("resolveImage");
     let mut spec = body.into_model()?;
     spec.task.container.pull_auth = match pull_auth(&headers) {
         Some(auth) => auth,
@@ -208,7 +208,7 @@ pub(crate) async fn update(
     let before = control.service(&name).ok();
     let mut warnings = match &before {
         Some(present) if !rollback => {
-            pin_and_collect_warnings(&backend, &control, &mut spec, Some(present), is_anew).await?
+            pin_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve).await?
         }
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         _ => Vec::new(),
@@ -295,12 +295,12 @@ mod tests {
         spec.task.log_driver = Some((String::new(), [("compress".to_owned(), "true".to_owned())].into()));
         spec.task.networks[0].driver_opts = [("mtu".to_owned(), "9000".to_owned())].into();
         spec.endpoint.ports.push(PortConfig::default());
-        let said = [
+        let message = [
             "Rotated log files are not compressed: the log option compress has no effect.",
             "Driver options of network host have no effect: mtu.",
             "Published ports are discarded when using host network mode.",
         ];
-        assert_eq!(spec_warnings(&spec, &networks), said);
+        assert_eq!(spec_warnings(&spec, &networks), message);
     }
 
     #[test]

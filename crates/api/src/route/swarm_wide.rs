@@ -22,7 +22,7 @@ pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
     let control = backend.swarm.control()?;
     let services = control.services();
     let mut copies = Vec::new();
-    for (node, images) in Box::pin(control.holdings("")).await? {
+    for (node, images) in Box::pin(control.images_by_node("")).await? {
         for held in images {
             let means =
                 |container: &TaskContainer| held.matches_task_image(&container.image, container.image_pin.as_ref());

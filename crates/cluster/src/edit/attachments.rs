@@ -29,18 +29,18 @@ type AttachmentRequests = BTreeMap<skep_model::id::AttachmentId, AttachmentReque
 pub fn set_attachments(
     store: &Store,
     id: &NodeId,
-    wishes: &AttachmentRequests,
+    requests: &AttachmentRequests,
 ) -> Result<(GrantedAttachments, Vec<Write>)> {
     let Some(present) = store.node(id.as_str()) else { return Err(super::not_found("node", id.as_str())) };
-    if wishes.len() > ATTACHMENTS_MAX || wishes.values().any(|wish| wish.names.len() > NAMES_MAX) {
+    if requests.len() > ATTACHMENTS_MAX || requests.values().any(|request| request.names.len() > NAMES_MAX) {
         return Err(super::invalid("too many containers or names"));
     }
     let mut draft = AttachmentDraft { store: store.clone(), node: (**present).clone(), networks: BTreeSet::new() };
-    draft.node.container_attachments.retain(|id, _| wishes.contains_key(id));
+    draft.node.container_attachments.retain(|id, _| requests.contains_key(id));
     draft.store.put_unchecked(Object::Node(Arc::new(draft.node.clone())));
     let mut refused = BTreeMap::new();
-    for (id, wish) in wishes {
-        match draft.attachment(draft.node.container_attachments.get(id), wish) {
+    for (id, request) in requests {
+        match draft.attachment(draft.node.container_attachments.get(id), request) {
             Ok(attachment) => draft.insert_attachment(id.clone(), attachment),
             Err(error) => {
                 refused.insert(id.clone(), error);
@@ -63,27 +63,27 @@ impl AttachmentDraft {
     fn attachment(
         &self,
         present: Option<&ContainerAttachment>,
-        wish: &AttachmentRequest,
+        request: &AttachmentRequest,
     ) -> Result<ContainerAttachment> {
-        let named = self.store.network(&wish.network).or_else(|| self.store.network_by_name(&wish.network));
+        let named = self.store.network(&request.network).or_else(|| self.store.network_by_name(&request.network));
         let Some(network) = named.filter(|network| !network.pending_delete) else {
-            return Err(super::not_found("network", &wish.network));
+            return Err(super::not_found("network", &request.network));
         };
         let fits = |present: &&ContainerAttachment| {
             let held: Vec<_> = present.addresses.iter().map(ipnet::IpNet::addr).collect();
-            present.network == network.id && wish.addresses.iter().all(|address| held.contains(address))
+            present.network == network.id && request.addresses.iter().all(|address| held.contains(address))
         };
         let addresses = match present.filter(fits) {
             Some(present) => present.addresses.clone(),
             None => {
                 self.check(network)?;
-                families(network).iter().map(|family| self.address(network, *family, wish)).collect::<Result<_>>()?
+                families(network).iter().map(|family| self.address(network, *family, request)).collect::<Result<_>>()?
             }
         };
         Ok(ContainerAttachment {
             network: network.id.clone(),
             addresses,
-            names: wish.names.clone(),
+            names: request.names.clone(),
             unknown: Unknown::NONE,
         })
     }
@@ -109,8 +109,8 @@ impl AttachmentDraft {
         }
     }
 
-    fn address(&self, network: &ClusterNetwork, family: Family, wish: &AttachmentRequest) -> Result<ipnet::IpNet> {
-        let wanted = wish.addresses.iter().find(|address| Family::of(**address) == family);
+    fn address(&self, network: &ClusterNetwork, family: Family, request: &AttachmentRequest) -> Result<ipnet::IpNet> {
+        let wanted = request.addresses.iter().find(|address| Family::of(**address) == family);
         match wanted {
             Some(address) => claim(&self.store, network, *address).map_err(Error::forbidden),
             None => next_free_address(&self.store, network, family).map_err(Error::forbidden),
@@ -148,13 +148,13 @@ mod tests {
     use crate::testing::TestCluster;
     use skep_model::network::{IpamConfig, NetworkSpec};
 
-    fn wish(network: &str, addresses: &[&str], name: &str) -> AttachmentRequest {
+    fn request(network: &str, addresses: &[&str], name: &str) -> AttachmentRequest {
         let addresses = addresses.iter().map(|text| text.parse().unwrap()).collect();
         AttachmentRequest { network: network.into(), addresses, names: vec![name.into()] }
     }
 
-    fn wishes<const N: usize>(wishes: [(&str, AttachmentRequest); N]) -> AttachmentRequests {
-        wishes.into_iter().map(|(id, wish)| (id.into(), wish)).collect()
+    fn requests<const N: usize>(requests: [(&str, AttachmentRequest); N]) -> AttachmentRequests {
+        requests.into_iter().map(|(id, request)| (id.into(), request)).collect()
     }
 
     /// With the networks `open` (10.7.0.0/24) and `closed`.
@@ -176,11 +176,11 @@ mod tests {
         world
     }
 
-    fn request_attachments(world: &mut TestCluster, node: &str, wishes: &AttachmentRequests) -> GrantedAttachments {
-        let (attached, writes) = set_attachments(&world.store, &node.into(), wishes).unwrap();
+    fn request_attachments(world: &mut TestCluster, node: &str, requests: &AttachmentRequests) -> GrantedAttachments {
+        let (attached, writes) = set_attachments(&world.store, &node.into(), requests).unwrap();
         world.apply(writes).unwrap();
         world.work();
-        let (again, writes) = set_attachments(&world.store, &node.into(), wishes).unwrap();
+        let (again, writes) = set_attachments(&world.store, &node.into(), requests).unwrap();
         assert_eq!((&again, writes), (&attached, Vec::new()), "the same wish changes nothing");
         attached
     }
@@ -189,8 +189,8 @@ mod tests {
         attached.attachments[id].addresses[0].to_string()
     }
 
-    fn refusal(world: &TestCluster, wish: AttachmentRequest) -> String {
-        let (attached, writes) = set_attachments(&world.store, &"n2".into(), &wishes([("x", wish)])).unwrap();
+    fn refusal(world: &TestCluster, request: AttachmentRequest) -> String {
+        let (attached, writes) = set_attachments(&world.store, &"n2".into(), &requests([("x", request)])).unwrap();
         assert_eq!(writes, Vec::new());
         attached.refused["x"].message.clone()
     }
@@ -198,17 +198,18 @@ mod tests {
     #[test]
     fn containers_get_addresses_of_their_own_and_give_them_back() {
         let mut world = world();
-        let early = set_attachments(&world.store, &"n1".into(), &wishes([("a", wish("open", &[], "one"))])).unwrap();
+        let early =
+            set_attachments(&world.store, &"n1".into(), &requests([("a", request("open", &[], "one"))])).unwrap();
         assert_eq!(early.0.refused["a"], Error::unavailable("network open has no subnet yet"));
         world.work();
-        let both = wishes([("a", wish("open", &[], "one")), ("b", wish("open", &["10.7.0.77"], "two"))]);
+        let both = requests([("a", request("open", &[], "one")), ("b", request("open", &["10.7.0.77"], "two"))]);
         let first = request_attachments(&mut world, "n1", &both);
         assert_eq!((address(&first, "a"), address(&first, "b")), ("10.7.0.2/24".into(), "10.7.0.77/24".into()));
-        assert!(refusal(&world, wish("open", &["10.7.0.77"], "x")).ends_with("Address already in use"));
-        let other = request_attachments(&mut world, "n2", &wishes([("c", wish("open", &[], "three"))]));
+        assert!(refusal(&world, request("open", &["10.7.0.77"], "x")).ends_with("Address already in use"));
+        let other = request_attachments(&mut world, "n2", &requests([("c", request("open", &[], "three"))]));
         assert!(![address(&first, "a"), address(&first, "b")].contains(&address(&other, "c")));
-        request_attachments(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
-        request_attachments(&mut world, "n2", &wishes([("c", wish("open", &["10.7.0.77"], "three"))]));
+        request_attachments(&mut world, "n1", &requests([("a", request("open", &[], "one"))]));
+        request_attachments(&mut world, "n2", &requests([("c", request("open", &["10.7.0.77"], "three"))]));
     }
 
     #[test]
@@ -217,12 +218,12 @@ mod tests {
         world.work();
         let text = "Could not attach to network closed: rpc error: code = PermissionDenied desc = network closed not \
                     manually attachable";
-        assert_eq!(refusal(&world, wish("closed", &[], "x")), text);
-        assert_eq!(refusal(&world, wish("nowhere", &[], "x")), "network nowhere not found");
+        assert_eq!(refusal(&world, request("closed", &[], "x")), text);
+        assert_eq!(refusal(&world, request("nowhere", &[], "x")), "network nowhere not found");
         let text = "invalid config for network open: no configured subnet contains IP address 10.9.9.9";
-        assert_eq!(refusal(&world, wish("open", &["10.9.9.9"], "x")), text);
-        assert_eq!(refusal(&world, wish("open", &["10.7.0.1"], "x")), "Address already in use", "the gateway's");
-        request_attachments(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
+        assert_eq!(refusal(&world, request("open", &["10.9.9.9"], "x")), text);
+        assert_eq!(refusal(&world, request("open", &["10.7.0.1"], "x")), "Address already in use", "the gateway's");
+        request_attachments(&mut world, "n1", &requests([("a", request("open", &[], "one"))]));
         let id = world.store.network_by_name("open").unwrap().id.clone();
         let error = crate::edit::remove_network(&world.store, &id).unwrap_err().message;
         assert!(error.ends_with(&format!("network {id} is in use by a container on node n1")), "{error}");
@@ -231,12 +232,12 @@ mod tests {
     }
 
     #[test]
-    fn whoever_shares_the_network_finds_the_container_and_nobody_else() {
+    fn only_nodes_on_the_network_find_the_container() {
         let mut world = world();
         world.work();
-        request_attachments(&mut world, "n1", &wishes([("a", wish("open", &[], "one"))]));
+        request_attachments(&mut world, "n1", &requests([("a", request("open", &[], "one"))]));
         assert_eq!(assignments(&world.store, &"n2".into()).network.networks.len(), 1, "the mesh alone");
-        request_attachments(&mut world, "n2", &wishes([("b", wish("open", &[], "two"))]));
+        request_attachments(&mut world, "n2", &requests([("b", request("open", &[], "two"))]));
         let state = assignments(&world.store, &"n2".into()).network;
         let names: Vec<&str> = state.services.iter().map(|service| service.name.as_str()).collect();
         assert_eq!(names, ["one", "two"]);

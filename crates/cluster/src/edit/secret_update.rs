@@ -29,10 +29,10 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
     }
     let mut writes = vec![Write::put(Object::Secret(secret.into()))];
     if renewed {
-        let former = previous_secret(present);
-        let users = update_dependent_services(store, FileKind::Secret, id.as_str(), former.id.as_str());
+        let previous_version = previous_secret(present);
+        let users = update_dependent_services(store, FileKind::Secret, id.as_str(), previous_version.id.as_str());
         if !users.is_empty() {
-            writes.push(Write::put(Object::Secret(former.into())));
+            writes.push(Write::put(Object::Secret(previous_version.into())));
         }
         writes.extend(users);
     }
@@ -58,10 +58,10 @@ pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpe
     }
     let mut writes = vec![Write::put(Object::Config(config.into()))];
     if renewed {
-        let former = previous_config(present);
-        let users = update_dependent_services(store, FileKind::Config, id.as_str(), former.id.as_str());
+        let previous_version = previous_config(present);
+        let users = update_dependent_services(store, FileKind::Config, id.as_str(), previous_version.id.as_str());
         if !users.is_empty() {
-            writes.push(Write::put(Object::Config(former.into())));
+            writes.push(Write::put(Object::Config(previous_version.into())));
         }
         writes.extend(users);
     }

@@ -94,9 +94,9 @@ fn what_nodes_lack_is_named() {
 #[test]
 fn a_global_service_without_a_node_says_what_they_lack() {
     let mut world = TestCluster::with_nodes(2);
-    let told = lacking(&mut world, "each", |spec| {
+    let reported = lacking(&mut world, "each", |spec| {
         spec.mode = ServiceMode::Global;
         spec.task.placement.constraints.push("node.labels.gpu==yes".into());
     });
-    assert_eq!(told, ["no node has the label gpu (constraint node.labels.gpu==yes)"]);
+    assert_eq!(reported, ["no node has the label gpu (constraint node.labels.gpu==yes)"]);
 }

@@ -231,7 +231,7 @@ fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
 }
 
 #[test]
-fn a_task_that_was_told_to_stop_may_still_create_the_volume() {
+fn a_stopping_task_may_still_create_the_volume() {
     let mut world = TestCluster::current(2);
     let id = world.create(constrained_to_node(with_volumes("db", 1, &["data"]), "n1"));
     world.settle();

@@ -124,7 +124,7 @@ fn a_drained_nodes_share_of_a_job_runs_elsewhere_within_the_limit() {
 }
 
 #[test]
-fn a_result_counts_even_when_its_task_was_told_to_stop() {
+fn a_result_counts_even_when_its_task_is_stopping() {
     let mut world = TestCluster::with_nodes(2);
     let id = world.create(job(1, 1));
     world.work();

@@ -85,14 +85,14 @@ mod tests {
         let holders: BTreeSet<NodeId> = world.running(&web).iter().map(|task| task.node_id.clone()).collect();
         assert_eq!(holders.len(), 3);
         let address = |node: &NodeId| -> IpAddr { format!("10.99.0.{}", &node.as_str()[1..]).parse().unwrap() };
-        let told = |node: &NodeId| assignments(&world.store, node).network.keys;
+        let reported = |node: &NodeId| assignments(&world.store, node).network.keys;
         let mut pairs = BTreeSet::new();
         for node in ["n1", "n2", "n3", "n4"].map(NodeId::from) {
             let peers = holders.iter().filter(|other| holders.contains(&node) && **other != node);
-            assert_eq!(told(&node).into_keys().collect::<Vec<_>>(), peers.clone().map(address).collect::<Vec<_>>());
+            assert_eq!(reported(&node).into_keys().collect::<Vec<_>>(), peers.clone().map(address).collect::<Vec<_>>());
             for peer in peers {
-                let key = &told(&node)[&address(peer)][0];
-                assert_eq!(*key, told(peer)[&address(&node)][0], "both have the same");
+                let key = &reported(&node)[&address(peer)][0];
+                assert_eq!(*key, reported(peer)[&address(&node)][0], "both have the same");
                 pairs.insert(key.0.clone());
             }
         }

@@ -49,8 +49,8 @@ mod tests {
         assert!(world.store.service(web.as_str()).unwrap().endpoint.virtual_ips.is_empty());
         let tasks = world.running(&web);
         assert_eq!((tasks.len(), tasks[0].attachments.len()), (1, 1));
-        let leg = &tasks[0].attachments[0];
-        assert_eq!((leg.network_name.as_str(), leg.addresses.len()), ("host", 0));
+        let attachment = &tasks[0].attachments[0];
+        assert_eq!((attachment.network_name.as_str(), attachment.addresses.len()), ("host", 0));
     }
 
     #[test]

@@ -143,19 +143,19 @@ fn why_names_what_is_waited_for() {
     let id = world.create(huge);
     world.settle();
     let service = world.store.service(id.as_str()).unwrap();
-    let told = why(&world.store, service, world.now);
-    assert_eq!(told.summary, "0 of 1 tasks run");
-    assert_eq!(told.tasks[0].reason, "no suitable node (insufficient resources on 2 nodes)");
-    assert!(told.waiting[0].contains("no suitable node"), "{told:?}");
+    let reported = why(&world.store, service, world.now);
+    assert_eq!(reported.summary, "0 of 1 tasks run");
+    assert_eq!(reported.tasks[0].reason, "no suitable node (insufficient resources on 2 nodes)");
+    assert!(reported.waiting[0].contains("no suitable node"), "{reported:?}");
     let other = world.create(spec("web", 2));
     world.work();
     let service = world.store.service(other.as_str()).unwrap();
-    let told = why(&world.store, service, world.now);
-    assert_eq!((told.summary.as_str(), told.waiting, told.tasks), ("2 of 2 tasks run", vec![], vec![]));
+    let reported = why(&world.store, service, world.now);
+    assert_eq!((reported.summary.as_str(), reported.waiting, reported.tasks), ("2 of 2 tasks run", vec![], vec![]));
 }
 
 #[test]
-fn why_tells_delays_jobs_and_what_is_given_up() {
+fn why_reports_delays_jobs_and_abandoned_slots() {
     let mut world = TestCluster::with_nodes(1);
     let mut once = spec("once", 2);
     once.task.restart.condition = RestartCondition::None;
@@ -164,20 +164,20 @@ fn why_tells_delays_jobs_and_what_is_given_up() {
     let task = world.running(&id)[0].clone();
     world.report(&task, TaskState::Failed);
     world.work();
-    let told = why(&world.store, world.store.service(id.as_str()).unwrap(), world.now);
-    assert_eq!(told.waiting, ["once.1: failed and not started again: its restart condition is none"]);
+    let reported = why(&world.store, world.store.service(id.as_str()).unwrap(), world.now);
+    assert_eq!(reported.waiting, ["once.1: failed and not started again: its restart condition is none"]);
     let web = world.create(spec("web", 1));
     world.work();
     let task = world.running(&web)[0].clone();
     world.report(&task, TaskState::Failed);
     world.work();
-    let told = why(&world.store, world.store.service(web.as_str()).unwrap(), world.now);
-    assert!(told.tasks[0].reason.starts_with("is ready; its restart delay ends at "), "{told:?}");
+    let reported = why(&world.store, world.store.service(web.as_str()).unwrap(), world.now);
+    assert!(reported.tasks[0].reason.starts_with("is ready; its restart delay ends at "), "{reported:?}");
     let mut job = spec("job", 0);
     job.mode = ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions: 3 };
     let job = world.create(job);
     world.work();
-    let told = why(&world.store, world.store.service(job.as_str()).unwrap(), world.now);
-    assert_eq!(told.summary, "0 of 3 tasks are completed, 1 run");
-    assert_eq!(told.waiting, ["service job: job: 0 of 3 completed"]);
+    let reported = why(&world.store, world.store.service(job.as_str()).unwrap(), world.now);
+    assert_eq!(reported.summary, "0 of 3 tasks are completed, 1 run");
+    assert_eq!(reported.waiting, ["service job: job: 0 of 3 completed"]);
 }

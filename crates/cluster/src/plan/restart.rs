@@ -125,9 +125,9 @@ fn is_only_active_task(draft: &Draft<'_>, slot: &Slot, task: &Task) -> bool {
 fn held_until(draft: &Draft<'_>, slot: &Slot, task: &Task) -> Option<skep_model::Timestamp> {
     let now = draft.now;
     let delay = Some(task.start_not_before).filter(|at| *at > now);
-    let patience = Some(task.meta.created_at.plus(OLD_TASK_WAIT)).filter(|at| *at > now);
+    let wait_until = Some(task.meta.created_at.plus(OLD_TASK_WAIT)).filter(|at| *at > now);
     let stopping = task.replaces.is_some()
         && slot.iter().any(|old| old.id != task.id && is_leaving(old) && may_still_run(&draft.store, old));
-    let old = if stopping { patience } else { None };
+    let old = if stopping { wait_until } else { None };
     delay.max(old)
 }

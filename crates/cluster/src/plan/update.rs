@@ -80,7 +80,7 @@ fn finish_replacements(draft: &mut Draft<'_>, service: &Service, slots: &BTreeMa
         let (new, old): (Vec<_>, Vec<_>) = wanted(slot).partition(|task| is_current(&draft.store, service, task));
         // A lost write can leave two current tasks in a slot; keep the newest.
         let runs = |task: &&&Arc<Task>| task.status.state == TaskState::Running;
-        let Some(keeper) = new.iter().rev().find(runs).or_else(|| new.last()).copied() else {
+        let Some(survivor) = new.iter().rev().find(runs).or_else(|| new.last()).copied() else {
             // The spec changed again mid-update. Of two running outdated tasks, keep the newer.
             old.iter()
                 .rev()
@@ -89,12 +89,12 @@ fn finish_replacements(draft: &mut Draft<'_>, service: &Service, slots: &BTreeMa
                 .for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
             continue;
         };
-        if keeper.status.state == TaskState::Running {
+        if survivor.status.state == TaskState::Running {
             old.iter().for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
         }
         // Spare a task that is meant to replace the one being kept.
-        let heir = |task: &&&Arc<Task>| task.beside.as_ref() == Some(&keeper.id);
-        for task in new.iter().filter(|task| task.id != keeper.id && !heir(task)) {
+        let is_successor = |task: &&&Arc<Task>| task.beside.as_ref() == Some(&survivor.id);
+        for task in new.iter().filter(|task| task.id != survivor.id && !is_successor(task)) {
             draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown);
         }
     }

@@ -219,7 +219,7 @@ fn a_move_is_refused_where_it_would_overwrite_or_strand() {
 }
 
 #[test]
-fn taking_over_a_volume_is_said_once_with_its_node() {
+fn taking_over_a_volume_warns_once_and_names_its_node() {
     let mut world = TestCluster::current(3);
     world.create_volumes("n2", &["data"]);
     let spec = with_volumes("db", 1, &["data", "new"]);

@@ -51,8 +51,8 @@ fn an_update_has_one_writer_unless_the_volume_is_shared_or_read_only() {
     ];
     for (number, (spec, writers)) in cases.into_iter().enumerate() {
         let mut world = TestCluster::current(1);
-        let is_told = !writer_warnings(&world.store, &spec, None).is_empty();
-        assert_eq!(is_told, spec.update.is_some() && writers == 1, "case {number}");
+        let is_reported = !writer_warnings(&world.store, &spec, None).is_empty();
+        assert_eq!(is_reported, spec.update.is_some() && writers == 1, "case {number}");
         let id = world.create(spec);
         assert_eq!(writers_in_an_update(&mut world, &id), writers, "case {number}");
     }

@@ -204,8 +204,10 @@ pub(super) fn task_addresses(task: &Task) -> Vec<(String, IpAddr)> {
     if task.status.state.is_terminal() {
         return Vec::new();
     }
-    let legs = task.attachments.iter();
-    legs.flat_map(|leg| leg.addresses.iter().map(|net| (leg.network.0.clone(), net.addr()))).collect()
+    let interfaces = task.attachments.iter();
+    interfaces
+        .flat_map(|interface| interface.addresses.iter().map(|net| (interface.network.0.clone(), net.addr())))
+        .collect()
 }
 
 pub(super) fn service_addresses(service: &Service) -> Vec<(String, IpAddr)> {
@@ -218,8 +220,8 @@ pub(super) fn node_addresses(node: &Node) -> impl Iterator<Item = (AddressOwner,
     let attachments = node.attachments.iter().chain(&node.attachments_ipv6);
     let own = attachments.map(|(network, net)| (network.0.clone(), net.addr())).collect();
     let balancers = (AddressOwner::Node(id.clone()), own);
-    let containers = node.container_attachments.iter().map(move |(attachment, leg)| {
-        let held = leg.addresses.iter().map(|net| (leg.network.0.clone(), net.addr())).collect();
+    let containers = node.container_attachments.iter().map(move |(attachment, interface)| {
+        let held = interface.addresses.iter().map(|net| (interface.network.0.clone(), net.addr())).collect();
         (AddressOwner::Container { node: id.clone(), attachment: attachment.as_str().into() }, held)
     });
     std::iter::once(balancers).chain(containers)

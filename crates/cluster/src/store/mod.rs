@@ -62,7 +62,7 @@ pub struct Store {
     tables: Tables,
     recent: RecentCommands,
     indices: Indices,
-    wishes: UserChangeVersions,
+    user_changes: UserChangeVersions,
 }
 
 impl Store {
@@ -135,7 +135,7 @@ impl Store {
                 }
                 let object = with_version_and_times(object.clone(), old.as_ref(), self.index, at);
                 check_to_rejection(self.check_put(old.as_ref(), &object), &object)?;
-                self.wishes.record_change(old.as_ref(), &object);
+                self.user_changes.record_change(old.as_ref(), &object);
                 self.replace(old.as_ref(), object);
             }
             Write::Remove { expected, .. } => {
@@ -190,7 +190,7 @@ impl Store {
 
     fn forget(&mut self, old: &Object) {
         self.indices.change(Some(old), None);
-        self.wishes.forget(old);
+        self.user_changes.forget(old);
         self.tables.remove(&old.key());
     }
 
@@ -207,7 +207,7 @@ impl Store {
     /// Whether no user has changed a node or service since version `seen`. Status writes by managers do not count.
     /// Returns `false` if this is no longer known.
     pub(crate) fn is_spec_unchanged_since(&self, id: &str, seen: u64) -> bool {
-        self.wishes.unchanged_since(id, seen)
+        self.user_changes.unchanged_since(id, seen)
     }
 
     /// A copy of any object.

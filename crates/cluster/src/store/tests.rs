@@ -33,7 +33,7 @@ fn snapshots_restore_the_same_store() {
 }
 
 #[test]
-fn a_repeated_command_is_answered_and_not_repeated() {
+fn a_duplicate_command_succeeds_without_being_applied_again() {
     let (mut world, id) = running_world();
     let service = world.store.service(id.as_str()).unwrap().clone();
     let write = Write::put(Object::Service(Arc::new((*service).clone())));
@@ -94,8 +94,8 @@ fn an_address_has_one_holder_until_it_is_down() {
     let (mut world, _) = running_world();
     let mesh = world.store.ingress_network().unwrap().id.clone();
     let taken = world.store.node("n1").unwrap().attachments[&mesh];
-    let leg = skep_model::task::TaskAttachment { network: mesh, addresses: vec![taken], ..Default::default() };
-    refused(put_task(&mut world, |task| task.attachments.push(leg)), "is held by node n1");
+    let attachment = skep_model::task::TaskAttachment { network: mesh, addresses: vec![taken], ..Default::default() };
+    refused(put_task(&mut world, |task| task.attachments.push(attachment)), "is held by node n1");
 }
 
 #[test]

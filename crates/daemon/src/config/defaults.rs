@@ -64,8 +64,8 @@ pub(super) fn read(values: &OptionValues, warnings: &mut Vec<String>) -> Result<
     let relays_ports = !(is("iptables", true) && is("ip6tables", true));
     if relays_ports {
         warnings.push(
-            "--iptables=false does not apply to ports that services publish by the routing mesh: they are open whatever \
-             the host's own rules for incoming packets say. Those published with mode=host obey them"
+            "--iptables=false does not apply to ports that services publish by the routing mesh: they are open \
+             whatever the host's own rules for incoming packets say. Those published with mode=host obey them"
                 .into(),
         );
     }
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_said_is_dockers_choice() {
+    fn defaults_match_dockers() {
         let (defaults, warnings) = of_flags("--bridge docker0 --iptables").unwrap();
         assert!(warnings.is_empty());
         assert_eq!(format!("{defaults:?}"), format!("{:?}", Defaults::default()));
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_had_is_said() {
+    fn invalid_settings_are_reported() {
         for (line, text) in [
             ("--iptables=false", "routing mesh"),
             ("--log-driver splunk --log-opt splunk-token=x", "json-file is used"),

@@ -51,11 +51,11 @@ fn read_tls(values: &OptionValues) -> Result<Option<Tls>> {
     if !is_wanted && (text("tls") == Some("false") || !names_files) {
         return Ok(None);
     }
-    let folder = match std::env::var_os("DOCKER_CERT_PATH").filter(|folder| !folder.is_empty()) {
-        Some(folder) => PathBuf::from(folder),
+    let directory = match std::env::var_os("DOCKER_CERT_PATH").filter(|directory| !directory.is_empty()) {
+        Some(directory) => PathBuf::from(directory),
         None => std::env::home_dir().unwrap_or_else(|| "/root".into()).join(CERT_DIR),
     };
-    let file = |option: &str, usual: &str| text(option).map_or_else(|| folder.join(usual), PathBuf::from);
+    let file = |option: &str, usual: &str| text(option).map_or_else(|| directory.join(usual), PathBuf::from);
     let checks_clients = text("tlsverify") != Some("false");
     let hint = "TLS for the API, by --tlscacert, --tlscert and --tlskey";
     let own = TlsIdentity::read(&file("tlscert", "cert.pem"), &file("tlskey", "key.pem")).context(hint)?;
@@ -149,11 +149,11 @@ mod tests {
 
     #[test]
     fn the_network_is_served_only_where_clients_show_a_certificate() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = rcgen::CertificateParams::new(vec!["host.lan".into()]).unwrap().self_signed(&key).unwrap();
         let [pem, key_pem] = [("cert.pem", certificate.pem()), ("key.pem", key.serialize_pem())].map(|(name, text)| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, text).unwrap();
             path.display().to_string()
         });

@@ -124,7 +124,8 @@ async fn verify_manager_address(participant: &Participant, typed: &str) -> Resul
     match identity.connect(&address).await {
         Ok(_) => Ok(address),
         Err(error) => Err(Error::unavailable(format!(
-            "no manager of this swarm responds: {error}. \"skep swarm join-token worker\" on a manager shows its address"
+            "no manager of this swarm responds: {error}. \"skep swarm join-token worker\" on a manager shows its \
+             address"
         ))),
     }
 }

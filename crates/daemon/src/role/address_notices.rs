@@ -21,11 +21,11 @@ const CONCURRENT_CALLS_MAX: usize = 128;
 
 /// Notifies disconnected workers until the node's roles stop. Returns immediately if the node's address never changed.
 pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: watch::Receiver<ManagerState>) {
-    let (Some(former), Ok(present)) = (settings.moved_from, settings.advertise_addr.parse()) else { return };
+    let (Some(previous), Ok(present)) = (settings.moved_from, settings.advertise_addr.parse()) else { return };
     // A clone of a manager's disk also looks like a moved manager, and must not take over the original's workers.
-    if identity.connect(&former).await.is_ok() {
+    if identity.connect(&previous).await.is_ok() {
         tracing::info!(
-            address = former,
+            address = previous,
             "a manager responds at this node's previous address; workers are not redirected"
         );
         return;
@@ -34,12 +34,12 @@ pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: w
     let identity = &identity;
     while manager.has_changed().is_ok() {
         let workers = manager.borrow().control.as_ref().map(disconnected_workers).unwrap_or_default();
-        let tell = |worker| async move {
+        let notify = |worker| async move {
             if let Err(error) = notice::send(identity, worker, present).await {
                 tracing::debug!(%worker, %error, "cannot notify a worker of this manager's new address");
             }
         };
-        stream::iter(workers).for_each_concurrent(CONCURRENT_CALLS_MAX, tell).await;
+        stream::iter(workers).for_each_concurrent(CONCURRENT_CALLS_MAX, notify).await;
         tokio::time::sleep((begin.elapsed() / PAUSE_DIVISOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }

@@ -71,9 +71,9 @@ impl RolesInner {
 
     /// Implements `--force-new-cluster`: keeps this manager and its state, and drops the other managers. Works even if
     /// this manager is down, for example because the host's address has changed.
-    async fn reinit_swarm(&self, former: &Participant, request: &InitRequest) -> Result<Arc<Participant>> {
-        let settings = self.reinit_settings(&former.settings, request)?;
-        let Some(parts) = former.parts.lock().await.take() else { return Err(not_ready_error()) };
+    async fn reinit_swarm(&self, previous: &Participant, request: &InitRequest) -> Result<Arc<Participant>> {
+        let settings = self.reinit_settings(&previous.settings, request)?;
+        let Some(parts) = previous.parts.lock().await.take() else { return Err(not_ready_error()) };
         self.set(State::Pending);
         let identity = parts.identity.clone();
         parts.shutdown().await;
@@ -81,7 +81,7 @@ impl RolesInner {
         let (settings, manager, failure) = match alone {
             Ok(manager) => (settings, Some(manager), None),
             // Continue with the previous settings.
-            Err(error) => (former.settings.clone(), None, Some(error)),
+            Err(error) => (previous.settings.clone(), None, Some(error)),
         };
         let participant = self.start_roles(settings, identity, manager).await;
         self.set(match &participant {

@@ -95,17 +95,17 @@ impl Acceptor {
                 self.refusals.note(address.ip(), "too many TLS handshakes at once");
                 continue;
             };
-            let door = self.clone();
+            let admission = self.clone();
             let accepted = accepted.clone();
             tasks.spawn(async move {
-                let entered = door.admit_peer(stream, address).await;
+                let entered = admission.admit_peer(stream, address).await;
                 drop(trying);
                 match entered {
                     // Sending fails only if the server has stopped.
                     Ok((stream, limits)) => {
                         let _ = accepted.send(Ok(Connection::new(stream, limits.with_permit(permit)))).await;
                     }
-                    Err(reason) => door.refusals.note(address.ip(), &reason),
+                    Err(reason) => admission.refusals.note(address.ip(), &reason),
                 }
             });
         }

@@ -28,13 +28,13 @@ const CHAIN_LENGTH_MAX: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClockReading {
     pub(crate) manager: String,
-    pub(crate) says: Timestamp,
+    pub(crate) theirs: Timestamp,
     pub(crate) ours: Timestamp,
 }
 
 impl ClockReading {
     fn is_skewed(&self) -> bool {
-        self.says.since(self.ours).max(self.ours.since(self.says)) > SKEW_MAX
+        self.theirs.since(self.ours).max(self.ours.since(self.theirs)) > SKEW_MAX
     }
 }
 
@@ -74,28 +74,29 @@ pub(crate) async fn compare_clocks(replicator: &Replicator, identity: &Identity)
         let manager = node_name_by_id(&store, &member.node_id);
         let root_pem = identity.root_pem();
         async move {
-            let says = query_manager_time(&member.address, &root_pem).await;
-            let says = says.inspect_err(|error| tracing::debug!(manager, %error, "cannot get the time from a manager"));
-            says.ok().map(|says| ClockReading { manager, says, ours: now() })
+            let theirs = query_manager_time(&member.address, &root_pem).await;
+            let theirs =
+                theirs.inspect_err(|error| tracing::debug!(manager, %error, "cannot get the time from a manager"));
+            theirs.ok().map(|theirs| ClockReading { manager, theirs, ours: now() })
         }
     });
-    let answers = futures_util::future::join_all(asked).await;
-    find_skewed_clock(answers.len(), answers.into_iter().flatten().collect())
+    let queries = futures_util::future::join_all(asked).await;
+    find_skewed_clock(queries.len(), queries.into_iter().flatten().collect())
 }
 
 /// Returns the time in the `Date` header of a response from the manager at `address`. The manager must present a
 /// certificate of this swarm, but its validity period is ignored.
 pub(crate) async fn query_manager_time(address: &str, root_pem: &str) -> Result<Timestamp, Error> {
     let failed = |reason: String| Error::unavailable(format!("cannot ask {address} for the time: {reason}"));
-    let answer = async {
+    let response = async {
         let config = tls_client_config(root_pem).map_err(|e| e.to_string())?;
         let channel = connect_with(address, config).await.map_err(|e| e.to_string())?;
-        let answer = CaClient::new(channel).get_root_ca_certificate(GetRootCaCertificateRequest::default()).await;
-        answer.map_err(|status| status.message().to_owned())
+        let response = CaClient::new(channel).get_root_ca_certificate(GetRootCaCertificateRequest::default()).await;
+        response.map_err(|status| status.message().to_owned())
     };
-    let answer = tokio::time::timeout(QUERY_TIMEOUT, answer).await;
-    let answer = answer.unwrap_or_else(|_| Err("no response in time".into())).map_err(failed)?;
-    let date = answer.metadata().get(http::header::DATE.as_str()).and_then(|date| date.to_str().ok());
+    let response = tokio::time::timeout(QUERY_TIMEOUT, response).await;
+    let response = response.unwrap_or_else(|_| Err("no response in time".into())).map_err(failed)?;
+    let date = response.metadata().get(http::header::DATE.as_str()).and_then(|date| date.to_str().ok());
     let date = date.and_then(|date| chrono::DateTime::parse_from_rfc2822(date).ok());
     date.map(|date| Timestamp::from_chrono(date.to_utc())).ok_or_else(|| failed("its response has no date".into()))
 }
@@ -183,8 +184,8 @@ mod tests {
     fn the_clock_that_most_others_contradict_is_wrong() {
         const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
         let clock = |minutes: u64| {
-            let says = NOW.plus(Duration::from_secs(60 * minutes));
-            ClockReading { manager: format!("m{minutes}"), says, ours: NOW }
+            let theirs = NOW.plus(Duration::from_secs(60 * minutes));
+            ClockReading { manager: format!("m{minutes}"), theirs, ours: NOW }
         };
         let check = |others: usize, minutes: &[u64], expect: ClockSkewVerdict| {
             assert_eq!(

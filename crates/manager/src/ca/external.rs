@@ -85,8 +85,8 @@ impl ExternalSigner {
                     Some(identity) => identity.https_config(&external.ca_cert)?,
                     None => https_config(root_pem)?,
                 };
-                let answer = post(&external.url, body.to_vec(), config).await?;
-                let chain_pem = format!("{}\n", read_sign_response(&answer)?.trim_end());
+                let response_body = post(&external.url, body.to_vec(), config).await?;
+                let chain_pem = format!("{}\n", read_sign_response(&response_body)?.trim_end());
                 check(&chain_pem)?;
                 Ok::<_, Error>(chain_pem)
             };
@@ -141,14 +141,14 @@ async fn post(url: &str, body: Vec<u8>, config: rustls::ClientConfig) -> Result<
         .map_err(failed)?;
     let request = client.post(url).header("content-type", "application/json").body(body);
     let mut response = request.send().await.map_err(failed)?;
-    let mut answer = Vec::new();
+    let mut response_body = Vec::new();
     while let Some(piece) = response.chunk().await.map_err(failed)? {
-        if answer.len() + piece.len() > CA_RESPONSE_BYTES_MAX {
+        if response_body.len() + piece.len() > CA_RESPONSE_BYTES_MAX {
             return Err(Error::unavailable(format!("the response is longer than {CA_RESPONSE_BYTES_MAX} bytes")));
         }
-        answer.extend_from_slice(&piece);
+        response_body.extend_from_slice(&piece);
     }
-    Ok(answer)
+    Ok(response_body)
 }
 
 #[cfg(test)]

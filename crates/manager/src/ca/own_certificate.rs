@@ -53,8 +53,8 @@ pub(crate) async fn run(
 /// Logs clock skew with both times, since only the operator can tell which is wrong.
 fn log_clock_skew(verdict: &ClockSkewVerdict, troubles: &KeyedLogLimiter<String>) {
     let day = |at: Timestamp| at.to_chrono().format("%Y-%m-%d %H:%M UTC").to_string();
-    let line = |ClockReading { manager, says, ours }: &ClockReading| {
-        format!("this machine's clock says {}, {manager}'s says {}", day(*ours), day(*says))
+    let line = |ClockReading { manager, theirs, ours }: &ClockReading| {
+        format!("this machine's clock says {}, {manager}'s says {}", day(*ours), day(*theirs))
     };
     let (clocks, todo) = match verdict {
         ClockSkewVerdict::Right | ClockSkewVerdict::Unknown => return,

@@ -167,8 +167,9 @@ fn plan_rotation_step(store: &Store) -> Result<RotationStep> {
 }
 
 fn is_certified_by(node: &Node, issuer: &Issuer) -> bool {
-    let told = &node.description;
-    told.cert_issuer_public_key_der == issuer.public_key_der && told.cert_issuer_subject_der == issuer.subject_der
+    let reported = &node.description;
+    reported.cert_issuer_public_key_der == issuer.public_key_der
+        && reported.cert_issuer_subject_der == issuer.subject_der
 }
 
 /// Asks more ready nodes to renew, up to the limit. Nodes that were asked but have not renewed count towards it.

@@ -36,10 +36,10 @@ impl ObjectChanges {
     pub async fn next(&mut self) -> Changed {
         let mut found = BTreeSet::new();
         loop {
-            let news = match self.0.try_recv() {
-                Ok(news) => news,
+            let notification = match self.0.try_recv() {
+                Ok(notification) => notification,
                 Err(TryRecvError::Empty) if found.is_empty() => match self.0.recv().await {
-                    Ok(news) => news,
+                    Ok(notification) => notification,
                     Err(RecvError::Lagged(_)) => Changes::All,
                     Err(RecvError::Closed) => pending().await,
                 },
@@ -47,7 +47,7 @@ impl ObjectChanges {
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return Changed::These(found),
                 Err(TryRecvError::Lagged(_)) => Changes::All,
             };
-            let Changes::Keys(_, keys, _) = news else {
+            let Changes::Keys(_, keys, _) = notification else {
                 self.0 = self.0.resubscribe();
                 return Changed::Anything;
             };

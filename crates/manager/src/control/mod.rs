@@ -322,7 +322,7 @@ mod tests {
     use skep_cluster::command::{Command, Object};
 
     #[test]
-    fn content_kept_for_rollbacks_is_found_by_nobody() {
+    fn content_kept_for_rollbacks_is_hidden_from_lookups() {
         let config = |id: &str, name: &str, former_of: Option<&str>| {
             let mut config = Config { id: id.into(), former_of: former_of.map(Into::into), ..Config::default() };
             config.spec.name = name.into();

@@ -46,9 +46,9 @@ impl Control {
         let Some(service) = owner else {
             return Err(Error::not_found(format!("service {} not found", task.service_id)));
         };
-        let mut told = plan::why(&store, service, skep_os::now());
-        told.tasks.retain(|reason| *reason.task == *task.id.as_str());
-        Ok(told)
+        let mut explanation = plan::why(&store, service, skep_os::now());
+        explanation.tasks.retain(|reason| *reason.task == *task.id.as_str());
+        Ok(explanation)
     }
 
     /// Updates a secret's labels and, unless `spec.data` is empty, its content in place. New content restarts the

@@ -21,8 +21,8 @@ impl RaftView {
     pub(super) fn with_live_status(&self, node: &Arc<Node>) -> Arc<Node> {
         let Some(stored) = &node.manager_status else { return node.clone() };
         let leader = self.leader.as_ref() == Some(&node.id);
-        let answers = self.reachable.as_ref().map_or(stored.reachable, |seen| seen.contains(&stored.raft_id));
-        let status = ManagerStatus { leader, reachable: leader || answers, ..stored.clone() };
+        let responds = self.reachable.as_ref().map_or(stored.reachable, |seen| seen.contains(&stored.raft_id));
+        let status = ManagerStatus { leader, reachable: leader || responds, ..stored.clone() };
         if status == *stored {
             return node.clone();
         }
@@ -43,7 +43,7 @@ impl Control {
     pub fn check_leader(&self) -> Result<()> {
         match *self.replicator.leadership().borrow() {
             Leadership::Us | Leadership::Other(_) => Ok(()),
-            Leadership::Nobody { .. } => Err(Error::unavailable(NO_LEADER)),
+            Leadership::NoLeader { .. } => Err(Error::unavailable(NO_LEADER)),
         }
     }
 

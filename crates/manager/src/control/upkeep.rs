@@ -18,8 +18,8 @@ impl Control {
 
     /// Returns the image inventories of all nodes that are up, filtered by the name `image` unless it is empty. A
     /// filtered result also includes the last reports of managers that are down.
-    pub async fn holdings(&self, image: &str) -> Result<ImagesByNode> {
-        self.inventories.holdings(image).await
+    pub async fn images_by_node(&self, image: &str) -> Result<ImagesByNode> {
+        self.inventories.images_by_node(image).await
     }
 
     /// Returns the [`ServiceSpec::followed_nodes`] that `spec` would get if it replaced `before`.

@@ -124,8 +124,8 @@ impl InlineBudget {
 impl SentAssignments {
     /// Builds the message that updates the agent to `wanted`, or `None` if it is up to date.
     fn message(&mut self, wanted: Assignments, index: u64, complete: bool) -> Option<AssignmentsMessage> {
-        let is_network_told = complete || wanted.network != self.set.network;
-        let network = is_network_told.then(|| match complete {
+        let sends_network = complete || wanted.network != self.set.network;
+        let network = sends_network.then(|| match complete {
             true => Item::NetworkState(encode(&ClusterNetState { generation: index, ..wanted.network.clone() })),
             false => {
                 let change = ClusterNetChange::between(&self.set.network, &wanted.network);
@@ -139,7 +139,7 @@ impl SentAssignments {
             network,
             InlineBudget::of(self.names),
         );
-        if is_network_told {
+        if sends_network {
             self.network = index;
         }
         self.set = wanted;
@@ -319,13 +319,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_complete_set_is_told_too() {
+    fn an_empty_complete_set_is_sent_too() {
         let message = SentAssignments::default().message(Assignments::default(), 3, true).unwrap();
         assert_eq!(words(&message), ["+network"]);
     }
 
     #[test]
-    fn only_the_change_of_a_network_is_told() {
+    fn only_the_change_of_a_network_is_sent() {
         let remote = |last: u8| {
             let addresses = vec![[10, 0, 1, last].into()];
             RemoteEndpoint { addresses, mac: [2, 0, 0, 0, 0, last], tunnel: [192, 168, 0, last].into() }

@@ -27,7 +27,7 @@ const KEEPS_LAST_COPY: Level = Level(0, 4);
 
 #[derive(Debug, Default)]
 pub(super) struct ImageInventory {
-    pub(super) holdings: ImagesByNode,
+    pub(super) images_by_node: ImagesByNode,
     released: BTreeMap<(NodeId, String), Instant>,
     /// Number of transfers in progress, by sender.
     sending: BTreeMap<NodeId, usize>,
@@ -59,13 +59,17 @@ fn task_images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<
 }
 
 /// Checks that a node requests an image of one of its own tasks, and returns that image's pin.
-pub(super) fn authorise_image_request(store: &Store, node: &NodeId, wish: &ImageRequest) -> Result<Option<ImagePin>> {
-    let task = store.task(wish.task.as_str()).filter(|task| task.node_id == *node && task.is_wanted());
-    let asked = Reference::parse(&wish.image)?.with_default_tag();
+pub(super) fn authorise_image_request(
+    store: &Store,
+    node: &NodeId,
+    image_request: &ImageRequest,
+) -> Result<Option<ImagePin>> {
+    let task = store.task(image_request.task.as_str()).filter(|task| task.node_id == *node && task.is_wanted());
+    let asked = Reference::parse(&image_request.image)?.with_default_tag();
     let is_it = |image: &str| {
         let own = Reference::parse(image).map(Reference::with_default_tag);
         // For a bare tag the node names the digest itself, and could make up an image of any layers.
-        own.is_ok_and(|own| match wish.layers.is_empty() {
+        own.is_ok_and(|own| match image_request.layers.is_empty() {
             true => own == asked || own == Reference { digest: None, ..asked.clone() },
             false => own == asked && own.digest.is_some(),
         })
@@ -93,8 +97,8 @@ impl ImageInventory {
         self.released.retain(|(of, id), at| {
             now < *at + RELEASED_FOR && (of != node || images.iter().any(|held| held.id == *id))
         });
-        self.holdings.insert(node.clone(), images);
-        self.holdings.retain(|node, _| store.node(node.as_str()).is_some());
+        self.images_by_node.insert(node.clone(), images);
+        self.images_by_node.retain(|node, _| store.node(node.as_str()).is_some());
         self.layers.retain(|node, _| store.node(node.as_str()).is_some());
     }
 
@@ -110,7 +114,7 @@ impl ImageInventory {
         let matches_task_image = |held: &&InventoryImage| {
             if pin.is_some() { held.matches_task_image(image, pin) } else { held.names.contains(&name) }
         };
-        let others = self.holdings.iter().filter(|(node, _)| *node != but);
+        let others = self.images_by_node.iter().filter(|(node, _)| *node != but);
         let copies = others.filter_map(|(node, images)| {
             Some((&**store.node(node.as_str())?, images.iter().find(matches_task_image)?))
         });
@@ -119,7 +123,7 @@ impl ImageInventory {
 
     /// Returns the id of the image that a manager built, loaded or pulled last under a tag.
     fn manager_image_id(&self, store: &Store, image: &str) -> Option<&str> {
-        let (node, held) = most_recently_tagged(&self.holdings, image, |node| is_manager(store, node))?;
+        let (node, held) = most_recently_tagged(&self.images_by_node, image, |node| is_manager(store, node))?;
         is_manager(store, node).then_some(held.id.as_str())
     }
 
@@ -128,19 +132,19 @@ impl ImageInventory {
         &mut self,
         store: &Store,
         node: &NodeId,
-        (wish, pin): (&ImageRequest, Option<&ImagePin>),
+        (image_request, pin): (&ImageRequest, Option<&ImagePin>),
         may_wait: bool,
     ) -> FetchDecision {
-        if !wish.layers.is_empty() {
-            return self.choose_layer_source(store, node, wish, may_wait);
+        if !image_request.layers.is_empty() {
+            return self.choose_layer_source(store, node, image_request, may_wait);
         }
-        let mut holders = self.nodes_with_image(store, node, &wish.image, pin);
-        holders.retain(|(holder, _)| !wish.failed.contains(&holder.id));
+        let mut holders = self.nodes_with_image(store, node, &image_request.image, pin);
+        holders.retain(|(holder, _)| !image_request.failed.contains(&holder.id));
         // Managers define what a bare tag means. A worker may relay that image, since the receiver checks its id.
-        let is_bare = is_bare_tag(&wish.image, pin);
+        let is_bare = is_bare_tag(&image_request.image, pin);
         if is_bare {
-            let meant = self.manager_image_id(store, &wish.image);
-            if meant.is_none() && !wish.may_pull {
+            let meant = self.manager_image_id(store, &image_request.image);
+            if meant.is_none() && !image_request.may_pull {
                 return FetchDecision::Undefined;
             }
             holders.retain(|(_, held)| Some(held.id.as_str()) == meant);
@@ -164,8 +168,8 @@ impl ImageInventory {
                 *self.sending.entry(source.node.clone()).or_default() += 1;
                 FetchDecision::Take(source)
             }
-            None if !wish.may_pull => FetchDecision::Nowhere,
-            None => match self.pulling.entry(inventory_name(&wish.image).unwrap_or_default()).or_default() {
+            None if !image_request.may_pull => FetchDecision::Nowhere,
+            None => match self.pulling.entry(inventory_name(&image_request.image).unwrap_or_default()).or_default() {
                 1.. if may_wait => FetchDecision::AwaitPull,
                 pulls => {
                     *pulls += 1;
@@ -181,17 +185,17 @@ impl ImageInventory {
         &mut self,
         store: &Store,
         node: &NodeId,
-        wish: &ImageRequest,
+        image_request: &ImageRequest,
         may_wait: bool,
     ) -> FetchDecision {
-        let others = self.layers.iter().filter(|(other, _)| *other != node && !wish.failed.contains(*other));
+        let others = self.layers.iter().filter(|(other, _)| *other != node && !image_request.failed.contains(*other));
         let holders = others.filter_map(|(other, own)| {
-            let top = wish.layers.iter().take_while(|layer| own.contains(layer)).count().checked_sub(1)?;
+            let top = image_request.layers.iter().take_while(|layer| own.contains(layer)).count().checked_sub(1)?;
             let sends = self.sending.get(other).copied().unwrap_or(0);
             Some((store.node(other.as_str()).filter(|other| can_send_images(other))?, top, sends))
         });
         let is_coming = |(other, layers): &(NodeId, Vec<LayerKey>)| {
-            other != node && !wish.failed.contains(other) && layers.contains(&wish.layers[0])
+            other != node && !image_request.failed.contains(other) && layers.contains(&image_request.layers[0])
         };
         match holders.max_by_key(|&(_, top, sends)| (sends < SENDS_MAX, top, Reverse(sends))) {
             Some((_, _, SENDS_MAX..)) => FetchDecision::AwaitSender,
@@ -199,26 +203,31 @@ impl ImageInventory {
                 *self.sending.entry(holder.id.clone()).or_default() += 1;
                 let node = holder.id.clone();
                 let address = holder.status.address.clone();
-                FetchDecision::Take(ImageSource { node, address, layer: wish.layers[top], ..ImageSource::default() })
+                FetchDecision::Take(ImageSource {
+                    node,
+                    address,
+                    layer: image_request.layers[top],
+                    ..ImageSource::default()
+                })
             }
             None if may_wait && self.downloading.iter().any(is_coming) => FetchDecision::AwaitPull,
             None => {
-                self.downloading.push((node.clone(), wish.layers.clone()));
+                self.downloading.push((node.clone(), image_request.layers.clone()));
                 FetchDecision::Take(ImageSource::default())
             }
         }
     }
 
-    pub(super) fn end(&mut self, node: &NodeId, wish: &ImageRequest, source: &ImageSource) {
-        if source.node.is_empty() && !wish.layers.is_empty() {
-            let own = self.downloading.iter().position(|(of, layers)| of == node && *layers == wish.layers);
+    pub(super) fn end(&mut self, node: &NodeId, image_request: &ImageRequest, source: &ImageSource) {
+        if source.node.is_empty() && !image_request.layers.is_empty() {
+            let own = self.downloading.iter().position(|(of, layers)| of == node && *layers == image_request.layers);
             if let Some(index) = own {
                 self.downloading.swap_remove(index);
             }
             return;
         }
         let count = match source.node.is_empty() {
-            true => inventory_name(&wish.image).and_then(|name| self.pulling.get_mut(&name)),
+            true => inventory_name(&image_request.image).and_then(|name| self.pulling.get_mut(&name)),
             false => self.sending.get_mut(&source.node),
         };
         count.into_iter().for_each(|count| *count -= 1);
@@ -256,7 +265,7 @@ impl ImageInventory {
             used.iter().any(|(image, pin)| held.matches_task_image(image, *pin))
                 || named.iter().any(|(image, pin)| held.matches_task_image(image, *pin) && is_last(held, image, *pin))
         };
-        let own = self.holdings.get(node).into_iter().flatten().filter(|held| ids.contains(&held.id));
+        let own = self.images_by_node.get(node).into_iter().flatten().filter(|held| ids.contains(&held.id));
         let (needed, free): (Vec<_>, Vec<_>) = own.partition(is_needed);
         let needed = needed.into_iter().map(|held| held.id.clone()).collect();
         let free: Vec<_> = free.into_iter().map(|held| ((node.clone(), held.id.clone()), now)).collect();
@@ -267,7 +276,7 @@ impl ImageInventory {
     /// Returns whether another node that is up keeps the image `id` with all the tags that it has on `node`. If so,
     /// the copy on `node` stops counting, so that two nodes cannot prune the last two.
     pub(super) fn release_copy(&mut self, store: &Store, node: &NodeId, id: &str, now: Instant) -> bool {
-        let copy_on = |node: &NodeId| self.holdings.get(node)?.iter().find(|held| held.id == id);
+        let copy_on = |node: &NodeId| self.images_by_node.get(node)?.iter().find(|held| held.id == id);
         let Some(own) = copy_on(node) else { return false };
         // A new service finds a tag only where it was built, loaded or set, and prefers managers.
         let standing = |node: &NodeId, held: &InventoryImage| {
@@ -337,14 +346,15 @@ mod tests {
         store
     }
 
-    fn wish(image: &str) -> ImageRequest {
+    fn image_request(image: &str) -> ImageRequest {
         ImageRequest { task: "t".into(), image: image.into(), may_pull: true, ..ImageRequest::default() }
     }
 
     #[test]
     fn a_node_gets_only_the_images_of_its_own_tasks() {
         let store = swarm();
-        let may = |node: &str, image: &str| authorise_image_request(&store, &node.into(), &wish(image)).is_ok();
+        let may =
+            |node: &str, image: &str| authorise_image_request(&store, &node.into(), &image_request(image)).is_ok();
         let digest = format!("sha256:{}", "a".repeat(64));
         assert!(may("n5", "web:latest") && may("n5", &format!("web:latest@{digest}")));
         assert!(!may("n4", "web") && !may("n5", "web:2") && !may("n5", &format!("other@{digest}")));
@@ -354,24 +364,25 @@ mod tests {
     fn one_node_pulls_and_then_each_holder_sends_to_two() {
         let store = swarm();
         let mut known = ImageInventory::default();
-        let wish = wish("web");
-        let begin = |known: &mut ImageInventory| known.begin(&store, &"n5".into(), (&wish, None), true);
+        let image_request = image_request("web");
+        let begin = |known: &mut ImageInventory| known.begin(&store, &"n5".into(), (&image_request, None), true);
         known.report(&store, &"n6".into(), vec![image()], Instant::now());
         assert_eq!(
             (begin(&mut known), begin(&mut known)),
             (FetchDecision::Take(ImageSource::default()), FetchDecision::AwaitPull)
         );
         known.report(&store, &"n1".into(), vec![built("id", 1)], Instant::now());
-        known.end(&"n5".into(), &wish, &ImageSource::default());
+        known.end(&"n5".into(), &image_request, &ImageSource::default());
         let FetchDecision::Take(source) = begin(&mut known) else { panic!("n1 is free") };
         assert_eq!(
             (begin(&mut known), begin(&mut known)),
             (FetchDecision::Take(source.clone()), FetchDecision::AwaitSender)
         );
-        known.end(&"n5".into(), &wish, &source);
+        known.end(&"n5".into(), &image_request, &source);
         known.report(&store, &"n2".into(), vec![image()], Instant::now());
         assert!(matches!(begin(&mut known), FetchDecision::Take(source) if source.node.as_str() == "n2"));
-        let hopeless = ImageRequest { failed: ["n1".into(), "n2".into()].into(), may_pull: false, ..wish.clone() };
+        let hopeless =
+            ImageRequest { failed: ["n1".into(), "n2".into()].into(), may_pull: false, ..image_request.clone() };
         assert_eq!(known.begin(&store, &"n5".into(), (&hopeless, None), true), FetchDecision::Nowhere);
     }
 
@@ -379,7 +390,7 @@ mod tests {
     fn a_layer_that_two_images_share_is_downloaded_once() {
         let store = swarm();
         let mut known = ImageInventory::default();
-        let of = |layers: &[LayerKey]| ImageRequest { layers: layers.to_vec(), ..wish("web") };
+        let of = |layers: &[LayerKey]| ImageRequest { layers: layers.to_vec(), ..image_request("web") };
         let begin = |known: &mut ImageInventory, node: &str, layers| {
             known.begin(&store, &node.into(), (&of(layers), None), true)
         };
@@ -398,7 +409,14 @@ mod tests {
         known.end(&"n1".into(), &of(&[1, 2, 3]), &ImageSource::default());
         assert_eq!(begin(&mut known, "n4", &[3]), download());
         let made_up = ImageRequest { image: format!("web:latest@sha256:{}", "a".repeat(64)), ..of(&[1]) };
-        assert!([made_up, of(&[1])].iter().all(|wish| authorise_image_request(&store, &"n5".into(), wish).is_err()));
+        assert!(
+            [made_up, of(&[1])].iter().all(|image_request| authorise_image_request(
+                &store,
+                &"n5".into(),
+                image_request
+            )
+            .is_err())
+        );
     }
 
     #[test]
@@ -421,11 +439,11 @@ mod tests {
         let store = swarm();
         let mut known = ImageInventory::default();
         let now = Instant::now();
-        let wish = ImageRequest { may_pull: false, ..wish("web") };
+        let image_request = ImageRequest { may_pull: false, ..image_request("web") };
         let sent = |known: &mut ImageInventory, pin: Option<&ImagePin>| match known.begin(
             &store,
             &"n5".into(),
-            (&wish, pin),
+            (&image_request, pin),
             true,
         ) {
             FetchDecision::Take(source) => Some(source.image_id),

@@ -52,13 +52,13 @@ pub(crate) struct Inventories {
 struct TransferGuard<'a> {
     known: &'a watch::Sender<ImageInventory>,
     node: &'a NodeId,
-    wish: &'a ImageRequest,
+    image_request: &'a ImageRequest,
     source: ImageSource,
 }
 
 impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        self.known.send_modify(|known| known.end(self.node, self.wish, &self.source));
+        self.known.send_modify(|known| known.end(self.node, self.image_request, &self.source));
     }
 }
 
@@ -74,7 +74,7 @@ impl Inventories {
     /// Returns the leader's image inventories of the nodes that are up, filtered by the name `image` unless it is
     /// empty. A filtered result includes managers that are down, so that a worker's build cannot take the place of
     /// theirs.
-    pub(crate) async fn holdings(&self, image: &str) -> Result<ImagesByNode> {
+    pub(crate) async fn images_by_node(&self, image: &str) -> Result<ImagesByNode> {
         if self.replicator.is_leader() {
             return Ok(self.local_inventory(image).await);
         }
@@ -92,18 +92,19 @@ impl Inventories {
                 true => self.identity.connect(&leader.address).await?,
                 false => network.leader_channel(&leader.address)?,
             });
-            let answer = client.max_decoding_message_size(LIST_BYTES_MAX).list(Encoded { value: encode(&image) }).await;
-            let answer = answer
+            let response =
+                client.max_decoding_message_size(LIST_BYTES_MAX).list(Encoded { value: encode(&image) }).await;
+            let response = response
                 .map_err(|status| Error::unavailable(format!("the leader lists no images: {}", status.message())))?;
-            decode(&answer.into_inner().value).map_err(|error| Error::internal(error.to_string()))
+            decode(&response.into_inner().value).map_err(|error| Error::internal(error.to_string()))
         };
-        let answer = tokio::select! {
-            answer = timeout(CALL_TIMEOUT, Box::pin(asked)) => answer.ok(),
+        let response = tokio::select! {
+            response = timeout(CALL_TIMEOUT, Box::pin(asked)) => response.ok(),
             // A leader that lost power never responds.
             _ = leadership.changed() => None,
         };
-        let answer = answer.unwrap_or_else(|| Err(Error::unavailable("the leader does not respond")));
-        answer.inspect_err(|_| network.drop_leader_channel())
+        let response = response.unwrap_or_else(|| Err(Error::unavailable("the leader does not respond")));
+        response.inspect_err(|_| network.drop_leader_channel())
     }
 
     async fn local_inventory(&self, image: &str) -> ImagesByNode {
@@ -114,7 +115,7 @@ impl Inventories {
             |node: &Arc<Node>| node.status.state != NodeState::Down || (name.is_some() && node.role == Role::Manager);
         let is_listed = |node: &NodeId| store.node(node.as_str()).is_some_and(counts);
         let known = self.known.borrow();
-        let lists = known.holdings.iter().filter(|(node, _)| is_listed(node)).map(|(node, images)| {
+        let lists = known.images_by_node.iter().filter(|(node, _)| is_listed(node)).map(|(node, images)| {
             let named = images.iter().filter(|held| name.as_ref().is_none_or(|name| held.names.contains(name)));
             (node.clone(), named.cloned().collect())
         });
@@ -132,7 +133,7 @@ impl Inventories {
         let awaited: Vec<NodeId> = new.map(|node| node.id.clone()).collect();
         drop(store);
         let mut known = self.known.subscribe();
-        let all = known.wait_for(|known| awaited.iter().all(|node| known.holdings.contains_key(node)));
+        let all = known.wait_for(|known| awaited.iter().all(|node| known.images_by_node.contains_key(node)));
         // Slower nodes are left out.
         drop(timeout(FIRST_REPORT_MAX, all).await);
     }
@@ -145,23 +146,25 @@ impl Inventories {
     async fn wait_for_image_source<'a>(
         &'a self,
         node: &'a NodeId,
-        wish: &'a ImageRequest,
+        image_request: &'a ImageRequest,
     ) -> Result<TransferGuard<'a>, Status> {
         self.await_first_reports().await;
         let mut changes = self.known.subscribe();
-        let patient_until = Instant::now() + PULL_WAIT_MAX;
+        let pull_deadline = Instant::now() + PULL_WAIT_MAX;
         loop {
             self.check_leader()?;
             let store = self.replicator.store().snapshot();
             let mut turn = FetchDecision::Nowhere;
-            let pin = authorise_image_request(&store, node, wish).map_err(status_of)?;
+            let pin = authorise_image_request(&store, node, image_request).map_err(status_of)?;
             self.known.send_if_modified(|known| {
-                turn = known.begin(&store, node, (wish, pin.as_ref()), Instant::now() < patient_until);
+                turn = known.begin(&store, node, (image_request, pin.as_ref()), Instant::now() < pull_deadline);
                 false
             });
             drop(store);
             match turn {
-                FetchDecision::Take(source) => return Ok(TransferGuard { known: &self.known, node, wish, source }),
+                FetchDecision::Take(source) => {
+                    return Ok(TransferGuard { known: &self.known, node, image_request, source });
+                }
                 FetchDecision::Nowhere => return Err(Status::not_found("no node that is up has it")),
                 FetchDecision::Undefined => {
                     return Err(Status::permission_denied("no manager has that tag: build it on one, or push it"));
@@ -184,9 +187,9 @@ impl Inventories {
         let first = timeout(CALL_TIMEOUT, incoming.message())
             .await
             .map_err(|_| Status::deadline_exceeded("the image request is missing"))??;
-        let wish: ImageRequest = decode(&first.unwrap_or_default().data)?;
+        let image_request: ImageRequest = decode(&first.unwrap_or_default().data)?;
         let lease = tokio::select! {
-            lease = self.wait_for_image_source(&node, &wish) => lease?,
+            lease = self.wait_for_image_source(&node, &image_request) => lease?,
             () = outgoing.closed() => return Ok(()),
         };
         let source = &lease.source;
@@ -196,9 +199,9 @@ impl Inventories {
         if source.node.is_empty() {
             return incoming.message().await.map(drop);
         }
-        let digest = Reference::parse(&wish.image).ok().and_then(|image| image.digest);
+        let digest = Reference::parse(&image_request.image).ok().and_then(|image| image.digest);
         let image_id = source.image_id.clone();
-        let layers_of = digest.filter(|_| !wish.layers.is_empty()).unwrap_or_default();
+        let layers_of = digest.filter(|_| !image_request.layers.is_empty()).unwrap_or_default();
         let purpose = TunnelRequest { image_id, layers_of, receiver: node.to_string(), ..TunnelRequest::default() };
         let tunnel = self.tunnels.ask(&source.node, purpose).await.map_err(status_of)?;
         carry(tunnel, incoming, outgoing, Ok).await.map_err(|error| Status::aborted(error.to_string()))

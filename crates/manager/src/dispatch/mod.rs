@@ -284,9 +284,9 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         for (task, status) in &updates {
             tracing::debug!(%node, task, state = status.state.as_str(), "task status received");
         }
-        let (done, answer) = oneshot::channel();
+        let (done, committed) = oneshot::channel();
         self.inner.reports.send(TaskStatusReport { node, updates, done }).await.map_err(|_| shutting_down_status())?;
-        answer.await.map_err(|_| shutting_down_status())?.map_err(status_of)?;
+        committed.await.map_err(|_| shutting_down_status())?.map_err(status_of)?;
         Ok(Response::new(UpdateTaskStatusResponse {}))
     }
 
@@ -387,8 +387,8 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (node, caller) = caller_of(&request)?;
         let request = request.into_inner();
         inner.session_of(&node, &caller, &request.session_id)?;
-        let wishes = decode(&request.wishes)?;
-        let attached = edit(&inner.replicator, |store, _, _| set_attachments(store, &node, &wishes));
+        let requested = decode(&request.wishes)?;
+        let attached = edit(&inner.replicator, |store, _, _| set_attachments(store, &node, &requested));
         let attached = encode(&attached.await.map_err(status_of)?);
         Ok(Response::new(AttachContainersResponse { attached }))
     }

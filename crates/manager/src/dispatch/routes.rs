@@ -189,8 +189,8 @@ impl NodeRoute {
     }
 
     fn has(&self, index: u64, routed: u64) -> bool {
-        let is_told = self.looked_at >= index || (routed >= index && self.concerned <= self.looked_at);
-        is_told && self.sent > 0 && self.applied >= self.sent
+        let is_notified = self.looked_at >= index || (routed >= index && self.concerned <= self.looked_at);
+        is_notified && self.sent > 0 && self.applied >= self.sent
     }
 }
 

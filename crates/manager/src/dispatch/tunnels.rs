@@ -94,7 +94,7 @@ impl Tunnels {
             let reached = match &leader {
                 Leadership::Us => return self.ask(node, TunnelRequest::default()).await,
                 Leadership::Other(leader) => self.open_via_leader(leader, node).await,
-                Leadership::Nobody { .. } => Err(Error::unavailable("the swarm does not have a leader at present")),
+                Leadership::NoLeader { .. } => Err(Error::unavailable("the swarm does not have a leader at present")),
             };
             if reached.is_ok() || !self.is_ready(node) || Instant::now() >= give_up {
                 return reached;
@@ -112,14 +112,14 @@ impl Tunnels {
     pub(super) async fn ask(&self, node: &NodeId, purpose: TunnelRequest) -> Result<DuplexStream> {
         let slot = self.acquire_permit(node)?;
         let tunnel_id = hex::encode(rand::random::<[u8; 16]>());
-        let (opened, answer) = oneshot::channel();
+        let (opened, response) = oneshot::channel();
         let requests = self.wait_for_listener(node).await?;
         self.shared.state().awaited.insert(tunnel_id.clone(), PendingTunnel { node: node.clone(), opened });
         // Also cleans up if the caller is cancelled.
         let _forget = PendingTunnelGuard { shared: &self.shared, tunnel_id: &tunnel_id };
         let request = TunnelRequest { tunnel_id: tunnel_id.clone(), ..purpose };
         requests.try_send(Ok(request)).map_err(|_| not_connected_error())?;
-        match tokio::time::timeout(OPEN_TIMEOUT, answer).await {
+        match tokio::time::timeout(OPEN_TIMEOUT, response).await {
             Ok(Ok(tunnel)) => Ok(self.relayed_stream(tunnel.incoming, tunnel.outgoing, Ok, Some(slot))),
             Ok(Err(_)) => Err(not_connected_error()),
             Err(_) => Err(Error::unavailable(format!("it did not open a stream within {OPEN_TIMEOUT:?}"))),
@@ -170,9 +170,9 @@ impl Tunnels {
             let mut client = DispatcherClient::new(channel);
             client.reach_node(ReceiverStream::new(pieces)).await.map_err(|status| status_to_error(&status))
         };
-        let answer = tokio::time::timeout(FORWARD_MAX, reached).await;
-        let answer = answer.map_err(|_| Error::unavailable("the leader does not respond"))??;
-        Ok(self.relayed_stream(answer.into_inner(), outgoing, |piece| piece, None))
+        let response = tokio::time::timeout(FORWARD_MAX, reached).await;
+        let response = response.map_err(|_| Error::unavailable("the leader does not respond"))??;
+        Ok(self.relayed_stream(response.into_inner(), outgoing, |piece| piece, None))
     }
 
     /// Relays a tunnel between a follower's call and the target node. Runs on the leader.

@@ -24,7 +24,7 @@ fn code(method: &str, peer: Option<&Peer>, standing: MembershipStatus) -> Code {
 }
 
 #[test]
-fn every_method_lets_in_its_roles_and_nobody_else() {
+fn every_method_admits_only_its_roles() {
     for &(method, allowed) in METHODS {
         let worker = peer(Role::Worker, "ours");
         let manager = peer(Role::Manager, "ours");

@@ -55,7 +55,7 @@ pub(crate) async fn run(
 ) -> Result<(), Error> {
     let Services { dispatcher, inventories, ca, raft, replicator, refusals } = services;
     let (sender, accepted) = mpsc::channel(ACCEPTED_QUEUE_MAX);
-    let door = Acceptor::new(identity.clone(), replicator.store().clone(), refusals.clone());
+    let admission = Acceptor::new(identity.clone(), replicator.store().clone(), refusals.clone());
     let router = Server::builder()
         .layer(AccessLayer::new(identity.cluster_id(), replicator, refusals))
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -75,8 +75,8 @@ pub(crate) async fn run(
     tokio::pin!(serving);
     let served = tokio::select! {
         served = &mut serving => served,
-        () = door.disconnect_removed_nodes() => Ok(()),
-        () = door.clone().accept(listener, sender, &stop) => {
+        () = admission.disconnect_removed_nodes() => Ok(()),
+        () = admission.clone().accept(listener, sender, &stop) => {
             match tokio::time::timeout(DRAIN_TIMEOUT, serving).await {
                 Ok(served) => served,
                 Err(_) => {

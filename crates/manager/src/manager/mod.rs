@@ -179,8 +179,8 @@ impl Manager {
             if identity.role() != Role::Manager {
                 return Err(Error::forbidden("this node's certificate is not a manager's"));
             }
-            let former = tokio::select! {
-                former = set_aside_retired_member(&config, &identity, managers) => former?,
+            let previous = tokio::select! {
+                previous = set_aside_retired_member(&config, &identity, managers) => previous?,
                 () = stop.cancelled() => return Err(Error::unavailable("joining was cancelled")),
             };
             let (listener, address, advertise_addr) = listen(&config).await?;
@@ -197,7 +197,7 @@ impl Manager {
             let joining = async {
                 let mut joined = Err(Error::invalid("the address of a manager to join through is needed"));
                 for remote in managers {
-                    joined = replicator.join(ANY_MEMBER, remote, own.clone(), former).await;
+                    joined = replicator.join(ANY_MEMBER, remote, own.clone(), previous).await;
                     if joined.is_ok() {
                         break;
                     }
@@ -379,7 +379,8 @@ async fn set_aside_retired_member(
     }
     Err(Error::unavailable(format!(
         "this manager, whose log in {} was lost or damaged, has to rejoin the others, but cannot reach any \
-         ({failure}). If they are lost for good, \"skep swarm init --force-new-cluster\" continues from this manager's state",
+         ({failure}). If they are lost for good, \"skep swarm init --force-new-cluster\" continues from this \
+         manager's state",
         dir.display()
     )))
 }

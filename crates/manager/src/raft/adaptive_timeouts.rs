@@ -63,7 +63,7 @@ impl AdaptiveTimeouts {
     }
 
     /// Records the duration of a call to a member, excluding the time to connect.
-    pub(super) fn answer(&self, member: u64, took: Duration) {
+    pub(super) fn record_response(&self, member: u64, took: Duration) {
         let mut measured = self.lock();
         let known = measured.round_trips.get(&member).copied();
         measured.round_trips.insert(member, SmoothedLatency::with(known, took, Instant::now()));
@@ -164,13 +164,13 @@ mod tests {
 
     #[test]
     fn a_majority_decides_how_long_a_question_takes() {
-        let check = |answers: &[u64], expect: u64| {
+        let check = |round_trips_ms: &[u64], expect: u64| {
             let now = Instant::now();
-            let round_trips = (1..).zip(answers);
+            let round_trips = (1..).zip(round_trips_ms);
             let round_trips =
                 round_trips.map(|(id, ms)| (id, SmoothedLatency::with(None, Duration::from_millis(*ms), now)));
             let measured = Latencies { round_trips: round_trips.collect(), heartbeats: None };
-            assert_eq!(measured.round_trip(now), Duration::from_millis(expect), "{answers:?}");
+            assert_eq!(measured.round_trip(now), Duration::from_millis(expect), "{round_trips_ms:?}");
             assert_eq!(measured.round_trip(now + AGE_MAX), Duration::ZERO);
         };
         check(&[], 0);

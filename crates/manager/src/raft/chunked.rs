@@ -98,8 +98,8 @@ pub(super) async fn install_snapshot(
 }
 
 async fn with_timeout<T>(limit: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let answer = tokio::time::timeout(limit, call).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
+    let response = tokio::time::timeout(limit, call).await;
+    response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
 }
 
 /// Sends `data` in chunks in place of the message's body. A snapshot keeps its body as the header.
@@ -125,10 +125,10 @@ async fn send_chunked(
             Purpose::AppendEntries | Purpose::InstallSnapshot => client.carry(receiver).await,
         }
     };
-    let mut answers = with_timeout(CHUNK_TIMEOUT, call).await?.into_inner();
+    let mut responses = with_timeout(CHUNK_TIMEOUT, call).await?.into_inner();
     loop {
         // Each chunk is acknowledged.
-        with_timeout(CHUNK_TIMEOUT, answers.message()).await?.ok_or_else(stream_closed_status)?;
+        with_timeout(CHUNK_TIMEOUT, responses.message()).await?.ok_or_else(stream_closed_status)?;
         size.record_transfer_time(sent_at.elapsed());
         moved();
         if rest.is_empty() {
@@ -138,11 +138,11 @@ async fn send_chunked(
         rest = left;
         sent_at = Instant::now();
         if parts.send(CarriedPart { data: next.to_vec(), ..CarriedPart::default() }).await.is_err() {
-            return Err(answers.message().await.err().unwrap_or_else(stream_closed_status));
+            return Err(responses.message().await.err().unwrap_or_else(stream_closed_status));
         }
     }
     drop(parts);
-    let last = with_timeout(RESPONSE_TIMEOUT, answers.message()).await?.ok_or_else(stream_closed_status)?;
+    let last = with_timeout(RESPONSE_TIMEOUT, responses.message()).await?.ok_or_else(stream_closed_status)?;
     last.answer.map(Response::new).ok_or_else(stream_closed_status)
 }
 

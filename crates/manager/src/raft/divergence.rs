@@ -80,7 +80,8 @@ impl Replicator {
                         release = self.request_rejoin(&own).await?;
                     }
                     if release == RemovalOutcome::Done {
-                        return Err(Error::internal("its store differed from the leader's: it rejoins with the leader's store"));
+                        let reason = "its store differed from the leader's: it rejoins with the leader's store";
+                        return Err(Error::internal(reason));
                     }
                 }
             }
@@ -166,8 +167,8 @@ impl Replicator {
             DivergenceVerdict::MemberDiffers => {
                 let others = voters.iter().filter(|id| **id != member);
                 let reachable = self.reachable();
-                let answering = others.clone().filter(|id| reachable.contains(id)).count();
-                if !has_quorum(others.count(), answering) {
+                let responding = others.clone().filter(|id| reachable.contains(id)).count();
+                if !has_quorum(others.count(), responding) {
                     return Err(refusal_error("the other reachable managers do not form a quorum"));
                 }
                 self.remove_member(member).await
@@ -208,14 +209,15 @@ fn find_diverged_store(
     if !digests_differ(ours, theirs) {
         return DivergenceVerdict::Same;
     }
-    let told = |id: &u64| digests.get(id).filter(|digest| digest.index == ours.index);
-    let comparable = || voters.iter().filter_map(|id| Some((*id, told(id)?))).filter(|(_, d)| d.build == ours.build);
+    let digest_of = |id: &u64| digests.get(id).filter(|digest| digest.index == ours.index);
+    let comparable =
+        || voters.iter().filter_map(|id| Some((*id, digest_of(id)?))).filter(|(_, d)| d.build == ours.build);
     let agree = comparable().filter(|(_, digest)| digest.digest == ours.digest).count();
     let against = |value: u64| comparable().filter(|(_, digest)| digest.digest == value).count();
     let most = comparable().map(|(id, digest)| (against(digest.digest), id)).max();
     match most {
         Some((count, id)) if count > agree && count > voters.len() / 2 => DivergenceVerdict::LeaderDiffers(id),
-        _ if agree <= voters.len() / 2 && voters.iter().any(|id| reachable.contains(id) && told(id).is_none()) => {
+        _ if agree <= voters.len() / 2 && voters.iter().any(|id| reachable.contains(id) && digest_of(id).is_none()) => {
             DivergenceVerdict::NotKnown
         }
         _ => DivergenceVerdict::MemberDiffers,

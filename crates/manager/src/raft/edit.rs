@@ -24,12 +24,12 @@ pub(crate) async fn edit<T>(
         let mut version = replicator.store().version();
         version.borrow_and_update();
         let decided = decide(&replicator.store().snapshot(), now(), &mut RandomIds)?;
-        let (answer, writes) = decided;
+        let (value, writes) = decided;
         if writes.is_empty() {
-            return Ok(answer);
+            return Ok(value);
         }
         match replicator.propose(writes, false).await {
-            Ok(_) => return Ok(answer),
+            Ok(_) => return Ok(value),
             // The leader already has the conflicting change; a follower may have to wait for it.
             Err(ProposeError::Rejected(Rejection::OutOfSequence(key))) => {
                 tracing::debug!(?key, "a write lost a version conflict; retrying");

@@ -34,17 +34,17 @@ impl ElectionTimer {
 
     /// Returns when the election timeout expires: not before the leader's lease has ended, nor while votes may be in
     /// flight.
-    fn expires_at(&self, pace: &AdaptiveTimeouts) -> Instant {
+    fn expires_at(&self, timeouts: &AdaptiveTimeouts) -> Instant {
         let span = ELECTION_TIMEOUT_MAX.saturating_sub(ELECTION_TIMEOUT_MIN);
-        let timeout = pace.scale_timeout(ELECTION_TIMEOUT_MIN + span.mul_f64(self.jitter));
-        let after_vote = self.voted + 2 * pace.round_trip() + timeout;
-        self.heard.map_or(after_vote, |heard| after_vote.max(heard + leader_lease(pace) + timeout))
+        let timeout = timeouts.scale_timeout(ELECTION_TIMEOUT_MIN + span.mul_f64(self.jitter));
+        let after_vote = self.voted + 2 * timeouts.round_trip() + timeout;
+        self.heard.map_or(after_vote, |heard| after_vote.max(heard + leader_lease(timeouts) + timeout))
     }
 }
 
 /// Returns the leader's lease: how long after hearing from it no other candidate gets a vote.
-fn leader_lease(pace: &AdaptiveTimeouts) -> Duration {
-    pace.scale_timeout(ELECTION_TIMEOUT_MAX)
+fn leader_lease(timeouts: &AdaptiveTimeouts) -> Duration {
+    timeouts.scale_timeout(ELECTION_TIMEOUT_MAX)
 }
 
 /// A round of Raft pre-votes. They are not binding, so a candidate that cannot win does not disrupt the leader.
@@ -75,18 +75,18 @@ impl PreVoteRound {
                 let mut client = network.member(id, member);
                 let request = request.clone();
                 self.asked.push(Box::pin(async move {
-                    let answer = client.pre_vote(request, RPCOption::new(ELECTION_TIMEOUT_MIN)).await;
-                    (id, answer.ok())
+                    let response = client.pre_vote(request, RPCOption::new(ELECTION_TIMEOUT_MIN)).await;
+                    (id, response.ok())
                 }));
             }
         }
     }
 
-    fn record_response(&mut self, (member, answer): (u64, Option<VoteResponse<TypeConfig>>)) {
+    fn record_response(&mut self, (member, response): (u64, Option<VoteResponse<TypeConfig>>)) {
         self.pending.remove(&member);
-        let Some(answer) = answer else { return };
-        self.term = self.term.max(answer.vote.leader_id.term);
-        if answer.vote_granted {
+        let Some(response) = response else { return };
+        self.term = self.term.max(response.vote.leader_id.term);
+        if response.vote_granted {
             self.granted.insert(member);
         }
     }
@@ -101,7 +101,7 @@ impl PreVoteRound {
 impl Replicator {
     /// Whether an election is ruled out, because this manager is the leader or the leader's lease has not ended.
     fn has_leader(&self) -> bool {
-        self.is_leader() || self.contact.last().is_some_and(|at| at.elapsed() < leader_lease(self.network.pace()))
+        self.is_leader() || self.contact.last().is_some_and(|at| at.elapsed() < leader_lease(self.network.timeouts()))
     }
 
     /// Responds to a pre-vote request with how this manager would vote.
@@ -148,7 +148,7 @@ impl Replicator {
                 pre_votes.granted.clear();
             }
             timer.heard = heard;
-            let mut ends = timer.expires_at(self.network.pace());
+            let mut ends = timer.expires_at(self.network.timeouts());
             if may_stand && ends <= Instant::now() {
                 let (_, last_log_id, term) = self.log_end().await?;
                 let term = pre_votes.term.max(term) + 1;
@@ -162,7 +162,7 @@ impl Replicator {
                     |id: &u64| *id != self.raft_id() && voters.iter().any(|voters| voters.contains(id));
                 pre_votes.send_pre_votes(&self.network, members.nodes().filter(|(id, _)| is_other_voter(id)), &request);
                 timer = ElectionTimer { heard, ..ElectionTimer::begin() };
-                ends = timer.expires_at(self.network.pace());
+                ends = timer.expires_at(self.network.timeouts());
                 if pre_votes.is_won(self.raft_id(), voters) {
                     self.start_election(&mut pre_votes).await?;
                 }
@@ -170,8 +170,8 @@ impl Replicator {
             tokio::select! {
                 changed = metrics.changed() => changed.map_err(|_| raft_stopped_error())?,
                 () = tokio::time::sleep_until(ends), if may_stand => {}
-                Some(answer) = pre_votes.asked.next(), if may_stand => {
-                    pre_votes.record_response(answer);
+                Some(response) = pre_votes.asked.next(), if may_stand => {
+                    pre_votes.record_response(response);
                     if pre_votes.is_won(self.raft_id(), voters) {
                         self.start_election(&mut pre_votes).await?;
                     }
@@ -199,9 +199,9 @@ mod tests {
     #[test]
     fn who_hears_a_leader_or_has_voted_waits() {
         let begin = Instant::now();
-        let after = |heard: Option<u64>, voted: u64, jitter: f64, pace: &AdaptiveTimeouts| {
+        let after = |heard: Option<u64>, voted: u64, jitter: f64, timeouts: &AdaptiveTimeouts| {
             let at = |ms| begin + Duration::from_millis(ms);
-            (ElectionTimer { heard: heard.map(at), voted: at(voted), jitter }.expires_at(pace) - begin).as_millis()
+            (ElectionTimer { heard: heard.map(at), voted: at(voted), jitter }.expires_at(timeouts) - begin).as_millis()
         };
         let near = AdaptiveTimeouts::default();
         assert_eq!(after(None, 0, 0.0, &near), 100);
@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(after(Some(1000), 1500, 0.0, &near), 1600);
 
         let far = AdaptiveTimeouts::default();
-        far.answer(2, Duration::from_millis(260));
+        far.record_response(2, Duration::from_millis(260));
         assert_eq!(after(Some(1000), 0, 0.0, &far), 1900);
         assert_eq!(after(None, 0, 0.0, &far), 720, "two questions take twice the way");
     }

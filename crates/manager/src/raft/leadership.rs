@@ -28,7 +28,7 @@ pub(crate) enum Leadership {
     /// This manager is the leader, a quorum responds to it, and it has applied all earlier committed entries.
     Us,
     Other(Member),
-    Nobody {
+    NoLeader {
         since: Instant,
     },
 }
@@ -75,7 +75,7 @@ enum LeaderClaim {
         alone: bool,
     },
     Other(Member),
-    Nobody {
+    NoLeader {
         since: Instant,
     },
 }
@@ -136,8 +136,8 @@ impl Replicator {
                     self.publish(Leadership::Other(member));
                     false
                 }
-                LeaderClaim::Nobody { since } => {
-                    self.publish(Leadership::Nobody { since });
+                LeaderClaim::NoLeader { since } => {
+                    self.publish(Leadership::NoLeader { since });
                     false
                 }
             };
@@ -159,7 +159,7 @@ impl Replicator {
             let leader = leader.and_then(|leader| membership.get_node(&leader));
             return match leader {
                 Some(leader) if self.heard_leader_recently() => LeaderClaim::Other(leader.clone()),
-                Some(_) | None => LeaderClaim::Nobody { since: Instant::now() },
+                Some(_) | None => LeaderClaim::NoLeader { since: Instant::now() },
             };
         }
         let membership = metrics.membership_config.membership();
@@ -171,25 +171,25 @@ impl Replicator {
         let won_since = self.won.since().elapsed();
         let acked = metrics.last_quorum_acked.map_or(Duration::MAX, |at| at.elapsed());
         let silence = acked.min(won_since);
-        let silence_max = self.network.pace().scale_timeout(SILENCE_MAX);
+        let silence_max = self.network.timeouts().scale_timeout(SILENCE_MAX);
         if silence < silence_max {
             return LeaderClaim::Us { alone: false };
         }
         // Backdate by the detection time, so that a leader without quorum rejects writes soon.
         let now = Instant::now();
-        LeaderClaim::Nobody { since: now.checked_sub(silence_max).unwrap_or(now) }
+        LeaderClaim::NoLeader { since: now.checked_sub(silence_max).unwrap_or(now) }
     }
 
     /// Whether a leader was heard from recently enough to be presumed alive.
     pub(super) fn heard_leader_recently(&self) -> bool {
-        self.contact.last().is_some_and(|at| at.elapsed() < self.network.pace().scale_timeout(SILENCE_MAX))
+        self.contact.last().is_some_and(|at| at.elapsed() < self.network.timeouts().scale_timeout(SILENCE_MAX))
     }
 
     fn publish(&self, leadership: Leadership) {
         self.leadership.send_if_modified(|present| {
             // Keep the original `since` while there is still no leader.
             let is_same = match (&*present, &leadership) {
-                (Leadership::Nobody { .. }, Leadership::Nobody { .. }) => true,
+                (Leadership::NoLeader { .. }, Leadership::NoLeader { .. }) => true,
                 (present, new) => present == new,
             };
             if !is_same {
@@ -203,7 +203,7 @@ impl Replicator {
     /// Waits until everything committed before now is applied here. Fails when not the leader.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let read = self.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
-        match tokio::time::timeout(self.network.pace().scale_timeout(CATCH_UP_TIMEOUT), read).await {
+        match tokio::time::timeout(self.network.timeouts().scale_timeout(CATCH_UP_TIMEOUT), read).await {
             Ok(read) => read.map(|_| ()).map_err(|e| Error::unavailable(e.to_string())),
             Err(_) => Err(Error::unavailable("no quorum responds")),
         }
@@ -215,10 +215,10 @@ impl Replicator {
         let leadership = self.leadership.borrow().clone();
         match leadership {
             Leadership::Us => Some(self.reachable()),
-            Leadership::Nobody { .. } => {
-                let mut answered = self.network.responded_recently();
-                answered.insert(self.raft_id());
-                Some(answered)
+            Leadership::NoLeader { .. } => {
+                let mut responded = self.network.responded_recently();
+                responded.insert(self.raft_id());
+                Some(responded)
             }
             Leadership::Other(_) => None,
         }
@@ -226,5 +226,5 @@ impl Replicator {
 }
 
 pub(super) fn no_leader() -> Leadership {
-    Leadership::Nobody { since: Instant::now() }
+    Leadership::NoLeader { since: Instant::now() }
 }

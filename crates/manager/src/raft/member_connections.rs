@@ -30,25 +30,25 @@ struct MemberConnection {
     client: RaftClient<Channel>,
     /// When the oldest unanswered call on this connection was made.
     waits_since: Option<Instant>,
-    has_answered: bool,
+    has_responded: bool,
 }
 
 impl MemberConnection {
-    fn is_silent(&self, pace: &AdaptiveTimeouts, member: u64) -> bool {
-        let limit = if self.has_answered { SILENCE_MAX } else { FIRST_SILENCE_MAX };
-        self.waits_since.is_some_and(|since| since.elapsed() > pace.scale_timeout_for(member, limit))
+    fn is_silent(&self, timeouts: &AdaptiveTimeouts, member: u64) -> bool {
+        let limit = if self.has_responded { SILENCE_MAX } else { FIRST_SILENCE_MAX };
+        self.waits_since.is_some_and(|since| since.elapsed() > timeouts.scale_timeout_for(member, limit))
     }
 }
 
 #[derive(Clone, Default)]
 pub(super) struct MemberConnections {
     links: Arc<Mutex<BTreeMap<(u64, TrafficClass), MemberConnection>>>,
-    pace: AdaptiveTimeouts,
+    timeouts: AdaptiveTimeouts,
 }
 
 impl MemberConnections {
-    pub(super) fn new(pace: AdaptiveTimeouts) -> Self {
-        Self { links: Arc::default(), pace }
+    pub(super) fn new(timeouts: AdaptiveTimeouts) -> Self {
+        Self { links: Arc::default(), timeouts }
     }
 
     /// Returns a client for a call to `member` at `address`, and the extra time to allow for connecting. The connection
@@ -61,10 +61,10 @@ impl MemberConnections {
     ) -> Result<(RaftClient<Channel>, Duration), IdentityError> {
         let mut links = self.lock();
         let kept = links.get_mut(&(member, lane)).filter(|link| link.address == address);
-        let kept = kept.filter(|link| !link.is_silent(&self.pace, member));
+        let kept = kept.filter(|link| !link.is_silent(&self.timeouts, member));
         if let Some(link) = kept {
             link.waits_since.get_or_insert_with(Instant::now);
-            let connects = if link.has_answered { Duration::ZERO } else { FIRST_SILENCE_MAX };
+            let connects = if link.has_responded { Duration::ZERO } else { FIRST_SILENCE_MAX };
             return Ok((link.client.clone(), connects));
         }
         let client = connect(address)?;
@@ -72,7 +72,7 @@ impl MemberConnections {
             address: address.to_owned(),
             client: client.clone(),
             waits_since: Some(Instant::now()),
-            has_answered: false,
+            has_responded: false,
         };
         links.insert((member, lane), link);
         Ok((client, FIRST_SILENCE_MAX))
@@ -84,8 +84,8 @@ impl MemberConnections {
         let Some(link) = links.get_mut(&(member, lane)) else { return };
         link.waits_since = None;
         // Measure latency only on established control connections; connecting and bulk data would distort it.
-        if std::mem::replace(&mut link.has_answered, true) && lane == TrafficClass::Control {
-            self.pace.answer(member, took);
+        if std::mem::replace(&mut link.has_responded, true) && lane == TrafficClass::Control {
+            self.timeouts.record_response(member, took);
         }
     }
 

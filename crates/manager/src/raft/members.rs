@@ -94,7 +94,7 @@ impl Replicator {
     /// Returns the members that responded to this leader recently, including itself. A new leader also counts members
     /// it has not heard from yet.
     pub(crate) fn reachable(&self) -> BTreeSet<u64> {
-        let within = self.network.pace().scale_timeout(REACHABLE_WITHIN);
+        let within = self.network.timeouts().scale_timeout(REACHABLE_WITHIN);
         let mut reachable = self.members_responding_within(within);
         if self.won.is_within(within) {
             let metrics = self.raft.metrics();
@@ -113,23 +113,29 @@ impl Replicator {
     fn members_responding_within(&self, age: Duration) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let answered = metrics.heartbeat.iter().flatten();
-        let lately = answered.filter(|(_, at)| at.is_some_and(|at| at.elapsed() < age));
+        let responded = metrics.heartbeat.iter().flatten();
+        let lately = responded.filter(|(_, at)| at.is_some_and(|at| at.elapsed() < age));
         lately.map(|(id, _)| *id).chain([self.raft_id()]).collect()
     }
 
     /// Asks the manager `target` at `address` (any manager if `ANY_MEMBER`) to add this one to Raft as `own`, replacing
-    /// the retired member `former`.
-    pub(crate) async fn join(&self, target: u64, address: &str, own: Member, former: Option<u64>) -> Result<(), Error> {
+    /// the retired member `retired`.
+    pub(crate) async fn join(
+        &self,
+        target: u64,
+        address: &str,
+        own: Member,
+        retired: Option<u64>,
+    ) -> Result<(), Error> {
         let mut client = self.network.client(address)?;
-        let join = Join { replaces: former, ..self.own_membership_request(own) };
+        let join = Join { replaces: retired, ..self.own_membership_request(own) };
         let message = self.network.message(target, &join);
-        let answer = with_progress_timeout(JOIN_TIMEOUT, || self.contact.last(), client.join(message)).await;
-        let answer = answer.unwrap_or_else(|| Err(Status::deadline_exceeded("no response in time")));
-        let answer = answer.and_then(|answer| response_from(target, answer));
+        let response = with_progress_timeout(JOIN_TIMEOUT, || self.contact.last(), client.join(message)).await;
+        let response = response.unwrap_or_else(|| Err(Status::deadline_exceeded("no response in time")));
+        let response = response.and_then(|response| response_from(target, response));
         let failed =
             |status: Status| Error::unavailable(format!("cannot join through {address}: {}", status.message()));
-        answer.map(drop).map_err(failed)
+        response.map(drop).map_err(failed)
     }
 
     /// Leaves Raft: transfers leadership if needed, then asks the leader to demote and remove this node.
@@ -147,9 +153,9 @@ impl Replicator {
         let mut client = self.network.client(&leader.address)?;
         let target = self.raft_id_of(&leader);
         let message = self.network.message(target, &self.own_membership_request(own));
-        let answer = tokio::time::timeout(CHANGE_TIMEOUT, client.leave(message)).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
-        answer.and_then(|answer| response_from(target, answer)).map(drop).map_err(refused)
+        let response = tokio::time::timeout(CHANGE_TIMEOUT, client.leave(message)).await;
+        let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
+        response.and_then(|response| response_from(target, response)).map(drop).map_err(refused)
     }
 
     pub(super) fn own_membership_request(&self, own: Member) -> Join {
@@ -167,7 +173,8 @@ impl Replicator {
 
     /// Picks the target of a leadership transfer: the reachable voter with the longest log that is not being demoted.
     pub(crate) fn transfer_target(&self) -> Option<u64> {
-        let reachable = self.members_responding_within(self.network.pace().scale_timeout(TRANSFER_TARGET_SEEN_WITHIN));
+        let reachable =
+            self.members_responding_within(self.network.timeouts().scale_timeout(TRANSFER_TARGET_SEEN_WITHIN));
         let store = self.store.snapshot();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -203,7 +210,7 @@ impl Replicator {
                 Ok(_) | Err(_) => None,
             }
         };
-        tokio::time::timeout(self.network.pace().scale_timeout(LEADER_TRANSFER_TIMEOUT), other).await.ok().flatten()
+        tokio::time::timeout(self.network.timeouts().scale_timeout(LEADER_TRANSFER_TIMEOUT), other).await.ok().flatten()
     }
 
     /// Adds a node as a voter once it has caught up, or records its new address. Rejects nodes whose desired role in
@@ -213,12 +220,12 @@ impl Replicator {
         self.check_is_leader().await?;
         let membership = self.raft.server_metrics().borrow_watched().membership_config.membership().clone();
         let mut others = membership.nodes().filter(|(id, _)| **id != join.raft_id);
-        if let Some((former, _)) = others.find(|(_, member)| member.node_id == join.member.node_id) {
-            if join.replaces != Some(*former) {
+        if let Some((retired, _)) = others.find(|(_, member)| member.node_id == join.member.node_id) {
+            if join.replaces != Some(*retired) {
                 let status = Status::failed_precondition("the node is a member already, with other data");
                 return Err(MembershipError::Refused(status));
             }
-            self.remove_member(*former).await?;
+            self.remove_member(*retired).await?;
         }
         let is_voter = membership.voter_ids().any(|id| id == join.raft_id);
         let Member { node_id, address } = &join.member;
@@ -317,14 +324,14 @@ impl Replicator {
     /// Fails unless this manager is the leader. During an election, briefly waits for the result.
     async fn check_is_leader(&self) -> Result<(), MembershipError> {
         let mut leadership = self.leadership();
-        let somebody = leadership.wait_for(|now| !matches!(now, Leadership::Nobody { .. }));
-        let timeout = self.network.pace().scale_timeout(LEADER_TRANSFER_TIMEOUT);
+        let elected = leadership.wait_for(|now| !matches!(now, Leadership::NoLeader { .. }));
+        let timeout = self.network.timeouts().scale_timeout(LEADER_TRANSFER_TIMEOUT);
         // After a timeout there is still no leader, which is reported below.
-        let _ = tokio::time::timeout(timeout, async { somebody.await.is_ok() }).await;
+        let _ = tokio::time::timeout(timeout, async { elected.await.is_ok() }).await;
         match &*self.leadership.borrow() {
             Leadership::Us => Ok(()),
             Leadership::Other(leader) => Err(MembershipError::NotLeader(Some(leader.clone()))),
-            Leadership::Nobody { .. } => Err(MembershipError::NotLeader(None)),
+            Leadership::NoLeader { .. } => Err(MembershipError::NotLeader(None)),
         }
     }
 

@@ -238,7 +238,7 @@ impl Replicator {
                 metrics.membership_config.membership().get_node(&self.raft_id()).cloned()
             }
             Leadership::Other(leader) => Some(leader.clone()),
-            Leadership::Nobody { .. } => None,
+            Leadership::NoLeader { .. } => None,
         }
     }
 
@@ -277,8 +277,9 @@ impl Replicator {
                 match &leader {
                     Leadership::Us => self.propose_here(command).await,
                     Leadership::Other(leader) => Ok(self.forward(leader, command).await),
-                    Leadership::Nobody { since } => {
-                        tokio::time::sleep_until(*since + self.network.pace().scale_timeout(NO_LEADER_TIMEOUT)).await;
+                    Leadership::NoLeader { since } => {
+                        tokio::time::sleep_until(*since + self.network.timeouts().scale_timeout(NO_LEADER_TIMEOUT))
+                            .await;
                         Err(ProposeError::NoLeader)
                     }
                 }
@@ -323,14 +324,14 @@ impl Replicator {
         let command = &crate::Sabotage::rename(command);
         let target = self.raft_id_of(leader);
         let message = self.network.message(target, command.as_ref());
-        let answer = chunked::propose(client, message).await;
-        let answer = answer.and_then(|answer| response_from(target, answer));
-        let answer =
-            answer.inspect_err(|status| tracing::debug!(leader = %leader.node_id, %status, "forwarding failed"));
-        if answer.is_err() {
+        let response = chunked::propose(client, message).await;
+        let response = response.and_then(|response| response_from(target, response));
+        let response =
+            response.inspect_err(|status| tracing::debug!(leader = %leader.node_id, %status, "forwarding failed"));
+        if response.is_err() {
             self.network.drop_leader_channel();
         }
-        let proposed: Proposed = skep_proto::codec::decode(&answer.ok()?.body)
+        let proposed: Proposed = skep_proto::codec::decode(&response.ok()?.body)
             .inspect_err(|error| tracing::debug!(%error, "the leader's response is malformed"))
             .ok()?;
         tracing::debug!(

@@ -39,7 +39,7 @@ const RPC_TIMEOUT: Duration = member_connections::SILENCE_MAX;
 /// Overall timeout of a chunked transfer. Each chunk has its own, shorter timeout.
 const CHUNKED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A member that responded within this time counts as reachable.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+const RESPONDED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Wildcard member id: as a target, any manager may respond; as a sender, none is specified.
 pub(crate) const ANY_MEMBER: u64 = 0;
@@ -71,9 +71,9 @@ pub(crate) struct Network {
     to_leader: Arc<Mutex<Option<CachedChannel>>>,
     addresses: Arc<Mutex<MemberAddresses>>,
     links: MemberConnections,
-    pace: AdaptiveTimeouts,
+    timeouts: AdaptiveTimeouts,
     /// Each member's last response.
-    answers: Arc<Mutex<BTreeMap<u64, LastResponse>>>,
+    last_responses: Arc<Mutex<BTreeMap<u64, LastResponse>>>,
     /// When each member last acknowledged a chunk of a large transfer.
     moved: Arc<Mutex<BTreeMap<u64, Instant>>>,
     /// The error of the last failed call to each member.
@@ -99,15 +99,15 @@ struct LastResponse {
 
 impl Network {
     pub(crate) fn new(identity: Identity, epoch: Epoch, own: u64) -> Self {
-        let pace = AdaptiveTimeouts::default();
+        let timeouts = AdaptiveTimeouts::default();
         Self {
             identity,
             own,
             to_leader: Arc::default(),
             addresses: Arc::default(),
-            links: MemberConnections::new(pace.clone()),
-            pace,
-            answers: Arc::default(),
+            links: MemberConnections::new(timeouts.clone()),
+            timeouts,
+            last_responses: Arc::default(),
             moved: Arc::default(),
             failures: Arc::default(),
             cut_off: Arc::default(),
@@ -158,8 +158,8 @@ impl Network {
         self.identity.node_id()
     }
 
-    pub(crate) fn pace(&self) -> &AdaptiveTimeouts {
-        &self.pace
+    pub(crate) fn timeouts(&self) -> &AdaptiveTimeouts {
+        &self.timeouts
     }
 
     pub(crate) fn epoch(&self) -> &Epoch {
@@ -173,7 +173,7 @@ impl Network {
 
     fn message_of(&self, target: u64, body: Vec<u8>) -> RaftMessage {
         let cut_off = self.cut_off.lock().unwrap_or_else(PoisonError::into_inner);
-        let within = self.pace.scale_timeout(ANSWERED_WITHIN);
+        let within = self.timeouts.scale_timeout(RESPONDED_WITHIN);
         let lately = cut_off.iter().filter(|(_, at)| at.elapsed() < within).map(|(member, _)| *member);
         RaftMessage {
             body,
@@ -239,20 +239,20 @@ impl Network {
             self.addresses().record(*id, &member.address);
         }
         self.links.retain(members.all());
-        self.pace.retain(|id| members.all().any(|(member, _)| *member == id));
+        self.timeouts.retain(|id| members.all().any(|(member, _)| *member == id));
     }
 
     /// Returns the members that responded to this manager recently.
     pub(crate) fn responded_recently(&self) -> BTreeSet<u64> {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        let within = self.pace.scale_timeout(ANSWERED_WITHIN);
-        answers.iter().filter(|(_, answer)| answer.at.elapsed() < within).map(|(id, _)| *id).collect()
+        let last_responses = self.last_responses.lock().unwrap_or_else(PoisonError::into_inner);
+        let within = self.timeouts.scale_timeout(RESPONDED_WITHIN);
+        last_responses.iter().filter(|(_, response)| response.at.elapsed() < within).map(|(id, _)| *id).collect()
     }
 
     /// Returns for each member the peers that it hears and that do not hear the leader, according to its last response.
     pub(crate) fn heard_by(&self) -> BTreeMap<u64, Vec<u64>> {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        answers.iter().map(|(id, answer)| (*id, answer.cut_off.clone())).collect()
+        let last_responses = self.last_responses.lock().unwrap_or_else(PoisonError::into_inner);
+        last_responses.iter().map(|(id, response)| (*id, response.cut_off.clone())).collect()
     }
 
     /// Returns the error of the last failed call to a member.
@@ -261,10 +261,10 @@ impl Network {
     }
 
     pub(crate) fn has_certificate_failure(&self) -> bool {
-        let answered = self.responded_recently();
+        let responded = self.responded_recently();
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         // One side reports the certificate problem and the other the TLS alert; both mention "certificate".
-        let mut present = failures.iter().filter(|(id, _)| !answered.contains(id));
+        let mut present = failures.iter().filter(|(id, _)| !responded.contains(id));
         present.any(|(_, reason)| reason.to_lowercase().contains("certificate"))
     }
 
@@ -282,8 +282,8 @@ impl Network {
     }
 
     fn record_response(&self, member: u64, cut_off: Vec<u64>) {
-        let answer = LastResponse { at: Instant::now(), cut_off };
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).insert(member, answer);
+        let response = LastResponse { at: Instant::now(), cut_off };
+        self.last_responses.lock().unwrap_or_else(PoisonError::into_inner).insert(member, response);
     }
 
     /// Records that `member` cannot hear the leader that this manager hears.
@@ -351,24 +351,24 @@ impl MemberClient {
         #[cfg(test)]
         let round_trip = *self.network.round_trip.lock().unwrap();
         let asked_at = Instant::now();
-        let answer =
-            tokio::time::timeout(connects + self.network.pace.scale_timeout_for(self.target, timeout), async {
+        let response =
+            tokio::time::timeout(connects + self.network.timeouts.scale_timeout_for(self.target, timeout), async {
                 #[cfg(test)]
                 tokio::time::sleep(round_trip).await;
                 send(client).await
             });
-        let answer = answer.await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
-        let answer = answer.and_then(|answer| response_from(self.target, answer)).map_err(|status| {
+        let response = response.await;
+        let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
+        let response = response.and_then(|response| response_from(self.target, response)).map_err(|status| {
             let reason = innermost(&status);
             self.network.record_failure(self.target, &reason);
             self.network.addresses().drop_failed_address(self.target, address);
             unreachable_error(reason)
         })?;
         self.network.links.record_response(self.target, lane, asked_at.elapsed());
-        self.network.record_digest(answer.sender, answer.store);
-        self.network.record_response(self.target, answer.cut_off);
-        skep_proto::codec::decode(&answer.body).map_err(|e| unreachable_error(e).into())
+        self.network.record_digest(response.sender, response.store);
+        self.network.record_response(self.target, response.cut_off);
+        skep_proto::codec::decode(&response.body).map_err(|e| unreachable_error(e).into())
     }
 }
 
@@ -441,7 +441,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         });
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = sending => answer.map_err(|e: Unreachable<TypeConfig>| e.into()),
+            response = sending => response.map_err(|e: Unreachable<TypeConfig>| e.into()),
         }
     }
 }
@@ -450,10 +450,10 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
 ///
 /// # Errors
 /// A different member responded, whose response must not count for `target`.
-pub(crate) fn response_from(target: u64, answer: Response<RaftMessage>) -> Result<RaftMessage, Status> {
-    let answer = answer.into_inner();
-    if [answer.sender, target].contains(&ANY_MEMBER) || answer.sender == target {
-        return Ok(answer);
+pub(crate) fn response_from(target: u64, response: Response<RaftMessage>) -> Result<RaftMessage, Status> {
+    let response = response.into_inner();
+    if [response.sender, target].contains(&ANY_MEMBER) || response.sender == target {
+        return Ok(response);
     }
     Err(Status::failed_precondition("another manager responds at its address"))
 }

@@ -144,7 +144,8 @@ pub(super) async fn check_log_intact(
     let members: Vec<u64> = membership.membership().nodes().map(|(id, _)| *id).collect();
     if members == [raft_id] {
         return Err(Error::unavailable(format!(
-            "{lost}, and the swarm has no other manager. \"skep swarm init --force-new-cluster\" continues from the remaining state; \"skep swarm leave --force\" gives the swarm up"
+            "{lost}, and the swarm has no other manager. \"skep swarm init --force-new-cluster\" continues from \
+             the remaining state; \"skep swarm leave --force\" gives the swarm up"
         )));
     }
     mark_retired(dir).map_err(failed)?;
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_began_anew_does_not_do_so_again_at_once() {
+    fn a_manager_that_rejoined_does_not_rejoin_again_at_once() {
         let dir = tempfile::tempdir().unwrap();
         assert!(!rejoined_recently(dir.path()));
         record_rejoin(dir.path()).unwrap();

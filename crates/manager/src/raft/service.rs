@@ -81,8 +81,11 @@ impl RaftService {
         Err(Status::failed_precondition(format!("the manager at its address is {own}")))
     }
 
-    fn encode_response<T: Serialize>(&self, answer: Result<T, impl Display>) -> Result<Response<RaftMessage>, Status> {
-        Ok(Response::new(self.replicator.network.message(ANY_MEMBER, &answer.map_err(raft_stopped_status)?)))
+    fn encode_response<T: Serialize>(
+        &self,
+        response: Result<T, impl Display>,
+    ) -> Result<Response<RaftMessage>, Status> {
+        Ok(Response::new(self.replicator.network.message(ANY_MEMBER, &response.map_err(raft_stopped_status)?)))
     }
 
     /// Handles a join or leave request. A follower forwards it to the leader, at most once.
@@ -105,8 +108,8 @@ impl RaftService {
         let leaves = join.leaves;
         let target = self.replicator.raft_id_of(&leader);
         let message = self.replicator.network.message(target, &Join { forwarded: true, ..join });
-        let answer = if leaves { client.leave(message).await } else { client.join(message).await };
-        answer.and_then(|answer| response_from(target, answer)).map(drop)
+        let response = if leaves { client.leave(message).await } else { client.join(message).await };
+        response.and_then(|response| response_from(target, response)).map(drop)
     }
 }
 
@@ -121,24 +124,25 @@ impl Raft for RaftService {
         if follows {
             self.record_leader_contact(is_heartbeat.then_some(vote.leader_id.term));
         }
-        let answer = if follows && is_heartbeat {
+        let response = if follows && is_heartbeat {
             // Raft responds only when all earlier entries are durable, which is slow for large ones. A heartbeat only
             // asks whether this manager follows the leader, so confirm that after a timeout.
-            let answer = tokio::time::timeout(HEARTBEAT_INTERVAL, raft.append_entries(entries)).await;
-            answer.unwrap_or(Ok(AppendEntriesResponse::Success))
+            let response = tokio::time::timeout(HEARTBEAT_INTERVAL, raft.append_entries(entries)).await;
+            response.unwrap_or(Ok(AppendEntriesResponse::Success))
         } else {
             raft.append_entries(entries).await
         };
-        if !follows && answer.as_ref().is_ok_and(|answer| !matches!(answer, AppendEntriesResponse::HigherVote(_))) {
+        if !follows && response.as_ref().is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_)))
+        {
             self.record_leader_contact(None);
         }
-        self.encode_response(answer)
+        self.encode_response(response)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let candidate = self.replicator.with_own_lease(self.open(request, false)?);
-        let answer = self.replicator.raft.vote(candidate).await;
-        self.encode_response(answer)
+        let response = self.replicator.raft.vote(candidate).await;
+        self.encode_response(response)
     }
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
@@ -146,13 +150,13 @@ impl Raft for RaftService {
         if self.replicator.heard_leader_recently() {
             self.replicator.network.record_cut_off(candidate.vote.leader_id.node_id);
         }
-        let answer = self.replicator.pre_vote(candidate).await;
-        self.encode_response(answer)
+        let response = self.replicator.pre_vote(candidate).await;
+        self.encode_response(response)
     }
 
     async fn transfer_leader(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let answer = self.replicator.raft.handle_transfer_leader(self.open(request, false)?).await;
-        self.encode_response(answer)
+        let response = self.replicator.raft.handle_transfer_leader(self.open(request, false)?).await;
+        self.encode_response(response)
     }
 
     async fn install_snapshot(
@@ -231,15 +235,15 @@ impl RaftService {
 
     async fn install(&self, header: SnapshotHeader, snapshot: Vec<u8>) -> Result<Response<RaftMessage>, Status> {
         let snapshot = Snapshot { meta: header.meta, snapshot };
-        let answer = self.replicator.raft.install_full_snapshot(header.vote, snapshot).await;
-        self.encode_response(answer)
+        let response = self.replicator.raft.install_full_snapshot(header.vote, snapshot).await;
+        self.encode_response(response)
     }
 
     /// Records contact with the leader. `heartbeat_of` is the leader's term if the message was a heartbeat.
     fn record_leader_contact(&self, heartbeat_of: Option<u64>) {
         self.replicator.contact.note();
         if let Some(term) = heartbeat_of {
-            self.replicator.network.pace().heartbeat(term);
+            self.replicator.network.timeouts().heartbeat(term);
         }
     }
 

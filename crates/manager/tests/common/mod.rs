@@ -128,10 +128,10 @@ async fn ask(channel: Channel, token: &str) -> Result<StoredIdentity, Status> {
         availability: String::new(),
         ..Default::default()
     };
-    let answer = NodeCaClient::new(channel).issue_node_certificate(message).await?.into_inner();
+    let response = NodeCaClient::new(channel).issue_node_certificate(message).await?.into_inner();
     Ok(StoredIdentity {
-        root_pem: answer.root_ca_pem,
-        chain_pem: answer.certificate_chain_pem,
+        root_pem: response.root_ca_pem,
+        chain_pem: response.certificate_chain_pem,
         key_pem: request.key_pem().to_owned().into(),
     })
 }

@@ -38,7 +38,7 @@ impl Cfssl {
                 let (stream, _) = listener.accept().await.unwrap();
                 // A client that does not trust us disconnects during the handshake.
                 let Ok(stream) = acceptor.accept(stream).await else { continue };
-                answer(stream, &authority).await;
+                response(stream, &authority).await;
             }
         });
         Self { root_pem, url, serving }
@@ -65,7 +65,7 @@ fn acceptor(authority: &CertificateAuthority) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, authority: &CertificateAuthority) {
+async fn response(mut stream: impl AsyncRead + AsyncWrite + Unpin, authority: &CertificateAuthority) {
     let mut text = Vec::new();
     let body = loop {
         if stream.read_buf(&mut text).await.unwrap() == 0 {
@@ -83,9 +83,10 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, authority: &Cer
     let csr_pem = body["certificate_request"].as_str().unwrap();
     let signed =
         if body["profile"] == "CA" { cross_signed(authority, csr_pem) } else { leaf(authority, csr_pem, &body) };
-    let answer = json!({"success": true, "result": {"certificate": signed}, "errors": [], "messages": []}).to_string();
-    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", answer.len());
-    stream.write_all(format!("{head}{answer}").as_bytes()).await.unwrap();
+    let response =
+        json!({"success": true, "result": {"certificate": signed}, "errors": [], "messages": []}).to_string();
+    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", response.len());
+    stream.write_all(format!("{head}{response}").as_bytes()).await.unwrap();
     stream.shutdown().await.unwrap();
 }
 

@@ -60,7 +60,7 @@ struct Process {
 }
 
 impl Process {
-    fn start(number: usize, dir: &Path, listen: SocketAddr, said: Sender<Said>) -> Self {
+    fn start(number: usize, dir: &Path, listen: SocketAddr, output: Sender<Said>) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "failover::victim", "--ignored", "--nocapture", "--test-threads=1"])
             .env(DIR_VARIABLE, dir)
@@ -73,7 +73,7 @@ impl Process {
         let reader = std::thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
                 // The test is over.
-                if said.send(Said { process: number, line }).is_err() {
+                if output.send(Said { process: number, line }).is_err() {
                     return;
                 }
             }
@@ -99,22 +99,22 @@ struct Watch {
 }
 
 impl Watch {
-    fn hear(&mut self, said: &Said) {
-        match said.line.rsplit(' ').next() {
-            Some(name) if said.line.contains("acknowledged ") => {
+    fn hear(&mut self, output: &Said) {
+        match output.line.rsplit(' ').next() {
+            Some(name) if output.line.contains("acknowledged ") => {
                 assert!(self.acknowledged.insert(name.to_owned()), "{name} was acknowledged twice");
                 self.times.push(Instant::now());
             }
-            Some("leads") => self.leader = Some(said.process),
-            Some("follows") if self.leader == Some(said.process) => self.leader = None,
+            Some("leads") => self.leader = Some(output.process),
+            Some("follows") if self.leader == Some(output.process) => self.leader = None,
             _ => {}
         }
     }
 
     fn until(&mut self, lines: &Receiver<Said>, what: &str, done: impl Fn(&Self) -> bool) {
         while !done(self) {
-            let said = lines.recv_timeout(GAP_MAX).unwrap_or_else(|_| panic!("never: {what}"));
-            self.hear(&said);
+            let output = lines.recv_timeout(GAP_MAX).unwrap_or_else(|_| panic!("never: {what}"));
+            self.hear(&output);
         }
     }
 }
@@ -135,7 +135,7 @@ async fn what_was_acknowledged_survives_the_loss_of_leaders() {
         processes[leader].take().unwrap().kill();
         let killed_at = Instant::now();
         // Its earlier output counts too, but not as a response from the remaining managers.
-        lines.try_iter().for_each(|said| watch.hear(&said));
+        lines.try_iter().for_each(|output| watch.hear(&output));
         watch.leader = watch.leader.filter(|number| *number != leader);
         watch.until(&lines, "a write after the kill", |w| w.times.last().is_some_and(|at| *at > killed_at));
         gaps.push(watch.times.last().unwrap().duration_since(killed_at));
@@ -143,7 +143,7 @@ async fn what_was_acknowledged_survives_the_loss_of_leaders() {
         processes[leader] = Some(start(leader));
     }
     processes.into_iter().flatten().for_each(Process::kill);
-    lines.try_iter().for_each(|said| watch.hear(&said));
+    lines.try_iter().for_each(|output| watch.hear(&output));
     gaps.sort();
     eprintln!("median {:?}, worst {:?}", gaps[gaps.len() / 2], gaps.last().unwrap());
     assert!(gaps[gaps.len() / 2] < Duration::from_secs(3), "failover is slow: {gaps:?}");

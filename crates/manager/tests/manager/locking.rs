@@ -49,10 +49,10 @@ async fn join_manager(dir: &Path, first: &Manager) -> Manager {
         availability: String::new(),
         ..Default::default()
     };
-    let answer = NodeCaClient::new(channel).issue_node_certificate(message).await.unwrap().into_inner();
+    let response = NodeCaClient::new(channel).issue_node_certificate(message).await.unwrap().into_inner();
     let stored = StoredIdentity {
-        root_pem: answer.root_ca_pem,
-        chain_pem: answer.certificate_chain_pem,
+        root_pem: response.root_ca_pem,
+        chain_pem: response.certificate_chain_pem,
         key_pem: request.key_pem().to_owned().into(),
     };
     let config = config(dir);
@@ -138,7 +138,7 @@ async fn a_swarm_comes_back_from_its_backup_on_another_machine() {
     let tokens = first.control().tokens().unwrap();
     let old_manager = first.identity().clone();
     first.control().remove_service("web").await.unwrap();
-    let told = Agent::start(&worker, first.advertise_addr(), "returned").await.generation;
+    let reported = Agent::start(&worker, first.advertise_addr(), "returned").await.generation;
     first.shutdown().await;
 
     let restore = |backup: Vec<u8>, secret: &str| {
@@ -155,7 +155,7 @@ async fn a_swarm_comes_back_from_its_backup_on_another_machine() {
 
     // The restored swarm works: it plans, old nodes return, and new ones join.
     let mut returned = Agent::start(&worker, second.advertise_addr(), "returned").await;
-    assert!(returned.generation > told + 1_000_000, "a node takes nothing older than what it was told last");
+    assert!(returned.generation > reported + 1_000_000, "a node takes nothing older than what it was told last");
     returned.until(|tasks| tasks.len() == 2).await;
     returned.obey().await;
     wait_for(&control, "the service runs", |control| running(control) == 2).await;

@@ -256,7 +256,7 @@ async fn a_manager_that_retires_leaves_a_smaller_swarm_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_reads_are_answered_and_writes_refused_at_once() {
+async fn without_a_quorum_reads_are_served_and_writes_refused_at_once() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
     let control = first.control();

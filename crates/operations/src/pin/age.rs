@@ -33,7 +33,7 @@ pub(super) async fn is_downgrade(
         return found.named_at < named_at;
     }
     // A later build on the same node has taken over the tag.
-    match control.holdings("").await {
+    match control.images_by_node("").await {
         Ok(all) => reported_tag_time(&all, running).is_none_or(|named_at| found.named_at < named_at),
         Err(error) => {
             tracing::debug!(%error, service = service.spec.name, "cannot determine the age of a service's build");
@@ -58,8 +58,8 @@ fn earliest_pin_time(service: &Service, running: &ImagePin, tasks: &[Arc<Task>])
     times.filter(|at| at.is_set()).fold(service.meta.updated_at, Timestamp::min)
 }
 
-fn reported_tag_time(holdings: &ImagesByNode, running: &ImagePin) -> Option<Timestamp> {
-    let copies = holdings.values().flatten().filter(|held| held.id == running.id);
+fn reported_tag_time(images_by_node: &ImagesByNode, running: &ImagePin) -> Option<Timestamp> {
+    let copies = images_by_node.values().flatten().filter(|held| held.id == running.id);
     copies.map(|held| held.named_at).filter(|at| at.is_set()).max()
 }
 
@@ -106,12 +106,12 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_does_not_tell_the_age_of_a_build() {
+    fn a_copy_does_not_determine_the_age_of_a_build() {
         let held =
             |at| vec![InventoryImage { id: "running".into(), named_at: Timestamp(at), ..InventoryImage::default() }];
-        let mut holdings = ImagesByNode::from([("copy".into(), held(0))]);
-        assert_eq!(reported_tag_time(&holdings, &pin("running")), None);
-        holdings.insert("builder".into(), held(4));
-        assert_eq!(reported_tag_time(&holdings, &pin("running")), Some(Timestamp(4)));
+        let mut images_by_node = ImagesByNode::from([("copy".into(), held(0))]);
+        assert_eq!(reported_tag_time(&images_by_node, &pin("running")), None);
+        images_by_node.insert("builder".into(), held(4));
+        assert_eq!(reported_tag_time(&images_by_node, &pin("running")), Some(Timestamp(4)));
     }
 }

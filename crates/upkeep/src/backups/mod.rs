@@ -62,11 +62,11 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
         match due_trigger(&plan, status, at) {
             // A backup from the first second of a series would never be rotated, so wait for the next one.
             Some(_) if has_series_starting_at(context, &service, at) => {}
-            Some(occasion) => {
-                if occasion != BackupTrigger::Retry {
+            Some(trigger) => {
+                if trigger != BackupTrigger::Retry {
                     memory.backed_up.clear();
                 }
-                tracing::debug!(trigger = ?occasion, "backup started");
+                tracing::debug!(trigger = ?trigger, "backup started");
                 let outcome = Box::pin(back_up(context, &service, &plan, at, &mut memory.backed_up)).await;
                 tracing::debug!(succeeded = outcome.is_ok(), "backup finished");
                 Box::pin(record_result(context, id, status.requested, at, outcome)).await;

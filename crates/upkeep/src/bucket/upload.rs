@@ -59,7 +59,8 @@ impl Bucket {
     async fn delete_published(&self, paths: &[Path]) {
         for path in paths {
             if let Err(error) = self.store.delete(path).await {
-                tracing::warn!(key = %path, error = %self.library_error(&error), "cannot remove a part of a failed backup");
+                let error = self.library_error(&error);
+                tracing::warn!(key = %path, %error, "cannot remove a part of a failed backup");
             }
         }
     }

@@ -23,15 +23,15 @@ pub(crate) fn tasks(draft: &mut Draft<'_>, waiters: &mut WaitingTasks) {
         // If the service is not allocated, its tasks wait for the same reason.
         let blocked = unallocated_reason(&draft.store, &service);
         for task in tasks.iter_mut().filter(|task| !task.is_pending) {
-            let legs = match &blocked {
+            let attachments = match &blocked {
                 Some(reason) => Err(reason.clone()),
                 None => {
                     draft.store.task(&task.id).map_or(Ok(Vec::new()), |task| allocate_attachments(&draft.store, task))
                 }
             };
-            match legs {
-                Ok(legs) => {
-                    mark_task_pending(draft, &task.id, legs, &service.endpoint);
+            match attachments {
+                Ok(attachments) => {
+                    mark_task_pending(draft, &task.id, attachments, &service.endpoint);
                     task.is_pending = true;
                 }
                 Err(reason) => {
@@ -69,15 +69,15 @@ fn allocate_attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment
         .collect()
 }
 
-fn mark_task_pending(draft: &mut Draft<'_>, task: &str, legs: Vec<TaskAttachment>, endpoint: &ServiceEndpoint) {
-    for leg in &legs {
-        for address in &leg.addresses {
-            draft.edit_network(leg.network.as_str(), |network| record_last_address(network, address.addr()));
+fn mark_task_pending(draft: &mut Draft<'_>, task: &str, attachments: Vec<TaskAttachment>, endpoint: &ServiceEndpoint) {
+    for attachment in &attachments {
+        for address in &attachment.addresses {
+            draft.edit_network(attachment.network.as_str(), |network| record_last_address(network, address.addr()));
         }
     }
     let now = draft.now;
     draft.change_task(task, |task| {
-        task.attachments = legs;
+        task.attachments = attachments;
         task.endpoint = endpoint.clone();
         task.status.state = TaskState::Pending;
         task.status.timestamp = now;

@@ -107,8 +107,8 @@ impl Filters {
     /// Whether the node has the required plugins. Plugin types for which the node reports nothing are not checked.
     fn has_plugins(&self, node: &Node) -> bool {
         let known = &node.description.plugins;
-        let told = |kind: &str| known.iter().any(|(told, _)| told == kind);
-        self.plugins.iter().all(|plugin| known.contains(plugin) || !told(&plugin.0))
+        let reported = |kind: &str| known.iter().any(|(reported, _)| reported == kind);
+        self.plugins.iter().all(|plugin| known.contains(plugin) || !reported(&plugin.0))
     }
 
     fn has_feature_level(&self, node: &Node) -> bool {

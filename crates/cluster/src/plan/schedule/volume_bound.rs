@@ -94,8 +94,9 @@ fn assign_to_volume_node(
 /// assigned anyway, to fetch its image.
 fn old_task_wait_reason(store: &Store, task: &Task, node: &Node) -> Option<String> {
     let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
-    let is_former = |old: &Arc<Task>| (&old.service_id, old.slot) == (&task.service_id, task.slot) && is_leaving(old);
-    let overlaps = !is_held && store.tasks_of_node(node.id.as_str()).any(is_former);
+    let is_predecessor =
+        |old: &Arc<Task>| (&old.service_id, old.slot) == (&task.service_id, task.slot) && is_leaving(old);
+    let overlaps = !is_held && store.tasks_of_node(node.id.as_str()).any(is_predecessor);
     overlaps
         .then(|| "the former task has not stopped yet".to_owned())
         .or_else(|| writer_wait_reason(store, task, node.id.as_str()))

@@ -73,7 +73,7 @@ impl PartialMessage {
 
     async fn finish(self) -> Result<RaftMessage, Status> {
         let head = self.head.ok_or_else(|| Status::invalid_argument("a message has no chunk"))?;
-        let answer = match self.purpose {
+        let response = match self.purpose {
             Purpose::AppendEntries => {
                 self.service.append_entries(Request::new(RaftMessage { body: self.data, ..head })).await?
             }
@@ -83,6 +83,6 @@ impl PartialMessage {
                 self.service.install(header, self.data).await?
             }
         };
-        Ok(answer.into_inner())
+        Ok(response.into_inner())
     }
 }
