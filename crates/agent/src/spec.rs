@@ -249,12 +249,12 @@ fn extra_hosts(line: &str) -> Vec<String> {
 
 /// Converts task resources to container limits. Reservations only affect scheduling, except that the memory reservation
 /// becomes the soft limit.
-fn resource_limits(container_spec: &TaskResources) -> Resources {
+fn resource_limits(resources: &TaskResources) -> Resources {
     Resources {
-        memory_bytes: container_spec.limit_memory_bytes,
-        memory_reservation_bytes: container_spec.reserve_memory_bytes,
-        nano_cpus: container_spec.limit_nano_cpus,
-        pids_limit: container_spec.limit_pids,
+        memory_bytes: resources.limit_memory_bytes,
+        memory_reservation_bytes: resources.reserve_memory_bytes,
+        nano_cpus: resources.limit_nano_cpus,
+        pids_limit: resources.limit_pids,
         ..Resources::default()
     }
 }

@@ -256,7 +256,7 @@ impl TaskLoop {
     async fn wait_for_first_assignments(&mut self) -> Option<bool> {
         let mut has_assignments = self.shared.has_assignments.subscribe();
         tokio::select! {
-            outcome = has_assignments.wait_for(|has_assignments| *has_assignments) => outcome.ok().map(|_| true),
+            outcome = has_assignments.wait_for(|has| *has) => outcome.ok().map(|_| true),
             changed = self.wanted.changed() => changed.ok().map(|()| false),
         }
     }

@@ -263,8 +263,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HeadRewriter<S> {
 }
 
 /// Rewrites a `101 UPGRADED` response to a `200 OK` whose body lasts until the connection closes.
-fn without_upgrade(rewrite: &[u8]) -> Vec<u8> {
-    let Some(rest) = rewrite.strip_prefix(b"HTTP/1.1 101 UPGRADED\r\n") else { return rewrite.to_vec() };
+fn without_upgrade(response: &[u8]) -> Vec<u8> {
+    let Some(rest) = response.strip_prefix(b"HTTP/1.1 101 UPGRADED\r\n") else { return response.to_vec() };
     [b"HTTP/1.1 200 OK\r\n", rest].concat()
 }
 

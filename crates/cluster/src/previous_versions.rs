@@ -115,17 +115,17 @@ pub(crate) fn removed_config(present: &Config) -> Config {
 /// `previous_version`. Jobs are not rerun; their next run gets the new content.
 pub(crate) fn update_dependent_services(store: &Store, file: FileKind, id: &str, previous_version: &str) -> Vec<Write> {
     let is_it = |found: &str| found == id || file.original_id(store, found).as_deref() == Some(id);
-    let to_previous_versions = |spec: &mut ServiceSpec| {
+    let use_previous_version = |spec: &mut ServiceSpec| {
         file.rewrite_ids(&mut spec.task.container, |found| (found == id).then(|| previous_version.to_owned()));
     };
     let renewed = |service: &Arc<Service>| {
         let mut changed = (**service).clone();
         if let Some(previous) = &mut changed.previous_spec {
-            to_previous_versions(previous);
+            use_previous_version(previous);
         }
         if !service.spec.mode.is_job() && file.ids(&service.spec.task.container).into_iter().any(is_it) {
             let mut before = service.spec.clone();
-            to_previous_versions(&mut before);
+            use_previous_version(&mut before);
             changed.previous_spec = Some(Box::new(previous_spec(store, &changed, before)));
             file.rewrite_ids(&mut changed.spec.task.container, |found| is_it(found).then(|| id.to_owned()));
             changed.spec.task.force_update += 1;

@@ -77,7 +77,7 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
                 tokio::time::sleep(leader.cost.min(GATHER_MAX)).await;
             }
             leader.dirty.mark_pending_changes(&mut changes);
-            let span = tracing::debug_span!("plan", from_index = *leader.replicator.store().version().borrow());
+            let span = tracing::debug_span!("plan", index = *leader.replicator.store().version().borrow());
             leader.plan_and_propose().instrument(span).await?;
         }
     }

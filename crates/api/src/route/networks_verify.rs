@@ -38,9 +38,10 @@ pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value>
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
         async move {
-            let parsed = tokio::time::timeout(NODE_TIMEOUT, query_node(&control, &node, path)).await;
+            let queried = tokio::time::timeout(NODE_TIMEOUT, query_node(&control, &node, path)).await;
             let late = || Err(Error::unavailable("it did not respond in time"));
-            let mut facts = parsed.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
+            let mut facts =
+                queried.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
             facts["ID"] = json!(node.id);
             facts["Hostname"] = json!(node.description.hostname);
             facts

@@ -295,12 +295,12 @@ mod tests {
         spec.task.log_driver = Some((String::new(), [("compress".to_owned(), "true".to_owned())].into()));
         spec.task.networks[0].driver_opts = [("mtu".to_owned(), "9000".to_owned())].into();
         spec.endpoint.ports.push(PortConfig::default());
-        let message = [
+        let expected = [
             "Rotated log files are not compressed: the log option compress has no effect.",
             "Driver options of network host have no effect: mtu.",
             "Published ports are discarded when using host network mode.",
         ];
-        assert_eq!(spec_warnings(&spec, &networks), message);
+        assert_eq!(spec_warnings(&spec, &networks), expected);
     }
 
     #[test]

@@ -272,7 +272,7 @@ fn tasks_of_a_removed_node_are_given_up_at_once() {
 
 #[test]
 fn whatever_a_node_says_of_itself_planning_goes_on() {
-    for (output, room) in [(i64::MIN, 0), (-1, 0), (0, 0), (i64::MAX, 2)] {
+    for (reported, room) in [(i64::MIN, 0), (-1, 0), (0, 0), (i64::MAX, 2)] {
         let mut world = TestCluster::with_nodes(1);
         let say = |world: &mut TestCluster, amount: i64| {
             describe(world, "n1", |description| {
@@ -288,9 +288,9 @@ fn whatever_a_node_says_of_itself_planning_goes_on() {
         web.task.resources.reserve_generic.insert("gpu".into(), 1);
         let id = world.create(web);
         world.work();
-        say(&mut world, output);
+        say(&mut world, reported);
         world.work();
-        assert_eq!(world.running(&id).len(), room, "{output}");
+        assert_eq!(world.running(&id).len(), room, "{reported}");
     }
 }
 

@@ -80,8 +80,8 @@ pub(crate) async fn compare_clocks(replicator: &Replicator, identity: &Identity)
             theirs.ok().map(|theirs| ClockReading { manager, theirs, ours: now() })
         }
     });
-    let queries = futures_util::future::join_all(asked).await;
-    find_skewed_clock(queries.len(), queries.into_iter().flatten().collect())
+    let readings = futures_util::future::join_all(asked).await;
+    find_skewed_clock(readings.len(), readings.into_iter().flatten().collect())
 }
 
 /// Returns the time in the `Date` header of a response from the manager at `address`. The manager must present a

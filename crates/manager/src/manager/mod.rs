@@ -75,7 +75,9 @@ impl Manager {
             let writes = bootstrap(facts, now(), &mut RandomIds);
             let never = CancellationToken::new();
             tokio::select! {
-                proposed = replicator.propose(writes, false) => { proposed.map_err(Error::from)?; },
+                proposed = replicator.propose(writes, false) => {
+                    proposed.map_err(Error::from)?;
+                }
                 // This returns only if Raft fails.
                 failed = replicator.run_leadership_tracking(&never) => failed?,
             }

@@ -119,7 +119,7 @@ impl Replicator {
     }
 
     /// Asks the manager `target` at `address` (any manager if `ANY_MEMBER`) to add this one to Raft as `own`, replacing
-    /// the retired member `retired`.
+    /// the member `retired`.
     pub(crate) async fn join(
         &self,
         target: u64,

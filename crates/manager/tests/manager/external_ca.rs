@@ -38,7 +38,7 @@ impl Cfssl {
                 let (stream, _) = listener.accept().await.unwrap();
                 // A client that does not trust us disconnects during the handshake.
                 let Ok(stream) = acceptor.accept(stream).await else { continue };
-                response(stream, &authority).await;
+                respond(stream, &authority).await;
             }
         });
         Self { root_pem, url, serving }
@@ -65,7 +65,7 @@ fn acceptor(authority: &CertificateAuthority) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-async fn response(mut stream: impl AsyncRead + AsyncWrite + Unpin, authority: &CertificateAuthority) {
+async fn respond(mut stream: impl AsyncRead + AsyncWrite + Unpin, authority: &CertificateAuthority) {
     let mut text = Vec::new();
     let body = loop {
         if stream.read_buf(&mut text).await.unwrap() == 0 {

@@ -66,7 +66,7 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
                 if trigger != BackupTrigger::Retry {
                     memory.backed_up.clear();
                 }
-                tracing::debug!(trigger = ?trigger, "backup started");
+                tracing::debug!(?trigger, "backup started");
                 let outcome = Box::pin(back_up(context, &service, &plan, at, &mut memory.backed_up)).await;
                 tracing::debug!(succeeded = outcome.is_ok(), "backup finished");
                 Box::pin(record_result(context, id, status.requested, at, outcome)).await;
