@@ -109,12 +109,12 @@ pub fn has_registry_host(image: &str) -> bool {
 /// Finds the image most recently tagged `image`, preferring nodes with the highest `rank`. Copies from other nodes are
 /// ignored.
 pub fn most_recently_tagged<'a, R: Ord>(
-    holdings: &'a ImagesByNode,
+    images_by_node: &'a ImagesByNode,
     image: &str,
     rank: impl Fn(&NodeId) -> R,
 ) -> Option<(&'a NodeId, &'a InventoryImage)> {
     let name = inventory_name(image)?;
-    let all = holdings.iter().flat_map(|(node, images)| images.iter().map(move |held| (node, held)));
+    let all = images_by_node.iter().flat_map(|(node, images)| images.iter().map(move |held| (node, held)));
     let named = all.filter(|(_, held)| held.names.contains(&name) && held.tag_time(image).is_set());
     named.max_by_key(|(node, held)| (rank(node), held.tag_time(image)))
 }
@@ -166,21 +166,21 @@ mod tests {
 
     #[test]
     fn a_tag_means_the_last_build_of_a_manager_else_of_a_worker_and_never_a_copy() {
-        let mut holdings = ImagesByNode::from([
+        let mut images_by_node = ImagesByNode::from([
             ("m1".into(), vec![held("old", &["web:latest"], 1)]),
             ("m2".into(), vec![held("new", &["web:latest"], 2)]),
             ("m3".into(), vec![held("copy", &["web:latest"], 0)]),
             ("w1".into(), vec![held("newest", &["web:latest"], 3), held("other", &["web:2"], 4)]),
         ]);
-        let meant = |holdings: &ImagesByNode| {
-            most_recently_tagged(holdings, "web", |node| node.as_str().starts_with('m'))
+        let meant = |images_by_node: &ImagesByNode| {
+            most_recently_tagged(images_by_node, "web", |node| node.as_str().starts_with('m'))
                 .map(|(_, held)| held.id.clone())
         };
-        assert_eq!(meant(&holdings).as_deref(), Some("new"));
-        holdings.retain(|node, _| !matches!(node.as_str(), "m1" | "m2"));
-        assert_eq!(meant(&holdings).as_deref(), Some("newest"));
-        holdings.remove("w1");
-        assert_eq!(meant(&holdings), None);
+        assert_eq!(meant(&images_by_node).as_deref(), Some("new"));
+        images_by_node.retain(|node, _| !matches!(node.as_str(), "m1" | "m2"));
+        assert_eq!(meant(&images_by_node).as_deref(), Some("newest"));
+        images_by_node.remove("w1");
+        assert_eq!(meant(&images_by_node), None);
     }
 
     #[test]
@@ -209,8 +209,8 @@ mod tests {
     fn a_second_tag_does_not_make_an_old_build_the_newest() {
         let mut old = held("old", &["web:latest", "web:backup"], 3);
         old.tagged_at.insert("web:latest".into(), Timestamp(1));
-        let holdings =
+        let images_by_node =
             ImagesByNode::from([("m1".into(), vec![old]), ("m2".into(), vec![held("new", &["web:latest"], 2)])]);
-        assert_eq!(most_recently_tagged(&holdings, "web", |_| ()).unwrap().1.id, "new");
+        assert_eq!(most_recently_tagged(&images_by_node, "web", |_| ()).unwrap().1.id, "new");
     }
 }

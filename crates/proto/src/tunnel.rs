@@ -134,9 +134,9 @@ mod tests {
         let mut heard = Vec::new();
         far.read_to_end(&mut heard).await.unwrap();
         assert_eq!(heard, b"question");
-        let answer = async move { far.write_all(&vec![7; 1 << 20]).await.unwrap() };
+        let response = async move { far.write_all(&vec![7; 1 << 20]).await.unwrap() };
         heard.clear();
-        let (_, read) = tokio::join!(answer, near.read_to_end(&mut heard));
+        let (_, read) = tokio::join!(response, near.read_to_end(&mut heard));
         read.unwrap();
         assert_eq!(heard, vec![7; 1 << 20]);
     }

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_up_to_the_limit_and_begin_anew() {
+    fn delays_double_up_to_the_limit_and_reset() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
         assert_eq!([(); 5].map(|()| backoff.next_delay().as_secs()), [1, 2, 4, 5, 5]);
         assert_eq!(backoff.after(u32::MAX).as_secs(), 5);

@@ -64,8 +64,8 @@ impl<K: Ord + Clone> KeyedLogLimiter<K> {
     pub fn failed(&self, thing: &K, reason: impl ToString, now: Instant) -> Option<u64> {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !things.contains_key(thing) && things.len() >= KEYS_MAX {
-            let told_at = |telling: &LogState| telling.last.as_ref().map(|line| line.at);
-            let oldest = things.iter().min_by_key(|(_, telling)| told_at(telling)).map(|(thing, _)| thing.clone());
+            let logged_at = |state: &LogState| state.last.as_ref().map(|line| line.at);
+            let oldest = things.iter().min_by_key(|(_, state)| logged_at(state)).map(|(thing, _)| thing.clone());
             oldest.map(|oldest| things.remove(&oldest));
         }
         things.entry(thing.clone()).or_default().failed(reason.to_string(), now)
@@ -84,8 +84,8 @@ impl LogState {
             self.last = Some(LastLogLine { at: now, repeats: 0, reason, suppressed: 0, works: false });
             return Some(0);
         };
-        let is_news = line.works || line.reason != reason;
-        let repeats = if is_news { 0 } else { line.repeats };
+        let is_new = line.works || line.reason != reason;
+        let repeats = if is_new { 0 } else { line.repeats };
         if now.saturating_duration_since(line.at) < LOG_INTERVALS.after(repeats) {
             line.suppressed += 1;
             return None;
@@ -96,8 +96,8 @@ impl LogState {
     }
 
     fn worked(&mut self) -> bool {
-        let told = self.last.as_mut().filter(|line| !line.works);
-        told.map(|line| line.works = true).is_some()
+        let logged = self.last.as_mut().filter(|line| !line.works);
+        logged.map(|line| line.works = true).is_some()
     }
 }
 
@@ -106,15 +106,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_told_at_once_and_then_ever_more_seldom() {
+    fn a_failure_is_logged_at_once_and_then_ever_less_often() {
         let recurring = LogLimiter::default();
         let start = Instant::now();
         let day = 24 * 3600;
-        let told: Vec<u64> = (0..day)
+        let logged: Vec<u64> = (0..day)
             .filter(|second| recurring.failed("no route", start + Duration::from_secs(*second)).is_some())
             .collect();
-        assert_eq!(told[..5], [0, 60, 180, 420, 900]);
-        assert!(told.len() < 35, "{} lines a day", told.len());
+        assert_eq!(logged[..5], [0, 60, 180, 420, 900]);
+        assert!(logged.len() < 35, "{} lines a day", logged.len());
     }
 
     #[test]
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_is_told_once_and_one_that_comes_and_goes_fills_no_log() {
+    fn a_recovery_is_logged_once_and_flapping_does_not_fill_the_log() {
         let recurring = LogLimiter::default();
         let start = Instant::now();
         assert!(!recurring.worked(), "it never failed");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn each_thing_is_told_and_any_number_takes_bounded_room() {
+    fn each_key_is_logged_and_memory_stays_bounded() {
         let each = KeyedLogLimiter::default();
         let start = Instant::now();
         assert_eq!(each.failed(&1, "a", start), Some(0));
