@@ -118,8 +118,12 @@ impl Contents {
         let known = self.known.borrow();
         for (key, version) in &known.named {
             match known.objects.get(key).filter(|object| object.version() >= *version) {
-                Some(ContentObject::Secret(secret)) => drop(dependencies.secrets.insert(key.1.clone(), secret.clone())),
-                Some(ContentObject::Config(config)) => drop(dependencies.configs.insert(key.1.clone(), config.clone())),
+                Some(ContentObject::Secret(secret)) => {
+                    dependencies.secrets.insert(key.1.clone(), secret.clone());
+                }
+                Some(ContentObject::Config(config)) => {
+                    dependencies.configs.insert(key.1.clone(), config.clone());
+                }
                 None => {}
             }
         }
@@ -157,8 +161,12 @@ impl Contents {
                 (Kind::Config, Some(bytes)) => Some(ContentObject::Config(Arc::new(decode(&bytes)?))),
             };
             self.known.send_modify(|known| match object {
-                Some(object) => drop(known.objects.insert(key, object)),
-                None => drop(known.gone.insert(key)),
+                Some(object) => {
+                    known.objects.insert(key, object);
+                }
+                None => {
+                    known.gone.insert(key);
+                }
             });
         }
     }
@@ -177,7 +185,7 @@ impl Contents {
                 return Ok(Some(bytes));
             }
             if piece.data.is_empty() || piece.total > CONTENT_BYTES_MAX {
-                return Err(Status::out_of_range("a secret or config without an end"));
+                return Err(Status::out_of_range("a secret or config is truncated"));
             }
         }
     }
@@ -190,7 +198,7 @@ impl Contents {
         loop {
             let until = begin.max(*self.arrival.borrow()) + silence_max;
             match tokio::time::timeout_at(until, &mut call).await {
-                Ok(answer) => return Some(answer),
+                Ok(response) => return Some(response),
                 Err(_) if *self.arrival.borrow() + silence_max > until => {}
                 Err(_) => return None,
             }
@@ -221,14 +229,14 @@ impl Call {
         let request = ContentRequest { session_id: self.session_id.clone(), wanted: Some(wanted), offset: has as u64 };
         // If the stream is closed, the read below returns the reason.
         let _ = self.requests.send(request).await;
-        let closed = || Status::unavailable("the manager sends no more secrets and configs");
+        let closed = || Status::unavailable("the manager closed the stream of secrets and configs");
         with_chunk_timeout(self.pieces.message()).await?.ok_or_else(closed)
     }
 }
 
 async fn with_chunk_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let answer = tokio::time::timeout(CHUNK_TIMEOUT, call).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no piece of a secret or config came in time")))
+    let response = tokio::time::timeout(CHUNK_TIMEOUT, call).await;
+    response.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for a chunk of a secret or config")))
 }
 
 #[cfg(test)]
@@ -237,7 +245,7 @@ mod tests {
     use skep_model::service::ConfigReference;
 
     #[tokio::test]
-    async fn an_answer_may_be_late_while_bytes_come() {
+    async fn a_response_may_be_late_while_bytes_arrive() {
         const MAX: Duration = Duration::from_millis(500);
         let contents = Contents::default();
         let late = || tokio::time::sleep(3 * MAX);

@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
+use tracing::Instrument;
 
 /// Timeout for a single call to a manager.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +44,7 @@ const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// An assignments message for the worker, with a channel for the result of applying it.
 pub(crate) struct ApplyAssignments {
     pub(crate) message: AssignmentsMessage,
-    pub(crate) answer: oneshot::Sender<Result<(), AssignmentError>>,
+    pub(crate) result: oneshot::Sender<Result<(), AssignmentError>>,
 }
 
 /// Why a session ended.
@@ -53,7 +54,7 @@ enum SessionEnd {
     NoManager,
     #[error("{0}")]
     Connect(Error),
-    #[error("no answer within {CALL_TIMEOUT:?}")]
+    #[error("no response within {CALL_TIMEOUT:?}")]
     Deadline,
     #[error("{}: {}", code_name(.0), reason(.0))]
     Call(#[from] Status),
@@ -61,13 +62,13 @@ enum SessionEnd {
     Closed,
     #[error(transparent)]
     AssignmentError(#[from] AssignmentError),
-    #[error("a secret or config did not come: {0}")]
+    #[error("cannot fetch a secret or config: {0}")]
     Content(#[from] FetchError),
     #[error("malformed session message: {0}")]
     Malformed(#[from] codec::DecodeError),
     #[error("the worker is gone")]
     Worker,
-    #[error("what this node tells of itself has changed")]
+    #[error("this node's description or certificate has changed")]
     Renewed,
 }
 
@@ -120,12 +121,14 @@ impl SessionLoop {
                 self.handle_session_end(&SessionEnd::NoManager);
                 return;
             };
+            let span = tracing::debug_span!("session", manager = address);
+            tracing::debug!(parent: &span, "connecting");
             let ended = tokio::select! {
-                ended = self.session(&address, &mut backoff) => ended,
+                ended = self.session(&address, &mut backoff).instrument(span.clone()) => ended,
                 () = stop.cancelled() => return,
             };
+            tracing::debug!(parent: &span, reason = %ended, redirect = ended.leader(), "session ended");
             if matches!(ended, SessionEnd::Renewed) {
-                tracing::debug!("beginning a new session to tell what has changed here");
                 leader = Some(address);
                 continue;
             }
@@ -252,9 +255,9 @@ impl SessionLoop {
 }
 
 /// Waits until a value that was sent at the start of the session changes.
-async fn wait_for_change<T>(told: Option<&mut watch::Receiver<T>>) {
-    let changed = match told {
-        Some(told) => told.changed().await.is_ok(),
+async fn wait_for_change<T>(last_sent: Option<&mut watch::Receiver<T>>) {
+    let changed = match last_sent {
+        Some(last_sent) => last_sent.changed().await.is_ok(),
         None => false,
     };
     if !changed {
@@ -281,9 +284,9 @@ async fn send_heartbeats(
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
         tokio::time::sleep(period.mul_f64(share)).await;
         let request = HeartbeatRequest { session_id: session_id.to_owned() };
-        let answered = await_response(contents, client.heartbeat(request)).await??.into_inner();
-        if answered.period_ms > 0 {
-            period = Duration::from_millis(answered.period_ms);
+        let response = await_response(contents, client.heartbeat(request)).await??.into_inner();
+        if response.period_ms > 0 {
+            period = Duration::from_millis(response.period_ms);
         }
     }
 }
@@ -300,9 +303,15 @@ async fn receive_assignments(
     let mut stream = with_call_timeout(client.assignments(request)).await??.into_inner();
     loop {
         let message = stream.message().await?.ok_or(SessionEnd::Closed)?;
-        let (answer, taken) = oneshot::channel();
-        worker.send(ApplyAssignments { message, answer }).await.map_err(|_| SessionEnd::Worker)?;
-        taken.await.map_err(|_| SessionEnd::Worker)??;
+        tracing::debug!(
+            kind = message.kind().as_str_name(),
+            generation = message.results_in,
+            changes = message.changes.len(),
+            "assignments received"
+        );
+        let (result, applied) = oneshot::channel();
+        worker.send(ApplyAssignments { message, result }).await.map_err(|_| SessionEnd::Worker)?;
+        applied.await.map_err(|_| SessionEnd::Worker)??;
         backoff.reset();
     }
 }
@@ -315,10 +324,15 @@ async fn send_status_reports(
 ) -> Result<std::convert::Infallible, SessionEnd> {
     loop {
         let batch = reporter.next_batch().await;
-        match await_response(contents, client.update_task_status(batch.to_request(session_id))).await? {
-            Ok(_) => reporter.acknowledge(&batch),
+        let request = batch.to_request(session_id);
+        let tasks = request.updates.len();
+        match await_response(contents, client.update_task_status(request)).await? {
+            Ok(_) => {
+                tracing::debug!(tasks, "task statuses reported");
+                reporter.acknowledge(&batch);
+            }
             Err(status) if is_permanent_rejection(&status) => {
-                tracing::warn!(%status, "the manager refuses a status report");
+                tracing::warn!(%status, "the manager rejected a status report");
                 reporter.acknowledge(&batch);
             }
             Err(status) => return Err(status.into()),
@@ -335,7 +349,7 @@ async fn serve_tunnel_requests(
 ) -> Result<std::convert::Infallible, SessionEnd> {
     let request = TunnelRequestsRequest { session_id: session_id.to_owned() };
     let mut requests = match with_call_timeout(client.tunnel_requests(request)).await? {
-        Ok(answer) => answer.into_inner(),
+        Ok(response) => response.into_inner(),
         // An older manager, which never requests tunnels.
         Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
         Err(status) => return Err(status.into()),
@@ -353,12 +367,13 @@ async fn send_network_reports(
     network: &NetworkReconciler,
     contents: &Contents,
 ) -> Result<std::convert::Infallible, SessionEnd> {
-    let mut told = None;
+    let mut last_sent = None;
     loop {
-        let generation = network.next_applied_generation(told).await;
+        let generation = network.next_applied_generation(last_sent).await;
         let request = ReportNetworkRequest { session_id: session_id.to_owned(), generation };
         await_response(contents, client.report_network(request)).await??;
-        told = Some(generation);
+        tracing::debug!(generation, "network generation reported as applied");
+        last_sent = Some(generation);
     }
 }
 
@@ -373,6 +388,7 @@ async fn await_network_generations(
         let generation = network.next_awaited_generation().await;
         let request = AwaitNetworkRequest { session_id: session_id.to_owned(), generation };
         if await_response(contents, client.await_network(request)).await??.into_inner().reached {
+            tracing::debug!(generation, "all nodes have applied the network generation");
             network.record_applied_everywhere(generation);
         }
     }
@@ -387,22 +403,23 @@ async fn sync_attachments(
     contents: &Contents,
 ) -> Result<std::convert::Infallible, SessionEnd> {
     let mut changes = attachments.changes();
-    let mut told = if any { None } else { Some(BTreeMap::new()) };
+    let mut last_sent = if any { None } else { Some(BTreeMap::new()) };
     loop {
-        let wishes = attachments.requested_attachments();
+        let requested = attachments.requested_attachments();
         let mut ask_again = false;
-        if told.as_ref() != Some(&wishes) {
-            let request = AttachContainersRequest { session_id: session_id.to_owned(), wishes: codec::encode(&wishes) };
-            let answered = match await_response(contents, client.attach_containers(request)).await? {
-                Ok(answer) => answer.into_inner(),
+        if last_sent.as_ref() != Some(&requested) {
+            let request =
+                AttachContainersRequest { session_id: session_id.to_owned(), wishes: codec::encode(&requested) };
+            let response = match await_response(contents, client.attach_containers(request)).await? {
+                Ok(response) => response.into_inner(),
                 // A manager of an older version.
                 Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
                 Err(status) => return Err(status.into()),
             };
-            let attached: GrantedAttachments = codec::decode(&answered.attached)?;
+            let attached: GrantedAttachments = codec::decode(&response.attached)?;
             ask_again = attached.refused.values().any(|error| error.kind == ErrorKind::Unavailable);
             attachments.note(attached);
-            told = (!ask_again).then_some(wishes);
+            last_sent = (!ask_again).then_some(requested);
         }
         changes.next(ask_again).await;
     }

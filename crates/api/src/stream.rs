@@ -21,6 +21,7 @@ use std::convert::Infallible;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tracing::Instrument;
 
 pub(crate) const RAW_STREAM: &str = "application/vnd.docker.raw-stream";
 pub(crate) const MULTIPLEXED_STREAM: &str = "application/vnd.docker.multiplexed-stream";
@@ -186,6 +187,7 @@ async fn copy_attach_streams(stream: impl AsyncRead + AsyncWrite, attached: Atta
                 return;
             }
         }
+        // Fails only if the client has disconnected.
         let _ = writer.shutdown().await;
         // Closing with unread input would make the kernel reset the client's connection.
         tokio::time::sleep(LINGER).await;
@@ -194,6 +196,7 @@ async fn copy_attach_streams(stream: impl AsyncRead + AsyncWrite, attached: Atta
         if forward_input(&mut reader, input, keys).await == InputEnd::Detached {
             return;
         }
+        // A read error ends the input just as EOF does.
         let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
         // The client half-closed the connection. Output continues.
         std::future::pending::<()>().await;
@@ -218,6 +221,7 @@ async fn forward_input(
 ) -> InputEnd {
     let Some(input) = input else {
         // Discard the input, so that a client that sends some does not block forever.
+        // A read error ends the input just as EOF does.
         let _ = tokio::io::copy(&mut reader, &mut tokio::io::sink()).await;
         return InputEnd::Closed;
     };
@@ -313,11 +317,11 @@ where
     F: Future<Output = skep_model::Result<T>> + Send + 'static,
 {
     let (sender, mut reports) = mpsc::channel(PROGRESS_QUEUE);
-    let task = tokio::spawn(work(sender));
-    let is_told = move |progress: &Progress| !(quiet && matches!(progress, Progress::Status { .. }));
+    let task = tokio::spawn(work(sender).in_current_span());
+    let is_shown = move |progress: &Progress| !(quiet && matches!(progress, Progress::Status { .. }));
     let mut first = reports.recv().await;
     // Some clients treat the response head as completion, so delay it until there is something to send.
-    while first.as_ref().is_some_and(|report| !is_told(report)) {
+    while first.as_ref().is_some_and(|report| !is_shown(report)) {
         first = reports.recv().await;
     }
     if first.is_none() {
@@ -330,7 +334,7 @@ where
         let mut report = first;
         while let Some(progress) = report {
             // A client disconnect cancels the work, which fails at its next report.
-            if is_told(&progress) && lines.send(progress_line(&progress)).await.is_err() {
+            if is_shown(&progress) && lines.send(progress_line(&progress)).await.is_err() {
                 return;
             }
             report = tokio::select! {
@@ -343,6 +347,7 @@ where
             Err(error) => vec![error_line(&error)],
         };
         for line in last {
+            // Fails only if the client has disconnected.
             let _ = lines.send(line).await;
         }
     });
@@ -350,7 +355,7 @@ where
 }
 
 fn flatten_join_result<T>(outcome: Result<skep_model::Result<T>, tokio::task::JoinError>) -> skep_model::Result<T> {
-    outcome.unwrap_or_else(|error| Err(Error::internal(format!("the work ended unexpectedly: {error}"))))
+    outcome.unwrap_or_else(|error| Err(Error::internal(format!("the operation ended unexpectedly: {error}"))))
 }
 
 #[cfg(test)]

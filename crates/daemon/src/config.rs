@@ -312,8 +312,12 @@ fn parse_resources(given: &[String]) -> Result<Resources> {
         }
         match value.parse::<i64>() {
             Ok(count) if count < 0 => bail!(malformed()),
-            Ok(count) => drop(counted.insert(kind.to_owned(), count)),
-            Err(_) => drop(named.entry(kind.to_owned()).or_insert_with(BTreeSet::new).insert(value.to_owned())),
+            Ok(count) => {
+                counted.insert(kind.to_owned(), count);
+            }
+            Err(_) => {
+                named.entry(kind.to_owned()).or_insert_with(BTreeSet::new).insert(value.to_owned());
+            }
         }
         if counted.contains_key(kind) && named.contains_key(kind) {
             bail!("mixed discrete and named resources in expression '{}'", given.join(","));
@@ -372,9 +376,9 @@ mod tests {
     fn unsupported_options_warn_or_are_refused() {
         let config = parse("--min-api-version 1.24 --storage-driver btrfs --icc=false --live-restore").unwrap();
         assert_eq!(config.warnings.len(), 2);
-        let said = ["--storage-driver btrfs", "--min-api-version"]
+        let expected = ["--storage-driver btrfs", "--min-api-version"]
             .map(|o| format!("{o} is not supported yet and has no effect"));
-        assert_eq!(config.warnings, said);
+        assert_eq!(config.warnings, expected);
         let usual =
             "-s overlay2 --exec-opt native.cgroupdriver=cgroupfs --userland-proxy=false --feature buildkit=true";
         assert!(parse(usual).unwrap().warnings.is_empty());

@@ -2,6 +2,7 @@
 
 use crate::config::Config;
 use anyhow::{Context, Result};
+use procfs::{Current, Meminfo};
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
@@ -79,7 +80,7 @@ pub(crate) async fn watch_node_description(
             }
             let facts = system.borrow_and_update().clone();
             let now = describe(facts).await;
-            sender.send_if_modified(|told| std::mem::replace(told, now) != *told);
+            sender.send_if_modified(|reported| std::mem::replace(reported, now) != *reported);
         }
     });
     receiver
@@ -139,11 +140,15 @@ fn hostname() -> String {
     nix::unistd::gethostname().map_or_else(|_| "localhost".into(), |name| name.to_string_lossy().into_owned())
 }
 
+/// Returns the host's total memory, or 0 if it is unknown.
 fn memory_bytes() -> i64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = line.and_then(|rest| rest.split_whitespace().next()).and_then(|number| number.parse::<i64>().ok());
-    kib.unwrap_or(0).saturating_mul(1024)
+    match Meminfo::current() {
+        Ok(memory) => i64::try_from(memory.mem_total).unwrap_or(i64::MAX),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read /proc/meminfo; the node reports no memory");
+            0
+        }
+    }
 }
 
 /// Returns the engine ID, which is generated randomly once per data root.
@@ -154,7 +159,7 @@ fn engine_id(data_root: &Path) -> Result<String> {
     {
         return Ok(id.trim().to_owned());
     }
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("cannot make an engine id")?;
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("cannot generate an engine id")?;
     let file = AtomicFile::new(&path).mode(0o666).durability(Durability::Whole);
     file.write(id.as_bytes()).with_context(|| path.display().to_string())?;
     Ok(id.trim().to_owned())
@@ -181,11 +186,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn installed_plugins_are_told_by_every_name_that_a_mount_may_use() {
+    async fn installed_plugins_are_reported_by_every_name_that_a_mount_may_use() {
         let installed = ["acme/vol:latest".to_owned(), "acme/vol:2".to_owned()];
-        let told = node_description(SystemInfo::default(), &installed).await.plugins;
+        let reported = node_description(SystemInfo::default(), &installed).await.plugins;
         for name in ["local", "acme/vol", "acme/vol:latest", "acme/vol:2"] {
-            assert!(told.contains(&("Volume".to_owned(), name.to_owned())), "{name}");
+            assert!(reported.contains(&("Volume".to_owned(), name.to_owned())), "{name}");
         }
     }
 }

@@ -75,7 +75,7 @@ impl ManagerSupervisor {
     pub(crate) async fn shutdown(self) {
         self.stop.cancel();
         if let Err(error) = self.task.await {
-            tracing::error!(%error, "the manager's keeper died");
+            tracing::error!(%error, "the manager's supervisor panicked");
         }
     }
 }
@@ -114,7 +114,7 @@ async fn supervise(
             }
         } else {
             let opened = AssertUnwindSafe(open(&params, &stop)).catch_unwind().await;
-            match opened.unwrap_or_else(|_| Err(Error::internal("it panicked while it was started"))) {
+            match opened.unwrap_or_else(|_| Err(Error::internal("it panicked during startup"))) {
                 Ok(opened) => {
                     let control = Some(opened.control());
                     state.send_replace(ManagerState { wanted: true, control, error: String::new() });
@@ -145,7 +145,7 @@ pub(crate) async fn run_alongside_manager(
 ) {
     loop {
         let control = state.borrow_and_update().control.clone();
-        let told = async {
+        let background = async {
             match &control {
                 Some(control) => {
                     let upkeep = Box::pin(skep_upkeep::run(engine.clone(), control.clone(), acme.clone()));
@@ -155,7 +155,7 @@ pub(crate) async fn run_alongside_manager(
             }
         };
         tokio::select! {
-            never = told => match never {},
+            never = background => match never {},
             changed = state.changed() => if changed.is_err() { return },
         }
     }
@@ -174,7 +174,7 @@ async fn run(
             () = stop.cancelled() => return StopReason::Stop,
             changed = renewed.changed() => {
                 if changed.is_ok() && params.identity.role() == Role::Worker {
-                    tracing::info!("this node is no manager any more");
+                    tracing::info!("this node is no longer a manager");
                     return StopReason::Demoted;
                 }
             }

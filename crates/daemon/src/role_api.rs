@@ -4,13 +4,12 @@ use crate::address::host_of;
 use crate::role::preconditions::{LOCKED, not_in_swarm_error, not_manager_error, not_ready_error};
 use crate::role::{Participant, Roles, State};
 use async_trait::async_trait;
-use skep_api::backend::{
-    AddressRequest, Attachment, BackupPlans, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus,
-};
+use skep_api::backend::{AddressRequest, Attachment, InitRequest, JoinRequest, LocalNodeState, Swarm, SwarmStatus};
 use skep_manager::Control;
 use skep_model::id::NodeId;
 use skep_model::node::AttachmentRequest;
 use skep_model::{Error, Result};
+use skep_operations::backup::BackupPlans;
 
 #[async_trait]
 impl Swarm for Roles {
@@ -54,12 +53,12 @@ impl Swarm for Roles {
         .await
     }
 
-    async fn request_attachment(&self, wish: AttachmentRequest) -> Result<Attachment> {
+    async fn request_attachment(&self, request: AttachmentRequest) -> Result<Attachment> {
         let participant = match self.shared.state() {
             State::Participant(participant) => participant,
             State::Outside | State::Locked(_) | State::Pending | State::Broken(_) => return Err(not_ready_error()),
         };
-        let given = participant.attachments.request(wish).await?;
+        let given = participant.attachments.request(request).await?;
         let id = given.id.clone();
         let network = given.network.clone();
         let addresses = given.addresses.clone();

@@ -79,7 +79,7 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
     // One crypto provider for every TLS user in the process; a second call is harmless.
     let _ = rustls::crypto::ring::default_provider().install_default();
     if let Some(score) = config.oom_score_adj {
-        std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot follow --oom-score-adjust")?;
+        std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot apply --oom-score-adjust")?;
     }
     let reloaded_args = args.clone();
     let signals = Signals::listen(Box::new(move || crate::config::load(reloaded_args.clone())))?;
@@ -169,7 +169,7 @@ async fn serve(
     if host_goes_down {
         host_shutdown::stop_containers(&engine, &roles, &facts).await;
     } else {
-        tracing::info!("ending; containers go on");
+        tracing::info!("stopping; containers keep running");
     }
     drop(postponed);
     let asked = Instant::now();
@@ -236,7 +236,7 @@ async fn clear_network(netd: &NetdClient) -> skep_model::Result<()> {
 
 async fn stop_by_deadline(deadline: Instant, what: &str, end: impl Future<Output = ()>) {
     if tokio::time::timeout_at(deadline.into(), end).await.is_err() {
-        tracing::warn!("{what} did not end in time");
+        tracing::warn!("{what} did not stop in time");
     }
 }
 
@@ -341,7 +341,7 @@ fn remove_sockets(config: &Config) {
 
 /// Returns the essential components that the watchdog probes.
 fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Component> {
-    let answered = |answer: watchdog::ProbeFlag| answer.store(true, Ordering::Relaxed);
+    let acknowledge = |flag: watchdog::ProbeFlag| flag.store(true, Ordering::Relaxed);
     let api = api.clone();
     let containers = Handle::current();
     let engine = engine.clone();
@@ -349,20 +349,24 @@ fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Compo
     let manager = roles.manager_runtime();
     let roles = roles.clone();
     vec![
-        Component::new("the API's threads", move |answer| drop(api.spawn(async move { answered(answer) }))),
-        Component::new("the containers", move |answer| {
+        Component::new("the API's threads", move |flag| {
+            api.spawn(async move { acknowledge(flag) });
+        }),
+        Component::new("the containers", move |flag| {
             let engine = engine.clone();
             containers.spawn(async move {
                 engine.list();
-                answered(answer);
+                acknowledge(flag);
             });
         }),
-        Component::new("the manager's threads", move |answer| drop(manager.spawn(async move { answered(answer) }))),
-        Component::new("this node's part in the swarm", move |answer| {
+        Component::new("the manager's threads", move |flag| {
+            manager.spawn(async move { acknowledge(flag) });
+        }),
+        Component::new("this node's part in the swarm", move |flag| {
             let roles = roles.clone();
             swarm.spawn(async move {
                 roles.status();
-                answered(answer);
+                acknowledge(flag);
             });
         }),
     ]

@@ -51,7 +51,7 @@ pub(crate) async fn order_certificate(context: &Context, host: &str) -> Result<S
         Ok(format!("{}\n{}", chain.trim_end(), key.serialize_pem()))
     };
     let ordered =
-        timeout(ORDER_TIMEOUT, ordered).await.unwrap_or_else(|_| Err(Error::unavailable("no answer in time")));
+        timeout(ORDER_TIMEOUT, ordered).await.unwrap_or_else(|_| Err(Error::unavailable("no response in time")));
     ordered.map_err(|error| error.context(&context.acme.directory))
 }
 
@@ -89,26 +89,28 @@ async fn load_or_create_account(context: &Context) -> Result<Account> {
 
 /// Waits until all ready nodes answer challenges for `host`, because failed validations count against a rate limit.
 async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
-    let answers = async |address: IpAddr| {
+    let probe = async |address: IpAddr| {
         let mut stream = tokio::net::TcpStream::connect(SocketAddr::new(address, HTTP_PORT)).await.ok()?;
         stream
             .write_all(format!("GET {CHALLENGE_PATH}ready HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes())
             .await
             .ok()?;
-        let mut answer = String::new();
-        stream.take(RESPONSE_BYTES_MAX as u64).read_to_string(&mut answer).await.ok()?;
-        answer.ends_with(thumbprint).then_some(())
+        let mut response = String::new();
+        stream.take(RESPONSE_BYTES_MAX as u64).read_to_string(&mut response).await.ok()?;
+        response.ends_with(thumbprint).then_some(())
     };
     let mut nodes = context.control.nodes();
     nodes.retain(|node| node.status.state == NodeState::Ready);
     let addresses: Vec<IpAddr> = nodes.iter().filter_map(|node| node.status.address.parse().ok()).collect();
-    let answers = &answers;
+    let probe = &probe;
     let all = join_all(addresses.into_iter().map(|address| async move {
-        while answers(address).await.is_none() {
+        while probe(address).await.is_none() {
             tokio::time::sleep(NODE_PAUSE).await;
         }
     }));
-    drop(timeout(PROXY_WAIT_MAX, all).await);
+    if timeout(PROXY_WAIT_MAX, all).await.is_err() {
+        tracing::debug!("not every node's proxy responds on port 80; continuing with the order");
+    }
 }
 
 async fn complete_challenges(order: &mut Order) -> Result<()> {

@@ -5,7 +5,6 @@ use crate::nodes::{self, read_json};
 use axum::body::Body;
 use http::Method;
 use serde::Deserialize;
-use skep_api::ask_node;
 use skep_engine::sys::disk_space::DiskSpace;
 use skep_manager::volumes::CopyStatus;
 use skep_manager::{Control, volumes};
@@ -13,6 +12,7 @@ use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::volume::{MovePhase, VolumeMove};
 use skep_model::{Error, ErrorKind, Result};
+use skep_operations::node_client::call_node;
 use skep_units::size::format_binary;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,6 +32,7 @@ pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
     else {
         return;
     };
+    tracing::debug!(volumes = ?moving.volumes, to = %moving.to, phase = ?moving.phase, "starting a phase of a move");
     let outcome = match moving.phase {
         MovePhase::Copying => begin_move(control, from, &moving).await.map(|()| Some(MovePhase::Stopping)),
         MovePhase::Stopping => finish_move(control, from, &moving).await.map(|()| Some(MovePhase::Removing)),
@@ -40,7 +41,9 @@ pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
             // Wait until the node reports the removal, so that the removed copy is not mistaken for a live one. A copy
             // that stays listed is in use again.
             let is_reported = || Ok(control.node(from.as_str())?.volumes.is_disjoint(&removed));
-            drop(tokio::time::timeout(REPORT_TIMEOUT, wait_until(control, &[], is_reported)).await);
+            if !matches!(tokio::time::timeout(REPORT_TIMEOUT, wait_until(control, &[], is_reported)).await, Ok(Ok(_))) {
+                tracing::debug!("the source node has not reported the removal of its copies");
+            }
             Ok(None)
         }
         MovePhase::Failed => {
@@ -51,7 +54,8 @@ pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
     let (next, error) =
         outcome.map_or_else(|error| (Some(MovePhase::Failed), error.message), |next| (next, String::new()));
     if control.advance_move(from, &moving, next, &error).await.is_ok() {
-        tracing::info!(volumes = ?moving.volumes, %from, to = %moving.to, phase = ?next, error, "a move of volumes has gone on");
+        let volumes = &moving.volumes;
+        tracing::info!(?volumes, %from, to = %moving.to, phase = ?next, error, "a volume move has advanced");
     }
 }
 
@@ -194,10 +198,10 @@ async fn remove_copies(
         let path = path(&format!("/skep/volumes/{volume}/{verb}"), &[("move", &moving.id)]);
         // While the node was unreachable, a user may have made this copy the current one.
         while !is_current(control, node, volume)
-            && let Err(error) = ask_node(control, node, method.clone(), &path, Body::empty()).await
+            && let Err(error) = call_node(control, node, method.clone(), &path, Body::empty()).await
         {
             if error.kind != ErrorKind::Unavailable || control.node(node.as_str()).is_err() {
-                tracing::warn!(volume, %node, %error, "a copy that a move has left stays");
+                tracing::warn!(volume, %node, %error, "cannot remove a copy that a volume move left behind");
                 removed.remove(volume);
                 break;
             }

@@ -48,7 +48,7 @@ const LAYERS_MAX: usize = 50_000;
 pub(crate) struct ImageSharing {
     engine: Engine,
     identity: Identity,
-    door: DirectListener,
+    direct_listener: DirectListener,
     view: OnceLock<watch::Receiver<SwarmView>>,
     /// The last report that the leader accepted in full, with its session number. Locked while reporting, so that an
     /// older report cannot overtake a newer one.
@@ -64,11 +64,11 @@ pub(crate) struct ImageSharing {
 impl ImageSharing {
     /// Starts image sharing, and registers as the engine's image guard for as long as the result lives.
     pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
-        let door = DirectListener::new(identity.clone(), address);
+        let direct_listener = DirectListener::new(identity.clone(), address);
         let sharing = Arc::new(Self {
             engine,
             identity,
-            door,
+            direct_listener,
             view: OnceLock::new(),
             reported: Default::default(),
             fetches: Mutex::default(),
@@ -93,7 +93,7 @@ impl ImageSharing {
             let is_connected = view.borrow().connected;
             let pause = match self.report().await {
                 Err(status) if is_connected && status.code() != Code::Unimplemented => {
-                    tracing::debug!(%status, "the leader did not take the list of images and volumes");
+                    tracing::debug!(%status, "the leader did not accept the inventory of images and volumes");
                     RETRY_PAUSE
                 }
                 _ => POLL_INTERVAL,
@@ -126,7 +126,9 @@ impl ImageSharing {
 
     /// Reports the inventory immediately. On failure, the reporting loop retries.
     pub(crate) async fn report_now(&self) {
-        drop(self.report().await);
+        if let Err(error) = self.report().await {
+            tracing::debug!(%error, "cannot report the inventory now");
+        }
     }
 
     /// Makes sure that the swarm knows of a task's new volumes. If this node were lost after the task has written to
@@ -172,7 +174,7 @@ impl ImageSharing {
 
     /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
     pub(crate) async fn send(&self, granted: ImageGrant<'_>, receiver: NodeId, tunnel: DuplexStream) {
-        let sent = match self.door.offer(&receiver, tunnel).await {
+        let sent = match self.direct_listener.offer(&receiver, tunnel).await {
             // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.
             Ok((Some(direct), _tunnel)) => self.engine.images().send(granted, Box::new(direct)).await,
             Ok((None, tunnel)) => self.engine.images().send(granted, Box::new(tunnel)).await,
@@ -185,14 +187,14 @@ impl ImageSharing {
 }
 
 async fn with_call_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    timeout(CALL_TIMEOUT, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not answer"))?
+    timeout(CALL_TIMEOUT, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not respond"))?
 }
 
 #[async_trait]
 impl VolumeWatcher for ImageSharing {
     async fn volumes_changed(&self) {
         if timeout(CHANGE_REPORT_MAX, self.report_now()).await.is_err() {
-            tracing::debug!("the leader learns later that the volumes have changed");
+            tracing::debug!("cannot report the changed volumes to the leader yet");
         }
     }
 }
@@ -203,8 +205,8 @@ impl ImageGuard for ImageSharing {
         let ids: BTreeSet<&str> = images.iter().map(|image| image.id.as_str()).collect();
         let asked = async {
             self.report().await?;
-            let answer = self.connect(&self.session()?.1).await?.release(Encoded { value: encode(&ids) }).await?;
-            Ok(decode(&answer.into_inner().value)?)
+            let response = self.connect(&self.session()?.1).await?.release(Encoded { value: encode(&ids) }).await?;
+            Ok(decode(&response.into_inner().value)?)
         };
         match with_call_timeout(asked).await {
             Ok(needed) => needed,
@@ -212,7 +214,7 @@ impl ImageGuard for ImageSharing {
             Err(status) => {
                 tracing::warn!(
                     reason = status.message(),
-                    "the leader cannot be asked: the prune leaves images that are in no registry"
+                    "cannot reach the leader: the prune keeps images that are in no registry"
                 );
                 images.iter().filter(|image| image.repo_digests.is_empty()).map(|image| image.id.clone()).collect()
             }
@@ -222,12 +224,12 @@ impl ImageGuard for ImageSharing {
     async fn is_kept_elsewhere(&self, id: &str) -> bool {
         let asked = async {
             self.report().await?;
-            let answer = self.connect(&self.session()?.1).await?.release_copy(Encoded { value: encode(&id) }).await?;
-            Ok(decode(&answer.into_inner().value)?)
+            let response = self.connect(&self.session()?.1).await?.release_copy(Encoded { value: encode(&id) }).await?;
+            Ok(decode(&response.into_inner().value)?)
         };
         // A leader before 0.4 does not know the call.
         with_call_timeout(asked).await.unwrap_or_else(|status| {
-            tracing::debug!(%status, image = id, "the leader does not say whether another node keeps an image");
+            tracing::debug!(%status, image = id, "cannot ask the leader whether another node has an image");
             false
         })
     }

@@ -6,15 +6,14 @@ use crate::version::{API_VERSION, ApiVersion};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use skep_manager::Control;
 use skep_model::id::NodeId;
-use skep_model::{Error, ErrorKind, Result};
+use skep_model::{Error, Result};
+use skep_operations::node_client::send;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-
-const ERROR_BYTES_MAX: usize = 64 << 10;
 
 /// Forwards a request to `node`. The request's path must have no version prefix.
 pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Request) -> Result<Response, ApiError> {
@@ -26,11 +25,13 @@ pub(crate) async fn forward(control: &Control, node: &NodeId, mut request: Reque
     let mut response = send(control, node, request).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let there = hyper::upgrade::on(&mut response);
-        let here = upgrade.ok_or_else(|| Error::internal("the node took over a connection that is none"))?;
+        let here = upgrade.ok_or_else(|| {
+            Error::internal("the node upgraded the connection although the client did not request it")
+        })?;
         tokio::spawn(async move {
             match tokio::try_join!(here, there) {
                 Ok((here, there)) => splice(TokioIo::new(here), TokioIo::new(there)).await,
-                Err(error) => tracing::debug!(%error, "a side left before the upgrade"),
+                Err(error) => tracing::debug!(%error, "the client or the node disconnected before the upgrade"),
             }
         });
     }
@@ -43,37 +44,6 @@ pub(crate) async fn get(control: &Control, node: &NodeId, path: &str) -> Result<
     send(control, node, request.map_err(|_| Error::invalid("malformed request path"))?).await
 }
 
-/// Sends an API request to `node` and returns the response body. `path` must have no version prefix.
-///
-/// # Errors
-/// The node is unreachable, or it responds with an error, which is passed on.
-pub async fn ask_node(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<Body> {
-    let request = Request::builder().method(method).uri(format!("/v{API_VERSION}{path}")).header(header::HOST, "node");
-    let answer = send(control, node, request.body(body).map_err(|_| Error::invalid("malformed request path"))?).await?;
-    let kind = match answer.status() {
-        status if status.is_success() => return Ok(answer.into_body()),
-        StatusCode::NOT_FOUND => ErrorKind::NotFound,
-        StatusCode::CONFLICT => ErrorKind::Conflict,
-        StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
-        _ => ErrorKind::Internal,
-    };
-    let said = axum::body::to_bytes(answer.into_body(), ERROR_BYTES_MAX).await.unwrap_or_default();
-    let said: serde_json::Value = serde_json::from_slice(&said).unwrap_or_default();
-    Err(Error::new(kind, said["message"].as_str().unwrap_or("the node's answer is malformed")))
-}
-
-async fn send(control: &Control, node: &NodeId, request: Request) -> Result<Response> {
-    let broken = |error: hyper::Error| Error::unavailable(format!("the stream to node {node} broke off: {error}"));
-    let tunnel = control.reach(node).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tunnel)).await.map_err(broken)?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a request to another node ended early");
-        }
-    });
-    Ok(sender.send_request(request).await.map_err(broken)?.map(Body::new))
-}
-
 /// Copies bytes in both directions until the node's output ends. EOF from the client only closes the node's input.
 async fn splice(here: impl AsyncRead + AsyncWrite, there: impl AsyncRead + AsyncWrite) {
     let (mut from_client, mut to_client) = tokio::io::split(here);
@@ -82,12 +52,14 @@ async fn splice(here: impl AsyncRead + AsyncWrite, there: impl AsyncRead + Async
         if tokio::io::copy(&mut from_node, &mut to_client).await.is_err() {
             return;
         }
+        // Fails only if the client has disconnected.
         let _ = to_client.shutdown().await;
         // Closing with unread input would make the kernel reset the client's connection.
         tokio::time::sleep(LINGER).await;
     };
     let inward = async {
         if tokio::io::copy(&mut from_client, &mut to_node).await.is_ok() {
+            // Fails only if the tunnel is closed, which also ends the other direction.
             let _ = to_node.shutdown().await;
         }
         std::future::pending::<()>().await;

@@ -5,7 +5,6 @@ pub(crate) mod call;
 mod forward;
 pub(crate) mod lines;
 
-pub use forward::ask_node;
 pub(crate) use forward::{forward, get};
 pub(crate) use lines::{RemoteLines, remote_lines};
 
@@ -168,8 +167,8 @@ impl TaskForwarder {
     async fn record_exec_node(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
         let (parts, body) = response.into_parts();
         let body = read_body(body).await?;
-        let answer: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed_response_error())?;
-        let id = answer["Id"].as_str().ok_or_else(malformed_response_error)?.to_owned();
+        let created: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed_response_error())?;
+        let id = created["Id"].as_str().ok_or_else(malformed_response_error)?.to_owned();
         let mut execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
         if execs.len() >= EXECS_MAX {
             execs.pop_front();
@@ -227,7 +226,7 @@ async fn read_body(body: Body) -> Result<bytes::Bytes> {
 }
 
 fn malformed_response_error() -> Error {
-    Error::internal("the node's answer is malformed")
+    Error::internal("the node's response is malformed")
 }
 
 fn no_container_error(name: &str, task: &Task) -> Error {

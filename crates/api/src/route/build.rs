@@ -56,17 +56,19 @@ pub(crate) async fn build(
         .collect();
     let work = move |progress: tokio::sync::mpsc::Sender<_>| async move {
         for warning in warnings {
+            // Fails only if the client has disconnected.
             let _ = progress.send(Progress::Stream(warning)).await;
         }
         let style = options.style;
-        let told = progress.clone();
+        let result_sender = progress.clone();
         let built = run_build(&backend.engine, input, options, progress).await?;
         if built.images.len() > 1 {
-            let _ = told.send(Progress::Images(built.images)).await;
+            // Fails only if the client has disconnected.
+            let _ = result_sender.send(Progress::Images(built.images)).await;
         }
         if style == Style::Events {
             // The other output styles already include the image ID.
-            let _ = told.send(Progress::ImageId(built.image)).await;
+            let _ = result_sender.send(Progress::ImageId(built.image)).await;
         }
         Ok(())
     };
@@ -126,7 +128,7 @@ fn parse_time_or_age(text: &str, now: DateTime<Utc>) -> Result<Timestamp> {
     match duration::parse(text).filter(|_| text != "0") {
         Some(age) => Ok(Timestamp::from_chrono(now - age)),
         None => parse_time(text)
-            .ok_or_else(|| Error::invalid(format!("\"until\" filter is no duration and no time: {text}"))),
+            .ok_or_else(|| Error::invalid(format!("\"until\" filter is neither a duration nor a timestamp: {text}"))),
     }
 }
 
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dropped_is_said_and_what_cannot_be_is_refused() {
+    fn ignored_options_warn_and_invalid_ones_are_refused() {
         let (options, warnings) = read_options(&Query::parse("cpuquota=5&cachefrom=%5B%22a%22%5D")).unwrap();
         assert_eq!((warnings.len(), options.cache_from), (1, vec!["a".to_owned()]));
         for bad in ["version=3", "squash=1", "outputs=x", "t=UP", "platform=windows", "labels=x", "memory=x"] {

@@ -1,11 +1,11 @@
 //! Warnings about data that would be lost when a service's task is replaced.
 
 use crate::backend::Backend;
-use crate::pin::registry_auth;
 use skep_manager::Control;
 use skep_model::container::{Mount, MountKind};
 use skep_model::inventory::has_registry_host;
 use skep_model::service::{ServiceSpec, TaskContainer};
+use skep_operations::pin::registry_auth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
@@ -65,10 +65,12 @@ async fn image_volumes(
         return Some(local.config.volumes);
     }
     let unknown = |error: &skep_model::Error| tracing::debug!(%error, image, "the volumes of an image are not known");
-    let reported = tokio::time::timeout(LOOKUP_TIMEOUT, control.holdings(image)).await.ok()?;
-    let holdings = reported.inspect_err(unknown).unwrap_or_default();
-    let copies =
-        holdings.into_values().flatten().filter(|held| held.volumes.is_some() && held.matches_task_image(image, pin));
+    let reported = tokio::time::timeout(LOOKUP_TIMEOUT, control.images_by_node(image)).await.ok()?;
+    let images_by_node = reported.inspect_err(unknown).unwrap_or_default();
+    let copies = images_by_node
+        .into_values()
+        .flatten()
+        .filter(|held| held.volumes.is_some() && held.matches_task_image(image, pin));
     if let Some(newest) = copies.max_by_key(|held| held.named_at) {
         return newest.volumes;
     }

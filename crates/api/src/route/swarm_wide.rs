@@ -2,7 +2,6 @@
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
-use crate::pin::{PinOutcome, PinTrigger, pin_image};
 use crate::reach::forward;
 use crate::request::{Name, Query};
 use axum::extract::{Path, Request, State};
@@ -12,6 +11,7 @@ use skep_model::Error;
 use skep_model::id::NodeId;
 use skep_model::level::Level;
 use skep_model::service::{ServiceSpec, TaskContainer};
+use skep_operations::pin::{PinOutcome, PinTrigger, pin_image};
 
 pub(super) fn hostname(control: &Control, node: &NodeId) -> String {
     control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
@@ -22,7 +22,7 @@ pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
     let control = backend.swarm.control()?;
     let services = control.services();
     let mut copies = Vec::new();
-    for (node, images) in Box::pin(control.holdings("")).await? {
+    for (node, images) in Box::pin(control.images_by_node("")).await? {
         for held in images {
             let means =
                 |container: &TaskContainer| held.matches_task_image(&container.image, container.image_pin.as_ref());

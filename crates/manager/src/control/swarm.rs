@@ -1,9 +1,11 @@
 //! The swarm's own settings and join tokens.
 
 use super::Control;
+use crate::autolock;
 use crate::blocking::blocking;
-use crate::root_certificate::new_join_token;
-use crate::{autolock, backup, rotation};
+use crate::ca::root_certificate::new_join_token;
+use crate::ca::rotation;
+use crate::recovery::backup;
 use skep_cluster::command::{Object, Write};
 use skep_cluster::edit as decide;
 use skep_identity::{IdentityError, Issuer};
@@ -61,7 +63,7 @@ impl Control {
         self.replicator.propose(Vec::new(), false).await?;
         let store = self.store();
         let written = blocking(move || backup::write(&store, passphrase.as_deref(), now())).await;
-        written.map_err(|e| Error::internal(format!("writing the backup died: {e}")))?
+        written.map_err(|e| Error::internal(format!("writing the backup panicked: {e}")))?
     }
 
     /// Returns the description of a node whose trust and certificate are up to date: only the fields about

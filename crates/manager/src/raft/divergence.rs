@@ -80,7 +80,8 @@ impl Replicator {
                         release = self.request_rejoin(&own).await?;
                     }
                     if release == RemovalOutcome::Done {
-                        return Err(Error::internal("its store was not the leader's: it begins anew with that one"));
+                        let reason = "its store differed from the leader's: it rejoins with the leader's store";
+                        return Err(Error::internal(reason));
                     }
                 }
             }
@@ -95,7 +96,7 @@ impl Replicator {
             return;
         }
         if let Err(error) = self.propose(Vec::new(), true).await {
-            tracing::debug!(%error, "the stores are not compared");
+            tracing::debug!(%error, "cannot compare the stores");
         }
     }
 
@@ -133,7 +134,7 @@ impl Replicator {
                 }
                 Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
                     retirement::cancel_retirement(&self.dir).map_err(failed)?;
-                    tracing::info!(reason = status.message(), "this manager does not begin anew yet");
+                    tracing::info!(reason = status.message(), "this manager cannot rejoin with a fresh store yet");
                     return Ok(RemovalOutcome::Refused);
                 }
                 // That manager is not the leader, or does not respond.
@@ -159,16 +160,16 @@ impl Replicator {
             DivergenceVerdict::Same => Err(refusal_error("the stores are the same by now")),
             DivergenceVerdict::NotKnown => Err(refusal_error("not all managers have compared their stores yet")),
             DivergenceVerdict::LeaderDiffers(transfer_target) => {
-                tracing::error!("what this manager has stored is not what most managers have: another one is to lead");
+                tracing::error!("this manager's store differs from the majority's: transferring the leadership");
                 self.transfer_leadership(transfer_target).await.map_err(|error| refusal_error(&error.message))?;
                 Err(refusal_error("it was the leader's store that differed"))
             }
             DivergenceVerdict::MemberDiffers => {
                 let others = voters.iter().filter(|id| **id != member);
                 let reachable = self.reachable();
-                let answering = others.clone().filter(|id| reachable.contains(id)).count();
-                if !has_quorum(others.count(), answering) {
-                    return Err(refusal_error("the other managers that can be reached are no majority"));
+                let responding = others.clone().filter(|id| reachable.contains(id)).count();
+                if !has_quorum(others.count(), responding) {
+                    return Err(refusal_error("the other reachable managers do not form a quorum"));
                 }
                 self.remove_member(member).await
             }
@@ -208,14 +209,15 @@ fn find_diverged_store(
     if !digests_differ(ours, theirs) {
         return DivergenceVerdict::Same;
     }
-    let told = |id: &u64| digests.get(id).filter(|digest| digest.index == ours.index);
-    let comparable = || voters.iter().filter_map(|id| Some((*id, told(id)?))).filter(|(_, d)| d.build == ours.build);
+    let digest_of = |id: &u64| digests.get(id).filter(|digest| digest.index == ours.index);
+    let comparable =
+        || voters.iter().filter_map(|id| Some((*id, digest_of(id)?))).filter(|(_, d)| d.build == ours.build);
     let agree = comparable().filter(|(_, digest)| digest.digest == ours.digest).count();
     let against = |value: u64| comparable().filter(|(_, digest)| digest.digest == value).count();
     let most = comparable().map(|(id, digest)| (against(digest.digest), id)).max();
     match most {
         Some((count, id)) if count > agree && count > voters.len() / 2 => DivergenceVerdict::LeaderDiffers(id),
-        _ if agree <= voters.len() / 2 && voters.iter().any(|id| reachable.contains(id) && told(id).is_none()) => {
+        _ if agree <= voters.len() / 2 && voters.iter().any(|id| reachable.contains(id) && digest_of(id).is_none()) => {
             DivergenceVerdict::NotKnown
         }
         _ => DivergenceVerdict::MemberDiffers,

@@ -57,6 +57,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
+use tracing::Instrument;
 use types::{Outcome, Proposal};
 
 pub use dump::DumpSummary;
@@ -170,7 +171,7 @@ impl Replicator {
 
     /// Makes the stopped manager in `dir` the only member of its swarm.
     pub(crate) async fn reset_to_single_member(dir: &Path, vault: &Vault, own: Member) -> Result<(), Error> {
-        let failed = |e: std::io::Error| Error::internal(format!("cannot make the swarm anew: {e}"));
+        let failed = |e: std::io::Error| Error::internal(format!("cannot force a new cluster: {e}"));
         force_new_cluster::reset_to_single_member(dir, RecordCipher::of(vault)?, own).await.map_err(failed)
     }
 
@@ -237,7 +238,7 @@ impl Replicator {
                 metrics.membership_config.membership().get_node(&self.raft_id()).cloned()
             }
             Leadership::Other(leader) => Some(leader.clone()),
-            Leadership::Nobody { .. } => None,
+            Leadership::NoLeader { .. } => None,
         }
     }
 
@@ -255,8 +256,10 @@ impl Replicator {
             }
             let command = Arc::new(command);
             let timeout = PROPOSE_TIMEOUT + chunked::transfer_time_allowance(bytes);
-            let proposed = tokio::time::timeout(timeout, self.propose_with_retry(&command)).await;
-            match proposed.unwrap_or(Err(ProposeError::NoLeader))? {
+            let span = tracing::debug_span!("proposal", command = %command.id, writes = command.writes.len(), bytes);
+            let proposing = self.propose_with_retry(&command).instrument(span.clone());
+            let proposed = tokio::time::timeout(timeout, proposing).await.unwrap_or(Err(ProposeError::NoLeader));
+            match proposed.inspect_err(|error| tracing::debug!(parent: &span, %error, "not committed"))? {
                 Outcome::Applied(applied) => Ok(applied),
                 Outcome::Rejected(rejection) => Err(rejection.into()),
                 Outcome::Nothing => Ok(Applied::default()),
@@ -274,8 +277,9 @@ impl Replicator {
                 match &leader {
                     Leadership::Us => self.propose_here(command).await,
                     Leadership::Other(leader) => Ok(self.forward(leader, command).await),
-                    Leadership::Nobody { since } => {
-                        tokio::time::sleep_until(*since + self.network.pace().scale_timeout(NO_LEADER_TIMEOUT)).await;
+                    Leadership::NoLeader { since } => {
+                        tokio::time::sleep_until(*since + self.network.timeouts().scale_timeout(NO_LEADER_TIMEOUT))
+                            .await;
                         Err(ProposeError::NoLeader)
                     }
                 }
@@ -301,8 +305,12 @@ impl Replicator {
     /// Proposes a command to the local Raft. Returns `None` if Raft does not accept it at present.
     async fn propose_here(&self, command: &Arc<Command>) -> Result<Option<Outcome>, ProposeError> {
         match self.raft.client_write(Proposal(command.clone())).await {
-            Ok(written) => Ok(Some(written.data)),
+            Ok(written) => {
+                tracing::debug!(index = written.log_id.index, outcome = %written.data, "committed");
+                Ok(Some(written.data))
+            }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_))) => {
+                tracing::debug!("this manager lost the leadership; retrying");
                 Ok(None)
             }
             Err(e) => Err(ProposeError::Stopped(e.to_string())),
@@ -316,14 +324,22 @@ impl Replicator {
         let command = &crate::Sabotage::rename(command);
         let target = self.raft_id_of(leader);
         let message = self.network.message(target, command.as_ref());
-        let answer = chunked::propose(client, message).await;
-        let answer = answer.and_then(|answer| response_from(target, answer));
-        let answer =
-            answer.inspect_err(|status| tracing::debug!(leader = %leader.node_id, %status, "forwarding failed"));
-        if answer.is_err() {
+        let response = chunked::propose(client, message).await;
+        let response = response.and_then(|response| response_from(target, response));
+        let response =
+            response.inspect_err(|status| tracing::debug!(leader = %leader.node_id, %status, "forwarding failed"));
+        if response.is_err() {
             self.network.drop_leader_channel();
         }
-        let proposed: Proposed = skep_proto::codec::decode(&answer.ok()?.body).ok()?;
+        let proposed: Proposed = skep_proto::codec::decode(&response.ok()?.body)
+            .inspect_err(|error| tracing::debug!(%error, "the leader's response is malformed"))
+            .ok()?;
+        tracing::debug!(
+            index = proposed.index,
+            outcome = %proposed.outcome,
+            leader = %leader.node_id,
+            "committed by the leader"
+        );
         self.store.wait_applied(proposed.index).await;
         Some(proposed.outcome)
     }

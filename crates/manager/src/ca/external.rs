@@ -1,8 +1,8 @@
 //! Requests certificates from external CAs over HTTPS, trying each in turn. Their responses are verified as untrusted
 //! input.
 
-use crate::root_certificate::{Root, of_root};
-use crate::rotation;
+use crate::ca::root_certificate::{Root, of_root};
+use crate::ca::rotation;
 use skep_identity::{
     CA_RESPONSE_BYTES_MAX, CertificateRequest, Identity, NodeSubject, RootDigest, check_issued, cross_sign_request,
     https_config, read_sign_response, root_cause_message, sign_request,
@@ -85,8 +85,8 @@ impl ExternalSigner {
                     Some(identity) => identity.https_config(&external.ca_cert)?,
                     None => https_config(root_pem)?,
                 };
-                let answer = post(&external.url, body.to_vec(), config).await?;
-                let chain_pem = format!("{}\n", read_sign_response(&answer)?.trim_end());
+                let response_body = post(&external.url, body.to_vec(), config).await?;
+                let chain_pem = format!("{}\n", read_sign_response(&response_body)?.trim_end());
                 check(&chain_pem)?;
                 Ok::<_, Error>(chain_pem)
             };
@@ -141,14 +141,14 @@ async fn post(url: &str, body: Vec<u8>, config: rustls::ClientConfig) -> Result<
         .map_err(failed)?;
     let request = client.post(url).header("content-type", "application/json").body(body);
     let mut response = request.send().await.map_err(failed)?;
-    let mut answer = Vec::new();
+    let mut response_body = Vec::new();
     while let Some(piece) = response.chunk().await.map_err(failed)? {
-        if answer.len() + piece.len() > CA_RESPONSE_BYTES_MAX {
-            return Err(Error::unavailable(format!("the answer is longer than {CA_RESPONSE_BYTES_MAX} bytes")));
+        if response_body.len() + piece.len() > CA_RESPONSE_BYTES_MAX {
+            return Err(Error::unavailable(format!("the response is longer than {CA_RESPONSE_BYTES_MAX} bytes")));
         }
-        answer.extend_from_slice(&piece);
+        response_body.extend_from_slice(&piece);
     }
-    Ok(answer)
+    Ok(response_body)
 }
 
 #[cfg(test)]

@@ -1,18 +1,21 @@
 //! The manager's lifecycle: starts its components in order, reports the first loop that dies, and stops them in reverse
 //! order.
 
+mod restore;
+
 use crate::admission::RejectionLog;
 use crate::ca::CaService;
+use crate::ca::external::ExternalSigner;
+use crate::ca::{own_certificate, rotation};
 use crate::config::{ManagerConfig, SwarmInit};
 use crate::control::Control;
 use crate::dispatch::{self, Inventories, Tunnels};
-use crate::external_ca::ExternalSigner;
 use crate::ids::RandomIds;
+use crate::listener::{self, Services};
 use crate::new_swarm::NewSwarm;
 use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
 use crate::raft::{self, ANY_MEMBER, DumpSummary, Member, Replicator, edit, retirement};
-use crate::server::{self, Services};
-use crate::{autolock, event_log, leader, member_reconciler, own_certificate, rotation};
+use crate::{autolock, event_log, leader, member_reconciler};
 use futures_util::future::BoxFuture;
 use skep_cluster::edit::{bootstrap, demote_others};
 use skep_cluster::ids::IdSource;
@@ -72,7 +75,9 @@ impl Manager {
             let writes = bootstrap(facts, now(), &mut RandomIds);
             let never = CancellationToken::new();
             tokio::select! {
-                proposed = replicator.propose(writes, false) => drop(proposed.map_err(Error::from)?),
+                proposed = replicator.propose(writes, false) => {
+                    proposed.map_err(Error::from)?;
+                }
                 // This returns only if Raft fails.
                 failed = replicator.run_leadership_tracking(&never) => failed?,
             }
@@ -125,7 +130,7 @@ impl Manager {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
             retirement::forget(&config.raft_dir())
-                .map_err(|e| Error::internal(format!("cannot go on with the former state: {e}")))?;
+                .map_err(|e| Error::internal(format!("cannot continue from the previous state: {e}")))?;
             let (listener, address, advertise_addr) = listen(&config).await?;
             let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
             Replicator::reset_to_single_member(&config.raft_dir(), &config.vault, own).await?;
@@ -176,9 +181,9 @@ impl Manager {
             if identity.role() != Role::Manager {
                 return Err(Error::forbidden("this node's certificate is not a manager's"));
             }
-            let former = tokio::select! {
-                former = set_aside_retired_member(&config, &identity, managers) => former?,
-                () = stop.cancelled() => return Err(Error::unavailable("joining was given up")),
+            let previous = tokio::select! {
+                previous = set_aside_retired_member(&config, &identity, managers) => previous?,
+                () = stop.cancelled() => return Err(Error::unavailable("joining was cancelled")),
             };
             let (listener, address, advertise_addr) = listen(&config).await?;
             let new_raft_id = (RandomIds.next() as u64).max(FIRST_RAFT_ID + 1);
@@ -194,7 +199,7 @@ impl Manager {
             let joining = async {
                 let mut joined = Err(Error::invalid("the address of a manager to join through is needed"));
                 for remote in managers {
-                    joined = replicator.join(ANY_MEMBER, remote, own.clone(), former).await;
+                    joined = replicator.join(ANY_MEMBER, remote, own.clone(), previous).await;
                     if joined.is_ok() {
                         break;
                     }
@@ -203,11 +208,11 @@ impl Manager {
             };
             let joined = tokio::select! {
                 joined = joining => joined,
-                () = stop.cancelled() => Err(Error::unavailable("joining was given up")),
+                () = stop.cancelled() => Err(Error::unavailable("joining was cancelled")),
             };
             let settled = || {
                 retirement::forget(&config.raft_dir())
-                    .map_err(|e| Error::internal(format!("cannot forget the former state: {e}")))?;
+                    .map_err(|e| Error::internal(format!("cannot remove the previous state: {e}")))?;
                 mark_joined(&config)
             };
             match joined.and_then(|()| settled()) {
@@ -275,7 +280,7 @@ impl Manager {
         let tended = replicator.clone();
         let tend_stop = stop.clone();
         loops.spawn(run_until_stopped(stop.clone(), async move { tended.run_log_compaction(&tend_stop).await }));
-        loops.spawn(server::run(listener, identity.clone(), services, stop.clone()));
+        loops.spawn(listener::run(listener, identity.clone(), services, stop.clone()));
         let (failed, failure) = watch::channel(None);
         let raft = replicator.clone();
         let raft_failed = async move { raft.failed().await };
@@ -341,7 +346,7 @@ impl Manager {
                 && let Some(transfer_target) = self.replicator.transfer_target()
                 && let Err(error) = self.replicator.transfer_leadership(transfer_target).await
             {
-                tracing::info!(%error, "the others elect a leader themselves");
+                tracing::info!(%error, "cannot transfer the leadership; the other managers will elect a leader");
             }
             self.stop.cancel();
             if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.supervisor).await.is_err() {
@@ -368,16 +373,16 @@ async fn set_aside_retired_member(
         match identity.connect(address).await {
             Ok(_) => {
                 let failed =
-                    |e| Error::internal(format!("cannot set the former state in {} aside: {e}", dir.display()));
+                    |e| Error::internal(format!("cannot set the previous state in {} aside: {e}", dir.display()));
                 return retirement::move_retired_files(&dir).map_err(failed);
             }
             Err(error) => failure = format!("{address}: {error}"),
         }
     }
     Err(Error::unavailable(format!(
-        "this manager, whose log in {} was lost or damaged, has to join the others anew, but cannot reach any \
-         ({failure}). If they are lost for good, \"skep swarm init --force-new-cluster\" goes on with what this \
-         one has",
+        "this manager, whose log in {} was lost or damaged, has to rejoin the others, but cannot reach any \
+         ({failure}). If they are lost for good, \"skep swarm init --force-new-cluster\" continues from this \
+         manager's state",
         dir.display()
     )))
 }
@@ -406,7 +411,7 @@ async fn supervise(
         ended = loops.join_next() => match ended {
             Some(Ok(Ok(()))) | None => Error::internal("a loop of the manager ended"),
             Some(Ok(Err(error))) => error,
-            Some(Err(panic)) => Error::internal(format!("a loop of the manager died: {panic}")),
+            Some(Err(panic)) => Error::internal(format!("a loop of the manager panicked: {panic}")),
         },
         error = raft_failed => error,
         () = stop.cancelled() => {
@@ -490,7 +495,7 @@ mod tests {
     async fn a_dead_loop_is_reported_and_ends_the_others() {
         type Loop = std::pin::Pin<Box<dyn Future<Output = Result<()>> + Send>>;
         let deaths: [(Loop, &str); 3] = [
-            (Box::pin(async { panic!("a bug") }), "a loop of the manager died"),
+            (Box::pin(async { panic!("a bug") }), "a loop of the manager panicked"),
             (Box::pin(async { Err(Error::internal("no disk")) }), "no disk"),
             (Box::pin(async { Ok(()) }), "a loop of the manager ended"),
         ];

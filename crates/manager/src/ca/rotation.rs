@@ -1,8 +1,8 @@
 //! Root certificate rotation. Once it starts, the new root signs all certificates and nodes trust both roots. The
 //! leader asks nodes to renew, a few at a time. When all have, the old root and its join tokens are dropped.
 
+use crate::ca::root_certificate::{Root, key_without_certificate_error, new_join_token, of_root};
 use crate::raft::{Replicator, edit};
-use crate::root_certificate::{Root, key_without_certificate_error, new_join_token, of_root};
 use crate::store_handle::Changes;
 use skep_cluster::Store;
 use skep_cluster::command::{Kind, Object, Write};
@@ -132,7 +132,7 @@ async fn advance_rotation(replicator: &Replicator, troubles: &LogLimiter) -> boo
     });
     decided.await.unwrap_or_else(|error| {
         if troubles.failed(&error, std::time::Instant::now()).is_some() {
-            tracing::warn!(%error, "cannot go on with the rotation of the root certificate");
+            tracing::warn!(%error, "cannot continue the rotation of the root certificate");
         }
         true
     })
@@ -167,8 +167,9 @@ fn plan_rotation_step(store: &Store) -> Result<RotationStep> {
 }
 
 fn is_certified_by(node: &Node, issuer: &Issuer) -> bool {
-    let told = &node.description;
-    told.cert_issuer_public_key_der == issuer.public_key_der && told.cert_issuer_subject_der == issuer.subject_der
+    let reported = &node.description;
+    reported.cert_issuer_public_key_der == issuer.public_key_der
+        && reported.cert_issuer_subject_der == issuer.subject_der
 }
 
 /// Asks more ready nodes to renew, up to the limit. Nodes that were asked but have not renewed count towards it.

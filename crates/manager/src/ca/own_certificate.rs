@@ -3,7 +3,7 @@
 //! is a wrong local clock, the certificate is kept and becomes valid again once the clock is set.
 
 use crate::ca::CaService;
-use crate::clock_skew::{self, ClockReading, ClockSkewVerdict};
+use crate::ca::clock_skew::{self, ClockReading, ClockSkewVerdict};
 use crate::raft::{Leadership, Replicator};
 use skep_identity::{CertStore, Identity, Validity};
 use skep_model::{Error, Result, Timestamp};
@@ -35,7 +35,7 @@ pub(crate) async fn run(
             let verdict = clock_skew::compare_clocks(&replicator, &identity).await;
             log_clock_skew(&verdict, &troubles);
             if !holds && matches!(verdict, ClockSkewVerdict::Right | ClockSkewVerdict::OthersWrong(_)) {
-                tracing::warn!("this manager's certificate does not hold now; signing a new one");
+                tracing::warn!("this manager's certificate is not valid now; signing a new one");
                 if let Err(error) = ca.renew_own_certificate(&identity, &certificates).await {
                     tracing::error!(%error, "cannot renew this manager's own certificate");
                 }
@@ -53,8 +53,8 @@ pub(crate) async fn run(
 /// Logs clock skew with both times, since only the operator can tell which is wrong.
 fn log_clock_skew(verdict: &ClockSkewVerdict, troubles: &KeyedLogLimiter<String>) {
     let day = |at: Timestamp| at.to_chrono().format("%Y-%m-%d %H:%M UTC").to_string();
-    let line = |ClockReading { manager, says, ours }: &ClockReading| {
-        format!("this machine's clock says {}, {manager}'s says {}", day(*ours), day(*says))
+    let line = |ClockReading { manager, theirs, ours }: &ClockReading| {
+        format!("this machine's clock says {}, {manager}'s says {}", day(*ours), day(*theirs))
     };
     let (clocks, todo) = match verdict {
         ClockSkewVerdict::Right | ClockSkewVerdict::Unknown => return,
