@@ -3,6 +3,7 @@
 use ipnet::IpNet;
 use skep_model::container::{HostConfig, LogConfig, Ulimit};
 use skep_model::shim::UserRange;
+pub use skep_registry::TransferLimits;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -34,22 +35,6 @@ pub struct EngineConfig {
     /// Address range of the default bridge, `172.17.0.1/16` unless set.
     pub bridge_address: Option<IpNet>,
     pub defaults: Defaults,
-}
-
-/// Concurrency and retry limits for pulls and pushes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TransferLimits {
-    /// Maximum number of concurrent layer downloads per image.
-    pub downloads_max: usize,
-    pub uploads_max: usize,
-    /// Maximum attempts to transfer a layer without making progress.
-    pub attempts_max: u32,
-}
-
-impl Default for TransferLimits {
-    fn default() -> Self {
-        Self { downloads_max: 3, uploads_max: 3, attempts_max: 5 }
-    }
 }
 
 /// Default settings of containers and networks.

@@ -4,9 +4,10 @@ use super::for_each;
 use crate::Outcome;
 use crate::flags::manifest::{Annotate, Create, Inspect, Manifest, Push};
 use crate::format::indent_with;
-use crate::manifest::{Annotations, Registry, Store, parse_reference, serialize_list};
+use crate::manifest::{Annotations, Registry, Store, full_name, is_list, parse_reference, serialize_list};
 use anyhow::{Result, anyhow, bail};
 use sha2::{Digest, Sha256};
+use skep_registry::Access;
 
 /// Docker's JSON indentation for image manifests. `LIST_INDENT` is for manifest lists.
 const IMAGE_INDENT: &[u8] = b"\t";
@@ -40,11 +41,11 @@ async fn create(flags: &Create) -> Result<()> {
     // Fetch all entries before storing the list.
     for name in &flags.images {
         let image = parse_reference(name)?;
-        let entry = Registry::of(&image, flags.insecure).await?.entry(&image).await?;
+        let entry = Registry::open(&image, Access::Pull, flags.insecure).await?.entry().await?;
         found.push((image, entry));
     }
     found.iter().try_for_each(|(image, entry)| store.put(&target, image, entry))?;
-    println!("Created manifest list {target}");
+    println!("Created manifest list {}", full_name(&target));
     Ok(())
 }
 
@@ -52,8 +53,9 @@ fn annotate(flags: &Annotate) -> Result<()> {
     let store = Store::open()?;
     let target = parse_reference(&flags.list)?;
     let image = parse_reference(&flags.image)?;
-    let entry = store.entries(&target)?.into_iter().find(|entry| entry.reference() == image.whole());
-    let mut entry = entry.ok_or_else(|| anyhow!("manifest for image {image} does not exist in {target}"))?;
+    let entry = store.entries(&target)?.into_iter().find(|entry| entry.reference() == full_name(&image));
+    let mut entry = entry
+        .ok_or_else(|| anyhow!("manifest for image {} does not exist in {}", full_name(&image), full_name(&target)))?;
     entry.annotate(&Annotations {
         architecture: flags.arch.clone(),
         os: flags.os.clone(),
@@ -69,7 +71,7 @@ async fn inspect(flags: &Inspect) -> Result<()> {
     let image = parse_reference(&flags.names[flags.names.len() - 1])?;
     if let [in_list, _] = flags.names.as_slice() {
         let entries = store.entries(&parse_reference(in_list)?)?;
-        if let Some(entry) = entries.iter().find(|entry| entry.reference() == image.whole()) {
+        if let Some(entry) = entries.iter().find(|entry| entry.reference() == full_name(&image)) {
             let text = if flags.verbose { entry.0.to_string().into_bytes() } else { entry.manifest()? };
             println!("{}", indent_with(&text, IMAGE_INDENT)?);
             return Ok(());
@@ -80,14 +82,14 @@ async fn inspect(flags: &Inspect) -> Result<()> {
         println!("{}", indent_with(serialize_list(&own)?.as_bytes(), LIST_INDENT)?);
         return Ok(());
     }
-    let registry = Registry::of(&image, flags.insecure).await?;
-    let found = registry.manifest(&image).await?;
-    if found.is_list() {
-        println!("{}", indent_with(&found.text, LIST_INDENT)?);
+    let registry = Registry::open(&image, Access::Pull, flags.insecure).await?;
+    let found = registry.manifest().await?;
+    if is_list(&found) {
+        println!("{}", indent_with(&found.body, LIST_INDENT)?);
     } else if flags.verbose {
-        println!("{}", indent_with(registry.entry(&image).await?.0.to_string().as_bytes(), IMAGE_INDENT)?);
+        println!("{}", indent_with(registry.entry().await?.0.to_string().as_bytes(), IMAGE_INDENT)?);
     } else {
-        println!("{}", indent_with(&found.text, IMAGE_INDENT)?);
+        println!("{}", indent_with(&found.body, IMAGE_INDENT)?);
     }
     Ok(())
 }
@@ -97,20 +99,24 @@ async fn push(flags: &Push) -> Result<()> {
     let target = parse_reference(&flags.list)?;
     let entries = store.entries(&target)?;
     if entries.is_empty() {
-        bail!("No such manifest: {target}");
+        bail!("No such manifest: {}", full_name(&target));
     }
     let text = serialize_list(&entries)?;
-    let registry = Registry::of(&target, flags.insecure).await?;
+    let registry = Registry::open(&target, Access::Push, flags.insecure).await?;
     for entry in &entries {
         let from = parse_reference(entry.reference())?;
-        if from.registry() != target.registry() {
-            bail!("cannot use source images from a different registry than the target image: {from}, {target}");
+        if from.registry != target.registry {
+            bail!(
+                "cannot use source images from a different registry than the target image: {}, {}",
+                full_name(&from),
+                full_name(&target)
+            );
         }
-        registry.copy_to_repository(entry, &from, &target).await?;
+        registry.copy_image(entry, &from).await?;
         let digest = entry.digest();
-        println!("Pushed ref {}/{}@{digest} with digest: {digest}", target.registry(), target.repository());
+        println!("Pushed ref {}/{}@{digest} with digest: {digest}", target.registry, target.repository);
     }
-    registry.push_list(&target, &text).await?;
+    registry.push_list(&text).await?;
     println!("sha256:{}", hex::encode(Sha256::digest(text.as_bytes())));
     if flags.purge {
         store.remove(&target)?;

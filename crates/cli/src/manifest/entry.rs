@@ -4,10 +4,7 @@ use anyhow::{Context, Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-
-/// The manifest list media type that every registry accepts.
-pub(crate) const LIST_TYPE: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
-const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+use skep_registry::media_type::{DOCKER_LIST, OCI_MANIFEST};
 
 /// A manifest list entry: an image's manifest and platform.
 #[derive(Debug, Clone, PartialEq)]
@@ -115,7 +112,7 @@ pub(crate) fn serialize_list(entries: &[Entry]) -> Result<String> {
         let platform = &descriptor["platform"];
         parts.push(format!("{{\"mediaType\":{kind},\"size\":{size},\"digest\":{digest},\"platform\":{platform}}}"));
     }
-    let kind = Value::from(LIST_TYPE);
+    let kind = Value::from(DOCKER_LIST);
     Ok(format!("{{\"schemaVersion\":2,\"mediaType\":{kind},\"manifests\":[{}]}}", parts.join(",")))
 }
 
@@ -146,7 +143,7 @@ mod tests {
         arm.annotate(&Annotations { architecture: "arm64".into(), variant: "v8".into(), ..Annotations::default() });
         let list: Value = serde_json::from_str(&serialize_list(&[entry(), arm]).unwrap()).unwrap();
         let platform = json!({"architecture": "arm64", "os": "linux", "variant": "v8"});
-        assert_eq!((&list["manifests"][1]["platform"], &list["mediaType"]), (&platform, &json!(LIST_TYPE)));
+        assert_eq!((&list["manifests"][1]["platform"], &list["mediaType"]), (&platform, &json!(DOCKER_LIST)));
         let nameless = Entry::new("a", b"{}", "sha256:1", &Value::Null).unwrap();
         assert!(super::serialize_list(&[nameless]).is_err());
     }

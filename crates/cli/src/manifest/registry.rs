@@ -1,168 +1,149 @@
-//! Registry access through the oci-client crate.
+//! Reads and pushes manifests with the user's credentials.
 
-use super::Entry;
+use super::{Entry, full_name};
 use crate::docker_config::DockerConfig;
-use anyhow::{Context, Result, anyhow, bail};
-use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
-use oci_client::errors::{OciDistributionError, OciErrorCode};
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference, RegistryOperation};
+use anyhow::{Context, Result, bail};
+use rustls::ClientConfig;
+use rustls::pki_types::CertificateDer;
 use serde_json::Value;
+use skep_model::image::Reference;
+use skep_registry::media_type::DOCKER_LIST;
+use skep_registry::{
+    Access, Client, Digest, FetchedManifest, Registries, RegistryAuth, RegistryError, Trust, tag_or_digest,
+};
 use std::path::Path;
-use std::time::Duration;
 
-/// The accepted media types of manifests.
-const TYPES: [&str; 4] = [
-    "application/vnd.docker.distribution.manifest.v2+json",
-    super::LIST_TYPE,
-    "application/vnd.oci.image.manifest.v1+json",
-    "application/vnd.oci.image.index.v1+json",
-];
 /// Docker's directory of per-registry certificates.
 const CERTIFICATES: &str = "/etc/docker/certs.d";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client for one registry, with the user's credentials.
+/// A client for one image or manifest list in its registry.
 pub(crate) struct Registry {
     client: Client,
-    auth: RegistryAuth,
-}
-
-/// A manifest fetched from a registry, with its digest.
-pub(crate) struct FetchedManifest {
-    pub(crate) text: Vec<u8>,
-    pub(crate) digest: String,
-}
-
-impl FetchedManifest {
-    /// Whether this is a manifest list.
-    pub(crate) fn is_list(&self) -> bool {
-        serde_json::from_slice::<Value>(&self.text).is_ok_and(|manifest| manifest["manifests"].is_array())
-    }
+    image: Reference,
 }
 
 impl Registry {
-    /// Creates a client for an image's registry. With `is_insecure`, falls back to HTTP if HTTPS gets no response.
+    /// Creates a client for an image. With `is_insecure`, accepts any certificate, and falls back to HTTP if HTTPS gets
+    /// no response.
     ///
     /// # Errors
-    /// The certificates or credentials cannot be used.
-    pub(crate) async fn of(image: &Reference, is_insecure: bool) -> Result<Self> {
-        // Fails harmlessly if a crypto provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let auth = registry_auth(image.registry())?;
-        let client = |protocol| {
-            let config = ClientConfig {
-                protocol,
-                accept_invalid_certificates: is_insecure,
-                extra_root_certificates: load_ca_certificates(image.registry()),
-                connect_timeout: Some(CONNECT_TIMEOUT),
-                user_agent: "skep",
-                ..ClientConfig::default()
-            };
-            Client::try_from(config).context("cannot set up TLS")
-        };
-        let secure = client(ClientProtocol::Https)?;
-        if is_insecure && !is_reachable(&secure, image, &auth).await {
-            return Ok(Self { client: client(ClientProtocol::Http)?, auth });
-        }
-        Ok(Self { client: secure, auth })
+    /// TLS cannot be set up.
+    pub(crate) async fn open(image: &Reference, access: Access, is_insecure: bool) -> Result<Self> {
+        let login = DockerConfig::read_or_warn().credentials(&image.registry);
+        let auth = login.as_ref().map(registry_auth);
+        let trust = if is_insecure { Trust::Any } else { Trust::Known };
+        let endpoint = Registries::default().origin_with_trust(image, trust);
+        let tls = tls_config(&image.registry, is_insecure)?;
+        let client = Client::open_with_tls(&endpoint, tls, image, auth.as_ref(), access).await?;
+        Ok(Self { client, image: image.clone() })
     }
 
-    /// Fetches an image's manifest.
+    /// Fetches the image's manifest.
     ///
     /// # Errors
     /// The manifest does not exist, or the registry returns an error.
-    pub(crate) async fn manifest(&self, image: &Reference) -> Result<FetchedManifest> {
-        match self.client.pull_manifest_raw(image, &self.auth, &TYPES).await {
-            Ok((text, digest)) => Ok(FetchedManifest { text: text.to_vec(), digest }),
-            Err(error) if is_not_found(&error) => bail!("no such manifest: {image}"),
-            Err(error) => Err(anyhow!("cannot read the manifest of {image}: {error}")),
+    pub(crate) async fn manifest(&self) -> Result<FetchedManifest> {
+        let name = full_name(&self.image);
+        match self.client.manifest(&tag_or_digest(&self.image)).await {
+            Ok(manifest) => Ok(manifest),
+            Err(RegistryError::NotFound { .. }) => bail!("no such manifest: {name}"),
+            Err(error) => bail!("cannot read the manifest of {name}: {error}"),
         }
     }
 
-    /// Fetches an image's manifest and platform as a list entry.
+    /// Fetches the image's manifest and platform as a list entry.
     ///
     /// # Errors
     /// The reference is a manifest list, or the registry returns an error.
-    pub(crate) async fn entry(&self, image: &Reference) -> Result<Entry> {
-        let found = self.manifest(image).await?;
-        if found.is_list() {
-            bail!("{image} is a manifest list");
+    pub(crate) async fn entry(&self) -> Result<Entry> {
+        let name = full_name(&self.image);
+        let fetched = self.manifest().await?;
+        if is_list(&fetched) {
+            bail!("{name} is a manifest list");
         }
-        let manifest: Value = serde_json::from_slice(&found.text)?;
+        let manifest: Value = serde_json::from_slice(&fetched.body)?;
         let digest = manifest["config"]["digest"].as_str().context("the manifest has no configuration")?;
-        let mut config = Vec::new();
-        self.client.pull_blob(image, digest, &mut config).await.with_context(|| format!("configuration of {image}"))?;
-        Entry::new(&image.whole(), &found.text, &found.digest, &serde_json::from_slice(&config)?)
+        let config = self.client.fetch_small_blob(&Digest::parse(digest)?).await;
+        let config = config.with_context(|| format!("cannot read the configuration of {name}"))?;
+        Entry::new(&name, &fetched.body, &fetched.digest.to_string(), &serde_json::from_slice(&config)?)
     }
 
-    /// Copies an image into the manifest list's repository, using cross-repository blob mounts instead of uploads.
+    /// Copies the image `from` into this repository, using cross-repository blob mounts instead of uploads.
     ///
     /// # Errors
     /// The registry returns an error.
-    pub(crate) async fn copy_to_repository(&self, entry: &Entry, from: &Reference, to: &Reference) -> Result<()> {
-        self.log_in(to).await?;
-        if from.repository() != to.repository() {
+    pub(crate) async fn copy_image(&self, entry: &Entry, from: &Reference) -> Result<()> {
+        let repository = &self.image.repository;
+        if from.repository != *repository {
             for digest in entry.blobs() {
-                let mounted = self.client.mount_blob(to, from, &digest).await;
-                mounted.with_context(|| format!("cannot take {digest} of {from} into {}", to.repository()))?;
+                let mounted = self.client.mount_blob(&Digest::parse(&digest)?, &from.repository).await;
+                mounted.with_context(|| format!("cannot mount {digest} of {} in {repository}", full_name(from)))?;
             }
         }
-        let place = to.clone_with_digest(entry.digest().to_owned());
-        self.put(&place, entry.manifest()?, entry.media_type()).await
+        let digest = Digest::parse(entry.digest())?.to_string();
+        let target = Reference { tag: None, digest: Some(digest), ..self.image.clone() };
+        self.put(&target, entry.media_type(), &entry.manifest()?).await
     }
 
-    /// Pushes a manifest list.
+    /// Pushes a manifest list under this client's reference.
     ///
     /// # Errors
     /// The registry returns an error.
-    pub(crate) async fn push_list(&self, to: &Reference, list: &str) -> Result<()> {
-        self.log_in(to).await?;
-        self.put(to, list.as_bytes().to_vec(), super::LIST_TYPE).await
+    pub(crate) async fn push_list(&self, list: &str) -> Result<()> {
+        self.put(&self.image, DOCKER_LIST, list.as_bytes()).await
     }
 
-    async fn log_in(&self, to: &Reference) -> Result<()> {
-        let token = self.client.auth(to, &self.auth, RegistryOperation::Push).await;
-        token.map(drop).with_context(|| format!("{} does not let us in", to.registry()))
-    }
-
-    async fn put(&self, to: &Reference, text: Vec<u8>, kind: &str) -> Result<()> {
-        let kind = http::HeaderValue::from_str(kind).context("the media type")?;
-        self.client.push_manifest_raw(to, text, kind).await.map(drop).with_context(|| format!("cannot push {to}"))
+    async fn put(&self, target: &Reference, media_type: &str, manifest: &[u8]) -> Result<()> {
+        let pushed = self.client.put_manifest(&tag_or_digest(target), media_type, manifest).await;
+        pushed.with_context(|| format!("cannot push {}", full_name(target)))
     }
 }
 
-/// Whether the registry responds at all. An HTTP error counts as a response.
-async fn is_reachable(client: &Client, image: &Reference, auth: &RegistryAuth) -> bool {
-    let answer = client.pull_manifest_raw(image, auth, &TYPES).await;
-    !matches!(answer, Err(OciDistributionError::RequestError(error)) if error.status().is_none())
+/// Whether a fetched manifest is a manifest list.
+pub(crate) fn is_list(manifest: &FetchedManifest) -> bool {
+    serde_json::from_slice::<Value>(&manifest.body).is_ok_and(|manifest| manifest["manifests"].is_array())
 }
 
-fn is_not_found(error: &OciDistributionError) -> bool {
-    match error {
-        OciDistributionError::ImageManifestNotFoundError(_) => true,
-        OciDistributionError::ServerError { code, .. } => *code == 404,
-        OciDistributionError::RegistryError { envelope, .. } => envelope.errors.iter().any(|error| {
-            matches!(error.code, OciErrorCode::ManifestUnknown | OciErrorCode::NameUnknown | OciErrorCode::NotFound)
-        }),
-        _ => false,
-    }
+/// Converts a stored login, which has either a username and a password or an identity token.
+fn registry_auth(login: &Value) -> RegistryAuth {
+    let field = |name: &str| login[name].as_str().unwrap_or_default().to_owned();
+    RegistryAuth { username: field("username"), password: field("password"), identity_token: field("identitytoken") }
 }
 
-fn registry_auth(registry: &str) -> Result<RegistryAuth> {
-    let Some(login) = DockerConfig::read_or_warn().credentials(registry) else { return Ok(RegistryAuth::Anonymous) };
-    match (login["username"].as_str(), login["password"].as_str()) {
-        (Some(name), Some(password)) => Ok(RegistryAuth::Basic(name.to_owned(), password.to_owned())),
-        _ => bail!("the login for {registry} is a token, which cannot be used here: log in with a password"),
-    }
-}
-
-/// Loads the registry's CA certificates, which are trusted in addition to the system's.
-fn load_ca_certificates(registry: &str) -> Vec<Certificate> {
-    let entries = std::fs::read_dir(Path::new(CERTIFICATES).join(registry)).into_iter().flatten().flatten();
-    let authorities = entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "crt"));
-    let read = |path: std::path::PathBuf| {
-        std::fs::read(&path).inspect_err(|error| eprintln!("WARNING: cannot read {}: {error}", path.display())).ok()
+fn tls_config(registry: &str, is_insecure: bool) -> Result<ClientConfig> {
+    let trust = match is_insecure {
+        true => skep_tls::Trust::AnyServer,
+        false => skep_tls::Trust::SystemAnd(load_ca_certificates(registry)),
     };
-    authorities.filter_map(read).map(|data| Certificate { encoding: CertificateEncoding::Pem, data }).collect()
+    skep_tls::client(trust, None).context("cannot set up TLS")
+}
+
+/// Loads the registry's CA certificates, which are trusted in addition to the system's. Unlike the daemon, the client
+/// may lack the permission to read some of the files, so it skips them with a warning.
+fn load_ca_certificates(registry: &str) -> Vec<CertificateDer<'static>> {
+    // Most registries have no such directory.
+    let entries = std::fs::read_dir(Path::new(CERTIFICATES).join(registry)).into_iter().flatten().flatten();
+    let paths = entries.map(|entry| entry.path()).filter(|path| path.extension().is_some_and(|end| end == "crt"));
+    let mut certificates = Vec::new();
+    for path in paths {
+        match skep_tls::certificates(&path) {
+            Ok(found) => certificates.extend(found),
+            Err(error) => eprintln!("WARNING: {error}"),
+        }
+    }
+    certificates
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn both_passwords_and_identity_tokens_are_logins() {
+        let password = registry_auth(&json!({"username": "u", "password": "p"}));
+        assert_eq!([password.username, password.password, password.identity_token], ["u", "p", ""]);
+        let token = registry_auth(&json!({"identitytoken": "t"}));
+        assert_eq!([token.username, token.password, token.identity_token], ["", "", "t"]);
+    }
 }

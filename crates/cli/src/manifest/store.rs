@@ -1,9 +1,9 @@
 //! Stores manifest lists that have not been pushed yet, in the Docker client's `~/.docker/manifests`.
 
-use super::Entry;
+use super::{Entry, full_name};
 use crate::docker_config;
 use anyhow::{Context, Result};
-use oci_client::Reference;
+use skep_model::image::Reference;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ impl Store {
         paths.sort();
         let read = |path: &PathBuf| {
             let entry = serde_json::from_slice(&fs::read(path)?);
-            entry.map(Entry).with_context(|| format!("{} is no manifest", path.display()))
+            entry.map(Entry).with_context(|| format!("{} is not a manifest", path.display()))
         };
         paths.iter().map(read).collect()
     }
@@ -68,7 +68,7 @@ impl Store {
 
 /// Converts a reference to a file name, such as `127.0.0.1:5000/a/b:1` to `127.0.0.1-5000_a_b-1`.
 fn file_name(image: &Reference) -> String {
-    image.whole().replace(':', "-").replace('/', "_")
+    full_name(image).replace(':', "-").replace('/', "_")
 }
 
 #[cfg(test)]

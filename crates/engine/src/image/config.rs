@@ -1,6 +1,5 @@
 //! The image config: the JSON blob whose digest is the image's id.
 
-use super::digest::Digest;
 use super::error::{ImageError, ImageResult};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
@@ -8,6 +7,7 @@ use skep_model::Timestamp;
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortKey;
 use skep_model::stored::Unknown;
+use skep_registry::Digest;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

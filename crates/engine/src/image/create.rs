@@ -1,7 +1,6 @@
 //! Creates images on this host by import, build or commit.
 
 use super::config::{ConfigHistory, ImageConfig, RootFs, RunConfig};
-use super::digest::Digest;
 use super::error::{ImageError, ImageResult};
 use super::index::{self, Image};
 use super::manifest::Platform;
@@ -10,6 +9,7 @@ use super::{NewImage, NewLayer};
 use skep_model::container::ContainerConfig;
 use skep_model::image::Reference;
 use skep_model::{Error, Timestamp};
+use skep_registry::Digest;
 use std::io::Read;
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
 //! Errors of the image store, before they become user-visible errors.
 
 use skep_model::{Error, ErrorKind};
+use skep_registry::RegistryError;
 use std::path::{Path, PathBuf};
 
 /// The result type of the image store's internals.
@@ -23,8 +24,6 @@ pub(crate) enum ImageError {
     BadEntry { name: String, why: &'static str },
     #[error("the content does not match its digest: expected {expected}, got {actual}")]
     DigestMismatch { expected: String, actual: String },
-    #[error("invalid digest \"{0}\"")]
-    BadDigest(String),
     #[error("invalid image config: {0}")]
     Config(String),
     #[error("invalid archive: {0}")]
@@ -61,12 +60,17 @@ impl From<ImageError> for Error {
             | ImageError::EscapesRoot(_)
             | ImageError::BadEntry { .. }
             | ImageError::DigestMismatch { .. }
-            | ImageError::BadDigest(_)
             | ImageError::Config(_)
             | ImageError::Archive(_)
             | ImageError::Limit(_)
             | ImageError::Pack { .. } => ErrorKind::InvalidArgument,
         };
         Self::new(kind, error.to_string())
+    }
+}
+
+impl From<ImageError> for RegistryError {
+    fn from(error: ImageError) -> Self {
+        Self::Content(error.into())
     }
 }

@@ -1,8 +1,8 @@
 //! Writes a layer's gzip blob and hashes it at the same time.
 
-use super::digest::HashingStream;
 use super::error::{ImageError, ImageResult};
 use flate2::write::GzEncoder;
+use skep_registry::HashingStream;
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::Path;

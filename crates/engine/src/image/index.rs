@@ -2,11 +2,11 @@
 //! writing it to disk.
 
 use super::config::{self, ImageConfig};
-use super::digest::{self, Digest};
 use super::error::{ImageError, ImageResult};
 use serde::{Deserialize, Serialize};
 use skep_model::image::{ImageInfo, Reference};
 use skep_model::{Error, Result, Timestamp};
+use skep_registry::{Digest, chain_ids};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -226,7 +226,7 @@ impl Index {
 
     /// Adds an image. If it already exists, sets its parent from `record` unless it has one.
     pub(crate) fn add_image(&mut self, id: &Digest, config: Arc<ImageConfig>, record: ImageRecord) {
-        let chain = Arc::new(digest::chain_ids(&config.rootfs.diff_ids));
+        let chain = Arc::new(chain_ids(&config.rootfs.diff_ids));
         if let Some(known) = self.images.get_mut(id) {
             let known = Arc::make_mut(known);
             known.record.parent = known.record.parent.take().or(record.parent);

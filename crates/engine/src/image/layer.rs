@@ -1,13 +1,13 @@
 //! Creates a layer from a tar stream, hashing, unpacking and optionally compressing it in one pass.
 
 use super::compress::{self, Compression};
-use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::gzip::{Gzip, encoder};
 use super::index::{BlobRecord, LayerRecord};
 use super::store::{self, Pin, Store, TemporaryPath};
 use super::tar_split::{self, TarRecorder, WHOLE_FILE_NAME};
 use super::{pack, unpack};
+use skep_registry::{Digest, HashingStream};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};

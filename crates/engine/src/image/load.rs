@@ -6,7 +6,6 @@
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
-use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::index::{self, LayerRecord};
 use super::layer::{TarRetention, UnpackedLayer};
@@ -15,10 +14,11 @@ use super::manifest::{
     REF_NAME_ANNOTATION,
 };
 use super::metadata_limit::MetadataLimitedReader;
-use super::store::{self, JSON_BYTES_MAX, Pin, Store, TemporaryPath};
+use super::store::{self, Pin, Store, TemporaryPath};
 use crate::progress::{Progress, ProgressSender};
 use skep_model::Timestamp;
 use skep_model::image::Reference;
+use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs::File;

@@ -1,26 +1,20 @@
 //! JSON types for image manifests, indexes and archive manifests.
 
 use super::config::{ImageConfig, null_is_default};
-use super::digest::Digest;
 use super::error::{ImageError, ImageResult};
 use serde::{Deserialize, Serialize};
 use skep_model::image::ImageInfo;
+use skep_registry::Digest;
+pub(crate) use skep_registry::media_type::{DOCKER_LIST, DOCKER_MANIFEST, OCI_INDEX, OCI_MANIFEST};
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub(crate) const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
-pub(crate) const DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
 pub(crate) const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
 pub(crate) const DOCKER_LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar.gzip";
-pub(crate) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 pub(crate) const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 pub(crate) const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 pub(crate) const OCI_LAYER_GZIP: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 pub(crate) const OCI_LAYER_ZSTD: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
-
-/// All supported manifest media types, for the `Accept` header.
-pub(crate) const ACCEPTED_MANIFESTS: [&str; 4] = [DOCKER_MANIFEST, DOCKER_LIST, OCI_MANIFEST, OCI_INDEX];
 
 /// The annotation that holds an image's full name in an OCI layout.
 pub(crate) const NAME_ANNOTATION: &str = "io.containerd.image.name";

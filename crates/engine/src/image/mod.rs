@@ -13,7 +13,6 @@ pub(crate) mod attributes;
 pub(crate) mod compress;
 mod config;
 mod create;
-mod digest;
 mod error;
 mod files;
 pub(crate) mod frames;
@@ -51,13 +50,14 @@ pub use manifest::matches_platform;
 pub(crate) use manifest::{Platform, foreign_platform};
 pub(crate) use pack::is_opaque;
 pub use peer::{Duplex, ImageDescription, ImageGrant, LayerSource, OfferedImage};
-use registry::Registries;
 pub(crate) use registry::plugin::PulledPlugin;
 pub use remove::ImageUsersLookup;
 use skep_model::container::ContainerConfig;
 use skep_model::image::{HistoryEntry, ImageInfo, Reference};
 use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
+use skep_registry::Registries;
+pub use skep_registry::RegistryAuth;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -68,20 +68,6 @@ use tokio_util::io::SyncIoBridge;
 
 /// The image comment that marks a managed plugin's root file system. Such images are not for user containers.
 pub(crate) const PLUGIN_COMMENT: &str = "root filesystem of a managed plugin";
-
-/// Credentials for one registry.
-#[derive(Clone, Default)]
-pub struct RegistryAuth {
-    pub username: String,
-    pub password: String,
-    pub identity_token: String,
-}
-
-impl std::fmt::Debug for RegistryAuth {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RegistryAuth { .. }")
-    }
-}
 
 /// One result of removing an image: an untagged name or a deleted ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -305,7 +291,7 @@ impl ImageStore {
     /// # Errors
     /// `Unauthenticated` if they are rejected; other kinds if the registry cannot be queried.
     pub async fn login(&self, server: &str, auth: &RegistryAuth) -> Result<()> {
-        registry::login(&self.registries(), server, auth).await
+        skep_registry::login(&self.registries(), server, auth).await
     }
 
     /// Fetches the digest and platforms of a remote reference without pulling it.
@@ -484,7 +470,7 @@ pub(crate) fn fuzz_documents(bytes: &[u8]) {
     let _ = index::IndexFile::parse(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
         let _ = Reference::parse(text);
-        let _ = digest::Digest::parse(text);
+        let _ = skep_registry::Digest::parse(text);
         let _ = manifest::Platform::parse(text);
     }
 }

@@ -5,14 +5,14 @@
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
-use super::digest::{self, Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::index::{BlobRecord, ImageRecord, Index, IndexFile, LayerRecord};
-use super::store::{JSON_BYTES_MAX, LAYER_FILE, Store, make_world_readable, write_layer_file};
+use super::store::{LAYER_FILE, Store, make_world_readable, write_layer_file};
 use super::{create, partial_downloads, tar_split, tree};
 use crate::state_file::{self, Unreadable, take};
 use serde_json::{Map, Value};
 use skep_os::Durability;
+use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX, chain_ids};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -141,7 +141,7 @@ impl Store {
             let config = self.read_json_blob(id).and_then(|blob| ImageConfig::parse(&blob));
             config.is_ok_and(|config| {
                 config.rootfs.kind == create::ROOTFS_KIND
-                    && digest::chain_ids(&config.rootfs.diff_ids).iter().all(|layer| self.diff_path(layer).is_dir())
+                    && chain_ids(&config.rootfs.diff_ids).iter().all(|layer| self.diff_path(layer).is_dir())
             })
         };
         let images = digests.filter(|digest| !compressed.contains(digest) && is_image(digest));

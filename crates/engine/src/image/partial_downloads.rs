@@ -1,8 +1,8 @@
 //! Partial blob downloads, left by a disconnected client or a stopped daemon. The next pull of the same blob resumes
 //! them. Unused ones are removed after a day.
 
-use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
+use skep_registry::{Digest, HashingStream};
 use std::fs::File;
 use std::io::{BufWriter, Read};
 use std::path::{Path, PathBuf};

@@ -8,18 +8,18 @@
 //! case the receiver sends the config and manifests first, to prove that the layers belong to an image it may have.
 
 use super::config::ImageConfig;
-use super::digest::{Digest, chain_ids};
 use super::error::{ImageError, ImageResult};
 use super::index::{Image, Index, LayerRecord, normalize_reference};
 use super::layer::TarRetention;
 use super::manifest::{self, ManifestDocument, Platform};
-use super::store::{JSON_BYTES_MAX, Store};
+use super::store::Store;
 use super::{ImageStore, PLUGIN_COMMENT, compress, frames, on_client_thread, save};
 use crate::timeout_stream::TimeoutStream;
 use async_trait::async_trait;
 use skep_model::image::Reference;
 use skep_model::inventory::{InventoryImage, LayerKey};
 use skep_model::{Result, Timestamp};
+use skep_registry::{Digest, JSON_BYTES_MAX, chain_ids};
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;

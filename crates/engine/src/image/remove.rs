@@ -3,12 +3,12 @@
 //! The order of checks and the messages match Docker's, because clients and users rely on them.
 
 use super::Removed;
-use super::digest::Digest;
 use super::error::ImageResult;
 use super::index::{Image, Index, normalize_reference};
 use super::store::Store;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
+use skep_registry::Digest;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 

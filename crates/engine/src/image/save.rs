@@ -2,7 +2,6 @@
 //!
 //! All sizes are known in advance, so the archive is streamed without temporary files.
 
-use super::digest::Digest;
 use super::error::{ImageError, ImageResult};
 use super::index::{Image, Index, LayerRecord};
 use super::manifest::{
@@ -15,6 +14,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
+use skep_registry::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;

@@ -5,7 +5,6 @@
 //! content that work in progress needs.
 
 use super::config::ImageConfig;
-use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::index::{ImageRecord, Index, LayerRecord};
 use super::tree;
@@ -14,6 +13,7 @@ use crate::state_file;
 use skep_model::Timestamp;
 use skep_model::image::Reference;
 use skep_os::{AtomicFile, Durability};
+use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX, chain_ids};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io::Read;
@@ -21,10 +21,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
-
-/// Maximum size of a config or manifest, which is read into memory whole.
-pub(crate) const JSON_BYTES_MAX: u64 = 8 * 1024 * 1024;
-pub(super) const LAYER_FILE: &str = "layer.json";
 
 /// The image store's directories, index and locks.
 #[derive(Debug)]
@@ -390,7 +386,7 @@ impl Store {
 
 /// Checks that an image's layers still exist; they may have been removed with another image since the lookup.
 fn check_layers(index: &Index, config: Option<&ImageConfig>) -> ImageResult<()> {
-    let chain = config.map(|config| super::digest::chain_ids(&config.rootfs.diff_ids)).unwrap_or_default();
+    let chain = config.map(|config| chain_ids(&config.rootfs.diff_ids)).unwrap_or_default();
     match chain.iter().find(|layer| index.layer(layer).is_none()) {
         Some(missing) => Err(ImageError::Config(format!("layer {missing} is not in the store"))),
         None => Ok(()),

@@ -1,6 +1,6 @@
-use super::super::digest::Digest;
 use super::super::layer::TarRetention;
 use super::super::store::Store;
+use skep_registry::Digest;
 use std::io::Read;
 use std::sync::Arc;
 use tar::{Builder, EntryType, Header};

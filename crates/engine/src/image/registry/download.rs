@@ -1,16 +1,14 @@
 //! Downloads one layer, resuming after interruptions, and verifies it before adding it to the blob store.
 
-use super::super::digest::Digest;
 use super::super::error::{ImageError, ImageResult};
 use super::super::manifest::Descriptor;
 use super::super::partial_downloads::{self, Writer};
 use super::super::store::{Pin, Store};
-use super::client::Client;
-use super::failure::{RegistryError, RegistryResult};
-use super::{blocking, http, on_registry_thread, report, try_report};
+use super::{blocking, on_registry_thread, report, try_report};
 use crate::progress::ProgressSender;
 use bytes::Bytes;
 use reqwest::StatusCode;
+use skep_registry::{Client, Digest, RegistryError, RegistryResult, read_chunk};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -118,7 +116,7 @@ async fn receive(
     match written {
         Ok((digest, size)) => Ok(DownloadedBlob { digest, size, began_at }),
         Err(failure) => {
-            if matches!(failure, RegistryError::Store(_)) {
+            if matches!(failure, RegistryError::Content(_)) {
                 remove(path.to_owned()).await;
             }
             Err(failure)
@@ -191,7 +189,7 @@ async fn fetch_once(
     progress: &ProgressSender,
     received: &mut u64,
 ) -> RegistryResult<()> {
-    let closed = |_| RegistryError::Store(ImageError::Limit("the layer could not be written".into()));
+    let closed = |_| RegistryError::from(ImageError::Limit("the layer could not be written".into()));
     let mut response = client.blob(&layer.digest, *received).await?;
     if *received > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
         *received = 0;
@@ -204,7 +202,7 @@ async fn fetch_once(
     let place = format!("blob {}", layer.digest);
     loop {
         let chunk = tokio::select! {
-            chunk = http::read_chunk(&mut response, &place) => chunk?,
+            chunk = read_chunk(&mut response, &place) => chunk?,
             // Stop promptly, because another pull may be waiting for this layer.
             () = progress.closed() => return Err(RegistryError::Cancelled),
         };

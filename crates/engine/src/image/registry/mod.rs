@@ -1,20 +1,10 @@
-//! The registry client: pull and push over the OCI distribution protocol.
+//! Pulls images into the store and pushes them from it, with the client of [`skep_registry`].
 
-mod auth;
-mod client;
 mod download;
-mod endpoint;
-mod failure;
-mod http;
-mod login;
 pub(crate) mod plugin;
 mod pull;
 mod push;
-mod trust;
-mod upload;
 
-pub(crate) use endpoint::Registries;
-pub(crate) use login::login;
 pub(crate) use pull::{Pull, pull};
 pub(crate) use push::{push, push_plugin};
 
@@ -24,11 +14,10 @@ use super::store::Store;
 use super::{ImageStore, RegistryAuth, RemoteDescriptor};
 use crate::dedicated_thread;
 use crate::progress::{Progress, ProgressSender};
-use client::{Access, Client};
-use failure::{RegistryError, RegistryResult};
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
+use skep_registry::{Access, Client, Registries, RegistryError, RegistryResult, tag_or_digest};
 use std::collections::BTreeSet;
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -109,7 +98,7 @@ async fn descriptor_of(client: Client, wanted: String) -> RegistryResult<RemoteD
     let platforms = match manifest::parse(&found.body)? {
         ManifestDocument::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
         ManifestDocument::Image(image) => {
-            let config = ImageConfig::parse(&client.fetch_small_blob(&image.config).await?)?;
+            let config = ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?;
             vec![manifest::Platform { architecture: config.architecture, os: config.os, ..Default::default() }]
         }
     };
@@ -140,12 +129,7 @@ async fn volumes_of(client: Client, wanted: String) -> RegistryResult<BTreeSet<S
     let ManifestDocument::Image(image) = document else {
         return Err(RegistryError::Other(Error::invalid("manifest list inside a manifest list")));
     };
-    Ok(ImageConfig::parse(&client.fetch_small_blob(&image.config).await?)?.config.to_model().volumes)
-}
-
-/// Returns the last segment of a manifest's URL: the digest if there is one, otherwise the tag.
-fn tag_or_digest(reference: &Reference) -> String {
-    reference.digest.clone().or_else(|| reference.tag.clone()).unwrap_or_else(|| "latest".to_owned())
+    Ok(ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?.config.to_model().volumes)
 }
 
 /// Sends a progress report. Fails with `Cancelled` if the receiver was dropped.

@@ -1,20 +1,16 @@
 //! Pulls managed plugins, which registries store like images but with their own config media type.
 
-use super::super::RegistryAuth;
 use super::super::config::{ImageConfig, RootFs};
-use super::super::digest::Digest;
 use super::super::error::ImageError;
 use super::super::manifest::{self, Manifest, ManifestDocument};
 use super::super::store::Store;
-use super::client::{Access, Client};
-use super::endpoint::Registries;
-use super::failure::{RegistryError, RegistryResult};
 use super::pull::Pull;
-use super::{blocking, report, tag_or_digest};
+use super::{blocking, report};
 use crate::progress::ProgressSender;
 use serde::Deserialize;
 use skep_model::image::Reference;
 use skep_model::{Error, Result, Timestamp};
+use skep_registry::{Access, Client, Digest, Registries, RegistryAuth, RegistryError, RegistryResult, tag_or_digest};
 use std::sync::Arc;
 
 pub(crate) const PLUGIN_CONFIG: &str = "application/vnd.docker.plugin.v1+json";
@@ -37,7 +33,7 @@ pub(crate) async fn config(
     let look = async {
         let client = Client::open(&registries.origin(reference).await, reference, auth, Access::Pull).await?;
         let found = client.manifest(&tag_or_digest(reference)).await?;
-        client.fetch_small_blob(&manifest_of_plugin(&found.body)?.config).await
+        client.fetch_small_blob(&manifest_of_plugin(&found.body)?.config.digest).await
     };
     look.await.map_err(|failure: RegistryError| failure.into_pull_error(reference))
 }
@@ -59,7 +55,7 @@ pub(crate) async fn pull(
         report(progress, Some(&word), &format!("Pulling from {}", reference.repository), 0, 0).await?;
         report(progress, None, &format!("Digest: {}", found.digest), 0, 0).await?;
         let manifest = manifest_of_plugin(&found.body)?;
-        let config = client.fetch_small_blob(&manifest.config).await?;
+        let config = client.fetch_small_blob(&manifest.config.digest).await?;
         let diff_ids = parse_diff_ids(&config)?;
         if diff_ids.len() != manifest.layers.len() {
             return Err(ImageError::Config("a plugin's config and manifest disagree about its layers".into()).into());

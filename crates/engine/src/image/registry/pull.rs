@@ -1,22 +1,21 @@
 //! Pulls images from a registry (`docker pull`).
 
-use super::super::RegistryAuth;
 use super::super::config::ImageConfig;
-use super::super::digest::{self, Digest};
 use super::super::error::ImageError;
 use super::super::index;
 use super::super::manifest::{self, Descriptor, Manifest, ManifestDocument, Platform};
 use super::super::peer::{ImageDescription, LayerSource};
 use super::super::store::{Pin, Store};
-use super::client::{Access, Client, FetchedManifest};
 use super::download::download;
-use super::endpoint::{Endpoint, Registries};
-use super::failure::{RegistryError, RegistryResult};
-use super::{blocking, collect_leftovers, report, tag_or_digest, try_report};
+use super::{blocking, collect_leftovers, report, try_report};
 use crate::progress::ProgressSender;
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result, Timestamp};
+use skep_registry::{
+    Access, Client, Digest, Endpoint, FetchedManifest, Registries, RegistryAuth, RegistryError, RegistryResult,
+    chain_ids, tag_or_digest,
+};
 use std::io::{self, Read};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
@@ -59,12 +58,6 @@ pub(crate) fn pull<'a>(
         }
         outcome.map_err(|failure| failure.into_pull_error(reference))
     })
-}
-
-impl From<RegistryError> for Error {
-    fn from(failure: RegistryError) -> Self {
-        failure.into_error()
-    }
 }
 
 impl Pull<'_> {
@@ -147,7 +140,7 @@ impl Pull<'_> {
         manifest: &Manifest,
         bodies: &[Vec<u8>],
     ) -> RegistryResult<()> {
-        let blob = client.fetch_small_blob(&manifest.config).await?;
+        let blob = client.fetch_small_blob(&manifest.config.digest).await?;
         let config = ImageConfig::parse(&blob)?;
         self.check_platform(&config)?;
         let diff_ids = &config.rootfs.diff_ids;
@@ -159,7 +152,7 @@ impl Pull<'_> {
             ))
             .into());
         }
-        let _brought: Vec<Pin> = digest::chain_ids(diff_ids).iter().map(|chain_id| self.store.pin(chain_id)).collect();
+        let _brought: Vec<Pin> = chain_ids(diff_ids).iter().map(|chain_id| self.store.pin(chain_id)).collect();
         if let Some(nearer) = self.nearer {
             nearer
                 .fetch_layers(&ImageDescription {
@@ -200,7 +193,7 @@ impl Pull<'_> {
         layers: &[Descriptor],
         diff_ids: &[Digest],
     ) -> RegistryResult<Vec<Pin>> {
-        let chain = digest::chain_ids(diff_ids);
+        let chain = chain_ids(diff_ids);
         let mut pins: Vec<Pin> = chain.iter().map(|chain_id| self.store.pin(chain_id)).collect();
         let slots = Arc::new(Semaphore::new(client.transfers.downloads_max));
         // Dropping the set aborts the downloads, also when this pull is cancelled.

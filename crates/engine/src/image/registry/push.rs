@@ -1,7 +1,5 @@
 //! Pushes images to a registry (`docker push`).
 
-use super::super::RegistryAuth;
-use super::super::digest::Digest;
 use super::super::error::ImageError;
 use super::super::index::{Image, LayerRecord, normalize_reference};
 use super::super::manifest::{
@@ -9,12 +7,8 @@ use super::super::manifest::{
     OCI_LAYER_GZIP, OCI_LAYER_ZSTD, OCI_MANIFEST, Platform, descriptor,
 };
 use super::super::store::{Pin, Store};
-use super::client::{Access, Client};
 use super::download::backoff;
-use super::endpoint::Registries;
-use super::failure::{RegistryError, RegistryResult};
 use super::plugin::PLUGIN_CONFIG;
-use super::upload::{IdleDeadline, UploadStart};
 use super::{blocking, report};
 use crate::progress::{Progress, ProgressSender};
 use futures_util::future::BoxFuture;
@@ -22,6 +16,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use skep_model::image::Reference;
 use skep_model::{Error, Result, Timestamp};
+use skep_registry::{
+    Access, Client, Digest, IdleDeadline, Registries, RegistryAuth, RegistryError, RegistryResult, UploadStart,
+};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_util::io::ReaderStream;

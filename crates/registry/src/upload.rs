@@ -1,9 +1,9 @@
 //! Uploads blobs to a registry.
 
-use super::super::digest::Digest;
-use super::client::{self, Client};
-use super::failure::{RegistryError, RegistryResult};
-use super::http::{self, IDLE_TIMEOUT};
+use crate::client::{self, Client};
+use crate::digest::Digest;
+use crate::error::{RegistryError, RegistryResult};
+use crate::http::{self, IDLE_TIMEOUT};
 use reqwest::StatusCode;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use skep_model::Error;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The registry's response to the start of an upload.
-pub(crate) enum UploadStart {
+pub enum UploadStart {
     /// The registry mounted the blob from another repository.
     Mounted,
     /// The URL to upload the blob to.
@@ -25,15 +25,21 @@ pub(crate) enum UploadStart {
 
 /// The idle deadline of an upload, extended whenever more of the body is sent.
 #[derive(Debug, Clone)]
-pub(crate) struct IdleDeadline(Arc<Mutex<Instant>>);
+pub struct IdleDeadline(Arc<Mutex<Instant>>);
+
+impl Default for IdleDeadline {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl IdleDeadline {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self(Arc::new(Mutex::new(Instant::now() + IDLE_TIMEOUT)))
     }
 
     /// Extends the deadline after progress. `is_end` selects the longer timeout for the response.
-    pub(crate) fn record_progress(&self, is_end: bool) {
+    pub fn record_progress(&self, is_end: bool) {
         let patience = if is_end { RESPONSE_TIMEOUT } else { IDLE_TIMEOUT };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + patience;
     }
@@ -51,12 +57,8 @@ impl IdleDeadline {
 }
 
 impl Client {
-    /// Starts an upload, unless the registry can mount the blob from the repository `elsewhere`.
-    pub(crate) async fn start_upload(
-        &self,
-        digest: &Digest,
-        mount_source: Option<&str>,
-    ) -> RegistryResult<UploadStart> {
+    /// Starts an upload, unless the registry can mount the blob from the repository `mount_source`.
+    pub async fn start_upload(&self, digest: &Digest, mount_source: Option<&str>) -> RegistryResult<UploadStart> {
         let mut url = self.url("blobs/uploads/");
         if let Some(other) = mount_source {
             url += &format!("?mount={digest}&from={other}");
@@ -77,9 +79,21 @@ impl Client {
         response.url().join(location).map(|url| UploadStart::At(url.into())).map_err(|_| bad())
     }
 
+    /// Mounts a blob from the repository `source`. Unlike [`Client::start_upload`], fails if the registry does not
+    /// mount it.
+    pub async fn mount_blob(&self, digest: &Digest, source: &str) -> RegistryResult<()> {
+        let url = self.url(&format!("blobs/uploads/?mount={digest}&from={source}"));
+        let response = self.send_authenticated(&url, || self.http.post(&url).header(CONTENT_LENGTH, 0)).await?;
+        if response.status() != StatusCode::CREATED {
+            let message = format!("the registry did not mount the blob: status {}", response.status());
+            return Err(RegistryError::Other(Error::internal(message)));
+        }
+        Ok(())
+    }
+
     /// Uploads a whole blob to a URL from [`Client::start_upload`]. The body can be sent only once, so this relies on
     /// the authorization obtained by that call.
-    pub(crate) async fn finish_upload(
+    pub async fn finish_upload(
         &self,
         location: &str,
         (digest, size): (&Digest, u64),

@@ -18,7 +18,7 @@ struct CertificateDir {
 
 /// Builds the TLS configuration for a registry from the certificates in `folder`. An insecure registry may present any
 /// certificate.
-pub(super) fn build_tls_config(folder: &Path, is_insecure: bool) -> Result<ClientConfig> {
+pub(crate) fn build_tls_config(folder: &Path, is_insecure: bool) -> Result<ClientConfig> {
     let found = CertificateDir::read(folder)?;
     let trust = if is_insecure { Trust::AnyServer } else { Trust::SystemAnd(found.roots) };
     skep_tls::client(trust, found.own)

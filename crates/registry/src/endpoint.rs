@@ -1,6 +1,5 @@
 //! Resolves a registry's address and TLS policy.
 
-use crate::config::TransferLimits;
 use skep_model::image::Reference;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -8,21 +7,37 @@ use std::path::PathBuf;
 const DOCKER_HUB: &str = "docker.io";
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
-/// The daemon's registry settings.
+/// The settings for all registries.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Registries {
+pub struct Registries {
     /// Insecure registries, as `host[:port]` or CIDR.
-    pub(crate) insecure: Vec<String>,
+    pub insecure: Vec<String>,
     /// URLs of mirrors to try before docker.io.
-    pub(crate) mirrors: Vec<String>,
+    pub mirrors: Vec<String>,
     /// The directory with one subdirectory of certificates per registry.
-    pub(crate) certificates: PathBuf,
-    pub(crate) transfers: TransferLimits,
+    pub certificates: PathBuf,
+    pub transfers: TransferLimits,
+}
+
+/// Concurrency and retry limits for pulls and pushes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TransferLimits {
+    /// Maximum number of concurrent layer downloads per image.
+    pub downloads_max: usize,
+    pub uploads_max: usize,
+    /// Maximum attempts to transfer a layer without making progress.
+    pub attempts_max: u32,
+}
+
+impl Default for TransferLimits {
+    fn default() -> Self {
+        Self { downloads_max: 3, uploads_max: 3, attempts_max: 5 }
+    }
 }
 
 /// The TLS policy for connecting to a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trust {
+pub enum Trust {
     /// TLS with certificate verification.
     Known,
     /// TLS with any certificate, falling back to plain HTTP. Used for insecure and loopback registries.
@@ -33,25 +48,31 @@ pub(crate) enum Trust {
 
 /// A registry's address and connection settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     /// `host[:port]`, followed by a mirror's path if it has one.
-    pub(crate) place: String,
-    pub(crate) trust: Trust,
+    pub place: String,
+    pub trust: Trust,
     /// Whether the registry is on this host, in which case no proxy is used.
-    pub(crate) is_loopback: bool,
+    pub is_loopback: bool,
     /// The directory of certificates for this registry.
-    pub(crate) certificates: PathBuf,
-    pub(crate) transfers: TransferLimits,
+    pub certificates: PathBuf,
+    pub transfers: TransferLimits,
 }
 
 impl Registries {
     /// Returns the endpoint of the registry that a reference names.
-    pub(crate) async fn origin(&self, reference: &Reference) -> Endpoint {
+    pub async fn origin(&self, reference: &Reference) -> Endpoint {
         if reference.registry == DOCKER_HUB {
             return self.endpoint(DOCKER_HUB_HOST, Trust::Known, false);
         }
         let addresses = resolve_addresses(&reference.registry).await;
         self.origin_at(reference, &addresses)
+    }
+
+    /// Returns the endpoint of a reference's registry with the given TLS policy, whatever the insecure list says.
+    pub fn origin_with_trust(&self, reference: &Reference, trust: Trust) -> Endpoint {
+        let host = if reference.registry == DOCKER_HUB { DOCKER_HUB_HOST } else { &reference.registry };
+        self.endpoint(host, trust, is_loopback(host))
     }
 
     fn origin_at(&self, reference: &Reference, addresses: &[IpAddr]) -> Endpoint {
@@ -69,7 +90,7 @@ impl Registries {
     }
 
     /// Returns the mirrors to try before the registry itself.
-    pub(crate) fn mirrors_of(&self, reference: &Reference) -> Vec<Endpoint> {
+    pub fn mirrors_of(&self, reference: &Reference) -> Vec<Endpoint> {
         if reference.registry != DOCKER_HUB {
             return Vec::new();
         }
@@ -137,6 +158,15 @@ mod tests {
             endpoints.iter().map(|endpoint| format!("{:?} {}", endpoint.trust, endpoint.place)).collect();
         assert_eq!(shown.join(", "), expect, "{reference:?}");
         assert!(endpoints.iter().all(|endpoint| endpoint.certificates.starts_with("/c")));
+    }
+
+    #[test]
+    fn an_explicit_policy_also_applies_to_loopback() {
+        let origin = |name, trust| Registries::default().origin_with_trust(&Reference::parse(name).unwrap(), trust);
+        let local = origin("127.0.0.1:5000/a", Trust::Known);
+        assert_eq!((local.place.as_str(), local.trust, local.is_loopback), ("127.0.0.1:5000", Trust::Known, true));
+        let hub = origin("busybox", Trust::Any);
+        assert_eq!((hub.place.as_str(), hub.trust, hub.is_loopback), (DOCKER_HUB_HOST, Trust::Any, false));
     }
 
     #[test]

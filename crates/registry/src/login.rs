@@ -1,9 +1,9 @@
 //! Verifies credentials against a registry.
 
-use super::super::RegistryAuth;
-use super::client::{Access, Client};
-use super::endpoint::Registries;
-use super::failure::RegistryError;
+use crate::auth::RegistryAuth;
+use crate::client::{Access, Client};
+use crate::endpoint::Registries;
+use crate::error::RegistryError;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
 
@@ -14,7 +14,7 @@ const DOCKER_HUB_LOGIN: [&str; 4] = ["", "docker.io", "index.docker.io", "regist
 ///
 /// # Errors
 /// `Unauthenticated` if the credentials are rejected.
-pub(crate) async fn login(registries: &Registries, server: &str, auth: &RegistryAuth) -> Result<()> {
+pub async fn login(registries: &Registries, server: &str, auth: &RegistryAuth) -> Result<()> {
     let reference = placeholder_reference(server)?;
     let endpoint = registries.origin(&reference).await;
     let client = Client::open(&endpoint, &reference, Some(auth), Access::Login).await?;

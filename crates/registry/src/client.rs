@@ -1,23 +1,22 @@
 //! An HTTP client for one repository of a registry.
 
-use super::super::RegistryAuth;
-use super::super::digest::Digest;
-use super::super::error::ImageError;
-use super::super::manifest::{ACCEPTED_MANIFESTS, Descriptor};
-use super::super::store::JSON_BYTES_MAX;
-use super::auth::{self, Authorization};
-use super::endpoint::{Endpoint, Trust};
-use super::failure::{RegistryError, RegistryResult};
-use super::http::{format_causes, read_body, send};
-use super::trust;
-use crate::config::TransferLimits;
+use crate::auth::{self, Authorization, RegistryAuth};
+use crate::digest::Digest;
+use crate::endpoint::{Endpoint, TransferLimits, Trust};
+use crate::error::{RegistryError, RegistryResult};
+use crate::http::{format_causes, read_body, send};
+use crate::media_type::ACCEPTED_MANIFESTS;
+use crate::trust;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LINK, RANGE, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode};
+use rustls::ClientConfig;
 use serde::Deserialize;
 use skep_model::image::Reference;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
+/// Maximum size of a config or manifest, which is read into memory whole.
+pub const JSON_BYTES_MAX: u64 = 8 * 1024 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to try TLS with an insecure registry before falling back to plain HTTP.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +29,7 @@ const ERROR_BODY_BYTES_MAX: u64 = 64 * 1024;
 
 /// The access to request for the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub enum Access {
     Pull,
     Push,
     /// No repository access; only checks the credentials.
@@ -39,31 +38,60 @@ pub(crate) enum Access {
 
 /// A manifest as the registry sent it; its digest is computed here.
 #[derive(Debug)]
-pub(crate) struct FetchedManifest {
-    pub(crate) media_type: String,
-    pub(crate) digest: Digest,
-    pub(crate) body: Vec<u8>,
+pub struct FetchedManifest {
+    pub media_type: String,
+    pub digest: Digest,
+    pub body: Vec<u8>,
 }
 
-pub(crate) struct Client {
-    pub(super) http: reqwest::Client,
+/// A connection to one repository. It keeps the token that it last obtained.
+pub struct Client {
+    pub(crate) http: reqwest::Client,
     /// The registry's base URL, without a trailing slash.
     base: String,
     repository: String,
     scope: String,
     auth: Option<RegistryAuth>,
     authorization: Mutex<Option<Authorization>>,
-    pub(super) transfers: TransferLimits,
+    pub transfers: TransferLimits,
 }
 
 impl Client {
-    pub(crate) async fn open(
+    /// Creates a client that uses the certificates in the endpoint's directory.
+    pub async fn open(
         endpoint: &Endpoint,
         reference: &Reference,
         auth: Option<&RegistryAuth>,
         access: Access,
     ) -> RegistryResult<Self> {
-        let http = build_http_client(endpoint).await?;
+        let directory = endpoint.certificates.clone();
+        let is_insecure = endpoint.trust != Trust::Known;
+        let tls = tokio::task::spawn_blocking(move || trust::build_tls_config(&directory, is_insecure)).await;
+        let tls = tls.map_err(|error| tls_error(&error.to_string()))??;
+        let http = build_http_client(endpoint, tls)?;
+        Ok(Self::connect(http, endpoint, reference, auth, access).await)
+    }
+
+    /// Creates a client with the caller's TLS configuration. The endpoint's directory is not read.
+    pub async fn open_with_tls(
+        endpoint: &Endpoint,
+        tls: ClientConfig,
+        reference: &Reference,
+        auth: Option<&RegistryAuth>,
+        access: Access,
+    ) -> RegistryResult<Self> {
+        let http = build_http_client(endpoint, tls)?;
+        Ok(Self::connect(http, endpoint, reference, auth, access).await)
+    }
+
+    /// Chooses between HTTPS and HTTP, by probing the registry if it is insecure.
+    async fn connect(
+        http: reqwest::Client,
+        endpoint: &Endpoint,
+        reference: &Reference,
+        auth: Option<&RegistryAuth>,
+        access: Access,
+    ) -> Self {
         let secure = format!("https://{}", endpoint.place);
         let is_secure = match endpoint.trust {
             Trust::Known => true,
@@ -79,7 +107,7 @@ impl Client {
             Access::Push => format!("repository:{}:pull,push", reference.repository),
             Access::Login => String::new(),
         };
-        Ok(Self {
+        Self {
             http,
             base,
             repository: reference.repository.clone(),
@@ -87,7 +115,7 @@ impl Client {
             auth: auth.cloned(),
             authorization: Mutex::new(None),
             transfers: endpoint.transfers,
-        })
+        }
     }
 
     pub(crate) fn base(&self) -> &str {
@@ -101,7 +129,7 @@ impl Client {
     }
 
     /// Fetches a manifest by tag or digest.
-    pub(crate) async fn manifest(&self, wanted: &str) -> RegistryResult<FetchedManifest> {
+    pub async fn manifest(&self, wanted: &str) -> RegistryResult<FetchedManifest> {
         let url = self.url(&format!("manifests/{wanted}"));
         let response =
             self.send_authenticated(&url, || self.http.get(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", "))).await?;
@@ -114,18 +142,14 @@ impl Client {
         let body = read_body(response, JSON_BYTES_MAX, &url).await?;
         check_media_type(&media_type, &body, &url)?;
         let digest = Digest::of(&body);
-        if let Ok(expected) = Digest::parse(wanted)
-            && expected != digest
-        {
-            return Err(
-                ImageError::DigestMismatch { expected: expected.to_string(), actual: digest.to_string() }.into()
-            );
+        if let Ok(expected) = Digest::parse(wanted) {
+            check_digest(&expected, &digest)?;
         }
         Ok(FetchedManifest { media_type, digest, body })
     }
 
     /// Returns the digest that the registry states for a manifest, without fetching it; `None` if it states none.
-    pub(crate) async fn manifest_digest(&self, wanted: &str) -> RegistryResult<Option<Digest>> {
+    pub async fn manifest_digest(&self, wanted: &str) -> RegistryResult<Option<Digest>> {
         let url = self.url(&format!("manifests/{wanted}"));
         let response = self
             .send_authenticated(&url, || self.http.head(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", ")))
@@ -134,23 +158,16 @@ impl Client {
     }
 
     /// Fetches a small blob into memory and verifies its digest.
-    pub(crate) async fn fetch_small_blob(&self, descriptor: &Descriptor) -> RegistryResult<Vec<u8>> {
-        let url = self.url(&format!("blobs/{}", descriptor.digest));
+    pub async fn fetch_small_blob(&self, digest: &Digest) -> RegistryResult<Vec<u8>> {
+        let url = self.url(&format!("blobs/{digest}"));
         let response = self.send_authenticated(&url, || self.http.get(&url)).await?;
         let body = read_body(response, JSON_BYTES_MAX, &url).await?;
-        let actual = Digest::of(&body);
-        if actual != descriptor.digest {
-            return Err(ImageError::DigestMismatch {
-                expected: descriptor.digest.to_string(),
-                actual: actual.to_string(),
-            }
-            .into());
-        }
+        check_digest(digest, &Digest::of(&body))?;
         Ok(body)
     }
 
     /// Requests a blob starting at `offset`. The registry may ignore the range and respond with 200 instead of 206.
-    pub(crate) async fn blob(&self, digest: &Digest, offset: u64) -> RegistryResult<Response> {
+    pub async fn blob(&self, digest: &Digest, offset: u64) -> RegistryResult<Response> {
         let url = self.url(&format!("blobs/{digest}"));
         self.send_authenticated(&url, || match offset {
             0 => self.http.get(&url),
@@ -159,7 +176,7 @@ impl Client {
         .await
     }
 
-    pub(crate) async fn has_blob(&self, digest: &Digest) -> RegistryResult<bool> {
+    pub async fn has_blob(&self, digest: &Digest) -> RegistryResult<bool> {
         let url = self.url(&format!("blobs/{digest}"));
         match self.send_authenticated(&url, || self.http.head(&url)).await {
             Ok(_) => Ok(true),
@@ -169,7 +186,7 @@ impl Client {
     }
 
     /// Lists all tags of the repository.
-    pub(crate) async fn tags(&self) -> RegistryResult<Vec<String>> {
+    pub async fn tags(&self) -> RegistryResult<Vec<String>> {
         #[derive(Deserialize)]
         struct TagsPage {
             // `null` if the repository has no tags.
@@ -186,21 +203,21 @@ impl Client {
             let page: TagsPage = serde_json::from_slice(&page).map_err(bad)?;
             tags.extend(page.tags.unwrap_or_default());
         }
-        Err(ImageError::Limit(format!("{} has more tags than can be listed", self.repository)).into())
+        Err(RegistryError::invalid_content(format!("{} has more tags than can be listed", self.repository)))
     }
 
-    pub(crate) async fn put_manifest(&self, tag: &str, media_type: &str, body: &[u8]) -> RegistryResult<()> {
+    pub async fn put_manifest(&self, tag: &str, media_type: &str, body: &[u8]) -> RegistryResult<()> {
         let url = self.url(&format!("manifests/{tag}"));
         let put = || self.http.put(&url).header(CONTENT_TYPE, media_type).body(body.to_vec());
         self.send_authenticated(&url, put).await.map(drop)
     }
 
-    pub(super) fn url(&self, rest: &str) -> String {
+    pub(crate) fn url(&self, rest: &str) -> String {
         format!("{}/v2/{}/{rest}", self.base, self.repository)
     }
 
     /// Sends a request, retrying once after an authentication challenge. Non-success responses become errors.
-    pub(super) async fn send_authenticated(
+    pub(crate) async fn send_authenticated(
         &self,
         url: &str,
         request: impl Fn() -> RequestBuilder,
@@ -225,7 +242,7 @@ impl Client {
         }
     }
 
-    pub(super) async fn with_authorization(&self, request: RequestBuilder) -> RequestBuilder {
+    pub(crate) async fn with_authorization(&self, request: RequestBuilder) -> RequestBuilder {
         match &*self.authorization.lock().await {
             Some(authorization) => request.header(AUTHORIZATION, &authorization.0),
             None => request,
@@ -233,12 +250,12 @@ impl Client {
     }
 }
 
-async fn build_http_client(endpoint: &Endpoint) -> RegistryResult<reqwest::Client> {
-    let folder = endpoint.certificates.clone();
-    let is_insecure = endpoint.trust != Trust::Known;
-    let tls = tokio::task::spawn_blocking(move || trust::build_tls_config(&folder, is_insecure)).await;
-    let internal = |why: String| RegistryError::Other(skep_model::Error::internal(format!("cannot set up TLS: {why}")));
-    let tls = tls.map_err(|e| internal(e.to_string()))??;
+/// Returns the last segment of a manifest's URL: the digest if there is one, otherwise the tag.
+pub fn tag_or_digest(reference: &Reference) -> String {
+    reference.digest.clone().or_else(|| reference.tag.clone()).unwrap_or_else(|| "latest".to_owned())
+}
+
+fn build_http_client(endpoint: &Endpoint, tls: ClientConfig) -> RegistryResult<reqwest::Client> {
     let mut builder = reqwest::Client::builder()
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(USER_AGENT)
@@ -246,7 +263,19 @@ async fn build_http_client(endpoint: &Endpoint) -> RegistryResult<reqwest::Clien
     if endpoint.is_loopback {
         builder = builder.no_proxy();
     }
-    builder.build().map_err(|e| internal(format_causes(&e)))
+    builder.build().map_err(|e| tls_error(&format_causes(&e)))
+}
+
+fn tls_error(reason: &str) -> RegistryError {
+    RegistryError::Other(skep_model::Error::internal(format!("cannot set up TLS: {reason}")))
+}
+
+fn check_digest(expected: &Digest, actual: &Digest) -> RegistryResult<()> {
+    if expected == actual {
+        return Ok(());
+    }
+    let message = format!("the content does not match its digest: expected {expected}, got {actual}");
+    Err(RegistryError::invalid_content(message))
 }
 
 /// Returns the next page's URL from a header such as `Link: </v2/a/tags/list?last=x&n=100>; rel="next"`.
@@ -276,7 +305,7 @@ fn check_media_type(told: &str, body: &[u8], url: &str) -> RegistryResult<()> {
     Err(RegistryError::Other(skep_model::Error::invalid(why)))
 }
 
-pub(super) async fn check_status(response: Response, url: &str) -> RegistryResult<Response> {
+pub(crate) async fn check_status(response: Response, url: &str) -> RegistryResult<Response> {
     if response.status().is_success() {
         return Ok(response);
     }

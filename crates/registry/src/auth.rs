@@ -1,8 +1,7 @@
 //! Registry authentication: parses a challenge and obtains the matching credentials or token.
 
-use super::super::RegistryAuth;
-use super::failure::{RegistryError, RegistryResult};
-use super::http;
+use crate::error::{RegistryError, RegistryResult};
+use crate::http;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
@@ -10,6 +9,20 @@ use std::collections::BTreeSet;
 
 const CLIENT_ID: &str = "skep";
 const TOKEN_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Credentials for one registry.
+#[derive(Clone, Default)]
+pub struct RegistryAuth {
+    pub username: String,
+    pub password: String,
+    pub identity_token: String,
+}
+
+impl std::fmt::Debug for RegistryAuth {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RegistryAuth { .. }")
+    }
+}
 
 /// The authentication scheme that a registry requires.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,17 +1,17 @@
 //! Registry errors and their conversion to user-facing errors.
 
-use super::super::error::ImageError;
 use serde::Deserialize;
 use skep_model::image::Reference;
 use skep_model::{Error, ErrorKind};
 
 /// The result of a registry request.
-pub(crate) type RegistryResult<T> = Result<T, RegistryError>;
+pub type RegistryResult<T> = Result<T, RegistryError>;
 
 const BODY_SHOWN_CHARACTERS: usize = 200;
 
+/// The reason why a registry request or a transfer failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RegistryError {
+pub enum RegistryError {
     /// The registry did not respond, or the connection broke.
     #[error("{0}")]
     Unreachable(String),
@@ -27,8 +27,9 @@ pub(crate) enum RegistryError {
     /// Any other unsuccessful response.
     #[error("{text}")]
     Refused { status: u16, text: String },
+    /// The content is too large, does not match its digest, or cannot be stored.
     #[error("{0}")]
-    Store(#[from] ImageError),
+    Content(Error),
     #[error("the receiver of the progress went away")]
     Cancelled,
     #[error("{0}")]
@@ -38,6 +39,12 @@ pub(crate) enum RegistryError {
 impl From<Error> for RegistryError {
     fn from(error: Error) -> Self {
         Self::Other(error)
+    }
+}
+
+impl From<RegistryError> for Error {
+    fn from(failure: RegistryError) -> Self {
+        failure.into_error()
     }
 }
 
@@ -79,22 +86,27 @@ impl RegistryError {
         }
     }
 
+    /// Creates the failure for content that exceeds a limit or is not what was requested.
+    pub(crate) fn invalid_content(message: String) -> Self {
+        Self::Content(Error::invalid(message))
+    }
+
     /// Whether the failure is transient and worth retrying.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable(_) => true,
             Self::Refused { status, .. } => *status >= 500 || matches!(status, 408 | 429),
             Self::Denied(_)
             | Self::BadCredentials(_)
             | Self::NotFound { .. }
-            | Self::Store(_)
+            | Self::Content(_)
             | Self::Cancelled
             | Self::Other(_) => false,
         }
     }
 
     /// Converts the failure to Docker's error message for a pull of `reference`.
-    pub(crate) fn into_pull_error(self, reference: &Reference) -> Error {
+    pub fn into_pull_error(self, reference: &Reference) -> Error {
         let name = reference.familiar_name();
         match self {
             Self::Denied(cause) => Error::not_found(format!(
@@ -111,15 +123,14 @@ impl RegistryError {
     }
 
     /// Converts the failure to an error that mentions no particular image.
-    pub(crate) fn into_error(self) -> Error {
+    pub fn into_error(self) -> Error {
         match self {
             Self::Denied(cause) => Error::forbidden(cause),
             Self::BadCredentials(cause) => Error::unauthenticated(cause),
             Self::NotFound { text, .. } => Error::not_found(text),
             Self::Unreachable(text) | Self::Refused { text, .. } => Error::internal(text),
-            Self::Store(error) => error.into(),
             Self::Cancelled => Error::new(ErrorKind::Internal, "context canceled"),
-            Self::Other(error) => error,
+            Self::Content(error) | Self::Other(error) => error,
         }
     }
 }

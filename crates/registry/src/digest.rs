@@ -1,8 +1,8 @@
 //! A validated SHA-256 digest type, and readers and writers that hash their data.
 
-use super::error::{ImageError, ImageResult};
 use ring::digest::{Context, SHA256, digest};
 use serde::{Deserialize, Serialize};
+use skep_model::{Error, Result};
 use std::fmt;
 use std::io::{self, Read, Write};
 
@@ -12,36 +12,37 @@ const HEX_LENGTH: usize = 64;
 /// A `sha256:` digest. Always 64 lower-case hexadecimal digits, so it is safe as a file name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct Digest(String);
+pub struct Digest(String);
 
 impl Digest {
     /// Parses `sha256:<hex>`.
-    pub(crate) fn parse(text: &str) -> ImageResult<Self> {
+    pub fn parse(text: &str) -> Result<Self> {
         let hex = text.strip_prefix(PREFIX).unwrap_or_default();
         let legal = hex.len() == HEX_LENGTH && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         if !legal {
-            return Err(ImageError::BadDigest(text.chars().take(200).collect()));
+            let shown: String = text.chars().take(200).collect();
+            return Err(Error::invalid(format!("invalid digest \"{shown}\"")));
         }
         Ok(Self(hex.to_owned()))
     }
 
     /// Hashes bytes in memory.
-    pub(crate) fn of(bytes: &[u8]) -> Self {
+    pub fn of(bytes: &[u8]) -> Self {
         Self(hex::encode(digest(&SHA256, bytes)))
     }
 
     /// Returns the 64 hex digits without the prefix.
-    pub(crate) fn hex(&self) -> &str {
+    pub fn hex(&self) -> &str {
         &self.0
     }
 
     /// Returns the first twelve hex digits, for display.
-    pub(crate) fn short(&self) -> &str {
+    pub fn short(&self) -> &str {
         &self.0[..12]
     }
 
     /// Computes a layer's OCI chain ID from its parent's chain ID and its own diff ID.
-    pub(crate) fn chain(parent: Option<&Self>, diff_id: &Self) -> Self {
+    pub fn chain(parent: Option<&Self>, diff_id: &Self) -> Self {
         match parent {
             None => diff_id.clone(),
             Some(parent) => Self::of(format!("{parent} {diff_id}").as_bytes()),
@@ -56,9 +57,9 @@ impl fmt::Display for Digest {
 }
 
 impl TryFrom<String> for Digest {
-    type Error = ImageError;
+    type Error = Error;
 
-    fn try_from(text: String) -> ImageResult<Self> {
+    fn try_from(text: String) -> Result<Self> {
         Self::parse(&text)
     }
 }
@@ -70,7 +71,7 @@ impl From<Digest> for String {
 }
 
 /// Chain ids of a stack of layers, bottom first.
-pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
+pub fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
     let mut chain: Vec<Digest> = Vec::with_capacity(diff_ids.len());
     for diff_id in diff_ids {
         chain.push(Digest::chain(chain.last(), diff_id));
@@ -79,7 +80,7 @@ pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
 }
 
 /// A reader or writer that hashes and counts the bytes passing through it.
-pub(crate) struct HashingStream<T> {
+pub struct HashingStream<T> {
     inner: T,
     /// Uses `ring`, whose assembly is twice as fast as `sha2` on CPUs without SHA extensions.
     hasher: Context,
@@ -87,22 +88,22 @@ pub(crate) struct HashingStream<T> {
 }
 
 impl<T> HashingStream<T> {
-    pub(crate) fn new(inner: T) -> Self {
+    pub fn new(inner: T) -> Self {
         Self { inner, hasher: Context::new(&SHA256), bytes: 0 }
     }
 
     /// Returns the number of bytes hashed so far.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Adds previously transferred bytes to the hash and the count.
-    pub(crate) fn passed(&mut self, data: &[u8]) {
+    pub fn passed(&mut self, data: &[u8]) {
         self.record(data);
     }
 
     /// Returns the inner stream, the digest and the byte count.
-    pub(crate) fn finish(self) -> (T, Digest, u64) {
+    pub fn finish(self) -> (T, Digest, u64) {
         (self.inner, Digest(hex::encode(self.hasher.finish())), self.bytes)
     }
 

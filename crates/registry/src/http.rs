@@ -1,14 +1,13 @@
 //! Sends HTTP requests and reads response bodies, with timeouts and size limits.
 
-use super::super::error::ImageError;
-use super::failure::{RegistryError, RegistryResult};
+use crate::error::{RegistryError, RegistryResult};
 use bytes::Bytes;
 use reqwest::{RequestBuilder, Response};
 use std::error::Error as _;
 use std::time::Duration;
 
 /// How long a transfer may go without receiving a byte.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a request with the idle timeout. `url` is used in error messages.
 pub(crate) async fn send(request: RequestBuilder, url: &str) -> RegistryResult<Response> {
@@ -21,7 +20,7 @@ pub(crate) async fn read_body(mut response: Response, limit: u64, url: &str) -> 
     let mut bytes = Vec::new();
     while let Some(chunk) = read_chunk(&mut response, url).await? {
         if (bytes.len() + chunk.len()) as u64 > limit {
-            return Err(ImageError::Limit(format!("the answer of {url} is larger than {limit} bytes")).into());
+            return Err(RegistryError::invalid_content(format!("the answer of {url} is larger than {limit} bytes")));
         }
         bytes.extend_from_slice(&chunk);
     }
@@ -29,12 +28,12 @@ pub(crate) async fn read_body(mut response: Response, limit: u64, url: &str) -> 
 }
 
 /// Reads the next chunk of a response body, with the idle timeout.
-pub(crate) async fn read_chunk(response: &mut Response, url: &str) -> RegistryResult<Option<Bytes>> {
+pub async fn read_chunk(response: &mut Response, url: &str) -> RegistryResult<Option<Bytes>> {
     let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await;
     chunk.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable_error(url, &e))
 }
 
-pub(super) fn idle_timeout_error(url: &str) -> RegistryError {
+pub(crate) fn idle_timeout_error(url: &str) -> RegistryError {
     RegistryError::Unreachable(format!("{url}: nothing came for {} seconds", IDLE_TIMEOUT.as_secs()))
 }
 
@@ -51,7 +50,7 @@ pub(crate) fn unreachable_error(url: &str, error: &reqwest::Error) -> RegistryEr
 }
 
 /// Returns the innermost causes of an error. The outer ones only say "error sending request".
-pub(super) fn format_causes(error: &reqwest::Error) -> String {
+pub(crate) fn format_causes(error: &reqwest::Error) -> String {
     let mut texts: Vec<String> = Vec::new();
     let mut at = error.source();
     while let Some(cause) = at {

@@ -1,0 +1,23 @@
+//! A client for the OCI distribution protocol: authentication, manifests, blobs and tags.
+//!
+//! The engine builds pull and push on it, and the CLI uses it for `skep manifest`. It stores nothing.
+
+mod auth;
+mod client;
+mod digest;
+mod endpoint;
+mod error;
+mod http;
+mod login;
+pub mod media_type;
+mod trust;
+mod upload;
+
+pub use auth::RegistryAuth;
+pub use client::{Access, Client, FetchedManifest, JSON_BYTES_MAX, tag_or_digest};
+pub use digest::{Digest, HashingStream, chain_ids};
+pub use endpoint::{Endpoint, Registries, TransferLimits, Trust};
+pub use error::{RegistryError, RegistryResult};
+pub use http::read_chunk;
+pub use login::login;
+pub use upload::{IdleDeadline, UploadStart};
