@@ -35,9 +35,12 @@ impl Hierarchy {
     /// Returns the hierarchies mounted below `/sys/fs/cgroup`, without duplicates.
     #[must_use]
     pub fn all() -> Vec<Self> {
-        Self::parse_mountinfo(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
+        // Without `/proc`, no hierarchy can be found. The paths of unrelated mounts need not be UTF-8.
+        let mountinfo = fs::read("/proc/self/mountinfo").unwrap_or_default();
+        Self::parse_mountinfo(&String::from_utf8_lossy(&mountinfo))
     }
 
+    /// Parses `mountinfo` by hand, because the monitor links this crate and the `procfs` crate would enlarge it.
     fn parse_mountinfo(mountinfo: &str) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
         for hierarchy in mountinfo.lines().filter_map(Self::parse_mount_line) {

@@ -6,7 +6,7 @@
 use crate::confine::Confinement;
 use crate::error::LaunchError;
 use crate::launch::execute;
-use crate::procfs::start_ticks;
+use crate::start_time::start_ticks;
 use crate::status_pipe::{read_status, write_status};
 use crate::stdio::{self, ChildEnds};
 use crate::sys;

@@ -19,9 +19,9 @@ mod launch;
 mod lookup;
 #[cfg(target_arch = "x86_64")]
 mod older_kernels;
-mod procfs;
 mod rootfs;
 mod start;
+mod start_time;
 mod status_pipe;
 mod stdio;
 mod sys;

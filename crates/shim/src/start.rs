@@ -1,7 +1,7 @@
 //! The shim's start sequence, from reading the engine's configuration to the running process.
 
 use crate::error::{LaunchError, ShimError};
-use crate::procfs::start_ticks;
+use crate::start_time::start_ticks;
 use crate::users::UserNamespace;
 use crate::{devices, exec, inherited_state, launch, rootfs, sys, workdir};
 use libcontainer::oci_spec::runtime::{Process, Spec};

@@ -5,6 +5,8 @@ use super::swarm::SwarmFacts;
 use anyhow::Context;
 use chrono::{DateTime, Utc};
 use flate2::read::GzDecoder;
+use procfs::process::MountInfo;
+use procfs::{FromRead, Meminfo};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -101,7 +103,7 @@ pub(super) fn collect_facts(
         disk_free_bytes: disk.blocks_available() * fragment,
         inodes: disk.files(),
         inodes_free: disk.files_available(),
-        memory_bytes: parse_numeric_field(&read("proc/meminfo"), "MemTotal:") * 1024,
+        memory_bytes: Meminfo::from_read(read("proc/meminfo").as_bytes()).map_or(0, |memory| memory.mem_total),
         open_files_max: parse_soft_limit(&read("proc/self/limits"), "Max open files"),
         inotify_instances_max: read("proc/sys/fs/inotify/max_user_instances").trim().parse().unwrap_or(0),
         docker_socket: ["run/docker.sock", "var/run/docker.sock"]
@@ -140,16 +142,15 @@ fn options(root: &Path, release: &str) -> Option<BTreeMap<String, String>> {
     (!packed.is_empty()).then(|| kernel::options(&packed))
 }
 
-/// Parses `mountinfo` into pairs of mount point and filesystem type.
-fn parse_mountinfo(mounts: &str) -> impl Iterator<Item = (&str, &str)> {
-    mounts.lines().filter_map(|line| {
-        let (before, after) = line.split_once(" - ")?;
-        Some((before.split(' ').nth(4)?, after.split(' ').next()?))
-    })
+/// Parses `mountinfo`, skipping malformed lines.
+fn parse_mountinfo(mounts: &str) -> impl Iterator<Item = MountInfo> {
+    mounts.lines().flat_map(MountInfo::from_line)
 }
 
 fn detect_cgroups(mounts: &str) -> Cgroups {
-    let below = |kind: &str| parse_mountinfo(mounts).any(|(at, seen)| seen == kind && at.starts_with("/sys/fs/cgroup"));
+    let below = |kind: &str| {
+        parse_mountinfo(mounts).any(|mount| mount.fs_type == kind && mount.mount_point.starts_with("/sys/fs/cgroup"))
+    };
     match (below("cgroup"), below("cgroup2")) {
         (false, false) => Cgroups::None,
         (true, false) => Cgroups::V1,
@@ -213,14 +214,9 @@ fn process_names(root: &Path) -> BTreeSet<String> {
 /// Returns the filesystem type of a directory, from its longest matching mount point.
 fn filesystem_type(mounts: &str, folder: &Path) -> String {
     let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
-    let above = parse_mountinfo(mounts).filter(|(at, _)| folder.starts_with(at));
+    let above = parse_mountinfo(mounts).filter(|mount| folder.starts_with(&mount.mount_point));
     // Of two mounts on the same point, the later one hides the earlier.
-    above.max_by_key(|(at, _)| at.len()).map(|(_, kind)| kind.to_owned()).unwrap_or_default()
-}
-
-fn parse_numeric_field(text: &str, name: &str) -> u64 {
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+    above.max_by_key(|mount| mount.mount_point.as_os_str().len()).map(|mount| mount.fs_type).unwrap_or_default()
 }
 
 /// Parses a soft limit from `/proc/self/limits`. `unlimited` is `u64::MAX`.
@@ -277,8 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_behind_names() {
-        assert_eq!(parse_numeric_field("MemFree: 1 kB\nMemTotal:   24105 kB\n", "MemTotal:"), 24105);
+    fn soft_limits_are_parsed() {
         assert_eq!(
             parse_soft_limit(
                 "Max open files            1024                 4096                 files\n",

@@ -2,6 +2,7 @@
 
 use crate::paths::Paths;
 use crate::sys::kernel::Kernel;
+use procfs::{CpuTime, CurrentSI, KernelStats};
 use skep_model::Timestamp;
 use skep_model::container::ContainerInfo;
 use skep_os::now;
@@ -83,12 +84,16 @@ pub(crate) fn stats(info: &ContainerInfo, kernel: &Kernel, paths: &Paths) -> Sta
     if stats.memory.limit_bytes == 0 || stats.memory.limit_bytes > machine {
         stats.memory.limit_bytes = machine;
     }
-    stats.cpu.machine_ns = machine_cpu_ns(&read_text(Path::new("/proc/stat")));
+    match KernelStats::current() {
+        Ok(host) => stats.cpu.machine_ns = machine_cpu_ns(&host.total),
+        Err(error) => tracing::debug!(%error, "cannot read the host's CPU time"),
+    }
     stats.cpu.online = u32::try_from(kernel.cpus).unwrap_or(u32::MAX);
     stats.interfaces = parse_interfaces(&read_text(Path::new(&format!("/proc/{}/net/dev", info.state.pid))));
     stats
 }
 
+/// Reads a file of counters. The result is empty if its controller is disabled or the container has just exited.
 fn read_text(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
@@ -167,10 +172,10 @@ fn read_v2(dir: &Path, stats: &mut Stats) {
 }
 
 /// Returns the busy plus idle time of all CPUs, which Docker clients use to compute CPU percentages.
-fn machine_cpu_ns(stat: &str) -> u64 {
-    let line = stat.lines().find_map(|line| line.strip_prefix("cpu "));
-    let ticks = line.into_iter().flat_map(str::split_ascii_whitespace).take(8);
-    ticks.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * NANOSECONDS_PER_TICK
+fn machine_cpu_ns(time: &CpuTime) -> u64 {
+    // Guest time is already part of `user` and `nice`.
+    let optional: u64 = [time.iowait, time.irq, time.softirq, time.steal].into_iter().flatten().sum();
+    (time.user + time.nice + time.system + time.idle + optional) * NANOSECONDS_PER_TICK
 }
 
 fn parse_interfaces(text: &str) -> BTreeMap<String, InterfaceCounters> {
@@ -198,6 +203,7 @@ fn parse_interfaces(text: &str) -> BTreeMap<String, InterfaceCounters> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use procfs::FromReadSI;
 
     #[test]
     fn counters_of_interfaces_and_processors_are_read() {
@@ -205,6 +211,8 @@ mod tests {
         let interfaces = parse_interfaces(text);
         assert_eq!(interfaces.len(), 1);
         assert_eq!((interfaces["eth0"].rx_bytes, interfaces["eth0"].tx_dropped), (10, 8));
-        assert_eq!(machine_cpu_ns("cpu  1 2 3 4 5 6 7 8 9 9\ncpu0 1\n"), 36 * NANOSECONDS_PER_TICK);
+        let stat = "cpu  1 2 3 4 5 6 7 8 9 9\nctxt 1\nbtime 1\nprocesses 1\n";
+        let host = KernelStats::from_read(stat.as_bytes(), procfs::current_system_info()).unwrap();
+        assert_eq!(machine_cpu_ns(&host.total), 36 * NANOSECONDS_PER_TICK);
     }
 }

@@ -4,6 +4,8 @@ use crate::events::Events;
 use crate::paths::Paths;
 use crate::sys::kernel::Kernel;
 use chrono::{Local, TimeZone};
+use procfs::process::{Stat, Status};
+use procfs::{CurrentSI, FromRead, KernelStats};
 use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
@@ -141,34 +143,27 @@ fn format_start_time(start_s: i64) -> String {
     start.format(if today { "%H:%M" } else { "%b%d" }).to_string()
 }
 
+/// Reads one process. Returns `None` if it has exited since its cgroup was listed.
 fn read_row(pid: u32, boot_s: i64) -> Option<ProcessRow> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let (head, tail) = stat.rsplit_once(')')?;
-    let name = head.split_once('(')?.1.to_owned();
-    let fields: Vec<&str> = tail.split_ascii_whitespace().collect();
-    let number = |index: usize| fields.get(index).and_then(|field| field.parse::<u64>().ok());
-    let uid = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
-    let size = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_ascii_whitespace().next()?.parse().ok()
-    };
+    let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
+    let status = Status::from_file(format!("/proc/{pid}/status")).ok()?;
+    // The `procfs` crate drops empty arguments and rejects those that are not UTF-8.
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let command = String::from_utf8_lossy(&command).trim_end_matches('\0').replace('\0', " ");
-    let start_s = boot_s + i64::try_from(number(19)? / TICKS_PER_SECOND).ok()?;
+    let start_s = boot_s + i64::try_from(stat.starttime / TICKS_PER_SECOND).ok()?;
     Some(ProcessRow {
-        uid: uid.split_ascii_whitespace().next()?.parse().ok()?,
+        uid: status.ruid,
         pid,
-        parent: u32::try_from(number(1)?).ok()?,
+        parent: u32::try_from(stat.ppid).ok()?,
         start_s,
-        terminal: terminal_name(number(4).unwrap_or(0)),
-        cpu_s: (number(11)? + number(12)?) / TICKS_PER_SECOND,
+        terminal: terminal_name(u64::try_from(stat.tty_nr).unwrap_or(0)),
+        cpu_s: (stat.utime + stat.stime) / TICKS_PER_SECOND,
         run_s: (chrono::Utc::now().timestamp() - start_s).max(0),
-        command: if command.is_empty() { format!("[{name}]") } else { command },
-        name,
-        resident_kb: size("VmRSS:").unwrap_or(0),
-        virtual_kb: size("VmSize:").unwrap_or(0),
-        state: fields.first().and_then(|state| state.chars().next()).unwrap_or('?'),
+        command: if command.is_empty() { format!("[{}]", stat.comm) } else { command },
+        name: stat.comm,
+        resident_kb: status.vmrss.unwrap_or(0),
+        virtual_kb: status.vmsize.unwrap_or(0),
+        state: stat.state,
     })
 }
 
@@ -182,9 +177,10 @@ fn terminal_name(device: u64) -> String {
     }
 }
 
+/// Returns the boot time in Unix seconds. `procfs::boot_time_secs` caches it, and so misses changes of the clock.
 fn boot_time_s() -> i64 {
-    let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-    stat.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse().ok()).unwrap_or(0)
+    let stats = KernelStats::current().inspect_err(|error| tracing::debug!(%error, "cannot read the boot time"));
+    stats.map_or(0, |stats| i64::try_from(stats.btime).unwrap_or(0))
 }
 
 /// Returns the host's user names by UID, as `ps` on the host shows them.

@@ -1,5 +1,6 @@
 //! The kernel's features and our privileges, probed once when the engine opens.
 
+use procfs::{Current, Meminfo};
 use skep_cgroup::ProcessorSet;
 use std::collections::BTreeSet;
 use std::fs;
@@ -190,9 +191,8 @@ fn controllers(cgroup_v2: bool) -> BTreeSet<String> {
 }
 
 fn memory_bytes() -> u64 {
-    let text = read("/proc/meminfo");
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    line.and_then(|rest| rest.trim().trim_end_matches(" kB").parse::<u64>().ok()).unwrap_or(0) * 1024
+    let memory = Meminfo::current().inspect_err(|error| tracing::warn!(%error, "cannot read the host's memory size"));
+    memory.map_or(0, |memory| memory.mem_total)
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! Process helpers: running the shim without exposing our binary to containers, and handling PID reuse.
 
 use super::{legacy_overlay, mounts};
+use procfs::FromRead;
+use procfs::process::Stat;
 use rustix::mount::{MountFlags, OpenTreeFlags, mount_bind, mount_remount, open_tree};
 use std::fs;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -78,14 +80,10 @@ fn detach_readonly_by_thread(path: &Path) -> std::io::Result<OwnedFd> {
 
 /// Returns a process's start time in clock ticks since boot, or `None` if it has exited.
 pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command name in parentheses may contain anything, so split at the last `)`.
-    let fields = text.rsplit_once(')')?.1;
-    let mut fields = fields.split_ascii_whitespace();
-    if matches!(fields.next()?, "Z" | "X") {
-        return None;
-    }
-    fields.nth(18)?.parse().ok()
+    // Reading fails once the process has been reaped.
+    let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
+    let has_exited = matches!(stat.state, 'Z' | 'X');
+    (!has_exited).then_some(stat.starttime)
 }
 
 /// Whether the process with this PID and start time is still running.

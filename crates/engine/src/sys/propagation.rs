@@ -1,5 +1,6 @@
 //! Mount propagation between the host and a container.
 
+use procfs::process::{MountInfo, MountOptFields};
 use skep_model::container::MountPoint;
 use skep_model::{Error, Result};
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ pub(crate) fn shared_sources(points: &[MountPoint]) -> Result<Vec<PathBuf>> {
         .map(|point| (&point.source).into())
         .collect();
     if !sources.is_empty() {
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
+        let mounts = read_mounts()?;
         sources.iter().try_for_each(|source| check_shared(&mounts, &source.canonicalize()?))?;
     }
     Ok(sources)
@@ -31,24 +32,36 @@ pub(crate) fn shared_sources(points: &[MountPoint]) -> Result<Vec<PathBuf>> {
 /// # Errors
 /// The mount table cannot be read.
 pub(crate) fn is_shared_mount(path: &Path) -> Result<bool> {
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
-    let is_there =
-        mounts.lines().any(|line| line.split(' ').nth(4).is_some_and(|point| Path::new(&unescape(point)) == path));
-    Ok(is_there && check_shared(&mounts, path).is_ok())
+    let mounts = read_mounts()?;
+    let is_mount_point = mounts.iter().any(|mount| mount.mount_point == path);
+    Ok(is_mount_point && check_shared(&mounts, path).is_ok())
 }
 
-/// Checks that `path` is on a shared mount. `mounts` is the content of `mountinfo`.
-fn check_shared(mounts: &str, path: &Path) -> Result<()> {
-    let below = |line: &&str| line.split(' ').nth(4).is_some_and(|point| path.starts_with(unescape(point)));
+/// Checks that `path` is on a shared mount.
+fn check_shared(mounts: &[MountInfo], path: &Path) -> Result<()> {
     // Pick the longest matching mount point. Among equal ones, the last hides the others.
-    let at = |line: &&str| line.split(' ').nth(4).map_or(0, str::len);
-    let Some(line) = mounts.lines().filter(below).max_by_key(at) else { return Ok(()) };
-    let is_shared = line.split(' ').skip(6).take_while(|field| *field != "-").any(|field| field.starts_with("shared:"));
-    if is_shared {
+    let above = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
+    let Some(mount) = above.max_by_key(|mount| mount.mount_point.as_os_str().len()) else { return Ok(()) };
+    if mount.opt_fields.iter().any(|field| matches!(field, MountOptFields::Shared(_))) {
         return Ok(());
     }
-    let point = line.split(' ').nth(4).map(unescape).unwrap_or_default();
+    let point = mount.mount_point.display();
     Err(Error::invalid(format!("path {} is mounted on {point} but it is not a shared mount", path.display())))
+}
+
+fn read_mounts() -> Result<Vec<MountInfo>> {
+    Ok(parse_mounts(&std::fs::read("/proc/self/mountinfo")?))
+}
+
+/// Parses `mountinfo` line by line, because the `procfs` crate rejects the whole file if one path is not UTF-8, and
+/// does not decode escapes.
+fn parse_mounts(mountinfo: &[u8]) -> Vec<MountInfo> {
+    let text = String::from_utf8_lossy(mountinfo);
+    let mut mounts: Vec<MountInfo> = text.lines().flat_map(MountInfo::from_line).collect();
+    for mount in &mut mounts {
+        mount.mount_point = unescape(&mount.mount_point.to_string_lossy()).into();
+    }
+    mounts
 }
 
 /// Decodes the octal escapes of `mountinfo`, such as `\040` for a space.
@@ -64,9 +77,11 @@ mod tests {
 
     #[test]
     fn only_shared_mounts_can_be_shared() {
-        let mounts = "21 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
+        let mountinfo = b"21 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
                       30 21 0:25 / /run rw master:3 - tmpfs tmpfs rw\n\
+                      32 21 0:27 / /latin\xe9 rw - tmpfs tmpfs rw\n\
                       31 30 0:26 / /run/a\\040b rw shared:7 master:3 - tmpfs tmpfs rw";
+        let mounts = &parse_mounts(mountinfo);
         assert!(check_shared(mounts, Path::new("/srv/x")).is_ok());
         assert!(check_shared(mounts, Path::new("/run/a b/c")).is_ok());
         let error = check_shared(mounts, Path::new("/run/x")).unwrap_err();
