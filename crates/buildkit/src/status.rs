@@ -9,7 +9,8 @@ use tokio::sync::watch;
 const BUILDS_MAX: usize = 1024;
 /// Maximum number of finished builds whose status no client has read to the end.
 const UNREAD_BUILDS_MAX: usize = 32;
-/// Maximum number of status messages per build. Later messages are dropped.
+/// The number of status messages per build after which output and transfer progress are dropped. The start and the end
+/// of a step are always kept: there are only two per step, and clients need them to show the result.
 const MESSAGES_MAX: usize = 200_000;
 
 /// The status log of one build.
@@ -24,7 +25,7 @@ impl StatusLog {
     pub(crate) fn push(&self, message: StatusResponse) {
         let count = {
             let mut messages = self.messages();
-            if messages.len() >= MESSAGES_MAX {
+            if messages.len() >= MESSAGES_MAX && message.vertexes.is_empty() {
                 return;
             }
             messages.push(Arc::new(message));
@@ -113,9 +114,10 @@ impl StatusLogs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::control::Vertex;
 
     #[tokio::test]
-    async fn who_comes_late_hears_all_and_the_end() {
+    async fn a_late_client_gets_all_messages_and_the_end() {
         let status_logs = StatusLogs::default();
         let status_log = status_logs.begin("a").unwrap();
         status_log.push(StatusResponse::default());
@@ -127,8 +129,20 @@ mod tests {
         assert!(status_log.next(2).await.is_none());
     }
 
+    #[tokio::test]
+    async fn a_full_log_still_takes_the_states_of_steps() {
+        let status_log = StatusLog::default();
+        for _ in 0..=MESSAGES_MAX {
+            status_log.push(StatusResponse::default());
+        }
+        status_log.push(StatusResponse { vertexes: vec![Vertex::default()], ..StatusResponse::default() });
+        let beyond_limit = status_log.next(MESSAGES_MAX).await.unwrap();
+        assert_eq!(beyond_limit.len(), 1);
+        assert_eq!(beyond_limit[0].vertexes.len(), 1);
+    }
+
     #[test]
-    fn a_build_is_kept_until_it_is_heard_or_many_others_were_not() {
+    fn a_build_is_kept_until_it_is_read_or_many_others_were_not() {
         let status_logs = StatusLogs::default();
         let known = |name: &str| status_logs.lock().by_name.contains_key(name);
         for number in 0..=UNREAD_BUILDS_MAX {
