@@ -136,7 +136,7 @@ impl Request {
             "no-cache" if value.is_empty() => options.no_cache = true,
             "no-cache" => {
                 options.no_cache = true;
-                self.warnings.push(format!("every stage is built anew, not only {value}"));
+                self.warnings.push(format!("the cache is disabled for every stage, not only for {value}"));
             }
             "image-resolve-mode" => options.pull = value == "pull",
             "platform" => value.clone_into(&mut options.platform),
@@ -155,7 +155,7 @@ impl Request {
                 self.has_own_dockerfile = true;
             }
             "ulimit" | "cgroup-parent" | "hostname" if !value.is_empty() => {
-                self.warnings.push(format!("{name} is ignored: build steps have none of it"));
+                self.warnings.push(format!("{name} is ignored: build steps do not support it"));
             }
             "context" => value.clone_into(&mut self.address),
             "ulimit" | "cgroup-parent" | "hostname" => {}
@@ -208,7 +208,7 @@ impl Request {
                 }
                 ("push", wanted) => self.push = wanted == "true",
                 ("tar", "false") if self.output == Output::Archive => {
-                    return Err(Error::not_implemented("an OCI layout is written as one file, not as a folder"));
+                    return Err(Error::not_implemented("an OCI layout is written as one file, not as a directory"));
                 }
                 _ => {}
             }

@@ -51,7 +51,7 @@ pub(crate) async fn stream_client_stdin(
 ) -> Result<impl AsyncRead + Send + Unpin + 'static> {
     let (ask, asked) = mpsc::channel(1);
     let mut request = Request::new(ReceiverStream::new(asked));
-    let path = AsciiMetadataValue::try_from(path).map_err(|_| Error::invalid("a bad name of an upload"))?;
+    let path = AsciiMetadataValue::try_from(path).map_err(|_| Error::invalid("invalid upload name"))?;
     request.metadata_mut().insert(UPLOAD_KEY, path);
     let answer = UploadClient::new(session.channel.clone()).pull(request).await;
     let answers = answer.map_err(|status| client_call_error("the client's input", &status))?.into_inner();
@@ -94,7 +94,7 @@ impl BuildClient for SessionClient {
     async fn connect_agent(&self, id: &str) -> Result<Box<dyn AgentStream>> {
         let (to_agent, messages) = mpsc::channel(AGENT_MESSAGES_MAX);
         let mut request = Request::new(ReceiverStream::new(messages));
-        let id = AsciiMetadataValue::try_from(id).map_err(|_| Error::invalid("a bad name of an SSH agent"))?;
+        let id = AsciiMetadataValue::try_from(id).map_err(|_| Error::invalid("invalid SSH agent name"))?;
         request.metadata_mut().insert(AGENT_KEY, id);
         let answer = SshClient::new(self.0.channel.clone()).forward_agent(request).await;
         let mut answers = answer.map_err(|status| client_call_error("the SSH agent", &status))?.into_inner();

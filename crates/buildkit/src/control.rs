@@ -55,12 +55,12 @@ impl Control for ControlService {
                 let mut build =
                     BuildRequest::from_attributes(&request.session, &request.frontend_attrs).map_err(status)?;
                 if build.question.is_some() {
-                    return Err(Status::unimplemented("questions are answered to clients that steer their builds"));
+                    return Err(Status::unimplemented("subrequests are only supported in gateway builds"));
                 }
                 add_cache_imports(&mut build, &request);
                 self.0.build_with_status(build, &request.ref_name(), &status_log).await
             }
-            "" => Err(Error::not_implemented("only Dockerfiles are built, not graphs")),
+            "" => Err(Error::not_implemented("only Dockerfiles can be built: LLB is not supported")),
             other => {
                 Err(Error::not_implemented(format!("the frontend {other} is not supported: use {DOCKERFILE_FRONTEND}")))
             }
@@ -261,5 +261,5 @@ fn version() -> BuildkitVersion {
 }
 
 fn too_many_builds_error() -> Error {
-    Error::unavailable("too many builds are under way")
+    Error::unavailable("too many builds are running")
 }

@@ -126,8 +126,9 @@ async fn open_transfer(session: &Session, wanted: FileSelection) -> Result<(Requ
 /// Appends `values` to gRPC metadata under `key`. If any is not ASCII, all are URL-encoded and `KEY-encoded` is set.
 fn append_metadata(metadata: &mut MetadataMap, key: &str, values: &[String]) -> Result<()> {
     let is_encoded = values.iter().any(|value| !value.is_ascii());
-    let key_of =
-        |name: String| AsciiMetadataKey::from_bytes(name.as_bytes()).map_err(|_| Error::internal("a bad metadata key"));
+    let key_of = |name: String| {
+        AsciiMetadataKey::from_bytes(name.as_bytes()).map_err(|_| Error::internal("invalid gRPC metadata key"))
+    };
     for value in values {
         let text: String = match is_encoded {
             true => url::form_urlencoded::byte_serialize(value.as_bytes()).collect(),

@@ -57,7 +57,7 @@ impl BuildKit {
         let _closing = GatewayGuard(self, name);
         let session = self.0.sessions.wait(&request.session).await?;
         tokio::select! {
-            built = returned => built.map_err(|_| Error::internal("the build was given up"))?,
+            built = returned => built.map_err(|_| Error::internal("the build was cancelled by the client"))?,
             () = session.closed.cancelled() => Err(Error::internal("the client closed its session")),
         }
     }
@@ -100,7 +100,7 @@ impl LlbBridge for GatewayService {
         match (request.frontend.as_str(), request.definition.as_ref().is_none_or(Vec::is_empty)) {
             (DOCKERFILE_FRONTEND, _) => {}
             ("", true) => return Ok(Response::new(result_response(String::new()))),
-            ("", false) => return Err(Status::unimplemented("only Dockerfiles are built, not graphs")),
+            ("", false) => return Err(Status::unimplemented("only Dockerfiles can be built: LLB is not supported")),
             (other, _) => return Err(Status::unimplemented(format!("the frontend {other} is not supported"))),
         }
         let mut build = BuildRequest::from_attributes(&gateway.session, &request.frontend_opt).map_err(status)?;

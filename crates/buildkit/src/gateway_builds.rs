@@ -51,6 +51,6 @@ fn single_result_id(mut ids: impl Iterator<Item = String>) -> Result<String> {
     let first = ids.next().unwrap_or_default();
     match ids.next() {
         None => Ok(first),
-        Some(_) => Err(Error::not_implemented("results that the client puts together are not supported")),
+        Some(_) => Err(Error::not_implemented("results assembled by the client are not supported")),
     }
 }

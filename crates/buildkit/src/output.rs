@@ -69,7 +69,7 @@ impl BuildKit {
                 let images = images.clone();
                 let built = built.images.clone();
                 let files = tokio::task::spawn_blocking(move || images.files(&built)).await;
-                let files = files.map_err(|e| Error::internal(format!("look at the result: {e}")))??;
+                let files = files.map_err(|e| Error::internal(format!("inspect the build result: {e}")))??;
                 return send_directory(&session, files).await;
             }
             Output::Tar => images.files(&built.images)?.tar()?,
@@ -85,7 +85,7 @@ where
     U: prost::Message + Default + Send + Sync + 'static,
 {
     if !session.supports_method(METHOD) {
-        return Err(Error::invalid("the client's session takes no files"));
+        return Err(Error::invalid("the client's session does not accept files"));
     }
     let mut client = tonic::client::Grpc::new(session.channel.clone());
     client.ready().await.map_err(|e| Error::internal(format!("the client's session: {e}")))?;
@@ -96,11 +96,11 @@ where
 }
 
 fn export_error(status: &Status) -> Error {
-    Error::invalid(format!("the client did not take the result: {}", status.message()))
+    Error::invalid(format!("the client rejected the build result: {}", status.message()))
 }
 
 fn transfer_aborted_error<T>(_: T) -> Error {
-    Error::invalid("the client stopped taking the result")
+    Error::invalid("the client stopped receiving the build result")
 }
 
 async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin + 'static) -> Result<()> {
@@ -156,7 +156,7 @@ async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
                 }
                 Type::Err => {
                     return Err(Error::invalid(format!(
-                        "the client did not take the result: {}",
+                        "the client rejected the build result: {}",
                         String::from_utf8_lossy(&wish.data)
                     )));
                 }
@@ -199,8 +199,9 @@ fn list_tree(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
         let metadata = entry.metadata().map_err(|e| Error::internal(format!("list the result: {e}")))?;
         let below = entry.path().strip_prefix(root).unwrap_or_else(|_| entry.path());
         let path = if entry.depth() == 0 { PathBuf::from(folder) } else { Path::new(folder).join(below) };
-        let path =
-            path.to_str().ok_or_else(|| Error::invalid(format!("{} is no text: use -o type=tar", path.display())))?;
+        let path = path
+            .to_str()
+            .ok_or_else(|| Error::invalid(format!("{} is not valid UTF-8: use -o type=tar", path.display())))?;
         let Some(kind) = go_file_type_bits(metadata.file_type()) else { continue };
         let mut stat = Stat {
             path: path.to_owned(),

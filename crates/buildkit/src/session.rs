@@ -92,7 +92,8 @@ impl Sessions {
                 async move { taken.ok_or_else(|| io::Error::other("the client's session is closed")) }
             });
             let channel = Endpoint::from_static("http://session").connect_with_connector(connector).await;
-            let channel = channel.map_err(|error| Error::internal(format!("the session does not begin: {error}")))?;
+            let channel =
+                channel.map_err(|error| Error::internal(format!("cannot start the build session: {error}")))?;
             let session = Session { channel, methods: Arc::new(announced.methods), closed: closed.clone() };
             {
                 let mut open = self.open();
@@ -100,7 +101,7 @@ impl Sessions {
                     return Err(Error::unavailable("too many build sessions are open"));
                 }
                 if open.contains_key(&announced.id) {
-                    return Err(Error::conflict(format!("session {} is open already", announced.id)));
+                    return Err(Error::conflict(format!("session {} is already open", announced.id)));
                 }
                 open.insert(announced.id.clone(), session);
             }

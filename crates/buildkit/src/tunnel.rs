@@ -25,7 +25,7 @@ pub(crate) fn session(
     let (read, mut write) = tokio::io::split(theirs);
     tokio::spawn(async move {
         if let Err(error) = buildkit.serve_session(announced, TokioIo::new(ours)).await {
-            tracing::debug!(%error, "a session inside a call did not begin");
+            tracing::debug!(%error, "cannot start a build session inside a gRPC call");
         }
     });
     tokio::spawn(async move {

@@ -29,9 +29,9 @@ impl Uploads {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match slots.remove(build) {
             Some(UploadSlot::Build(waiting)) => {
-                waiting.send(context).map_err(|_| Error::invalid("the build waits for its context no more"))
+                waiting.send(context).map_err(|_| Error::invalid("the build is no longer waiting for its context"))
             }
-            Some(UploadSlot::Context(_)) => Err(Error::conflict("the build has a context already")),
+            Some(UploadSlot::Context(_)) => Err(Error::conflict("the build already has a context")),
             None => {
                 slots.insert(build.to_owned(), UploadSlot::Context(context));
                 Ok(())

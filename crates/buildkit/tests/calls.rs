@@ -249,7 +249,7 @@ async fn what_cannot_be_is_an_error_that_says_so() {
         ),
         (SolveRequest { exporter: "registry".into(), ..dockerfile("3") }, "output type registry"),
         (SolveRequest { frontend: "gateway.v0".into(), ..dockerfile("4") }, "the frontend gateway.v0 is not supported"),
-        (SolveRequest { definition: Some(vec![1]), ..solve("5", "s", "a") }, "not graphs"),
+        (SolveRequest { definition: Some(vec![1]), ..solve("5", "s", "a") }, "LLB is not supported"),
     ];
     for (request, expect) in cases {
         let status = control.solve(request).await.unwrap_err();

@@ -32,7 +32,7 @@ pub enum Error {
     #[error("{position}: {message}")]
     At { position: Position, message: String },
     /// A cycle in `extends`, `include` or `depends_on`.
-    #[error("{what} goes in a circle: {}", chain.join(" -> "))]
+    #[error("{what} forms a cycle: {}", chain.join(" -> "))]
     Loop { what: &'static str, chain: Vec<String> },
     /// An error without a specific position.
     #[error("{0}")]

@@ -122,7 +122,7 @@ impl<'a> Interpolator<'a> {
     /// which starts with that brace.
     fn run<'t>(&mut self, text: &'t str, braced: bool, depth: usize) -> std::result::Result<(String, &'t str), String> {
         if depth > DEPTH_MAX {
-            return Err(format!("more than {DEPTH_MAX} variables inside each other"));
+            return Err(format!("more than {DEPTH_MAX} nested variables"));
         }
         let mut result = String::new();
         let mut rest = text;

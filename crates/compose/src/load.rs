@@ -293,7 +293,7 @@ impl Loader<'_> {
     fn read(&mut self, path: &Path, limit: usize) -> Result<String> {
         self.opened += 1;
         if self.opened > FILES_MAX {
-            return Err(Error::Whole(format!("{}: more than {FILES_MAX} files belong together", path.display())));
+            return Err(Error::Whole(format!("{}: more than {FILES_MAX} files in one project", path.display())));
         }
         read_text(self.files, path, limit)
     }

@@ -50,7 +50,7 @@ fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
         (Value::List(below), Value::List(above)) => Value::List(merge_lists(below, above, path)),
         (Value::Null, above) => above,
         (below, above) if value_kind(&below) != value_kind(&above) => {
-            return Err(Error::at(&at, format!("cannot override {}: the kinds of the values differ", path.join("."))));
+            return Err(Error::at(&at, format!("cannot override {}: the values have different types", path.join("."))));
         }
         (_, above) => above,
     };

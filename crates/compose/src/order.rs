@@ -86,6 +86,6 @@ mod tests {
     #[test]
     fn circles_are_named() {
         let said = run(&[("a", &["b"]), ("b", &["c"]), ("c", &["b"]), ("d", &[])]).unwrap_err();
-        assert_eq!(said, "depends_on goes in a circle: b -> c -> b");
+        assert_eq!(said, "depends_on forms a cycle: b -> c -> b");
     }
 }

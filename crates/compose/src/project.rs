@@ -259,8 +259,8 @@ impl Project {
         let undefined = |at: &Node, service: &str| {
             let message = format!("service \"{name}\" depends on undefined service \"{service}\"");
             let instead = match self.left_out.contains(service) {
-                true => "none of its profiles is chosen: name one with --profile, or type required: false",
-                false => "define it, or take it out of depends_on",
+                true => "none of its profiles is enabled: enable one with --profile, or set required: false",
+                false => "define it, or remove it from depends_on",
             };
             at.error_here(&format!("{message}: {instead}"))
         };

@@ -137,7 +137,7 @@ impl TreeBuilder {
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close(),
             Event::Alias { anchor_id: anchor, .. } => {
                 let Some((_, size)) = self.anchors.get(&anchor) else {
-                    return Err(Error::at(&at, "this alias stands inside the value it repeats"));
+                    return Err(Error::at(&at, "this alias refers to a value that contains it"));
                 };
                 let size = *size;
                 // Check the limits before copying the value.
@@ -157,7 +157,7 @@ impl TreeBuilder {
 
     fn open(&mut self, at: Position, anchor: usize, tag: Option<&Tag>, content: Content) -> Result<()> {
         if self.open.len() >= DEPTH_MAX {
-            return Err(Error::at(&at, format!("more than {DEPTH_MAX} levels inside each other")));
+            return Err(Error::at(&at, format!("more than {DEPTH_MAX} levels of nesting")));
         }
         let merge = match tag {
             None => Merge::Together,
@@ -205,7 +205,7 @@ impl TreeBuilder {
         open.size.bytes += size.bytes;
         open.size.depth = open.size.depth.max(size.depth + 1);
         if open.size.depth + self.open.len() > DEPTH_MAX + 1 {
-            return Err(Error::at(&node.at, format!("more than {DEPTH_MAX} levels inside each other")));
+            return Err(Error::at(&node.at, format!("more than {DEPTH_MAX} levels of nesting")));
         }
         let open = self.open.last_mut().expect("it was there above");
         match &mut open.content {
@@ -248,7 +248,7 @@ impl TreeBuilder {
         });
         if let Some((line, column)) = tab {
             let position = Position { line, column, ..position };
-            return Error::at(&position, "found a tab in the indentation: YAML wants spaces");
+            return Error::at(&position, "found a tab in the indentation: YAML requires spaces");
         }
         if near().any(|(_, line)| line.contains('\u{a0}')) {
             return Error::at(&position, format!("{}: there is a no-break space here: type a plain one", error.info()));

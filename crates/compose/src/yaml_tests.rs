@@ -48,7 +48,7 @@ fn tabs_stand_for_spaces_but_in_the_indentation() {
 
 #[test]
 fn errors_say_where() {
-    let tab = "found a tab in the indentation: YAML wants spaces";
+    let tab = "found a tab in the indentation: YAML requires spaces";
     assert_eq!(refused("a:\n  b: 1\n\tc: 2\n"), format!("f.yml:3:1: {tab}"));
     assert_eq!(refused("a:\n\t- b\n"), format!("f.yml:2:1: {tab}"));
     assert_eq!(refused("a: 1\nb: 2\na: 3\n"), "f.yml:3:1: key \"a\" was given before, in line 1");

@@ -46,7 +46,7 @@ impl Program {
             return http_error(StatusCode::NOT_FOUND, "no such command");
         };
         if needed == Role::Change && role != Role::Change {
-            return http_error(StatusCode::FORBIDDEN, "the role look changes nothing");
+            return http_error(StatusCode::FORBIDDEN, "the role \"look\" is read-only");
         }
         let Ok(place) = RUNNING.try_acquire() else {
             return http_error(

@@ -85,7 +85,7 @@ impl Console {
             Access::Link { port } => (format!("127.0.0.1:{port}"), None, None),
             Access::Users { address, certificate, users } => {
                 if users::read(&users)?.is_empty() {
-                    log_line("nobody can log in yet: run skep console adduser NAME");
+                    log_line("the console has no users yet: run skep console adduser NAME");
                 }
                 let address = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address };
                 (address, Some(Certificate::read_or_generate(&certificate, log_line)?), Some(users))

@@ -64,7 +64,7 @@ pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Reply<Bytes> {
         Ok(Ok(whole)) => Ok(whole.to_bytes()),
         _ => http_error(
             StatusCode::PAYLOAD_TOO_LARGE,
-            &format!("the content broke off, or has more than {bytes_max} bytes"),
+            &format!("the request body is incomplete, or has more than {bytes_max} bytes"),
         ),
     }
 }

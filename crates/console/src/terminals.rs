@@ -44,7 +44,7 @@ impl Terminals {
             daemon.send(Method::POST, &format!("/exec/{exec}/start"), full_body(r#"{"Tty": true}"#), true).await?;
         if started.status() != StatusCode::SWITCHING_PROTOCOLS {
             daemon::json(started).await?;
-            return http_error(StatusCode::BAD_GATEWAY, "the daemon opens no terminal");
+            return http_error(StatusCode::BAD_GATEWAY, "the daemon did not open a terminal");
         }
         let (screen, mut input) =
             tokio::io::split(TokioIo::new(hyper::upgrade::on(started).await.map_err(HttpError::gateway)?));

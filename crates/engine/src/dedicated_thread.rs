@@ -48,7 +48,7 @@ pub(crate) async fn run_with_timeout<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
     match tokio::time::timeout(limit, start(name, work)?).await {
-        Ok(done) => done.map_err(|_| Error::internal("the work was broken off")),
-        Err(_) => Err(Error::unavailable(format!("no answer within {} s", limit.as_secs()))),
+        Ok(done) => done.map_err(|_| Error::internal("the operation was interrupted")),
+        Err(_) => Err(Error::unavailable(format!("no response within {} s", limit.as_secs()))),
     }
 }

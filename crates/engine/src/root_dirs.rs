@@ -50,7 +50,7 @@ fn restrict_entries(root: &Path, mode_of: impl Fn(&str, bool) -> Option<u32>) {
         });
         match closed {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                tracing::warn!(path = %entry.path().display(), %error, "other users of this machine may look into it");
+                tracing::warn!(path = %entry.path().display(), %error, "other users of this host may be able to read this directory");
             }
             _ => {}
         }

@@ -135,7 +135,7 @@ pub(crate) fn quarantine(path: &Path) -> io::Result<PathBuf> {
             Ok(()) => return Ok(aside),
         }
     }
-    Err(io::Error::other(format!("{ASIDE_MAX} damaged files were put aside beside it already")))
+    Err(io::Error::other(format!("{ASIDE_MAX} damaged copies of this file have already been set aside")))
 }
 
 /// Returns the path of this file's renamed-aside copy, if one still exists.

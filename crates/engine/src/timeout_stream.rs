@@ -32,8 +32,8 @@ impl<S> TimeoutStream<S> {
         self.runtime.block_on(async {
             match cancel.run_until_cancelled(tokio::time::timeout(limit, call)).await {
                 Some(Ok(done)) => done,
-                Some(Err(_)) => Err(io::Error::other(format!("the other side was silent for {} s", limit.as_secs()))),
-                None => Err(io::Error::other("the transfer was given up")),
+                Some(Err(_)) => Err(io::Error::other(format!("the peer was idle for {} s", limit.as_secs()))),
+                None => Err(io::Error::other("the transfer was aborted")),
             }
         })
     }

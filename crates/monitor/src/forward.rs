@@ -39,7 +39,7 @@ impl Forwarder {
         let socket = match wish {
             LogForward::Journal { socket: path, .. } | LogForward::Syslog { to: LogAddress::Unix(path), .. } => {
                 let socket = UnixDatagram::unbound().map_err(at("make a socket for the log"))?;
-                socket.set_nonblocking(true).map_err(at("make the log's socket not wait"))?;
+                socket.set_nonblocking(true).map_err(at("make the log's socket non-blocking"))?;
                 Socket::Unix(InheritedFd(socket), path.clone())
             }
             LogForward::Syslog { to: LogAddress::Udp(address), .. } => {
@@ -48,7 +48,7 @@ impl Forwarder {
                     SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
                 };
                 let socket = UdpSocket::bind((any, 0)).map_err(at("make a socket for the log"))?;
-                socket.set_nonblocking(true).map_err(at("make the log's socket not wait"))?;
+                socket.set_nonblocking(true).map_err(at("make the log's socket non-blocking"))?;
                 Socket::Udp(InheritedFd(socket), *address)
             }
         };

@@ -41,7 +41,7 @@ impl Monitor {
     /// the host forbids that; [`Monitor::run`] then does the same work in this process.
     pub fn exec_monitor(&self, program: OwnedFd) {
         let Err(error) = self.execute(program);
-        log_error(&format!("cannot execute the monitor, and so keeps more memory: {error}"));
+        log_error(&format!("cannot execute the monitor, so the shim uses more memory: {error}"));
     }
 
     fn execute(&self, program: OwnedFd) -> io::Result<Infallible> {

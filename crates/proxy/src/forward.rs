@@ -34,10 +34,10 @@ const MALFORMED: ProxyError = (StatusCode::BAD_REQUEST, "the request names no si
 const NO_ROUTE: ProxyError = (StatusCode::NOT_FOUND, "no service has this host name and path");
 const AMBIGUOUS: ProxyError =
     (StatusCode::BAD_REQUEST, "the path has an encoded dot segment or separator that could leave its route");
-const TOO_LARGE: ProxyError = (StatusCode::PAYLOAD_TOO_LARGE, "the body is larger than this service takes");
+const TOO_LARGE: ProxyError = (StatusCode::PAYLOAD_TOO_LARGE, "the request body is larger than this service accepts");
 const NO_TASK: ProxyError = (StatusCode::SERVICE_UNAVAILABLE, "no task of this service is running");
-const NO_ANSWER: ProxyError = (StatusCode::BAD_GATEWAY, "the service gave no answer");
-const TOO_SLOW: ProxyError = (StatusCode::GATEWAY_TIMEOUT, "the service did not answer in time");
+const NO_ANSWER: ProxyError = (StatusCode::BAD_GATEWAY, "the service sent no response");
+const TOO_SLOW: ProxyError = (StatusCode::GATEWAY_TIMEOUT, "the service did not respond in time");
 
 fn text_response(status: StatusCode, text: String) -> ProxyResponse {
     let mut answer = Response::new(Either::Right(Full::from(text)));
@@ -189,7 +189,7 @@ async fn send_with_retries(
             Ok(answer) => return Ok(answer),
             Err(failure) => *failure,
         };
-        tracing::debug!(host, ?place, reason = failure.reason, "a backend gave no answer");
+        tracing::debug!(host, ?place, reason = failure.reason, "a backend sent no response");
         // A task that has exited is never chosen again, and the request may wait for its replacement.
         tried.extend((!failure.was_reused && !backend.process.check_exited()).then_some(place));
         let repeated = again.map(|(method, version, headers)| {

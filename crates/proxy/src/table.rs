@@ -114,7 +114,7 @@ impl RoutingTable {
             let config = match known.filter(|(known, _)| *known == pem) {
                 Some((_, config)) => config.clone(),
                 None => server(&pem, &host, false).unwrap_or_else(|error| {
-                    tracing::warn!(host, %error, "a host keeps its former certificate");
+                    tracing::warn!(host, %error, "a host keeps its previous certificate");
                     known.map_or_else(|| peers.fallback.clone(), |(_, config)| config.clone())
                 }),
             };

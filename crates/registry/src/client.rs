@@ -136,7 +136,7 @@ impl Client {
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let media_type = content_type.unwrap_or_default().split(';').next().unwrap_or_default().trim().to_owned();
         if media_type == "text/html" {
-            let why = format!("{url} answers with a web page, not with a manifest: is there a registry?");
+            let why = format!("{url} responds with a web page, not a manifest: is it a registry?");
             return Err(RegistryError::Other(skep_model::Error::invalid(why)));
         }
         let body = read_body(response, JSON_BYTES_MAX, &url).await?;
@@ -301,7 +301,7 @@ fn check_media_type(told: &str, body: &[u8], url: &str) -> RegistryResult<()> {
     if own.is_empty() || !is_manifest(told) || told == own {
         return Ok(());
     }
-    let why = format!("{url}: the registry calls it {told}, it calls itself {own}");
+    let why = format!("{url}: the Content-Type is {told}, but the manifest's mediaType is {own}");
     Err(RegistryError::Other(skep_model::Error::invalid(why)))
 }
 

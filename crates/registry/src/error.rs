@@ -30,7 +30,7 @@ pub enum RegistryError {
     /// The content is too large, does not match its digest, or cannot be stored.
     #[error("{0}")]
     Content(Error),
-    #[error("the receiver of the progress went away")]
+    #[error("the client stopped reading the progress")]
     Cancelled,
     #[error("{0}")]
     Other(Error),

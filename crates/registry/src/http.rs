@@ -20,7 +20,9 @@ pub(crate) async fn read_body(mut response: Response, limit: u64, url: &str) -> 
     let mut bytes = Vec::new();
     while let Some(chunk) = read_chunk(&mut response, url).await? {
         if (bytes.len() + chunk.len()) as u64 > limit {
-            return Err(RegistryError::invalid_content(format!("the answer of {url} is larger than {limit} bytes")));
+            return Err(RegistryError::invalid_content(format!(
+                "the response from {url} is larger than {limit} bytes"
+            )));
         }
         bytes.extend_from_slice(&chunk);
     }
@@ -34,12 +36,12 @@ pub async fn read_chunk(response: &mut Response, url: &str) -> RegistryResult<Op
 }
 
 pub(crate) fn idle_timeout_error(url: &str) -> RegistryError {
-    RegistryError::Unreachable(format!("{url}: nothing came for {} seconds", IDLE_TIMEOUT.as_secs()))
+    RegistryError::Unreachable(format!("{url}: no data received for {} seconds", IDLE_TIMEOUT.as_secs()))
 }
 
 pub(crate) fn unreachable_error(url: &str, error: &reqwest::Error) -> RegistryError {
     if error.is_redirect() {
-        let why = format!("Get \"{url}\": the registry redirects for ever");
+        let why = format!("Get \"{url}\": too many redirects");
         return RegistryError::Other(skep_model::Error::internal(why));
     }
     let causes = format_causes(error);

@@ -74,7 +74,7 @@ impl Client {
         if mount_source.is_some() && response.status() == StatusCode::CREATED {
             return Ok(UploadStart::Mounted);
         }
-        let bad = || RegistryError::Other(Error::internal("the registry did not say where to upload to"));
+        let bad = || RegistryError::Other(Error::internal("the registry returned no upload location"));
         let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).ok_or_else(bad)?;
         response.url().join(location).map(|url| UploadStart::At(url.into())).map_err(|_| bad())
     }

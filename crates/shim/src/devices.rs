@@ -160,7 +160,7 @@ fn rule_conditions(rule: &LinuxDeviceCgroup) -> std::io::Result<Vec<Condition>> 
         Some(LinuxDeviceType::C | LinuxDeviceType::U) => {
             conditions.push(Condition::Equals { register: KIND, value: KIND_CHARACTER });
         }
-        Some(LinuxDeviceType::P) => return Err(invalid_rule_error("a FIFO is no device")),
+        Some(LinuxDeviceType::P) => return Err(invalid_rule_error("a FIFO is not a device")),
     }
     let access = parse_access_mask(rule.access().as_deref())?;
     if access != ACCESS_ALL {
@@ -186,7 +186,7 @@ fn parse_access_mask(text: Option<&str>) -> std::io::Result<i32> {
         'm' => Ok(access | ACCESS_MKNOD),
         'r' => Ok(access | ACCESS_READ),
         'w' => Ok(access | ACCESS_WRITE),
-        _ => Err(invalid_rule_error("an unknown way of access")),
+        _ => Err(invalid_rule_error("unknown device access mode")),
     })
 }
 

@@ -73,7 +73,7 @@ pub(crate) fn reopen_null_read_write() {
 pub(crate) fn receive_descriptor(socket: &UnixStream) -> Result<OwnedFd, ShimError> {
     let missing = || ShimError::System {
         step: "receive terminal",
-        source: std::io::Error::new(std::io::ErrorKind::UnexpectedEof, "no descriptor came"),
+        source: std::io::Error::new(std::io::ErrorKind::UnexpectedEof, "no descriptor was received"),
     };
     let mut byte = [0u8; 64];
     let mut buffers = [IoSliceMut::new(&mut byte)];

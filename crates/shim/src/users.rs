@@ -60,7 +60,11 @@ impl NamespaceHolder {
                 drop(tell);
                 let holder = Self(child);
                 let count = File::from(ready).read(&mut [0])?;
-                if count == 1 { Ok(holder) } else { Err(io::Error::other("this kernel gives no user namespace")) }
+                if count == 1 {
+                    Ok(holder)
+                } else {
+                    Err(io::Error::other("this kernel does not allow a new user namespace"))
+                }
             }
         }
     }
@@ -126,7 +130,7 @@ impl UserNamespace {
             subpaths: subpaths.to_vec(),
             held_namespaces: RefCell::default(),
         };
-        std::fs::create_dir(users.rootfs()).map_err(at("make the root's folder"))?;
+        std::fs::create_dir(users.rootfs()).map_err(at("create the root directory"))?;
         Ok(users)
     }
 
@@ -219,7 +223,7 @@ impl UserNamespace {
         let tree = clone_mount(source).map_err(ShimError::at("copy a mount"))?;
         sys::map_owners(&tree, self.files.as_fd()).map_err(|error| match error.raw_os_error() {
             Some(libc::EINVAL) => ShimError::System {
-                step: "map owners of files: --userns-remap needs Linux 5.19, and a file system that can do it",
+                step: "map owners of files: --userns-remap needs Linux 5.19, and a file system that supports idmapped mounts",
                 source: error,
             },
             _ => ShimError::at("map owners of files")(error),

@@ -30,17 +30,17 @@ const SWARM_PORTS: [(u16, &str, &str); 2] = [
     (
         2377,
         "tcp",
-        "no swarm can be made or joined here with the default address; choose --listen-addr with another port",
+        "a swarm cannot be created or joined with the default address; choose --listen-addr with another port",
     ),
-    (4789, "udp", "overlay networks reach no other node; choose --data-path-port"),
+    (4789, "udp", "overlay networks cannot reach other nodes; choose another --data-path-port"),
 ];
 /// The cgroup controllers: v1 name, v2 name, and the consequence if it is missing.
 const CONTROLLERS: [(&str, &str, &str); 6] = [
-    ("memory", "memory", "--memory limits nothing, stats shows no memory"),
+    ("memory", "memory", "--memory has no effect, and stats shows no memory usage"),
     ("cpu", "cpu", "--cpus and --cpu-shares have no effect"),
-    ("pids", "pids", "--pids-limit limits nothing: one container can use up all processes"),
+    ("pids", "pids", "--pids-limit has no effect: one container can use up all PIDs"),
     ("cpuset", "cpuset", "--cpuset-cpus has no effect"),
-    ("blkio", "io", "no limits of disk traffic, no BLOCK I/O in stats"),
+    ("blkio", "io", "disk I/O limits have no effect, and stats shows no BLOCK I/O"),
     ("devices", "", "containers may open every device"),
 ];
 
@@ -66,7 +66,7 @@ fn check_user(facts: &HostFacts) -> Finding {
     if facts.is_root {
         return Finding::ok("user", "root");
     }
-    let cost = "the daemon needs root; this look at the machine may miss things";
+    let cost = "the daemon needs root, and these checks may be incomplete without it";
     Finding::bad(Severity::Warning, "user", "not root", cost, "run it as root")
 }
 
@@ -78,10 +78,10 @@ fn check_daemon(facts: &HostFacts) -> Finding {
             let shown = text(&info["ServerVersion"]);
             let theirs = shown.rsplit_once("skep-").map_or(shown.as_str(), |(_, version)| version);
             if theirs == own {
-                return Finding::ok("daemon", format!("answers, version {theirs}"));
+                return Finding::ok("daemon", format!("running, version {theirs}"));
             }
-            let found = format!("answers, version {theirs}; this command line is {own}");
-            let cost = "what only one of both knows does not work";
+            let found = format!("running, version {theirs}; this client is {own}");
+            let cost = "features that only one of the two versions has do not work";
             Finding::bad(
                 Severity::Warning,
                 "daemon",
@@ -97,16 +97,16 @@ fn check_daemon(facts: &HostFacts) -> Finding {
                     Severity::Problem,
                     "daemon",
                     FORBIDDEN,
-                    "this user can run nothing",
+                    "this user cannot use the daemon",
                     remedy.trim(),
                 );
             }
-            let found = format!("no answer: {reason}");
+            let found = format!("no response: {reason}");
             Finding::bad(
                 Severity::Problem,
                 "daemon",
                 found,
-                "nothing can be run",
+                "containers cannot be run",
                 "skep daemon, or systemctl start skep",
             )
         }
@@ -143,13 +143,13 @@ fn check_kernel(facts: &HostFacts) -> Vec<Finding> {
         found.push(Finding::ok("features", well.join(", ")));
     }
     if !unknown.is_empty() {
-        let cost = "this kernel does not say whether it has them";
+        let cost = "the kernel's configuration is unavailable, so these features cannot be checked";
         found.push(Finding::bad(
             Severity::Warning,
             "unknown",
             unknown.join(", "),
             cost,
-            "try: run a container and publish a port",
+            "run a container with a published port to test them",
         ));
     }
     found
@@ -158,7 +158,7 @@ fn check_kernel(facts: &HostFacts) -> Vec<Finding> {
 fn check_cgroups(facts: &HostFacts) -> Vec<Finding> {
     let which = match facts.cgroups {
         Cgroups::None => {
-            let cost = "no container can be made";
+            let cost = "containers cannot be created";
             let remedy = "mount -t cgroup2 none /sys/fs/cgroup";
             return vec![Finding::bad(Severity::Problem, "cgroups", "not mounted", cost, remedy)];
         }
@@ -196,7 +196,7 @@ fn check_ports(facts: &HostFacts) -> Vec<Finding> {
     let swarm = facts.daemon.as_ref().map(|info| text(&info["Swarm"]["LocalNodeState"])).unwrap_or_default();
     // On a swarm member, skep itself holds these ports.
     if matches!(swarm.as_str(), "active" | "locked" | "pending") {
-        return vec![Finding::ok("ports", "this node's swarm has its ports")];
+        return vec![Finding::ok("ports", "in use by this node's swarm")];
     }
     let taken = SWARM_PORTS.iter().filter(|(port, protocol, _)| facts.ports.contains(&(*port, *protocol)));
     let mut found: Vec<Finding> = taken
@@ -222,16 +222,16 @@ fn check_clock(facts: &HostFacts) -> Finding {
     let shown = facts.now.format("%Y-%m-%d %H:%M:%S UTC").to_string();
     let early = Utc.with_ymd_and_hms(YEAR_MIN, 1, 1, 0, 0, 0).single().is_some_and(|begin| facts.now < begin);
     if early {
-        let cost = "every certificate is refused as not yet valid: no pull over TLS, no swarm";
-        return Finding::bad(Severity::Problem, "clock", shown, cost, "set it, and let a time service keep it");
+        let cost = "certificates are rejected as not yet valid, so pulls over TLS and swarm connections fail";
+        return Finding::bad(Severity::Problem, "clock", shown, cost, "set the clock, and enable time synchronisation");
     }
     let keeper = TIME_SERVICES.iter().find(|name| facts.programs.contains(**name));
     match (facts.clock_is_synchronised, keeper) {
         (true, _) => Finding::ok("clock", format!("{shown}, synchronised")),
-        (false, Some(keeper)) => Finding::ok("clock", format!("{shown}, kept by {keeper}")),
+        (false, Some(keeper)) => Finding::ok("clock", format!("{shown}, synchronised by {keeper}")),
         (false, None) => {
             let cost = "nodes whose clocks drift apart refuse each other's certificates";
-            let found = format!("{shown}, nothing keeps it");
+            let found = format!("{shown}, no time service is running");
             Finding::bad(
                 Severity::Warning,
                 "clock",
@@ -260,26 +260,26 @@ fn check_disk(facts: &HostFacts) -> Vec<Finding> {
             clean,
         ));
     } else if share(facts.disk_free_bytes, facts.disk_bytes) < FREE_SHARE_MIN {
-        found.push(Finding::bad(Severity::Warning, "disk", shown, "it is full soon", clean));
+        found.push(Finding::bad(Severity::Warning, "disk", shown, "the disk will soon be full", clean));
     } else {
         found.push(Finding::ok("disk", shown));
     }
     if facts.inodes > 0 && share(facts.inodes_free, facts.inodes) < FREE_SHARE_MIN {
-        let shown = format!("{} of {} files left", facts.inodes_free, facts.inodes);
+        let shown = format!("{} of {} inodes free", facts.inodes_free, facts.inodes);
         found.push(Finding::bad(
             Severity::Warning,
             "inodes",
             shown,
-            "no more files can be made although there is room",
+            "without free inodes, files cannot be created even if there is free space",
             clean,
         ));
     }
     if !GOOD_FILE_SYSTEMS.contains(&facts.file_system.as_str()) {
         let (level, cost) = match facts.file_system.as_str() {
             "overlay" | "nfs" | "nfs4" | "9p" | "fuse" | "vfat" | "ecryptfs" | "aufs" => {
-                (Severity::Problem, "overlayfs cannot write there: no container gets a file system")
+                (Severity::Problem, "overlayfs cannot write to this file system, so containers cannot be created")
             }
-            _ => (Severity::Warning, "overlayfs may not work there"),
+            _ => (Severity::Warning, "overlayfs may not work on this file system"),
         };
         let remedy = "a data root on ext4 or xfs: skep daemon --data-root PATH";
         found.push(Finding::bad(level, "file system", facts.file_system.clone(), cost, remedy));
@@ -291,7 +291,7 @@ fn check_resource_limits(facts: &HostFacts) -> Vec<Finding> {
     let mut found = Vec::new();
     let memory = size::format_binary(facts.memory_bytes as f64);
     found.push(if facts.memory_bytes < MEMORY_BYTES_MIN {
-        Finding::bad(Severity::Warning, "memory", memory, "the daemon may be killed for want of memory", "")
+        Finding::bad(Severity::Warning, "memory", memory, "the daemon may be killed when memory runs out", "")
     } else {
         Finding::ok("memory", memory)
     });
@@ -300,7 +300,7 @@ fn check_resource_limits(facts: &HostFacts) -> Vec<Finding> {
             "open files",
             facts.open_files_max,
             OPEN_FILES_MIN,
-            "a few hundred containers use them up",
+            "a few hundred containers exhaust this limit",
             "LimitNOFILE=1048576 in the unit, or ulimit -n",
         ),
         (
@@ -322,11 +322,11 @@ fn check_resource_limits(facts: &HostFacts) -> Vec<Finding> {
 fn check_docker_conflicts(facts: &HostFacts) -> Vec<Finding> {
     let mut found = Vec::new();
     if facts.programs.contains("dockerd") {
-        let cost = "both want the bridge docker0 and its addresses";
-        found.push(Finding::bad(Severity::Warning, "docker", "runs here too", cost, "stop one of them"));
+        let cost = "Docker and skep both use the bridge docker0 and its addresses";
+        found.push(Finding::bad(Severity::Warning, "docker", "is also running", cost, "stop one of them"));
     } else if facts.docker_socket {
-        let cost = "clients without DOCKER_HOST talk to whoever made it";
-        found.push(Finding::bad(Severity::Warning, "docker", "/run/docker.sock is not ours", cost, ""));
+        let cost = "clients without DOCKER_HOST connect to the program that created it";
+        found.push(Finding::bad(Severity::Warning, "docker", "/run/docker.sock does not belong to skep", cost, ""));
     }
     found
 }

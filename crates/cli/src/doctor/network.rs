@@ -30,10 +30,10 @@ fn failure_finding(line: &str) -> Finding {
         None => line.split_once(REMEDY_SEPARATOR).unwrap_or((line, "skep network verify")),
     };
     if FIREWALL_REFUSES.iter().any(|words| found.contains(words)) {
-        let cost = "containers reach nothing outside this machine, or their published ports are closed";
+        let cost = "containers cannot connect beyond this host, or their published ports are closed";
         return Finding::bad(Severity::Problem, "network", found, cost, remedy);
     }
-    Finding::bad(Severity::Warning, "network", found, "containers may not reach others, or not be reached", remedy)
+    Finding::bad(Severity::Warning, "network", found, "connections to or from containers may fail", remedy)
 }
 
 fn conflict_finding(finding: &Value) -> Finding {
@@ -48,7 +48,7 @@ fn conflict_finding(finding: &Value) -> Finding {
 }
 
 fn vmware_nic_finding(card: &str) -> Finding {
-    let cost = "it may get checksums of VXLAN wrong: pings pass between nodes, and services do not answer";
+    let cost = "the card may compute wrong VXLAN checksums: pings between nodes work, but services do not respond";
     let remedy = format!("if so: ethtool -K {card} tx-checksum-ip-generic off");
     Finding::bad(Severity::Warning, card, "a vmxnet3 card", cost, remedy)
 }

@@ -36,7 +36,7 @@ pub(super) fn evaluate(section: &Value, facts: Option<&SwarmFacts>, now: DateTim
     match (state.as_str(), facts) {
         ("" | "inactive", _) if error.is_empty() => Vec::new(),
         ("locked", _) => {
-            let cost = "this manager neither votes nor answers for the swarm";
+            let cost = "this manager neither votes nor serves swarm requests";
             vec![Finding::bad(Severity::Problem, "swarm", "locked", cost, "skep swarm unlock")]
         }
         (_, _) if !error.is_empty() => {
@@ -51,7 +51,9 @@ pub(super) fn evaluate(section: &Value, facts: Option<&SwarmFacts>, now: DateTim
             found.extend(super::volumes::evaluate(&facts.services, &facts.volumes));
             found
         }
-        (state, None) => vec![Finding::ok("swarm", format!("{state}, a worker: a manager's doctor knows more"))],
+        (state, None) => {
+            vec![Finding::ok("swarm", format!("{state}, a worker: run the doctor on a manager to check the swarm"))]
+        }
     }
 }
 
@@ -81,23 +83,29 @@ fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
             Severity::Problem,
             "managers",
             format!("no majority: {answer} of {all} answers{missing}"),
-            "nothing can be changed and no task that ends is replaced; what runs goes on",
-            "start the others; if they are lost for good: skep swarm init --force-new-cluster here",
+            "the swarm cannot be changed and failed tasks are not replaced; running tasks continue",
+            "start the other managers; if they are permanently lost: skep swarm init --force-new-cluster here",
         )];
     }
     // A quorum needs more than half of the managers.
     let spare = answer.saturating_sub(all / 2 + 1);
     let cost = match spare {
-        0 => "if one more fails, nothing can be changed".to_owned(),
-        spare => format!("{spare} more may fail before nothing can be changed"),
+        0 => "if one more manager fails, the swarm loses its quorum".to_owned(),
+        spare => format!("{spare} more may fail without losing the quorum"),
     };
     if !away.is_empty() {
-        let remedy = "start skep there and let 2377/tcp through; if it is gone for good: skep node rm --force NAME";
+        let remedy = "start skep there and open 2377/tcp; if the node is permanently lost: skep node rm --force NAME";
         let found = format!("{} of {count} cannot be reached", away.join(", "));
         return vec![Finding::bad(Severity::Warning, "managers", found, &cost, remedy)];
     }
     if all == 2 {
-        return vec![Finding::bad(Severity::Warning, "managers", count, &cost, "a third one: skep node promote NAME")];
+        return vec![Finding::bad(
+            Severity::Warning,
+            "managers",
+            count,
+            &cost,
+            "add a third manager: skep node promote NAME",
+        )];
     }
     vec![Finding::ok("managers", if all == 1 { count } else { format!("{count}, all answer") })]
 }
@@ -117,8 +125,8 @@ fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
             Severity::Warning,
             &format!("node {}", node_name(node)),
             format!("{state}{reason}"),
-            "its tasks run elsewhere, where there is room",
-            "start skep there; if it is gone for good: skep node rm NAME",
+            "its tasks are rescheduled to other nodes that have capacity",
+            "start skep there; if the node is permanently lost: skep node rm NAME",
         ));
     }
     if found.is_empty() {
@@ -136,8 +144,8 @@ fn check_clocks(facts: &SwarmFacts) -> Vec<Finding> {
             Severity::Warning,
             &format!("clock of {}", node_name(node)),
             format!("{} s {way} this manager's", ahead.abs()),
-            "times in logs and events mislead; an hour apart, certificates are refused",
-            "set the one that is wrong, and let a time service keep it",
+            "timestamps in logs and events are misleading; with an hour of skew, certificates are rejected",
+            "set the wrong clock, and enable time synchronisation",
         ))
     });
     apart.collect()
@@ -160,8 +168,8 @@ fn check_certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
             Severity::Warning,
             &format!("certificate of {}", node_name(node)),
             found,
-            "after that the swarm does not let the node in",
-            "see that it reaches a manager and restart its daemon; too late: skep swarm leave and join there",
+            "a node with an expired certificate cannot connect to the swarm",
+            "check that the node reaches a manager and restart its daemon; after expiry, run skep swarm leave there and rejoin",
         ))
     });
     ending.collect()

@@ -158,7 +158,7 @@ fn rewrite_service(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
 fn handle_duplicates(key: &str, value: &Node, base: &RewriteContext<'_>) -> Result<Value> {
     match first_duplicate(key, value.items()) {
         Some(double) if base.purpose == DeploymentKind::Stack && matches!(key, "ports" | "volumes") => {
-            Err(double.error_here(&format!("{key}: another entry is for the same thing: take one of them away")))
+            Err(double.error_here(&format!("{key}: the entry is a duplicate: remove one of the two")))
         }
         Some(_) if base.purpose == DeploymentKind::Local => Ok(Value::List(deduplicate(key, value.items().to_vec()))),
         _ => Ok(value.value.clone()),
@@ -352,7 +352,7 @@ fn rewrite_env_file(item: &Node, base: &RewriteContext<'_>) -> Result<Node> {
         return Err(item.error_here("env_file needs a path"));
     }
     if !matches!(format.as_str(), "" | "raw") {
-        return Err(item.error_here(&format!("env_file format \"{format}\" is not known: leave it out, or type raw")));
+        return Err(item.error_here(&format!("env_file format \"{format}\" is not known: omit it, or use raw")));
     }
     let mut fields = vec![("path", Value::Text(resolve_path(base, &path))), ("required", Value::Bool(required))];
     if !format.is_empty() {

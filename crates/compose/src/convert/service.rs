@@ -201,7 +201,8 @@ fn convert_ports(node: &Node) -> Result<Vec<Json>> {
         }
         if !matches!(port.text_of("host_ip").as_str(), "" | "0.0.0.0" | "::") {
             let why = "a service is reached at every address of every node";
-            let instead = "leave the address out, or the port: services of one network reach each other without";
+            let instead =
+                "leave the address out, or the port: services of one network reach each other without published ports";
             return Err(port.error_here(&format!("hostip is not supported: {why}; {instead}")));
         }
         let mut one = json!({"Protocol": protocol, "TargetPort": target, "PublishMode": mode});

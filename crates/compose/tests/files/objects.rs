@@ -298,7 +298,7 @@ fn dependencies_come_first() {
     let said = try_stack("services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}")
         .unwrap_err()
         .to_string();
-    assert_eq!(said, "depends_on goes in a circle: a -> b -> a");
+    assert_eq!(said, "depends_on forms a cycle: a -> b -> a");
 }
 
 #[test]
@@ -311,6 +311,6 @@ fn a_service_needs_an_image() {
 fn entries_for_the_same_thing_are_refused_before_anything_is_made() {
     for doubles in ["ports: ['80:80', '80:80/tcp']", "volumes: ['./a:/x', './b:/x']", "volumes: [/x, /x]"] {
         let said = refused(doubles);
-        assert!(said.starts_with("/p/f.yml:4:") && said.contains("another entry is for the same thing"), "{said}");
+        assert!(said.starts_with("/p/f.yml:4:") && said.contains("the entry is a duplicate"), "{said}");
     }
 }

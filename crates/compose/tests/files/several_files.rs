@@ -66,14 +66,14 @@ fn extends_within_and_across_files() {
 #[test]
 fn circles_of_extends_and_include_name_their_chain() {
     let said = refused(&[("/p/f.yml", "services:\n  a: {extends: b, image: x}\n  b: {extends: a}\n")]);
-    assert_eq!(said, "extends goes in a circle: a (/p/f.yml) -> b (/p/f.yml) -> a (/p/f.yml)");
+    assert_eq!(said, "extends forms a cycle: a (/p/f.yml) -> b (/p/f.yml) -> a (/p/f.yml)");
     let said = refused(&[
         ("/p/f.yml", "services: {a: {extends: {file: g.yml, service: b}}}"),
         ("/p/g.yml", "services: {b: {extends: {file: f.yml, service: a}}}"),
     ]);
-    assert_eq!(said, "extends goes in a circle: a (/p/f.yml) -> b (/p/g.yml) -> a (/p/f.yml)");
+    assert_eq!(said, "extends forms a cycle: a (/p/f.yml) -> b (/p/g.yml) -> a (/p/f.yml)");
     let said = refused(&[("/p/f.yml", "include: [g.yml]"), ("/p/g.yml", "include: [f.yml]")]);
-    assert_eq!(said, "include goes in a circle: /p/f.yml -> /p/g.yml -> /p/f.yml");
+    assert_eq!(said, "include forms a cycle: /p/f.yml -> /p/g.yml -> /p/f.yml");
     let said = refused(&[("/p/f.yml", "services: {a: {extends: {service: nowhere}}}")]);
     assert!(said.contains("cannot extend service \"nowhere\"") && said.starts_with("/p/f.yml:1:16"), "{said}");
     let said = refused(&[("/p/f.yml", "include: [nowhere.yml]")]);

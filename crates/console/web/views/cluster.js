@@ -41,10 +41,10 @@ function picture(nodes, services, tasks, loads) {
   const isLed = nodes.some(node => node.ManagerStatus?.Leader);
   const summary = `${ready} of ${nodes.length} nodes ready, ${services.size} services, ${tasks.length - moving.length} of ${tasks.length} tasks running`;
   return [
-    h('p', {class: 'soft'}, summary, !isLed && toned('bad', '. The swarm has no leader: this is what was known last.')),
+    h('p', {class: 'soft'}, summary, !isLed && toned('bad', '. The swarm has no leader: this is the last known state.')),
     h('div', {class: 'cards'}, nodes.map(node => card(node, ofNodes.get(node.ID) ?? [], services, loads.get(node.ID)))),
     h('h2', {}, 'Moving or waiting'),
-    taskTable('Tasks that move or wait', moving.slice(0, MOVING_SHOWN_MAX), services, byId(nodes)),
+    taskTable('Tasks that are moving or waiting', moving.slice(0, MOVING_SHOWN_MAX), services, byId(nodes)),
     h('p', {class: 'soft'}, moving.length > MOVING_SHOWN_MAX && `And ${moving.length - MOVING_SHOWN_MAX} more.`),
   ];
 }
@@ -105,8 +105,8 @@ function actions(node) {
       ? set('Drain', 'Its tasks and their volumes move to other nodes.', {Availability: 'drain'})
       : set('Activate', 'It gets tasks again.', {Availability: 'active'}),
     node.Spec.Role === 'worker'
-      ? set('Promote', 'It gets a vote, and all secrets.', {Role: 'manager'})
-      : set('Demote', 'It loses its vote.', {Role: 'worker'}),
+      ? set('Promote', 'It becomes a Raft voter and receives all secrets.', {Role: 'manager'})
+      : set('Demote', 'It is no longer a Raft voter.', {Role: 'worker'}),
     label,
   ];
 }

@@ -54,7 +54,7 @@ export async function deploy(root) {
         form.requestSubmit();
       },
     },
-    h('p', {}, 'Drop a compose file here. It must stand alone: name secrets and configs as external.'),
+    h('p', {}, 'Drop a compose file here. It cannot refer to other files: declare secrets and configs as external.'),
     h('div', {class: 'bar'}, h('label', {}, 'Stack', name), h('label', {}, 'Compose file', chosen)),
     h('div', {class: 'bar'}, h('label', {}, prune, 'Remove services that the file no longer names')),
     h('button', {}, 'Show differences'),

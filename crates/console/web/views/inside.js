@@ -91,9 +91,9 @@ export async function files(pane, id) {
   });
   pane.append(
     h('h2', {}, 'Out'),
-    h('div', {class: 'bar'}, h('label', {}, 'File or folder', source), download),
+    h('div', {class: 'bar'}, h('label', {}, 'File or directory', source), download),
     h('h2', {}, 'In'),
     h('div', {class: 'bar'}, h('label', {}, 'Files', chosen), h('label', {}, 'To folder', folder), upload),
-    h('p', {class: 'soft'}, 'A folder comes as a tar. A file of the same name is replaced.'),
+    h('p', {class: 'soft'}, 'A directory is downloaded as a tar archive. A file of the same name is replaced.'),
   );
 }

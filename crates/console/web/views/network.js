@@ -66,7 +66,7 @@ function onNode(node) {
     'section',
     {class: hurts ? 'card hurts' : 'card', 'aria-label': `Node ${node.Hostname}`},
     h('h3', {}, node.Hostname),
-    paths.length ? paths.map(hops => h('ol', {class: 'path'}, hops.map(hop))) : h('p', {class: 'soft'}, 'Neither its networks nor a port of it are here.'),
+    paths.length ? paths.map(hops => h('ol', {class: 'path'}, hops.map(hop))) : h('p', {class: 'soft'}, 'This node has none of its networks or published ports.'),
   );
 }
 

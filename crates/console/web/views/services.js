@@ -77,7 +77,7 @@ function heading(one) {
     if ((await ask(`Roll ${name} back to its previous settings, with ${imageOf(one.PreviousSpec.TaskTemplate)}?`, 'Roll back')) === null) return;
     // After another change, "previous" would mean something else than was shown.
     const now = await get(url);
-    if (JSON.stringify(now.PreviousSpec) !== JSON.stringify(one.PreviousSpec)) throw new Error(`${name} was changed meanwhile.`);
+    if (JSON.stringify(now.PreviousSpec) !== JSON.stringify(one.PreviousSpec)) throw new Error(`${name} was changed in the meantime.`);
     await edit(url, () => {}, '&rollback=previous');
     return `The rollback of ${name} has begun.`;
   });
@@ -115,7 +115,7 @@ async function tasks(pane, signal, id, spec) {
   const kinds = [
     {title: 'Processors', format: (/** @type {number} */ value) => value.toFixed(2)},
     {title: 'Memory', format: bytes},
-    {title: 'HTTPS requests a second', format: (/** @type {number} */ value) => value.toFixed(1), second: 'failed'},
+    {title: 'HTTPS requests per second', format: (/** @type {number} */ value) => value.toFixed(1), second: 'failed'},
   ];
   const draw = await plots(drawn, signal, kinds.slice(0, spec.Labels?.['skep.https'] ? 3 : 2));
   followLoad(signal, samples => {

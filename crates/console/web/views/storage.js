@@ -46,7 +46,7 @@ function listing(title, head, list, note) {
   };
 }
 
-const OTHER_NODES = 'Of other nodes only the uses by services are known; they refuse to remove what a container uses.';
+const OTHER_NODES = 'For other nodes, only use by services is shown. A node refuses to remove anything that a container uses.';
 
 export const images = listing('Images', ['Nodes', 'Size'], async () => {
   const [copies, own, containers, info] = await Promise.all([ofSwarm('/skep/images'), get('/images/json'), get('/containers/json?all=1'), get('/info')]);

@@ -156,7 +156,7 @@ fn prune_steps(builds: &Builds, needed: &BTreeSet<String>) -> Result<PruneReport
 }
 
 fn join_error(error: tokio::task::JoinError) -> Error {
-    Error::internal(format!("looking at the build cache broke off: {error}"))
+    Error::internal(format!("cannot inspect the build cache: {error}"))
 }
 
 #[cfg(test)]

@@ -140,7 +140,7 @@ fn read_to_replace(path: &Path) -> BuildResult<File> {
     let found = read_versioned(path);
     if let Err(error) = &found {
         let aside = state_file::quarantine(path).map_err(BuildError::io(format!("rename {}", path.display())))?;
-        tracing::warn!(%error, put_aside = %aside.display(), "builds begin without what earlier ones have learned");
+        tracing::warn!(%error, put_aside = %aside.display(), "cannot read the build cache: builds start without it");
     }
     Ok(found.ok().flatten().unwrap_or_default())
 }

@@ -117,7 +117,7 @@ impl CacheMounts {
             if entry.file_name().to_string_lossy().starts_with('.')
                 && let Err(error) = std::fs::remove_dir_all(entry.path())
             {
-                tracing::warn!(%error, path = %entry.path().display(), "a half-made build cache stays");
+                tracing::warn!(%error, path = %entry.path().display(), "cannot remove an incomplete cache mount");
             }
         }
         Self { root, state: Mutex::default() }
@@ -263,7 +263,9 @@ fn cache_dir_name(id: &str) -> String {
 /// Fills a new cache with the directory `path` of an image's layers.
 fn populate_cache(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()> {
     let layer_paths::LayeredPath::Directories(lower) = layer_paths::find(layers, path)? else {
-        return Err(BuildError::Instruction(format!("a cache cannot begin with a file: {path}")));
+        return Err(BuildError::Instruction(format!(
+            "the source of a cache mount must be a directory, not a file: {path}"
+        )));
     };
     if lower.is_empty() {
         return Ok(());
@@ -274,7 +276,7 @@ fn populate_cache(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()
 /// Reads a cache's usage record. Returns `None` if it is unreadable, since it holds only statistics.
 fn read(directory: &Path) -> Option<UsageRecord> {
     let found = state_file::read(&directory.join(RECORD_FILE));
-    found.inspect_err(|error| tracing::warn!(%error, "it is not known how a build cache was used")).ok().flatten()
+    found.inspect_err(|error| tracing::warn!(%error, "the usage record of a cache mount is unavailable")).ok().flatten()
 }
 
 fn write(directory: &Path, record: &UsageRecord) -> std::io::Result<()> {

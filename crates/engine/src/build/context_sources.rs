@@ -64,7 +64,7 @@ pub(crate) async fn receive(context: Context, directory: &Path) -> BuildResult<R
         return Ok(ReceivedContext { tree: SourceTree::open(tree.path(), true)?, dockerfile: None });
     }
     if !fetch::is_url(&address) {
-        return Err(BuildError::Context(format!("unable to prepare context: {address} is no address of files")));
+        return Err(BuildError::Context(format!("unable to prepare context: {address} is not a valid context URL")));
     }
     let fetched = fetch::fetch(&address, &download_dir(directory), None).await.map_err(failed)?;
     let file = fetched.tree.path().join(CONTENT);
@@ -104,7 +104,7 @@ pub(crate) async fn receive_named(
 
 fn move_out_of_context(context: &SourceTree, path: &str, to: &Path) -> BuildResult<SourceTree> {
     let inside = context.resolve(Path::new(path))?.filter(|inside| !inside.as_os_str().is_empty());
-    let inside = inside.ok_or_else(|| BuildError::Context(format!("the context has no folder {path}")))?;
+    let inside = inside.ok_or_else(|| BuildError::Context(format!("the context has no directory {path}")))?;
     let from = context.path().join(&inside);
     std::fs::rename(&from, to).map_err(BuildError::io(format!("take {path} out of the context")))?;
     // Remove the parent directory once the last named context has been moved out of it.

@@ -137,7 +137,7 @@ async fn run_git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
             return Err(BuildError::Instruction(message.to_owned()));
         }
         Ok(Err(error)) => return Err(BuildError::io(format!("run git {}", text()))(error)),
-        Err(_) => return Err(git_error(&text(), "git took too long")),
+        Err(_) => return Err(git_error(&text(), "git timed out")),
     };
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

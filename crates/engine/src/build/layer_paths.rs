@@ -68,12 +68,12 @@ fn real_path(layers: &[PathBuf], path: &str) -> BuildResult<PathBuf> {
     if layers.is_empty() || names.count() == 0 {
         return Ok(PathBuf::new());
     }
-    let tree = Tree::of_layers(layers).map_err(BuildError::io("look into an image"))?;
+    let tree = Tree::of_layers(layers).map_err(BuildError::io("inspect an image's files"))?;
     tree.real_path(path).map_err(|_| not_found_error(path))
 }
 
 fn not_found_error(path: &str) -> BuildError {
-    BuildError::Instruction(format!("the source of a mount is not there: {path}"))
+    BuildError::Instruction(format!("the source of a mount does not exist: {path}"))
 }
 
 /// The result of looking up a path in one layer.
@@ -101,7 +101,7 @@ fn lookup_in_layer(layer: &Path, path: &Path) -> BuildResult<LayerLookup> {
             Err(error) if matches!(error.kind(), std::io::ErrorKind::NotFound | std::io::ErrorKind::NotADirectory) => {
                 return Ok(if is_bottom { LayerLookup::Hidden } else { LayerLookup::Nothing });
             }
-            Err(error) => return Err(BuildError::io(format!("look at {}", at.display()))(error)),
+            Err(error) => return Err(BuildError::io(format!("stat {}", at.display()))(error)),
         };
         if found.file_type().is_char_device() && found.rdev() == 0 {
             return Ok(LayerLookup::Hidden);

@@ -150,7 +150,7 @@ pub fn build(
             }
             result
         });
-        task.await.map_err(|error| Error::internal(format!("the build broke off: {error}")))?.map_err(Error::from)
+        task.await.map_err(|error| Error::internal(format!("the build was interrupted: {error}")))?.map_err(Error::from)
     })
 }
 

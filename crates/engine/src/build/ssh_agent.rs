@@ -57,7 +57,7 @@ async fn serve(listener: UnixListener, client: Arc<dyn BuildClient>, id: String)
                     // Either side may hang up at any time.
                     let _ = tokio::io::copy_bidirectional(&mut stream, &mut agent).await;
                 }
-                Err(error) => tracing::warn!(%error, "the client's SSH agent does not answer"),
+                Err(error) => tracing::warn!(%error, "the client's SSH agent does not respond"),
             }
         });
     }

@@ -44,7 +44,7 @@ pub(crate) fn format_env_variable(file: &InjectedFile) -> Result<String> {
     let name = file.variable.as_deref().unwrap_or_default();
     match std::str::from_utf8(&file.data) {
         Ok(text) if !text.contains('\0') => Ok(format!("{name}={text}")),
-        _ => Err(Error::invalid(format!("the secret for the variable {name} is no text: use it as a file"))),
+        _ => Err(Error::invalid(format!("the secret for the variable {name} is not text: mount it as a file"))),
     }
 }
 

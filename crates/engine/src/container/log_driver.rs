@@ -189,7 +189,7 @@ async fn syslog_address(given: &str) -> Result<LogAddress> {
         format!("{rest}:{SYSLOG_PORT}")
     };
     let found = tokio::net::lookup_host(with_port).await.ok().and_then(|mut all| all.next());
-    found.map(LogAddress::Udp).ok_or_else(|| Error::invalid(format!("syslog-address {given} leads nowhere")))
+    found.map(LogAddress::Udp).ok_or_else(|| Error::invalid(format!("syslog-address {given} cannot be resolved")))
 }
 
 fn parse_max_files(text: &str) -> Result<u32> {

@@ -43,7 +43,7 @@ pub(crate) fn load(dir: &Path) -> Result<Option<ContainerInfo>, Unreadable> {
     };
     match state_file::read::<ContainerInfo>(&dir.join(ACKNOWLEDGED)) {
         Ok(Some(mut before)) if is_lost => {
-            tracing::warn!(container = %before.id, "the container's record was lost in a power cut: the one before is used");
+            tracing::warn!(container = %before.id, "the container's record was lost in a power cut: using the previous record");
             // The container must have been started since, or there would be no later record.
             before.state.status = ContainerStatus::Running;
             Ok(Some(before))

@@ -314,7 +314,7 @@ impl VolumeUsers for Registry {
 pub(crate) fn unreadable_record_error(info: &ContainerInfo) -> Option<Error> {
     let unreadable = info.unreadable.as_ref()?;
     Some(Error::conflict(format!(
-        "container {}: {}. It is kept as it is, with its data. Put a whole record in that place and start the daemon again, or remove the container with `rm --force`",
+        "container {}: {}. It is kept as it is, with its data. Restore the record and start the daemon again, or remove the container with `rm --force`",
         info.name, unreadable.reason
     )))
 }

@@ -88,7 +88,7 @@ impl Engine {
                 self.plugins.sweep().await;
             }
             Err(error) => {
-                tracing::error!(%error, "not all containers can be listed: nothing that seems unused is removed");
+                tracing::error!(%error, "cannot list all containers: skipping the cleanup of unused data");
             }
         }
         self.clean_up_interrupted_copies().await;

@@ -58,7 +58,7 @@ impl AsyncRead for Archive {
         let is_end = buffer.filled().len() == before && buffer.remaining() > 0;
         match self.failure.get().filter(|_| is_end) {
             Some(failure) => {
-                tracing::warn!(error = failure, "an archive is not whole");
+                tracing::warn!(error = failure, "an archive is incomplete");
                 Poll::Ready(Err(std::io::Error::other(failure.clone())))
             }
             None => Poll::Ready(Ok(())),

@@ -45,7 +45,7 @@ pub(crate) fn parse_attributes(header: &tar::Header, extended: &[(Vec<u8>, Vec<u
             } else if whiteout::is_portable_xattr(name) {
                 xattrs.push((OsString::from_vec(name.to_vec()), value.clone()));
             } else {
-                tracing::debug!(name = %String::from_utf8_lossy(name), "extended attribute of a layer left out");
+                tracing::debug!(name = %String::from_utf8_lossy(name), "skipping an extended attribute of a layer");
             }
         }
     }

@@ -32,7 +32,7 @@ pub(crate) enum ImageError {
     Limit(String),
     #[error("cannot make a layer of {name}: {why}")]
     Pack { name: String, why: String },
-    #[error("the receiver of the progress went away")]
+    #[error("the client stopped reading the progress")]
     Cancelled,
     #[error("{0}")]
     Model(#[from] Error),

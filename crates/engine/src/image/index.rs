@@ -126,7 +126,7 @@ impl Index {
                 Some(reference) if self.images.contains_key(id) => {
                     self.references.insert(reference, id.clone());
                 }
-                _ => tracing::error!(name, image = %id, "a name of the image store points nowhere; dropped"),
+                _ => tracing::error!(name, image = %id, "dropping an image name that refers to a missing image"),
             }
         }
         self.refresh_names();

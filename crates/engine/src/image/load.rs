@@ -155,7 +155,7 @@ impl Archive {
                 None => return Err(ImageError::Archive(format!("\"{}\" is missing", name.display()))),
             }
         }
-        Err(ImageError::Archive(format!("\"{}\" is a link to a link, too often", name.display())))
+        Err(ImageError::Archive(format!("\"{}\" has too many levels of links", name.display())))
     }
 
     fn read_json(&self, name: &Path) -> ImageResult<Vec<u8>> {
@@ -212,7 +212,7 @@ impl Archive {
                 },
             }
         }
-        Err(ImageError::Archive("indexes inside indexes".into()))
+        Err(ImageError::Archive("image indexes are nested too deeply".into()))
     }
 
     /// Chooses among the manifests present in the archive, preferring the host's platform.

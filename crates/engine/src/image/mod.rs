@@ -439,7 +439,7 @@ impl ImageStore {
 async fn on_client_thread<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
     match dedicated_thread::start("image", work)?.await {
         Ok(outcome) => outcome.map_err(Error::from),
-        Err(_) => Err(Error::internal("the image store's work was stopped")),
+        Err(_) => Err(Error::internal("an image store operation was interrupted")),
     }
 }
 
@@ -447,7 +447,7 @@ async fn on_client_thread<T: Send + 'static>(work: impl FnOnce() -> ImageResult<
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome.map_err(Error::from),
-        Err(e) => Err(Error::internal(format!("the image store's work was stopped: {e}"))),
+        Err(e) => Err(Error::internal(format!("an image store operation was interrupted: {e}"))),
     }
 }
 

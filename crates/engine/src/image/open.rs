@@ -21,7 +21,7 @@ impl Store {
     /// Opens or creates the store below `root` and removes unreferenced content. Blocking.
     pub(crate) fn open(root: PathBuf) -> ImageResult<Self> {
         if let Err(error) = tree::remove_path(&root.join("tmp")) {
-            tracing::warn!(%error, "temporary files of the image store stay");
+            tracing::warn!(%error, "cannot remove temporary files of the image store");
         }
         for directory in ["blobs/sha256", "layers", "tmp", "empty"] {
             let path = root.join(directory);
@@ -87,7 +87,7 @@ impl Store {
         if let Some(aside) = &aside {
             tracing::warn!(
                 file = %aside.display(),
-                "unused content of images is kept as long as this damaged list of images is there: delete it when you do not need it"
+                "unused image content is kept while this damaged image index exists: delete the file when you no longer need it"
             );
         }
         Ok(aside.is_none())
@@ -158,19 +158,19 @@ impl Store {
                     mended.map(|layer| index.set_layer(layer))
                 }
                 None if is_certain => {
-                    tracing::warn!(path = %path.display(), "a half-made layer is removed");
+                    tracing::warn!(path = %path.display(), "removing an incomplete layer");
                     tree::remove_path(&path)
                 }
                 None => Ok(()),
             };
             if let Err(error) = outcome {
-                tracing::error!(path = %path.display(), %error, "the record of a layer cannot be made anew");
+                tracing::error!(path = %path.display(), %error, "cannot rebuild the record of a layer");
             }
         }
     }
 
     fn repair_layer(&self, index: &Index, path: &Path, chain_id: Digest, diff_id: Digest) -> ImageResult<LayerRecord> {
-        tracing::warn!(path = %path.display(), "the record of a layer is damaged, and is made anew");
+        tracing::warn!(path = %path.display(), "rebuilding the damaged record of a layer");
         let size = tree::size(&self.diff_path(&chain_id))?;
         let tar_split = tar_split::has_split_data(path);
         let mut layer = LayerRecord { chain_id, diff_id, size, tar_size: 0, blob: None, tar_split };
@@ -213,13 +213,13 @@ impl Store {
     fn drop_unused(&self, index: &mut Index) {
         for layer in index.take_unused_layers(|_| false) {
             if let Err(error) = tree::remove_path(&self.layer_path(&layer.chain_id)) {
-                tracing::warn!(%error, "an unused layer stays");
+                tracing::warn!(%error, "cannot remove an unused layer");
             }
         }
         let used: BTreeSet<PathBuf> = index.used_blobs().iter().map(|digest| self.blob_path(digest)).collect();
         for path in list_directory(&self.root().join("blobs/sha256")).0.iter().filter(|path| !used.contains(*path)) {
             if let Err(error) = partial_downloads::keep_for_resume(self.root(), path) {
-                tracing::warn!(%error, "an unused blob stays");
+                tracing::warn!(%error, "cannot remove an unused blob");
             }
         }
     }
@@ -242,7 +242,7 @@ fn digest_of(path: &Path) -> Option<Digest> {
 fn list_directory(folder: &Path) -> (Vec<PathBuf>, bool) {
     let mut complete = true;
     let mut note = |error: std::io::Error| {
-        tracing::error!(folder = %folder.display(), %error, "cannot be listed: nothing there counts as unused");
+        tracing::error!(folder = %folder.display(), %error, "cannot list the directory: skipping its garbage collection");
         complete = false;
     };
     let entries = std::fs::read_dir(folder).map_err(&mut note).into_iter().flatten();

@@ -35,7 +35,7 @@ pub(crate) fn remove_expired(root: &Path, now: SystemTime) {
         let modified = entry.metadata().and_then(|metadata| metadata.modified());
         let is_old = modified.is_ok_and(|at| now.duration_since(at).is_ok_and(|age| age > AGE_MAX));
         if is_old && let Err(error) = std::fs::remove_file(entry.path()) {
-            tracing::warn!(%error, "the beginning of a download stays");
+            tracing::warn!(%error, "cannot remove a partial download");
         }
     }
 }

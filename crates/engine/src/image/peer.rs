@@ -164,7 +164,7 @@ fn inventory_entries<'a>(index: &Index, images: impl Iterator<Item = &'a Arc<Ima
 }
 
 fn transfer_error(error: io::Error) -> ImageError {
-    ImageError::Io { what: "the transfer broke off", source: error }
+    ImageError::Io { what: "the transfer was interrupted", source: error }
 }
 
 fn layer_key(chain_id: &Digest) -> LayerKey {
@@ -265,7 +265,7 @@ fn receive_layers(
 ) -> ImageResult<()> {
     write_description(&mut stream, &image.config, &image.manifests)?;
     let end = chain_ids(&image.diff_ids).iter().position(|chain_id| layer_key(chain_id) == top);
-    let end = end.ok_or_else(|| ImageError::Config("the sender's layer is none of this image".into()))?;
+    let end = end.ok_or_else(|| ImageError::Config("the sender's layer does not belong to this image".into()))?;
     fetch_missing_layers(store, &image.diff_ids[..=end], &mut stream)
 }
 

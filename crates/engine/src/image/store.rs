@@ -66,7 +66,7 @@ impl Drop for TemporaryPath {
     fn drop(&mut self) {
         if let Err(error) = tree::remove_path(&self.0) {
             // The next start empties tmp/.
-            tracing::warn!(%error, "a temporary file of the image store stays");
+            tracing::warn!(%error, "cannot remove a temporary file of the image store");
         }
     }
 }

@@ -50,11 +50,11 @@ impl Networks {
     fn apply_config_from(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
         let from = self.find(&spec.config_from)?.spec;
         if !from.config_only {
-            return Err(Error::invalid(format!("{} is no configuration for other networks", from.name)));
+            return Err(Error::invalid(format!("{} is not a config-only network", from.name)));
         }
         if !spec.ipam.is_empty() || !spec.options.is_empty() || spec.enable_ipv6 || spec.internal {
             return Err(Error::forbidden(format!(
-                "the configuration {} says what this network is like: leave out addresses, options, ipv6 and internal",
+                "the config-only network {} defines this network's settings: omit addresses, options, ipv6 and internal",
                 from.name
             )));
         }
@@ -205,7 +205,7 @@ fn is_isolated(spec: &NetworkSpec, option: &str) -> bool {
 fn check_macvlan_options(spec: &NetworkSpec) -> Result<()> {
     let driver = &spec.driver;
     if spec.options.get(OPTION_PARENT).is_none_or(String::is_empty) {
-        return Err(Error::invalid(format!("{driver} networks need the link of the host they are on: -o parent=eth0")));
+        return Err(Error::invalid(format!("{driver} networks need a parent interface on the host: -o parent=eth0")));
     }
     if direct_mode(spec) == Some(None) {
         return Err(Error::invalid(format!("unknown {driver} mode in the option {driver}_mode")));

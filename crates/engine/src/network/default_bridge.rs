@@ -37,7 +37,7 @@ pub(super) fn reconcile(state: &mut State, config: &EngineConfig) -> Result<()> 
         Some(present) if has_processes(&config.exec_root) => {
             tracing::warn!(
                 "the default bridge keeps its addresses while containers run: stop them and start the daemon again \
-                 for those of the configuration"
+                 to apply the configured ones"
             );
             present
         }

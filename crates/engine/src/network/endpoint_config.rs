@@ -70,7 +70,7 @@ pub(crate) fn interface_of(config: &EndpointConfig) -> Option<&str> {
 pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> Result<()> {
     if network.spec.config_only {
         let name = &network.spec.name;
-        return Err(Error::forbidden(format!("{name} is a configuration for other networks, not for containers")));
+        return Err(Error::forbidden(format!("{name} is a config-only network, not for containers")));
     }
     if let Some(name) = interface_of(config)
         && (name.len() > INTERFACE_NAME_LENGTH_MAX || name.contains(|c: char| c == '/' || c.is_whitespace()))
@@ -152,7 +152,7 @@ impl State {
             }
         }
         let Some(address) = leg.ip_address.or(leg.ipv6_address) else {
-            return Err(Error::internal(format!("network {} gave no address", network.spec.name)));
+            return Err(Error::internal(format!("network {} assigned no address", network.spec.name)));
         };
         leg.mac_address = if wish.config.mac_address.is_empty() {
             mac_text(mac_of(address))

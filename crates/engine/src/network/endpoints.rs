@@ -50,8 +50,8 @@ impl Networks {
                 static TOLD: Once = Once::new();
                 TOLD.call_once(|| {
                     tracing::warn!(
-                        "no name server of /etc/resolv.conf is within containers' reach: they ask public ones for all \
-                         names. Name one that they reach with --dns"
+                        "containers cannot reach any name server in /etc/resolv.conf, so they use public ones for all \
+                         names. Set a reachable one with --dns"
                     );
                 });
             }

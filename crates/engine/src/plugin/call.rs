@@ -77,7 +77,7 @@ impl Plugin {
     ) -> Result<T> {
         let asked = tokio::time::timeout(limit, self.send_request(method, request)).await;
         let answer =
-            asked.map_err(|_| self.call_error(method, &format!("no answer within {} s", limit.as_secs())))??;
+            asked.map_err(|_| self.call_error(method, &format!("no response within {} s", limit.as_secs())))??;
         if let Some(error) = answer.get("Err").and_then(Value::as_str).filter(|text| !text.is_empty()) {
             return Err(Error::internal(format!("{method}: {error}")));
         }
@@ -107,7 +107,7 @@ impl Plugin {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| failed(&error))? {
             if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
-                return Err(self.call_error(method, &format!("an answer of more than {RESPONSE_BYTES_MAX} bytes")));
+                return Err(self.call_error(method, &format!("a response of more than {RESPONSE_BYTES_MAX} bytes")));
             }
             body.extend_from_slice(&chunk);
         }
@@ -115,12 +115,12 @@ impl Plugin {
         match answer {
             // An error may come with any status.
             Some(answer) if status.is_success() || answer.get("Err").is_some() => Ok(answer),
-            _ => Err(self.call_error(method, &format!("unexpected answer with status {status}"))),
+            _ => Err(self.call_error(method, &format!("unexpected response with status {status}"))),
         }
     }
 
     fn call_error(&self, method: &str, why: &str) -> Error {
-        Error::unavailable(format!("plugin \"{}\" cannot be asked for {method}: {why}", self.name))
+        Error::unavailable(format!("plugin \"{}\" failed in {method}: {why}", self.name))
     }
 }
 

@@ -253,7 +253,7 @@ impl PluginConfig {
         if sorted(&self.privileges()) == sorted(granted) {
             return Ok(());
         }
-        Err(Error::invalid("incorrect privileges: what was granted is not what the plugin wants"))
+        Err(Error::invalid("incorrect privileges: the granted privileges differ from those that the plugin requires"))
     }
 
     /// Returns `settings` with changes of the form `NAME=value`, `NAME.source=`, `NAME.path=` and `args=` applied.

@@ -64,7 +64,7 @@ impl InstalledPlugins {
                 Ok(Some(plugin)) if plugin.id == name => drop(table.insert(name, plugin)),
                 _ if is_being_removed(&name) => {
                     if let Err(error) = delete_tree(&folder) {
-                        tracing::warn!(%error, "what is left of a removed plugin stays");
+                        tracing::warn!(%error, "cannot delete the files of a removed plugin");
                     }
                 }
                 Ok(None) => drop(unreadable.insert(name)),
@@ -154,7 +154,7 @@ pub(crate) fn log_unreadable_record(folder: &Path, reason: &str) {
     tracing::error!(
         file = %folder.join(RECORD).display(), reason,
         "the record of a plugin cannot be read: the plugin is left as it is and cannot be used. \
-         Put the file back and start the daemon again, or install the plugin anew and delete the folder"
+         Put the file back and start the daemon again, or reinstall the plugin and delete the directory"
     );
 }
 

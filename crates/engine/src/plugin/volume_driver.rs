@@ -77,7 +77,7 @@ pub(crate) async fn mount(plugin: &Plugin, name: &str, id: &str) -> Result<PathB
     let told: Mountpoint = call_driver(plugin, "Mount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
     match told.mountpoint.filter(|path| path.starts_with('/')) {
         Some(path) => plugin.to_host_path(path.into()),
-        None => Err(Error::internal(format!("plugin \"{}\" mounted volume {name} nowhere", plugin.name))),
+        None => Err(Error::internal(format!("plugin \"{}\" returned no mount point for volume {name}", plugin.name))),
     }
 }
 

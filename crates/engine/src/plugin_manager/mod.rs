@@ -243,7 +243,7 @@ impl PluginManager {
         if !container.is_empty() {
             let options = RemoveOptions { force: true, volumes: true };
             if let Err(error) = self.containers.remove(container.as_str(), options).await {
-                tracing::warn!(%container, %error, "the container of a plugin stays until the next start");
+                tracing::warn!(%container, %error, "cannot remove a plugin's container until the next start");
             }
         }
         // This fails harmlessly if another plugin uses the same image.
@@ -308,7 +308,7 @@ fn unpack_plugin(stream: impl Read, folder: &Path) -> Result<Vec<u8>> {
     std::fs::create_dir(folder)?;
     let (compression, stream) = compress::detect(stream)?;
     unpack::unpack(compress::decoder(compression, stream)?.take(CONTENT_BYTES_MAX), folder)?;
-    let missing = |what: &str| Error::invalid(format!("the folder of a plugin needs {what}"));
+    let missing = |what: &str| Error::invalid(format!("the directory of a plugin needs {what}"));
     // The archive is untrusted, so neither may be a symlink.
     let is = |name: &str, kind: fn(&std::fs::FileType) -> bool| {
         folder.join(name).symlink_metadata().is_ok_and(|metadata| kind(&metadata.file_type()))

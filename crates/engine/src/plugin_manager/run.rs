@@ -131,14 +131,14 @@ impl PluginManager {
                 let ends = !info.state.status.is_running() || info.restart_count > restarts + RESTARTS_MAX;
                 match answered {
                     Ok(true) => return Ok(()),
-                    Ok(false) => return Err(Error::invalid(format!("plugin {} is no volume driver", plugin.name))),
+                    Ok(false) => return Err(Error::invalid(format!("plugin {} is not a volume driver", plugin.name))),
                     Err(error) if ends => return Err(error),
                     Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };
         let late =
-            |_| Error::unavailable(format!("plugin {} does not answer after {} s", plugin.name, limit.as_secs()));
+            |_| Error::unavailable(format!("plugin {} did not respond within {} s", plugin.name, limit.as_secs()));
         tokio::time::timeout(limit, wait).await.map_err(late)?
     }
 
@@ -150,7 +150,7 @@ impl PluginManager {
         while let Some(line) = lines.recv().await {
             text += &String::from_utf8_lossy(&line.data);
         }
-        if text.trim().is_empty() { String::new() } else { format!("; its last words: {}", text.trim()) }
+        if text.trim().is_empty() { String::new() } else { format!("; its last output: {}", text.trim()) }
     }
 
     pub(crate) async fn disable(self: &Arc<Self>, name: &str, force: bool) -> Result<()> {
@@ -185,7 +185,7 @@ impl PluginManager {
             if own.any(|info| info.state.started_at.is_set()) {
                 log_unreadable_record(&self.installed.plugin_dir(&id), "it is missing");
             } else if let Err(error) = self.installed.forget(&id) {
-                tracing::warn!(plugin = id, %error, "what an install left that was cut off stays");
+                tracing::warn!(plugin = id, %error, "cannot remove the leftovers of an interrupted plugin installation");
             }
         }
         for info in containers.iter().map(|container| container.info()).filter(|info| !info.plugin.is_empty()) {

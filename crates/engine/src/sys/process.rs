@@ -36,7 +36,9 @@ impl ShimBinary {
     pub(crate) fn monitor(&self) -> std::io::Result<Stdio> {
         let file = self.monitor.get_or_init(|| {
             skep_os::memory_program(c"skep-monitor", self.monitor_bytes)
-                .inspect_err(|error| tracing::warn!(%error, "cannot run programs from memory: shims take more of it"))
+                .inspect_err(
+                    |error| tracing::warn!(%error, "cannot execute the monitor from a memfd: shims use more memory"),
+                )
                 .ok()
         });
         file.as_ref().map_or_else(|| Ok(Stdio::null()), |file| file.try_clone().map(Stdio::from))

@@ -208,7 +208,7 @@ impl VolumeTransfers {
         if place.exists()
             && let Err(error) = tree::remove_path(&place)
         {
-            tracing::warn!(%error, "a part of a volume's copy stays until the next start");
+            tracing::warn!(%error, "cannot remove a partial volume copy until the next start");
         }
     }
 
@@ -263,7 +263,7 @@ fn keep_only(place: &Path, kept: &BTreeSet<PathBuf>) -> ImageResult<()> {
         },
     )?;
     if found != kept.len() {
-        return Err(archive_error(io::Error::other("the first pass is not here any more")));
+        return Err(archive_error(io::Error::other("the data of the first pass no longer exists")));
     }
     // The walk follows no symlinks, so these paths contain none.
     others.iter().try_for_each(|path| tree::remove_path(&place.join(path)))

@@ -106,7 +106,7 @@ fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
             // The file system does not support the attribute, or refuses it, as NFS does with root squashing. The
             // volume must stay usable.
             Err(error @ (Errno::NOTSUP | Errno::PERM | Errno::ACCESS)) => {
-                tracing::warn!(path = %from.display(), name = %name.display(), %error, "extended attribute left out");
+                tracing::warn!(path = %from.display(), name = %name.display(), %error, "skipping an extended attribute");
             }
             Err(error) => {
                 let text =

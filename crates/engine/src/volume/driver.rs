@@ -204,7 +204,9 @@ impl Volumes {
             Err(error) => Err(error),
         };
         match removed {
-            Err(error) if force => tracing::warn!(volume = volume.name, %error, "forgotten, not removed by its plugin"),
+            Err(error) if force => {
+                tracing::warn!(volume = volume.name, %error, "the plugin did not remove the volume: only its record is removed")
+            }
             other => other.map_err(|error| error.context(format!("remove {}", volume.name)))?,
         }
         if self.records.find(&volume.name).is_some() {
@@ -221,7 +223,7 @@ impl Volumes {
             return;
         }
         if let Err(error) = self.destroy_volume(&volume, false).await {
-            tracing::warn!(volume = name, %error, "an anonymous volume stays");
+            tracing::warn!(volume = name, %error, "cannot remove an anonymous volume");
         }
     }
 }

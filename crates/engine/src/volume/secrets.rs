@@ -96,7 +96,9 @@ impl SealingKey {
         let failed = |why: String| Error::internal(format!("{}: {why}", self.0.display()));
         let key = read().map_err(|error| failed(error.to_string()))?;
         XChaCha20Poly1305::new_from_slice(&key).map_err(|_| {
-            failed("this is no key: put the file back, or remove it and create the volumes with passwords anew".into())
+            failed(
+                "not a valid key: put the file back, or remove it and recreate the volumes that have passwords".into(),
+            )
         })
     }
 }

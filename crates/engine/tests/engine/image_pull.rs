@@ -277,7 +277,7 @@ async fn a_registry_that_lies_is_told_what_is_wrong_and_nothing_is_stored() {
         with(answer(200, "<html>sign in</html>"), "Content-Type", "text/html; charset=utf-8")
     })
     .await;
-    assert!(said.contains("answers with a web page"), "{said}");
+    assert!(said.contains("responds with a web page"), "{said}");
     let said =
         pull_tampered(|request, found| if is_blob(request) { answer(200, "<html>sign in</html>") } else { found })
             .await;
@@ -287,13 +287,13 @@ async fn a_registry_that_lies_is_told_what_is_wrong_and_nothing_is_stored() {
         with(answer(302, ""), "Location", &to)
     })
     .await;
-    assert!(said.contains("redirects for ever"), "{said}");
+    assert!(said.contains("too many redirects"), "{said}");
     let said = pull_tampered(move |request, found| {
         let to = format!("http://{}{}", request.headers["host"], request.line.split(' ').nth(1).unwrap());
         if is_blob(request) { with(answer(307, ""), "Location", &to) } else { found }
     })
     .await;
-    assert!(said.contains("redirects for ever"), "{said}");
+    assert!(said.contains("too many redirects"), "{said}");
     let list = "application/vnd.oci.image.index.v1+json";
     let typed = r#"{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json"}"#;
     let said = pull_tampered(move |_, _| with(answer(200, typed), "Content-Type", list)).await;

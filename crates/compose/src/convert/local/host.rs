@@ -98,7 +98,9 @@ pub(super) fn host_config(
     apply_block_io(node, &mut host)?;
     if let Some(options) = node.get("storage_opt") {
         let instead = "leave storage_opt out, or put the files on a volume with a size";
-        return Err(options.error_here(&format!("a size for a container's own files is not supported: {instead}")));
+        return Err(
+            options.error_here(&format!("a size limit for a container's writable layer is not supported: {instead}"))
+        );
     }
     Ok(host)
 }

@@ -190,9 +190,7 @@ fn populate_service(project: &Project, node: &Node, files: &dyn Files, service: 
     service.has_health_check = service::has_health_test(health.as_ref());
     if let Some(steps) = node.get("pre_start") {
         let instead = "make it a service of its own, and depend on it with condition: service_completed_successfully";
-        return Err(
-            steps.error_here(&format!("pre_start is not supported, and \"{key}\" may not do without it: {instead}"))
-        );
+        return Err(steps.error_here(&format!("pre_start is not supported, and \"{key}\" may depend on it: {instead}")));
     }
     service.post_start = develop::convert_hooks(project, node, "post_start")?;
     service.pre_stop = develop::convert_hooks(project, node, "pre_stop")?;
@@ -212,9 +210,9 @@ fn health_check(node: &Node) -> Result<Json> {
         return Ok(json!({"Test": ["NONE"]}));
     }
     if test.first().is_some_and(|word| !matches!(word.as_str(), "CMD" | "CMD-SHELL")) {
-        return Err(
-            node.error_here("healthcheck.test must begin with CMD, CMD-SHELL or NONE, or be one text for the shell")
-        );
+        return Err(node.error_here(
+            "healthcheck.test must begin with CMD, CMD-SHELL or NONE, or be a single string for the shell",
+        ));
     }
     service::health_check(node)
 }

@@ -61,7 +61,7 @@ pub(super) fn convert_endpoints(project: &Project, key: &str, service: &Node) ->
     if let Some(mode) = service.get("network_mode") {
         if service.get("networks").is_some() {
             let message = format!("service {key} declares mutually exclusive `network_mode` and `networks`");
-            return Err(mode.error_here(&format!("{message}: take one of them away")));
+            return Err(mode.error_here(&format!("{message}: remove one of them")));
         }
         let mode = mode.as_text().unwrap_or_default();
         // Of all network modes, only `bridge` supports links.

@@ -281,7 +281,7 @@ impl<'a> Build<'a> {
     /// Saves the step cache. A failure is only logged, because it merely slows later builds.
     fn save_cache(&self) {
         if let Err(error) = self.cache().save() {
-            tracing::warn!(%error, "the build cache is not saved");
+            tracing::warn!(%error, "cannot save the build cache");
         }
     }
 
@@ -348,6 +348,6 @@ fn container_id() -> String {
 async fn remove_directory(path: PathBuf) {
     let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(path)).await;
     if !matches!(removed, Ok(Ok(()))) {
-        tracing::debug!(?removed, "a build step's directory is left to the end of the build");
+        tracing::debug!(?removed, "cannot remove a build step's directory before the end of the build");
     }
 }

@@ -26,7 +26,7 @@ pub(crate) async fn remove_leftovers(builds: &Builds) {
             continue;
         }
         if let Err(error) = remove_step_container(builds, &container.id).await {
-            tracing::warn!(container = %container.id, %error, "a container of a broken-off build stays");
+            tracing::warn!(container = %container.id, %error, "cannot remove a container of an interrupted build");
         }
     }
 }
@@ -191,7 +191,7 @@ impl StageBuilder<'_> {
         let mounts: Vec<String> = info.mounts.iter().map(|mount| mount.destination.clone()).chain(targets).collect();
         let looked = upper.clone();
         let looking = tokio::task::spawn_blocking(move || mount_points::find_created(&looked, &layers, &mounts));
-        let made = looking.await.map_err(|e| BuildError::io("look at a step's changes")(std::io::Error::other(e)))?;
+        let made = looking.await.map_err(|e| BuildError::io("inspect a step's changes")(std::io::Error::other(e)))?;
         Ok(builds.images().commit_without(Some(image), &upper, made).await?)
     }
 

@@ -291,7 +291,7 @@ impl StageBuilder<'_> {
         let mode = mount.mode.unwrap_or(AGENT_MODE);
         let socket = AgentSocket::listen(own, std::sync::Arc::clone(&self.build.client), id)?;
         let given = std::os::unix::fs::chown(socket.path(), Some(mount.uid), Some(mount.gid));
-        given.map_err(BuildError::io("give an agent's socket to its user"))?;
+        given.map_err(BuildError::io("set the owner of an agent's socket"))?;
         std::fs::set_permissions(socket.path(), std::fs::Permissions::from_mode(mode))
             .map_err(BuildError::io("set the mode of an agent's socket"))?;
         step_mounts.bind(socket.path(), &target, false);

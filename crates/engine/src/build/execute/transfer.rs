@@ -258,7 +258,7 @@ impl StageBuilder<'_> {
             let dirs = StepDirs::create(&step_directory)?;
             copy::make_directory(space, &layers, &dirs, &path, user.as_deref())?;
             space.leave()?;
-            let mut made = std::fs::read_dir(&dirs.upper).map_err(BuildError::io("look at a step's directory"))?;
+            let mut made = std::fs::read_dir(&dirs.upper).map_err(BuildError::io("inspect a step's directory"))?;
             Ok(made.next().is_some())
         })
         .await?;

@@ -168,7 +168,11 @@ fn resolve_device_names(kinds: &[CdiSpec], request: &DeviceRequest) -> Result<Ve
     let each: Vec<&Device> = if numbered.is_empty() { each.collect() } else { numbered };
     let count = usize::try_from(request.count).unwrap_or(each.len());
     if count > each.len() {
-        return Err(Error::invalid(format!("{count} devices of {} are wanted, {} are there", kind.kind, each.len())));
+        return Err(Error::invalid(format!(
+            "{count} devices of {} are requested, {} are available",
+            kind.kind,
+            each.len()
+        )));
     }
     Ok(each.iter().take(count).map(|device| full(&device.name)).collect())
 }
@@ -186,7 +190,7 @@ fn load_specs(folders: &[PathBuf]) -> Vec<CdiSpec> {
             }
             match read_spec(&path, is_json) {
                 Ok(kind) => kinds.push(kind),
-                Err(error) => tracing::warn!(path = %path.display(), %error, "a CDI file is left out"),
+                Err(error) => tracing::warn!(path = %path.display(), %error, "skipping a CDI file"),
             }
         }
     }

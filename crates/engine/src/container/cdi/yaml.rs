@@ -22,7 +22,7 @@ pub(super) fn parse(text: &str) -> Result<Value> {
         let value = match event {
             Event::Scalar { value: text, style, .. } => parse_scalar(&text, style),
             Event::SequenceStart { .. } | Event::MappingStart { .. } if open.len() >= DEPTH_MAX => {
-                return Err(Error::invalid(format!("more than {DEPTH_MAX} levels inside each other")));
+                return Err(Error::invalid(format!("more than {DEPTH_MAX} levels of nesting")));
             }
             Event::SequenceStart { .. } => {
                 open.push(OpenCollection::List(Vec::new()));

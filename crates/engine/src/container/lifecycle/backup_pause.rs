@@ -94,7 +94,7 @@ impl Containers {
         let id = container.info().id.clone();
         if container.info().state.status == ContainerStatus::Paused {
             if let Err(error) = self.thaw_locked(container).await {
-                return tracing::error!(container = %id, %error, "a container stays paused after a backup");
+                return tracing::error!(container = %id, %error, "cannot unpause a container after a backup");
             }
             self.events.emit_container(&container.info(), "unpause", &[]);
         }
@@ -145,7 +145,7 @@ impl Containers {
         if let Err(error) = std::fs::remove_file(self.marker_dir().join(id))
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(container = id, %error, "cannot remove the mark of a backup's pause");
+            tracing::warn!(container = id, %error, "cannot remove the marker of a container paused for a backup");
         }
     }
 }

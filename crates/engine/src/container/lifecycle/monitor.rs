@@ -61,7 +61,7 @@ impl Containers {
             groups.remove();
         };
         if let Err(error) = tokio::task::spawn_blocking(end).await {
-            tracing::error!(id = %info.id, %error, "cannot end a container whose shim was killed");
+            tracing::error!(id = %info.id, %error, "cannot stop a container whose shim was killed");
         }
         shim::lost_exit_record()
     }

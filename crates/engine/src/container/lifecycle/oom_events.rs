@@ -22,7 +22,7 @@ impl Containers {
         let (mut memory, events) = match watched {
             Ok(watched) => watched,
             // An OOM kill is then reported at exit instead.
-            Err(error) => return tracing::debug!(id = %info.id, %error, "its memory cannot be watched"),
+            Err(error) => return tracing::debug!(id = %info.id, %error, "cannot watch a container for OOM events"),
         };
         let this = self.clone();
         let container = container.clone();

@@ -75,7 +75,7 @@ fn sweep_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
         }
         match delete_tree(&root.join(&name)) {
             Ok(()) => swept.push(id.to_owned()),
-            Err(error) => tracing::warn!(%name, %error, "cannot remove what no record refers to"),
+            Err(error) => tracing::warn!(%name, %error, "cannot remove orphaned container files"),
         }
     }
     swept
@@ -101,7 +101,7 @@ fn kill_orphaned_container(run_dir: &Path) {
 fn list_subdirs(dir: &Path) -> Vec<String> {
     let (names, complete) = subdirectories(dir);
     if let Err(error) = complete {
-        tracing::warn!(dir = %dir.display(), %error, "cannot look for all leftovers");
+        tracing::warn!(dir = %dir.display(), %error, "cannot list all orphaned container files");
     }
     names
 }

@@ -105,7 +105,7 @@ impl Containers {
         tracing::error!(
             container = %id, name = info.name, file = %error.path.display(), reason = error.why,
             "the record of a container cannot be read: the container is left as it is, with its data. \
-             Put a whole record in that place and start the daemon again, or remove the container by force"
+             Restore the record and start the daemon again, or remove the container by force"
         );
     }
 

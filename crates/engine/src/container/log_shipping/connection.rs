@@ -103,11 +103,15 @@ async fn read_ack(stream: &mut dyn Duplex, expected: &str) -> Result<()> {
     let mut answer = Vec::new();
     loop {
         if stream.read_buf(&mut answer).await? == 0 || answer.len() > ACK_BYTES_MAX {
-            return Err(Error::new(ErrorKind::UnexpectedEof, "it gives no receipt"));
+            return Err(Error::new(ErrorKind::UnexpectedEof, "the server sent no acknowledgement"));
         }
         // A parse error means that the response is still incomplete.
         if let Ok(receipt) = rmp_serde::from_slice::<Ack>(&answer) {
-            return if receipt.ack == expected { Ok(()) } else { Err(Error::other("it gives another receipt")) };
+            return if receipt.ack == expected {
+                Ok(())
+            } else {
+                Err(Error::other("the server sent a wrong acknowledgement"))
+            };
         }
     }
 }

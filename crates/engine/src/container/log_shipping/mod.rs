@@ -169,7 +169,10 @@ impl LogShippingTask {
         loop {
             let Err(error) = self.try_deliver(batch).await else {
                 if troubles.worked() {
-                    tracing::info!(container = self.info.name, "its log service is back and gets what it missed");
+                    tracing::info!(
+                        container = self.info.name,
+                        "the log server is reachable again: sending the pending lines"
+                    );
                 }
                 return true;
             };
@@ -177,7 +180,7 @@ impl LogShippingTask {
             let now = Instant::now();
             let target = &self.service.target;
             if troubles.failed(&error, now).is_some() {
-                tracing::warn!(container = self.info.name, place = %target, %error, "a log service is away: its lines wait");
+                tracing::warn!(container = self.info.name, place = %target, %error, "the log server is unreachable: lines are kept until it returns");
             }
             if self.container.is_removed() && now.duration_since(*removed_at.get_or_insert(now)) > REMOVED_RETRY_TIMEOUT
             {

@@ -104,7 +104,7 @@ fn device_nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
     });
     let found: Vec<Value> = found.collect();
     match found.is_empty() {
-        true => Err(failed(if is_folder { "there is no device in this folder" } else { "not a device node" })),
+        true => Err(failed(if is_folder { "there is no device in this directory" } else { "not a device node" })),
         false => Ok(found),
     }
 }
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!((found.len(), &found[0]["path"]), (1, &json!("/x")));
         let folder = tempfile::tempdir().unwrap();
         assert!(
-            device_nodes_at(folder.path(), folder.path()).unwrap_err().message.contains("no device in this folder")
+            device_nodes_at(folder.path(), folder.path()).unwrap_err().message.contains("no device in this directory")
         );
         assert!(device_nodes_at(Path::new("/dev/no"), Path::new("/x")).unwrap_err().message.contains("no such file"));
         // `/dev/pts` exists on any host that runs this test.

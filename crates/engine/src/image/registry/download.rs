@@ -174,7 +174,7 @@ async fn fetch(
             return Err(failure);
         }
         let pause = backoff(attempt);
-        tracing::info!(layer = id, %failure, attempt, "a layer's download broke and will be resumed");
+        tracing::info!(layer = id, %failure, attempt, "a layer download was interrupted and will be resumed");
         try_report(progress, id, &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)?;
         tokio::time::sleep(pause).await;
     }

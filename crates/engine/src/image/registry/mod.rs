@@ -62,7 +62,7 @@ async fn query_with_mirrors<T>(
             async { ask(Client::open(&mirror, reference, None, Access::Pull).await?, tag_or_digest(reference)).await };
         match asked.await {
             Ok(found) => return Ok(found),
-            Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
+            Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a request to a registry mirror failed"),
         }
     }
     let origin = registries.origin(reference).await;
@@ -159,7 +159,7 @@ async fn blocking<T: Send + 'static>(
 ) -> RegistryResult<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome.map_err(RegistryError::from),
-        Err(e) => Err(RegistryError::Other(Error::internal(format!("the image store's work was stopped: {e}")))),
+        Err(e) => Err(RegistryError::Other(Error::internal(format!("an image store operation was interrupted: {e}")))),
     }
 }
 
@@ -170,7 +170,7 @@ async fn on_registry_thread<T: Send + 'static>(
     let running = dedicated_thread::start("layer", work).map_err(|error| RegistryError::Other(error.into()))?;
     match running.await {
         Ok(outcome) => outcome.map_err(RegistryError::from),
-        Err(_) => Err(RegistryError::Other(Error::internal("the image store's work was stopped"))),
+        Err(_) => Err(RegistryError::Other(Error::internal("an image store operation was interrupted"))),
     }
 }
 

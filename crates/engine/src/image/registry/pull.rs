@@ -49,7 +49,9 @@ pub(crate) fn pull<'a>(
             match pull.from(&mirror, None).await {
                 Ok(id) => return Ok(id),
                 Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_error()),
-                Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
+                Err(failure) => {
+                    tracing::warn!(mirror = mirror.place, %failure, "a request to a registry mirror failed")
+                }
             }
         }
         let outcome = pull.from(&registries.origin(reference).await, auth).await;
@@ -98,7 +100,7 @@ impl Pull<'_> {
             Ok::<(), ImageError>(())
         };
         if let Err(failure) = blocking(move || store.change(note)).await {
-            tracing::warn!(%failure, "the time of a pull is not recorded");
+            tracing::warn!(%failure, "cannot record the time of a pull");
         }
     }
 

@@ -309,7 +309,7 @@ async fn upload_body(
             flow.record_progress(sent >= size);
             if sent >= reported + step || sent == size {
                 reported = sent;
-                let gone = |_| std::io::Error::other("the receiver of the progress went away");
+                let gone = |_| std::io::Error::other("the client stopped reading the progress");
                 report(&progress, Some(&id), "Pushing", sent, size).await.map_err(gone)?;
             }
             Ok::<_, std::io::Error>(Some((chunk, (file, sent, reported))))

@@ -96,8 +96,8 @@ fn rebuild(folder: &Path, name: &str, error: &Unreadable) -> Record {
     if !is_here {
         tracing::error!(
             volume = name, %file, reason,
-            "the record of a volume cannot be read, so nobody knows where its content is: put the file back and \
-             start the daemon again, or remove the volume with --force and create it anew"
+            "the record of a volume cannot be read, so the location of its content is unknown: put the file back and \
+             start the daemon again, or remove the volume with --force and create it again"
         );
     } else if let Err(error) = replace_damaged(&error.path, &record) {
         tracing::error!(volume = name, %file, reason, %error, "the record of a volume is damaged; its content is used as it is");

@@ -181,7 +181,7 @@ impl Records {
     pub(crate) fn damaged_record_error(&self, volume: &VolumeInfo) -> Option<Error> {
         (volume.driver == load::UNKNOWN_DRIVER).then(|| {
             Error::conflict(format!(
-                "the record of volume {} is damaged, so nobody knows where its content is: put a whole {} in its place and start the daemon again, or remove the volume with --force",
+                "the record of volume {} is damaged, so the location of its content is unknown: restore {} and start the daemon again, or remove the volume with --force",
                 volume.name,
                 self.record_dir(&volume.name).join(RECORD).display()
             ))
@@ -326,7 +326,7 @@ mod tests {
         }
         // Using an empty directory instead would silently lose the written data.
         let (volume, refusal) = damaged(&[("type", "nfs"), ("device", ":/x")], false, |_| String::new());
-        assert!(refusal.unwrap().contains("nobody knows where its content is"));
+        assert!(refusal.unwrap().contains("the location of its content is unknown"));
         assert!(Records::needs_mount(&volume));
     }
 

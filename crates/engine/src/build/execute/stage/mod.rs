@@ -67,7 +67,7 @@ impl<'b> StageBuilder<'b> {
         if built.is_err()
             && let Err(error) = self.store_pending().await
         {
-            tracing::debug!(%error, "the steps before the failed one are lost");
+            tracing::debug!(%error, "cannot cache the steps before the failed one");
         }
         (self.index, built.map(|state| (state, self.args.declared())))
     }
