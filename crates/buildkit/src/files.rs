@@ -68,6 +68,7 @@ pub(crate) async fn download_as_tar(session: &Session, wanted: FileSelection) ->
     let bridge = SyncIoBridge::new(writer);
     skep_engine::dedicated_thread::start("build-context", move || {
         if let Err(error) = write_tar(bridge, to_write) {
+            // Fails only if the build has stopped reading, or already has an error to report.
             let _ = failed.try_send(Error::from(error));
         }
     })?;
@@ -282,6 +283,7 @@ impl ContentReceiver {
                 is_complete = true;
             } else if id == number {
                 received += packet.data.len() as u64;
+                // Fails only if the reader has stopped, and the rest of the file must still be consumed.
                 let _ = pieces.send(packet.data.into()).await;
             } else {
                 self.buffer_chunk(id, packet.data)?;

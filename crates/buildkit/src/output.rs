@@ -223,7 +223,9 @@ fn list_tree(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
         if kind == 0 && metadata.nlink() > 1 {
             match links.get(&(metadata.dev(), metadata.ino())) {
                 Some(first) => (stat.linkname, stat.size) = (first.clone(), 0),
-                None => drop(links.insert((metadata.dev(), metadata.ino()), path.to_owned())),
+                None => {
+                    links.insert((metadata.dev(), metadata.ino()), path.to_owned());
+                }
             }
         }
         stats.push((stat, entry.into_path()));

@@ -105,7 +105,7 @@ impl Hierarchy {
     /// hierarchy.
     pub(crate) fn directory_of_line(&self, line: &str) -> Option<PathBuf> {
         let mut parts = line.splitn(3, ':');
-        let _ = parts.next()?;
+        let _hierarchy_id = parts.next()?;
         let controllers = parts.next()?;
         let path = parts.next()?;
         let matches_task_image = match controllers {

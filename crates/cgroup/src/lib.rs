@@ -81,6 +81,7 @@ impl CgroupDirs {
 
     /// Finds the cgroups of a running process.
     pub fn of_process(pid: u32) -> Self {
+        // A process that has exited has no such file, and is in no cgroup.
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
         let all = Hierarchy::all();
         let directory = |line| all.iter().find_map(|hierarchy| hierarchy.directory_of_line(line));
@@ -128,6 +129,7 @@ impl CgroupDirs {
                 return;
             }
             for pid in members {
+                // Fails only with ESRCH, if the process has already exited.
                 let _ = nix::sys::signal::kill(Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
             }
             reap();

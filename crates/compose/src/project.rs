@@ -97,7 +97,9 @@ impl Project {
                 continue;
             }
             match work(&mut entry.node) {
-                Err(error) if self.local.is_some() => drop(self.refused.insert(name.clone(), error.to_string())),
+                Err(error) if self.local.is_some() => {
+                    self.refused.insert(name.clone(), error.to_string());
+                }
                 done => done?,
             }
         }

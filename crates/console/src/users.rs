@@ -63,7 +63,8 @@ fn hash_password(password: &str) -> Result<String> {
 /// Returns the user if the name and password match. An unknown name takes as long to check as a wrong password.
 pub(crate) fn authenticate(users: Vec<User>, name: &str, password: &str) -> Option<User> {
     let Some(user) = users.into_iter().find(|user| user.name == name) else {
-        drop(std::hint::black_box(hash_password(password)));
+        // The hash is computed only for the time that it takes.
+        let _ = std::hint::black_box(hash_password(password));
         return None;
     };
     Argon2::default().verify_password(password.as_bytes(), &PasswordHash::new(&user.hash).ok()?).ok()?;

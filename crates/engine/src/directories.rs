@@ -33,6 +33,15 @@ pub(crate) fn is_being_removed(name: &str) -> bool {
     name.ends_with(REMOVING_SUFFIX)
 }
 
+/// Removes a tree of leftover files in place. A failure only wastes space, so it is logged.
+pub(crate) fn remove_leftovers(dir: &Path) {
+    if let Err(error) = std::fs::remove_dir_all(dir)
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::debug!(path = %dir.display(), %error, "cannot remove leftover files");
+    }
+}
+
 /// Removes a directory tree. Succeeds if it does not exist.
 pub(crate) fn delete_tree(dir: &Path) -> Result<()> {
     let gone = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;

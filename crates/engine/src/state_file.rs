@@ -107,6 +107,7 @@ pub(crate) fn recover_items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
         }
     }
     let mut found = Vec::new();
+    // A syntax error is expected: the items before it have been collected.
     let _ = serde_json::Deserializer::from_slice(bytes).deserialize_seq(ItemsVisitor(&mut found));
     found.into_iter().filter_map(|item| serde_json::from_value(item).ok()).collect()
 }

@@ -102,6 +102,7 @@ impl LogFile {
         let _ = serde_json::to_writer(&mut *out, &text);
         let stream = stream.name();
         let time = at.to_rfc3339();
+        // Writing into memory cannot fail.
         let _ = writeln!(out, ",\"stream\":\"{stream}\",{}\"time\":\"{time}\"}}", self.attributes);
     }
 

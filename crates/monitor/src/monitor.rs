@@ -91,6 +91,7 @@ impl CleanUp {
             groups.kill_all(reap_all);
         }
         groups.remove();
+        // A leftover is harmless: the engine removes the whole run directory later.
         let _ = std::fs::remove_dir_all(self.state_dir);
         oom_killed
     }
@@ -98,6 +99,7 @@ impl CleanUp {
 
 /// Sets this process's name for `top` and `pgrep`. Otherwise the kernel would name it after a descriptor.
 pub fn set_name() {
+    // PR_SET_NAME fails only for an invalid pointer.
     let _ = nix::sys::prctl::set_name(c"skep-shim");
 }
 

@@ -407,7 +407,9 @@ impl Server {
         let Some(stdin) = &self.stdin else { return };
         while !self.input.is_empty() {
             match nix::unistd::write(stdin, self.input.as_slices().0) {
-                Ok(count) => drop(self.input.drain(..count)),
+                Ok(count) => {
+                    self.input.drain(..count);
+                }
                 Err(nix::Error::EAGAIN) => return,
                 Err(nix::Error::EINTR) => {}
                 // The process closed its stdin: discard the remaining input.

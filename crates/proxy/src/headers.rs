@@ -62,7 +62,9 @@ pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: RemotePeer
     remove_hop_by_hop(headers, is_upgrade);
     let host = HeaderValue::from_str(authority.as_str()).ok()?;
     let claims: Vec<HeaderName> = headers.keys().filter(|name| is_forwarding_header(name.as_str())).cloned().collect();
-    claims.into_iter().for_each(|name| drop(headers.remove(name)));
+    for name in claims {
+        headers.remove(name);
+    }
     let address = HeaderValue::from_str(&client.to_string()).ok()?;
     headers.insert(FORWARDED_FOR, address.clone());
     headers.insert(REAL_IP, address);
@@ -122,11 +124,9 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
         headers.remove(header::CONTENT_LENGTH);
     }
     let others = ["keep-alive", "proxy-connection"].map(HeaderName::from_static);
-    listed
-        .into_iter()
-        .chain([header::CONNECTION, header::TE])
-        .chain(others)
-        .for_each(|name| drop(headers.remove(name)));
+    for name in listed.into_iter().chain([header::CONNECTION, header::TE]).chain(others) {
+        headers.remove(name);
+    }
     if let Some(upgrade) = upgrade {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, upgrade);

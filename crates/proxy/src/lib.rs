@@ -84,7 +84,9 @@ fn bind_and_drop_privileges(
 async fn serve_control(state: Arc<State>, control: UnixListener) {
     loop {
         match control.accept().await {
-            Ok((agent, _)) => drop(tokio::spawn(handle_control_connection(state.clone(), agent))),
+            Ok((agent, _)) => {
+                tokio::spawn(handle_control_connection(state.clone(), agent));
+            }
             Err(_) => tokio::time::sleep(listen::ACCEPT_PAUSE).await,
         }
     }

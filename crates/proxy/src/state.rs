@@ -33,7 +33,9 @@ impl State {
 
     pub(crate) fn take(&self, given: ProxyTable) {
         match RoutingTable::new(given, self.table().as_deref(), &self.in_use) {
-            Ok(table) => drop(self.table.send_replace(Some(Arc::new(table)))),
+            Ok(table) => {
+                self.table.send_replace(Some(Arc::new(table)));
+            }
             Err(error) => tracing::error!(%error, "the proxy keeps its previous routes"),
         }
     }

@@ -310,6 +310,7 @@ pub(crate) async fn check_status(response: Response, url: &str) -> RegistryResul
         return Ok(response);
     }
     let status = response.status().as_u16();
+    // If the body is unreadable or too large, the status alone describes the failure.
     let body = read_body(response, ERROR_BODY_BYTES_MAX, url).await.unwrap_or_default();
     Err(RegistryError::from_response(status, &body))
 }

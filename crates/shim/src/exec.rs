@@ -126,6 +126,7 @@ pub(crate) fn start(
     match read_status(status_read)? {
         None => Ok((pid, ends)),
         Some(failure) => {
+            // Only reaps the child, which has already reported why it failed.
             let _ = nix::sys::wait::waitpid(pid, None);
             Err(failure)
         }
@@ -206,6 +207,7 @@ fn exec_in_container(plan: ExecPlan<'_>, is_placed: bool) -> ! {
 }
 
 fn enter_container(plan: &ExecPlan<'_>, is_placed: bool) -> Result<(), LaunchError> {
+    // Fails only for a process group leader, which a new child is not.
     let _ = nix::unistd::setsid();
     let missed = plan.unified_cgroup.as_ref().filter(|_| !is_placed).map(|place| &place.entry);
     for mut group in plan.groups.iter().chain(missed) {
@@ -245,9 +247,11 @@ fn connect_streams(plan: &ExecPlan<'_>) -> Result<(), LaunchError> {
             let master =
                 OpenOptions::new().read(true).write(true).open("/dev/pts/ptmx").map_err(runtime("open terminal"))?;
             if plan.console_size != (0, 0) {
+                // The process also works with the default size.
                 let _ = set_window_size(master.as_raw_fd(), plan.console_size.0, plan.console_size.1);
             }
             let slave = sys::open_terminal_peer(master.as_raw_fd()).map_err(runtime("open terminal"))?;
+            // If this fails, the process can still use the descriptors that it inherits.
             let _ = nix::unistd::fchown(&slave, Some(plan.process.user().uid().into()), None);
             let fds = [master.as_raw_fd()];
             let message = [ControlMessage::ScmRights(&fds)];

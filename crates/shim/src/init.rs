@@ -36,6 +36,7 @@ pub(crate) fn become_init(
     execute: impl FnOnce() -> i32,
 ) -> i32 {
     let all = SigSet::all();
+    // Fails only for invalid arguments.
     let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&all), None);
     let Ok((here, there)) = UnixStream::pair() else { return EXIT_NOT_STARTED };
     let child = match sys::fork_single_threaded() {
@@ -58,6 +59,7 @@ pub(crate) fn become_init(
     let status = above(status);
     let here = above(here.as_raw_fd());
     let Err(error) = exec_init(program, here, args, env);
+    // Fails only with ESRCH, if the process has already exited.
     let _ = kill(child, Signal::SIGKILL);
     write_status(status, LaunchError::runtime(format!("run the program of --init: {error}")));
     EXIT_NOT_STARTED

@@ -82,6 +82,7 @@ pub(crate) fn create(
 impl CreatedContainer {
     /// Kills the process before it runs any of the container's code.
     pub(crate) fn abandon(self) {
+        // Both calls fail only if the process is already gone.
         let _ = nix::sys::signal::kill(self.pid, nix::sys::signal::Signal::SIGKILL);
         let _ = nix::sys::wait::waitpid(self.pid, None);
     }
@@ -118,6 +119,7 @@ fn create_with_terminal(
     (bundle, spec): (&Bundle, &Spec),
 ) -> Result<(LibContainer, ShimEnds), LaunchError> {
     let path = run_dir.join(CONSOLE_SOCKET);
+    // ENOENT is harmless, and so is a leftover socket until `bind` reports it.
     let _ = std::fs::remove_file(&path);
     let listener = UnixListener::bind(&path).map_err(|e| LaunchError::runtime(format!("console socket: {e}")))?;
     // The connection waits in the listen backlog and the descriptor in the socket buffer, so no second thread is needed
@@ -128,8 +130,10 @@ fn create_with_terminal(
         .map_err(ShimError::at("accept console socket"))
         .and_then(|(socket, _)| stdio::receive_descriptor(&socket))
         .map_err(LaunchError::runtime)?;
+    // ENOENT is harmless, and so is a leftover socket until `bind` reports it.
     let _ = std::fs::remove_file(&path);
     if config.console_size != (0, 0) {
+        // The process also works with the default size.
         let _ = set_window_size(terminal.as_raw_fd(), config.console_size.0, config.console_size.1);
     }
     // The process opens `/dev/stdout` by path, so its user needs access to the terminal.

@@ -64,6 +64,7 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
             if let ProcessToStart::Init { spec } = &work {
                 cgroups_of(spec).remove();
             }
+            // Fails if the engine is gone, which then finds the failure in `exit.json`.
             let _ = report(&channel, &StartReport::Failed(record));
             return Ok(());
         }
@@ -81,6 +82,7 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
 
 /// Kills the started process. For a container, also kills and removes its cgroups.
 fn kill_started_process(pid: Pid, work: &ProcessToStart) {
+    // Fails only with ESRCH, if the process has already exited.
     let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
     if let ProcessToStart::Init { spec } = work {
         let groups = cgroups_of(spec);

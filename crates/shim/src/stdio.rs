@@ -47,6 +47,7 @@ impl ChildEnds {
             let is_pipe =
                 nix::sys::stat::fstat(fd.as_fd()).is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFIFO);
             if is_pipe {
+                // If this fails, the process can still use the descriptor that it inherits.
                 let _ = nix::unistd::fchown(fd.as_fd(), Some(uid.into()), None);
             }
         }
@@ -65,6 +66,7 @@ pub(crate) fn reopen_null_read_write() {
     let is_null = nix::sys::stat::fstat(sys::STDIN)
         .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == libc::makedev(1, 3));
     if is_null && let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") {
+        // If this fails, stdin remains `/dev/null` in its previous mode.
         let _ = sys::replace_standard_fd(null.as_raw_fd(), 0);
     }
 }

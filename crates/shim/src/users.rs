@@ -51,6 +51,7 @@ impl NamespaceHolder {
             ForkResult::Child => {
                 let entered = of.map_or(Ok(()), |other| setns(other, CloneFlags::CLONE_NEWUSER));
                 if entered.and_then(|()| nix::sched::unshare(flags)).is_ok() {
+                    // Fails only with EPIPE, if the parent is gone.
                     let _ = nix::unistd::write(&tell, b"y");
                     nix::unistd::pause();
                 }
@@ -84,6 +85,7 @@ impl NamespaceHolder {
 
 impl Drop for NamespaceHolder {
     fn drop(&mut self) {
+        // Both calls fail only if the process is already gone.
         let _ = kill(self.0, Signal::SIGKILL);
         let _ = waitpid(self.0, None);
     }

@@ -404,7 +404,9 @@ fn plain_variables(text: &str, escape: char) -> Vec<String> {
     let is_part = |c: &char| c.is_ascii_alphanumeric() || *c == '_';
     while let Some(c) = rest.next() {
         match c {
-            c if c == escape && !is_quoted => drop(rest.next()),
+            c if c == escape && !is_quoted => {
+                rest.next();
+            }
             '\'' => is_quoted = !is_quoted,
             '$' if !is_quoted => {
                 let has_braces = rest.next_if_eq(&'{').is_some();

@@ -38,6 +38,7 @@ pub(crate) async fn run<T: Send + 'static>(
             let mut space = MountNamespace::default();
             let result = work(&mut space);
             space.close();
+            // Fails only if the build was cancelled and no longer waits.
             let _ = done.send(result);
         })
         .map_err(BuildError::io("start a thread for build files"))?;

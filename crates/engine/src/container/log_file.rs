@@ -326,6 +326,7 @@ pub(super) async fn follow(
             // Read once more after the exit, to pick up the last lines.
             () = &mut ended => over = true,
             ready = events.readable() => {
+                // The events only wake this loop. EAGAIN means that there were none.
                 let _ = inotify.read_events();
                 ready?.clear_ready();
             }

@@ -45,6 +45,7 @@ impl Logs {
             };
             let ended = async move {
                 let over = |s: &Snapshot| s.removed || !s.info.state.status.is_running();
+                // Fails only if the container is gone, which also ends the log.
                 let _ = snapshots.wait_for(over).await;
             };
             tokio::select! {

@@ -64,6 +64,7 @@ impl Overlays {
         let mut layers = vec![overlay.upper];
         layers.extend(overlay.lower);
         let tree = Tree::of_layers(&layers)?;
+        // An image need not have these files; numeric IDs work without them.
         let passwd = tree.read_text("etc/passwd").unwrap_or_default();
         let group = tree.read_text("etc/group").unwrap_or_default();
         user::resolve(&info.config.user, &info.host.group_add, &passwd, &group)

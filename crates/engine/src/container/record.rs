@@ -27,6 +27,7 @@ pub(crate) fn save(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()
 /// Hard-links the record to its backup name, which non-durable saves do not replace.
 fn link_backup(dir: &Path) -> std::io::Result<()> {
     let temporary = dir.join(format!("{ACKNOWLEDGED}.tmp"));
+    // The file is normally missing. After any other error, the link below fails.
     let _ = fs::remove_file(&temporary);
     fs::hard_link(dir.join(RECORD), &temporary)?;
     fs::rename(temporary, dir.join(ACKNOWLEDGED))

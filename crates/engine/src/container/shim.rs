@@ -37,7 +37,7 @@ pub(crate) enum StartOutcome {
 
 /// Warms up the kernel's cgroup migration lock for a shim that is about to start a container.
 pub(crate) fn warm_up_cgroup_lock() {
-    drop(tokio::task::spawn_blocking(skep_cgroup::warm_up_migration_lock));
+    tokio::task::spawn_blocking(skep_cgroup::warm_up_migration_lock);
 }
 
 /// Writes the configuration and spawns a shim in `run_dir`; returns when it is ready.
@@ -88,6 +88,7 @@ async fn read_report(channel: &mut BufReader<UnixStream>) -> Result<Option<Start
 }
 
 fn read_shim_stderr(run_dir: &Path) -> String {
+    // The file is missing if the shim was never started.
     let text = std::fs::read_to_string(run_dir.join(STDERR_FILE)).unwrap_or_default();
     let text = text.trim();
     if text.is_empty() { "the shim ended without a reason".to_owned() } else { text.to_owned() }
@@ -176,6 +177,7 @@ pub(crate) async fn wait_for_pid_exit(pid: u32, ticks: u64) {
         return;
     }
     if let Ok(fd) = process::watch(fd, tokio::io::Interest::READABLE) {
+        // Fails only when the runtime is shutting down.
         let _ = fd.readable().await;
     }
 }

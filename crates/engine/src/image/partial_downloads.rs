@@ -46,6 +46,7 @@ pub(crate) fn open(path: &Path, size: u64) -> ImageResult<Writer> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory).map_err(failed("making"))?;
     }
+    // The file is missing unless an earlier download was interrupted.
     let known = std::fs::metadata(path).map(|metadata| metadata.len()).unwrap_or_default();
     if known == 0 || known > size {
         return start_download(path);

@@ -117,6 +117,7 @@ pub(crate) fn stream(store: Arc<Store>, plan: SavePlan) -> Box<dyn AsyncRead + S
         }
     });
     if let Err(error) = started {
+        // Cannot fail: the channel is still empty, and its receiver is alive.
         let _ = failed.try_send(Err(error));
     }
     Box::new(StreamReader::new(ReceiverStream::new(receiver)))

@@ -124,6 +124,7 @@ impl Networks {
 fn next_interface(info: &ContainerInfo) -> usize {
     let connected = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).count();
     let inside = Path::new("/proc").join(info.state.pid.to_string()).join("net/dev");
+    // The file is missing if the container has just exited.
     let text = std::fs::read_to_string(inside).unwrap_or_default();
     let numbers = text.lines().filter_map(|line| line.trim().strip_prefix("eth")?.split(':').next()?.parse().ok());
     numbers.map(|number: usize| number + 1).max().unwrap_or(connected)

@@ -61,13 +61,17 @@ impl InstalledPlugins {
         for name in names {
             let folder = root.join(&name);
             match load(&folder.join(RECORD)) {
-                Ok(Some(plugin)) if plugin.id == name => drop(table.insert(name, plugin)),
+                Ok(Some(plugin)) if plugin.id == name => {
+                    table.insert(name, plugin);
+                }
                 _ if is_being_removed(&name) => {
                     if let Err(error) = delete_tree(&folder) {
                         tracing::warn!(%error, "cannot delete the files of a removed plugin");
                     }
                 }
-                Ok(None) => drop(unreadable.insert(name)),
+                Ok(None) => {
+                    unreadable.insert(name);
+                }
                 other => {
                     let reason = other.err().map_or_else(|| "it is another plugin's".to_owned(), |error| error.why);
                     log_unreadable_record(&folder, &reason);

@@ -1,5 +1,6 @@
 //! A managed plugin's run directory: `s` holds its socket, `m` its propagated mounts.
 
+use crate::directories::remove_leftovers;
 use crate::paths::Paths;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_model::container::ContainerInfo;
@@ -32,7 +33,8 @@ pub(crate) fn clear(paths: &Paths, id: &str) {
     // It is not a mount point if its setup failed.
     while umount2(&dir.join("m"), MntFlags::MNT_DETACH).is_ok() {}
     let _ = std::fs::remove_dir(dir.join("m"));
-    let _ = std::fs::remove_dir_all(dir.join("s"));
+    remove_leftovers(&dir.join("s"));
+    // Fails with ENOTEMPTY if a mount is stuck, whose content must not be deleted.
     let _ = std::fs::remove_dir(dir);
 }
 

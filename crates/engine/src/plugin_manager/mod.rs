@@ -214,7 +214,11 @@ impl PluginManager {
         material: PluginContent,
     ) -> Result<PluginInfo> {
         // The name may have been taken while the plugin was fetched.
-        let name = self.free_plugin_name(name).inspect_err(|_| drop(self.images.remove(&material.image, false)))?;
+        let name = self.free_plugin_name(name).inspect_err(|_| {
+            if let Err(error) = self.images.remove(&material.image, false) {
+                tracing::debug!(%error, "cannot remove the image of a plugin that was not installed");
+            }
+        })?;
         let config: PluginConfig = config::read(&material.config)?;
         let settings = config.settings();
         let mut plugin = PluginInfo { id: new_id(), name, reference, settings, config, ..PluginInfo::default() };

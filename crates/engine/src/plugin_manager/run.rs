@@ -111,6 +111,7 @@ impl PluginManager {
         };
         if let Err(error) = started {
             let said = self.log_tail(&plugin).await;
+            // Fails if the container is not running, which is the desired state.
             let _ = self.containers.stop(plugin.container.as_str(), Some(0), None).await;
             return Err(Error { message: format!("{}{said}", error.message), ..error });
         }
@@ -205,9 +206,12 @@ impl PluginManager {
         // A container whose record is lost may be using any image.
         let spared = |image: &String| used.contains(image) || used.contains("");
         for image in self.images.store().plugin_image_ids().iter().filter(|image| !spared(image)) {
-            let _ = self.images.remove(image, true);
+            if let Err(error) = self.images.remove(image, true) {
+                tracing::debug!(%image, %error, "cannot remove an unused plugin image");
+            }
         }
         for plugin in plugins.iter().filter(|plugin| !plugin.enabled) {
+            // Fails if the container is not running, which is the desired state.
             let _ = self.containers.stop(plugin.container.as_str(), Some(0), None).await;
         }
     }

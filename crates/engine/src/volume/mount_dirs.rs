@@ -86,6 +86,7 @@ impl MountDirs {
     pub(super) fn forget(&self, name: &str) {
         let folder = self.root.join(name);
         for path in [folder.join("fs"), folder.join("users"), folder] {
+            // ENOENT, ENOTEMPTY and EBUSY are expected.
             let _ = std::fs::remove_dir(path);
         }
     }

@@ -106,6 +106,7 @@ pub(crate) async fn mount(options: &Options, at: &Path, folder: &Path) -> Result
     let status = match tokio::time::timeout(MOUNT_TIMEOUT, child.wait()).await {
         Ok(status) => status?,
         Err(_) => {
+            // Fails only if sshfs has just exited.
             let _ = child.kill().await;
             return Err(Error::unavailable(format!("sshfs: no connection within {} s", MOUNT_TIMEOUT.as_secs())));
         }

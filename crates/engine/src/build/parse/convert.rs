@@ -290,7 +290,9 @@ fn apply_copy_flags(transfer: &mut Transfer, flags: &Flags, line: usize) -> Resu
             ("keep-git-dir", true) => transfer.keep_git_dir = parse_bool_flag(name, value.as_deref(), line)?,
             ("unpack", true) => transfer.unpack = Some(parse_bool_flag(name, value.as_deref(), line)?),
             // Ignored: layers are always built independently of those below them.
-            ("link", _) => drop(parse_bool_flag(name, value.as_deref(), line)?),
+            ("link", _) => {
+                parse_bool_flag(name, value.as_deref(), line)?;
+            }
             ("parents", false) => transfer.parents = parse_bool_flag(name, value.as_deref(), line)?,
             _ => return Err(at(format!("Unknown flag: {name}"))),
         }

@@ -42,6 +42,7 @@ impl Archives {
             return Ok(FilesystemView { tree, users, _lock: None });
         }
         if let Some((pid, ticks)) = owned.last_shim {
+            // A shim that is stuck must not block the request for ever.
             let _ = tokio::time::timeout(PREVIOUS_SHIM_TIMEOUT, shim::wait_for_pid_exit(pid, ticks)).await;
         }
         self.volumes.acquire_all(&info).await?;

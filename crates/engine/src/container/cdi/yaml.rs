@@ -44,7 +44,9 @@ pub(super) fn parse(text: &str) -> Result<Value> {
             None => return Ok(value),
             Some(OpenCollection::List(items)) => items.push(value),
             Some(OpenCollection::Map(map, key)) => match key.take() {
-                Some(name) => drop(map.insert(name, value)),
+                Some(name) => {
+                    map.insert(name, value);
+                }
                 None => *key = Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned)),
             },
         }

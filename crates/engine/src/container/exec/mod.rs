@@ -8,6 +8,7 @@ use crate::container::registry::{Container, Snapshot};
 use crate::container::shim::{self, StartOutcome};
 use crate::container::spec::{self, confinement};
 use crate::container::{AttachOptions, Attached, Launcher, Registry, user};
+use crate::directories::remove_leftovers;
 use crate::events::Events;
 use crate::id::new_id;
 use crate::mutex::lock;
@@ -173,11 +174,11 @@ impl Execs {
         let started = match outcome {
             Ok(StartOutcome::Started(started)) => started,
             Ok(StartOutcome::Failed(record)) => {
-                let _ = std::fs::remove_dir_all(&run_dir);
+                remove_leftovers(&run_dir);
                 return Err(record);
             }
             Err(error) => {
-                let _ = std::fs::remove_dir_all(&run_dir);
+                remove_leftovers(&run_dir);
                 return Err(ExitRecord {
                     exit_code: 126,
                     started: false,
@@ -194,7 +195,7 @@ impl Execs {
             let record = shim::wait_exit(&run_dir, &started).await.unwrap_or_else(shim::lost_exit_record);
             execs.exec_ended(&container, &id, record.exit_code);
             drop(hold);
-            let _ = std::fs::remove_dir_all(&run_dir);
+            remove_leftovers(&run_dir);
         });
         Ok(())
     }
@@ -209,6 +210,7 @@ impl Execs {
     ) -> Result<StartOutcome> {
         std::fs::create_dir_all(run_dir)?;
         let tree = shim::open_root(&self.paths.run_dir(&info.id), info)?;
+        // An image need not have these files; numeric IDs work without them.
         let passwd = tree.read_text("etc/passwd").unwrap_or_default();
         let group = tree.read_text("etc/group").unwrap_or_default();
         let wanted = if exec.config.user.is_empty() { &info.config.user } else { &exec.config.user };
@@ -300,6 +302,7 @@ impl Execs {
         // The output ends a moment before the exit is known.
         let mut snapshots = container.subscribe();
         let ended = |s: &Snapshot| !s.info.exec_ids.contains(&id);
+        // Fails only if the container is gone, which also ends the exec.
         let _ = snapshots.wait_for(ended).await;
         drop(guard);
         Ok(self.table.find(&id)?.exit_code.unwrap_or(-1))

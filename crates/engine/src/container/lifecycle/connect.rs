@@ -77,7 +77,9 @@ impl Containers {
             self.networks.disconnect_running(&info, &leg).await?;
             reset_endpoint(&mut leg);
         }
-        let mut info = container.change(|info| drop(info.endpoints.remove(name)));
+        let mut info = container.change(|info| {
+            info.endpoints.remove(name);
+        });
         let ports =
             if was_connected { self.networks.update_primary_endpoint(&info).await } else { Ok(info.ports.clone()) };
         if let Ok(ports) = &ports {

@@ -9,6 +9,7 @@ use crate::container::spec::{capabilities, devices, resources};
 use crate::container::subpaths::VolumeSource;
 use crate::container::userns::check_users;
 use crate::container::{AppArmorStatus, apparmor, merge, mount_sources, names, record, shim, sysctls};
+use crate::directories::remove_leftovers;
 use crate::id::new_id;
 use crate::network::check_links;
 use crate::network::endpoint_config::requested_endpoints;
@@ -152,8 +153,8 @@ impl Containers {
 
     async fn roll_back_create(self: &Arc<Self>, info: &ContainerInfo) {
         self.volumes.release_all(info).await;
-        let _ = std::fs::remove_dir_all(self.paths.container_dir(&info.id));
-        let _ = std::fs::remove_dir_all(self.paths.overlay_dir(&info.id));
+        remove_leftovers(&self.paths.container_dir(&info.id));
+        remove_leftovers(&self.paths.overlay_dir(&info.id));
         for point in info.mounts.iter().filter(|point| point.kind == MountKind::Volume) {
             self.volumes.remove_if_anonymous(&point.name, &*self.registry).await;
         }

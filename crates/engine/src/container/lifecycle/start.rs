@@ -61,6 +61,7 @@ impl Containers {
         owned: &mut LockedState,
     ) -> Result<()> {
         if let Some((pid, ticks)) = owned.last_shim.take() {
+            // A shim that is stuck must not block the start for ever.
             let _ = tokio::time::timeout(PREVIOUS_SHIM_TIMEOUT, shim::wait_for_pid_exit(pid, ticks)).await;
         }
         let info = container.info();

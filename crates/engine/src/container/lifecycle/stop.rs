@@ -169,6 +169,7 @@ impl Containers {
             if info.state.status == ContainerStatus::Paused {
                 self.thaw(&container).await?;
             }
+            // The signal was delivered, so the call succeeds even if the exit takes longer than the timeout.
             let _ =
                 tokio::time::timeout(KILL_TIMEOUT, ended.wait_for(|snapshot| !snapshot.info.state.status.is_running()))
                     .await;

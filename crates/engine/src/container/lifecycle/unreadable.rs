@@ -183,6 +183,7 @@ impl Containers {
         self.clean_up_after_lost_shim(info).await;
         let Ok(Some(started)) = shim::read_started(&self.paths.run_dir(&info.id)) else { return };
         process::kill(started.pid, started.pid_start_ticks);
+        // A shim that is stuck must not block the removal for ever.
         let _ = tokio::time::timeout(
             SHIM_EXIT_TIMEOUT,
             shim::wait_for_pid_exit(started.shim_pid, started.shim_start_ticks),

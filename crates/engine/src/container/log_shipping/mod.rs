@@ -43,6 +43,7 @@ struct ShippedPosition {
 
 impl ShippedPosition {
     fn read(dir: &Path) -> Self {
+        // The file is missing until the first line is shipped. Without it, lines are at worst sent twice.
         let bytes = std::fs::read(dir.join(POSITION_FILE)).unwrap_or_default();
         // An unreadable position restarts from the beginning: duplicates are better than lost lines.
         serde_json::from_slice(&bytes).unwrap_or_default()

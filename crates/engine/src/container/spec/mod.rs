@@ -220,7 +220,9 @@ fn environment(hostname: &str, tty: bool, base: &[String], own: &[String], home:
         let position = out.iter().position(|known| key(known) == key(entry));
         match (position, entry.contains('=')) {
             (Some(index), true) => out[index].clone_from(entry),
-            (Some(index), false) => drop(out.remove(index)),
+            (Some(index), false) => {
+                out.remove(index);
+            }
             (None, true) => out.push(entry.clone()),
             (None, false) => {}
         }

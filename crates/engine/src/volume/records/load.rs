@@ -1,7 +1,7 @@
 //! Loads volume records at startup. A volume with a damaged record keeps its content and name.
 
 use super::{DATA, RECORD, Record};
-use crate::directories::{is_being_removed, subdirectories};
+use crate::directories::{is_being_removed, remove_leftovers, subdirectories};
 use crate::state_file::{self, Unreadable, take};
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, Result, Timestamp, validate};
@@ -23,7 +23,7 @@ pub(super) fn load(root: &Path) -> BTreeMap<String, Record> {
 
 fn load_one(folder: &Path, name: &str) -> Option<Record> {
     if name.starts_with('.') && is_being_removed(name) {
-        let _ = std::fs::remove_dir_all(folder);
+        remove_leftovers(folder);
         return None;
     }
     // Ignore entries that are not valid volume names.
@@ -32,7 +32,7 @@ fn load_one(folder: &Path, name: &str) -> Option<Record> {
     let error = match state_file::read::<Record>(&path) {
         Ok(Some(record)) if record.info.name == name => return Some(relocate(folder, record)),
         Ok(Some(_)) if is_being_removed(name) => {
-            let _ = std::fs::remove_dir_all(folder);
+            remove_leftovers(folder);
             return None;
         }
         Ok(Some(record)) => {
@@ -67,8 +67,10 @@ fn relocate(folder: &Path, mut record: Record) -> Record {
 /// Removes the empty data directory and partial record of an interrupted create. Anything with other content is kept.
 fn remove_interrupted_create(folder: &Path) {
     for name in state_file::temporary_names(RECORD) {
+        // ENOENT is expected: at most one of the names was in use.
         let _ = std::fs::remove_file(folder.join(name));
     }
+    // ENOENT and ENOTEMPTY are expected.
     let _ = std::fs::remove_dir(folder.join(DATA));
     let _ = std::fs::remove_dir(folder);
 }
