@@ -10,8 +10,8 @@ fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=web");
     let out = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
     let mut rows = Vec::new();
-    for folder in ["web", "web/views", "web/vendor"] {
-        for entry in fs::read_dir(folder)? {
+    for directory in ["web", "web/views", "web/vendor"] {
+        for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             if !path.extension().is_some_and(|ending| ["js", "css", "svg", "txt"].iter().any(|known| ending == *known))
             {

@@ -60,17 +60,17 @@ fn build_monitor(out: &Path) -> Result<()> {
     }
     // Use a separate target directory, because the outer cargo has locked its own. Clippy, test and release builds
     // share it.
-    let outer = out.ancestors().take(OUT_DIR_DEPTH + 1).find(|folder| folder.join("CACHEDIR.TAG").exists());
-    let folder = outer.unwrap_or(out).join("inner");
+    let outer = out.ancestors().take(OUT_DIR_DEPTH + 1).find(|directory| directory.join("CACHEDIR.TAG").exists());
+    let directory = outer.unwrap_or(out).join("inner");
     let target = required_env_var("TARGET")?;
     let mut cargo = Command::new(required_env_var("CARGO")?);
     cargo.args(["rustc", "--locked", "--package", MONITOR, "--bin", MONITOR, "--profile", MONITOR_PROFILE]);
-    cargo.arg("--target").arg(&target).arg("--target-dir").arg(&folder).arg("--").args(MONITOR_OPTIONS);
+    cargo.arg("--target").arg(&target).arg("--target-dir").arg(&directory).arg("--").args(MONITOR_OPTIONS);
     // Clippy and extra flags, such as a fuzzer's, apply only to the outer build.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env("CARGO_ENCODED_RUSTFLAGS", "").env("CARGO_INCREMENTAL", "0");
-    cargo.env("CARGO_BUILD_BUILD_DIR", &folder);
+    cargo.env("CARGO_BUILD_BUILD_DIR", &directory);
     run(&mut cargo, MONITOR)?;
-    std::fs::copy(folder.join(target).join(MONITOR_PROFILE).join(MONITOR), out.join(MONITOR))?;
+    std::fs::copy(directory.join(target).join(MONITOR_PROFILE).join(MONITOR), out.join(MONITOR))?;
     Ok(())
 }
 

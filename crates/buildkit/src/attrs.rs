@@ -16,10 +16,10 @@ pub struct Request {
     pub session: String,
     pub options: BuildOptions,
     /// Session IDs by local directory name. Directories not listed here are served by `session`.
-    pub(crate) folder_sessions: BTreeMap<String, String>,
+    pub(crate) directory_sessions: BTreeMap<String, String>,
     /// The names under which the client serves the context directory and the Dockerfile directory.
-    pub(crate) context_folder: String,
-    pub(crate) dockerfile_folder: String,
+    pub(crate) context_directory: String,
+    pub(crate) dockerfile_directory: String,
     /// Whether the Dockerfile comes from the client's Dockerfile directory, even if the context is remote.
     pub(crate) has_own_dockerfile: bool,
     /// URL of a remote or uploaded context; empty if the context is a directory on the client.
@@ -42,7 +42,7 @@ pub(crate) enum Output {
     #[default]
     Image,
     /// The image's files are sent to the client as a directory.
-    Folder,
+    Directory,
     /// The image's files are sent to the client as a tar archive.
     Tar,
     /// The image is sent to the client as an OCI layout archive that `load` can read.
@@ -69,15 +69,15 @@ impl Request {
         Self {
             session: session.to_owned(),
             options: BuildOptions { style: Style::Events, rules: BuilderRules::BuildKit, ..options },
-            context_folder: "context".to_owned(),
-            dockerfile_folder: "dockerfile".to_owned(),
+            context_directory: "context".to_owned(),
+            dockerfile_directory: "dockerfile".to_owned(),
             has_own_dockerfile: false,
             address: String::new(),
             named: BTreeMap::new(),
             push: false,
             output: Output::Image,
             question: None,
-            folder_sessions: BTreeMap::new(),
+            directory_sessions: BTreeMap::new(),
             warnings: Vec::new(),
         }
     }
@@ -121,8 +121,8 @@ impl Request {
             options.labels.insert(label.to_owned(), value.to_owned());
             return Ok(());
         }
-        if let Some(folder) = name.strip_prefix("local-sessionid:") {
-            self.folder_sessions.insert(folder.to_owned(), value.to_owned());
+        if let Some(directory) = name.strip_prefix("local-sessionid:") {
+            self.directory_sessions.insert(directory.to_owned(), value.to_owned());
             return Ok(());
         }
         if let Some(context) = name.strip_prefix("context:") {
@@ -149,9 +149,9 @@ impl Request {
                 options.cache_from = value.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect()
             }
             "cache-imports" => self.parse_cache_imports(value)?,
-            "contextkey" => value.clone_into(&mut self.context_folder),
+            "contextkey" => value.clone_into(&mut self.context_directory),
             "dockerfilekey" => {
-                value.clone_into(&mut self.dockerfile_folder);
+                value.clone_into(&mut self.dockerfile_directory);
                 self.has_own_dockerfile = true;
             }
             "ulimit" | "cgroup-parent" | "hostname" if !value.is_empty() => {
@@ -196,7 +196,7 @@ impl Request {
     ) -> Result<()> {
         self.output = match kind {
             "" | "moby" | "image" => Output::Image,
-            "local" => Output::Folder,
+            "local" => Output::Directory,
             "tar" => Output::Tar,
             "docker" | "oci" => Output::Archive,
             _ => return Err(Error::not_implemented(format!("the output type {kind} is not supported"))),
@@ -278,7 +278,7 @@ mod tests {
         assert!(options.no_cache && options.pull);
         assert_eq!(options.extra_hosts, ["a:1.2.3.4", "b:::1"]);
         assert_eq!((options.cache_from, options.network_mode.as_str()), (vec!["r/c:1".to_owned()], "none"));
-        assert_eq!(request.folder_sessions["context"], "shared");
+        assert_eq!(request.directory_sessions["context"], "shared");
         assert_eq!(request.warnings.len(), 2);
     }
 
@@ -290,7 +290,7 @@ mod tests {
         plain.export("moby", &names).unwrap();
         assert_eq!(plain.options.tags, ["a", "b:2"]);
         plain.export("local", &names).unwrap();
-        assert_eq!(plain.output, Output::Folder);
+        assert_eq!(plain.output, Output::Directory);
         assert!(plain.export("registry", &names).is_err());
         let push: BTreeMap<String, String> = [("push".to_owned(), "true".to_owned())].into();
         plain.export("image", &push).unwrap();

@@ -53,9 +53,9 @@ pub(crate) async fn stream_client_stdin(
     let mut request = Request::new(ReceiverStream::new(asked));
     let path = AsciiMetadataValue::try_from(path).map_err(|_| Error::invalid("invalid upload name"))?;
     request.metadata_mut().insert(UPLOAD_KEY, path);
-    let answer = UploadClient::new(session.channel.clone()).pull(request).await;
-    let answers = answer.map_err(|status| client_call_error("the client's input", &status))?.into_inner();
-    let pieces = answers.map(move |piece| {
+    let response = UploadClient::new(session.channel.clone()).pull(request).await;
+    let responses = response.map_err(|status| client_call_error("the client's input", &status))?.into_inner();
+    let pieces = responses.map(move |piece| {
         // Keep the request stream open: the client stops sending when it closes.
         let _asking = &ask;
         piece.map(|piece| Bytes::from(piece.data)).map_err(|status| io::Error::other(status.message().to_owned()))
@@ -74,7 +74,7 @@ impl BuildClient for SessionClient {
         }
         let mut client = SecretsClient::new(self.0.channel.clone()).max_decoding_message_size(SECRET_MESSAGE_MAX);
         match client.get_secret(GetSecretRequest { id: id.to_owned() }).await {
-            Ok(answer) => Ok(Some(answer.into_inner().data)),
+            Ok(response) => Ok(Some(response.into_inner().data)),
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => Ok(None),
             Err(status) => Err(client_call_error(&format!("secret {id}"), &status)),
         }
@@ -96,8 +96,8 @@ impl BuildClient for SessionClient {
         let mut request = Request::new(ReceiverStream::new(messages));
         let id = AsciiMetadataValue::try_from(id).map_err(|_| Error::invalid("invalid SSH agent name"))?;
         request.metadata_mut().insert(AGENT_KEY, id);
-        let answer = SshClient::new(self.0.channel.clone()).forward_agent(request).await;
-        let mut answers = answer.map_err(|status| client_call_error("the SSH agent", &status))?.into_inner();
+        let response = SshClient::new(self.0.channel.clone()).forward_agent(request).await;
+        let mut responses = response.map_err(|status| client_call_error("the SSH agent", &status))?.into_inner();
         let (ours, theirs) = tokio::io::duplex(AGENT_BYTES);
         let (mut read, mut write) = tokio::io::split(theirs);
         tokio::spawn(async move {
@@ -110,7 +110,7 @@ impl BuildClient for SessionClient {
             }
         });
         tokio::spawn(async move {
-            while let Some(Ok(message)) = answers.next().await {
+            while let Some(Ok(message)) = responses.next().await {
                 if write.write_all(&message.data).await.is_err() {
                     return;
                 }
@@ -130,17 +130,17 @@ impl BuildClient for SessionClient {
             return Ok(None);
         }
         let request = CredentialsRequest { host: host.to_owned() };
-        let answer = match AuthClient::new(self.0.channel.clone()).credentials(request).await {
-            Ok(answer) => answer.into_inner(),
+        let response = match AuthClient::new(self.0.channel.clone()).credentials(request).await {
+            Ok(response) => response.into_inner(),
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => return Ok(None),
             Err(status) => return Err(client_call_error(&format!("credentials for {registry}"), &status)),
         };
-        Ok(match (answer.username.is_empty(), answer.secret.is_empty()) {
+        Ok(match (response.username.is_empty(), response.secret.is_empty()) {
             (_, true) => None,
             // A secret without a user name is an identity token.
-            (true, false) => Some(RegistryAuth { identity_token: answer.secret, ..RegistryAuth::default() }),
+            (true, false) => Some(RegistryAuth { identity_token: response.secret, ..RegistryAuth::default() }),
             (false, false) => {
-                Some(RegistryAuth { username: answer.username, password: answer.secret, ..RegistryAuth::default() })
+                Some(RegistryAuth { username: response.username, password: response.secret, ..RegistryAuth::default() })
             }
         })
     }

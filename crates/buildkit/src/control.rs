@@ -45,8 +45,8 @@ impl Control for ControlService {
             self.0.0.status_logs.begin(&request.ref_name()).ok_or_else(|| status(too_many_builds_error()))?;
         // Notifies status listeners when the build ends, on every exit path.
         let _over = FinishGuard { buildkit: self.0.clone(), name: request.ref_name() };
-        let mut wish = BuildRequest::default();
-        wish.export(&exporter.r#type, &exporter.attrs).map_err(status)?;
+        let mut build_request = BuildRequest::default();
+        build_request.export(&exporter.r#type, &exporter.attrs).map_err(status)?;
         let built = match request.frontend.as_str() {
             "" if request.definition.is_none() => self.0.gateway_build(&request, &status_log).await,
             // An empty definition builds nothing.
@@ -68,7 +68,7 @@ impl Control for ControlService {
         let built = built.map_err(status)?;
         let mut exporter_response: HashMap<String, String> = HashMap::new();
         if !built.images.is_empty() {
-            let pushed = self.0.finish(&request, &wish, &built, &status_log).await.map_err(status)?;
+            let pushed = self.0.finish(&request, &build_request, &built, &status_log).await.map_err(status)?;
             // A pushed image is identified by its manifest digest.
             exporter_response.insert("containerimage.digest".into(), pushed.unwrap_or_else(|| built.image.clone()));
             exporter_response.insert("containerimage.config.digest".into(), built.image);
@@ -182,14 +182,14 @@ impl BuildKit {
     ) -> skep_model::Result<Built> {
         let (progress, mut events) = mpsc::channel(EVENTS_MAX);
         let mut tracer = StatusEncoder::new(name);
-        let tell = async {
+        let report_status = async {
             while let Some(progress) = events.recv().await {
                 if let Progress::Build(event) = progress {
                     status_log.push(tracer.message(&event));
                 }
             }
         };
-        let (built, ()) = tokio::join!(self.solve(request, progress), tell);
+        let (built, ()) = tokio::join!(self.solve(request, progress), report_status);
         built
     }
 }

@@ -47,7 +47,7 @@ pub(crate) const GO_STICKY: u32 = 1 << 20;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FileSelection {
     /// The directory's name in the session, such as `context` or `dockerfile`.
-    pub(crate) folder: String,
+    pub(crate) directory: String,
     pub(crate) include: Vec<String>,
     pub(crate) exclude: Vec<String>,
 }
@@ -116,7 +116,7 @@ async fn open_transfer(session: &Session, wanted: FileSelection) -> Result<(Requ
     let (ask, asked) = mpsc::channel(ENTRIES_MAX);
     let mut request = Request::new(ReceiverStream::new(asked));
     let metadata = request.metadata_mut();
-    append_metadata(metadata, "dir-name", &[wanted.folder])?;
+    append_metadata(metadata, "dir-name", &[wanted.directory])?;
     append_metadata(metadata, "include-patterns", &wanted.include)?;
     append_metadata(metadata, "exclude-patterns", &wanted.exclude)?;
     let mut client = FileSyncClient::new(session.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);

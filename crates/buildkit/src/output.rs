@@ -64,7 +64,7 @@ impl BuildKit {
         let images = self.0.engine.images();
         let archive = match output {
             Output::Image => return Ok(()),
-            Output::Folder => {
+            Output::Directory => {
                 let session = self.0.sessions.wait(session).await?;
                 let images = images.clone();
                 let built = built.images.clone();
@@ -91,8 +91,8 @@ where
     client.ready().await.map_err(|e| Error::internal(format!("the client's session: {e}")))?;
     let codec: ProstCodec<T, U> = ProstCodec::default();
     let request = Request::new(ReceiverStream::new(messages));
-    let answer = client.streaming(request, PathAndQuery::from_static(METHOD), codec).await;
-    Ok(answer.map_err(|status| export_error(&status))?.into_inner())
+    let outcome = client.streaming(request, PathAndQuery::from_static(METHOD), codec).await;
+    Ok(outcome.map_err(|status| export_error(&status))?.into_inner())
 }
 
 fn export_error(status: &Status) -> Error {
@@ -119,8 +119,8 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
         }
     };
     let taking = async {
-        let mut answers: Streaming<BytesMessage> = open_export_stream(session, messages).await?;
-        while answers.message().await.map_err(|status| export_error(&status))?.is_some() {}
+        let mut responses: Streaming<BytesMessage> = open_export_stream(session, messages).await?;
+        while responses.message().await.map_err(|status| export_error(&status))?.is_some() {}
         Ok(())
     };
     let (sent, taken): (Result<()>, Result<()>) = tokio::join!(sending, taking);
@@ -128,8 +128,8 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
 }
 
 async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
-    let roots: Vec<(String, PathBuf)> = files.roots().map(|(folder, path)| (folder.to_owned(), path)).collect();
-    let list = move || roots.iter().map(|(folder, root)| list_tree(folder, root)).collect::<Result<Vec<_>>>();
+    let roots: Vec<(String, PathBuf)> = files.roots().map(|(directory, path)| (directory.to_owned(), path)).collect();
+    let list = move || roots.iter().map(|(directory, root)| list_tree(directory, root)).collect::<Result<Vec<_>>>();
     let listed = tokio::task::spawn_blocking(list).await.map_err(|e| Error::internal(e.to_string()))??;
     let (stats, paths): (Vec<Stat>, Vec<PathBuf>) = listed.into_iter().flatten().unzip();
     let (sender, messages) = mpsc::channel(MESSAGES_MAX);
@@ -141,7 +141,7 @@ async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
         }
         listed.send(new_packet(Type::Stat, 0, Vec::new())).await.map_err(transfer_aborted_error)
     };
-    let answering = async {
+    let serving = async {
         let mut asked: Streaming<Packet> = open_export_stream(session, messages).await?;
         while let Some(wish) = asked.message().await.map_err(|status| export_error(&status))? {
             match wish.r#type() {
@@ -165,9 +165,9 @@ async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
         }
         Err(transfer_aborted_error(()))
     };
-    let (listed, answered): (Result<()>, Result<()>) = tokio::join!(listing, answering);
+    let (listed, served): (Result<()>, Result<()>) = tokio::join!(listing, serving);
     drop(files);
-    answered.and(listed)
+    served.and(listed)
 }
 
 fn new_packet(kind: Type, id: u32, data: Vec<u8>) -> Packet {
@@ -188,17 +188,17 @@ async fn send_content(path: &Path, id: u32, sender: &mpsc::Sender<Packet>) -> Re
     }
 }
 
-/// Lists everything below `root`: each entry's metadata, with its path placed under `folder`, and its local path.
+/// Lists everything below `root`: each entry's metadata, with its path placed under `directory`, and its local path.
 /// Parents precede their children and siblings are sorted by name, as the client requires.
-fn list_tree(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
+fn list_tree(directory: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
     let mut stats = Vec::new();
     let mut links: HashMap<(u64, u64), String> = HashMap::new();
-    // If `folder` is not empty, the root itself is listed under that name.
-    for entry in walkdir::WalkDir::new(root).min_depth(usize::from(folder.is_empty())).sort_by_file_name() {
+    // If `directory` is not empty, the root itself is listed under that name.
+    for entry in walkdir::WalkDir::new(root).min_depth(usize::from(directory.is_empty())).sort_by_file_name() {
         let entry = entry.map_err(|e| Error::internal(format!("list the result: {e}")))?;
         let metadata = entry.metadata().map_err(|e| Error::internal(format!("list the result: {e}")))?;
         let below = entry.path().strip_prefix(root).unwrap_or_else(|_| entry.path());
-        let path = if entry.depth() == 0 { PathBuf::from(folder) } else { Path::new(folder).join(below) };
+        let path = if entry.depth() == 0 { PathBuf::from(directory) } else { Path::new(directory).join(below) };
         let path = path
             .to_str()
             .ok_or_else(|| Error::invalid(format!("{} is not valid UTF-8: use -o type=tar", path.display())))?;

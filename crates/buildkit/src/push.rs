@@ -57,7 +57,7 @@ impl BuildKit {
     ) -> Result<Option<String>> {
         let auth = credentials(client, &Reference::parse(name)?.registry).await?;
         let (progress, mut reports) = mpsc::channel(REPORTS_MAX);
-        let tell = async {
+        let report_status = async {
             let mut digest = None;
             while let Some(report) = reports.recv().await {
                 if let Progress::Pushed { digest: pushed, .. } = report {
@@ -69,7 +69,8 @@ impl BuildKit {
             }
             digest
         };
-        let (pushed, digest) = tokio::join!(self.0.engine.images().push_images(name, images, auth, progress), tell);
+        let (pushed, digest) =
+            tokio::join!(self.0.engine.images().push_images(name, images, auth, progress), report_status);
         pushed.map(|()| digest)
     }
 }

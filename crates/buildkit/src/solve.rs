@@ -51,8 +51,13 @@ impl BuildKit {
     }
 
     /// Returns the session that serves the named client directory.
-    pub(crate) async fn session_for_dir(&self, request: &Request, folder: &str, session: &Session) -> Result<Session> {
-        match request.folder_sessions.get(folder) {
+    pub(crate) async fn session_for_dir(
+        &self,
+        request: &Request,
+        directory: &str,
+        session: &Session,
+    ) -> Result<Session> {
+        match request.directory_sessions.get(directory) {
             Some(id) => self.0.sessions.wait(id).await,
             None => Ok(session.clone()),
         }
@@ -65,8 +70,8 @@ impl BuildKit {
         session: &Session,
         progress: &ProgressSender,
     ) -> Result<BuildInput> {
-        let of_context = self.session_for_dir(request, &request.context_folder, session).await?;
-        let of_dockerfile = self.session_for_dir(request, &request.dockerfile_folder, session).await?;
+        let of_context = self.session_for_dir(request, &request.context_directory, session).await?;
+        let of_dockerfile = self.session_for_dir(request, &request.dockerfile_directory, session).await?;
         let name = request.dockerfile();
         let mut steps = InternalSteps { progress, number: INTERNAL_STEPS };
         for warning in &request.warnings {
@@ -85,17 +90,18 @@ impl BuildKit {
             return Ok(BuildInput { context, dockerfile: None, named, client });
         }
         let number = steps.begin(&format!("[internal] load build definition from {name}")).await?;
-        let found = fetch_dockerfile(&of_dockerfile, &request.dockerfile_folder, name).await;
+        let found = fetch_dockerfile(&of_dockerfile, &request.dockerfile_directory, name).await;
         let (text, own_ignore) = steps.end(number, found).await?;
         if !request.address.is_empty() {
             let context = remote_context(session, &request.address).await?;
             return Ok(BuildInput { context, dockerfile: Some(text), named, client });
         }
         let number = steps.begin("[internal] load .dockerignore").await?;
-        let found = fetch_ignore_patterns(&of_context, &request.context_folder, own_ignore).await;
+        let found = fetch_ignore_patterns(&of_context, &request.context_directory, own_ignore).await;
         let exclude = steps.end(number, found).await?;
         let number = steps.begin("[internal] load build context").await?;
-        let wanted = FileSelection { folder: request.context_folder.clone(), exclude, ..FileSelection::default() };
+        let wanted =
+            FileSelection { directory: request.context_directory.clone(), exclude, ..FileSelection::default() };
         // The context streams in while it is unpacked, so later transfer errors fail the build itself.
         let context = files::download_as_tar(&of_context, wanted).await;
         let context = Context::Tar(Box::new(steps.end(number, context).await?));
@@ -107,12 +113,12 @@ impl BuildKit {
         if let Some(image) = value.strip_prefix("docker-image://") {
             return Ok(NamedContext::Image(image.to_owned()));
         }
-        let Some(folder) = value.strip_prefix("local:") else {
+        let Some(directory) = value.strip_prefix("local:") else {
             return Ok(NamedContext::Files(remote_context(session, value).await?));
         };
-        let session_for_dir = self.session_for_dir(request, folder, session).await?;
-        let exclude = fetch_ignore_patterns(&session_for_dir, folder, None).await?;
-        let wanted = FileSelection { folder: folder.to_owned(), exclude, ..FileSelection::default() };
+        let session_for_dir = self.session_for_dir(request, directory, session).await?;
+        let exclude = fetch_ignore_patterns(&session_for_dir, directory, None).await?;
+        let wanted = FileSelection { directory: directory.to_owned(), exclude, ..FileSelection::default() };
         Ok(NamedContext::Files(Context::Tar(Box::new(files::download_as_tar(&session_for_dir, wanted).await?))))
     }
 }
@@ -129,10 +135,14 @@ async fn remote_context(session: &Session, address: &str) -> Result<Context> {
 }
 
 /// Fetches the Dockerfile and, if present, its own `NAME.dockerignore` file.
-pub(crate) async fn fetch_dockerfile(session: &Session, folder: &str, name: &str) -> Result<(String, Option<String>)> {
+pub(crate) async fn fetch_dockerfile(
+    session: &Session,
+    directory: &str,
+    name: &str,
+) -> Result<(String, Option<String>)> {
     let own = format!("{name}.dockerignore");
     let include = vec![name.to_owned(), own.clone()];
-    let wanted = FileSelection { folder: folder.to_owned(), include, ..FileSelection::default() };
+    let wanted = FileSelection { directory: directory.to_owned(), include, ..FileSelection::default() };
     let mut files = files::read_small_dir(session, wanted, DOCKERFILE_BYTES_MAX).await?;
     let content = files
         .remove(name)
@@ -142,13 +152,16 @@ pub(crate) async fn fetch_dockerfile(session: &Session, folder: &str, name: &str
 }
 
 /// Returns the exclude patterns from `own` or, without it, from the directory's `.dockerignore`.
-async fn fetch_ignore_patterns(session: &Session, folder: &str, own: Option<String>) -> Result<Vec<String>> {
+async fn fetch_ignore_patterns(session: &Session, directory: &str, own: Option<String>) -> Result<Vec<String>> {
     const NAME: &str = ".dockerignore";
     let rules = match own {
         Some(own) => Some(own),
         None => {
-            let wanted =
-                FileSelection { folder: folder.to_owned(), include: vec![NAME.to_owned()], ..FileSelection::default() };
+            let wanted = FileSelection {
+                directory: directory.to_owned(),
+                include: vec![NAME.to_owned()],
+                ..FileSelection::default()
+            };
             let mut files = files::read_small_dir(session, wanted, DOCKERFILE_BYTES_MAX).await?;
             files.remove(NAME).map(|content| decode_utf8_lossy(&content))
         }

@@ -28,17 +28,17 @@ impl BuildKit {
             return Err(Error::not_implemented("only a Dockerfile of this machine can be looked at without a build"));
         }
         let session = self.0.sessions.wait(&request.session).await?;
-        let session_for_dir = self.session_for_dir(request, &request.dockerfile_folder, &session).await?;
+        let session_for_dir = self.session_for_dir(request, &request.dockerfile_directory, &session).await?;
         let name = request.dockerfile();
-        let (text, _) = fetch_dockerfile(&session_for_dir, &request.dockerfile_folder, name).await?;
-        let answer = match question {
+        let (text, _) = fetch_dockerfile(&session_for_dir, &request.dockerfile_directory, name).await?;
+        let reply = match question {
             Subrequest::Lint => lint(self.0.engine.images(), &text, name, &request.options.build_args),
             Subrequest::Targets => targets_json(&targets(&text)?, &text),
         };
         // The client exits with this status code.
-        let has_findings = answer["warnings"].as_array().is_some_and(|found| !found.is_empty());
-        let code = if has_findings || !answer["buildError"].is_null() { "1" } else { "0" };
-        let plain = serde_json::to_vec_pretty(&answer).map_err(|e| Error::internal(e.to_string()))?;
+        let has_findings = reply["warnings"].as_array().is_some_and(|found| !found.is_empty());
+        let code = if has_findings || !reply["buildError"].is_null() { "1" } else { "0" };
+        let plain = serde_json::to_vec_pretty(&reply).map_err(|e| Error::internal(e.to_string()))?;
         let fields = [
             ("result.json", plain.clone()),
             ("result.txt", plain),

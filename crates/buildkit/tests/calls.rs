@@ -30,14 +30,14 @@ const DIRECTORY: u32 = (1 << 31) | 0o755;
 const DOCKERFILE: &str = "FROM scratch AS first\nCOPY . /all/\nFROM scratch\nCOPY --from=first /all/sub /\n";
 
 /// A mock client directory.
-struct Folder {
+struct Directory {
     files: Vec<(&'static str, u32, Vec<u8>)>,
     /// The requests received: folder, include and exclude patterns.
     asked: Arc<Mutex<Vec<String>>>,
 }
 
 #[async_trait]
-impl FileSync for Folder {
+impl FileSync for Directory {
     type DiffCopyStream = Pin<Box<dyn Stream<Item = std::result::Result<Packet, Status>> + Send>>;
 
     async fn diff_copy(
@@ -124,7 +124,7 @@ impl Lab {
     async fn session(&self, id: &str, files: Vec<(&'static str, u32, Vec<u8>)>) -> Arc<Mutex<Vec<String>>> {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let asked = Arc::new(Mutex::new(Vec::new()));
-        let routes = tonic::service::Routes::new(FileSyncServer::new(Folder { files, asked: Arc::clone(&asked) }));
+        let routes = tonic::service::Routes::new(FileSyncServer::new(Directory { files, asked: Arc::clone(&asked) }));
         tokio::spawn(async move {
             let service = hyper_util::service::TowerToHyperService::new(routes);
             let builder = hyper::server::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
@@ -151,7 +151,7 @@ async fn channel(io: tokio::io::DuplexStream) -> Channel {
     Endpoint::from_static("http://buildkit").connect_with_connector(connector).await.unwrap()
 }
 
-fn folder() -> Vec<(&'static str, u32, Vec<u8>)> {
+fn directory() -> Vec<(&'static str, u32, Vec<u8>)> {
     vec![
         (".dockerignore", 0o644, b"secret\n# no\n./skipped/\n".to_vec()),
         ("Dockerfile", 0o644, DOCKERFILE.as_bytes().to_vec()),
@@ -174,13 +174,13 @@ fn solve(name: &str, session: &str, tag: &str) -> SolveRequest {
 }
 
 #[tokio::test]
-async fn a_dockerfile_is_built_from_the_files_of_a_session_and_its_steps_are_told() {
+async fn a_dockerfile_is_built_from_the_files_of_a_session_and_its_steps_are_reported() {
     let lab = Lab::open().await;
-    let asked = lab.session("s", folder()).await;
+    let asked = lab.session("s", directory()).await;
     let mut control = ControlClient::new(lab.calls.clone());
     let mut listener = control.clone();
     let request = SolveRequest { frontend: "dockerfile.v0".into(), ..solve("b", "s", "built:1") };
-    let told = async {
+    let reported = async {
         let mut messages = listener.status(StatusRequest { r#ref: "b".into() }).await.unwrap().into_inner();
         let mut names = Vec::new();
         while let Some(message) = messages.message().await.unwrap() {
@@ -188,7 +188,7 @@ async fn a_dockerfile_is_built_from_the_files_of_a_session_and_its_steps_are_tol
         }
         names
     };
-    let (answer, names) = tokio::join!(control.solve(request), told);
+    let (answer, names) = tokio::join!(control.solve(request), reported);
     let answer = answer.unwrap().into_inner().exporter_response;
     let image = lab.engine.images().resolve("built:1").unwrap();
     assert_eq!(answer["containerimage.digest"], image.id);
@@ -208,7 +208,7 @@ async fn a_dockerfile_is_built_from_the_files_of_a_session_and_its_steps_are_tol
 #[tokio::test]
 async fn a_client_may_steer_its_build_and_return_the_result() {
     let lab = Lab::open().await;
-    lab.session("s", folder()).await;
+    lab.session("s", directory()).await;
     let mut control = ControlClient::new(lab.calls.clone());
     let mut bridge = LlbBridgeClient::new(lab.calls.clone());
     let steer = async {

@@ -54,7 +54,7 @@ impl OomWatcher {
 fn watch_version_1(directory: &Path) -> io::Result<OwnedFd> {
     let control = File::open(directory.join("memory.oom_control"))?;
     let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-    let wish = format!("{} {}", event.as_fd().as_raw_fd(), control.as_raw_fd());
-    fs::write(directory.join("cgroup.event_control"), wish)?;
+    let registration = format!("{} {}", event.as_fd().as_raw_fd(), control.as_raw_fd());
+    fs::write(directory.join("cgroup.event_control"), registration)?;
     event.as_fd().try_clone_to_owned()
 }

@@ -20,7 +20,7 @@ pub(crate) fn choose_project_name(
     inputs: &[Input],
     texts: &[String],
     environment: &BTreeMap<String, String>,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<String> {
     let from_environment = || environment.get(VARIABLE).map(String::as_str);
     if let Some(name) = given.filter(|name| !name.is_empty()).or_else(from_environment).filter(|name| !name.is_empty())
@@ -36,9 +36,9 @@ pub(crate) fn choose_project_name(
             }
         }
     }
-    let folder = folder.file_name().unwrap_or_default().to_string_lossy();
+    let directory = directory.file_name().unwrap_or_default().to_string_lossy();
     // Names from a file or a directory are normalized instead of rejected.
-    let name = normalize_name(if named.is_empty() { &folder } else { &named });
+    let name = normalize_name(if named.is_empty() { &directory } else { &named });
     if name.is_empty() {
         return Err(Error::Whole("project name must not be empty: name it with -p".into()));
     }

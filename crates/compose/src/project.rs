@@ -271,12 +271,12 @@ impl Project {
         for (service, node) in node.get("depends_on").into_iter().flat_map(Node::entries) {
             named.insert(service.clone());
             match parse_dependency(service, node) {
-                Ok(wish) if self.object("services", service).is_none() => {
-                    if wish.required && self.is_local() && !self.is_unchecked() {
+                Ok(dependency) if self.object("services", service).is_none() => {
+                    if dependency.required && self.is_local() && !self.is_unchecked() {
                         all.push(Err(undefined(node, service)));
                     }
                 }
-                wish => all.push(wish),
+                dependency => all.push(dependency),
             }
         }
         for (service, restart) in if self.is_local() { implicit_dependencies(node) } else { Vec::new() } {

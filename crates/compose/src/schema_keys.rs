@@ -12,7 +12,7 @@ const fn local_only_key(name: &'static str, shape: Shape) -> Key {
 }
 
 const fn unsupported_key(name: &'static str, shape: Shape) -> Key {
-    Key { name, shape, used: KeySupport::Nobody }
+    Key { name, shape, used: KeySupport::Unsupported }
 }
 
 const FLAG: Shape = Shape::Typed(Type::Flag);

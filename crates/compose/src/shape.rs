@@ -42,7 +42,7 @@ pub(crate) enum KeySupport {
     Local,
     /// Only local projects. Like the Docker CLI, a stack does not even validate the value.
     Unread,
-    Nobody,
+    Unsupported,
 }
 
 /// The kind of deployment that a file is read for.
@@ -57,7 +57,7 @@ impl KeySupport {
         match self {
             Self::Both => false,
             Self::Local | Self::Unread => purpose == DeploymentKind::Stack,
-            Self::Nobody => true,
+            Self::Unsupported => true,
         }
     }
 }

@@ -55,14 +55,15 @@ impl Program {
             );
         };
         // Prefer a tmpfs, because the file may contain passwords.
-        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(HttpError::gateway)?;
-        let file = tempfile::NamedTempFile::new_in(&folder).map_err(HttpError::gateway)?;
+        let directory =
+            tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(HttpError::gateway)?;
+        let file = tempfile::NamedTempFile::new_in(&directory).map_err(HttpError::gateway)?;
         std::fs::write(&file, given["file"].as_str().unwrap_or_default()).map_err(HttpError::gateway)?;
-        file.persist(folder.path().join("compose.yaml")).map_err(HttpError::gateway)?;
+        file.persist(directory.path().join("compose.yaml")).map_err(HttpError::gateway)?;
         let mut command = tokio::process::Command::new(&self.path);
-        command.args(&self.flags).args(cli_args).current_dir(&folder).stdin(Stdio::null()).kill_on_drop(true);
+        command.args(&self.flags).args(cli_args).current_dir(&directory).stdin(Stdio::null()).kill_on_drop(true);
         let running = tokio::spawn(async move {
-            let _held = (place, folder);
+            let _held = (place, directory);
             tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await
         });
         let done =

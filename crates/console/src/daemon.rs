@@ -56,12 +56,12 @@ impl Daemon {
                 sender
             }
         };
-        let answer = sender.send_request(request).await.map_err(HttpError::gateway)?;
+        let reply = sender.send_request(request).await.map_err(HttpError::gateway)?;
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         if kept.len() < POOL_SIZE_MAX && !upgrades {
             kept.push(sender);
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     fn take_idle(&self) -> Option<SendRequest<Body>> {
@@ -76,10 +76,10 @@ impl Daemon {
 }
 
 /// Reads a JSON response. An error status from the daemon becomes a console error.
-pub(crate) async fn json(answer: Response<Incoming>) -> Reply<Value> {
-    let status = console_status(answer.status());
+pub(crate) async fn json(reply: Response<Incoming>) -> Reply<Value> {
+    let status = console_status(reply.status());
     let value: Value =
-        serde_json::from_slice(&response::read(answer.into_body(), RESPONSE_BYTES_MAX).await?).unwrap_or_default();
+        serde_json::from_slice(&response::read(reply.into_body(), RESPONSE_BYTES_MAX).await?).unwrap_or_default();
     if status.is_success() {
         Ok(value)
     } else {

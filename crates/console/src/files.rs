@@ -19,9 +19,9 @@ pub(crate) fn find(path: &str) -> Option<HttpResponse> {
         "svg" => "image/svg+xml",
         _ => "text/plain; charset=utf-8",
     };
-    let mut answer = response_with_type(kind, full_body(*bytes));
-    answer.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    Some(answer)
+    let mut reply = response_with_type(kind, full_body(*bytes));
+    reply.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    Some(reply)
 }
 
 /// Returns the index page with its content security policy. The nonce allows the style sheets that the terminal
@@ -32,9 +32,9 @@ fn index_page() -> Option<HttpResponse> {
         "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-{nonce}'; img-src 'self'; connect-src 'self'; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
     );
-    let mut answer = response_with_type("text/html; charset=utf-8", full_body(INDEX.replace("NONCE", &nonce)));
-    answer.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_str(&policy).ok()?);
-    Some(answer)
+    let mut reply = response_with_type("text/html; charset=utf-8", full_body(INDEX.replace("NONCE", &nonce)));
+    reply.headers_mut().insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_str(&policy).ok()?);
+    Some(reply)
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ impl Console {
     pub async fn serve(mut self) -> Infallible {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut looks = tokio::time::interval(RELOAD_PERIOD);
-        let mut told = String::new();
+        let mut last_logged = String::new();
         loop {
             let next = async { (places.clone().acquire_owned().await, self.listener.accept().await) };
             tokio::select! {
@@ -126,10 +126,10 @@ impl Console {
                 },
                 _ = looks.tick() => {
                     let trouble = self.reload_files().err().map(|error| format!("{error:#}")).unwrap_or_default();
-                    if trouble != told && !trouble.is_empty() {
+                    if trouble != last_logged && !trouble.is_empty() {
                         (self.site.log_line)(&trouble);
                     }
-                    told = trouble;
+                    last_logged = trouble;
                 }
             }
         }

@@ -34,11 +34,11 @@ impl Terminals {
         container: &str,
         ended: &CancellationToken,
     ) -> Reply<HttpResponse> {
-        let wish = json!({
+        let exec_config = json!({
             "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
             "Env": ["TERM=xterm-256color"], "Cmd": ["sh", "-c", SHELL],
         });
-        let created = daemon.post(&format!("/containers/{container}/exec"), &wish).await?;
+        let created = daemon.post(&format!("/containers/{container}/exec"), &exec_config).await?;
         let exec = created["Id"].as_str().unwrap_or_default();
         let started =
             daemon.send(Method::POST, &format!("/exec/{exec}/start"), full_body(r#"{"Tty": true}"#), true).await?;
@@ -70,12 +70,12 @@ impl Terminals {
         });
         let guard = closed.clone().drop_guard();
         let until = async move { (closed.cancelled().await, guard) };
-        let mut answer =
+        let mut reply =
             response_with_type("application/octet-stream", streaming_body(ReaderStream::new(screen).take_until(until)));
         for (name, value) in [("skep-keyboard", key.as_str()), ("skep-exec", exec)] {
-            answer.headers_mut().insert(name, HeaderValue::from_str(value).map_err(HttpError::gateway)?);
+            reply.headers_mut().insert(name, HeaderValue::from_str(value).map_err(HttpError::gateway)?);
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     pub(crate) async fn send_input(&self, key: &str, typed: Bytes) -> Reply<()> {

@@ -25,16 +25,18 @@ pub(crate) fn prepare(data_root: &Path, exec_root: &Path) -> Result<()> {
             make(&root.join(name))?;
         }
     }
-    restrict_entries(data_root, |_, is_folder| Some(if is_folder { DIRECTORY_MODE } else { FILE_MODE }));
+    restrict_entries(data_root, |_, is_directory| Some(if is_directory { DIRECTORY_MODE } else { FILE_MODE }));
     // Files in the exec root stay accessible, because clients connect to the API socket there.
-    restrict_entries(exec_root, |name, is_folder| (is_folder && name != PLUGIN_SOCKET_DIR).then_some(DIRECTORY_MODE));
+    restrict_entries(exec_root, |name, is_directory| {
+        (is_directory && name != PLUGIN_SOCKET_DIR).then_some(DIRECTORY_MODE)
+    });
     Ok(())
 }
 
 /// Creates a directory with mode 0700. Succeeds if it already exists.
-pub(crate) fn make(folder: &Path) -> Result<()> {
-    let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(folder);
-    made.map_err(|error| Error::internal(format!("make {}: {error}", folder.display())))
+pub(crate) fn make(directory: &Path) -> Result<()> {
+    let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
+    made.map_err(|error| Error::internal(format!("make {}: {error}", directory.display())))
 }
 
 /// Restricts the entries of `root` that others can access to the mode returned by `mode_of`, if any.
@@ -66,9 +68,9 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let data = root.path().join("data");
         let exec = root.path().join("run");
-        for folder in ["data/image", "data/swarm", "run/c", "run/plugins"] {
-            std::fs::create_dir_all(root.path().join(folder)).unwrap();
-            std::fs::set_permissions(root.path().join(folder), Permissions::from_mode(0o755)).unwrap();
+        for directory in ["data/image", "data/swarm", "run/c", "run/plugins"] {
+            std::fs::create_dir_all(root.path().join(directory)).unwrap();
+            std::fs::set_permissions(root.path().join(directory), Permissions::from_mode(0o755)).unwrap();
         }
         for file in ["data/engine-id", "run/skep.pid"] {
             std::fs::write(root.path().join(file), "").unwrap();

@@ -200,8 +200,8 @@ mod tests {
 
     #[test]
     fn only_a_file_that_is_not_there_is_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.json");
         assert!(read::<Words>(&path).unwrap().is_none());
         for (content, why) in
             [("", "it is empty"), ("{\"a\":", "EOF while parsing"), ("{\"a\":\"new\"}", "invalid type")]
@@ -232,22 +232,22 @@ mod tests {
 
     #[test]
     fn files_put_aside_never_replace_each_other() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.json");
         assert_eq!(find_quarantined(&path), None);
         for (number, name) in ["a.json.damaged", "a.json.damaged-2"].iter().enumerate() {
             std::fs::write(&path, number.to_string()).unwrap();
-            assert_eq!(quarantine(&path).unwrap(), folder.path().join(name));
-            assert_eq!(std::fs::read_to_string(folder.path().join(name)).unwrap(), number.to_string());
+            assert_eq!(quarantine(&path).unwrap(), directory.path().join(name));
+            assert_eq!(std::fs::read_to_string(directory.path().join(name)).unwrap(), number.to_string());
         }
         assert!(!path.exists() && find_quarantined(&path).is_some());
     }
 
     #[test]
     fn a_file_is_replaced_whole_and_for_root_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.json");
-        let temporary = folder.path().join(".a.json.tmp");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.json");
+        let temporary = directory.path().join(".a.json.tmp");
         std::fs::write(&path, "{}").unwrap();
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         assert!(read::<Words>(&path).unwrap().is_some());
@@ -260,8 +260,8 @@ mod tests {
 
     #[test]
     fn a_shorter_text_needs_no_room() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a.json");
         assert!(!overwrite(&path, b"{}").unwrap());
         std::fs::write(&path, "{\"a\":1,\"b\":2}").unwrap();
         assert!(overwrite(&path, b"{\"a\":1}").unwrap());

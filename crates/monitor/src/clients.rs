@@ -28,7 +28,7 @@ pub(crate) enum Role {
     /// The client is waiting for the exit record.
     Waiting,
     /// The reply has been queued.
-    Answered,
+    Responded,
 }
 
 /// A connected client.
@@ -74,7 +74,7 @@ impl Client {
                 OutputStream::Stdout => stdout,
                 OutputStream::Stderr => stderr,
             },
-            Role::Requesting | Role::Waiting | Role::Answered => false,
+            Role::Requesting | Role::Waiting | Role::Responded => false,
         }
     }
 

@@ -20,7 +20,7 @@ const INFORMATION: u8 = 6;
 #[derive(Serialize, Deserialize)]
 pub struct Forwarder {
     socket: Socket,
-    wish: LogForward,
+    config: LogForward,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -34,9 +34,9 @@ impl Forwarder {
     ///
     /// # Errors
     /// The socket cannot be created.
-    pub fn open(wish: &LogForward) -> Result<Self, ShimError> {
+    pub fn open(config: &LogForward) -> Result<Self, ShimError> {
         let at = ShimError::at::<std::io::Error>;
-        let socket = match wish {
+        let socket = match config {
             LogForward::Journal { socket: path, .. } | LogForward::Syslog { to: LogAddress::Unix(path), .. } => {
                 let socket = UnixDatagram::unbound().map_err(at("make a socket for the log"))?;
                 socket.set_nonblocking(true).map_err(at("make the log's socket non-blocking"))?;
@@ -52,12 +52,12 @@ impl Forwarder {
                 Socket::Udp(InheritedFd(socket), *address)
             }
         };
-        Ok(Self { socket, wish: wish.clone() })
+        Ok(Self { socket, config: config.clone() })
     }
 
     /// Sends one line.
     pub(crate) fn send(&self, stream: OutputStream, line: &[u8], at: Timestamp) {
-        let message = encode(&self.wish, stream, line, at);
+        let message = encode(&self.config, stream, line, at);
         // Datagram delivery is unreliable anyway, so ignore send errors.
         let _ = match &self.socket {
             Socket::Unix(socket, path) => socket.send_to(&message, path),
@@ -66,10 +66,10 @@ impl Forwarder {
     }
 }
 
-fn encode(wish: &LogForward, stream: OutputStream, line: &[u8], at: Timestamp) -> Vec<u8> {
+fn encode(config: &LogForward, stream: OutputStream, line: &[u8], at: Timestamp) -> Vec<u8> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     let severity = if stream == OutputStream::Stderr { ERROR } else { INFORMATION };
-    match wish {
+    match config {
         LogForward::Syslog { format, facility, hostname, tag, .. } => {
             let head = SyslogHeader { format: *format, facility: *facility, hostname, tag, pid: std::process::id() };
             [head.text(severity, at, &chrono::Local).as_bytes(), line].concat()
@@ -114,16 +114,16 @@ mod tests {
     #[test]
     fn the_journal_gets_fields() {
         let fields = BTreeMap::from([("CONTAINER_NAME".to_owned(), "a\nb".to_owned())]);
-        let wish = LogForward::Journal { socket: "/x".into(), fields };
-        let found = encode(&wish, OutputStream::Stdout, b"line\n", AT);
+        let config = LogForward::Journal { socket: "/x".into(), fields };
+        let found = encode(&config, OutputStream::Stdout, b"line\n", AT);
         let expect = b"PRIORITY=6\nMESSAGE=line\nCONTAINER_NAME\n\x03\0\0\0\0\0\0\0a\nb\n";
         assert_eq!(found, expect);
     }
 
     #[test]
-    fn datagrams_arrive_and_nobody_waits_for_who_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("log");
+    fn datagrams_arrive_and_a_missing_receiver_does_not_block() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log");
         let service = UnixDatagram::bind(&path).unwrap();
         let forwarder = Forwarder::open(&syslog(LogAddress::Unix(path.clone()), SyslogFormat::Local)).unwrap();
         forwarder.send(OutputStream::Stdout, b"one\n", AT);

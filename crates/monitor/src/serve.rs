@@ -221,7 +221,7 @@ impl Server {
         let mut clients = Vec::with_capacity(self.clients.len());
         for client in &self.clients {
             let mut flags = PollFlags::empty();
-            let reads = client.role != Role::Answered && !client.input_ended && !client.closing;
+            let reads = client.role != Role::Responded && !client.input_ended && !client.closing;
             if reads && (room_for_input || !client.sends_input()) {
                 flags |= PollFlags::POLLIN;
             }
@@ -308,7 +308,7 @@ impl Server {
                     Some(_) => {}
                 }
             }
-            Role::Waiting | Role::Answered => {
+            Role::Waiting | Role::Responded => {
                 let mut buffer = [0; 64];
                 if self.clients[index].read(&mut buffer) == Some(0) {
                     self.clients[index].broken = true;
@@ -359,7 +359,7 @@ impl Server {
     }
 
     fn reply_and_close(&mut self, index: usize, reply: &ShimReply) {
-        self.clients[index].role = Role::Answered;
+        self.clients[index].role = Role::Responded;
         self.clients[index].reply(reply);
         self.clients[index].closing = true;
     }

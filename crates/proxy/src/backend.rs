@@ -129,7 +129,7 @@ impl Backend {
             *self.failed_at.write().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             Box::new(SendFailure { unsent: Some(request), was_reused: false, reason: error.to_string() })
         };
-        let (answer, connection, was_reused) = if is_grpc {
+        let (outcome, connection, was_reused) = if is_grpc {
             let known = self.pool().shared.clone().filter(|shared| !shared.is_closed());
             let was_reused = known.is_some();
             let mut shared = match known {
@@ -152,7 +152,7 @@ impl Backend {
             };
             (connection.try_send_request(request).await, Some(connection), was_reused)
         };
-        match answer {
+        match outcome {
             Ok(response) => Ok((response, BackendLease { backend: self, connection })),
             Err(mut error) => Err(Box::new(SendFailure {
                 unsent: error.take_message(),

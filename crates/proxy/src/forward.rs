@@ -36,7 +36,7 @@ const AMBIGUOUS: ProxyError =
     (StatusCode::BAD_REQUEST, "the path has an encoded dot segment or separator that could leave its route");
 const TOO_LARGE: ProxyError = (StatusCode::PAYLOAD_TOO_LARGE, "the request body is larger than this service accepts");
 const NO_TASK: ProxyError = (StatusCode::SERVICE_UNAVAILABLE, "no task of this service is running");
-const NO_ANSWER: ProxyError = (StatusCode::BAD_GATEWAY, "the service sent no response");
+const NO_RESPONSE: ProxyError = (StatusCode::BAD_GATEWAY, "the service sent no response");
 const TOO_SLOW: ProxyError = (StatusCode::GATEWAY_TIMEOUT, "the service did not respond in time");
 
 fn text_response(status: StatusCode, text: String) -> ProxyResponse {
@@ -128,9 +128,8 @@ async fn forward(
     // Pin the future here. Otherwise each function that takes it would store and copy its several kilobytes again.
     let sent = pin!(send_with_retries(state, &host, &facts, Request::from_parts(head, upload), is_repeatable));
     // A gRPC stream may be idle for hours, and its client sets its own deadlines.
-    let answered =
-        if facts.is_grpc { sent.await } else { with_idle_timeout(silence_max, meter.as_deref(), sent).await };
-    let (mut response, lease) = answered
+    let outcome = if facts.is_grpc { sent.await } else { with_idle_timeout(silence_max, meter.as_deref(), sent).await };
+    let (mut response, lease) = outcome
         .map_err(|refusal| if meter.is_some_and(|meter| meter.exceeds_limit()) { TOO_LARGE } else { refusal })?;
     let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     headers::remove_hop_by_hop(response.headers_mut(), is_switch);
@@ -138,7 +137,7 @@ async fn forward(
     if !is_switch {
         return Ok(response.map(|body| Either::Left(ResponseBody { body, _held: lease })));
     }
-    let client = upgrade.ok_or(NO_ANSWER)?;
+    let client = upgrade.ok_or(NO_RESPONSE)?;
     let backend = hyper::upgrade::on(&mut response);
     state.connections.spawn(async move {
         let _lease = lease;
@@ -200,9 +199,9 @@ async fn send_with_retries(
             *request.headers_mut() = headers;
             request
         });
-        request = failure.unsent.or(repeated).ok_or(NO_ANSWER)?;
+        request = failure.unsent.or(repeated).ok_or(NO_RESPONSE)?;
     }
-    Err(NO_ANSWER)
+    Err(NO_RESPONSE)
 }
 
 async fn choose_backend(
@@ -221,7 +220,7 @@ async fn choose_backend(
     };
     match look()? {
         Some(backend) => return Ok(backend),
-        None if !tried.is_empty() => return Err(NO_ANSWER),
+        None if !tried.is_empty() => return Err(NO_RESPONSE),
         None => {}
     }
     let mut changes = state.table.subscribe();

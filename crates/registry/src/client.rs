@@ -97,7 +97,7 @@ impl Client {
             Trust::Known => true,
             Trust::Any => {
                 let asked = http.get(format!("{secure}/v2/")).send();
-                tokio::time::timeout(HANDSHAKE_TIMEOUT, asked).await.is_ok_and(|answer| answer.is_ok())
+                tokio::time::timeout(HANDSHAKE_TIMEOUT, asked).await.is_ok_and(|outcome| outcome.is_ok())
             }
             Trust::Plain => false,
         };
@@ -288,7 +288,7 @@ fn next_page(response: &Response) -> Option<String> {
 
 /// Rejects a manifest whose `mediaType` contradicts its `Content-Type`, because different clients would read it as
 /// different images.
-fn check_media_type(told: &str, body: &[u8], url: &str) -> RegistryResult<()> {
+fn check_media_type(content_type: &str, body: &[u8], url: &str) -> RegistryResult<()> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct MediaTypeField {
@@ -298,10 +298,10 @@ fn check_media_type(told: &str, body: &[u8], url: &str) -> RegistryResult<()> {
     // Invalid JSON is rejected later by the parser.
     let own = serde_json::from_slice::<MediaTypeField>(body).map(|typed| typed.media_type).unwrap_or_default();
     let is_manifest = |kind: &str| ACCEPTED_MANIFESTS.contains(&kind);
-    if own.is_empty() || !is_manifest(told) || told == own {
+    if own.is_empty() || !is_manifest(content_type) || content_type == own {
         return Ok(());
     }
-    let why = format!("{url}: the Content-Type is {told}, but the manifest's mediaType is {own}");
+    let why = format!("{url}: the Content-Type is {content_type}, but the manifest's mediaType is {own}");
     Err(RegistryError::Other(skep_model::Error::invalid(why)))
 }
 

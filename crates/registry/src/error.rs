@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_become_dockers_texts() {
+    fn responses_become_dockers_texts() {
         check(
             404,
             r#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown","detail":{"Tag":"1"}}]}"#,

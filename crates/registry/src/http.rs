@@ -11,8 +11,8 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a request with the idle timeout. `url` is used in error messages.
 pub(crate) async fn send(request: RequestBuilder, url: &str) -> RegistryResult<Response> {
-    let answer = tokio::time::timeout(IDLE_TIMEOUT, request.send()).await;
-    answer.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable_error(url, &e))
+    let outcome = tokio::time::timeout(IDLE_TIMEOUT, request.send()).await;
+    outcome.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable_error(url, &e))
 }
 
 /// Reads a whole body of limited size.

@@ -16,19 +16,19 @@ struct CertificateDir {
     own: Option<TlsIdentity>,
 }
 
-/// Builds the TLS configuration for a registry from the certificates in `folder`. An insecure registry may present any
+/// Builds the TLS configuration for a registry from the certificates in `directory`. An insecure registry may present any
 /// certificate.
-pub(crate) fn build_tls_config(folder: &Path, is_insecure: bool) -> Result<ClientConfig> {
-    let found = CertificateDir::read(folder)?;
+pub(crate) fn build_tls_config(directory: &Path, is_insecure: bool) -> Result<ClientConfig> {
+    let found = CertificateDir::read(directory)?;
     let trust = if is_insecure { Trust::AnyServer } else { Trust::SystemAnd(found.roots) };
     skep_tls::client(trust, found.own)
 }
 
 impl CertificateDir {
     /// Reads a certificate directory: `*.crt` are CAs, and `NAME.cert` with `NAME.key` is the client certificate.
-    fn read(folder: &Path) -> Result<Self> {
-        let unreadable = |e: std::io::Error| Error::internal(format!("cannot read {}: {e}", folder.display()));
-        let entries = match std::fs::read_dir(folder) {
+    fn read(directory: &Path) -> Result<Self> {
+        let unreadable = |e: std::io::Error| Error::internal(format!("cannot read {}: {e}", directory.display()));
+        let entries = match std::fs::read_dir(directory) {
             Ok(entries) => entries,
             Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(Self::default()),
             Err(e) => return Err(unreadable(e)),
@@ -74,11 +74,11 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     #[test]
-    fn a_folder_holds_authorities_and_what_we_show() {
-        let folder = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
+    fn a_directory_holds_authorities_and_the_client_certificate() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
         let check = |expect: &str| {
-            let outcome = build_tls_config(folder.path(), false).map(|_| ()).map_err(|error| error.message);
+            let outcome = build_tls_config(directory.path(), false).map(|_| ()).map_err(|error| error.message);
             assert!(outcome.as_ref().err().map_or("", |why| why).contains(expect), "{expect}: {outcome:?}");
             assert_eq!(outcome.is_ok(), expect.is_empty(), "{outcome:?}");
         };
@@ -97,7 +97,7 @@ mod tests {
         check("");
         write("client.key", &other_key);
         check("do not belong together");
-        std::fs::remove_file(folder.path().join("client.cert")).unwrap();
+        std::fs::remove_file(directory.path().join("client.cert")).unwrap();
         check("missing client certificate");
         write("ca.crt", "no PEM");
         check("ca.crt cannot be used");

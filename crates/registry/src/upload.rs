@@ -40,8 +40,8 @@ impl IdleDeadline {
 
     /// Extends the deadline after progress. `is_end` selects the longer timeout for the response.
     pub fn record_progress(&self, is_end: bool) {
-        let patience = if is_end { RESPONSE_TIMEOUT } else { IDLE_TIMEOUT };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + patience;
+        let time_left = if is_end { RESPONSE_TIMEOUT } else { IDLE_TIMEOUT };
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + time_left;
     }
 
     /// Resolves when the deadline passes.
@@ -69,7 +69,7 @@ impl Client {
             Err(RegistryError::Denied(_) | RegistryError::NotFound { .. }) if mount_source.is_some() => {
                 return Box::pin(self.start_upload(digest, None)).await;
             }
-            answer => answer?,
+            outcome => outcome?,
         };
         if mount_source.is_some() && response.status() == StatusCode::CREATED {
             return Ok(UploadStart::Mounted);
@@ -120,7 +120,7 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn patience(flow: &IdleDeadline) -> Duration {
+    fn time_left(flow: &IdleDeadline) -> Duration {
         flow.0.lock().unwrap().duration_since(Instant::now())
     }
 
@@ -128,9 +128,12 @@ mod tests {
     async fn an_upload_is_given_up_only_when_nothing_moves() {
         let flow = IdleDeadline::new();
         flow.record_progress(false);
-        assert!(patience(&flow) > IDLE_TIMEOUT - Duration::from_secs(10));
+        assert!(time_left(&flow) > IDLE_TIMEOUT - Duration::from_secs(10));
         flow.record_progress(true);
-        assert!(patience(&flow) > RESPONSE_TIMEOUT - Duration::from_secs(10), "storage behind the registry takes long");
+        assert!(
+            time_left(&flow) > RESPONSE_TIMEOUT - Duration::from_secs(10),
+            "storage behind the registry takes long"
+        );
         *flow.0.lock().unwrap() = Instant::now();
         flow.wait_until_expired().await;
     }

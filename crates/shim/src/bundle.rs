@@ -134,13 +134,13 @@ fn fd_path(fd: RawFd) -> PathBuf {
 
 /// Writes the revised `config.json`. The root path is made absolute, because it would be resolved relative to the
 /// file's directory.
-fn write_revised_spec(run_dir: &Path, folder: &Path, mut revised: Spec) -> Result<(), LaunchError> {
+fn write_revised_spec(run_dir: &Path, directory: &Path, mut revised: Spec) -> Result<(), LaunchError> {
     if let Some(root) = revised.root_mut() {
         let path = run_dir.join(root.path());
         root.set_path(path);
     }
-    std::fs::create_dir_all(folder).map_err(LaunchError::runtime)?;
-    write_json(folder, "config.json", &revised).map_err(LaunchError::runtime)
+    std::fs::create_dir_all(directory).map_err(LaunchError::runtime)?;
+    write_json(directory, "config.json", &revised).map_err(LaunchError::runtime)
 }
 
 /// Mounts a tmpfs that contains the container's cgroup of each hierarchy, laid out like the hierarchies on a host.
@@ -218,12 +218,12 @@ fn cover_devices(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
 /// Sets the subdirectories of `/dev` to mode 755, as on a host. Libcontainer creates them world-writable.
 pub(crate) fn fix_device_dir_modes(spec: &Spec) -> Result<(), LaunchError> {
     let devices = spec.linux().as_ref().and_then(|linux| linux.devices().as_ref()).into_iter().flatten();
-    let folders: BTreeSet<&Path> = devices
+    let directories: BTreeSet<&Path> = devices
         .flat_map(|device| device.path().ancestors().skip(1))
-        .filter(|folder| folder.starts_with(DEVICES) && *folder != Path::new(DEVICES))
+        .filter(|directory| directory.starts_with(DEVICES) && *directory != Path::new(DEVICES))
         .collect();
-    for folder in folders {
-        std::fs::set_permissions(folder, Permissions::from_mode(0o755)).map_err(LaunchError::runtime)?;
+    for directory in directories {
+        std::fs::set_permissions(directory, Permissions::from_mode(0o755)).map_err(LaunchError::runtime)?;
     }
     Ok(())
 }

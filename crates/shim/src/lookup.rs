@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_and_unfit_programs_are_told_as_docker_tells_them() {
+    fn missing_and_unfit_programs_are_reported_in_dockers_words() {
         check_text("nosuchcmd", 127, "exec: \"nosuchcmd\": executable file not found in $PATH: unknown");
         check_text("/nosuch", 127, "exec: \"/nosuch\": stat /nosuch: no such file or directory");
         check_text("/etc", 126, "exec: \"/etc\": permission denied");

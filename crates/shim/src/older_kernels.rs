@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_that_nobody_names_stay() {
+    fn unnamed_flags_are_kept() {
         let has = libc::MS_NOSUID | libc::MS_NOEXEC | libc::MS_RELATIME;
         assert_eq!(remount_flags(has, 0, 0), has);
         assert_eq!(
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_system_call_answers_as_before() {
+    fn system_calls_return_results_and_errno() {
         // SAFETY: neither call accesses memory.
         let (own, wrong) = unsafe { (libc::syscall(libc::SYS_getpid), libc::syscall(libc::SYS_close, -1)) };
         assert_eq!((own, wrong), (c_long::from(std::process::id() as i32), -1));

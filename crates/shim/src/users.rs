@@ -46,19 +46,19 @@ impl NamespaceHolder {
     /// Forks a child that creates the namespaces in `flags`, inside the user namespace `of` if given. The calling
     /// process must be single-threaded.
     fn start(of: Option<&OwnedFd>, flags: CloneFlags) -> io::Result<Self> {
-        let (ready, tell) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
+        let (ready, ready_writer) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
         match sys::fork_single_threaded()? {
             ForkResult::Child => {
                 let entered = of.map_or(Ok(()), |other| setns(other, CloneFlags::CLONE_NEWUSER));
                 if entered.and_then(|()| nix::sched::unshare(flags)).is_ok() {
                     // Fails only with EPIPE, if the parent is gone.
-                    let _ = nix::unistd::write(&tell, b"y");
+                    let _ = nix::unistd::write(&ready_writer, b"y");
                     nix::unistd::pause();
                 }
                 sys::exit_now(1);
             }
             ForkResult::Parent { child } => {
-                drop(tell);
+                drop(ready_writer);
                 let holder = Self(child);
                 let count = File::from(ready).read(&mut [0])?;
                 if count == 1 {
@@ -150,9 +150,9 @@ impl UserNamespace {
     pub(crate) fn layers(&self, overlay: &OverlayMount) -> Result<OverlayMount, ShimError> {
         let lower = overlay.lower.iter().map(|layer| self.mount_idmapped(layer)).collect::<Result<_, _>>()?;
         // The upper and work directories must be on the same mount.
-        let folder = overlay.upper.parent().unwrap_or(&overlay.upper);
-        let writable = self.mount_idmapped(folder)?;
-        let inside = |path: &Path| writable.join(path.strip_prefix(folder).unwrap_or(path));
+        let directory = overlay.upper.parent().unwrap_or(&overlay.upper);
+        let writable = self.mount_idmapped(directory)?;
+        let inside = |path: &Path| writable.join(path.strip_prefix(directory).unwrap_or(path));
         Ok(OverlayMount { lower, upper: inside(&overlay.upper), work: inside(&overlay.work) })
     }
 

@@ -80,7 +80,7 @@ pub(super) fn collect_facts(
     network: Value,
 ) -> anyhow::Result<HostFacts> {
     let read = |path: &str| read_or_empty(&root.join(path));
-    let existing = data_root.ancestors().find(|folder| folder.exists()).unwrap_or_else(|| Path::new("/"));
+    let existing = data_root.ancestors().find(|directory| directory.exists()).unwrap_or_else(|| Path::new("/"));
     let disk = nix::sys::statvfs::statvfs(existing).with_context(|| existing.display().to_string())?;
     let fragment = disk.fragment_size();
     let mounts = read("proc/self/mountinfo");
@@ -121,13 +121,13 @@ fn read_or_empty(path: &Path) -> String {
 
 fn read_kernel_info(root: &Path) -> Kernel {
     let release = read_or_empty(&root.join("proc/sys/kernel/osrelease")).trim().to_owned();
-    let folder = root.join("lib/modules").join(&release);
-    let mut available = kernel::parse_modules(&read_or_empty(&folder.join("modules.dep")));
-    available.extend(kernel::parse_modules(&read_or_empty(&folder.join("modules.builtin"))));
+    let directory = root.join("lib/modules").join(&release);
+    let mut available = kernel::parse_modules(&read_or_empty(&directory.join("modules.dep")));
+    available.extend(kernel::parse_modules(&read_or_empty(&directory.join("modules.builtin"))));
     let listed = read_or_empty(&root.join("proc/modules"));
     let mut loaded: BTreeSet<String> =
         listed.lines().filter_map(|line| Some(line.split(' ').next()?.to_owned())).collect();
-    loaded.extend(kernel::parse_modules(&read_or_empty(&folder.join("modules.builtin"))));
+    loaded.extend(kernel::parse_modules(&read_or_empty(&directory.join("modules.builtin"))));
     Kernel { options: options(root, &release), loaded, available, release }
 }
 
@@ -212,9 +212,9 @@ fn process_names(root: &Path) -> BTreeSet<String> {
 }
 
 /// Returns the filesystem type of a directory, from its longest matching mount point.
-fn filesystem_type(mounts: &str, folder: &Path) -> String {
-    let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
-    let above = parse_mountinfo(mounts).filter(|mount| folder.starts_with(&mount.mount_point));
+fn filesystem_type(mounts: &str, directory: &Path) -> String {
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    let above = parse_mountinfo(mounts).filter(|mount| directory.starts_with(&mount.mount_point));
     // Of two mounts on the same point, the later one hides the earlier.
     above.max_by_key(|mount| mount.mount_point.as_os_str().len()).map(|mount| mount.fs_type).unwrap_or_default()
 }
@@ -233,7 +233,7 @@ mod tests {
     const HYBRID: &str = "25 1 8:1 / / rw - ext4 /dev/sda rw\n30 25 0:1 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n31 25 0:2 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n40 25 0:3 / /var/lib rw - xfs /dev/sdb rw\n";
 
     #[test]
-    fn mounts_tell_cgroups_and_file_systems() {
+    fn mounts_show_cgroups_and_file_systems() {
         assert_eq!(detect_cgroups(HYBRID), Cgroups::Hybrid);
         assert_eq!(detect_cgroups("30 25 0:1 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw"), Cgroups::V2);
         assert_eq!(detect_cgroups(""), Cgroups::None);

@@ -225,10 +225,10 @@ fn check_clock(facts: &HostFacts) -> Finding {
         let cost = "certificates are rejected as not yet valid, so pulls over TLS and swarm connections fail";
         return Finding::bad(Severity::Problem, "clock", shown, cost, "set the clock, and enable time synchronisation");
     }
-    let keeper = TIME_SERVICES.iter().find(|name| facts.programs.contains(**name));
-    match (facts.clock_is_synchronised, keeper) {
+    let service = TIME_SERVICES.iter().find(|name| facts.programs.contains(**name));
+    match (facts.clock_is_synchronised, service) {
         (true, _) => Finding::ok("clock", format!("{shown}, synchronised")),
-        (false, Some(keeper)) => Finding::ok("clock", format!("{shown}, synchronised by {keeper}")),
+        (false, Some(service)) => Finding::ok("clock", format!("{shown}, synchronised by {service}")),
         (false, None) => {
             let cost = "nodes whose clocks drift apart refuse each other's certificates";
             let found = format!("{shown}, no time service is running");

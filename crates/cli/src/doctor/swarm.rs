@@ -75,20 +75,20 @@ fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
         .map(|node| format!("{} ({})", node_name(node), text(&node["ManagerStatus"]["Addr"])))
         .collect();
     let all = managers.len();
-    let answer = managers.len() - away.len();
+    let reachable = managers.len() - away.len();
     let count = if all == 1 { "1 manager".to_owned() } else { format!("{all} managers") };
     if facts.health["Leader"] == false {
         let missing = if away.is_empty() { String::new() } else { format!("; {} cannot be reached", away.join(", ")) };
         return vec![Finding::bad(
             Severity::Problem,
             "managers",
-            format!("no majority: {answer} of {all} answers{missing}"),
+            format!("no majority: {reachable} of {all} answers{missing}"),
             "the swarm cannot be changed and failed tasks are not replaced; running tasks continue",
             "start the other managers; if they are permanently lost: skep swarm init --force-new-cluster here",
         )];
     }
     // A quorum needs more than half of the managers.
-    let spare = answer.saturating_sub(all / 2 + 1);
+    let spare = reachable.saturating_sub(all / 2 + 1);
     let cost = match spare {
         0 => "if one more manager fails, the swarm loses its quorum".to_owned(),
         spare => format!("{spare} more may fail without losing the quorum"),

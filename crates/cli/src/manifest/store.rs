@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 pub(crate) struct Store {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Store {
@@ -18,11 +18,11 @@ impl Store {
     /// # Errors
     /// The configuration directory cannot be determined.
     pub(crate) fn open() -> Result<Self> {
-        Ok(Self { folder: docker_config::config_dir()?.join("manifests") })
+        Ok(Self { directory: docker_config::config_dir()?.join("manifests") })
     }
 
     fn list_directory(&self, list: &Reference) -> PathBuf {
-        self.folder.join(file_name(list))
+        self.directory.join(file_name(list))
     }
 
     /// Returns the entries of a manifest list, sorted by name. Empty if the list does not exist.
@@ -48,9 +48,9 @@ impl Store {
     /// # Errors
     /// The file cannot be written.
     pub(crate) fn put(&self, list: &Reference, image: &Reference, entry: &Entry) -> Result<()> {
-        let folder = self.list_directory(list);
-        fs::create_dir_all(&folder)?;
-        let path = folder.join(file_name(image));
+        let directory = self.list_directory(list);
+        fs::create_dir_all(&directory)?;
+        let path = directory.join(file_name(image));
         fs::write(&path, entry.0.to_string()).with_context(|| path.display().to_string())
     }
 
@@ -78,13 +78,13 @@ mod tests {
 
     #[test]
     fn a_list_lies_where_docker_looks_for_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store { folder: folder.path().to_owned() };
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store { directory: directory.path().to_owned() };
         let name = |text: &str| crate::manifest::parse_reference(text).unwrap();
         let list = name("127.0.0.1:5000/t/all:1");
         let image = name("busybox");
         store.put(&list, &image, &Entry(json!({"Ref": "x"}))).unwrap();
-        assert!(folder.path().join("127.0.0.1-5000_t_all-1/docker.io_library_busybox-latest").exists());
+        assert!(directory.path().join("127.0.0.1-5000_t_all-1/docker.io_library_busybox-latest").exists());
         assert_eq!(store.entries(&list).unwrap().len(), 1);
         assert!(store.remove(&list).unwrap() && !store.remove(&list).unwrap());
         assert!(store.entries(&list).unwrap().is_empty());

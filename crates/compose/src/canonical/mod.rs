@@ -315,9 +315,9 @@ fn rewrite_build(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
     }
     let named = child_mut(&mut long, "additional_contexts").and_then(Node::map_mut);
     for (_, entry) in named.into_iter().flatten() {
-        let is_folder =
+        let is_directory =
             |text: &String| !text.contains("://") && !text.starts_with("service:") && !is_remote_context(text);
-        if let Some(folder) = entry.node.as_text().filter(is_folder) {
+        if let Some(folder) = entry.node.as_text().filter(is_directory) {
             entry.node.value = Value::Text(base.path(&folder));
         }
     }

@@ -179,8 +179,8 @@ fn dependencies_keep_what_they_ask_for() {
     let shop = local(
         "services:\n  a: {image: x, depends_on: {b: {condition: service_completed_successfully, restart: true, required: false}}}\n  b: {image: x}\n",
     );
-    let wish = &shop.services[1].depends_on[0];
-    assert_eq!((wish.condition, wish.restart, wish.required), (Condition::Completed, true, false));
+    let dependency = &shop.services[1].depends_on[0];
+    assert_eq!((dependency.condition, dependency.restart, dependency.required), (Condition::Completed, true, false));
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn devices_of_bound_volumes_lie_below_the_project() {
 }
 
 #[test]
-fn included_builds_begin_in_their_own_folder() {
+fn included_builds_begin_in_their_own_directory() {
     let files = [
         ("/srv/shop/compose.yaml", "include: [sub/compose.yaml]\nservices: {here: {build: {dockerfile: D}}}"),
         (
@@ -301,7 +301,7 @@ fn what_shares_namespaces_or_names_restarts() {
     );
     let restarts = |key: &str| {
         let service = shop.services.iter().find(|service| service.key == key).unwrap();
-        service.depends_on.iter().map(|wish| (wish.service.clone(), wish.restart)).collect::<Vec<_>>()
+        service.depends_on.iter().map(|dependency| (dependency.service.clone(), dependency.restart)).collect::<Vec<_>>()
     };
     assert_eq!(restarts("a"), [("b".to_owned(), true), ("c".to_owned(), false)]);
     assert_eq!(restarts("c"), [("b".to_owned(), true)]);

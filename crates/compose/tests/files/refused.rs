@@ -64,7 +64,7 @@ fn as_much_as_is_known_of_it_stays() {
     assert!(a.refused.is_some());
     assert_eq!((a.image.as_str(), a.scale, a.container_name.as_deref()), ("i", 1, Some("n")));
     assert_eq!(a.build.as_ref().map(|build| build.context.as_str()), Some("/srv/shop/a"));
-    assert_eq!(a.depends_on.iter().map(|wish| wish.service.as_str()).collect::<Vec<_>>(), ["b"]);
+    assert_eq!(a.depends_on.iter().map(|dependency| dependency.service.as_str()).collect::<Vec<_>>(), ["b"]);
     assert_eq!(shop.networks.len(), 1);
 }
 

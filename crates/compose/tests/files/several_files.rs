@@ -96,7 +96,7 @@ fn copies_by_extends_are_limited() {
 }
 
 #[test]
-fn includes_bring_their_folder_and_variables() {
+fn includes_bring_their_directory_and_variables() {
     let files = [
         ("/p/f.yml", "include:\n  - path: sub/one.yml\n  - two.yml\nservices: {w: {image: x, depends_on: [one]}}\n"),
         ("/p/sub/one.yml", "services: {one: {image: 'i:${TAG}', volumes: ['./d:/d', 'v:/v']}}\nvolumes: {v: }\n"),

@@ -142,28 +142,28 @@ impl CacheMounts {
     /// Returns the requested cache, creating it if needed. For `sharing=locked` the caller must already hold the lock.
     pub(crate) async fn take(
         self: &Arc<Self>,
-        wish: CacheMountSpec,
+        spec: CacheMountSpec,
         initial_content: Option<InitialContent>,
     ) -> BuildResult<CacheMount> {
-        let (id, name) = self.reserve(&wish);
+        let (id, name) = self.reserve(&spec);
         let path = self.root.join(&name).join(DATA);
         let mount = CacheMount { caches: Arc::clone(self), name, path };
         let caches = Arc::clone(self);
         let preparing = tokio::task::spawn_blocking(move || {
-            caches.prepare(&mount.name, &id, &wish, initial_content)?;
+            caches.prepare(&mount.name, &id, &spec, initial_content)?;
             Ok(mount)
         });
         preparing.await.map_err(|error| BuildError::io("prepare a cache")(std::io::Error::other(error)))?
     }
 
     /// Registers a user of the cache and returns its ID and directory name. `sharing=private` picks an unused instance.
-    fn reserve(&self, wish: &CacheMountSpec) -> (String, String) {
+    fn reserve(&self, spec: &CacheMountSpec) -> (String, String) {
         let mut state = self.state();
         let mut number = 1;
         loop {
-            let id = if number == 1 { wish.id.clone() } else { format!("{} #{number}", wish.id) };
+            let id = if number == 1 { spec.id.clone() } else { format!("{} #{number}", spec.id) };
             let name = cache_dir_name(&id);
-            if wish.sharing != CacheSharing::Private || !state.users.contains_key(&name) {
+            if spec.sharing != CacheSharing::Private || !state.users.contains_key(&name) {
                 *state.users.entry(name.clone()).or_default() += 1;
                 return (id, name);
             }
@@ -175,14 +175,14 @@ impl CacheMounts {
         &self,
         name: &str,
         id: &str,
-        wish: &CacheMountSpec,
+        spec: &CacheMountSpec,
         initial_content: Option<InitialContent>,
     ) -> BuildResult<()> {
         let directory = self.root.join(name);
         let failed = || format!("prepare the cache {id}");
         let now = now();
         let record =
-            UsageRecord { id: id.to_owned(), target: wish.target.clone(), created: now, last_used: now, uses: 1 };
+            UsageRecord { id: id.to_owned(), target: spec.target.clone(), created: now, last_used: now, uses: 1 };
         if directory.exists() {
             // A damaged record is replaced.
             let known = read(&directory);
@@ -193,8 +193,8 @@ impl CacheMounts {
         let make = || -> std::io::Result<()> {
             std::fs::create_dir_all(new.join(DATA))?;
             std::fs::set_permissions(&new, Permissions::from_mode(0o700))?;
-            std::os::unix::fs::chown(new.join(DATA), Some(wish.uid), Some(wish.gid))?;
-            std::fs::set_permissions(new.join(DATA), Permissions::from_mode(wish.mode))
+            std::os::unix::fs::chown(new.join(DATA), Some(spec.uid), Some(spec.gid))?;
+            std::fs::set_permissions(new.join(DATA), Permissions::from_mode(spec.mode))
         };
         make().map_err(BuildError::io(failed()))?;
         if let Some((layers, path)) = initial_content {
@@ -300,7 +300,7 @@ pub(crate) fn disk_size(directory: &Path) -> u64 {
 mod tests {
     use super::*;
 
-    fn wish(id: &str, sharing: CacheSharing) -> CacheMountSpec {
+    fn spec(id: &str, sharing: CacheSharing) -> CacheMountSpec {
         CacheMountSpec { id: id.into(), target: "/c".into(), sharing, mode: 0o750, uid: 5, gid: 6 }
     }
 
@@ -313,17 +313,17 @@ mod tests {
     #[tokio::test]
     async fn a_cache_keeps_what_is_in_it_and_is_shared() {
         let (dir, caches) = caches();
-        let first = caches.take(wish("a", CacheSharing::Shared), None).await.unwrap();
+        let first = caches.take(spec("a", CacheSharing::Shared), None).await.unwrap();
         std::fs::write(first.path().join("x"), "1").unwrap();
         let metadata = first.path().metadata().unwrap();
         assert_eq!((metadata.uid(), metadata.gid(), metadata.mode() & 0o7777), (5, 6, 0o750));
-        let second = caches.take(wish("a", CacheSharing::Shared), None).await.unwrap();
+        let second = caches.take(spec("a", CacheSharing::Shared), None).await.unwrap();
         assert_eq!(first.path(), second.path());
         drop((first, second));
         std::fs::create_dir(dir.path().join("cache/.new-7")).unwrap();
         let again = Arc::new(CacheMounts::open(dir.path().join("cache")));
         assert!(!dir.path().join("cache/.new-7").exists());
-        let third = again.take(wish("a", CacheSharing::Shared), None).await.unwrap();
+        let third = again.take(spec("a", CacheSharing::Shared), None).await.unwrap();
         assert_eq!(std::fs::read_to_string(third.path().join("x")).unwrap(), "1");
         let records = again.list();
         assert_eq!((records.len(), records[0].uses, records[0].in_use), (1, 3, true));
@@ -332,24 +332,24 @@ mod tests {
     #[tokio::test]
     async fn a_damaged_record_costs_nothing_of_the_cache() {
         let (dir, caches) = caches();
-        let first = caches.take(wish("a", CacheSharing::Shared), None).await.unwrap();
+        let first = caches.take(spec("a", CacheSharing::Shared), None).await.unwrap();
         std::fs::write(first.path().join("x"), "1").unwrap();
         let record = first.path().parent().unwrap().join(RECORD_FILE);
         drop(first);
         std::fs::write(&record, "{\"id\":").unwrap();
         let again = Arc::new(CacheMounts::open(dir.path().join("cache")));
         assert_eq!(again.list().len(), 1, "it can be pruned");
-        let second = again.take(wish("a", CacheSharing::Shared), None).await.unwrap();
+        let second = again.take(spec("a", CacheSharing::Shared), None).await.unwrap();
         assert_eq!(std::fs::read_to_string(second.path().join("x")).unwrap(), "1");
         assert_eq!(again.list()[0].uses, 1);
         assert_eq!(std::fs::read_to_string(record.with_extension("json.damaged")).unwrap(), "{\"id\":");
     }
 
     #[tokio::test]
-    async fn private_ones_are_told_apart_and_locked_ones_wait() {
+    async fn private_caches_are_separate_and_locked_caches_wait() {
         let (_dir, caches) = caches();
-        let first = caches.take(wish("p", CacheSharing::Private), None).await.unwrap();
-        let second = caches.take(wish("p", CacheSharing::Private), None).await.unwrap();
+        let first = caches.take(spec("p", CacheSharing::Private), None).await.unwrap();
+        let second = caches.take(spec("p", CacheSharing::Private), None).await.unwrap();
         assert_ne!(first.path(), second.path());
         let ids = |ids: &[&str]| ids.iter().map(|&id| id.to_owned()).collect::<BTreeSet<_>>();
         let one = ids(&["l"]);
@@ -366,7 +366,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_used_cannot_be_removed() {
         let (_dir, caches) = caches();
-        let used = caches.take(wish("a", CacheSharing::Shared), None).await.unwrap();
+        let used = caches.take(spec("a", CacheSharing::Shared), None).await.unwrap();
         let name = caches.list()[0].id.clone();
         assert!(!caches.remove(&name).unwrap());
         drop(used);
@@ -381,7 +381,7 @@ mod tests {
         std::fs::create_dir_all(layer.join("sub")).unwrap();
         std::fs::write(layer.join("sub/x"), "from").unwrap();
         let initial_content = Some((vec![layer], "/sub".to_owned()));
-        let cache = caches.take(wish("a", CacheSharing::Shared), initial_content).await.unwrap();
+        let cache = caches.take(spec("a", CacheSharing::Shared), initial_content).await.unwrap();
         assert_eq!(std::fs::read_to_string(cache.path().join("x")).unwrap(), "from");
     }
 }

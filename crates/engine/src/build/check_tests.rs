@@ -48,7 +48,7 @@ fn variables_are_undefined_only_where_all_that_is_defined_is_known() {
 }
 
 #[test]
-fn rules_can_be_turned_off_and_errors_are_told() {
+fn rules_can_be_turned_off_and_errors_are_reported() {
     assert!(found("# check=skip=JSONArgsRecommended;error=true\nFROM a\nCMD x\n").is_empty());
     assert!(found("# syntax=x\n# check=skip=all\nFROM a as B\nCMD x\n").is_empty());
     let checked = check("FROM a\nNOPE\n", &BTreeMap::new(), &|_| None);

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_repositories_are_told_from_files() {
+    fn addresses_of_repositories_are_distinguished_from_files() {
         check("https://a/b.git", Some(("https://a/b.git", "", "")));
         check("https://a/b.git#v1:sub", Some(("https://a/b.git", "v1", "sub")));
         check("git@a:b/c.git#main", Some(("git@a:b/c.git", "main", "")));

@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn platforms_are_told_apart_by_what_they_are() {
+    fn platforms_are_distinguished_by_what_they_are() {
         let check = |list: &str, expect: &[&str]| assert_eq!(parse_platforms(list).unwrap(), expect, "{list}");
         check("", &[""]);
         check("linux/amd64, linux/x86_64,arm64/v8", &["linux/amd64", "linux/arm64"]);

@@ -311,8 +311,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stages_that_run_side_by_side_are_told_in_order() {
-        let (sender, mut told) = mpsc::channel(16);
+    async fn stages_that_run_side_by_side_are_reported_in_order() {
+        let (sender, mut receiver) = mpsc::channel(16);
         let mut printer = Printer::new(sender, Style::Text);
         let (mut outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
         let second = outputs.pop().unwrap();
@@ -321,12 +321,12 @@ mod tests {
         first.print("first").await.unwrap();
         drop((first, second));
         printer.relay(lanes).await;
-        assert_eq!((told.recv().await, told.recv().await), (Some(stream("first")), Some(stream("second"))));
+        assert_eq!((receiver.recv().await, receiver.recv().await), (Some(stream("first")), Some(stream("second"))));
     }
 
     #[tokio::test]
     async fn a_stage_never_waits_for_those_before_it() {
-        let (sender, mut told) = mpsc::channel(1);
+        let (sender, mut receiver) = mpsc::channel(1);
         let mut printer = Printer::new(sender, Style::Text);
         let (mut outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
         let second = outputs.pop().unwrap();
@@ -348,7 +348,7 @@ mod tests {
         };
         let listening = async {
             let mut lines = Vec::new();
-            while let Some(Progress::Stream(line)) = told.recv().await {
+            while let Some(Progress::Stream(line)) = receiver.recv().await {
                 lines.push(line);
             }
             lines
@@ -371,24 +371,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_quiet_build_says_all_only_when_it_fails() {
-        let (sender, mut told) = mpsc::channel(16);
+        let (sender, mut receiver) = mpsc::channel(16);
         let mut printer = Printer::new(sender, Style::Quiet);
         printer.print("step\n").await.unwrap();
-        assert!(told.try_recv().is_err());
+        assert!(receiver.try_recv().is_err());
         printer.flush_quiet_output().await;
-        assert_eq!(told.recv().await, Some(stream("step\n")));
+        assert_eq!(receiver.recv().await, Some(stream("step\n")));
     }
 
     #[tokio::test]
     async fn a_client_that_left_ends_every_stage() {
-        let (sender, told) = mpsc::channel(1);
+        let (sender, receiver) = mpsc::channel(1);
         let mut printer = Printer::new(sender, Style::Text);
         let (outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
         outputs[0].print("x").await.unwrap();
         // The client reads the first message and disconnects while the stages are silent.
         let leaving = async move {
-            let mut told = told;
-            told.recv().await.unwrap();
+            let mut receiver = receiver;
+            receiver.recv().await.unwrap();
         };
         tokio::join!(printer.relay(lanes), leaving);
         outputs[1].ended().await;

@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_written_while_somebody_reads_is_left_out() {
+    async fn what_is_written_during_a_read_is_left_out() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.log");
         // More lines than the channel holds, so the reader is not done when the first line arrives.

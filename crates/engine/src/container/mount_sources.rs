@@ -14,20 +14,20 @@ const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates missing source directories for `-v` and rejects missing sources for `--mount`.
 pub(super) async fn prepare(mount_requests: &[MountRequest]) -> Result<()> {
-    for wish in mount_requests.iter().filter(|wish| wish.kind == MountKind::Bind) {
-        if exists(&wish.source).await? {
+    for request in mount_requests.iter().filter(|request| request.kind == MountKind::Bind) {
+        if exists(&request.source).await? {
             continue;
         }
-        if !wish.create_source {
-            let source = &wish.source;
+        if !request.create_source {
+            let source = &request.source;
             let why = format!("invalid mount config for type \"bind\": bind source path does not exist: {source}");
             return Err(Error::invalid(why));
         }
-        let path = PathBuf::from(&wish.source);
+        let path = PathBuf::from(&request.source);
         let made =
             dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || std::fs::create_dir_all(path)).await;
         made.and_then(|made| Ok(made?))
-            .map_err(|error| error.context(format!("error while creating mount source path '{}'", wish.source)))?;
+            .map_err(|error| error.context(format!("error while creating mount source path '{}'", request.source)))?;
     }
     Ok(())
 }

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_binds_are_told_apart() {
+    fn malformed_binds_are_distinguished() {
         check_error("", "invalid volume specification: ''");
         check_error("a:b:c:d", "invalid volume specification");
         check_error("/a:b", "mount path must be absolute");

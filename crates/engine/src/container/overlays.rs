@@ -79,8 +79,8 @@ impl Overlays {
         let overlay = self.overlay_of(info)?;
         let tree = Tree::of_layers(&[vec![overlay.upper], overlay.lower].concat())?;
         let mode = |target: &str| {
-            let folder = tree.open(target, rustix::fs::OFlags::PATH | rustix::fs::OFlags::DIRECTORY).ok()?;
-            Some((target.to_owned(), rustix::fs::fstat(folder).ok()?.st_mode & 0o7777))
+            let directory = tree.open(target, rustix::fs::OFlags::PATH | rustix::fs::OFlags::DIRECTORY).ok()?;
+            Some((target.to_owned(), rustix::fs::fstat(directory).ok()?.st_mode & 0o7777))
         };
         Ok(wanted.filter_map(mode).collect())
     }
@@ -101,8 +101,8 @@ fn base_layer(data_root: &Path) -> Result<PathBuf> {
         return Ok(layer);
     }
     std::fs::create_dir_all(layer.join("etc"))?;
-    for folder in [&layer, &layer.join("etc")] {
-        std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o755))?;
+    for directory in [&layer, &layer.join("etc")] {
+        std::fs::set_permissions(directory, std::fs::Permissions::from_mode(0o755))?;
     }
     match std::os::unix::fs::symlink("/proc/mounts", &mounts) {
         Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => return Err(error.into()),

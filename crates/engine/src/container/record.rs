@@ -59,8 +59,8 @@ mod tests {
 
     #[test]
     fn a_record_that_a_power_cut_emptied_is_the_one_of_before() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path();
         assert!(load(dir).unwrap().is_none());
         let mut info = ContainerInfo { id: "ab".into(), name: "made".into(), ..ContainerInfo::default() };
         save(dir, &info, true).unwrap();

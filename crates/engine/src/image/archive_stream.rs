@@ -28,13 +28,13 @@ pub(crate) fn stream(
     // Keep the pipe open until the outcome is recorded.
     let end = writer.try_clone()?;
     let failure = Arc::new(OnceLock::new());
-    let told = Arc::clone(&failure);
+    let shared_failure = Arc::clone(&failure);
     dedicated_thread::start("archive", move || {
         let produced = produce(BufWriter::with_capacity(CHUNK_BYTES, writer));
         let written = produced.and_then(|mut writer| writer.flush().map_err(ImageError::io("writing an archive")));
         if let Err(error) = written {
             // If the reader has gone away, this error is never reported.
-            let _ = told.set(error.to_string());
+            let _ = shared_failure.set(error.to_string());
         }
         drop(end);
     })?;

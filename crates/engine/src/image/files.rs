@@ -18,7 +18,7 @@ pub struct ImageFiles(Vec<MountedImage>);
 #[derive(Debug)]
 struct MountedImage {
     /// The subdirectory for this platform, such as `linux_arm64`; empty if there is only one image.
-    folder: String,
+    directory: String,
     _tree: Tree,
     root: OwnedFd,
 }
@@ -31,13 +31,13 @@ impl ImageStore {
     pub fn files(&self, images: &[String]) -> Result<ImageFiles> {
         let part = |image: &String| {
             let platform = Platform::of(&self.store.index().find(image)?.config);
-            let folder = if images.len() > 1 { platform.to_string().replace('/', "_") } else { String::new() };
+            let directory = if images.len() > 1 { platform.to_string().replace('/', "_") } else { String::new() };
             let tree = Tree::of_layers(&self.layer_dirs(image)?)?;
             let root = tree.open("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
-            Ok(MountedImage { folder, _tree: tree, root })
+            Ok(MountedImage { directory, _tree: tree, root })
         };
         let mut parts = images.iter().map(part).collect::<Result<Vec<_>>>()?;
-        parts.sort_by(|one, other| one.folder.cmp(&other.folder));
+        parts.sort_by(|one, other| one.directory.cmp(&other.directory));
         Ok(ImageFiles(parts))
     }
 }
@@ -46,7 +46,7 @@ impl ImageFiles {
     /// Returns each image's subdirectory name and root path. The paths are valid in this process until `self` is
     /// dropped.
     pub fn roots(&self) -> impl Iterator<Item = (&str, PathBuf)> {
-        self.0.iter().map(|part| (part.folder.as_str(), format!("/proc/self/fd/{}/.", part.root.as_raw_fd()).into()))
+        self.0.iter().map(|part| (part.directory.as_str(), format!("/proc/self/fd/{}/.", part.root.as_raw_fd()).into()))
     }
 
     /// Streams all files as a tar archive.
@@ -56,7 +56,7 @@ impl ImageFiles {
     pub fn tar(self) -> Result<ArchiveStream> {
         stream(move |writer| {
             let files = |part: &MountedImage| Files {
-                name: (&part.folder).into(),
+                name: (&part.directory).into(),
                 place: "/".into(),
                 without_mounts: false,
                 users: None,

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_images_are_told_apart_and_old_ones_refused() {
+    fn lists_and_images_are_distinguished_and_old_ones_refused() {
         assert!(matches!(parse(br#"{"schemaVersion":2,"manifests":[]}"#).unwrap(), ManifestDocument::List(_)));
         let digest = Digest::of(b"x");
         let image = format!(r#"{{"schemaVersion":2,"config":{{"digest":"{digest}","size":1}},"layers":null}}"#);

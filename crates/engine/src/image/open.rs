@@ -48,9 +48,9 @@ impl Store {
     /// Loads the layer records. Returns the directories with an unreadable record, and whether the listing was
     /// complete.
     fn load_layers(&self, index: &mut Index) -> (Vec<PathBuf>, bool) {
-        let (folders, complete) = list_directory(&self.root().join("layers"));
+        let (directories, complete) = list_directory(&self.root().join("layers"));
         let mut unreadable = Vec::new();
-        for path in folders {
+        for path in directories {
             match state_file::read::<LayerRecord>(&path.join(LAYER_FILE)) {
                 Ok(Some(mut record)) if self.layer_path(&record.chain_id) == path => {
                     record.blob = record.blob.filter(|blob| self.blob_path(&blob.digest).exists());
@@ -149,8 +149,8 @@ impl Store {
     }
 
     /// Rebuilds the damaged records of layers that images use. Unused ones were never finished and are removed.
-    fn repair_layers(&self, index: &mut Index, folders: Vec<PathBuf>, is_certain: bool) {
-        for path in folders {
+    fn repair_layers(&self, index: &mut Index, directories: Vec<PathBuf>, is_certain: bool) {
+        for path in directories {
             let used = digest_of(&path).and_then(|chain_id| Some((index.diff_id_of(&chain_id)?, chain_id)));
             let outcome = match used {
                 Some((diff_id, chain_id)) => {
@@ -239,13 +239,13 @@ fn digest_of(path: &Path) -> Option<Digest> {
 }
 
 /// Lists a directory, and returns whether the list is complete.
-fn list_directory(folder: &Path) -> (Vec<PathBuf>, bool) {
+fn list_directory(directory: &Path) -> (Vec<PathBuf>, bool) {
     let mut complete = true;
     let mut note = |error: std::io::Error| {
-        tracing::error!(folder = %folder.display(), %error, "cannot list the directory: skipping its garbage collection");
+        tracing::error!(directory = %directory.display(), %error, "cannot list the directory: skipping its garbage collection");
         complete = false;
     };
-    let entries = std::fs::read_dir(folder).map_err(&mut note).into_iter().flatten();
+    let entries = std::fs::read_dir(directory).map_err(&mut note).into_iter().flatten();
     let found = entries.filter_map(|entry| entry.map_err(&mut note).ok()).map(|entry| entry.path()).collect();
     (found, complete)
 }

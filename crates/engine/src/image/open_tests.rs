@@ -112,7 +112,7 @@ fn an_image_that_cannot_be_read_can_be_removed() {
 }
 
 #[test]
-fn the_record_of_a_layer_is_made_anew() {
+fn the_record_of_a_layer_is_rebuilt() {
     for damage in damages() {
         let dir = tempfile::tempdir().unwrap();
         import(&open(&dir), "a", "content").unwrap();

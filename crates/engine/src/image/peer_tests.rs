@@ -32,8 +32,8 @@ fn hearing(bytes: &[u8]) -> Recorded {
 }
 
 fn store() -> (Arc<Store>, tempfile::TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    (Arc::new(Store::open(folder.path().join("image")).unwrap()), folder)
+    let directory = tempfile::tempdir().unwrap();
+    (Arc::new(Store::open(directory.path().join("image")).unwrap()), directory)
 }
 
 fn import(store: &Arc<Store>, text: &[u8]) -> Digest {
@@ -51,7 +51,7 @@ fn import(store: &Arc<Store>, text: &[u8]) -> Digest {
 
 /// Returns an image's ID, its registry digest, and the bytes that its sender writes.
 fn sent() -> (Digest, Digest, Vec<u8>) {
-    let (store, _folder) = store();
+    let (store, _directory) = store();
     let id = import(&store, b"content");
     let config = descriptor(OCI_CONFIG, &id, 1);
     let manifest = Manifest { schema_version: 2, media_type: OCI_MANIFEST.into(), config, layers: Vec::new() };
@@ -70,7 +70,7 @@ fn offered(id: &Digest, name: &str) -> OfferedImage {
 #[test]
 fn a_digest_is_believed_with_its_manifest_or_from_a_manager() {
     let (id, digest, said) = sent();
-    let (store, _folder) = store();
+    let (store, _directory) = store();
     let other = format!("web@{}", Digest::of(b"another manifest"));
     let refusal = receive(&store, &offered(&id, &other), hearing(&said)).unwrap_err();
     assert!(refusal.to_string().contains("no manifest that leads") && store.index().images().count() == 0);
@@ -82,7 +82,7 @@ fn a_digest_is_believed_with_its_manifest_or_from_a_manager() {
 #[test]
 fn a_copy_leaves_the_tag_with_a_build_and_asks_only_for_what_it_lacks() {
     let (id, _, said) = sent();
-    let (store, _folder) = store();
+    let (store, _directory) = store();
     let own = import(&store, b"built here");
     for asked in [4, 0] {
         let mut stream = hearing(&said);
@@ -100,7 +100,7 @@ fn changed_or_missing_bytes_never_become_another_image() {
     for at in (0..said.len()).step_by(7) {
         let mut changed = said.clone();
         changed[at] ^= 0x10;
-        let (store, _folder) = store();
+        let (store, _directory) = store();
         assert!(receive(&store, &offered(&id, "web"), hearing(&said[..at])).is_err(), "cut at {at}");
         match receive(&store, &offered(&id, "web"), hearing(&changed)) {
             Err(_) => refused += 1,

@@ -84,9 +84,9 @@ fn run(
 /// Garbage-collects the content of removed images. Returns the deleted layers, topmost first.
 fn collect_garbage(store: &Store, gone: &[Arc<Image>]) -> ImageResult<Vec<Removed>> {
     let removed: HashSet<Digest> = store.collect()?.into_iter().collect();
-    let mut told = HashSet::new();
+    let mut reported = HashSet::new();
     let layers = gone.iter().flat_map(|image| image.chain.iter().rev());
-    let layers = layers.filter(|chain_id| removed.contains(chain_id) && told.insert((*chain_id).clone()));
+    let layers = layers.filter(|chain_id| removed.contains(chain_id) && reported.insert((*chain_id).clone()));
     Ok(layers.map(|chain_id| Removed::Deleted(chain_id.to_string())).collect())
 }
 

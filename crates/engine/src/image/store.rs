@@ -252,7 +252,7 @@ impl Store {
         let digest = Digest::of(bytes);
         let path = self.blob_path(&digest);
         self.put_blob_without_dir_sync(bytes, &digest)?;
-        let synced = std::fs::File::open(path.with_file_name(".")).and_then(|folder| folder.sync_all());
+        let synced = std::fs::File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all());
         synced.map_err(ImageError::file("storing", &path))?;
         Ok(digest)
     }

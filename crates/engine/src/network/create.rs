@@ -83,7 +83,7 @@ impl Networks {
                 )));
             }
             // Check again under the lock, because a container may have connected meanwhile.
-            if state.legs.get(&info.id).is_some_and(|legs| !legs.is_empty()) {
+            if state.endpoints.get(&info.id).is_some_and(|endpoints| !endpoints.is_empty()) {
                 return Err(Error::forbidden(format!(
                     "error while removing network: network {} id {} has active endpoints",
                     info.spec.name, info.id

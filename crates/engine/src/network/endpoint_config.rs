@@ -29,7 +29,7 @@ pub(crate) fn requested_endpoints(
         return Ok(out);
     }
     let find = |name: &str| networks.find(if name == "default" { "bridge" } else { name });
-    let mut legs: Vec<(NetworkInfo, EndpointConfig)> =
+    let mut endpoints: Vec<(NetworkInfo, EndpointConfig)> =
         wanted.into_iter().map(|(name, config)| Ok((find(&name)?, config))).collect::<Result<_>>()?;
     // The network mode names the first endpoint, unless the list already has that network under another name.
     let main = networks.find(mode).map_err(|error| match mode {
@@ -39,10 +39,10 @@ pub(crate) fn requested_endpoints(
         ),
         _ => error,
     })?;
-    if legs.iter().all(|(network, _)| network.id != main.id) {
-        legs.push((main.clone(), EndpointConfig::default()));
+    if endpoints.iter().all(|(network, _)| network.id != main.id) {
+        endpoints.push((main.clone(), EndpointConfig::default()));
     }
-    for (network, config) in legs {
+    for (network, config) in endpoints {
         check_address(&network, &config)?;
         let name = &network.spec.name;
         let before = out.insert(name.clone(), new_endpoint(&network, config));
@@ -51,7 +51,7 @@ pub(crate) fn requested_endpoints(
             return Err(Error::invalid(format!("a container cannot be on two networks that are both called {name}")));
         }
     }
-    if let Some(first) = out.get_mut(&main.spec.name).filter(|leg| leg.config.mac_address.is_empty()) {
+    if let Some(first) = out.get_mut(&main.spec.name).filter(|endpoint| endpoint.config.mac_address.is_empty()) {
         mac_address.clone_into(&mut first.config.mac_address);
     }
     Ok(out)
@@ -94,8 +94,12 @@ pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> R
 }
 
 /// Resets a stopped container's endpoint to the user's configuration.
-pub(crate) fn reset_endpoint(leg: &mut EndpointInfo) {
-    *leg = EndpointInfo { network_id: leg.network_id.clone(), config: leg.config.clone(), ..EndpointInfo::default() };
+pub(crate) fn reset_endpoint(endpoint: &mut EndpointInfo) {
+    *endpoint = EndpointInfo {
+        network_id: endpoint.network_id.clone(),
+        config: endpoint.config.clone(),
+        ..EndpointInfo::default()
+    };
 }
 
 /// Whether containers in this network mode have endpoints of their own.
@@ -109,22 +113,22 @@ impl State {
         &mut self,
         info: &ContainerInfo,
         name: &str,
-        wish: &EndpointInfo,
+        requested: &EndpointInfo,
     ) -> Result<EndpointInfo> {
-        let network = self.find(&wish.network_id.0).or_else(|_| self.find(name))?;
-        let mut leg = EndpointInfo {
+        let network = self.find(&requested.network_id.0).or_else(|_| self.find(name))?;
+        let mut endpoint = EndpointInfo {
             network_id: network.id.clone(),
             endpoint_id: EndpointId(new_id()),
-            config: wish.config.clone(),
+            config: requested.config.clone(),
             ..EndpointInfo::default()
         };
         let pools = self.pools.get_mut(&network.id).map(Vec::as_mut_slice).unwrap_or_default();
         for (pool, config) in pools.iter_mut().zip(&network.spec.ipam) {
             let is_v4 = matches!(pool.net(), IpNet::V4(_));
-            let wanted = if is_v4 { wish.config.ipv4_address } else { wish.config.ipv6_address };
+            let wanted = if is_v4 { requested.config.ipv4_address } else { requested.config.ipv6_address };
             // On a swarm network, only the manager allocates addresses.
             let wanted = wanted.filter(|address| pool.net().contains(address));
-            let taken = if is_v4 { leg.ip_address.is_some() } else { leg.ipv6_address.is_some() };
+            let taken = if is_v4 { endpoint.ip_address.is_some() } else { endpoint.ipv6_address.is_some() };
             if taken || (network.scope == NetworkScope::Swarm && wanted.is_none()) {
                 continue;
             }
@@ -142,61 +146,61 @@ impl State {
                 })?,
             };
             if is_v4 {
-                leg.ip_address = Some(address);
-                leg.ip_prefix_len = pool.net().prefix_len();
-                leg.gateway = config.gateway;
+                endpoint.ip_address = Some(address);
+                endpoint.ip_prefix_len = pool.net().prefix_len();
+                endpoint.gateway = config.gateway;
             } else {
-                leg.ipv6_address = Some(address);
-                leg.ipv6_prefix_len = pool.net().prefix_len();
-                leg.ipv6_gateway = config.gateway;
+                endpoint.ipv6_address = Some(address);
+                endpoint.ipv6_prefix_len = pool.net().prefix_len();
+                endpoint.ipv6_gateway = config.gateway;
             }
         }
-        let Some(address) = leg.ip_address.or(leg.ipv6_address) else {
+        let Some(address) = endpoint.ip_address.or(endpoint.ipv6_address) else {
             return Err(Error::internal(format!("network {} assigned no address", network.spec.name)));
         };
-        leg.mac_address = if wish.config.mac_address.is_empty() {
+        endpoint.mac_address = if requested.config.mac_address.is_empty() {
             mac_text(mac_of(address))
         } else {
-            wish.config.mac_address.clone()
+            requested.config.mac_address.clone()
         };
-        leg.dns_names = if has_dns(&network) { dns_names(info, &leg.config) } else { Vec::new() };
-        self.record_endpoint(info, &leg);
-        Ok(leg)
+        endpoint.dns_names = if has_dns(&network) { dns_names(info, &endpoint.config) } else { Vec::new() };
+        self.record_endpoint(info, &endpoint);
+        Ok(endpoint)
     }
 
     /// Records an endpoint in its network's list of containers.
-    pub(super) fn record_endpoint(&mut self, info: &ContainerInfo, leg: &EndpointInfo) {
+    pub(super) fn record_endpoint(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
         let net = |address: Option<IpAddr>, prefix: u8| address.and_then(|address| IpNet::new(address, prefix).ok());
         let entry = NetworkContainer {
             name: info.name.clone(),
-            endpoint_id: leg.endpoint_id.clone(),
-            mac_address: leg.mac_address.clone(),
-            ipv4: net(leg.ip_address, leg.ip_prefix_len),
-            ipv6: net(leg.ipv6_address, leg.ipv6_prefix_len),
+            endpoint_id: endpoint.endpoint_id.clone(),
+            mac_address: endpoint.mac_address.clone(),
+            ipv4: net(endpoint.ip_address, endpoint.ip_prefix_len),
+            ipv6: net(endpoint.ipv6_address, endpoint.ipv6_prefix_len),
             unknown: Unknown::NONE,
         };
-        self.legs.entry(leg.network_id.clone()).or_default().insert(info.id.clone(), entry);
+        self.endpoints.entry(endpoint.network_id.clone()).or_default().insert(info.id.clone(), entry);
     }
 
     /// Releases an endpoint's addresses and removes it from its network.
-    pub(crate) fn release_endpoint(&mut self, info: &ContainerInfo, leg: &EndpointInfo) {
-        for address in leg.ip_address.iter().chain(&leg.ipv6_address) {
-            for pool in self.pools.get_mut(&leg.network_id).into_iter().flatten() {
+    pub(crate) fn release_endpoint(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
+        for address in endpoint.ip_address.iter().chain(&endpoint.ipv6_address) {
+            for pool in self.pools.get_mut(&endpoint.network_id).into_iter().flatten() {
                 pool.release(*address);
             }
         }
-        if let Some(legs) = self.legs.get_mut(&leg.network_id) {
-            legs.remove(&info.id);
+        if let Some(endpoints) = self.endpoints.get_mut(&endpoint.network_id) {
+            endpoints.remove(&info.id);
         }
     }
 
-    pub(super) fn adopt_endpoint(&mut self, info: &ContainerInfo, leg: &EndpointInfo) {
-        for address in leg.ip_address.iter().chain(&leg.ipv6_address) {
-            for pool in self.pools.get_mut(&leg.network_id).into_iter().flatten() {
+    pub(super) fn adopt_endpoint(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
+        for address in endpoint.ip_address.iter().chain(&endpoint.ipv6_address) {
+            for pool in self.pools.get_mut(&endpoint.network_id).into_iter().flatten() {
                 pool.claim(*address);
             }
         }
-        self.record_endpoint(info, leg);
+        self.record_endpoint(info, endpoint);
     }
 }
 

@@ -39,7 +39,7 @@ impl Networks {
         if has_endpoints(mode) && !info.config.network_disabled {
             self.reserve(info, &mut plan)?;
         }
-        let with_dns = plan.endpoints.values().any(|leg| !leg.dns_names.is_empty());
+        let with_dns = plan.endpoints.values().any(|attachment| !attachment.dns_names.is_empty());
         let settings = self.resolver_settings(info);
         let host_file = host_resolv_conf();
         plan.resolv_conf = if with_dns {
@@ -47,8 +47,8 @@ impl Networks {
         } else {
             let from = query_origin(mode, &plan.endpoints);
             if !plan.endpoints.is_empty() && etc_files::uses_public_dns(&host_file, &settings, from) {
-                static TOLD: Once = Once::new();
-                TOLD.call_once(|| {
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| {
                     tracing::warn!(
                         "containers cannot reach any name server in /etc/resolv.conf, so they use public ones for all \
                          names. Set a reachable one with --dns"
@@ -77,9 +77,9 @@ impl Networks {
     fn reserve(&self, info: &ContainerInfo, plan: &mut NetworkPlan) -> Result<()> {
         let mut state = self.lock();
         let mut reserve_all = || -> Result<()> {
-            for (name, wish) in &info.endpoints {
-                let leg = state.reserve_endpoint(info, name, wish)?;
-                plan.endpoints.insert(name.clone(), leg);
+            for (name, requested) in &info.endpoints {
+                let attachment = state.reserve_endpoint(info, name, requested)?;
+                plan.endpoints.insert(name.clone(), attachment);
             }
             if can_publish_ports(&state, info, &plan.endpoints) {
                 plan.ports = reserve_ports(&mut state, info, &plan.endpoints)?;
@@ -88,8 +88,8 @@ impl Networks {
         };
         let result = reserve_all();
         if result.is_err() {
-            for leg in plan.endpoints.values() {
-                state.release_endpoint(info, leg);
+            for attachment in plan.endpoints.values() {
+                state.release_endpoint(info, attachment);
             }
             plan.endpoints.clear();
         }
@@ -127,19 +127,22 @@ impl Networks {
 
     fn hosts_of(&self, info: &ContainerInfo, plan: &NetworkPlan, find: FindContainer<'_>) -> String {
         let mut extra = etc_files::extra_hosts(&info.host, &self.host_gateways());
-        for leg in info.endpoints.values() {
-            for link in &leg.config.links {
+        for attachment in info.endpoints.values() {
+            for link in &attachment.config.links {
                 let (name, alias) = links::split_link(link);
                 let Ok(other) = find(name) else { continue };
                 let address =
-                    other.endpoints.values().find(|l| l.network_id == leg.network_id).and_then(|l| l.ip_address);
+                    other.endpoints.values().find(|l| l.network_id == attachment.network_id).and_then(|l| l.ip_address);
                 if let Some(address) = address {
                     extra.push((format!("{} {} {}", alias, other.config.hostname, other.name), address.to_string()));
                 }
             }
         }
-        let own: Vec<IpAddr> =
-            plan.endpoints.values().flat_map(|leg| leg.ip_address.into_iter().chain(leg.ipv6_address)).collect();
+        let own: Vec<IpAddr> = plan
+            .endpoints
+            .values()
+            .flat_map(|attachment| attachment.ip_address.into_iter().chain(attachment.ipv6_address))
+            .collect();
         etc_files::render_hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
     }
 
@@ -156,20 +159,20 @@ impl Networks {
             ErrorKind::Conflict => publish_error(&self.lock(), info, &plan.endpoints, &error.message),
             _ => error,
         })?;
-        for leg in plan.endpoints.values() {
-            self.emit("connect", info, leg);
+        for attachment in plan.endpoints.values() {
+            self.emit("connect", info, attachment);
         }
         Ok(())
     }
 
-    pub(crate) fn emit(&self, action: &str, info: &ContainerInfo, leg: &EndpointInfo) {
-        let network = self.find(&leg.network_id.0).unwrap_or_default();
+    pub(crate) fn emit(&self, action: &str, info: &ContainerInfo, attachment: &EndpointInfo) {
+        let network = self.find(&attachment.network_id.0).unwrap_or_default();
         let attributes = [
             ("container", info.id.0.as_str()),
             ("name", network.spec.name.as_str()),
             ("type", network.spec.driver.as_str()),
         ];
-        self.events.emit_object("network", action, &leg.network_id.0, &attributes);
+        self.events.emit_object("network", action, &attachment.network_id.0, &attributes);
     }
 
     /// Builds the netd request for a container's endpoints, in interface order.
@@ -179,24 +182,24 @@ impl Networks {
         let endpoints: Vec<DesiredEndpoint> = order
             .iter()
             // The "none" network appears as an endpoint only in `inspect`.
-            .filter(|name| info.endpoints.get(**name).is_some_and(|leg| !leg.endpoint_id.is_empty()))
+            .filter(|name| info.endpoints.get(**name).is_some_and(|attachment| !attachment.endpoint_id.is_empty()))
             .enumerate()
             .filter_map(|(number, name)| {
-                let leg = info.endpoints.get(*name)?;
+                let attachment = info.endpoints.get(*name)?;
                 let is_main = main.as_deref() == Some(*name);
-                let interface = interface_of(&leg.config).map_or_else(|| format!("eth{number}"), str::to_owned);
-                let mut endpoint = desired_endpoint(info, leg, netns, interface, is_main);
+                let interface = interface_of(&attachment.config).map_or_else(|| format!("eth{number}"), str::to_owned);
+                let mut endpoint = desired_endpoint(info, attachment, netns, interface, is_main);
                 endpoint.ports.iter_mut().for_each(|port| port.relayed = self.config.defaults.relays_ports);
                 Some(endpoint)
             })
             .collect();
-        let resolver = endpoints.iter().any(|leg| !leg.dns_names.is_empty()).then(|| ResolverConfig {
+        let resolver = endpoints.iter().any(|attachment| !attachment.dns_names.is_empty()).then(|| ResolverConfig {
             upstream: self.resolver_settings(info).servers,
             is_foreign: self.config.defaults.user_range(&info.host).is_some(),
             links: info
                 .endpoints
                 .values()
-                .flat_map(|leg| leg.config.links.iter().map(|link| links::split_link(link)))
+                .flat_map(|attachment| attachment.config.links.iter().map(|link| links::split_link(link)))
                 .map(|(name, alias)| (alias.to_ascii_lowercase(), name.trim_start_matches('/').to_ascii_lowercase()))
                 .collect(),
         });
@@ -215,23 +218,24 @@ impl Networks {
 
     /// Disconnects a container's endpoints after it exits, and only then releases its addresses and ports.
     pub(crate) async fn release(&self, info: &ContainerInfo) {
-        let connected: Vec<&EndpointInfo> = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).collect();
+        let connected: Vec<&EndpointInfo> =
+            info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).collect();
         if connected.is_empty() {
             return;
         }
         if let Err(error) = self.netd.disconnect(&info.id).await {
             tracing::warn!(id = %info.id, %error, "cannot detach");
         }
-        for leg in connected {
-            self.emit("disconnect", info, leg);
+        for attachment in connected {
+            self.emit("disconnect", info, attachment);
         }
         self.release_reservations(info, &info.endpoints);
     }
 
     fn release_reservations(&self, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) {
         let mut state = self.lock();
-        for leg in endpoints.values() {
-            state.release_endpoint(info, leg);
+        for attachment in endpoints.values() {
+            state.release_endpoint(info, attachment);
         }
         state.ports.release(&info.id);
     }
@@ -239,8 +243,8 @@ impl Networks {
     /// Reserves the addresses and ports of a container that was found running.
     pub(crate) fn adopt_endpoints(&self, info: &ContainerInfo) {
         let mut state = self.lock();
-        for leg in info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()) {
-            state.adopt_endpoint(info, leg);
+        for attachment in info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()) {
+            state.adopt_endpoint(info, attachment);
         }
         state.ports.adopt(&info.id, &info.ports);
     }
@@ -250,14 +254,21 @@ impl Networks {
 pub(super) fn reserve_ports(
     state: &mut State,
     info: &ContainerInfo,
-    legs: &BTreeMap<String, EndpointInfo>,
+    endpoints: &BTreeMap<String, EndpointInfo>,
 ) -> Result<PortBindings> {
-    let usual = publish_address(state, info, legs);
-    state.ports.reserve(info, usual, &is_free).map_err(|taken| publish_error(state, info, legs, &taken.0))
+    let usual = publish_address(state, info, endpoints);
+    state.ports.reserve(info, usual, &is_free).map_err(|taken| publish_error(state, info, endpoints, &taken.0))
 }
 
-fn publish_error(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>, reason: &str) -> Error {
-    let endpoint = primary_endpoint(state, info, legs).map(|(_, leg)| leg.endpoint_id.as_str()).unwrap_or_default();
+fn publish_error(
+    state: &State,
+    info: &ContainerInfo,
+    endpoints: &BTreeMap<String, EndpointInfo>,
+    reason: &str,
+) -> Error {
+    let endpoint = primary_endpoint(state, info, endpoints)
+        .map(|(_, attachment)| attachment.endpoint_id.as_str())
+        .unwrap_or_default();
     let name = &info.name;
     Error::internal(format!(
         "driver failed programming external connectivity on endpoint {name} ({endpoint}): {reason}"
@@ -265,16 +276,17 @@ fn publish_error(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, En
 }
 
 /// Returns the primary network's default host address for published ports; `None` means all addresses.
-fn publish_address(state: &State, info: &ContainerInfo, legs: &BTreeMap<String, EndpointInfo>) -> Option<IpAddr> {
-    let network = primary_endpoint(state, info, legs).and_then(|(_, leg)| state.find(&leg.network_id.0).ok())?;
+fn publish_address(state: &State, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) -> Option<IpAddr> {
+    let network = primary_endpoint(state, info, endpoints)
+        .and_then(|(_, attachment)| state.find(&attachment.network_id.0).ok())?;
     let address: IpAddr = network.spec.options.get(OPTION_PUBLISH_ADDRESS)?.parse().ok()?;
     (!address.is_unspecified()).then_some(address)
 }
 
-fn query_origin(mode: &str, legs: &BTreeMap<String, EndpointInfo>) -> QueryOrigin {
+fn query_origin(mode: &str, endpoints: &BTreeMap<String, EndpointInfo>) -> QueryOrigin {
     match mode {
         "host" => QueryOrigin::Host,
-        _ => QueryOrigin::Own { ipv6: legs.values().any(|leg| leg.ipv6_address.is_some()) },
+        _ => QueryOrigin::Own { ipv6: endpoints.values().any(|attachment| attachment.ipv6_address.is_some()) },
     }
 }
 
@@ -285,14 +297,15 @@ pub(crate) fn namespace_of(shim_pid: u32) -> String {
 
 fn desired_endpoint(
     info: &ContainerInfo,
-    leg: &EndpointInfo,
+    attachment: &EndpointInfo,
     netns: &Path,
     interface: String,
     is_main: bool,
 ) -> DesiredEndpoint {
     let net = |address: Option<IpAddr>, prefix: u8| address.and_then(|address| IpNet::new(address, prefix).ok());
-    let addresses =
-        net(leg.ip_address, leg.ip_prefix_len).into_iter().chain(net(leg.ipv6_address, leg.ipv6_prefix_len));
+    let addresses = net(attachment.ip_address, attachment.ip_prefix_len)
+        .into_iter()
+        .chain(net(attachment.ipv6_address, attachment.ipv6_prefix_len));
     let port = |key: &PortKey, binding: &PortBinding| DesiredPort {
         host_ip: binding.host_ip,
         host_port: binding.host_port,
@@ -302,16 +315,16 @@ fn desired_endpoint(
     };
     let ports = info.ports.iter().flat_map(|(key, bindings)| bindings.iter().map(move |binding| port(key, binding)));
     DesiredEndpoint {
-        id: leg.endpoint_id.clone(),
-        network: leg.network_id.clone(),
+        id: attachment.endpoint_id.clone(),
+        network: attachment.network_id.clone(),
         container: info.id.clone(),
         netns: netns.to_owned(),
         interface,
         addresses: addresses.collect(),
-        mac: parse_mac(&leg.mac_address)
-            .unwrap_or_else(|| leg.ip_address.or(leg.ipv6_address).map(mac_of).unwrap_or_default()),
+        mac: parse_mac(&attachment.mac_address)
+            .unwrap_or_else(|| attachment.ip_address.or(attachment.ipv6_address).map(mac_of).unwrap_or_default()),
         default_route: is_main,
-        dns_names: leg.dns_names.clone(),
+        dns_names: attachment.dns_names.clone(),
         ports: if is_main { ports.collect() } else { Vec::new() },
         service: info.config.labels.get(SERVICE_ID_LABEL).map(|id| id.as_str().into()),
         sysctls: BTreeMap::new(),

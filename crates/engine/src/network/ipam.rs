@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_address_is_nobody_elses() {
+    fn a_claimed_address_is_not_assigned_again() {
         let mut pool = Pool::new(net("10.0.0.0/24"), Some(net("10.0.0.128/25")), [ip("10.0.0.1")]);
         assert!(!pool.claim(ip("10.0.0.1")) && !pool.claim(ip("10.0.1.2")) && pool.claim(ip("10.0.0.128")));
         assert_eq!(pool.allocate(), Some(ip("10.0.0.129")));

@@ -22,9 +22,9 @@ pub fn split_link(link: &str) -> (&str, &str) {
 ///
 /// # Errors
 /// A linked container does not exist.
-pub(crate) fn check_links(find: FindContainer<'_>, legs: &BTreeMap<String, EndpointInfo>) -> Result<()> {
-    legs.get(DEFAULT_BRIDGE).map_or(Ok(()), |leg| {
-        leg.config.links.iter().map(|link| split_link(link).0).try_for_each(|name| {
+pub(crate) fn check_links(find: FindContainer<'_>, endpoints: &BTreeMap<String, EndpointInfo>) -> Result<()> {
+    endpoints.get(DEFAULT_BRIDGE).map_or(Ok(()), |endpoint| {
+        endpoint.config.links.iter().map(|link| split_link(link).0).try_for_each(|name| {
             let found = find(name).map(drop);
             found.map_err(|error| Error::invalid(format!("could not get container for {name}: {error}")))
         })
@@ -33,7 +33,7 @@ pub(crate) fn check_links(find: FindContainer<'_>, legs: &BTreeMap<String, Endpo
 
 /// Returns the environment variables for a container's links, such as `DB_NAME` and `DB_PORT_5432_TCP_ADDR`.
 pub(crate) fn link_variables(find: FindContainer<'_>, info: &ContainerInfo) -> Vec<String> {
-    let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|leg| &leg.config.links);
+    let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|endpoint| &endpoint.config.links);
     let of_link = |link: &String| {
         let (name, alias) = split_link(link);
         let other = find(name).ok()?;
@@ -73,7 +73,7 @@ mod tests {
     use skep_model::container::ContainerConfig;
 
     #[test]
-    fn a_link_tells_name_ports_and_variables() {
+    fn a_link_provides_name_ports_and_variables() {
         let config = ContainerConfig {
             exposed_ports: ["5432/tcp".parse().unwrap()].into(),
             env: vec!["PATH=/bin".into(), "MODE=a=b".into()],

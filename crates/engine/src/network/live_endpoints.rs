@@ -17,48 +17,48 @@ impl Networks {
         &self,
         info: &ContainerInfo,
         name: &str,
-        wish: &EndpointInfo,
+        requested: &EndpointInfo,
     ) -> Result<(EndpointInfo, PortBindings)> {
-        let leg = self.lock().reserve_endpoint(info, name, wish)?;
-        let mut with_leg = info.clone();
-        with_leg.endpoints.insert(name.to_owned(), leg.clone());
-        let mut request = self.connect_request(&with_leg, Path::new(&info.sandbox_key));
-        let present: Vec<String> = info.endpoints.values().map(|leg| leg.endpoint_id.0.clone()).collect();
+        let attachment = self.lock().reserve_endpoint(info, name, requested)?;
+        let mut with_endpoint = info.clone();
+        with_endpoint.endpoints.insert(name.to_owned(), attachment.clone());
+        let mut request = self.connect_request(&with_endpoint, Path::new(&info.sandbox_key));
+        let present: Vec<String> = info.endpoints.values().map(|attachment| attachment.endpoint_id.0.clone()).collect();
         request.endpoints.retain(|endpoint| !present.contains(&endpoint.id.0));
         for endpoint in &mut request.endpoints {
             // Existing endpoints keep their interface names and the default route.
-            if interface_of(&leg.config).is_none() {
+            if interface_of(&attachment.config).is_none() {
                 endpoint.interface = format!("eth{}", next_interface(info));
             }
-            endpoint.default_route &= info.endpoints.values().all(|leg| leg.gateway.is_none());
+            endpoint.default_route &= info.endpoints.values().all(|attachment| attachment.gateway.is_none());
             endpoint.ports.clear();
         }
         let takes_default_route = request.endpoints.iter().any(|endpoint| endpoint.default_route);
         if let Err(error) = self.netd.connect(request).await {
-            self.lock().release_endpoint(info, &leg);
+            self.lock().release_endpoint(info, &attachment);
             return Err(error);
         }
         let gains_way_out = {
             let state = self.lock();
             !has_external_connectivity(&state, &info.endpoints)
-                && has_external_connectivity(&state, &with_leg.endpoints)
+                && has_external_connectivity(&state, &with_endpoint.endpoints)
         };
         let ports = if gains_way_out || takes_default_route {
-            self.update_primary_endpoint(&with_leg).await
+            self.update_primary_endpoint(&with_endpoint).await
         } else {
             Ok(info.ports.clone())
         };
         if ports.is_err()
-            && let Err(error) = self.disconnect_running(info, &leg).await
+            && let Err(error) = self.disconnect_running(info, &attachment).await
         {
             tracing::warn!(id = %info.id, network = name, %error, "cannot undo a failed connect");
         }
         let ports = ports?;
-        self.emit("connect", info, &leg);
-        if !leg.dns_names.is_empty() {
+        self.emit("connect", info, &attachment);
+        if !attachment.dns_names.is_empty() {
             self.switch_to_embedded_dns(info)?;
         }
-        Ok((leg, ports))
+        Ok((attachment, ports))
     }
 
     /// Moves a running container's default route and published ports to its primary endpoint after its endpoints
@@ -85,13 +85,15 @@ impl Networks {
 
     /// Updates the DNS names of a renamed container's endpoints, dropping the old name.
     pub(crate) async fn rename_endpoints(&self, info: &ContainerInfo) {
-        let connected: Vec<&EndpointInfo> = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).collect();
+        let connected: Vec<&EndpointInfo> =
+            info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).collect();
         {
             let mut state = self.lock();
-            connected.iter().for_each(|leg| state.record_endpoint(info, leg));
+            connected.iter().for_each(|attachment| state.record_endpoint(info, attachment));
         }
-        let named = connected.iter().filter(|leg| !leg.dns_names.is_empty());
-        let names: EndpointNames = named.map(|leg| (leg.endpoint_id.clone(), leg.dns_names.clone())).collect();
+        let named = connected.iter().filter(|attachment| !attachment.dns_names.is_empty());
+        let names: EndpointNames =
+            named.map(|attachment| (attachment.endpoint_id.clone(), attachment.dns_names.clone())).collect();
         if !names.is_empty()
             && let Err(error) = self.netd.rename(names).await
         {
@@ -100,9 +102,9 @@ impl Networks {
     }
 
     /// Removes an endpoint from a running container and releases its addresses.
-    pub(crate) async fn disconnect_running(&self, info: &ContainerInfo, leg: &EndpointInfo) -> Result<()> {
-        self.netd.disconnect_endpoint(&leg.endpoint_id).await?;
-        self.lock().release_endpoint(info, leg);
+    pub(crate) async fn disconnect_running(&self, info: &ContainerInfo, attachment: &EndpointInfo) -> Result<()> {
+        self.netd.disconnect_endpoint(&attachment.endpoint_id).await?;
+        self.lock().release_endpoint(info, attachment);
         Ok(())
     }
 
@@ -122,7 +124,7 @@ impl Networks {
 /// Returns the number for the next `ethN` interface: one above the highest in use, so that gaps left by disconnected
 /// endpoints are not refilled.
 fn next_interface(info: &ContainerInfo) -> usize {
-    let connected = info.endpoints.values().filter(|leg| !leg.endpoint_id.is_empty()).count();
+    let connected = info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).count();
     let inside = Path::new("/proc").join(info.state.pid.to_string()).join("net/dev");
     // The file is missing if the container has just exited.
     let text = std::fs::read_to_string(inside).unwrap_or_default();

@@ -86,7 +86,7 @@ pub(crate) struct Networks {
 pub(crate) struct State {
     records: BTreeMap<NetworkId, NetworkInfo>,
     pools: BTreeMap<NetworkId, Vec<Pool>>,
-    legs: BTreeMap<NetworkId, BTreeMap<ContainerId, NetworkContainer>>,
+    endpoints: BTreeMap<NetworkId, BTreeMap<ContainerId, NetworkContainer>>,
     ports: PortTable,
 }
 
@@ -143,10 +143,11 @@ impl Networks {
     /// Waits until the swarm networks that a container is attached to are known. After startup, they arrive from the
     /// managers.
     pub(crate) async fn wait_for_swarm_networks(&self, info: &ContainerInfo) {
-        let legs = || info.endpoints.values().filter(|leg| !leg.config.attachment.is_empty());
+        let endpoints = || info.endpoints.values().filter(|endpoint| !endpoint.config.attachment.is_empty());
         let mut adopted = self.adopted.subscribe();
         // This cannot fail, because `self` owns the sender.
-        let _ = adopted.wait_for(|()| legs().all(|leg| self.find(leg.network_id.as_str()).is_ok())).await;
+        let _ =
+            adopted.wait_for(|()| endpoints().all(|endpoint| self.find(endpoint.network_id.as_str()).is_ok())).await;
     }
 
     /// Sends the complete desired state of local networks and endpoints to netd.
@@ -164,8 +165,8 @@ impl Networks {
                 continue;
             }
             let request = self.connect_request(info, Path::new(&info.sandbox_key));
-            if let (Some(resolver), Some(leg)) = (request.resolver, request.endpoints.first()) {
-                state.resolvers.insert(leg.netns.clone(), resolver);
+            if let (Some(resolver), Some(endpoint)) = (request.resolver, request.endpoints.first()) {
+                state.resolvers.insert(endpoint.netns.clone(), resolver);
             }
             state.endpoints.extend(request.endpoints);
         }
@@ -208,7 +209,7 @@ impl State {
     /// Returns a network's record together with the endpoints of its running containers.
     fn info(&self, id: &NetworkId) -> Option<NetworkInfo> {
         let mut info = self.records.get(id)?.clone();
-        info.containers = self.legs.get(id).cloned().unwrap_or_default();
+        info.containers = self.endpoints.get(id).cloned().unwrap_or_default();
         Some(info)
     }
 
@@ -238,7 +239,7 @@ impl State {
     fn remove(&mut self, id: &NetworkId) {
         self.records.remove(id);
         self.pools.remove(id);
-        self.legs.remove(id);
+        self.endpoints.remove(id);
     }
 
     /// Returns the subnets in use by any network.

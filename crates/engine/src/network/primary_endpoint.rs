@@ -13,23 +13,24 @@ type EndpointMap = BTreeMap<String, EndpointInfo>;
 pub(super) fn primary_endpoint<'a>(
     state: &State,
     info: &ContainerInfo,
-    legs: &'a EndpointMap,
+    endpoints: &'a EndpointMap,
 ) -> Option<(&'a str, &'a EndpointInfo)> {
-    let in_order = interface_order(info, legs).into_iter().filter_map(|name| Some((name, legs.get(name)?)));
+    let in_order = interface_order(info, endpoints).into_iter().filter_map(|name| Some((name, endpoints.get(name)?)));
     // Ties go to the first endpoint in interface order.
-    in_order.min_by_key(|(name, leg)| {
-        let is_externally_connected = state.records.get(&leg.network_id).is_some_and(is_externally_connected);
-        let lacks_gateway = (leg.gateway.is_none(), leg.gateway.or(leg.ipv6_gateway).is_none());
-        (*name != GATEWAY_NETWORK, !is_externally_connected, lacks_gateway, Reverse(leg.config.gateway_priority))
+    in_order.min_by_key(|(name, endpoint)| {
+        let is_externally_connected = state.records.get(&endpoint.network_id).is_some_and(is_externally_connected);
+        let lacks_gateway = (endpoint.gateway.is_none(), endpoint.gateway.or(endpoint.ipv6_gateway).is_none());
+        (*name != GATEWAY_NETWORK, !is_externally_connected, lacks_gateway, Reverse(endpoint.config.gateway_priority))
     })
 }
 
 /// Whether a container has external connectivity. The gateway bridge does not count if all its other networks are
 /// internal, because netd then lets only replies through.
-pub(super) fn has_external_connectivity(state: &State, legs: &EndpointMap) -> bool {
-    let network = |leg: &EndpointInfo| state.records.get(&leg.network_id);
-    let mut others = legs.iter().filter(|(name, _)| *name != GATEWAY_NETWORK).map(|(_, leg)| network(leg)).peekable();
-    if legs.contains_key(GATEWAY_NETWORK) {
+pub(super) fn has_external_connectivity(state: &State, endpoints: &EndpointMap) -> bool {
+    let network = |endpoint: &EndpointInfo| state.records.get(&endpoint.network_id);
+    let mut others =
+        endpoints.iter().filter(|(name, _)| *name != GATEWAY_NETWORK).map(|(_, endpoint)| network(endpoint)).peekable();
+    if endpoints.contains_key(GATEWAY_NETWORK) {
         return others.peek().is_none() || !others.all(|network| network.is_some_and(|network| network.spec.internal));
     }
     others.flatten().any(is_externally_connected)
@@ -37,9 +38,10 @@ pub(super) fn has_external_connectivity(state: &State, legs: &EndpointMap) -> bo
 
 /// Whether a container's ports are published. On a macvlan or ipvlan network they are not, because all ports are
 /// directly reachable.
-pub(super) fn can_publish_ports(state: &State, info: &ContainerInfo, legs: &EndpointMap) -> bool {
-    let network = primary_endpoint(state, info, legs).and_then(|(_, leg)| state.records.get(&leg.network_id));
-    has_external_connectivity(state, legs) && network.is_some_and(|network| direct_mode(&network.spec).is_none())
+pub(super) fn can_publish_ports(state: &State, info: &ContainerInfo, endpoints: &EndpointMap) -> bool {
+    let network =
+        primary_endpoint(state, info, endpoints).and_then(|(_, endpoint)| state.records.get(&endpoint.network_id));
+    has_external_connectivity(state, endpoints) && network.is_some_and(|network| direct_mode(&network.spec).is_none())
 }
 
 /// Whether a network has external connectivity. An overlay has it only through the gateway bridge.
@@ -49,10 +51,11 @@ fn is_externally_connected(network: &NetworkInfo) -> bool {
 
 /// Returns the endpoints in interface order: the one named by the network mode, the others by name, and the gateway
 /// bridge last.
-pub(super) fn interface_order<'a>(info: &ContainerInfo, legs: &'a EndpointMap) -> Vec<&'a str> {
-    let mut names: Vec<&str> = legs.keys().map(String::as_str).collect();
+pub(super) fn interface_order<'a>(info: &ContainerInfo, endpoints: &'a EndpointMap) -> Vec<&'a str> {
+    let mut names: Vec<&str> = endpoints.keys().map(String::as_str).collect();
     let mode = info.host.network_mode.as_str();
-    let is_main = |name: &str| name == mode || legs.get(name).is_some_and(|leg| leg.network_id.0 == mode);
+    let is_main =
+        |name: &str| name == mode || endpoints.get(name).is_some_and(|endpoint| endpoint.network_id.0 == mode);
     names.sort_by_key(|&name| (name == GATEWAY_NETWORK, !is_main(name)));
     names
 }

@@ -45,8 +45,8 @@ impl Plugin {
     /// # Errors
     /// The plugin gives no valid response.
     pub(crate) async fn implements(&self, subsystem: &str) -> Result<bool> {
-        let told: ActivateResponse = self.call("Plugin.Activate", &json!({}), HANDSHAKE_TIMEOUT).await?;
-        Ok(told.implements.unwrap_or_default().iter().any(|name| name == subsystem))
+        let reply: ActivateResponse = self.call("Plugin.Activate", &json!({}), HANDSHAKE_TIMEOUT).await?;
+        Ok(reply.implements.unwrap_or_default().iter().any(|name| name == subsystem))
     }
 
     /// Translates a path inside the plugin to the host's.
@@ -76,12 +76,12 @@ impl Plugin {
         limit: Duration,
     ) -> Result<T> {
         let asked = tokio::time::timeout(limit, self.send_request(method, request)).await;
-        let answer =
+        let reply =
             asked.map_err(|_| self.call_error(method, &format!("no response within {} s", limit.as_secs())))??;
-        if let Some(error) = answer.get("Err").and_then(Value::as_str).filter(|text| !text.is_empty()) {
+        if let Some(error) = reply.get("Err").and_then(Value::as_str).filter(|text| !text.is_empty()) {
             return Err(Error::internal(format!("{method}: {error}")));
         }
-        serde_json::from_value(answer).map_err(|error| self.call_error(method, &format!("malformed answer: {error}")))
+        serde_json::from_value(reply).map_err(|error| self.call_error(method, &format!("malformed answer: {error}")))
     }
 
     async fn send_request(&self, method: &str, request: &impl Serialize) -> Result<Value> {
@@ -111,10 +111,10 @@ impl Plugin {
             }
             body.extend_from_slice(&chunk);
         }
-        let answer = serde_json::from_slice::<Value>(&body).ok().filter(Value::is_object);
-        match answer {
+        let reply = serde_json::from_slice::<Value>(&body).ok().filter(Value::is_object);
+        match reply {
             // An error may come with any status.
-            Some(answer) if status.is_success() || answer.get("Err").is_some() => Ok(answer),
+            Some(reply) if status.is_success() || reply.get("Err").is_some() => Ok(reply),
             _ => Err(self.call_error(method, &format!("unexpected response with status {status}"))),
         }
     }

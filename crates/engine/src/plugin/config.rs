@@ -260,10 +260,10 @@ impl PluginConfig {
     ///
     /// # Errors
     /// A setting is unknown or not settable.
-    pub(crate) fn set(&self, settings: &Settings, wishes: &[String]) -> Result<Settings> {
+    pub(crate) fn set(&self, settings: &Settings, assignments: &[String]) -> Result<Settings> {
         let mut next = settings.clone();
-        for wish in wishes {
-            let (key, value) = wish.split_once('=').unwrap_or((wish, ""));
+        for assignment in assignments {
+            let (key, value) = assignment.split_once('=').unwrap_or((assignment, ""));
             self.set_one(&mut next, key, value)?;
         }
         Ok(next)
@@ -349,7 +349,7 @@ mod tests {
     #[test]
     fn only_what_is_settable_can_be_set() {
         let config: PluginConfig = read(SSHFS).unwrap();
-        let set = |wish: &str| config.set(&config.settings(), &[wish.to_owned()]);
+        let set = |assignment: &str| config.set(&config.settings(), &[assignment.to_owned()]);
         assert_eq!(set("DEBUG=1").unwrap().env, ["DEBUG=1"]);
         assert_eq!(set("sshkeys.source=/root/.ssh/").unwrap().mounts[1].source.as_deref(), Some("/root/.ssh/"));
         assert!(set("NOSUCH=1").is_err() && set("args=x").is_err());

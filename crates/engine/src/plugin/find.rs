@@ -47,17 +47,17 @@ impl SearchPath {
             return Ok(None);
         }
         let plugin = |address| Some(Plugin { name: name.to_owned(), address, mounts: None });
-        for folder in &self.sockets {
-            for path in [folder.join(format!("{name}.sock")), folder.join(name).join(format!("{name}.sock"))] {
+        for directory in &self.sockets {
+            for path in [directory.join(format!("{name}.sock")), directory.join(name).join(format!("{name}.sock"))] {
                 if is_socket(&path) {
                     return Ok(plugin(Address::Unix(path)));
                 }
             }
         }
-        for folder in &self.specifications {
+        for directory in &self.specifications {
             for ending in ["spec", "json"] {
                 for path in
-                    [folder.join(format!("{name}.{ending}")), folder.join(name).join(format!("{name}.{ending}"))]
+                    [directory.join(format!("{name}.{ending}")), directory.join(name).join(format!("{name}.{ending}"))]
                 {
                     if let Some(text) = read_limited(&path)? {
                         return Ok(plugin(read_specification(&path, &text)?));
@@ -84,8 +84,8 @@ impl SearchPath {
     /// Returns candidate plugin names from the entries of the search directories.
     fn candidate_names(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
-        for folder in self.sockets.iter().chain(&self.specifications) {
-            for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        for directory in self.sockets.iter().chain(&self.specifications) {
+            for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
                 let path = entry.path();
                 let known =
                     path.is_dir() || path.extension().is_some_and(|e| ["sock", "spec", "json"].iter().any(|k| e == *k));
@@ -117,11 +117,11 @@ fn read_limited(path: &Path) -> Result<Option<String>> {
 fn read_specification(path: &Path, text: &str) -> Result<Address> {
     let bad = |why: &str| Error::invalid(format!("{}: {why}", path.display()));
     let address = if path.extension().is_some_and(|ending| ending == "json") {
-        let told: Specification = serde_json::from_str(text).map_err(|error| bad(&error.to_string()))?;
-        if told.tls.is_some_and(|tls| !tls.is_null()) {
+        let specification: Specification = serde_json::from_str(text).map_err(|error| bad(&error.to_string()))?;
+        if specification.tls.is_some_and(|tls| !tls.is_null()) {
             return Err(bad("plugins behind TLS are not supported; use a unix socket"));
         }
-        told.addr
+        specification.addr
     } else {
         text.trim().to_owned()
     };

@@ -55,17 +55,17 @@ impl InstalledPlugins {
         let mut unreadable = BTreeSet::new();
         let (names, complete) = subdirectories(&root);
         if let Err(error) = complete {
-            tracing::error!(folder = %root.display(), %error, "plugins may be missing until the daemon starts again");
+            tracing::error!(directory = %root.display(), %error, "plugins may be missing until the daemon starts again");
             unreadable.insert(String::new());
         }
         for name in names {
-            let folder = root.join(&name);
-            match load(&folder.join(RECORD)) {
+            let directory = root.join(&name);
+            match load(&directory.join(RECORD)) {
                 Ok(Some(plugin)) if plugin.id == name => {
                     table.insert(name, plugin);
                 }
                 _ if is_being_removed(&name) => {
-                    if let Err(error) = delete_tree(&folder) {
+                    if let Err(error) = delete_tree(&directory) {
                         tracing::warn!(%error, "cannot delete the files of a removed plugin");
                     }
                 }
@@ -74,7 +74,7 @@ impl InstalledPlugins {
                 }
                 other => {
                     let reason = other.err().map_or_else(|| "it is another plugin's".to_owned(), |error| error.why);
-                    log_unreadable_record(&folder, &reason);
+                    log_unreadable_record(&directory, &reason);
                     unreadable.insert(name);
                 }
             }
@@ -154,9 +154,9 @@ impl InstalledPlugins {
     }
 }
 
-pub(crate) fn log_unreadable_record(folder: &Path, reason: &str) {
+pub(crate) fn log_unreadable_record(directory: &Path, reason: &str) {
     tracing::error!(
-        file = %folder.join(RECORD).display(), reason,
+        file = %directory.join(RECORD).display(), reason,
         "the record of a plugin cannot be read: the plugin is left as it is and cannot be used. \
          Put the file back and start the daemon again, or reinstall the plugin and delete the directory"
     );

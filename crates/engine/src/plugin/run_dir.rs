@@ -14,8 +14,8 @@ use std::path::PathBuf;
 pub(crate) fn create_dirs(paths: &Paths, id: &str) -> Result<()> {
     let dir = paths.plugin_run_dir(id);
     let shared = dir.join("m");
-    for folder in [&shared, &dir.join("s")] {
-        std::fs::create_dir_all(folder)?;
+    for directory in [&shared, &dir.join("s")] {
+        std::fs::create_dir_all(directory)?;
     }
     if crate::sys::propagation::is_shared_mount(&shared)? {
         return Ok(());

@@ -74,8 +74,8 @@ pub(crate) async fn remove(plugin: &Plugin, name: &str) -> Result<()> {
 
 /// Mounts a volume on behalf of `id`, which must unmount it later. Returns the host path of its content.
 pub(crate) async fn mount(plugin: &Plugin, name: &str, id: &str) -> Result<PathBuf> {
-    let told: Mountpoint = call_driver(plugin, "Mount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
-    match told.mountpoint.filter(|path| path.starts_with('/')) {
+    let reply: Mountpoint = call_driver(plugin, "Mount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
+    match reply.mountpoint.filter(|path| path.starts_with('/')) {
         Some(path) => plugin.to_host_path(path.into()),
         None => Err(Error::internal(format!("plugin \"{}\" returned no mount point for volume {name}", plugin.name))),
     }
@@ -89,22 +89,22 @@ pub(crate) async fn unmount(plugin: &Plugin, name: &str, id: &str) -> Result<()>
 /// Looks up a volume. Returns `None` if the plugin does not have it, which plugins report as an error.
 pub(crate) async fn get(plugin: &Plugin, name: &str) -> Result<Option<PluginVolume>> {
     match call_driver::<GetResponse>(plugin, "Get", &json!({"Name": name}), QUERY_TIMEOUT).await {
-        Ok(told) => Ok(told.volume.filter(|volume| volume.name == name)),
+        Ok(reply) => Ok(reply.volume.filter(|volume| volume.name == name)),
         Err(error) if error.kind == skep_model::ErrorKind::Unavailable => Err(error),
         Err(_) => Ok(None),
     }
 }
 
 pub(crate) async fn list(plugin: &Plugin) -> Result<Vec<PluginVolume>> {
-    let told: ListResponse = call_driver(plugin, "List", &json!({}), QUERY_TIMEOUT).await?;
-    Ok(told.volumes.unwrap_or_default())
+    let reply: ListResponse = call_driver(plugin, "List", &json!({}), QUERY_TIMEOUT).await?;
+    Ok(reply.volumes.unwrap_or_default())
 }
 
 /// Whether the plugin's volumes have global scope, meaning the same on every host. Old plugins lack this call and count
 /// as local.
 pub(crate) async fn is_global(plugin: &Plugin) -> bool {
-    let told = call_driver::<Capabilities>(plugin, "Capabilities", &json!({}), QUERY_TIMEOUT).await;
-    told.is_ok_and(|told| told.capabilities.scope == "global")
+    let reply = call_driver::<Capabilities>(plugin, "Capabilities", &json!({}), QUERY_TIMEOUT).await;
+    reply.is_ok_and(|reply| reply.capabilities.scope == "global")
 }
 
 async fn call_driver<T: serde::de::DeserializeOwned>(

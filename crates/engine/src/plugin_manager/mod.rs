@@ -168,13 +168,13 @@ impl PluginManager {
         archive: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<String> {
         let full_name = self.free_plugin_name(name)?;
-        let folder = self.images.store().temporary();
-        let path = folder.path().to_owned();
+        let directory = self.images.store().temporary();
+        let path = directory.path().to_owned();
         let bridge = SyncIoBridge::new(archive);
         let read = dedicated_thread::start("plugin", move || unpack_plugin(bridge, &path))?;
         let config = read.await.map_err(|error| Error::internal(error.to_string()))??;
         config::read::<PluginConfig>(&config)?.check()?;
-        let layer = self.images.store().commit_dir(None, &folder.path().join("rootfs")).await?;
+        let layer = self.images.store().commit_dir(None, &directory.path().join("rootfs")).await?;
         let config = with_layer(&config, &layer.diff_id)?;
         let image = NewImage {
             parent: None,
@@ -229,9 +229,9 @@ impl PluginManager {
         };
         let saved = made.and_then(|(id, _)| {
             plugin.container = id;
-            let folder = self.installed.plugin_dir(&plugin.id);
-            std::fs::create_dir_all(&folder)?;
-            state_file::write(&folder.join(CONFIG), &material.config, Durability::Durable)?;
+            let directory = self.installed.plugin_dir(&plugin.id);
+            std::fs::create_dir_all(&directory)?;
+            state_file::write(&directory.join(CONFIG), &material.config, Durability::Durable)?;
             self.installed.save(plugin.clone())
         });
         if let Err(error) = saved {
@@ -255,7 +255,7 @@ impl PluginManager {
     }
 
     /// Changes the settings of a disabled plugin.
-    pub(crate) async fn set(self: &Arc<Self>, name: &str, wishes: &[String]) -> Result<()> {
+    pub(crate) async fn set(self: &Arc<Self>, name: &str, assignments: &[String]) -> Result<()> {
         let _turn = self.turn.lock().await;
         let mut plugin = self.installed.get(name)?;
         if plugin.enabled {
@@ -264,7 +264,7 @@ impl PluginManager {
                 plugin.name
             )));
         }
-        plugin.settings = plugin.config.set(&plugin.settings, wishes)?;
+        plugin.settings = plugin.config.set(&plugin.settings, assignments)?;
         self.containers
             .reconfigure(&plugin.container, |before| self.plugin_container(&plugin, &before.image_id))
             .await?;
@@ -308,14 +308,14 @@ impl PluginManager {
     }
 }
 
-fn unpack_plugin(stream: impl Read, folder: &Path) -> Result<Vec<u8>> {
-    std::fs::create_dir(folder)?;
+fn unpack_plugin(stream: impl Read, directory: &Path) -> Result<Vec<u8>> {
+    std::fs::create_dir(directory)?;
     let (compression, stream) = compress::detect(stream)?;
-    unpack::unpack(compress::decoder(compression, stream)?.take(CONTENT_BYTES_MAX), folder)?;
+    unpack::unpack(compress::decoder(compression, stream)?.take(CONTENT_BYTES_MAX), directory)?;
     let missing = |what: &str| Error::invalid(format!("the directory of a plugin needs {what}"));
     // The archive is untrusted, so neither may be a symlink.
     let is = |name: &str, kind: fn(&std::fs::FileType) -> bool| {
-        folder.join(name).symlink_metadata().is_ok_and(|metadata| kind(&metadata.file_type()))
+        directory.join(name).symlink_metadata().is_ok_and(|metadata| kind(&metadata.file_type()))
     };
     if !is("rootfs", std::fs::FileType::is_dir) {
         return Err(missing("a directory rootfs"));
@@ -324,7 +324,7 @@ fn unpack_plugin(stream: impl Read, folder: &Path) -> Result<Vec<u8>> {
         return Err(missing("a file config.json"));
     }
     let mut text = Vec::new();
-    std::fs::File::open(folder.join(CONFIG))?.take(CONFIG_BYTES_MAX).read_to_end(&mut text)?;
+    std::fs::File::open(directory.join(CONFIG))?.take(CONFIG_BYTES_MAX).read_to_end(&mut text)?;
     Ok(text)
 }
 

@@ -127,10 +127,10 @@ impl PluginManager {
         let restarts = container.info().restart_count;
         let wait = async {
             loop {
-                let answered = callable.implements(crate::plugin::volume_driver::SUBSYSTEM).await;
+                let handshake = callable.implements(crate::plugin::volume_driver::SUBSYSTEM).await;
                 let info = container.info();
                 let ends = !info.state.status.is_running() || info.restart_count > restarts + RESTARTS_MAX;
-                match answered {
+                match handshake {
                     Ok(true) => return Ok(()),
                     Ok(false) => return Err(Error::invalid(format!("plugin {} is not a volume driver", plugin.name))),
                     Err(error) if ends => return Err(error),

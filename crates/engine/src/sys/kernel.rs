@@ -131,8 +131,8 @@ fn io_weight_files(root: &Path) -> Vec<&'static str> {
 }
 
 fn thermal_counters(processors: &Path) -> Vec<String> {
-    let folders = fs::read_dir(processors).into_iter().flatten().flatten();
-    let counters = folders.map(|folder| folder.path().join("thermal_throttle")).filter(|path| path.exists());
+    let directories = fs::read_dir(processors).into_iter().flatten().flatten();
+    let counters = directories.map(|directory| directory.path().join("thermal_throttle")).filter(|path| path.exists());
     let mut counters: Vec<String> = counters.map(|path| path.to_string_lossy().into_owned()).collect();
     counters.sort_unstable();
     counters

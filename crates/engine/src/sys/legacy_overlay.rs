@@ -70,8 +70,8 @@ mod tests {
     #[test]
     fn layers_are_seen_through_the_descriptor_and_nowhere_else() {
         assert!(rustix::process::geteuid().is_root(), "this test mounts an overlay: run it as root");
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
         for name in ["a", "b", "upper", "work"] {
             fs::create_dir(at(name)).unwrap();
         }

@@ -132,8 +132,8 @@ mod tests {
 
     #[test]
     fn all_mounts_are_seen_where_the_container_has_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
         for name in ["low/etc", "upper", "work", "volume", "below"] {
             fs::create_dir_all(at(name)).unwrap();
         }
@@ -155,16 +155,16 @@ mod tests {
             assert_eq!(tree.read_text(path).unwrap(), text, "{path}");
         }
         let create = |path: &str| {
-            let (folder, name) = path.rsplit_once('/').unwrap();
-            let folder = tree.open(folder, OFlags::PATH).unwrap();
+            let (directory, name) = path.rsplit_once('/').unwrap();
+            let directory = tree.open(directory, OFlags::PATH).unwrap();
             let flags = OFlags::WRONLY | OFlags::CREATE;
-            rustix::fs::openat(&folder, name, flags, Mode::from_raw_mode(0o600)).map(drop)
+            rustix::fs::openat(&directory, name, flags, Mode::from_raw_mode(0o600)).map(drop)
         };
         assert_eq!(create("/vol/new"), Ok(()));
         assert!(at("volume/new").exists());
         assert_eq!(create("/vol/deep/new"), Err(rustix::io::Errno::ROFS));
         assert_eq!(create("/etc/new"), Err(rustix::io::Errno::ROFS));
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        assert!(!mounts.contains(folder.path().to_str().unwrap()), "nobody else sees them");
+        assert!(!mounts.contains(directory.path().to_str().unwrap()), "nobody else sees them");
     }
 }

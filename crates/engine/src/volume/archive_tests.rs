@@ -2,20 +2,20 @@ use super::*;
 use std::fs;
 use std::process::Command;
 
-fn shell(folder: &Path, script: &str) -> String {
-    let output = Command::new("sh").args(["-ec", script]).current_dir(folder).output().unwrap();
+fn shell(directory: &Path, script: &str) -> String {
+    let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn listing(folder: &Path) -> String {
-    shell(folder, "find . -printf '%p %y %m %U %n %T@ %l\\n' | sort; find . -type f | sort | xargs sha256sum")
+fn listing(directory: &Path) -> String {
+    shell(directory, "find . -printf '%p %y %m %U %n %T@ %l\\n' | sort; find . -type f | sort | xargs sha256sum")
 }
 
 #[test]
 fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
-    let folder = tempfile::tempdir().unwrap();
-    let [from, to] = ["from", "to"].map(|name| folder.path().join(name));
+    let directory = tempfile::tempdir().unwrap();
+    let [from, to] = ["from", "to"].map(|name| directory.path().join(name));
     [&from, &to].into_iter().for_each(|path| fs::create_dir(path).unwrap());
     shell(
             &from,
@@ -28,7 +28,7 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
     while skep_os::now().as_secs() - CLOCK_TICK_S <= changed_s + 1 {
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
-    let copies = VolumeTransfers::new(folder.path().to_owned());
+    let copies = VolumeTransfers::new(directory.path().to_owned());
     let pass = |is_last| {
         let pass = MovePass { move_id: "move".into(), is_last, has_no_sparse_limit: true };
         copies.send(("v", &from), &MovePassHeader::default(), &pass, Vec::new()).unwrap()

@@ -153,8 +153,8 @@ impl Volumes {
         for plugin in self.volume_plugins().await {
             match volume_driver::list(&plugin).await {
                 Ok(found) => {
-                    let news = found.iter().filter(|found| self.records.find(&found.name).is_none());
-                    volumes.extend(news.map(|found| plugin_volume_info(&plugin, found)));
+                    let unknown = found.iter().filter(|found| self.records.find(&found.name).is_none());
+                    volumes.extend(unknown.map(|found| plugin_volume_info(&plugin, found)));
                 }
                 Err(error) => warnings.push(error.message),
             }

@@ -84,8 +84,8 @@ impl MountDirs {
 
     /// Removes a volume's mount directories if they are empty, so that a stuck mount stays visible.
     pub(super) fn forget(&self, name: &str) {
-        let folder = self.root.join(name);
-        for path in [folder.join("fs"), folder.join("users"), folder] {
+        let directory = self.root.join(name);
+        for path in [directory.join("fs"), directory.join("users"), directory] {
             // ENOENT, ENOTEMPTY and EBUSY are expected.
             let _ = std::fs::remove_dir(path);
         }

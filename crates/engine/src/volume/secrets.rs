@@ -115,7 +115,7 @@ fn make_key(path: &Path) -> std::io::Result<()> {
         Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
 #[cfg(test)]
@@ -137,8 +137,8 @@ mod tests {
 
     #[test]
     fn what_is_sealed_opens_with_its_key_and_for_its_volume() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("volumes.key");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("volumes.key");
         let given = options(&[("password", "very secret")]);
         let sealed = SealingKey::at(path.clone()).seal("one", &given).unwrap();
         assert!(!sealed.contains("secret"));
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(key.unseal("one", &sealed).unwrap(), given);
         assert!(key.unseal("two", &sealed).is_err() && key.unseal("one", "x").is_err());
         assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
         std::fs::remove_file(&path).unwrap();
         assert!(key.unseal("one", &sealed).is_err());
     }

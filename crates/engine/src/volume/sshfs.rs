@@ -42,8 +42,8 @@ pub(crate) fn check(options: &Options) -> Result<()> {
     }
 }
 
-/// Builds the `sshfs` arguments. `folder` holds the `known_hosts` file.
-fn arguments(options: &Options, at: &Path, folder: &Path) -> Vec<String> {
+/// Builds the `sshfs` arguments. `directory` holds the `known_hosts` file.
+fn arguments(options: &Options, at: &Path, directory: &Path) -> Vec<String> {
     let mut out = vec![options.get("sshcmd").cloned().unwrap_or_default(), at.to_string_lossy().into_owned()];
     let mut add = |name: &str, value: &str| {
         out.push("-o".into());
@@ -62,7 +62,7 @@ fn arguments(options: &Options, at: &Path, folder: &Path) -> Vec<String> {
         add(name, value);
     }
     if !given("UserKnownHostsFile") {
-        add("UserKnownHostsFile", &folder.join("known_hosts").to_string_lossy());
+        add("UserKnownHostsFile", &directory.join("known_hosts").to_string_lossy());
     }
     for (name, value) in
         options.iter().filter(|(name, _)| !matches!(name.as_str(), "sshcmd" | "password" | "allow_other"))
@@ -77,13 +77,13 @@ fn arguments(options: &Options, at: &Path, folder: &Path) -> Vec<String> {
 ///
 /// # Errors
 /// `sshfs` is not installed, or fails with the given message.
-pub(crate) async fn mount(options: &Options, at: &Path, folder: &Path) -> Result<()> {
+pub(crate) async fn mount(options: &Options, at: &Path, directory: &Path) -> Result<()> {
     check(options)?;
     // Use a file, because the background process would keep a pipe open.
     let complaints = tempfile::tempfile()?;
     let mut command = Command::new(PROGRAM);
     command
-        .args(arguments(options, at, folder))
+        .args(arguments(options, at, directory))
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(complaints.try_clone()?)

@@ -151,10 +151,10 @@ async fn events_name_the_steps_and_say_how_they_ended() {
     let (progress, mut seen) = mpsc::channel(16);
     let options = BuildOptions { style: Style::Events, network_mode: "none".into(), ..BuildOptions::default() };
     let tar = context(&[("Dockerfile", dockerfile.as_bytes().to_vec())]);
-    let told = async {
-        let mut told = Vec::new();
+    let reported = async {
+        let mut reported = Vec::new();
         while let Some(Progress::Build(event)) = seen.recv().await {
-            told.push(match event {
+            reported.push(match event {
                 BuildEvent::Started { step, name, .. } => format!("{step} {name}"),
                 BuildEvent::Log { step, is_error, data, .. } => {
                     format!("{step} {is_error} {}", String::from_utf8(data).unwrap().trim())
@@ -163,9 +163,10 @@ async fn events_name_the_steps_and_say_how_they_ended() {
                 BuildEvent::Finished { step, cached, error, .. } => format!("{step} done {cached} {error}"),
             });
         }
-        told
+        reported
     };
-    let (built, told) = tokio::join!(build(&lab.engine, input(tar, StaticClient::default()), options, progress), told);
+    let (built, reported) =
+        tokio::join!(build(&lab.engine, input(tar, StaticClient::default()), options, progress), reported);
     assert!(built.is_err());
     for expect in [
         "1 [base 1/2] FROM shell",
@@ -177,7 +178,7 @@ async fn events_name_the_steps_and_say_how_they_ended() {
         "4 [stage-1 2/2] RUN exit 1",
         "4 done false The command '/bin/sh -c exit 1' returned a non-zero code: 1",
     ] {
-        assert!(told.iter().any(|line| line == expect), "{expect}: {told:#?}");
+        assert!(reported.iter().any(|line| line == expect), "{expect}: {reported:#?}");
     }
 }
 

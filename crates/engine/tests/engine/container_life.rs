@@ -377,10 +377,10 @@ async fn the_network_is_attached_before_and_detached_after() {
     assert_eq!(code, 0);
     assert!(stdout.contains("172.17.0.2\t"), "{stdout}");
     let request = machine.network.last_connect.lock().unwrap().clone().unwrap();
-    let leg = &request.endpoints[0];
-    assert_eq!((leg.interface.as_str(), leg.default_route, leg.ports.len()), ("eth0", true, 1));
-    assert_eq!(leg.addresses[0].to_string(), "172.17.0.2/16");
-    assert!(leg.ports[0].host_port >= 32768);
+    let endpoint = &request.endpoints[0];
+    assert_eq!((endpoint.interface.as_str(), endpoint.default_route, endpoint.ports.len()), ("eth0", true, 1));
+    assert_eq!(endpoint.addresses[0].to_string(), "172.17.0.2/16");
+    assert!(endpoint.ports[0].host_port >= 32768);
     assert!(request.resolver.is_none());
     let calls = machine.network.calls.lock().unwrap().clone();
     assert!(calls.iter().any(|call| call == "attach 1") && calls.last().unwrap().starts_with("detach"), "{calls:?}");

@@ -86,7 +86,7 @@ async fn a_terminal_is_one_and_has_a_size() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_executed_is_told_in_docker_words() {
+async fn what_cannot_be_executed_is_reported_in_docker_words() {
     let machine = Machine::new().await;
     let check = async |cmd: &[&str], exit_code: i32, text: &str| {
         let (id, _) = machine.engine.create(spec(cmd)).await.unwrap();
@@ -259,17 +259,17 @@ async fn a_container_removes_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_container_that_is_refused_leaves_no_folder_on_the_host() {
+async fn a_container_that_is_refused_leaves_no_directory_on_the_host() {
     let machine = Machine::new().await;
-    let folder = machine.config.data_root.join("wanted");
+    let directory = machine.config.data_root.join("wanted");
     let mut wanted = spec(&["true"]);
     wanted.name = "taken".into();
     machine.engine.create(wanted.clone()).await.unwrap();
-    wanted.host.binds = vec![format!("{}:/x", folder.display())];
+    wanted.host.binds = vec![format!("{}:/x", directory.display())];
     assert_eq!(machine.engine.create(wanted.clone()).await.unwrap_err().kind, ErrorKind::Conflict);
-    assert!(!folder.exists());
+    assert!(!directory.exists());
     wanted.name = "free".into();
     machine.engine.create(wanted).await.unwrap();
-    assert!(folder.is_dir());
+    assert!(directory.is_dir());
     machine.close().await;
 }

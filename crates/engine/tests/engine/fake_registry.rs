@@ -12,7 +12,7 @@ pub(crate) struct Request {
 }
 
 #[derive(Clone)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) body: Vec<u8>,
@@ -20,8 +20,8 @@ pub(crate) struct Answer {
     pub(crate) cut: Option<usize>,
 }
 
-pub(crate) fn answer(status: u16, body: impl Into<Vec<u8>>) -> Answer {
-    Answer { status, headers: Vec::new(), body: body.into(), cut: None }
+pub(crate) fn respond(status: u16, body: impl Into<Vec<u8>>) -> Response {
+    Response { status, headers: Vec::new(), body: body.into(), cut: None }
 }
 
 /// A mock registry driven by a function. Records the requests it receives.
@@ -31,7 +31,7 @@ pub(crate) struct Fake {
 }
 
 impl Fake {
-    pub(crate) async fn start(handle: impl Fn(&Request) -> Answer + Send + Sync + 'static) -> Self {
+    pub(crate) async fn start(handle: impl Fn(&Request) -> Response + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let asked = Arc::new(Mutex::new(Vec::new()));
@@ -52,7 +52,7 @@ impl Fake {
     }
 }
 
-async fn serve(mut stream: TcpStream, log: &Mutex<Vec<String>>, handle: &(dyn Fn(&Request) -> Answer + Send + Sync)) {
+async fn serve(mut stream: TcpStream, log: &Mutex<Vec<String>>, handle: &(dyn Fn(&Request) -> Response + Send + Sync)) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         match stream.read_u8().await {
@@ -73,14 +73,14 @@ async fn serve(mut stream: TcpStream, log: &Mutex<Vec<String>>, handle: &(dyn Fn
     }
     let request = Request { line, headers };
     log.lock().unwrap().push(request.line.clone());
-    let answer = handle(&request);
+    let respond = handle(&request);
     let mut out =
-        format!("HTTP/1.1 {} X\r\nConnection: close\r\nContent-Length: {}\r\n", answer.status, answer.body.len());
-    for (key, value) in &answer.headers {
+        format!("HTTP/1.1 {} X\r\nConnection: close\r\nContent-Length: {}\r\n", respond.status, respond.body.len());
+    for (key, value) in &respond.headers {
         out.push_str(&format!("{key}: {value}\r\n"));
     }
     out.push_str("\r\n");
-    let body = &answer.body[..answer.cut.unwrap_or(answer.body.len())];
+    let body = &respond.body[..respond.cut.unwrap_or(respond.body.len())];
     // The client may be gone already.
     let _ = stream.write_all(&[out.as_bytes(), body].concat()).await;
 }

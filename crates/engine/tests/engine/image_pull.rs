@@ -1,6 +1,6 @@
 //! Tests of pulls from registries that misbehave, require tokens or serve several platforms.
 
-use crate::fake_registry::{Answer, Fake, Request, answer, sha256};
+use crate::fake_registry::{Fake, Request, Response, respond, sha256};
 use crate::store_support::{listen, open, tar_of};
 use skep_engine::image::RegistryAuth;
 use skep_model::ErrorKind;
@@ -42,9 +42,9 @@ fn remote(content: &str, architecture: &str) -> Remote {
 }
 
 impl Remote {
-    fn find(&self, request: &Request) -> Answer {
+    fn find(&self, request: &Request) -> Response {
         let path = request.line.split(' ').nth(1).unwrap();
-        self.parts.get(path).map_or_else(|| answer(404, ""), |body| answer(200, body.clone()))
+        self.parts.get(path).map_or_else(|| respond(404, ""), |body| respond(200, body.clone()))
     }
 }
 
@@ -179,15 +179,15 @@ async fn tokens_are_fetched_with_the_credentials_given() {
             assert!(request.line.contains("scope=repository%3Aa%3Apull"), "{}", request.line);
             return match authorization {
                 // u:p
-                Some("Basic dTpw") => answer(200, r#"{"token":"t1"}"#),
-                None => answer(200, r#"{"access_token":"anonymous"}"#),
-                Some(_) => answer(401, r#"{"details":"incorrect username or password"}"#),
+                Some("Basic dTpw") => respond(200, r#"{"token":"t1"}"#),
+                None => respond(200, r#"{"access_token":"anonymous"}"#),
+                Some(_) => respond(401, r#"{"details":"incorrect username or password"}"#),
             };
         }
         if authorization == Some("Bearer t1") {
             return remote.find(request);
         }
-        let mut refusal = answer(401, r#"{"errors":[{"code":"UNAUTHORIZED","message":"authentication required"}]}"#);
+        let mut refusal = respond(401, r#"{"errors":[{"code":"UNAUTHORIZED","message":"authentication required"}]}"#);
         let challenge = format!("Bearer realm=\"http://{}/token\",service=\"s\"", own.lock().unwrap());
         refusal.headers.push(("WWW-Authenticate".into(), challenge));
         refusal
@@ -241,7 +241,7 @@ async fn pulls_at_the_same_time_fetch_a_layer_once() {
 }
 
 #[tokio::test]
-async fn nobody_at_the_address_is_said_with_the_address() {
+async fn an_unreachable_registry_is_reported_with_its_address() {
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let (progress, _lines) = listen();
@@ -251,7 +251,7 @@ async fn nobody_at_the_address_is_said_with_the_address() {
 }
 
 /// Pulls from a registry whose responses are altered by `change`, and returns the error.
-async fn pull_tampered(change: impl Fn(&Request, Answer) -> Answer + Send + Sync + 'static) -> String {
+async fn pull_tampered(change: impl Fn(&Request, Response) -> Response + Send + Sync + 'static) -> String {
     let good = remote("content", "amd64");
     let fake = Fake::start(move |request| change(request, good.find(request))).await;
     let dir = tempfile::tempdir().unwrap();
@@ -268,37 +268,37 @@ fn is_blob(request: &Request) -> bool {
 }
 
 #[tokio::test]
-async fn a_registry_that_lies_is_told_what_is_wrong_and_nothing_is_stored() {
-    let with = |mut answer: Answer, name: &str, value: &str| {
-        answer.headers.push((name.to_owned(), value.to_owned()));
-        answer
+async fn wrong_content_from_a_registry_is_reported_and_nothing_is_stored() {
+    let with = |mut respond: Response, name: &str, value: &str| {
+        respond.headers.push((name.to_owned(), value.to_owned()));
+        respond
     };
     let said = pull_tampered(move |_, _| {
-        with(answer(200, "<html>sign in</html>"), "Content-Type", "text/html; charset=utf-8")
+        with(respond(200, "<html>sign in</html>"), "Content-Type", "text/html; charset=utf-8")
     })
     .await;
     assert!(said.contains("responds with a web page"), "{said}");
     let said =
-        pull_tampered(|request, found| if is_blob(request) { answer(200, "<html>sign in</html>") } else { found })
+        pull_tampered(|request, found| if is_blob(request) { respond(200, "<html>sign in</html>") } else { found })
             .await;
     assert!(said.contains("does not match its digest"), "{said}");
     let said = pull_tampered(move |request, _| {
         let to = format!("http://{}{}", request.headers["host"], request.line.split(' ').nth(1).unwrap());
-        with(answer(302, ""), "Location", &to)
+        with(respond(302, ""), "Location", &to)
     })
     .await;
     assert!(said.contains("too many redirects"), "{said}");
     let said = pull_tampered(move |request, found| {
         let to = format!("http://{}{}", request.headers["host"], request.line.split(' ').nth(1).unwrap());
-        if is_blob(request) { with(answer(307, ""), "Location", &to) } else { found }
+        if is_blob(request) { with(respond(307, ""), "Location", &to) } else { found }
     })
     .await;
     assert!(said.contains("too many redirects"), "{said}");
     let list = "application/vnd.oci.image.index.v1+json";
     let typed = r#"{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json"}"#;
-    let said = pull_tampered(move |_, _| with(answer(200, typed), "Content-Type", list)).await;
+    let said = pull_tampered(move |_, _| with(respond(200, typed), "Content-Type", list)).await;
     assert!(said.contains("it calls itself application/vnd.oci.image.manifest.v1+json"), "{said}");
-    let said = pull_tampered(|_, _| answer(200, "{\"schemaVersion\":2,")).await;
+    let said = pull_tampered(|_, _| respond(200, "{\"schemaVersion\":2,")).await;
     assert!(!said.is_empty());
 }
 

@@ -1,6 +1,6 @@
 //! Tests of pushes to registries that are busy, require tokens or have a layer in another repository.
 
-use crate::fake_registry::{Answer, Fake, Request, answer};
+use crate::fake_registry::{Fake, Request, Response, respond};
 use crate::store_support::{import, listen, open, tar_of};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -13,28 +13,28 @@ struct AcceptingRegistry {
 }
 
 impl AcceptingRegistry {
-    fn answer(&mut self, request: &Request) -> Answer {
+    fn respond(&mut self, request: &Request) -> Response {
         let (method, path) = request.line.split_once(' ').unwrap();
         let with = |status, name: &str, value: String| {
-            let mut answer = answer(status, "");
-            answer.headers.push((name.to_owned(), value));
-            answer
+            let mut respond = respond(status, "");
+            respond.headers.push((name.to_owned(), value));
+            respond
         };
         let path = path.trim_start_matches("/v2/");
         if let Some((repository, rest)) = path.split_once("/blobs/uploads/") {
             return match (method, rest.split_once("?digest=")) {
                 ("PUT", Some((_, digest))) => {
                     self.blobs.insert(format!("{repository}@{}", digest.replace("%3A", ":")));
-                    answer(201, "")
+                    respond(201, "")
                 }
                 _ => with(202, "Location", format!("/v2/{repository}/blobs/uploads/1")),
             };
         }
         match path.split_once("/blobs/") {
-            Some((repository, digest)) if self.blobs.contains(&format!("{repository}@{digest}")) => answer(200, ""),
-            Some(_) => answer(404, ""),
-            None if method == "PUT" => answer(201, ""),
-            None => answer(200, "{}"),
+            Some((repository, digest)) if self.blobs.contains(&format!("{repository}@{digest}")) => respond(200, ""),
+            Some(_) => respond(404, ""),
+            None if method == "PUT" => respond(201, ""),
+            None => respond(200, "{}"),
         }
     }
 }
@@ -47,9 +47,9 @@ async fn what_failed_once_is_sent_again() {
         // Fail the first upload of each blob: the layer and the config.
         let is_upload = request.line.starts_with("PUT /v2/a/blobs/uploads/");
         if is_upload && failed.lock().unwrap().insert(request.line.clone()) {
-            return answer(503, "");
+            return respond(503, "");
         }
-        taken.lock().unwrap().answer(request)
+        taken.lock().unwrap().respond(request)
     })
     .await;
     let dir = tempfile::tempdir().unwrap();
@@ -72,12 +72,12 @@ async fn a_layer_that_another_repository_has_is_not_sent_again() {
         if let Some((_, source)) = mount {
             let (digest, repository) = source.split_once("&from=").unwrap();
             assert!(taken.lock().unwrap().blobs.contains(&format!("{repository}@{digest}")));
-            return answer(201, "");
+            return respond(201, "");
         }
         if request.line.contains("?mount=") {
-            return answer(401, "");
+            return respond(401, "");
         }
-        taken.lock().unwrap().answer(request)
+        taken.lock().unwrap().respond(request)
     })
     .await;
     let dir = tempfile::tempdir().unwrap();
@@ -104,12 +104,12 @@ async fn a_token_allows_all_that_a_push_does() {
     let fake = Fake::start(move |request| {
         if let Some((_, query)) = request.line.split_once("/token?") {
             assert!(query.ends_with("scope=repository%3Aa%3Apull%2Cpush"), "{query}");
-            return answer(200, r#"{"token":"t"}"#);
+            return respond(200, r#"{"token":"t"}"#);
         }
         if request.headers.contains_key("authorization") {
-            return taken.lock().unwrap().answer(request);
+            return taken.lock().unwrap().respond(request);
         }
-        let mut refusal = answer(401, "");
+        let mut refusal = respond(401, "");
         // The challenge for the HEAD request has a smaller scope than the upload needs.
         let challenge = format!(r#"Bearer realm="http://{}/token",scope="repository:a:pull""#, own.lock().unwrap());
         refusal.headers.push(("WWW-Authenticate".into(), challenge));
@@ -129,10 +129,10 @@ async fn a_token_allows_all_that_a_push_does() {
 async fn all_pages_of_tags_are_read() {
     let fake = Fake::start(|request| {
         let mut page = match request.line.as_str() {
-            "GET /v2/a/tags/list" => answer(200, r#"{"name":"a","tags":["1","2"]}"#),
-            "GET /v2/a/tags/list?last=2&n=2" => return answer(200, r#"{"name":"a","tags":["3"]}"#),
-            "GET /v2/empty/tags/list" => return answer(200, r#"{"name":"empty","tags":null}"#),
-            _ => return answer(404, ""),
+            "GET /v2/a/tags/list" => respond(200, r#"{"name":"a","tags":["1","2"]}"#),
+            "GET /v2/a/tags/list?last=2&n=2" => return respond(200, r#"{"name":"a","tags":["3"]}"#),
+            "GET /v2/empty/tags/list" => return respond(200, r#"{"name":"empty","tags":null}"#),
+            _ => return respond(404, ""),
         };
         page.headers.push(("Link".into(), r#"</v2/a/tags/list?last=2&n=2>; rel="next""#.into()));
         page

@@ -140,12 +140,12 @@ async fn saved_images_load_elsewhere_in_both_formats() {
         assert_eq!(loaded, ["base:1", "localhost:5000/child:2", "localhost:5000/child:3"], "without {other}");
         assert_eq!(store.resolve("localhost:5000/child:3").unwrap().id, id);
         assert_eq!(store.resolve("base:1").unwrap().id, base);
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         while let Some(line) = lines.recv().await {
-            told.push(line);
+            reported.push(line);
         }
         let line = skep_engine::progress::Progress::Stream("Loaded image: base:1\n".into());
-        assert!(told.contains(&line), "{told:?}");
+        assert!(reported.contains(&line), "{reported:?}");
         let rootfs = Rootfs::create(dir.path(), "c").unwrap();
         let exists = rootfs.with_mounted(&store.layer_dirs(&id).unwrap(), |root| Ok(root.join("etc/gone").exists()));
         assert!(!exists.unwrap());

@@ -21,7 +21,7 @@ fn mounted_below(path: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_system_is_mounted_while_somebody_uses_it() {
+async fn a_file_system_is_mounted_while_it_is_in_use() {
     let mut machine = Machine::new().await;
     let places = machine.config.exec_root.join("volumes");
     let wanted = options(&[("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=1m,nosuid")]);
@@ -83,14 +83,14 @@ async fn a_volume_that_cannot_be_mounted_says_why_and_leaves_nothing() {
 struct MockPlugin {
     volumes: Mutex<BTreeMap<String, Value>>,
     calls: Mutex<Vec<String>>,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl MockPlugin {
-    fn start(socket: &Path, folder: PathBuf) -> Arc<Self> {
+    fn start(socket: &Path, directory: PathBuf) -> Arc<Self> {
         std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
         let listener = UnixListener::bind(socket).unwrap();
-        let shelf = Arc::new(Self { folder, ..Self::default() });
+        let shelf = Arc::new(Self { directory, ..Self::default() });
         let served = shelf.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -129,7 +129,7 @@ impl MockPlugin {
             self.calls.lock().unwrap().push(format!("{method} {name}"));
         }
         let mut volumes = self.volumes.lock().unwrap();
-        let place = self.folder.join(&name);
+        let place = self.directory.join(&name);
         match method {
             "/Plugin.Activate" => json!({"Implements": ["VolumeDriver"]}),
             "Create" if body["Opts"]["colour"] == "pink" => json!({"Err": "no pink volumes"}),
@@ -156,10 +156,10 @@ impl MockPlugin {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plugin_is_asked_once_for_all_users_and_told_when_the_last_is_gone() {
+async fn a_plugin_is_asked_once_for_all_users_and_notified_when_the_last_is_gone() {
     let mut machine = Machine::new().await;
-    let folder = machine.config.data_root.join("shelf");
-    let shelf = MockPlugin::start(&machine.config.exec_root.join("plugins/shelf.sock"), folder.clone());
+    let directory = machine.config.data_root.join("shelf");
+    let shelf = MockPlugin::start(&machine.config.exec_root.join("plugins/shelf.sock"), directory.clone());
     let create = |name: &'static str, colour| {
         machine.engine.volume_create(name, "shelf", options(&[("colour", colour)]), BTreeMap::new())
     };
@@ -175,7 +175,7 @@ async fn a_plugin_is_asked_once_for_all_users_and_told_when_the_last_is_gone() {
     let second = machine.start(holder).await;
     assert_eq!(shelf.calls(), ["Mount books"]);
     assert_eq!(machine.exec(&first, &["touch", "/books/one"]).await.0, 0);
-    assert!(folder.join("books/one").exists());
+    assert!(directory.join("books/one").exists());
     machine.reopen().await;
     machine.engine.stop(&first.0, None, None).await.unwrap();
     assert!(shelf.calls().is_empty());

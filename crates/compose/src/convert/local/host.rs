@@ -107,9 +107,9 @@ pub(super) fn host_config(
 
 /// Converts `blkio_config`: the block IO weight and device rate limits.
 fn apply_block_io(node: &Node, host: &mut Json) -> Result<()> {
-    let Some(wish) = node.get("blkio_config") else { return Ok(()) };
-    set_if_some(host, "BlkioWeight", wish.get("weight").map(Node::as_count).transpose()?.map(Json::from));
-    if let Some(weights) = wish.get("weight_device") {
+    let Some(blkio) = node.get("blkio_config") else { return Ok(()) };
+    set_if_some(host, "BlkioWeight", blkio.get("weight").map(Node::as_count).transpose()?.map(Json::from));
+    if let Some(weights) = blkio.get("weight_device") {
         return Err(weights.error_here("weights of single devices are not supported: use weight, or device_write_bps"));
     }
     for (key, field) in [
@@ -119,7 +119,7 @@ fn apply_block_io(node: &Node, host: &mut Json) -> Result<()> {
         ("device_write_iops", "BlkioDeviceWriteIOps"),
     ] {
         let mut rates = Vec::new();
-        for rate in wish.get(key).map_or(&[][..], Node::items) {
+        for rate in blkio.get(key).map_or(&[][..], Node::items) {
             let count = rate.get("rate").map_or(Ok(0), units::bytes)?;
             rates.push(json!({"Path": rate.text_of("path"), "Rate": count}));
         }

@@ -87,24 +87,24 @@ impl Project {
                 port.entry("protocol".into()).or_insert_with(|| entry(Value::Text("tcp".into())));
             }
         }
-        let mut wishes = map.get("depends_on").and_then(|given| given.node.map().cloned()).unwrap_or_default();
-        for wish in self.valid_dependencies(key) {
-            let condition = match wish.condition {
+        let mut dependencies = map.get("depends_on").and_then(|given| given.node.map().cloned()).unwrap_or_default();
+        for dependency in self.valid_dependencies(key) {
+            let condition = match dependency.condition {
                 Condition::Started => "service_started",
                 Condition::Healthy => "service_healthy",
                 Condition::Completed => "service_completed_successfully",
             };
             let mut fields = Map::from([
                 ("condition".to_owned(), entry(Value::Text(condition.to_owned()))),
-                ("required".to_owned(), entry(Value::Bool(wish.required))),
+                ("required".to_owned(), entry(Value::Bool(dependency.required))),
             ]);
-            if wish.restart {
+            if dependency.restart {
                 fields.insert("restart".into(), entry(Value::Bool(true)));
             }
-            wishes.insert(wish.service, entry(Value::Map(fields)));
+            dependencies.insert(dependency.service, entry(Value::Map(fields)));
         }
-        if !wishes.is_empty() {
-            map.insert("depends_on".into(), entry(Value::Map(wishes)));
+        if !dependencies.is_empty() {
+            map.insert("depends_on".into(), entry(Value::Map(dependencies)));
         }
     }
 }

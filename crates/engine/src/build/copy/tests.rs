@@ -233,7 +233,7 @@ async fn a_link_that_leads_to_nothing_yet_is_written_through() {
 }
 
 #[tokio::test]
-async fn the_builders_differ_in_pipes_and_in_folders_over_files() {
+async fn the_builders_differ_in_pipes_and_in_directories_over_files() {
     let mut bench = Bench::new();
     let layer = bench.layer();
     fs::create_dir(layer.join("o")).unwrap();

@@ -80,8 +80,8 @@ impl StageBuilder<'_> {
         }
         let key = self.key(state, &created_by, &extra);
         // The history does not record mounts, so a step with mounts cannot match `--cache-from`.
-        let told = mounts.is_empty().then_some(created_by.as_str());
-        if self.use_cached(state, &key, told).await? {
+        let shown_command = mounts.is_empty().then_some(created_by.as_str());
+        if self.use_cached(state, &key, shown_command).await? {
             return Ok(());
         }
         let Some(image) = state.image.clone() else {

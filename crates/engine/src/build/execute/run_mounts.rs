@@ -222,7 +222,7 @@ impl StageBuilder<'_> {
     async fn mount_cache(&mut self, step_mounts: &mut StepMounts, resolved: ResolvedMount) -> BuildResult<()> {
         let id = resolved.cache_id();
         let ResolvedMount { mount, target, source } = resolved;
-        let wish = CacheMountSpec {
+        let spec = CacheMountSpec {
             id,
             target: target.clone(),
             sharing: mount.sharing,
@@ -232,7 +232,7 @@ impl StageBuilder<'_> {
         };
         let caches = self.build.builds.caches();
         let cache = tokio::select! {
-            cache = caches.take(wish, source.map(|found| initial_content(found, mount.source))) => cache?,
+            cache = caches.take(spec, source.map(|found| initial_content(found, mount.source))) => cache?,
             () = self.output.ended() => return Err(BuildError::Cancelled),
         };
         step_mounts.bind(cache.path(), &target, mount.read_only);

@@ -61,7 +61,7 @@ fn errors_have_dockers_words_and_the_line() {
 }
 
 #[test]
-fn stages_and_global_args_are_told_apart() {
+fn stages_and_global_args_are_distinguished() {
     let parsed = parse("ARG v=1\nfrom --platform=$P a:$v as Build\nRUN x\nFROM scratch\n", "Dockerfile").unwrap();
     assert_eq!(parsed.global_args.len(), 1);
     assert_eq!(parsed.stages.len(), 2);

@@ -84,19 +84,19 @@ pub(crate) fn is_device_name(text: &str) -> bool {
     !text.starts_with('/') && !vendor.is_empty() && !class.is_empty() && !class.contains('/') && !name.is_empty()
 }
 
-/// Collects the edits of all requested devices from the specifications in `folders`, or in the default directories.
+/// Collects the edits of all requested devices from the specifications in `search_paths`, or in the default directories.
 ///
 /// # Errors
 /// No specification describes a requested device.
-pub(crate) fn collect_edits(host: &HostConfig, folders: &[PathBuf]) -> Result<ContainerEdits> {
+pub(crate) fn collect_edits(host: &HostConfig, search_paths: &[PathBuf]) -> Result<ContainerEdits> {
     let named = host.devices.iter().map(|device| device.path_on_host.clone()).filter(|path| is_device_name(path));
     let named: Vec<String> = named.collect();
     if host.device_requests.is_empty() && named.is_empty() {
         return Ok(ContainerEdits::default());
     }
-    let folders = directories(folders);
-    select_edits(&load_specs(&folders), &host.device_requests, named).map_err(|error| {
-        let looked: Vec<_> = folders.iter().map(|folder| folder.to_string_lossy()).collect();
+    let search_paths = directories(search_paths);
+    select_edits(&load_specs(&search_paths), &host.device_requests, named).map_err(|error| {
+        let looked: Vec<_> = search_paths.iter().map(|directory| directory.to_string_lossy()).collect();
         Error::invalid(format!("{} (looked in {})", error.message, looked.join(" and ")))
     })
 }
@@ -178,10 +178,11 @@ fn resolve_device_names(kinds: &[CdiSpec], request: &DeviceRequest) -> Result<Ve
 }
 
 /// Reads all CDI specifications. Malformed files are skipped with a warning.
-fn load_specs(folders: &[PathBuf]) -> Vec<CdiSpec> {
+fn load_specs(search_paths: &[PathBuf]) -> Vec<CdiSpec> {
     let mut kinds = Vec::new();
-    for folder in folders {
-        let mut files: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path()).collect();
+    for directory in search_paths {
+        let mut files: Vec<_> =
+            std::fs::read_dir(directory).into_iter().flatten().flatten().map(|e| e.path()).collect();
         files.sort();
         for path in files {
             let is_json = path.extension().is_some_and(|ending| ending == "json");
@@ -339,12 +340,12 @@ containerEdits:
 ";
 
     fn kinds() -> Vec<CdiSpec> {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("nvidia.yaml"), VENDOR).unwrap();
-        std::fs::write(folder.path().join("broken.json"), "{").unwrap();
-        std::fs::write(folder.path().join("other.json"), r#"{"kind":"acme.com/net","devices":[{"name":"x"}]}"#)
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("nvidia.yaml"), VENDOR).unwrap();
+        std::fs::write(directory.path().join("broken.json"), "{").unwrap();
+        std::fs::write(directory.path().join("other.json"), r#"{"kind":"acme.com/net","devices":[{"name":"x"}]}"#)
             .unwrap();
-        load_specs(&[folder.path().into()])
+        load_specs(&[directory.path().into()])
     }
 
     fn gpus(count: i64, device_ids: &[&str]) -> DeviceRequest {
@@ -388,7 +389,7 @@ containerEdits:
     }
 
     #[test]
-    fn names_are_told_from_paths() {
+    fn names_are_distinguished_from_paths() {
         assert!(is_device_name("vendor.com/class=name") && !is_device_name("/dev/fuse"));
         assert!(!is_device_name("/dev/a=b") && !is_device_name("a=b") && !is_device_name("a/b="));
     }

@@ -31,18 +31,18 @@ impl Containers {
             return Err(Error::invalid("container cannot be connected to host network or disconnected from it"));
         }
         // Before the start, an endpoint is only configuration and can be replaced.
-        if info.endpoints.get(&name).is_some_and(|leg| !leg.endpoint_id.is_empty()) {
+        if info.endpoints.get(&name).is_some_and(|endpoint| !endpoint.endpoint_id.is_empty()) {
             return Err(Error::forbidden(format!("endpoint with name {} already exists in network {name}", info.name)));
         }
         check_address(&network, &config)?;
-        let wish = EndpointInfo { network_id: network.id.clone(), config, ..EndpointInfo::default() };
-        let (leg, ports) = if info.state.status.is_running() && !info.sandbox_key.is_empty() {
-            self.networks.connect_running(&info, &name, &wish).await?
+        let requested = EndpointInfo { network_id: network.id.clone(), config, ..EndpointInfo::default() };
+        let (endpoint, ports) = if info.state.status.is_running() && !info.sandbox_key.is_empty() {
+            self.networks.connect_running(&info, &name, &requested).await?
         } else {
-            (wish, info.ports.clone())
+            (requested, info.ports.clone())
         };
         let info = container.change(|info| {
-            info.endpoints.insert(name.clone(), leg);
+            info.endpoints.insert(name.clone(), endpoint);
             info.ports = ports;
             // Connecting to a real network detaches the container from `none`.
             info.endpoints.remove("none");
@@ -69,13 +69,13 @@ impl Containers {
         let _owned = container.lock().await;
         let info = container.info();
         let name = &network.spec.name;
-        let Some(mut leg) = info.endpoints.get(name).cloned() else {
+        let Some(mut endpoint) = info.endpoints.get(name).cloned() else {
             return Err(Error::internal(format!("container {} is not connected to network {name}", info.id)));
         };
-        let was_connected = !leg.endpoint_id.is_empty();
+        let was_connected = !endpoint.endpoint_id.is_empty();
         if was_connected {
-            self.networks.disconnect_running(&info, &leg).await?;
-            reset_endpoint(&mut leg);
+            self.networks.disconnect_running(&info, &endpoint).await?;
+            reset_endpoint(&mut endpoint);
         }
         let mut info = container.change(|info| {
             info.endpoints.remove(name);
@@ -86,7 +86,7 @@ impl Containers {
             info = container.change(|info| info.ports.clone_from(ports));
         }
         record::save(&self.paths.container_dir(&info.id), &info, true)?;
-        self.networks.emit("disconnect", &info, &leg);
+        self.networks.emit("disconnect", &info, &endpoint);
         let step = format!("container {} left network {name}, but cannot use its other networks instead", info.name);
         ports.map(drop).map_err(|error| error.context(&step))
     }
@@ -96,8 +96,9 @@ impl Containers {
         let _owned = container.lock().await;
         let mut after = (*container.info()).clone();
         let is_it = |link: &String| link_parts(link).1 == alias;
-        let legs = after.endpoints.values_mut();
-        let removed: usize = legs.map(|leg| leg.config.links.extract_if(.., |link| is_it(link)).count()).sum();
+        let endpoints = after.endpoints.values_mut();
+        let removed: usize =
+            endpoints.map(|endpoint| endpoint.config.links.extract_if(.., |link| is_it(link)).count()).sum();
         if removed == 0 {
             return Err(Error::not_found(format!("could not find link {alias} of container {name}")));
         }
@@ -107,10 +108,10 @@ impl Containers {
     }
 
     pub(super) async fn rename_endpoints(&self, container: &Container, info: &ContainerInfo) -> Arc<ContainerInfo> {
-        let names = |leg: &EndpointInfo| dns_names(info, &leg.config);
+        let names = |endpoint: &EndpointInfo| dns_names(info, &endpoint.config);
         let info = container.change(|info| {
-            for leg in info.endpoints.values_mut().filter(|leg| !leg.dns_names.is_empty()) {
-                leg.dns_names = names(leg);
+            for endpoint in info.endpoints.values_mut().filter(|endpoint| !endpoint.dns_names.is_empty()) {
+                endpoint.dns_names = names(endpoint);
             }
         });
         self.networks.rename_endpoints(&info).await;
@@ -121,8 +122,8 @@ impl Containers {
 /// Records the endpoints, ports and sandbox of an applied network plan in the container's state.
 pub(super) fn record_network_plan(container: &Container, plan: &NetworkPlan, shim_pid: u32) {
     container.change(|info| {
-        for (name, leg) in &plan.endpoints {
-            info.endpoints.insert(name.clone(), leg.clone());
+        for (name, endpoint) in &plan.endpoints {
+            info.endpoints.insert(name.clone(), endpoint.clone());
         }
         info.ports.clone_from(&plan.ports);
         info.sandbox_key = if plan.new_namespace { namespace_of(shim_pid) } else { String::new() };

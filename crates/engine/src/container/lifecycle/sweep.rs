@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_folders_of_unknown_containers_are_swept() {
+    fn only_directories_of_unknown_containers_are_swept() {
         let root = tempfile::tempdir().unwrap();
         let known = "a".repeat(64);
         let lost_exit_record = "b".repeat(64);

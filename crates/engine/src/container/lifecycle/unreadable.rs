@@ -24,14 +24,14 @@ const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether a directory without a record was left by an interrupted `create`: neither a start nor the container has
 /// written anything.
-pub(super) fn is_interrupted_create(folder: &Path, overlay: &Path) -> bool {
-    let names = |folder: &Path| match std::fs::read_dir(folder) {
+pub(super) fn is_interrupted_create(directory: &Path, overlay: &Path) -> bool {
+    let names = |directory: &Path| match std::fs::read_dir(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(Vec::new()),
         Err(_) => None,
         Ok(entries) => entries.map(|entry| entry.ok().map(|entry| entry.file_name())).collect(),
     };
     let partial = state_file::temporary_names(RECORD);
-    names(folder).is_some_and(|names| names.iter().all(|name| partial.iter().any(|known| *name == **known)))
+    names(directory).is_some_and(|names| names.iter().all(|name| partial.iter().any(|known| *name == **known)))
         && names(&overlay.join("diff")).is_some_and(|names| names.is_empty())
 }
 
@@ -97,7 +97,7 @@ impl Containers {
         let info = container.change(|info| {
             if info.name.is_empty() {
                 // An endpoint's first DNS name is the container's name.
-                let known = info.endpoints.values().find_map(|leg| leg.dns_names.first().cloned());
+                let known = info.endpoints.values().find_map(|endpoint| endpoint.dns_names.first().cloned());
                 info.name = known.unwrap_or_else(|| info.id.short().to_owned());
             }
         });
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_with_an_unknown_word_tells_the_rest() {
+    fn a_record_with_an_unknown_value_yields_its_other_fields() {
         let text = serde_json::to_string(&record()).unwrap().replace("\"created\",\"oom", "\"sleeping\",\"oom");
         assert!(text.contains("sleeping") && serde_json::from_str::<ContainerInfo>(&text).is_err());
         let info = found(text.as_bytes());
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_lost_its_mounts_may_use_any_volume() {
+    fn a_container_with_unknown_mounts_may_use_any_volume() {
         let text = serde_json::to_vec(&record()).unwrap();
         let half = found(&text[..text.len() / 2]);
         assert_eq!((half.name.as_str(), half.unreadable.unwrap().knows_mounts), ("db", false));
@@ -233,10 +233,10 @@ mod tests {
     }
 
     #[test]
-    fn only_an_untouched_folder_is_half_made() {
-        let folder = tempfile::tempdir().unwrap();
-        let own = folder.path().join("own");
-        let overlay = folder.path().join("overlay");
+    fn only_an_untouched_directory_is_an_interrupted_create() {
+        let directory = tempfile::tempdir().unwrap();
+        let own = directory.path().join("own");
+        let overlay = directory.path().join("overlay");
         assert!(is_interrupted_create(&own, &overlay));
         std::fs::create_dir_all(overlay.join("diff")).unwrap();
         std::fs::create_dir(&own).unwrap();

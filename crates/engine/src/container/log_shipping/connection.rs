@@ -100,13 +100,13 @@ impl Connection {
 }
 
 async fn read_ack(stream: &mut dyn Duplex, expected: &str) -> Result<()> {
-    let mut answer = Vec::new();
+    let mut reply = Vec::new();
     loop {
-        if stream.read_buf(&mut answer).await? == 0 || answer.len() > ACK_BYTES_MAX {
+        if stream.read_buf(&mut reply).await? == 0 || reply.len() > ACK_BYTES_MAX {
             return Err(Error::new(ErrorKind::UnexpectedEof, "the server sent no acknowledgement"));
         }
         // A parse error means that the response is still incomplete.
-        if let Ok(receipt) = rmp_serde::from_slice::<Ack>(&answer) {
+        if let Ok(receipt) = rmp_serde::from_slice::<Ack>(&reply) {
             return if receipt.ack == expected {
                 Ok(())
             } else {

@@ -94,7 +94,7 @@ fn device_nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
         let path = path.display();
         Error::invalid(format!("error gathering device information while adding custom device \"{path}\": {reason}"))
     };
-    let is_folder = std::fs::metadata(path).map_err(|_| failed("no such file or directory"))?.is_dir();
+    let is_directory = std::fs::metadata(path).map_err(|_| failed("no such file or directory"))?.is_dir();
     // Skip symlinks inside a directory; their targets must be requested by their own path.
     let entries = walkdir::WalkDir::new(path).follow_root_links(true).into_iter().flatten();
     let found = entries.filter(|entry| entry.depth() == 0 || !entry.path_is_symlink()).filter_map(|entry| {
@@ -104,7 +104,7 @@ fn device_nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
     });
     let found: Vec<Value> = found.collect();
     match found.is_empty() {
-        true => Err(failed(if is_folder { "there is no device in this directory" } else { "not a device node" })),
+        true => Err(failed(if is_directory { "there is no device in this directory" } else { "not a device node" })),
         false => Ok(found),
     }
 }
@@ -146,12 +146,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_stands_for_the_devices_below_it() {
+    fn a_directory_stands_for_the_devices_below_it() {
         let found = device_nodes_at(Path::new("/dev/pts/../null"), Path::new("/x")).unwrap();
         assert_eq!((found.len(), &found[0]["path"]), (1, &json!("/x")));
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         assert!(
-            device_nodes_at(folder.path(), folder.path()).unwrap_err().message.contains("no device in this directory")
+            device_nodes_at(directory.path(), directory.path())
+                .unwrap_err()
+                .message
+                .contains("no device in this directory")
         );
         assert!(device_nodes_at(Path::new("/dev/no"), Path::new("/x")).unwrap_err().message.contains("no such file"));
         // `/dev/pts` exists on any host that runs this test.

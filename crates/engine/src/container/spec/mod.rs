@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tmpfs_looks_like_the_folder_that_it_covers() {
+    fn a_tmpfs_looks_like_the_directory_that_it_covers() {
         let tmpfs = [("/root", ""), ("/new", "size=1m"), ("/own", "mode=0711")];
         let tmpfs = tmpfs.map(|(target, options)| (target.to_owned(), options.to_owned())).into();
         let info = ContainerInfo { host: HostConfig { tmpfs, ..Default::default() }, ..Default::default() };

@@ -73,12 +73,12 @@ pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (V
     if has_controller(kernel, "devices") || kernel.cgroup_v2 {
         out.insert("devices".into(), devices.into());
     }
-    let mut put = |controller: &str, wish: &str, name: &str, value: Option<Value>| {
+    let mut put = |controller: &str, feature: &str, name: &str, value: Option<Value>| {
         let Some(value) = value else { return };
         if has_controller(kernel, controller) {
             out.insert(name.into(), value);
         } else {
-            warnings.push(format!("Your kernel does not support {wish}. Limitation discarded."));
+            warnings.push(format!("Your kernel does not support {feature}. Limitation discarded."));
         }
     };
     put("memory", "memory limit capabilities", "memory", memory_limits(resources, kernel));

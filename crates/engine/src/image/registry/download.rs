@@ -58,8 +58,8 @@ pub(crate) async fn download(
                 return Err(error.into());
             }
             // The resumed part may have been corrupt, so retry from scratch.
-            let anew = receive(&client, &layer, &path, &id, &progress).await?;
-            if let Err(error) = anew.check(&layer) {
+            let restarted = receive(&client, &layer, &path, &id, &progress).await?;
+            if let Err(error) = restarted.check(&layer) {
                 remove(path).await;
                 return Err(error.into());
             }

@@ -78,9 +78,9 @@ impl Pull<'_> {
         } else {
             self.refresh_pull_time(&id).await;
         }
-        let is_news = !self.is_named || self.set_references(&id, &top, bodies).await?;
+        let is_changed = !self.is_named || self.set_references(&id, &top, bodies).await?;
         let name = self.reference.familiar();
-        let status = match is_news {
+        let status = match is_changed {
             true => format!("Status: Downloaded newer image for {name}"),
             false => format!("Status: Image is up to date for {name}"),
         };
@@ -173,16 +173,16 @@ impl Pull<'_> {
 
     /// Checks the image's architecture if a platform was requested explicitly.
     fn check_platform(&self, config: &ImageConfig) -> RegistryResult<()> {
-        let Some(wish) = &self.platform else { return Ok(()) };
-        if config.architecture == wish.architecture || config.architecture.is_empty() {
+        let Some(platform) = &self.platform else { return Ok(()) };
+        if config.architecture == platform.architecture || config.architecture.is_empty() {
             return Ok(());
         }
         Err(RegistryError::Other(Error::not_found(format!(
             "image with reference {} was found but does not match the specified platform: \
              wanted {}/{}, actual: {}/{}",
             self.reference.familiar(),
-            wish.os,
-            wish.architecture,
+            platform.os,
+            platform.architecture,
             config.os,
             config.architecture
         ))))

@@ -16,48 +16,48 @@ pub(crate) const UNKNOWN_DRIVER: &str = "(unknown)";
 pub(super) fn load(root: &Path) -> BTreeMap<String, Record> {
     let (names, complete) = subdirectories(root);
     if let Err(error) = complete {
-        tracing::error!(folder = %root.display(), %error, "volumes may be missing until the daemon starts again");
+        tracing::error!(directory = %root.display(), %error, "volumes may be missing until the daemon starts again");
     }
     names.into_iter().filter_map(|name| Some((name.clone(), load_one(&root.join(&name), &name)?))).collect()
 }
 
-fn load_one(folder: &Path, name: &str) -> Option<Record> {
+fn load_one(directory: &Path, name: &str) -> Option<Record> {
     if name.starts_with('.') && is_being_removed(name) {
-        remove_leftovers(folder);
+        remove_leftovers(directory);
         return None;
     }
     // Ignore entries that are not valid volume names.
     validate::object_name("volume", name).ok()?;
-    let path = folder.join(RECORD);
+    let path = directory.join(RECORD);
     let error = match state_file::read::<Record>(&path) {
-        Ok(Some(record)) if record.info.name == name => return Some(relocate(folder, record)),
+        Ok(Some(record)) if record.info.name == name => return Some(relocate(directory, record)),
         Ok(Some(_)) if is_being_removed(name) => {
-            remove_leftovers(folder);
+            remove_leftovers(directory);
             return None;
         }
         Ok(Some(record)) => {
             Unreadable::new(&path, format!("it is the record of the volume {:?}", record.info.name), Vec::new())
         }
         Ok(None) => {
-            remove_interrupted_create(folder);
-            if !folder.exists() {
+            remove_interrupted_create(directory);
+            if !directory.exists() {
                 return None;
             }
             Unreadable::new(&path, "it is missing", Vec::new())
         }
         Err(error) => error,
     };
-    Some(rebuild(folder, name, &error))
+    Some(rebuild(directory, name, &error))
 }
 
 /// Updates a record's mount point after the data root has moved, and saves it for older versions, which trust that
 /// path.
-fn relocate(folder: &Path, mut record: Record) -> Record {
+fn relocate(directory: &Path, mut record: Record) -> Record {
     let stored = Path::new(&record.info.mountpoint);
-    let data = folder.join(DATA);
+    let data = directory.join(DATA);
     if record.info.driver == "local" && stored.ends_with(DATA) && stored != data {
         record.info.mountpoint = data.to_string_lossy().into_owned();
-        if let Err(error) = save(&folder.join(RECORD), &record) {
+        if let Err(error) = save(&directory.join(RECORD), &record) {
             tracing::warn!(volume = record.info.name, %error, "cannot record the path of a volume in the moved data root");
         }
     }
@@ -65,25 +65,25 @@ fn relocate(folder: &Path, mut record: Record) -> Record {
 }
 
 /// Removes the empty data directory and partial record of an interrupted create. Anything with other content is kept.
-fn remove_interrupted_create(folder: &Path) {
+fn remove_interrupted_create(directory: &Path) {
     for name in state_file::temporary_names(RECORD) {
         // ENOENT is expected: at most one of the names was in use.
-        let _ = std::fs::remove_file(folder.join(name));
+        let _ = std::fs::remove_file(directory.join(name));
     }
     // ENOENT and ENOTEMPTY are expected.
-    let _ = std::fs::remove_dir(folder.join(DATA));
-    let _ = std::fs::remove_dir(folder);
+    let _ = std::fs::remove_dir(directory.join(DATA));
+    let _ = std::fs::remove_dir(directory);
 }
 
 /// Rebuilds the damaged record of a local volume. If the content may be remote or in a plugin, the volume is only
 /// listed and its file is left untouched.
-fn rebuild(folder: &Path, name: &str, error: &Unreadable) -> Record {
-    let data = folder.join(DATA);
+fn rebuild(directory: &Path, name: &str, error: &Unreadable) -> Record {
+    let data = directory.join(DATA);
     let mut fields = state_file::recover_fields(&error.bytes);
     let says_so = fields.get("driver").is_some_and(|driver| driver == "local")
         && fields.get("options").and_then(|options| options.as_object()).is_some_and(serde_json::Map::is_empty);
     let is_here = says_so || std::fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_some());
-    let created = std::fs::metadata(folder).and_then(|metadata| metadata.modified());
+    let created = std::fs::metadata(directory).and_then(|metadata| metadata.modified());
     let info = VolumeInfo {
         name: name.to_owned(),
         driver: if is_here { "local" } else { UNKNOWN_DRIVER }.into(),
