@@ -16,8 +16,8 @@ struct CertificateDir {
     own: Option<TlsIdentity>,
 }
 
-/// Builds the TLS configuration for a registry from the certificates in `directory`. An insecure registry may present any
-/// certificate.
+/// Builds the TLS configuration for a registry from the certificates in `directory`. An insecure registry may present
+/// any certificate.
 pub(crate) fn build_tls_config(directory: &Path, is_insecure: bool) -> Result<ClientConfig> {
     let found = CertificateDir::read(directory)?;
     let trust = if is_insecure { Trust::AnyServer } else { Trust::SystemAnd(found.roots) };

@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
+pub(super) const LAYER_FILE: &str = "layer.json";
+
 /// The image store's directories, index and locks.
 #[derive(Debug)]
 pub(crate) struct Store {

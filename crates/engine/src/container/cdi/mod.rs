@@ -84,7 +84,8 @@ pub(crate) fn is_device_name(text: &str) -> bool {
     !text.starts_with('/') && !vendor.is_empty() && !class.is_empty() && !class.contains('/') && !name.is_empty()
 }
 
-/// Collects the edits of all requested devices from the specifications in `search_paths`, or in the default directories.
+/// Collects the edits of all requested devices from the specifications in `search_paths`, or in the default
+/// directories.
 ///
 /// # Errors
 /// No specification describes a requested device.
