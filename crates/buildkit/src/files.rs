@@ -47,7 +47,7 @@ pub(crate) const GO_STICKY: u32 = 1 << 20;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FileSelection {
     /// The directory's name in the session, such as `context` or `dockerfile`.
-    pub(crate) folder: String,
+    pub(crate) directory: String,
     pub(crate) include: Vec<String>,
     pub(crate) exclude: Vec<String>,
 }
@@ -68,6 +68,7 @@ pub(crate) async fn download_as_tar(session: &Session, wanted: FileSelection) ->
     let bridge = SyncIoBridge::new(writer);
     skep_engine::dedicated_thread::start("build-context", move || {
         if let Err(error) = write_tar(bridge, to_write) {
+            // Fails only if the build has stopped reading, or already has an error to report.
             let _ = failed.try_send(Error::from(error));
         }
     })?;
@@ -115,7 +116,7 @@ async fn open_transfer(session: &Session, wanted: FileSelection) -> Result<(Requ
     let (ask, asked) = mpsc::channel(ENTRIES_MAX);
     let mut request = Request::new(ReceiverStream::new(asked));
     let metadata = request.metadata_mut();
-    append_metadata(metadata, "dir-name", &[wanted.folder])?;
+    append_metadata(metadata, "dir-name", &[wanted.directory])?;
     append_metadata(metadata, "include-patterns", &wanted.include)?;
     append_metadata(metadata, "exclude-patterns", &wanted.exclude)?;
     let mut client = FileSyncClient::new(session.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -126,8 +127,9 @@ async fn open_transfer(session: &Session, wanted: FileSelection) -> Result<(Requ
 /// Appends `values` to gRPC metadata under `key`. If any is not ASCII, all are URL-encoded and `KEY-encoded` is set.
 fn append_metadata(metadata: &mut MetadataMap, key: &str, values: &[String]) -> Result<()> {
     let is_encoded = values.iter().any(|value| !value.is_ascii());
-    let key_of =
-        |name: String| AsciiMetadataKey::from_bytes(name.as_bytes()).map_err(|_| Error::internal("a bad metadata key"));
+    let key_of = |name: String| {
+        AsciiMetadataKey::from_bytes(name.as_bytes()).map_err(|_| Error::internal("invalid gRPC metadata key"))
+    };
     for value in values {
         let text: String = match is_encoded {
             true => url::form_urlencoded::byte_serialize(value.as_bytes()).collect(),
@@ -281,6 +283,7 @@ impl ContentReceiver {
                 is_complete = true;
             } else if id == number {
                 received += packet.data.len() as u64;
+                // Fails only if the reader has stopped, and the rest of the file must still be consumed.
                 let _ = pieces.send(packet.data.into()).await;
             } else {
                 self.buffer_chunk(id, packet.data)?;

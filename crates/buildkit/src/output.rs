@@ -64,12 +64,12 @@ impl BuildKit {
         let images = self.0.engine.images();
         let archive = match output {
             Output::Image => return Ok(()),
-            Output::Folder => {
+            Output::Directory => {
                 let session = self.0.sessions.wait(session).await?;
                 let images = images.clone();
                 let built = built.images.clone();
                 let files = tokio::task::spawn_blocking(move || images.files(&built)).await;
-                let files = files.map_err(|e| Error::internal(format!("look at the result: {e}")))??;
+                let files = files.map_err(|e| Error::internal(format!("inspect the build result: {e}")))??;
                 return send_directory(&session, files).await;
             }
             Output::Tar => images.files(&built.images)?.tar()?,
@@ -85,22 +85,22 @@ where
     U: prost::Message + Default + Send + Sync + 'static,
 {
     if !session.supports_method(METHOD) {
-        return Err(Error::invalid("the client's session takes no files"));
+        return Err(Error::invalid("the client's session does not accept files"));
     }
     let mut client = tonic::client::Grpc::new(session.channel.clone());
     client.ready().await.map_err(|e| Error::internal(format!("the client's session: {e}")))?;
     let codec: ProstCodec<T, U> = ProstCodec::default();
     let request = Request::new(ReceiverStream::new(messages));
-    let answer = client.streaming(request, PathAndQuery::from_static(METHOD), codec).await;
-    Ok(answer.map_err(|status| export_error(&status))?.into_inner())
+    let outcome = client.streaming(request, PathAndQuery::from_static(METHOD), codec).await;
+    Ok(outcome.map_err(|status| export_error(&status))?.into_inner())
 }
 
 fn export_error(status: &Status) -> Error {
-    Error::invalid(format!("the client did not take the result: {}", status.message()))
+    Error::invalid(format!("the client rejected the build result: {}", status.message()))
 }
 
 fn transfer_aborted_error<T>(_: T) -> Error {
-    Error::invalid("the client stopped taking the result")
+    Error::invalid("the client stopped receiving the build result")
 }
 
 async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin + 'static) -> Result<()> {
@@ -119,8 +119,8 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
         }
     };
     let taking = async {
-        let mut answers: Streaming<BytesMessage> = open_export_stream(session, messages).await?;
-        while answers.message().await.map_err(|status| export_error(&status))?.is_some() {}
+        let mut responses: Streaming<BytesMessage> = open_export_stream(session, messages).await?;
+        while responses.message().await.map_err(|status| export_error(&status))?.is_some() {}
         Ok(())
     };
     let (sent, taken): (Result<()>, Result<()>) = tokio::join!(sending, taking);
@@ -128,8 +128,8 @@ async fn send_file(session: &Session, mut archive: impl AsyncRead + Send + Unpin
 }
 
 async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
-    let roots: Vec<(String, PathBuf)> = files.roots().map(|(folder, path)| (folder.to_owned(), path)).collect();
-    let list = move || roots.iter().map(|(folder, root)| list_tree(folder, root)).collect::<Result<Vec<_>>>();
+    let roots: Vec<(String, PathBuf)> = files.roots().map(|(directory, path)| (directory.to_owned(), path)).collect();
+    let list = move || roots.iter().map(|(directory, root)| list_tree(directory, root)).collect::<Result<Vec<_>>>();
     let listed = tokio::task::spawn_blocking(list).await.map_err(|e| Error::internal(e.to_string()))??;
     let (stats, paths): (Vec<Stat>, Vec<PathBuf>) = listed.into_iter().flatten().unzip();
     let (sender, messages) = mpsc::channel(MESSAGES_MAX);
@@ -141,7 +141,7 @@ async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
         }
         listed.send(new_packet(Type::Stat, 0, Vec::new())).await.map_err(transfer_aborted_error)
     };
-    let answering = async {
+    let serving = async {
         let mut asked: Streaming<Packet> = open_export_stream(session, messages).await?;
         while let Some(wish) = asked.message().await.map_err(|status| export_error(&status))? {
             match wish.r#type() {
@@ -156,7 +156,7 @@ async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
                 }
                 Type::Err => {
                     return Err(Error::invalid(format!(
-                        "the client did not take the result: {}",
+                        "the client rejected the build result: {}",
                         String::from_utf8_lossy(&wish.data)
                     )));
                 }
@@ -165,9 +165,9 @@ async fn send_directory(session: &Session, files: ImageFiles) -> Result<()> {
         }
         Err(transfer_aborted_error(()))
     };
-    let (listed, answered): (Result<()>, Result<()>) = tokio::join!(listing, answering);
+    let (listed, served): (Result<()>, Result<()>) = tokio::join!(listing, serving);
     drop(files);
-    answered.and(listed)
+    served.and(listed)
 }
 
 fn new_packet(kind: Type, id: u32, data: Vec<u8>) -> Packet {
@@ -188,19 +188,20 @@ async fn send_content(path: &Path, id: u32, sender: &mpsc::Sender<Packet>) -> Re
     }
 }
 
-/// Lists everything below `root`: each entry's metadata, with its path placed under `folder`, and its local path.
+/// Lists everything below `root`: each entry's metadata, with its path placed under `directory`, and its local path.
 /// Parents precede their children and siblings are sorted by name, as the client requires.
-fn list_tree(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
+fn list_tree(directory: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
     let mut stats = Vec::new();
     let mut links: HashMap<(u64, u64), String> = HashMap::new();
-    // If `folder` is not empty, the root itself is listed under that name.
-    for entry in walkdir::WalkDir::new(root).min_depth(usize::from(folder.is_empty())).sort_by_file_name() {
+    // If `directory` is not empty, the root itself is listed under that name.
+    for entry in walkdir::WalkDir::new(root).min_depth(usize::from(directory.is_empty())).sort_by_file_name() {
         let entry = entry.map_err(|e| Error::internal(format!("list the result: {e}")))?;
         let metadata = entry.metadata().map_err(|e| Error::internal(format!("list the result: {e}")))?;
         let below = entry.path().strip_prefix(root).unwrap_or_else(|_| entry.path());
-        let path = if entry.depth() == 0 { PathBuf::from(folder) } else { Path::new(folder).join(below) };
-        let path =
-            path.to_str().ok_or_else(|| Error::invalid(format!("{} is no text: use -o type=tar", path.display())))?;
+        let path = if entry.depth() == 0 { PathBuf::from(directory) } else { Path::new(directory).join(below) };
+        let path = path
+            .to_str()
+            .ok_or_else(|| Error::invalid(format!("{} is not valid UTF-8: use -o type=tar", path.display())))?;
         let Some(kind) = go_file_type_bits(metadata.file_type()) else { continue };
         let mut stat = Stat {
             path: path.to_owned(),
@@ -222,7 +223,9 @@ fn list_tree(folder: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
         if kind == 0 && metadata.nlink() > 1 {
             match links.get(&(metadata.dev(), metadata.ino())) {
                 Some(first) => (stat.linkname, stat.size) = (first.clone(), 0),
-                None => drop(links.insert((metadata.dev(), metadata.ino()), path.to_owned())),
+                None => {
+                    links.insert((metadata.dev(), metadata.ino()), path.to_owned());
+                }
             }
         }
         stats.push((stat, entry.into_path()));

@@ -97,7 +97,9 @@ impl Project {
                 continue;
             }
             match work(&mut entry.node) {
-                Err(error) if self.local.is_some() => drop(self.refused.insert(name.clone(), error.to_string())),
+                Err(error) if self.local.is_some() => {
+                    self.refused.insert(name.clone(), error.to_string());
+                }
                 done => done?,
             }
         }
@@ -259,8 +261,8 @@ impl Project {
         let undefined = |at: &Node, service: &str| {
             let message = format!("service \"{name}\" depends on undefined service \"{service}\"");
             let instead = match self.left_out.contains(service) {
-                true => "none of its profiles is chosen: name one with --profile, or type required: false",
-                false => "define it, or take it out of depends_on",
+                true => "none of its profiles is enabled: enable one with --profile, or set required: false",
+                false => "define it, or remove it from depends_on",
             };
             at.error_here(&format!("{message}: {instead}"))
         };
@@ -269,12 +271,12 @@ impl Project {
         for (service, node) in node.get("depends_on").into_iter().flat_map(Node::entries) {
             named.insert(service.clone());
             match parse_dependency(service, node) {
-                Ok(wish) if self.object("services", service).is_none() => {
-                    if wish.required && self.is_local() && !self.is_unchecked() {
+                Ok(dependency) if self.object("services", service).is_none() => {
+                    if dependency.required && self.is_local() && !self.is_unchecked() {
                         all.push(Err(undefined(node, service)));
                     }
                 }
-                wish => all.push(wish),
+                dependency => all.push(dependency),
             }
         }
         for (service, restart) in if self.is_local() { implicit_dependencies(node) } else { Vec::new() } {

@@ -85,7 +85,7 @@ impl Console {
             Access::Link { port } => (format!("127.0.0.1:{port}"), None, None),
             Access::Users { address, certificate, users } => {
                 if users::read(&users)?.is_empty() {
-                    log_line("nobody can log in yet: run skep console adduser NAME");
+                    log_line("the console has no users yet: run skep console adduser NAME");
                 }
                 let address = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address };
                 (address, Some(Certificate::read_or_generate(&certificate, log_line)?), Some(users))
@@ -112,7 +112,7 @@ impl Console {
     pub async fn serve(mut self) -> Infallible {
         let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut looks = tokio::time::interval(RELOAD_PERIOD);
-        let mut told = String::new();
+        let mut last_logged = String::new();
         loop {
             let next = async { (places.clone().acquire_owned().await, self.listener.accept().await) };
             tokio::select! {
@@ -126,10 +126,10 @@ impl Console {
                 },
                 _ = looks.tick() => {
                     let trouble = self.reload_files().err().map(|error| format!("{error:#}")).unwrap_or_default();
-                    if trouble != told && !trouble.is_empty() {
+                    if trouble != last_logged && !trouble.is_empty() {
                         (self.site.log_line)(&trouble);
                     }
-                    told = trouble;
+                    last_logged = trouble;
                 }
             }
         }

@@ -41,7 +41,7 @@ impl Monitor {
     /// the host forbids that; [`Monitor::run`] then does the same work in this process.
     pub fn exec_monitor(&self, program: OwnedFd) {
         let Err(error) = self.execute(program);
-        log_error(&format!("cannot execute the monitor, and so keeps more memory: {error}"));
+        log_error(&format!("cannot execute the monitor, so the shim uses more memory: {error}"));
     }
 
     fn execute(&self, program: OwnedFd) -> io::Result<Infallible> {
@@ -91,6 +91,7 @@ impl CleanUp {
             groups.kill_all(reap_all);
         }
         groups.remove();
+        // A leftover is harmless: the engine removes the whole run directory later.
         let _ = std::fs::remove_dir_all(self.state_dir);
         oom_killed
     }
@@ -98,6 +99,7 @@ impl CleanUp {
 
 /// Sets this process's name for `top` and `pgrep`. Otherwise the kernel would name it after a descriptor.
 pub fn set_name() {
+    // PR_SET_NAME fails only for an invalid pointer.
     let _ = nix::sys::prctl::set_name(c"skep-shim");
 }
 

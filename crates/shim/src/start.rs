@@ -1,7 +1,7 @@
 //! The shim's start sequence, from reading the engine's configuration to the running process.
 
 use crate::error::{LaunchError, ShimError};
-use crate::procfs::start_ticks;
+use crate::start_time::start_ticks;
 use crate::users::UserNamespace;
 use crate::{devices, exec, inherited_state, launch, rootfs, sys, workdir};
 use libcontainer::oci_spec::runtime::{Process, Spec};
@@ -64,6 +64,7 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
             if let ProcessToStart::Init { spec } = &work {
                 cgroups_of(spec).remove();
             }
+            // Fails if the engine is gone, which then finds the failure in `exit.json`.
             let _ = report(&channel, &StartReport::Failed(record));
             return Ok(());
         }
@@ -81,6 +82,7 @@ pub(crate) fn run(run_dir: &Path) -> Result<(), ShimError> {
 
 /// Kills the started process. For a container, also kills and removes its cgroups.
 fn kill_started_process(pid: Pid, work: &ProcessToStart) {
+    // Fails only with ESRCH, if the process has already exited.
     let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
     if let ProcessToStart::Init { spec } = work {
         let groups = cgroups_of(spec);

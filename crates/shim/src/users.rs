@@ -46,21 +46,26 @@ impl NamespaceHolder {
     /// Forks a child that creates the namespaces in `flags`, inside the user namespace `of` if given. The calling
     /// process must be single-threaded.
     fn start(of: Option<&OwnedFd>, flags: CloneFlags) -> io::Result<Self> {
-        let (ready, tell) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
+        let (ready, ready_writer) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
         match sys::fork_single_threaded()? {
             ForkResult::Child => {
                 let entered = of.map_or(Ok(()), |other| setns(other, CloneFlags::CLONE_NEWUSER));
                 if entered.and_then(|()| nix::sched::unshare(flags)).is_ok() {
-                    let _ = nix::unistd::write(&tell, b"y");
+                    // Fails only with EPIPE, if the parent is gone.
+                    let _ = nix::unistd::write(&ready_writer, b"y");
                     nix::unistd::pause();
                 }
                 sys::exit_now(1);
             }
             ForkResult::Parent { child } => {
-                drop(tell);
+                drop(ready_writer);
                 let holder = Self(child);
                 let count = File::from(ready).read(&mut [0])?;
-                if count == 1 { Ok(holder) } else { Err(io::Error::other("this kernel gives no user namespace")) }
+                if count == 1 {
+                    Ok(holder)
+                } else {
+                    Err(io::Error::other("this kernel does not allow a new user namespace"))
+                }
             }
         }
     }
@@ -80,6 +85,7 @@ impl NamespaceHolder {
 
 impl Drop for NamespaceHolder {
     fn drop(&mut self) {
+        // Both calls fail only if the process is already gone.
         let _ = kill(self.0, Signal::SIGKILL);
         let _ = waitpid(self.0, None);
     }
@@ -126,7 +132,7 @@ impl UserNamespace {
             subpaths: subpaths.to_vec(),
             held_namespaces: RefCell::default(),
         };
-        std::fs::create_dir(users.rootfs()).map_err(at("make the root's folder"))?;
+        std::fs::create_dir(users.rootfs()).map_err(at("create the root directory"))?;
         Ok(users)
     }
 
@@ -144,9 +150,9 @@ impl UserNamespace {
     pub(crate) fn layers(&self, overlay: &OverlayMount) -> Result<OverlayMount, ShimError> {
         let lower = overlay.lower.iter().map(|layer| self.mount_idmapped(layer)).collect::<Result<_, _>>()?;
         // The upper and work directories must be on the same mount.
-        let folder = overlay.upper.parent().unwrap_or(&overlay.upper);
-        let writable = self.mount_idmapped(folder)?;
-        let inside = |path: &Path| writable.join(path.strip_prefix(folder).unwrap_or(path));
+        let directory = overlay.upper.parent().unwrap_or(&overlay.upper);
+        let writable = self.mount_idmapped(directory)?;
+        let inside = |path: &Path| writable.join(path.strip_prefix(directory).unwrap_or(path));
         Ok(OverlayMount { lower, upper: inside(&overlay.upper), work: inside(&overlay.work) })
     }
 
@@ -219,7 +225,7 @@ impl UserNamespace {
         let tree = clone_mount(source).map_err(ShimError::at("copy a mount"))?;
         sys::map_owners(&tree, self.files.as_fd()).map_err(|error| match error.raw_os_error() {
             Some(libc::EINVAL) => ShimError::System {
-                step: "map owners of files: --userns-remap needs Linux 5.19, and a file system that can do it",
+                step: "map owners of files: --userns-remap needs Linux 5.19, and a file system that supports idmapped mounts",
                 source: error,
             },
             _ => ShimError::at("map owners of files")(error),

@@ -1,15 +1,15 @@
 //! Stores manifest lists that have not been pushed yet, in the Docker client's `~/.docker/manifests`.
 
-use super::Entry;
+use super::{Entry, full_name};
 use crate::docker_config;
 use anyhow::{Context, Result};
-use oci_client::Reference;
+use skep_model::image::Reference;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
 pub(crate) struct Store {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Store {
@@ -18,11 +18,11 @@ impl Store {
     /// # Errors
     /// The configuration directory cannot be determined.
     pub(crate) fn open() -> Result<Self> {
-        Ok(Self { folder: docker_config::config_dir()?.join("manifests") })
+        Ok(Self { directory: docker_config::config_dir()?.join("manifests") })
     }
 
     fn list_directory(&self, list: &Reference) -> PathBuf {
-        self.folder.join(file_name(list))
+        self.directory.join(file_name(list))
     }
 
     /// Returns the entries of a manifest list, sorted by name. Empty if the list does not exist.
@@ -38,7 +38,7 @@ impl Store {
         paths.sort();
         let read = |path: &PathBuf| {
             let entry = serde_json::from_slice(&fs::read(path)?);
-            entry.map(Entry).with_context(|| format!("{} is no manifest", path.display()))
+            entry.map(Entry).with_context(|| format!("{} is not a manifest", path.display()))
         };
         paths.iter().map(read).collect()
     }
@@ -48,9 +48,9 @@ impl Store {
     /// # Errors
     /// The file cannot be written.
     pub(crate) fn put(&self, list: &Reference, image: &Reference, entry: &Entry) -> Result<()> {
-        let folder = self.list_directory(list);
-        fs::create_dir_all(&folder)?;
-        let path = folder.join(file_name(image));
+        let directory = self.list_directory(list);
+        fs::create_dir_all(&directory)?;
+        let path = directory.join(file_name(image));
         fs::write(&path, entry.0.to_string()).with_context(|| path.display().to_string())
     }
 
@@ -68,7 +68,7 @@ impl Store {
 
 /// Converts a reference to a file name, such as `127.0.0.1:5000/a/b:1` to `127.0.0.1-5000_a_b-1`.
 fn file_name(image: &Reference) -> String {
-    image.whole().replace(':', "-").replace('/', "_")
+    full_name(image).replace(':', "-").replace('/', "_")
 }
 
 #[cfg(test)]
@@ -78,13 +78,13 @@ mod tests {
 
     #[test]
     fn a_list_lies_where_docker_looks_for_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store { folder: folder.path().to_owned() };
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store { directory: directory.path().to_owned() };
         let name = |text: &str| crate::manifest::parse_reference(text).unwrap();
         let list = name("127.0.0.1:5000/t/all:1");
         let image = name("busybox");
         store.put(&list, &image, &Entry(json!({"Ref": "x"}))).unwrap();
-        assert!(folder.path().join("127.0.0.1-5000_t_all-1/docker.io_library_busybox-latest").exists());
+        assert!(directory.path().join("127.0.0.1-5000_t_all-1/docker.io_library_busybox-latest").exists());
         assert_eq!(store.entries(&list).unwrap().len(), 1);
         assert!(store.remove(&list).unwrap() && !store.remove(&list).unwrap());
         assert!(store.entries(&list).unwrap().is_empty());

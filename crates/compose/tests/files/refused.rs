@@ -26,7 +26,7 @@ fn one_service_that_makes_no_sense_stops_itself_alone() {
         ("{image: x, secrets: [s]}", "secrets: {s: {environment: NOWHERE}}", "variable NOWHERE is not set"),
         ("{image: x, pid: 'service:c'}", "", "undefined service \"c\""),
         ("{image: x, depends_on: [c]}", "", "undefined service \"c\": define it, or take it out"),
-        ("{image: x, depends_on: [off]}", "  off: {image: z, profiles: [p]}", "none of its profiles is chosen"),
+        ("{image: x, depends_on: [off]}", "  off: {image: z, profiles: [p]}", "none of its profiles is enabled"),
         ("{image: x, depends_on: {b: {condition: ready}}}", "", "condition \"ready\" is not known"),
         ("{image: x, restart: sometimes}", "", "unknown restart policy: sometimes: use no, always"),
         ("{image: x, pull_policy: often}", "", "pull_policy \"often\" is not known: always, missing"),
@@ -64,7 +64,7 @@ fn as_much_as_is_known_of_it_stays() {
     assert!(a.refused.is_some());
     assert_eq!((a.image.as_str(), a.scale, a.container_name.as_deref()), ("i", 1, Some("n")));
     assert_eq!(a.build.as_ref().map(|build| build.context.as_str()), Some("/srv/shop/a"));
-    assert_eq!(a.depends_on.iter().map(|wish| wish.service.as_str()).collect::<Vec<_>>(), ["b"]);
+    assert_eq!(a.depends_on.iter().map(|dependency| dependency.service.as_str()).collect::<Vec<_>>(), ["b"]);
     assert_eq!(shop.networks.len(), 1);
 }
 

@@ -137,7 +137,7 @@ async fn run_git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
             return Err(BuildError::Instruction(message.to_owned()));
         }
         Ok(Err(error)) => return Err(BuildError::io(format!("run git {}", text()))(error)),
-        Err(_) => return Err(git_error(&text(), "git took too long")),
+        Err(_) => return Err(git_error(&text(), "git timed out")),
     };
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_repositories_are_told_from_files() {
+    fn addresses_of_repositories_are_distinguished_from_files() {
         check("https://a/b.git", Some(("https://a/b.git", "", "")));
         check("https://a/b.git#v1:sub", Some(("https://a/b.git", "v1", "sub")));
         check("git@a:b/c.git#main", Some(("git@a:b/c.git", "main", "")));

@@ -27,6 +27,7 @@ pub(crate) fn save(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()
 /// Hard-links the record to its backup name, which non-durable saves do not replace.
 fn link_backup(dir: &Path) -> std::io::Result<()> {
     let temporary = dir.join(format!("{ACKNOWLEDGED}.tmp"));
+    // The file is normally missing. After any other error, the link below fails.
     let _ = fs::remove_file(&temporary);
     fs::hard_link(dir.join(RECORD), &temporary)?;
     fs::rename(temporary, dir.join(ACKNOWLEDGED))
@@ -43,7 +44,7 @@ pub(crate) fn load(dir: &Path) -> Result<Option<ContainerInfo>, Unreadable> {
     };
     match state_file::read::<ContainerInfo>(&dir.join(ACKNOWLEDGED)) {
         Ok(Some(mut before)) if is_lost => {
-            tracing::warn!(container = %before.id, "the container's record was lost in a power cut: the one before is used");
+            tracing::warn!(container = %before.id, "the container's record was lost in a power cut: using the previous record");
             // The container must have been started since, or there would be no later record.
             before.state.status = ContainerStatus::Running;
             Ok(Some(before))
@@ -58,8 +59,8 @@ mod tests {
 
     #[test]
     fn a_record_that_a_power_cut_emptied_is_the_one_of_before() {
-        let folder = tempfile::tempdir().unwrap();
-        let dir = folder.path();
+        let directory = tempfile::tempdir().unwrap();
+        let dir = directory.path();
         assert!(load(dir).unwrap().is_none());
         let mut info = ContainerInfo { id: "ab".into(), name: "made".into(), ..ContainerInfo::default() };
         save(dir, &info, true).unwrap();

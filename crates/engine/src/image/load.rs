@@ -6,7 +6,6 @@
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
-use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::index::{self, LayerRecord};
 use super::layer::{TarRetention, UnpackedLayer};
@@ -15,10 +14,11 @@ use super::manifest::{
     REF_NAME_ANNOTATION,
 };
 use super::metadata_limit::MetadataLimitedReader;
-use super::store::{self, JSON_BYTES_MAX, Pin, Store, TemporaryPath};
+use super::store::{self, Pin, Store, TemporaryPath};
 use crate::progress::{Progress, ProgressSender};
 use skep_model::Timestamp;
 use skep_model::image::Reference;
+use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX};
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs::File;
@@ -155,7 +155,7 @@ impl Archive {
                 None => return Err(ImageError::Archive(format!("\"{}\" is missing", name.display()))),
             }
         }
-        Err(ImageError::Archive(format!("\"{}\" is a link to a link, too often", name.display())))
+        Err(ImageError::Archive(format!("\"{}\" has too many levels of links", name.display())))
     }
 
     fn read_json(&self, name: &Path) -> ImageResult<Vec<u8>> {
@@ -212,7 +212,7 @@ impl Archive {
                 },
             }
         }
-        Err(ImageError::Archive("indexes inside indexes".into()))
+        Err(ImageError::Archive("image indexes are nested too deeply".into()))
     }
 
     /// Chooses among the manifests present in the archive, preferring the host's platform.

@@ -5,14 +5,14 @@
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
-use super::digest::{self, Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
 use super::index::{BlobRecord, ImageRecord, Index, IndexFile, LayerRecord};
-use super::store::{JSON_BYTES_MAX, LAYER_FILE, Store, make_world_readable, write_layer_file};
+use super::store::{LAYER_FILE, Store, make_world_readable, write_layer_file};
 use super::{create, partial_downloads, tar_split, tree};
 use crate::state_file::{self, Unreadable, take};
 use serde_json::{Map, Value};
 use skep_os::Durability;
+use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX, chain_ids};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ impl Store {
     /// Opens or creates the store below `root` and removes unreferenced content. Blocking.
     pub(crate) fn open(root: PathBuf) -> ImageResult<Self> {
         if let Err(error) = tree::remove_path(&root.join("tmp")) {
-            tracing::warn!(%error, "temporary files of the image store stay");
+            tracing::warn!(%error, "cannot remove temporary files of the image store");
         }
         for directory in ["blobs/sha256", "layers", "tmp", "empty"] {
             let path = root.join(directory);
@@ -48,9 +48,9 @@ impl Store {
     /// Loads the layer records. Returns the directories with an unreadable record, and whether the listing was
     /// complete.
     fn load_layers(&self, index: &mut Index) -> (Vec<PathBuf>, bool) {
-        let (folders, complete) = list_directory(&self.root().join("layers"));
+        let (directories, complete) = list_directory(&self.root().join("layers"));
         let mut unreadable = Vec::new();
-        for path in folders {
+        for path in directories {
             match state_file::read::<LayerRecord>(&path.join(LAYER_FILE)) {
                 Ok(Some(mut record)) if self.layer_path(&record.chain_id) == path => {
                     record.blob = record.blob.filter(|blob| self.blob_path(&blob.digest).exists());
@@ -87,7 +87,7 @@ impl Store {
         if let Some(aside) = &aside {
             tracing::warn!(
                 file = %aside.display(),
-                "unused content of images is kept as long as this damaged list of images is there: delete it when you do not need it"
+                "unused image content is kept while this damaged image index exists: delete the file when you no longer need it"
             );
         }
         Ok(aside.is_none())
@@ -141,7 +141,7 @@ impl Store {
             let config = self.read_json_blob(id).and_then(|blob| ImageConfig::parse(&blob));
             config.is_ok_and(|config| {
                 config.rootfs.kind == create::ROOTFS_KIND
-                    && digest::chain_ids(&config.rootfs.diff_ids).iter().all(|layer| self.diff_path(layer).is_dir())
+                    && chain_ids(&config.rootfs.diff_ids).iter().all(|layer| self.diff_path(layer).is_dir())
             })
         };
         let images = digests.filter(|digest| !compressed.contains(digest) && is_image(digest));
@@ -149,8 +149,8 @@ impl Store {
     }
 
     /// Rebuilds the damaged records of layers that images use. Unused ones were never finished and are removed.
-    fn repair_layers(&self, index: &mut Index, folders: Vec<PathBuf>, is_certain: bool) {
-        for path in folders {
+    fn repair_layers(&self, index: &mut Index, directories: Vec<PathBuf>, is_certain: bool) {
+        for path in directories {
             let used = digest_of(&path).and_then(|chain_id| Some((index.diff_id_of(&chain_id)?, chain_id)));
             let outcome = match used {
                 Some((diff_id, chain_id)) => {
@@ -158,19 +158,19 @@ impl Store {
                     mended.map(|layer| index.set_layer(layer))
                 }
                 None if is_certain => {
-                    tracing::warn!(path = %path.display(), "a half-made layer is removed");
+                    tracing::warn!(path = %path.display(), "removing an incomplete layer");
                     tree::remove_path(&path)
                 }
                 None => Ok(()),
             };
             if let Err(error) = outcome {
-                tracing::error!(path = %path.display(), %error, "the record of a layer cannot be made anew");
+                tracing::error!(path = %path.display(), %error, "cannot rebuild the record of a layer");
             }
         }
     }
 
     fn repair_layer(&self, index: &Index, path: &Path, chain_id: Digest, diff_id: Digest) -> ImageResult<LayerRecord> {
-        tracing::warn!(path = %path.display(), "the record of a layer is damaged, and is made anew");
+        tracing::warn!(path = %path.display(), "rebuilding the damaged record of a layer");
         let size = tree::size(&self.diff_path(&chain_id))?;
         let tar_split = tar_split::has_split_data(path);
         let mut layer = LayerRecord { chain_id, diff_id, size, tar_size: 0, blob: None, tar_split };
@@ -213,13 +213,13 @@ impl Store {
     fn drop_unused(&self, index: &mut Index) {
         for layer in index.take_unused_layers(|_| false) {
             if let Err(error) = tree::remove_path(&self.layer_path(&layer.chain_id)) {
-                tracing::warn!(%error, "an unused layer stays");
+                tracing::warn!(%error, "cannot remove an unused layer");
             }
         }
         let used: BTreeSet<PathBuf> = index.used_blobs().iter().map(|digest| self.blob_path(digest)).collect();
         for path in list_directory(&self.root().join("blobs/sha256")).0.iter().filter(|path| !used.contains(*path)) {
             if let Err(error) = partial_downloads::keep_for_resume(self.root(), path) {
-                tracing::warn!(%error, "an unused blob stays");
+                tracing::warn!(%error, "cannot remove an unused blob");
             }
         }
     }
@@ -239,13 +239,13 @@ fn digest_of(path: &Path) -> Option<Digest> {
 }
 
 /// Lists a directory, and returns whether the list is complete.
-fn list_directory(folder: &Path) -> (Vec<PathBuf>, bool) {
+fn list_directory(directory: &Path) -> (Vec<PathBuf>, bool) {
     let mut complete = true;
     let mut note = |error: std::io::Error| {
-        tracing::error!(folder = %folder.display(), %error, "cannot be listed: nothing there counts as unused");
+        tracing::error!(directory = %directory.display(), %error, "cannot list the directory: skipping its garbage collection");
         complete = false;
     };
-    let entries = std::fs::read_dir(folder).map_err(&mut note).into_iter().flatten();
+    let entries = std::fs::read_dir(directory).map_err(&mut note).into_iter().flatten();
     let found = entries.filter_map(|entry| entry.map_err(&mut note).ok()).map(|entry| entry.path()).collect();
     (found, complete)
 }

@@ -1,8 +1,8 @@
 //! Partial blob downloads, left by a disconnected client or a stopped daemon. The next pull of the same blob resumes
 //! them. Unused ones are removed after a day.
 
-use super::digest::{Digest, HashingStream};
 use super::error::{ImageError, ImageResult};
+use skep_registry::{Digest, HashingStream};
 use std::fs::File;
 use std::io::{BufWriter, Read};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ pub(crate) fn remove_expired(root: &Path, now: SystemTime) {
         let modified = entry.metadata().and_then(|metadata| metadata.modified());
         let is_old = modified.is_ok_and(|at| now.duration_since(at).is_ok_and(|age| age > AGE_MAX));
         if is_old && let Err(error) = std::fs::remove_file(entry.path()) {
-            tracing::warn!(%error, "the beginning of a download stays");
+            tracing::warn!(%error, "cannot remove a partial download");
         }
     }
 }
@@ -46,6 +46,7 @@ pub(crate) fn open(path: &Path, size: u64) -> ImageResult<Writer> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory).map_err(failed("making"))?;
     }
+    // The file is missing unless an earlier download was interrupted.
     let known = std::fs::metadata(path).map(|metadata| metadata.len()).unwrap_or_default();
     if known == 0 || known > size {
         return start_download(path);

@@ -3,12 +3,12 @@
 //! The order of checks and the messages match Docker's, because clients and users rely on them.
 
 use super::Removed;
-use super::digest::Digest;
 use super::error::ImageResult;
 use super::index::{Image, Index, normalize_reference};
 use super::store::Store;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
+use skep_registry::Digest;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -84,9 +84,9 @@ fn run(
 /// Garbage-collects the content of removed images. Returns the deleted layers, topmost first.
 fn collect_garbage(store: &Store, gone: &[Arc<Image>]) -> ImageResult<Vec<Removed>> {
     let removed: HashSet<Digest> = store.collect()?.into_iter().collect();
-    let mut told = HashSet::new();
+    let mut reported = HashSet::new();
     let layers = gone.iter().flat_map(|image| image.chain.iter().rev());
-    let layers = layers.filter(|chain_id| removed.contains(chain_id) && told.insert((*chain_id).clone()));
+    let layers = layers.filter(|chain_id| removed.contains(chain_id) && reported.insert((*chain_id).clone()));
     Ok(layers.map(|chain_id| Removed::Deleted(chain_id.to_string())).collect())
 }
 

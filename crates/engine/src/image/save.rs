@@ -2,7 +2,6 @@
 //!
 //! All sizes are known in advance, so the archive is streamed without temporary files.
 
-use super::digest::Digest;
 use super::error::{ImageError, ImageResult};
 use super::index::{Image, Index, LayerRecord};
 use super::manifest::{
@@ -15,6 +14,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
+use skep_registry::Digest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -117,6 +117,7 @@ pub(crate) fn stream(store: Arc<Store>, plan: SavePlan) -> Box<dyn AsyncRead + S
         }
     });
     if let Err(error) = started {
+        // Cannot fail: the channel is still empty, and its receiver is alive.
         let _ = failed.try_send(Err(error));
     }
     Box::new(StreamReader::new(ReceiverStream::new(receiver)))

@@ -45,8 +45,8 @@ impl Plugin {
     /// # Errors
     /// The plugin gives no valid response.
     pub(crate) async fn implements(&self, subsystem: &str) -> Result<bool> {
-        let told: ActivateResponse = self.call("Plugin.Activate", &json!({}), HANDSHAKE_TIMEOUT).await?;
-        Ok(told.implements.unwrap_or_default().iter().any(|name| name == subsystem))
+        let reply: ActivateResponse = self.call("Plugin.Activate", &json!({}), HANDSHAKE_TIMEOUT).await?;
+        Ok(reply.implements.unwrap_or_default().iter().any(|name| name == subsystem))
     }
 
     /// Translates a path inside the plugin to the host's.
@@ -76,12 +76,12 @@ impl Plugin {
         limit: Duration,
     ) -> Result<T> {
         let asked = tokio::time::timeout(limit, self.send_request(method, request)).await;
-        let answer =
-            asked.map_err(|_| self.call_error(method, &format!("no answer within {} s", limit.as_secs())))??;
-        if let Some(error) = answer.get("Err").and_then(Value::as_str).filter(|text| !text.is_empty()) {
+        let reply =
+            asked.map_err(|_| self.call_error(method, &format!("no response within {} s", limit.as_secs())))??;
+        if let Some(error) = reply.get("Err").and_then(Value::as_str).filter(|text| !text.is_empty()) {
             return Err(Error::internal(format!("{method}: {error}")));
         }
-        serde_json::from_value(answer).map_err(|error| self.call_error(method, &format!("malformed answer: {error}")))
+        serde_json::from_value(reply).map_err(|error| self.call_error(method, &format!("malformed answer: {error}")))
     }
 
     async fn send_request(&self, method: &str, request: &impl Serialize) -> Result<Value> {
@@ -107,20 +107,20 @@ impl Plugin {
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| failed(&error))? {
             if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
-                return Err(self.call_error(method, &format!("an answer of more than {RESPONSE_BYTES_MAX} bytes")));
+                return Err(self.call_error(method, &format!("a response of more than {RESPONSE_BYTES_MAX} bytes")));
             }
             body.extend_from_slice(&chunk);
         }
-        let answer = serde_json::from_slice::<Value>(&body).ok().filter(Value::is_object);
-        match answer {
+        let reply = serde_json::from_slice::<Value>(&body).ok().filter(Value::is_object);
+        match reply {
             // An error may come with any status.
-            Some(answer) if status.is_success() || answer.get("Err").is_some() => Ok(answer),
-            _ => Err(self.call_error(method, &format!("unexpected answer with status {status}"))),
+            Some(reply) if status.is_success() || reply.get("Err").is_some() => Ok(reply),
+            _ => Err(self.call_error(method, &format!("unexpected response with status {status}"))),
         }
     }
 
     fn call_error(&self, method: &str, why: &str) -> Error {
-        Error::unavailable(format!("plugin \"{}\" cannot be asked for {method}: {why}", self.name))
+        Error::unavailable(format!("plugin \"{}\" failed in {method}: {why}", self.name))
     }
 }
 

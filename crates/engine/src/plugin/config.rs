@@ -253,17 +253,17 @@ impl PluginConfig {
         if sorted(&self.privileges()) == sorted(granted) {
             return Ok(());
         }
-        Err(Error::invalid("incorrect privileges: what was granted is not what the plugin wants"))
+        Err(Error::invalid("incorrect privileges: the granted privileges differ from those that the plugin requires"))
     }
 
     /// Returns `settings` with changes of the form `NAME=value`, `NAME.source=`, `NAME.path=` and `args=` applied.
     ///
     /// # Errors
     /// A setting is unknown or not settable.
-    pub(crate) fn set(&self, settings: &Settings, wishes: &[String]) -> Result<Settings> {
+    pub(crate) fn set(&self, settings: &Settings, assignments: &[String]) -> Result<Settings> {
         let mut next = settings.clone();
-        for wish in wishes {
-            let (key, value) = wish.split_once('=').unwrap_or((wish, ""));
+        for assignment in assignments {
+            let (key, value) = assignment.split_once('=').unwrap_or((assignment, ""));
             self.set_one(&mut next, key, value)?;
         }
         Ok(next)
@@ -349,7 +349,7 @@ mod tests {
     #[test]
     fn only_what_is_settable_can_be_set() {
         let config: PluginConfig = read(SSHFS).unwrap();
-        let set = |wish: &str| config.set(&config.settings(), &[wish.to_owned()]);
+        let set = |assignment: &str| config.set(&config.settings(), &[assignment.to_owned()]);
         assert_eq!(set("DEBUG=1").unwrap().env, ["DEBUG=1"]);
         assert_eq!(set("sshkeys.source=/root/.ssh/").unwrap().mounts[1].source.as_deref(), Some("/root/.ssh/"));
         assert!(set("NOSUCH=1").is_err() && set("args=x").is_err());

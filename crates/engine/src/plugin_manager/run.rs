@@ -111,6 +111,7 @@ impl PluginManager {
         };
         if let Err(error) = started {
             let said = self.log_tail(&plugin).await;
+            // Fails if the container is not running, which is the desired state.
             let _ = self.containers.stop(plugin.container.as_str(), Some(0), None).await;
             return Err(Error { message: format!("{}{said}", error.message), ..error });
         }
@@ -126,19 +127,19 @@ impl PluginManager {
         let restarts = container.info().restart_count;
         let wait = async {
             loop {
-                let answered = callable.implements(crate::plugin::volume_driver::SUBSYSTEM).await;
+                let handshake = callable.implements(crate::plugin::volume_driver::SUBSYSTEM).await;
                 let info = container.info();
                 let ends = !info.state.status.is_running() || info.restart_count > restarts + RESTARTS_MAX;
-                match answered {
+                match handshake {
                     Ok(true) => return Ok(()),
-                    Ok(false) => return Err(Error::invalid(format!("plugin {} is no volume driver", plugin.name))),
+                    Ok(false) => return Err(Error::invalid(format!("plugin {} is not a volume driver", plugin.name))),
                     Err(error) if ends => return Err(error),
                     Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         };
         let late =
-            |_| Error::unavailable(format!("plugin {} does not answer after {} s", plugin.name, limit.as_secs()));
+            |_| Error::unavailable(format!("plugin {} did not respond within {} s", plugin.name, limit.as_secs()));
         tokio::time::timeout(limit, wait).await.map_err(late)?
     }
 
@@ -150,7 +151,7 @@ impl PluginManager {
         while let Some(line) = lines.recv().await {
             text += &String::from_utf8_lossy(&line.data);
         }
-        if text.trim().is_empty() { String::new() } else { format!("; its last words: {}", text.trim()) }
+        if text.trim().is_empty() { String::new() } else { format!("; its last output: {}", text.trim()) }
     }
 
     pub(crate) async fn disable(self: &Arc<Self>, name: &str, force: bool) -> Result<()> {
@@ -185,7 +186,7 @@ impl PluginManager {
             if own.any(|info| info.state.started_at.is_set()) {
                 log_unreadable_record(&self.installed.plugin_dir(&id), "it is missing");
             } else if let Err(error) = self.installed.forget(&id) {
-                tracing::warn!(plugin = id, %error, "what an install left that was cut off stays");
+                tracing::warn!(plugin = id, %error, "cannot remove the leftovers of an interrupted plugin installation");
             }
         }
         for info in containers.iter().map(|container| container.info()).filter(|info| !info.plugin.is_empty()) {
@@ -205,9 +206,12 @@ impl PluginManager {
         // A container whose record is lost may be using any image.
         let spared = |image: &String| used.contains(image) || used.contains("");
         for image in self.images.store().plugin_image_ids().iter().filter(|image| !spared(image)) {
-            let _ = self.images.remove(image, true);
+            if let Err(error) = self.images.remove(image, true) {
+                tracing::debug!(%image, %error, "cannot remove an unused plugin image");
+            }
         }
         for plugin in plugins.iter().filter(|plugin| !plugin.enabled) {
+            // Fails if the container is not running, which is the desired state.
             let _ = self.containers.stop(plugin.container.as_str(), Some(0), None).await;
         }
     }

@@ -153,8 +153,8 @@ impl Volumes {
         for plugin in self.volume_plugins().await {
             match volume_driver::list(&plugin).await {
                 Ok(found) => {
-                    let news = found.iter().filter(|found| self.records.find(&found.name).is_none());
-                    volumes.extend(news.map(|found| plugin_volume_info(&plugin, found)));
+                    let unknown = found.iter().filter(|found| self.records.find(&found.name).is_none());
+                    volumes.extend(unknown.map(|found| plugin_volume_info(&plugin, found)));
                 }
                 Err(error) => warnings.push(error.message),
             }
@@ -204,7 +204,9 @@ impl Volumes {
             Err(error) => Err(error),
         };
         match removed {
-            Err(error) if force => tracing::warn!(volume = volume.name, %error, "forgotten, not removed by its plugin"),
+            Err(error) if force => {
+                tracing::warn!(volume = volume.name, %error, "the plugin did not remove the volume: only its record is removed")
+            }
             other => other.map_err(|error| error.context(format!("remove {}", volume.name)))?,
         }
         if self.records.find(&volume.name).is_some() {
@@ -221,7 +223,7 @@ impl Volumes {
             return;
         }
         if let Err(error) = self.destroy_volume(&volume, false).await {
-            tracing::warn!(volume = name, %error, "an anonymous volume stays");
+            tracing::warn!(volume = name, %error, "cannot remove an anonymous volume");
         }
     }
 }

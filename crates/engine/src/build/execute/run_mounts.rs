@@ -222,7 +222,7 @@ impl StageBuilder<'_> {
     async fn mount_cache(&mut self, step_mounts: &mut StepMounts, resolved: ResolvedMount) -> BuildResult<()> {
         let id = resolved.cache_id();
         let ResolvedMount { mount, target, source } = resolved;
-        let wish = CacheMountSpec {
+        let spec = CacheMountSpec {
             id,
             target: target.clone(),
             sharing: mount.sharing,
@@ -232,7 +232,7 @@ impl StageBuilder<'_> {
         };
         let caches = self.build.builds.caches();
         let cache = tokio::select! {
-            cache = caches.take(wish, source.map(|found| initial_content(found, mount.source))) => cache?,
+            cache = caches.take(spec, source.map(|found| initial_content(found, mount.source))) => cache?,
             () = self.output.ended() => return Err(BuildError::Cancelled),
         };
         step_mounts.bind(cache.path(), &target, mount.read_only);
@@ -291,7 +291,7 @@ impl StageBuilder<'_> {
         let mode = mount.mode.unwrap_or(AGENT_MODE);
         let socket = AgentSocket::listen(own, std::sync::Arc::clone(&self.build.client), id)?;
         let given = std::os::unix::fs::chown(socket.path(), Some(mount.uid), Some(mount.gid));
-        given.map_err(BuildError::io("give an agent's socket to its user"))?;
+        given.map_err(BuildError::io("set the owner of an agent's socket"))?;
         std::fs::set_permissions(socket.path(), std::fs::Permissions::from_mode(mode))
             .map_err(BuildError::io("set the mode of an agent's socket"))?;
         step_mounts.bind(socket.path(), &target, false);

@@ -22,7 +22,7 @@ pub(super) fn parse(text: &str) -> Result<Value> {
         let value = match event {
             Event::Scalar { value: text, style, .. } => parse_scalar(&text, style),
             Event::SequenceStart { .. } | Event::MappingStart { .. } if open.len() >= DEPTH_MAX => {
-                return Err(Error::invalid(format!("more than {DEPTH_MAX} levels inside each other")));
+                return Err(Error::invalid(format!("more than {DEPTH_MAX} levels of nesting")));
             }
             Event::SequenceStart { .. } => {
                 open.push(OpenCollection::List(Vec::new()));
@@ -44,7 +44,9 @@ pub(super) fn parse(text: &str) -> Result<Value> {
             None => return Ok(value),
             Some(OpenCollection::List(items)) => items.push(value),
             Some(OpenCollection::Map(map, key)) => match key.take() {
-                Some(name) => drop(map.insert(name, value)),
+                Some(name) => {
+                    map.insert(name, value);
+                }
                 None => *key = Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned)),
             },
         }

@@ -75,7 +75,7 @@ fn sweep_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
         }
         match delete_tree(&root.join(&name)) {
             Ok(()) => swept.push(id.to_owned()),
-            Err(error) => tracing::warn!(%name, %error, "cannot remove what no record refers to"),
+            Err(error) => tracing::warn!(%name, %error, "cannot remove orphaned container files"),
         }
     }
     swept
@@ -101,7 +101,7 @@ fn kill_orphaned_container(run_dir: &Path) {
 fn list_subdirs(dir: &Path) -> Vec<String> {
     let (names, complete) = subdirectories(dir);
     if let Err(error) = complete {
-        tracing::warn!(dir = %dir.display(), %error, "cannot look for all leftovers");
+        tracing::warn!(dir = %dir.display(), %error, "cannot list all orphaned container files");
     }
     names
 }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_folders_of_unknown_containers_are_swept() {
+    fn only_directories_of_unknown_containers_are_swept() {
         let root = tempfile::tempdir().unwrap();
         let known = "a".repeat(64);
         let lost_exit_record = "b".repeat(64);

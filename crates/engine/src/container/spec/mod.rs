@@ -220,7 +220,9 @@ fn environment(hostname: &str, tty: bool, base: &[String], own: &[String], home:
         let position = out.iter().position(|known| key(known) == key(entry));
         match (position, entry.contains('=')) {
             (Some(index), true) => out[index].clone_from(entry),
-            (Some(index), false) => drop(out.remove(index)),
+            (Some(index), false) => {
+                out.remove(index);
+            }
             (None, true) => out.push(entry.clone()),
             (None, false) => {}
         }
@@ -411,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tmpfs_looks_like_the_folder_that_it_covers() {
+    fn a_tmpfs_looks_like_the_directory_that_it_covers() {
         let tmpfs = [("/root", ""), ("/new", "size=1m"), ("/own", "mode=0711")];
         let tmpfs = tmpfs.map(|(target, options)| (target.to_owned(), options.to_owned())).into();
         let info = ContainerInfo { host: HostConfig { tmpfs, ..Default::default() }, ..Default::default() };

@@ -1,20 +1,10 @@
-//! The registry client: pull and push over the OCI distribution protocol.
+//! Pulls images into the store and pushes them from it, with the client of [`skep_registry`].
 
-mod auth;
-mod client;
 mod download;
-mod endpoint;
-mod failure;
-mod http;
-mod login;
 pub(crate) mod plugin;
 mod pull;
 mod push;
-mod trust;
-mod upload;
 
-pub(crate) use endpoint::Registries;
-pub(crate) use login::login;
 pub(crate) use pull::{Pull, pull};
 pub(crate) use push::{push, push_plugin};
 
@@ -24,11 +14,10 @@ use super::store::Store;
 use super::{ImageStore, RegistryAuth, RemoteDescriptor};
 use crate::dedicated_thread;
 use crate::progress::{Progress, ProgressSender};
-use client::{Access, Client};
-use failure::{RegistryError, RegistryResult};
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result};
+use skep_registry::{Access, Client, Registries, RegistryError, RegistryResult, tag_or_digest};
 use std::collections::BTreeSet;
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -73,7 +62,7 @@ async fn query_with_mirrors<T>(
             async { ask(Client::open(&mirror, reference, None, Access::Pull).await?, tag_or_digest(reference)).await };
         match asked.await {
             Ok(found) => return Ok(found),
-            Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
+            Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a request to a registry mirror failed"),
         }
     }
     let origin = registries.origin(reference).await;
@@ -109,7 +98,7 @@ async fn descriptor_of(client: Client, wanted: String) -> RegistryResult<RemoteD
     let platforms = match manifest::parse(&found.body)? {
         ManifestDocument::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
         ManifestDocument::Image(image) => {
-            let config = ImageConfig::parse(&client.fetch_small_blob(&image.config).await?)?;
+            let config = ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?;
             vec![manifest::Platform { architecture: config.architecture, os: config.os, ..Default::default() }]
         }
     };
@@ -140,12 +129,7 @@ async fn volumes_of(client: Client, wanted: String) -> RegistryResult<BTreeSet<S
     let ManifestDocument::Image(image) = document else {
         return Err(RegistryError::Other(Error::invalid("manifest list inside a manifest list")));
     };
-    Ok(ImageConfig::parse(&client.fetch_small_blob(&image.config).await?)?.config.to_model().volumes)
-}
-
-/// Returns the last segment of a manifest's URL: the digest if there is one, otherwise the tag.
-fn tag_or_digest(reference: &Reference) -> String {
-    reference.digest.clone().or_else(|| reference.tag.clone()).unwrap_or_else(|| "latest".to_owned())
+    Ok(ImageConfig::parse(&client.fetch_small_blob(&image.config.digest).await?)?.config.to_model().volumes)
 }
 
 /// Sends a progress report. Fails with `Cancelled` if the receiver was dropped.
@@ -175,7 +159,7 @@ async fn blocking<T: Send + 'static>(
 ) -> RegistryResult<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome.map_err(RegistryError::from),
-        Err(e) => Err(RegistryError::Other(Error::internal(format!("the image store's work was stopped: {e}")))),
+        Err(e) => Err(RegistryError::Other(Error::internal(format!("an image store operation was interrupted: {e}")))),
     }
 }
 
@@ -186,7 +170,7 @@ async fn on_registry_thread<T: Send + 'static>(
     let running = dedicated_thread::start("layer", work).map_err(|error| RegistryError::Other(error.into()))?;
     match running.await {
         Ok(outcome) => outcome.map_err(RegistryError::from),
-        Err(_) => Err(RegistryError::Other(Error::internal("the image store's work was stopped"))),
+        Err(_) => Err(RegistryError::Other(Error::internal("an image store operation was interrupted"))),
     }
 }
 

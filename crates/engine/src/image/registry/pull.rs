@@ -1,22 +1,21 @@
 //! Pulls images from a registry (`docker pull`).
 
-use super::super::RegistryAuth;
 use super::super::config::ImageConfig;
-use super::super::digest::{self, Digest};
 use super::super::error::ImageError;
 use super::super::index;
 use super::super::manifest::{self, Descriptor, Manifest, ManifestDocument, Platform};
 use super::super::peer::{ImageDescription, LayerSource};
 use super::super::store::{Pin, Store};
-use super::client::{Access, Client, FetchedManifest};
 use super::download::download;
-use super::endpoint::{Endpoint, Registries};
-use super::failure::{RegistryError, RegistryResult};
-use super::{blocking, collect_leftovers, report, tag_or_digest, try_report};
+use super::{blocking, collect_leftovers, report, try_report};
 use crate::progress::ProgressSender;
 use futures_util::future::BoxFuture;
 use skep_model::image::Reference;
 use skep_model::{Error, Result, Timestamp};
+use skep_registry::{
+    Access, Client, Digest, Endpoint, FetchedManifest, Registries, RegistryAuth, RegistryError, RegistryResult,
+    chain_ids, tag_or_digest,
+};
 use std::io::{self, Read};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
@@ -50,7 +49,9 @@ pub(crate) fn pull<'a>(
             match pull.from(&mirror, None).await {
                 Ok(id) => return Ok(id),
                 Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_error()),
-                Err(failure) => tracing::warn!(mirror = mirror.place, %failure, "a registry mirror did not help"),
+                Err(failure) => {
+                    tracing::warn!(mirror = mirror.place, %failure, "a request to a registry mirror failed")
+                }
             }
         }
         let outcome = pull.from(&registries.origin(reference).await, auth).await;
@@ -59,12 +60,6 @@ pub(crate) fn pull<'a>(
         }
         outcome.map_err(|failure| failure.into_pull_error(reference))
     })
-}
-
-impl From<RegistryError> for Error {
-    fn from(failure: RegistryError) -> Self {
-        failure.into_error()
-    }
 }
 
 impl Pull<'_> {
@@ -83,9 +78,9 @@ impl Pull<'_> {
         } else {
             self.refresh_pull_time(&id).await;
         }
-        let is_news = !self.is_named || self.set_references(&id, &top, bodies).await?;
+        let is_changed = !self.is_named || self.set_references(&id, &top, bodies).await?;
         let name = self.reference.familiar();
-        let status = match is_news {
+        let status = match is_changed {
             true => format!("Status: Downloaded newer image for {name}"),
             false => format!("Status: Image is up to date for {name}"),
         };
@@ -105,7 +100,7 @@ impl Pull<'_> {
             Ok::<(), ImageError>(())
         };
         if let Err(failure) = blocking(move || store.change(note)).await {
-            tracing::warn!(%failure, "the time of a pull is not recorded");
+            tracing::warn!(%failure, "cannot record the time of a pull");
         }
     }
 
@@ -147,7 +142,7 @@ impl Pull<'_> {
         manifest: &Manifest,
         bodies: &[Vec<u8>],
     ) -> RegistryResult<()> {
-        let blob = client.fetch_small_blob(&manifest.config).await?;
+        let blob = client.fetch_small_blob(&manifest.config.digest).await?;
         let config = ImageConfig::parse(&blob)?;
         self.check_platform(&config)?;
         let diff_ids = &config.rootfs.diff_ids;
@@ -159,7 +154,7 @@ impl Pull<'_> {
             ))
             .into());
         }
-        let _brought: Vec<Pin> = digest::chain_ids(diff_ids).iter().map(|chain_id| self.store.pin(chain_id)).collect();
+        let _brought: Vec<Pin> = chain_ids(diff_ids).iter().map(|chain_id| self.store.pin(chain_id)).collect();
         if let Some(nearer) = self.nearer {
             nearer
                 .fetch_layers(&ImageDescription {
@@ -178,16 +173,16 @@ impl Pull<'_> {
 
     /// Checks the image's architecture if a platform was requested explicitly.
     fn check_platform(&self, config: &ImageConfig) -> RegistryResult<()> {
-        let Some(wish) = &self.platform else { return Ok(()) };
-        if config.architecture == wish.architecture || config.architecture.is_empty() {
+        let Some(platform) = &self.platform else { return Ok(()) };
+        if config.architecture == platform.architecture || config.architecture.is_empty() {
             return Ok(());
         }
         Err(RegistryError::Other(Error::not_found(format!(
             "image with reference {} was found but does not match the specified platform: \
              wanted {}/{}, actual: {}/{}",
             self.reference.familiar(),
-            wish.os,
-            wish.architecture,
+            platform.os,
+            platform.architecture,
             config.os,
             config.architecture
         ))))
@@ -200,7 +195,7 @@ impl Pull<'_> {
         layers: &[Descriptor],
         diff_ids: &[Digest],
     ) -> RegistryResult<Vec<Pin>> {
-        let chain = digest::chain_ids(diff_ids);
+        let chain = chain_ids(diff_ids);
         let mut pins: Vec<Pin> = chain.iter().map(|chain_id| self.store.pin(chain_id)).collect();
         let slots = Arc::new(Semaphore::new(client.transfers.downloads_max));
         // Dropping the set aborts the downloads, also when this pull is cancelled.
