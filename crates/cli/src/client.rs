@@ -6,6 +6,7 @@ mod ssh;
 pub(crate) mod tls;
 
 use crate::long_query::{self, LongQueryWriter};
+use crate::response::{WithJson, decode};
 use address::{Address, Transport};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
@@ -15,7 +16,10 @@ use hyper::body::{Frame, Incoming};
 use hyper::header::WARNING;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+use skep_api_types::container::ContainerDetails;
+use skep_api_types::system::{Info, VersionInfo};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncRead, AsyncWriteExt};
@@ -90,8 +94,8 @@ impl Client {
     /// uses the oldest API version, which every daemon supports.
     pub(crate) async fn negotiate_docker_version(self) -> crate::Outcome<Self> {
         let oldest = Self { daemon: "Docker", revision: API_VERSION_OLDEST, ..self };
-        let version = oldest.get("/version").await?;
-        let latest = version["ApiVersion"].as_str().and_then(|version| version.strip_prefix("1.")?.parse().ok());
+        let version: VersionInfo = oldest.get_as("/version").await?;
+        let latest = version.api_version.strip_prefix("1.").and_then(|minor| minor.parse().ok());
         Ok(Self { revision: latest.unwrap_or(API_VERSION_OLDEST).min(API_VERSION), ..oldest })
     }
 
@@ -217,6 +221,26 @@ impl Client {
         self.value(Method::GET, path, Payload::Empty).await
     }
 
+    /// Sends a GET request and decodes the response.
+    pub(crate) async fn get_as<T: DeserializeOwned + Default>(&self, path: &str) -> crate::Outcome<T> {
+        decode(&self.get(path).await?)
+    }
+
+    /// Like [`Self::get_as`], but also keeps the response's JSON.
+    pub(crate) async fn get_with_json<T: DeserializeOwned + Default>(&self, path: &str) -> crate::Outcome<WithJson<T>> {
+        WithJson::decode(self.get(path).await?)
+    }
+
+    /// Fetches `/info`. The result is boxed because it is large, and callers hold it across `await`.
+    pub(crate) async fn info(&self) -> crate::Outcome<Box<Info>> {
+        self.get_as("/info").await
+    }
+
+    /// Inspects a container by name or ID.
+    pub(crate) async fn container(&self, name: &str) -> crate::Outcome<ContainerDetails> {
+        self.get_as(&format!("/containers/{}/json", encode_segment(name))).await
+    }
+
     /// Sends a GET request and returns the unparsed response body, for `inspect`.
     pub(crate) async fn get_raw(&self, path: &str) -> crate::Outcome<Bytes> {
         let response = self.send(Method::GET, path, &[], Payload::Empty).await?;
@@ -226,6 +250,11 @@ impl Client {
     pub(crate) async fn post(&self, path: &str, body: Value) -> crate::Outcome<Value> {
         let payload = if body.is_null() { Payload::Empty } else { Payload::Json(body) };
         self.value(Method::POST, path, payload).await
+    }
+
+    /// Sends a POST request and decodes the response.
+    pub(crate) async fn post_as<T: DeserializeOwned + Default>(&self, path: &str, body: Value) -> crate::Outcome<T> {
+        decode(&self.post(path, body).await?)
     }
 
     pub(crate) async fn delete(&self, path: &str) -> crate::Outcome<Value> {

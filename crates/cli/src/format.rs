@@ -7,6 +7,7 @@ use crate::template::Format;
 use crate::{Failure, Outcome};
 use anyhow::Context;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use unicode_width::UnicodeWidthStr;
 
 /// The minimum column width, as in Docker.
@@ -210,19 +211,14 @@ pub(crate) fn indent_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> 
     Ok(String::from_utf8(out)?)
 }
 
-/// Formats a JSON map as `key=value` strings in order. A key with an empty value is shown alone.
-pub(crate) fn format_pairs(map: &Value) -> Vec<String> {
-    let pair = |(key, value): (&String, &Value)| match text(value) {
-        value if value.is_empty() => key.clone(),
-        value => format!("{key}={value}"),
-    };
-    map.as_object().into_iter().flatten().map(pair).collect()
+/// Formats a map as `key=value` strings in order. A key with an empty value is shown alone.
+pub(crate) fn format_pairs(map: &BTreeMap<String, String>) -> Vec<String> {
+    map.iter().map(|(key, value)| if value.is_empty() { key.clone() } else { format!("{key}={value}") }).collect()
 }
 
 /// Formats labels for lists, such as `a=b,c=`.
-pub(crate) fn format_labels(labels: &Value) -> String {
-    let pair = |(key, value): (&String, &Value)| format!("{key}={}", text(value));
-    let mut pairs: Vec<String> = labels.as_object().into_iter().flatten().map(pair).collect();
+pub(crate) fn format_labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
+    let mut pairs: Vec<String> = labels.into_iter().map(|(key, value)| format!("{key}={value}")).collect();
     pairs.sort();
     pairs.join(",")
 }

@@ -25,6 +25,7 @@ mod output_file;
 mod pack;
 mod parse;
 mod raw_format;
+mod response;
 mod stream;
 mod template;
 mod terminal;

@@ -1,6 +1,8 @@
 //! `Config`: the host-independent configuration of a container or image.
 
 use super::{Empty, StringOrList, duration_from_nanos, is_default, list_or_null, map_or_null, to_nanos, wire};
+use super::{FromModel, IntoModel};
+use skep_api_types::container::Healthcheck;
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::network::PortKey;
 use skep_model::stored::Unknown;
@@ -14,7 +16,7 @@ const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
 
 wire!(
     /// `Config` of create, inspect, commit and image inspect.
-    Config {
+    pub(crate) Config {
         hostname: String,
         domainname: String,
         user: String,
@@ -48,24 +50,6 @@ wire!(
         stop_timeout: Option<i64>,
         #[serde(skip_serializing_if = "is_default")]
         shell: Option<Vec<String>>,
-    }
-);
-
-wire!(
-    /// A health check definition. Durations are in nanoseconds, and zero means inherit.
-    Healthcheck {
-        #[serde(skip_serializing_if = "is_default")]
-        test: Vec<String>,
-        #[serde(skip_serializing_if = "is_default")]
-        interval: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        timeout: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        start_period: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        start_interval: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        retries: i64,
     }
 );
 
@@ -148,8 +132,10 @@ impl Config {
     }
 }
 
-impl Healthcheck {
-    pub(crate) fn into_model(self) -> Result<HealthConfig> {
+impl IntoModel for Healthcheck {
+    type Model = HealthConfig;
+
+    fn into_model(self) -> Result<HealthConfig> {
         let checked = |what: &str, nanos: i64| {
             let value = duration_from_nanos(what, nanos)?;
             if !value.is_zero() && value < HEALTH_DURATION_MIN {
@@ -176,8 +162,12 @@ impl Healthcheck {
             unknown: Unknown::NONE,
         })
     }
+}
 
-    pub(crate) fn of(health: &HealthConfig) -> Self {
+impl FromModel for Healthcheck {
+    type Model = HealthConfig;
+
+    fn of(health: &HealthConfig) -> Self {
         Self {
             test: health.test.clone(),
             interval: to_nanos(health.interval),

@@ -1,12 +1,17 @@
 //! Containers: the create body and `inspect`.
 
+pub(crate) use skep_api_types::container::ContainerCreated as Created;
+
 use super::config::Config;
-use super::endpoint::EndpointSettings;
-use super::host_config::{HostConfig, PortBinding, listen_addresses};
-use super::mount::MountPoint;
+use super::host_config::{HostConfig, listen_addresses};
 use super::wire;
+use super::{FromModel, IntoModel};
 use crate::version::ApiVersion;
 use serde::{Deserialize, Serialize};
+use skep_api_types::container::PortBinding;
+use skep_api_types::container::{ContainerState, Health, HealthProbe};
+use skep_api_types::endpoint::EndpointSettings;
+use skep_api_types::mount::MountPoint;
 use skep_engine::network::link_parts;
 use skep_model::container::{
     ContainerInfo, ContainerSpec, ContainerStatus, EndpointConfig, HealthStatus, RestartPolicy,
@@ -33,7 +38,7 @@ pub(crate) struct CreateBody {
 }
 
 wire!(
-    NetworkingConfig {
+    pub(crate) NetworkingConfig {
         // A network's settings may be `null`.
         endpoints_config: BTreeMap<String, Option<EndpointSettings>>,
     }
@@ -113,13 +118,6 @@ fn add_links(mode: &str, links: Vec<String>, networks: &mut BTreeMap<String, End
     Ok(())
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Created {
-    pub(crate) id: String,
-    pub(crate) warnings: Vec<String>,
-}
-
 /// Body of `update`: limits and restart policy.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -148,7 +146,7 @@ pub(crate) struct Inspect {
     created: String,
     path: String,
     args: Vec<String>,
-    state: State,
+    state: ContainerState,
     image: String,
     resolv_conf_path: String,
     hostname_path: String,
@@ -172,42 +170,6 @@ pub(crate) struct Inspect {
     mounts: Vec<MountPoint>,
     config: Config,
     network_settings: NetworkSettings,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct State {
-    status: &'static str,
-    running: bool,
-    paused: bool,
-    restarting: bool,
-    #[serde(rename = "OOMKilled")]
-    oom_killed: bool,
-    dead: bool,
-    pid: u32,
-    exit_code: i32,
-    error: String,
-    started_at: String,
-    finished_at: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    health: Option<Health>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Health {
-    status: &'static str,
-    failing_streak: u32,
-    log: Vec<HealthProbe>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct HealthProbe {
-    start: String,
-    end: String,
-    exit_code: i32,
-    output: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -260,7 +222,7 @@ impl Inspect {
             created: info.created.to_rfc3339(),
             path: info.path.clone(),
             args: info.args.clone(),
-            state: State::of(info),
+            state: ContainerState::of(info),
             image: info.image_id.clone(),
             resolv_conf_path: info.resolv_conf_path.clone(),
             hostname_path: info.hostname_path.clone(),
@@ -299,31 +261,33 @@ fn format_links(info: &ContainerInfo) -> Option<Vec<String>> {
     super::list_or_null(leg.config.links.iter().map(whole).collect())
 }
 
-impl State {
+impl FromModel for ContainerState {
+    type Model = ContainerInfo;
+
     fn of(info: &ContainerInfo) -> Self {
         let state = &info.state;
         Self {
-            status: state.status.as_str(),
+            status: state.status.as_str().into(),
             running: state.status.is_running(),
             paused: state.status == ContainerStatus::Paused,
             restarting: state.status == ContainerStatus::Restarting,
             oom_killed: state.oom_killed,
             dead: state.status == ContainerStatus::Dead,
-            pid: state.pid,
-            exit_code: state.exit_code,
+            pid: state.pid.into(),
+            exit_code: state.exit_code.into(),
             error: state.error.clone(),
             started_at: state.started_at.to_rfc3339(),
             finished_at: state.finished_at.to_rfc3339(),
             health: state.health.as_ref().map(|health| Health {
-                status: health_status_name(health.status),
-                failing_streak: health.failing_streak,
+                status: health_status_name(health.status).into(),
+                failing_streak: health.failing_streak.into(),
                 log: health
                     .log
                     .iter()
                     .map(|probe| HealthProbe {
                         start: probe.start.to_rfc3339(),
                         end: probe.end.to_rfc3339(),
-                        exit_code: probe.exit_code,
+                        exit_code: probe.exit_code.into(),
                         output: probe.output.clone(),
                     })
                     .collect(),

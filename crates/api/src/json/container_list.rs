@@ -1,18 +1,17 @@
 //! Filtering and response types for `GET /containers/json`.
 
 use super::container::health_status_name;
-use super::endpoint::EndpointSettings;
 use super::host_config::listen_addresses;
-use super::is_default;
-use super::mount::MountPoint;
+use super::{FromModel, wrapper};
 use crate::filters::Filters;
-use serde::Serialize;
+use skep_api_types::container::{ContainerSummary, Port, SummaryHost, SummaryNetworks};
+use skep_api_types::endpoint::EndpointSettings;
+use skep_api_types::mount::MountPoint;
 use skep_model::container::{ContainerInfo, ContainerStatus, HealthStatus};
 use skep_model::image::ImageInfo;
 use skep_model::network::{PortBinding, PortKey};
 use skep_model::{Error, Result, Timestamp};
 use skep_units::duration;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The filter keys that the container list supports.
@@ -38,60 +37,13 @@ const STATUSES: [&str; 7] = ["created", "running", "paused", "restarting", "remo
 /// The label that marks containers of swarm tasks.
 const TASK_LABEL: &str = "com.docker.swarm.task";
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Summary {
-    id: String,
-    names: Vec<String>,
-    image: String,
-    #[serde(rename = "ImageID")]
-    image_id: String,
-    command: String,
-    created: i64,
-    ports: Vec<Port>,
-    #[serde(skip_serializing_if = "is_default")]
-    size_rw: u64,
-    #[serde(skip_serializing_if = "is_default")]
-    size_root_fs: u64,
-    labels: BTreeMap<String, String>,
-    state: &'static str,
-    status: String,
-    host_config: SummaryHost,
-    network_settings: SummaryNetworks,
-    mounts: Vec<MountPoint>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct SummaryHost {
-    network_mode: String,
-    #[serde(skip_serializing_if = "is_default")]
-    annotations: BTreeMap<String, String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct SummaryNetworks {
-    networks: BTreeMap<String, EndpointSettings>,
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Port {
-    #[serde(rename = "IP", skip_serializing_if = "is_default")]
-    ip: String,
-    private_port: u16,
-    #[serde(skip_serializing_if = "is_default")]
-    public_port: u16,
-    #[serde(rename = "Type")]
-    kind: &'static str,
-}
+wrapper!(Summary(ContainerSummary));
 
 impl Summary {
     pub(crate) fn of(info: &ContainerInfo, size: Option<(u64, u64)>, now: Timestamp) -> Self {
         let (size_rw, size_root_fs) = size.unwrap_or_default();
         let mode = &info.host.network_mode;
-        Self {
+        Self(ContainerSummary {
             id: info.id.to_string(),
             names: vec![format!("/{}", info.name)],
             image: info.config.image.clone(),
@@ -99,10 +51,10 @@ impl Summary {
             command: format_command(info),
             created: info.created.as_secs(),
             ports: list_ports(info),
-            size_rw,
-            size_root_fs,
+            size_rw: i64::try_from(size_rw).unwrap_or(i64::MAX),
+            size_root_fs: i64::try_from(size_root_fs).unwrap_or(i64::MAX),
             labels: info.config.labels.clone(),
-            state: info.state.status.as_str(),
+            state: info.state.status.as_str().into(),
             status: status_text(info, now),
             host_config: SummaryHost {
                 network_mode: if mode.is_empty() { "default".into() } else { mode.clone() },
@@ -112,7 +64,7 @@ impl Summary {
                 networks: info.endpoints.iter().map(|(name, leg)| (name.clone(), EndpointSettings::of(leg))).collect(),
             },
             mounts: info.mounts.iter().map(MountPoint::of).collect(),
-        }
+        })
     }
 }
 
@@ -126,8 +78,12 @@ fn list_ports(info: &ContainerInfo) -> Vec<Port> {
     if !info.state.status.is_running() {
         return vec![];
     }
-    let exposed =
-        |key: &PortKey| Port { ip: String::new(), private_port: key.port, public_port: 0, kind: key.protocol.as_str() };
+    let exposed = |key: &PortKey| Port {
+        ip: String::new(),
+        private_port: key.port,
+        public_port: 0,
+        kind: key.protocol.as_str().into(),
+    };
     let bound = |key: PortKey, binding: &PortBinding| {
         let public_port = binding.host_port;
         listen_addresses(binding).map(move |ip| Port { ip: ip.to_string(), public_port, ..exposed(&key) })

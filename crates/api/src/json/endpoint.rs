@@ -1,59 +1,21 @@
 //! `EndpointSettings`: the requested and actual settings of a network endpoint.
 
 use super::host_config::or_default;
-use super::{is_default, list_or_null, map_or_null, reject_unsupported, wire};
+use super::{FromModel, IntoModel, list_or_null, map_or_null, reject_unsupported};
+use skep_api_types::endpoint::{EndpointIpam, EndpointSettings};
 use skep_model::container::{EndpointConfig, EndpointInfo};
 use skep_model::{Error, Result};
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-wire!(
-    EndpointSettings {
-        #[serde(rename = "IPAMConfig")]
-        ipam_config: Option<EndpointIpam>,
-        links: Option<Vec<String>>,
-        aliases: Option<Vec<String>>,
-        mac_address: String,
-        driver_opts: Option<BTreeMap<String, String>>,
-        gw_priority: i64,
-        #[serde(rename = "NetworkID")]
-        network_id: String,
-        #[serde(rename = "EndpointID")]
-        endpoint_id: String,
-        gateway: String,
-        #[serde(rename = "IPAddress")]
-        ip_address: String,
-        #[serde(rename = "IPPrefixLen")]
-        ip_prefix_len: u8,
-        #[serde(rename = "IPv6Gateway")]
-        ipv6_gateway: String,
-        #[serde(rename = "GlobalIPv6Address")]
-        global_ipv6_address: String,
-        #[serde(rename = "GlobalIPv6PrefixLen")]
-        global_ipv6_prefix_len: u8,
-        #[serde(rename = "DNSNames")]
-        dns_names: Option<Vec<String>>,
-    }
-);
+impl IntoModel for EndpointSettings {
+    type Model = EndpointConfig;
 
-wire!(
-    EndpointIpam {
-        #[serde(rename = "IPv4Address", skip_serializing_if = "is_default")]
-        ipv4_address: String,
-        #[serde(rename = "IPv6Address", skip_serializing_if = "is_default")]
-        ipv6_address: String,
-        #[serde(rename = "LinkLocalIPs", skip_serializing_if = "is_default")]
-        link_local_ips: Vec<String>,
-    }
-);
-
-impl EndpointSettings {
     /// Converts to the requested endpoint config. Fields for assigned addresses are ignored, because clients send them
     /// back.
     ///
     /// # Errors
     /// An address is malformed or a setting is unsupported.
-    pub(crate) fn into_model(self) -> Result<EndpointConfig> {
+    fn into_model(self) -> Result<EndpointConfig> {
         let ipam = self.ipam_config.unwrap_or_default();
         reject_unsupported(&[("LinkLocalIPs", !ipam.link_local_ips.is_empty())])?;
         let ipv4_address = parse_address(&ipam.ipv4_address, "IPv4", IpAddr::is_ipv4)?;
@@ -70,8 +32,12 @@ impl EndpointSettings {
             ..EndpointConfig::default()
         })
     }
+}
 
-    pub(crate) fn of(leg: &EndpointInfo) -> Self {
+impl FromModel for EndpointSettings {
+    type Model = EndpointInfo;
+
+    fn of(leg: &EndpointInfo) -> Self {
         let text = |address: Option<IpAddr>| address.map(|a| a.to_string()).unwrap_or_default();
         let ipam = EndpointIpam {
             ipv4_address: text(leg.config.ipv4_address),

@@ -8,7 +8,7 @@ use skep_model::{Error, Result};
 
 wire!(
     /// Body of `POST /containers/ID/exec`.
-    ExecCreate {
+    pub(crate) ExecCreate {
         user: String,
         privileged: bool,
         tty: bool,
@@ -25,7 +25,7 @@ wire!(
 
 wire!(
     /// Body of `POST /exec/ID/start`.
-    ExecStart {
+    pub(crate) ExecStart {
         detach: bool,
         tty: bool,
         console_size: Option<(u16, u16)>,

@@ -1,10 +1,11 @@
 //! Parses one JSON value as every type of request body, for tests and fuzzers.
 
-use super::{container, exec, network, node, secret, service, swarm, volume};
+use super::{FromModel, IntoModel, container, exec, network, node, secret, swarm, volume};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use skep_api_types::service;
 
-fn parse_and_convert<T: DeserializeOwned>(value: &Value, convert: impl FnOnce(T)) {
+fn parse_and_convert<T: DeserializeOwned, Converted>(value: &Value, convert: impl FnOnce(T) -> Converted) {
     if let Ok(wire) = serde_json::from_value::<T>(value.clone()) {
         convert(wire);
     }
@@ -23,15 +24,15 @@ pub(crate) fn parse_as_all_bodies(value: &Value) {
             serde_json::to_string(&shown).expect("what was accepted is shown");
         }
     });
-    parse_and_convert(value, |wire: container::UpdateBody| drop(wire.into_model()));
-    parse_and_convert(value, |wire: exec::ExecCreate| drop(wire.into_model()));
-    parse_and_convert(value, |wire: network::CreateBody| drop(wire.into_model()));
-    parse_and_convert(value, |wire: network::ConnectBody| drop(wire.endpoint_config.into_model()));
-    parse_and_convert(value, |wire: volume::CreateBody| drop(wire.check()));
-    parse_and_convert(value, |wire: node::NodeSpec| drop(wire.into_model()));
-    parse_and_convert(value, |wire: secret::Body| drop(wire.into_secret()));
-    parse_and_convert(value, |wire: swarm::InitBody| drop(wire.into_model()));
-    parse_and_convert(value, |wire: swarm::JoinBody| drop(wire.into_model()));
+    parse_and_convert(value, |wire: container::UpdateBody| wire.into_model());
+    parse_and_convert(value, |wire: exec::ExecCreate| wire.into_model());
+    parse_and_convert(value, |wire: network::CreateBody| wire.into_model());
+    parse_and_convert(value, |wire: network::ConnectBody| wire.endpoint_config.into_model());
+    parse_and_convert(value, |wire: volume::CreateBody| wire.check());
+    parse_and_convert(value, |wire: node::NodeSpec| wire.into_model());
+    parse_and_convert(value, |wire: secret::Body| wire.into_secret());
+    parse_and_convert(value, |wire: swarm::InitBody| wire.into_model());
+    parse_and_convert(value, |wire: swarm::JoinBody| wire.into_model());
     parse_and_convert(value, |wire: service::ServiceSpec| {
         if let Ok(spec) = wire.into_model() {
             let back = service::ServiceSpec::of(&spec).into_model().expect("what was accepted is accepted again");

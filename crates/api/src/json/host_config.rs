@@ -4,10 +4,14 @@ mod limits;
 mod validate;
 
 use super::config::parse_port;
-use super::mount::Mount;
+use super::mount::{creates_source, to_short_bind};
+use super::{FromModel, IntoModel};
 use super::{is_default, reject_unsupported, wire};
 use limits::{DeviceJson, DeviceRequest, ThrottleDevice, ThrottleDevices};
 use serde_json::Value;
+use skep_api_types::container::PortBinding;
+use skep_api_types::container::Ulimit;
+use skep_api_types::mount::Mount;
 use skep_engine::container::{MASKED_PATHS, READONLY_PATHS};
 use skep_engine::network::host_has_ipv6;
 use skep_model::container::{
@@ -28,7 +32,7 @@ type List = Option<Vec<String>>;
 type Device = Option<Vec<Value>>;
 
 wire!(
-    HostConfig {
+    pub(crate) HostConfig {
         binds: List,
         #[serde(rename = "ContainerIDFile")]
         container_id_file: String,
@@ -117,10 +121,8 @@ wire!(
     }
 );
 
-wire!(LogConfig { #[serde(rename = "Type")] kind: String, config: BTreeMap<String, String> });
-wire!(RestartPolicy { name: String, maximum_retry_count: i64 });
-wire!(PortBinding { host_ip: String, host_port: String });
-wire!(Ulimit { name: String, hard: i64, soft: i64 });
+wire!(pub(crate) LogConfig { #[serde(rename = "Type")] kind: String, config: BTreeMap<String, String> });
+wire!(pub(crate) RestartPolicy { name: String, maximum_retry_count: i64 });
 
 impl HostConfig {
     /// Converts to the model type, and adds deliberately ignored fields to `warnings`. The caller must add `links` to
@@ -142,8 +144,8 @@ impl HostConfig {
         let mut binds = self.binds.unwrap_or_default();
         let mut mounts = Vec::new();
         for mount in self.mounts {
-            if mount.creates_source() {
-                binds.push(mount.into_bind()?);
+            if creates_source(&mount) {
+                binds.push(to_short_bind(mount)?);
             } else {
                 mounts.push(mount.into_model()?);
             }
@@ -173,7 +175,7 @@ impl HostConfig {
             security_opt: self.security_opt.unwrap_or_default(),
             shm_size,
             sysctls: self.sysctls,
-            ulimits: self.ulimits.into_iter().map(Ulimit::into_model).collect(),
+            ulimits: self.ulimits.into_iter().map(ulimit_to_model).collect(),
             init: self.init,
             resources,
             oom_score_adj: self.oom_score_adj,
@@ -348,7 +350,9 @@ pub(crate) fn listen_addresses(binding: &ModelBinding) -> impl Iterator<Item = I
     binding.host_ip.into_iter().chain(every.iter().copied())
 }
 
-impl PortBinding {
+impl IntoModel for PortBinding {
+    type Model = ModelBinding;
+
     fn into_model(self) -> Result<ModelBinding> {
         let bad = || Error::invalid(format!("invalid port specification: \"{}\"", self.host_port));
         let (first, last) = self.host_port.split_once('-').unwrap_or((&self.host_port, ""));
@@ -413,12 +417,14 @@ impl LogConfig {
     }
 }
 
-impl Ulimit {
-    pub(crate) fn into_model(self) -> ModelUlimit {
-        ModelUlimit { name: self.name, soft: self.soft, hard: self.hard, unknown: Unknown::NONE }
-    }
+pub(crate) fn ulimit_to_model(limit: Ulimit) -> ModelUlimit {
+    ModelUlimit { name: limit.name, soft: limit.soft, hard: limit.hard, unknown: Unknown::NONE }
+}
 
-    pub(crate) fn of(limit: &ModelUlimit) -> Self {
+impl FromModel for Ulimit {
+    type Model = ModelUlimit;
+
+    fn of(limit: &ModelUlimit) -> Self {
         Self { name: limit.name.clone(), soft: limit.soft, hard: limit.hard }
     }
 }

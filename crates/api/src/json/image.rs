@@ -2,12 +2,13 @@
 
 use super::config::Config;
 use super::container::{GraphDriver, STORAGE_DRIVER};
-use super::{is_default, map_or_null};
+use super::{is_default, map_or_null, wrapper};
 use crate::filters::Filters;
 use crate::version::ApiVersion;
 use regex::Regex;
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_api_types::image as shared;
 use skep_engine::image::{RemoteDescriptor, Removed};
 use skep_model::image::{HistoryEntry, ImageInfo, Reference};
 use skep_model::{Error, Result, Timestamp};
@@ -16,21 +17,7 @@ use std::path::PathBuf;
 
 pub(crate) const FILTERS: [&str; 7] = ["before", "dangling", "label", "label!", "reference", "since", "until"];
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Summary {
-    pub(crate) containers: i64,
-    created: i64,
-    id: String,
-    labels: Option<BTreeMap<String, String>>,
-    parent_id: String,
-    repo_digests: Vec<String>,
-    repo_tags: Vec<String>,
-    pub(crate) shared_size: i64,
-    size: u64,
-    #[serde(skip_serializing_if = "is_default")]
-    virtual_size: u64,
-}
+wrapper!(Summary(shared::ImageSummary));
 
 impl Summary {
     pub(crate) fn of(image: &ImageInfo, version: ApiVersion) -> Self {
@@ -40,7 +27,8 @@ impl Summary {
             repo_tags.push("<none>:<none>".into());
             repo_digests.push("<none>@<none>".into());
         }
-        Self {
+        let size = i64::try_from(image.size).unwrap_or(i64::MAX);
+        Self(shared::ImageSummary {
             containers: -1,
             created: image.created.as_secs(),
             id: image.id.clone(),
@@ -49,9 +37,9 @@ impl Summary {
             repo_digests,
             repo_tags,
             shared_size: -1,
-            size: image.size,
-            virtual_size: if version.at_least(44) { 0 } else { image.size },
-        }
+            size,
+            virtual_size: if version.at_least(44) { 0 } else { size },
+        })
     }
 }
 
@@ -199,27 +187,18 @@ impl Inspect {
     }
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct History {
-    comment: String,
-    created: i64,
-    created_by: String,
-    id: String,
-    size: u64,
-    tags: Option<Vec<String>>,
-}
+wrapper!(History(shared::HistoryEntry));
 
 impl History {
     pub(crate) fn of(entry: &HistoryEntry) -> Self {
-        Self {
+        Self(shared::HistoryEntry {
             comment: entry.comment.clone(),
             created: entry.created.as_secs(),
             created_by: entry.created_by.clone(),
             id: if entry.id.is_empty() { "<missing>".into() } else { entry.id.clone() },
             size: entry.size,
             tags: super::list_or_null(entry.tags.clone()),
-        }
+        })
     }
 }
 

@@ -1,7 +1,6 @@
-//! The JSON types of the API, and pure conversions to and from the model.
+//! Pure conversions between the model and the API's JSON types.
 //!
-//! The types are handwritten because clients depend on which fields are `null`, `{}` or absent, and on `null` being
-//! read as the type's zero value, as in Go.
+//! The types that the CLI also reads are defined in `skep_api_types`. Those that only the server needs are defined here.
 
 pub(crate) mod build_event;
 pub(crate) mod config;
@@ -30,67 +29,54 @@ pub(crate) mod system;
 pub(crate) mod task;
 pub(crate) mod volume;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+pub(crate) use skep_api_types::{Empty, Redacted, is_default, null_is_default, wire};
+
+use serde::{Deserialize, Deserializer, Serialize};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Declares an API struct with PascalCase field names. Every field is optional, and `null` is treated as absent.
-macro_rules! wire {
-    ($(#[$meta:meta])* $name:ident { $( $(#[$field_meta:meta])* $field:ident : $ty:ty ),* $(,)? }) => {
-        $(#[$meta])*
+/// Builds a type of `skep_api_types` from its counterpart in the model. The conversions are traits because this crate
+/// defines neither side.
+pub(crate) trait FromModel {
+    type Model;
+
+    fn of(model: &Self::Model) -> Self;
+}
+
+/// Converts a type of `skep_api_types` to its counterpart in the model.
+pub(crate) trait IntoModel {
+    type Model;
+
+    /// # Errors
+    /// A field is malformed or unsupported.
+    fn into_model(self) -> Result<Self::Model>;
+}
+
+/// Declares a transparent wrapper around a type of `skep_api_types`, so that it can have the methods that the routes
+/// call. The wrapper has the same JSON and dereferences to the shared type.
+macro_rules! wrapper {
+    ($name:ident($shared:ty)) => {
         #[derive(Debug, Clone, PartialEq, Default, serde::Serialize, serde::Deserialize)]
-        #[serde(default, rename_all = "PascalCase")]
-        pub(crate) struct $name {
-            $(
-                #[serde(deserialize_with = "crate::json::null_is_default")]
-                $(#[$field_meta])*
-                pub(crate) $field: $ty,
-            )*
+        #[serde(transparent)]
+        pub(crate) struct $name(pub(super) $shared);
+
+        impl std::ops::Deref for $name {
+            type Target = $shared;
+
+            fn deref(&self) -> &$shared {
+                &self.0
+            }
+        }
+
+        impl std::ops::DerefMut for $name {
+            fn deref_mut(&mut self) -> &mut $shared {
+                &mut self.0
+            }
         }
     };
 }
-pub(crate) use wire;
-
-/// Reads `null` as the type's zero value.
-pub(crate) fn null_is_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
-}
-
-/// Whether a value equals its default. Used with `skip_serializing_if` to mimic Go's `omitempty`.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
-/// The value type of a JSON object that is used as a set. Serializes as `{}` and deserializes from anything.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Empty;
-
-impl Serialize for Empty {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        use serde::ser::SerializeMap;
-        serializer.serialize_map(Some(0))?.end()
-    }
-}
-
-impl<'de> Deserialize<'de> for Empty {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        serde::de::IgnoredAny::deserialize(deserializer).map(|_| Self)
-    }
-}
-
-/// A string that is hidden from `Debug` output, such as a token or key.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Redacted(pub(crate) String);
-
-impl std::fmt::Debug for Redacted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("(redacted)")
-    }
-}
+pub(crate) use wrapper;
 
 /// A command line, given in JSON as an array of strings or as a single string.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -173,7 +159,7 @@ mod random_tests;
 pub(crate) mod tests {
     use super::*;
 
-    wire!(Sample { name: String, words: StringOrList, number: Option<u64>, #[serde(skip_serializing_if = "crate::json::is_default")] set: BTreeMap<String, Empty> });
+    wire!(pub(crate) Sample { name: String, words: StringOrList, number: Option<u64>, #[serde(skip_serializing_if = "crate::json::is_default")] set: BTreeMap<String, Empty> });
 
     #[test]
     fn null_and_absent_are_zero() {

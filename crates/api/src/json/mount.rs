@@ -1,118 +1,43 @@
 //! The long-form `Mount`, shared by containers and services, and `MountPoint`.
 
-use super::{is_default, reject_unsupported, unsupported_error, wire};
+use super::{FromModel, IntoModel, reject_unsupported, unsupported_error};
+use skep_api_types::mount::{BindOptions, Driver, ImageOptions, Mount, MountPoint, TmpfsOptions, VolumeOptions};
 use skep_model::container::{BindRecursion, Mount as ModelMount, MountKind, MountPoint as ModelMountPoint};
 use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
-use std::collections::BTreeMap;
 
-wire!(
-    Mount {
-        #[serde(rename = "Type", skip_serializing_if = "is_default")]
-        kind: String,
-        #[serde(skip_serializing_if = "is_default")]
-        source: String,
-        #[serde(skip_serializing_if = "is_default")]
-        target: String,
-        #[serde(skip_serializing_if = "is_default")]
-        read_only: bool,
-        #[serde(skip_serializing_if = "is_default")]
-        consistency: String,
-        #[serde(skip_serializing_if = "is_default")]
-        bind_options: Option<BindOptions>,
-        #[serde(skip_serializing_if = "is_default")]
-        volume_options: Option<VolumeOptions>,
-        #[serde(skip_serializing_if = "is_default")]
-        image_options: Option<ImageOptions>,
-        #[serde(skip_serializing_if = "is_default")]
-        tmpfs_options: Option<TmpfsOptions>,
-        #[serde(skip_serializing_if = "is_default")]
-        cluster_options: Option<serde_json::Value>,
+/// Whether this is a bind mount that creates a missing source. In the model, only short-form `Binds` do that.
+pub(crate) fn creates_source(mount: &Mount) -> bool {
+    mount.kind == "bind" && mount.bind_options.as_ref().is_some_and(|options| options.create_mountpoint)
+}
+
+/// Converts a bind mount to the short form `source:target:options`.
+///
+/// # Errors
+/// A path contains a colon, which the short form cannot represent.
+pub(crate) fn to_short_bind(mut bind: Mount) -> Result<String> {
+    if let Some(options) = &mut bind.bind_options {
+        options.create_mountpoint = false;
     }
-);
-
-wire!(BindOptions {
-    #[serde(skip_serializing_if = "is_default")]
-    propagation: String,
-    #[serde(skip_serializing_if = "is_default")]
-    non_recursive: bool,
-    #[serde(skip_serializing_if = "is_default")]
-    create_mountpoint: bool,
-    #[serde(skip_serializing_if = "is_default")]
-    read_only_non_recursive: bool,
-    #[serde(skip_serializing_if = "is_default")]
-    read_only_force_recursive: bool,
-});
-
-wire!(
-    VolumeOptions {
-        #[serde(skip_serializing_if = "is_default")]
-        no_copy: bool,
-        #[serde(skip_serializing_if = "is_default")]
-        labels: BTreeMap<String, String>,
-        #[serde(skip_serializing_if = "is_default")]
-        subpath: String,
-        #[serde(skip_serializing_if = "is_default")]
-        driver_config: Option<Driver>,
+    let mount = bind.into_model()?;
+    if mount.source.contains(':') || mount.target.contains(':') {
+        return Err(Error::invalid("a bind with CreateMountpoint cannot have a colon in its paths"));
     }
-);
-
-wire!(ImageOptions {
-    #[serde(skip_serializing_if = "is_default")]
-    subpath: String,
-});
-
-wire!(
-    /// The name and options of a volume, log, network or IPAM driver.
-    Driver {
-        #[serde(skip_serializing_if = "is_default")]
-        name: String,
-        #[serde(skip_serializing_if = "is_default")]
-        options: BTreeMap<String, String>,
+    let mut options = vec![if mount.readonly { "ro" } else { "rw" }.to_owned()];
+    if !mount.propagation.is_empty() {
+        options.push(mount.propagation);
     }
-);
+    Ok(format!("{}:{}:{}", mount.source, mount.target, options.join(",")))
+}
 
-wire!(
-    TmpfsOptions {
-        #[serde(skip_serializing_if = "is_default")]
-        size_bytes: i64,
-        #[serde(skip_serializing_if = "is_default")]
-        mode: u32,
-        #[serde(skip_serializing_if = "is_default")]
-        options: Vec<Vec<String>>,
-    }
-);
-
-impl Mount {
-    /// Whether this is a bind mount that creates a missing source. In the model, only short-form `Binds` do that.
-    pub(crate) fn creates_source(&self) -> bool {
-        self.kind == "bind" && self.bind_options.as_ref().is_some_and(|options| options.create_mountpoint)
-    }
-
-    /// Converts a bind mount to the short form `source:target:options`.
-    ///
-    /// # Errors
-    /// A path contains a colon, which the short form cannot represent.
-    pub(crate) fn into_bind(mut self) -> Result<String> {
-        if let Some(options) = &mut self.bind_options {
-            options.create_mountpoint = false;
-        }
-        let mount = self.into_model()?;
-        if mount.source.contains(':') || mount.target.contains(':') {
-            return Err(Error::invalid("a bind with CreateMountpoint cannot have a colon in its paths"));
-        }
-        let mut options = vec![if mount.readonly { "ro" } else { "rw" }.to_owned()];
-        if !mount.propagation.is_empty() {
-            options.push(mount.propagation);
-        }
-        Ok(format!("{}:{}:{}", mount.source, mount.target, options.join(",")))
-    }
+impl IntoModel for Mount {
+    type Model = ModelMount;
 
     /// Converts to the model type.
     ///
     /// # Errors
     /// 400 with Docker's message for conflicting options, 501 for unsupported mount types.
-    pub(crate) fn into_model(self) -> Result<ModelMount> {
+    fn into_model(self) -> Result<ModelMount> {
         let kind = match self.kind.as_str() {
             "bind" => MountKind::Bind,
             "volume" | "" => MountKind::Volume,
@@ -178,8 +103,12 @@ impl Mount {
             unknown: Unknown::NONE,
         })
     }
+}
 
-    pub(crate) fn of(mount: &ModelMount) -> Self {
+impl FromModel for Mount {
+    type Model = ModelMount;
+
+    fn of(mount: &ModelMount) -> Self {
         let (in_volume, in_image) = match mount.kind {
             MountKind::Image => (String::new(), mount.volume_subpath.clone()),
             _ => (mount.volume_subpath.clone(), String::new()),
@@ -236,26 +165,10 @@ fn check_propagation(text: &str) -> Result<()> {
     }
 }
 
-wire!(
-    /// A container's actual mount, as shown by `inspect` and `ps`.
-    MountPoint {
-        #[serde(rename = "Type", skip_serializing_if = "is_default")]
-        kind: String,
-        #[serde(skip_serializing_if = "is_default")]
-        name: String,
-        source: String,
-        destination: String,
-        #[serde(skip_serializing_if = "is_default")]
-        driver: String,
-        mode: String,
-        #[serde(rename = "RW")]
-        rw: bool,
-        propagation: String,
-    }
-);
+impl FromModel for MountPoint {
+    type Model = ModelMountPoint;
 
-impl MountPoint {
-    pub(crate) fn of(point: &ModelMountPoint) -> Self {
+    fn of(point: &ModelMountPoint) -> Self {
         Self {
             kind: mount_type_name(point.kind).into(),
             name: point.name.clone(),
@@ -315,7 +228,7 @@ mod tests {
         let wire = json!({"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": true,
             "BindOptions": {"CreateMountpoint": true, "Propagation": "rslave"}});
         let mount: Mount = serde_json::from_value(wire).unwrap();
-        assert!(mount.creates_source());
-        assert_eq!(mount.into_bind().unwrap(), "/a:/b:ro,rslave");
+        assert!(creates_source(&mount));
+        assert_eq!(to_short_bind(mount).unwrap(), "/a:/b:ro,rslave");
     }
 }

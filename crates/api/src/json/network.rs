@@ -1,12 +1,12 @@
 //! API types for networks. Local and swarm networks share one representation.
 
-use super::swarm::Meta;
-use super::{is_default, map_or_null, reject_unsupported, wire};
+use super::{FromModel, IntoModel, map_or_null, reject_unsupported, wire, wrapper};
 use crate::filters::Filters;
-use crate::json::endpoint::EndpointSettings;
-use crate::json::mount::Driver;
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_api_types::meta::Meta;
+use skep_api_types::mount::Driver;
+use skep_api_types::network::{self as shared, ConfigFrom, Ipam, IpamConfig, NetworkContainer};
 use skep_model::network::{IpamConfig as ModelIpam, NetworkInfo, NetworkScope, NetworkSpec};
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, PublishMode, Service};
@@ -24,7 +24,7 @@ pub(crate) const PREDEFINED: [&str; 4] = ["bridge", "host", "none", "default"];
 const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 wire!(
-    CreateBody {
+    pub(crate) CreateBody {
         name: String,
         check_duplicate: Option<bool>,
         driver: String,
@@ -44,29 +44,21 @@ wire!(
         labels: BTreeMap<String, String>,
     }
 );
-wire!(ConfigFrom { network: String });
-wire!(
-    Ipam {
-        driver: String,
-        options: Option<BTreeMap<String, String>>,
-        config: Vec<IpamConfig>,
-    }
-);
-wire!(
-    IpamConfig {
-        #[serde(skip_serializing_if = "is_default")]
-        subnet: String,
-        #[serde(rename = "IPRange", skip_serializing_if = "is_default")]
-        ip_range: String,
-        #[serde(skip_serializing_if = "is_default")]
-        gateway: String,
-        #[serde(rename = "AuxiliaryAddresses", skip_serializing_if = "is_default")]
-        auxiliary: BTreeMap<String, String>,
-    }
-);
 
-wire!(ConnectBody { container: String, endpoint_config: EndpointSettings });
-wire!(DisconnectBody { container: String, force: bool });
+wrapper!(EndpointSettings(skep_api_types::endpoint::EndpointSettings));
+
+impl EndpointSettings {
+    /// Converts to the requested endpoint config.
+    ///
+    /// # Errors
+    /// An address is malformed or a setting is unsupported.
+    pub(crate) fn into_model(self) -> Result<skep_model::container::EndpointConfig> {
+        self.0.into_model()
+    }
+}
+
+wire!(pub(crate) ConnectBody { container: String, endpoint_config: EndpointSettings });
+wire!(pub(crate) DisconnectBody { container: String, force: bool });
 
 impl CreateBody {
     /// Converts to a network spec and its scope, local or swarm.
@@ -147,7 +139,9 @@ impl CreateBody {
     }
 }
 
-impl IpamConfig {
+impl IntoModel for IpamConfig {
+    type Model = ModelIpam;
+
     fn into_model(self) -> Result<ModelIpam> {
         fn parse_optional<T: std::str::FromStr>(text: &str, what: &str) -> Result<Option<T>> {
             if text.is_empty() {
@@ -180,6 +174,10 @@ impl IpamConfig {
         }
         Ok(config)
     }
+}
+
+impl FromModel for IpamConfig {
+    type Model = ModelIpam;
 
     fn of(config: &ModelIpam) -> Self {
         fn text<T: ToString>(value: Option<T>) -> String {
@@ -194,80 +192,41 @@ impl IpamConfig {
     }
 }
 
-/// A network in API responses, with fields in Docker's order.
+/// A network in API responses.
 #[derive(Debug, Serialize)]
+#[serde(transparent)]
 pub(crate) struct Network {
-    #[serde(rename = "Name")]
-    pub(crate) name: String,
-    #[serde(rename = "Id")]
-    pub(crate) id: String,
-    #[serde(rename = "Created")]
-    created: String,
-    #[serde(rename = "Scope")]
-    scope: &'static str,
-    #[serde(rename = "Driver")]
-    driver: String,
-    #[serde(rename = "EnableIPv4")]
-    enable_ipv4: bool,
-    #[serde(rename = "EnableIPv6")]
-    enable_ipv6: bool,
-    #[serde(rename = "IPAM")]
-    ipam: Ipam,
-    #[serde(rename = "Internal")]
-    internal: bool,
-    #[serde(rename = "Attachable")]
-    attachable: bool,
-    #[serde(rename = "Ingress")]
-    ingress: bool,
-    #[serde(rename = "ConfigFrom")]
-    config_from: ConfigFrom,
-    #[serde(rename = "ConfigOnly")]
-    config_only: bool,
-    #[serde(rename = "Containers")]
-    containers: Option<BTreeMap<String, NetworkContainerJson>>,
-    #[serde(rename = "Options")]
-    options: Option<BTreeMap<String, String>>,
-    #[serde(rename = "Labels")]
-    labels: Option<BTreeMap<String, String>>,
-    #[serde(rename = "Peers", skip_serializing_if = "Option::is_none")]
-    peers: Option<Vec<Value>>,
-    #[serde(rename = "Services", skip_serializing_if = "Option::is_none")]
-    services: Option<BTreeMap<String, Value>>,
+    shared: shared::Network,
+    /// The creation time, for the `until` filter.
     #[serde(skip)]
     created_at: Timestamp,
 }
 
-#[derive(Debug, Serialize)]
-struct NetworkContainerJson {
-    #[serde(rename = "Name")]
-    name: String,
-    #[serde(rename = "EndpointID")]
-    endpoint_id: String,
-    #[serde(rename = "MacAddress")]
-    mac_address: String,
-    #[serde(rename = "IPv4Address")]
-    ipv4_address: String,
-    #[serde(rename = "IPv6Address")]
-    ipv6_address: String,
+impl std::ops::Deref for Network {
+    type Target = shared::Network;
+
+    fn deref(&self) -> &shared::Network {
+        &self.shared
+    }
 }
 
 impl Network {
     pub(crate) fn of_local(info: &NetworkInfo) -> Self {
         let swarm = info.scope == NetworkScope::Swarm;
         let mut network = Self::of_spec(&info.spec, info.id.to_string(), info.created, info.vni);
-        network.scope = if swarm { "swarm" } else { "local" };
+        network.shared.scope = if swarm { "swarm" } else { "local" }.into();
         let member = |(id, leg): (&skep_model::id::ContainerId, &skep_model::network::NetworkContainer)| {
-            (id.to_string(), NetworkContainerJson::of(leg))
+            (id.to_string(), NetworkContainer::of(leg))
         };
-        let mut members: BTreeMap<String, NetworkContainerJson> = info.containers.iter().map(member).collect();
+        let mut members: BTreeMap<String, NetworkContainer> = info.containers.iter().map(member).collect();
         if let Some(leg) = &info.balancer {
             let key = if info.spec.ingress { "ingress-sbox".to_owned() } else { format!("lb-{}", info.spec.name) };
-            members.insert(key, NetworkContainerJson::of(leg));
+            members.insert(key, NetworkContainer::of(leg));
         }
-        network.containers = Some(members);
+        network.shared.containers = Some(members);
         if swarm {
             let peer = |address: &std::net::IpAddr| json!({ "Name": address.to_string(), "IP": address.to_string() });
-            network.peers = Some(info.peers.iter().map(peer).collect());
+            network.shared.peers = Some(info.peers.iter().map(peer).collect());
         }
         network
     }
@@ -278,8 +237,11 @@ impl Network {
 
     /// Combines a swarm network's stored state with its containers and peers on this node.
     pub(crate) fn of_swarm_and_local(stored: &ClusterNetwork, local: &NetworkInfo) -> Self {
-        let Self { containers, peers, .. } = Self::of_local(local);
-        Self { containers, peers, ..Self::of_swarm(stored) }
+        let local = Self::of_local(local).shared;
+        let mut network = Self::of_swarm(stored);
+        network.shared.containers = local.containers;
+        network.shared.peers = local.peers;
+        network
     }
 
     fn of_spec(spec: &NetworkSpec, id: String, created: Timestamp, vni: u32) -> Self {
@@ -287,13 +249,13 @@ impl Network {
         if vni != 0 {
             options.insert(VXLAN_OPTION.into(), vni.to_string());
         }
-        Self {
+        let shared = shared::Network {
             name: spec.name.clone(),
             id,
             created: created.to_rfc3339(),
-            scope: "swarm",
+            scope: "swarm".into(),
             driver: spec.driver.clone(),
-            enable_ipv4: !spec.disable_ipv4,
+            enable_ipv4: Some(!spec.disable_ipv4),
             enable_ipv6: spec.enable_ipv6,
             ipam: Ipam {
                 driver: if spec.ipam_driver.is_empty() { "default".into() } else { spec.ipam_driver.clone() },
@@ -310,14 +272,15 @@ impl Network {
             labels: Some(spec.labels.clone()),
             peers: None,
             services: None,
-            created_at: created,
-        }
+        };
+        Self { shared, created_at: created }
     }
 
     /// Removes the connected containers and peers, which the network list never shows.
-    pub(crate) fn without_containers(self) -> Self {
-        let containers = (self.scope == "local").then(BTreeMap::new);
-        Self { containers, peers: None, ..self }
+    pub(crate) fn without_containers(mut self) -> Self {
+        self.shared.containers = (self.scope == "local").then(BTreeMap::new);
+        self.shared.peers = None;
+        self
     }
 
     /// Adds the `--verbose` details: the services on this network and their tasks on all nodes.
@@ -339,7 +302,7 @@ impl Network {
             });
             (service.spec.name.clone(), wire)
         });
-        self.services = Some(shown.collect());
+        self.shared.services = Some(shown.collect());
     }
 
     /// Describes a task by its address on this network and its node's address. Returns `None` unless the task is
@@ -380,7 +343,7 @@ impl Network {
         let empty = BTreeMap::new();
         let dangling = filters.boolean("dangling")?;
         Ok(filters.exact("driver", &self.driver)
-            && filters.exact("scope", self.scope)
+            && filters.exact("scope", &self.scope)
             && filters.prefix("id", &self.id)
             && filters.pattern("name", &self.name)
             && filters.labels("label", self.labels.as_ref().unwrap_or(&empty))
@@ -398,7 +361,9 @@ impl Network {
     }
 }
 
-impl NetworkContainerJson {
+impl FromModel for NetworkContainer {
+    type Model = skep_model::network::NetworkContainer;
+
     fn of(leg: &skep_model::network::NetworkContainer) -> Self {
         let text = |address: Option<ipnet::IpNet>| address.map(|a| a.to_string()).unwrap_or_default();
         Self {

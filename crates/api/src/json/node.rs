@@ -1,10 +1,12 @@
 //! Nodes of the swarm.
 
-use super::swarm::{Meta, TlsInfo, parse_availability};
-use super::{is_default, wire};
+use super::swarm::parse_availability;
+use super::{FromModel, wrapper};
 use crate::filters::Filters;
-use serde::Serialize;
 use serde_json::{Value, json};
+use skep_api_types::meta::Meta;
+use skep_api_types::node::{self as shared, Engine, EnginePlugin, ManagerStatus, NodePlatform, NodeResources};
+use skep_api_types::swarm::TlsInfo;
 use skep_model::node::{Availability, Node as Model, NodeDescription, NodeSpec as ModelSpec, NodeState, Role};
 use skep_model::stored::Unknown;
 use skep_model::task::AssignedResource;
@@ -13,15 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const FILTERS: [&str; 7] = ["id", "label", "membership", "name", "node.label", "engine.label", "role"];
 
-wire!(
-    NodeSpec {
-        #[serde(skip_serializing_if = "is_default")]
-        name: String,
-        labels: BTreeMap<String, String>,
-        role: String,
-        availability: String,
-    }
-);
+wrapper!(NodeSpec(shared::NodeSpec));
 
 impl NodeSpec {
     /// Converts to the model type.
@@ -29,22 +23,23 @@ impl NodeSpec {
     /// # Errors
     /// The role or availability is invalid.
     pub(crate) fn into_model(self) -> Result<ModelSpec> {
+        let spec = self.0;
         Ok(ModelSpec {
-            name: self.name,
-            labels: self.labels,
-            role: parse_role(&self.role)?,
-            availability: parse_availability(&self.availability)?,
+            name: spec.name,
+            labels: spec.labels,
+            role: parse_role(&spec.role)?,
+            availability: parse_availability(&spec.availability)?,
             unknown: Unknown::NONE,
         })
     }
 
     pub(crate) fn of(spec: &ModelSpec) -> Self {
-        Self {
+        Self(shared::NodeSpec {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
             role: spec.role.as_str().into(),
             availability: availability_name(spec.availability).into(),
-        }
+        })
     }
 }
 
@@ -73,111 +68,57 @@ pub(crate) fn state_name(state: NodeState) -> &'static str {
     }
 }
 
-#[derive(Debug, Serialize)]
-pub(crate) struct Node {
-    #[serde(rename = "ID")]
-    id: String,
-    #[serde(flatten)]
-    meta: Meta,
-    #[serde(rename = "Spec")]
-    spec: NodeSpec,
-    #[serde(rename = "Description")]
-    description: Description,
-    #[serde(rename = "Status")]
-    status: Status,
-    #[serde(rename = "ManagerStatus", skip_serializing_if = "Option::is_none")]
-    manager_status: Option<ManagerStatus>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Description {
-    hostname: String,
-    platform: Value,
-    resources: Resources,
-    engine: Engine,
-    #[serde(rename = "TLSInfo")]
-    tls_info: TlsInfo,
-}
-
-#[derive(Debug, Serialize)]
-struct Resources {
-    #[serde(rename = "NanoCPUs")]
-    nano_cpus: i64,
-    #[serde(rename = "MemoryBytes")]
-    memory_bytes: i64,
-    #[serde(rename = "GenericResources", skip_serializing_if = "is_default")]
-    generic: Vec<Value>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Engine {
-    engine_version: String,
-    #[serde(skip_serializing_if = "is_default")]
-    labels: BTreeMap<String, String>,
-    plugins: Vec<Value>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Status {
-    state: &'static str,
-    #[serde(skip_serializing_if = "is_default")]
-    message: String,
-    #[serde(skip_serializing_if = "is_default")]
-    addr: String,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ManagerStatus {
-    #[serde(skip_serializing_if = "is_default")]
-    leader: bool,
-    reachability: &'static str,
-    addr: String,
-}
+wrapper!(Node(shared::Node));
 
 impl Node {
     pub(crate) fn of(node: &Model) -> Self {
-        let told = &node.description;
-        Self {
+        let description = &node.description;
+        Self(shared::Node {
             id: node.id.to_string(),
             meta: Meta::of(&node.meta),
-            spec: NodeSpec::of(&node.spec),
-            description: Description {
-                hostname: told.hostname.clone(),
-                platform: json!({ "Architecture": told.platform.architecture, "OS": told.platform.os }),
-                resources: Resources {
-                    nano_cpus: told.nano_cpus,
-                    memory_bytes: told.memory_bytes,
-                    generic: generic_resources_json(told),
+            spec: NodeSpec::of(&node.spec).0,
+            description: shared::NodeDescription {
+                hostname: description.hostname.clone(),
+                platform: NodePlatform {
+                    architecture: description.platform.architecture.clone(),
+                    os: description.platform.os.clone(),
+                },
+                resources: NodeResources {
+                    nano_cpus: description.nano_cpus,
+                    memory_bytes: description.memory_bytes,
+                    generic: generic_resources_json(description),
                 },
                 engine: Engine {
-                    engine_version: told.engine_version.clone(),
-                    labels: told.engine_labels.clone(),
-                    plugins: told.plugins.iter().map(|(kind, name)| json!({ "Type": kind, "Name": name })).collect(),
+                    engine_version: description.engine_version.clone(),
+                    labels: description.engine_labels.clone(),
+                    plugins: description
+                        .plugins
+                        .iter()
+                        .map(|(kind, name)| EnginePlugin { name: name.clone(), kind: kind.clone() })
+                        .collect(),
                 },
-                tls_info: TlsInfo::of(told),
+                tls_info: TlsInfo::of(description),
             },
-            status: Status {
-                state: state_name(node.status.state),
+            status: shared::NodeStatus {
+                state: state_name(node.status.state).into(),
                 message: node.status.message.clone(),
                 addr: node.status.address.clone(),
             },
             manager_status: node.manager_status.as_ref().map(|status| ManagerStatus {
                 leader: status.leader,
-                reachability: if status.reachable { "reachable" } else { "unreachable" },
+                reachability: if status.reachable { "reachable" } else { "unreachable" }.into(),
                 addr: status.address.clone(),
             }),
-        }
+        })
     }
 }
 
 /// Lists a node's generic resources in the API's form.
-fn generic_resources_json(told: &NodeDescription) -> Vec<Value> {
-    let counted = told.generic_resources.iter().map(|(kind, count)| discrete_resource_json(kind, *count));
-    counted.chain(told.named_resources.iter().flat_map(|(kind, names)| named_resources_json(kind, names))).collect()
+fn generic_resources_json(description: &NodeDescription) -> Vec<Value> {
+    let counted = description.generic_resources.iter().map(|(kind, count)| discrete_resource_json(kind, *count));
+    counted
+        .chain(description.named_resources.iter().flat_map(|(kind, names)| named_resources_json(kind, names)))
+        .collect()
 }
 
 /// Lists the generic resources assigned to a task in the API's form.

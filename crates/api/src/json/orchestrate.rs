@@ -1,34 +1,12 @@
 //! API types for rebalancing moves, and for explaining why a service's tasks are not running.
 
-use serde::Serialize;
+use super::wrapper;
+use skep_api_types::orchestrate::{self as shared, Move, TaskReason};
 use skep_manager::{Move as ModelMove, Moves as ModelMoves, TaskReason as ModelReason, Why as ModelWhy};
 use skep_model::node::Node;
 use std::sync::Arc;
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Moves {
-    dry_run: bool,
-    moves: Vec<Move>,
-    skipped: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Move {
-    #[serde(rename = "ServiceID")]
-    service_id: String,
-    service_name: String,
-    slot: u64,
-    #[serde(rename = "TaskID")]
-    task_id: String,
-    #[serde(rename = "FromNodeID")]
-    from_node_id: String,
-    from_node: String,
-    #[serde(rename = "ToNodeID")]
-    to_node_id: String,
-    to_node: String,
-}
+wrapper!(Moves(shared::Moves));
 
 impl Moves {
     pub(crate) fn of(moves: &ModelMoves, nodes: &[Arc<Node>], dry_run: bool) -> Self {
@@ -46,53 +24,30 @@ impl Moves {
             to_node_id: one.to.to_string(),
             to_node: name(one.to.as_str()),
         };
-        Self { dry_run, moves: moves.moves.iter().map(write).collect(), skipped: moves.skipped.clone() }
+        Self(shared::Moves { dry_run, moves: moves.moves.iter().map(write).collect(), skipped: moves.skipped.clone() })
     }
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Why {
-    service: String,
-    summary: String,
-    causes: Vec<String>,
-    waiting: Vec<String>,
-    tasks: Vec<TaskReason>,
-    /// Potential problems that do not prevent tasks from running.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warnings: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct TaskReason {
-    #[serde(rename = "ID")]
-    id: String,
-    name: String,
-    state: &'static str,
-    desired_state: &'static str,
-    node: String,
-    reason: String,
-}
+wrapper!(Why(shared::Why));
 
 impl Why {
     pub(crate) fn of(why: &ModelWhy) -> Self {
         let write = |task: &ModelReason| TaskReason {
             id: task.task.to_string(),
             name: task.name.clone(),
-            state: task.state.as_str(),
-            desired_state: task.desired_state.as_str(),
+            state: task.state.as_str().into(),
+            desired_state: task.desired_state.as_str().into(),
             node: task.node.clone(),
             reason: task.reason.clone(),
         };
-        Self {
+        Self(shared::Why {
             service: why.service.clone(),
             summary: why.summary.clone(),
             causes: why.causes.clone(),
             waiting: why.waiting.clone(),
             tasks: why.tasks.iter().map(write).collect(),
             warnings: Vec::new(),
-        }
+        })
     }
 }
 

@@ -1,11 +1,15 @@
 //! API types for secrets and configs. A secret's data is write-only and never returned.
 
-use super::mount::Driver;
-use super::swarm::{Meta, base64, check_driver};
-use super::wire;
+pub(crate) use skep_api_types::meta::ObjectId as Id;
+
+use super::swarm::{base64, check_driver};
+use super::{FromModel, wrapper};
 use crate::filters::Filters;
 use base64::Engine as _;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
+use skep_api_types::meta::Meta;
+use skep_api_types::mount::Driver;
+use skep_api_types::secret::{self as shared, SecretOrConfigSpec};
 use skep_model::secret::{Config as ModelConfig, ConfigSpec, Secret as ModelSecret, SecretSpec};
 use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
@@ -72,55 +76,29 @@ impl Body {
     }
 }
 
-wire!(Id {
-    #[serde(rename = "ID")]
-    id: String
-});
-
-#[derive(Debug, Serialize)]
-pub(crate) struct SecretOrConfig {
-    #[serde(rename = "ID")]
-    id: String,
-    #[serde(flatten)]
-    meta: Meta,
-    #[serde(rename = "Spec")]
-    spec: Spec,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Spec {
-    name: String,
-    labels: BTreeMap<String, String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    data: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    templating: Option<Driver>,
-}
-
-fn templating_driver(driver: &str) -> Option<Driver> {
-    (!driver.is_empty()).then(|| Driver { name: driver.to_owned(), ..Driver::default() })
-}
+wrapper!(SecretOrConfig(shared::SecretOrConfig));
 
 impl SecretOrConfig {
     pub(crate) fn of_secret(secret: &ModelSecret) -> Self {
-        let spec = Spec {
+        let spec = SecretOrConfigSpec {
             name: secret.spec.name.clone(),
             labels: secret.spec.labels.clone(),
             data: None,
+            driver: None,
             templating: templating_driver(&secret.spec.template_driver),
         };
-        Self { id: secret.id.to_string(), meta: Meta::of(&secret.meta), spec }
+        Self(shared::SecretOrConfig { id: secret.id.to_string(), meta: Meta::of(&secret.meta), spec })
     }
 
     pub(crate) fn of_config(config: &ModelConfig) -> Self {
-        let spec = Spec {
+        let spec = SecretOrConfigSpec {
             name: config.spec.name.clone(),
             labels: config.spec.labels.clone(),
             data: Some(base64(&config.spec.data)),
+            driver: None,
             templating: templating_driver(&config.spec.template_driver),
         };
-        Self { id: config.id.to_string(), meta: Meta::of(&config.meta), spec }
+        Self(shared::SecretOrConfig { id: config.id.to_string(), meta: Meta::of(&config.meta), spec })
     }
 }
 

@@ -1,17 +1,19 @@
 //! Converts a service from the model to the API type, so that it round-trips unchanged through a client.
 
-use super::config::Healthcheck;
 use super::event::update_state_name;
-use super::host_config::Ulimit;
-use super::mount::{Driver, Mount};
-use super::service::{
-    ConfigReference, ContainerSpec, DiscreteResource, DnsConfig, Endpoint, EndpointSpec, FileTarget, GenericResource,
-    JobStatus, Limits, Mode, NetworkAttachment, Placement, Platform, PortConfig, Preference, Privileges, Replicated,
-    ReplicatedJob, Reservations, Resources, RestartPolicy, SecretReference, Service, ServiceSpec, ServiceStatus,
-    Spread, TaskSpec, UpdateConfig, UpdateStatus, VirtualIp,
+use super::privileges::from_security_options;
+use super::service::{Service, ServiceStatus};
+use super::service_omitted::remove_parts;
+use super::{Empty, FromModel, to_nanos};
+use skep_api_types::container::{Healthcheck, Ulimit};
+use skep_api_types::meta::{Meta, Version};
+use skep_api_types::mount::{Driver, Mount};
+use skep_api_types::service::{
+    self as shared, ConfigReference, ContainerSpec, DiscreteResource, DnsConfig, Endpoint, EndpointSpec, FileTarget,
+    GenericResource, JobStatus, Limits, Mode, NetworkAttachment, Placement, Platform, PortConfig, Preference,
+    Replicated, ReplicatedJob, Reservations, Resources, RestartPolicy, SecretReference, ServiceSpec, Spread, TaskSpec,
+    UpdateConfig, UpdateStatus, VirtualIp,
 };
-use super::swarm::{Meta, Version};
-use super::{Empty, to_nanos};
 use skep_model::host_access::GPU_RESOURCE;
 use skep_model::schedule::SENT_AS_SERVICE;
 use skep_model::service as model;
@@ -25,22 +27,22 @@ impl Service {
     /// Converts a service to the API type. If `defaults` is set, unset spec fields show their defaults. `status` holds
     /// the task counts.
     pub(crate) fn of(service: &model::Service, defaults: bool, status: Option<ServiceStatus>) -> Self {
-        let write = if defaults { ServiceSpec::with_defaults } else { ServiceSpec::of };
-        Self {
+        let write = if defaults { spec_with_defaults } else { ServiceSpec::of };
+        Self(shared::Service {
             id: service.id.to_string(),
             meta: Meta::of(&service.meta),
             spec: write(&service.spec),
             previous_spec: service.previous_spec.as_deref().map(write),
             endpoint: Endpoint::of(&service.endpoint),
             update_status: service.update_status.as_ref().map(UpdateStatus::of),
-            status,
+            status: status.map(|status| status.0),
             job_status: service
                 .job_status
                 .as_ref()
                 .map(JobStatus::of)
                 .filter(|_| !service.spec.left_out.contains(SENT_AS_SERVICE)),
-            own: super::service_state::of(service),
-        }
+            extensions: super::service_state::of(service),
+        })
     }
 }
 
@@ -74,59 +76,69 @@ impl ServiceStatus {
             model::ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
         };
         let job = service.spec.mode.is_job();
-        Self { running_tasks, desired_tasks, completed_tasks: if job { completed_tasks } else { 0 } }
+        Self(shared::ServiceStatus {
+            running_tasks,
+            desired_tasks,
+            completed_tasks: if job { completed_tasks } else { 0 },
+        })
     }
 }
 
-impl JobStatus {
+impl FromModel for JobStatus {
+    type Model = model::JobStatus;
+
     fn of(status: &model::JobStatus) -> Self {
         Self { job_iteration: Version { index: status.iteration }, last_execution: status.last_execution.to_rfc3339() }
     }
 }
 
-impl ServiceSpec {
-    pub(crate) fn of(spec: &model::ServiceSpec) -> Self {
-        let mut sent = Self::with_all_parts(spec);
-        sent.remove_parts(&spec.left_out);
+impl FromModel for ServiceSpec {
+    type Model = model::ServiceSpec;
+
+    fn of(spec: &model::ServiceSpec) -> Self {
+        let mut sent = spec_with_all_parts(spec);
+        remove_parts(&mut sent, &spec.left_out);
         sent
-    }
-
-    fn with_all_parts(spec: &model::ServiceSpec) -> Self {
-        Self {
-            name: spec.name.clone(),
-            labels: spec.labels.clone(),
-            task_template: TaskSpec { runtime: "container".into(), ..TaskSpec::of(&spec.task) },
-            mode: match spec.left_out.contains(SENT_AS_SERVICE) {
-                true => Mode::of(&model::ServiceMode::Replicated { replicas: 0 }),
-                false => Mode::of(&spec.mode),
-            },
-            update_config: spec.update.as_ref().map(UpdateConfig::of),
-            rollback_config: spec.rollback.as_ref().map(UpdateConfig::of),
-            networks: vec![],
-            endpoint_spec: Some(EndpointSpec::of(&spec.endpoint)),
-        }
-    }
-
-    fn with_defaults(spec: &model::ServiceSpec) -> Self {
-        let mut with_all_parts = Self::with_all_parts(spec);
-        with_all_parts.insert_defaults();
-        with_all_parts
-    }
-
-    fn insert_defaults(&mut self) {
-        let update = || Some(UpdateConfig::of(&model::UpdateConfig::default()));
-        // Jobs have no update or rollback config.
-        if self.mode.replicated_job.is_none() && self.mode.global_job.is_none() {
-            self.update_config = self.update_config.take().or_else(update);
-            self.rollback_config = self.rollback_config.take().or_else(update);
-        }
-        if let Some(container) = &mut self.task_template.container_spec {
-            container.stop_grace_period.get_or_insert_with(|| to_nanos(STOP_GRACE_DEFAULT));
-        }
     }
 }
 
-impl Mode {
+fn spec_with_all_parts(spec: &model::ServiceSpec) -> ServiceSpec {
+    ServiceSpec {
+        name: spec.name.clone(),
+        labels: spec.labels.clone(),
+        task_template: TaskSpec { runtime: "container".into(), ..TaskSpec::of(&spec.task) },
+        mode: match spec.left_out.contains(SENT_AS_SERVICE) {
+            true => Mode::of(&model::ServiceMode::Replicated { replicas: 0 }),
+            false => Mode::of(&spec.mode),
+        },
+        update_config: spec.update.as_ref().map(UpdateConfig::of),
+        rollback_config: spec.rollback.as_ref().map(UpdateConfig::of),
+        networks: vec![],
+        endpoint_spec: Some(EndpointSpec::of(&spec.endpoint)),
+    }
+}
+
+fn spec_with_defaults(spec: &model::ServiceSpec) -> ServiceSpec {
+    let mut with_all_parts = spec_with_all_parts(spec);
+    insert_defaults(&mut with_all_parts);
+    with_all_parts
+}
+
+fn insert_defaults(spec: &mut ServiceSpec) {
+    let update = || Some(UpdateConfig::of(&model::UpdateConfig::default()));
+    // Jobs have no update or rollback config.
+    if spec.mode.replicated_job.is_none() && spec.mode.global_job.is_none() {
+        spec.update_config = spec.update_config.take().or_else(update);
+        spec.rollback_config = spec.rollback_config.take().or_else(update);
+    }
+    if let Some(container) = &mut spec.task_template.container_spec {
+        container.stop_grace_period.get_or_insert_with(|| to_nanos(STOP_GRACE_DEFAULT));
+    }
+}
+
+impl FromModel for Mode {
+    type Model = model::ServiceMode;
+
     fn of(mode: &model::ServiceMode) -> Self {
         match *mode {
             model::ServiceMode::Replicated { replicas } => {
@@ -143,7 +155,9 @@ impl Mode {
     }
 }
 
-impl UpdateConfig {
+impl FromModel for UpdateConfig {
+    type Model = model::UpdateConfig;
+
     fn of(config: &model::UpdateConfig) -> Self {
         let failure_action = match config.failure_action {
             model::FailureAction::Pause => "pause",
@@ -165,11 +179,13 @@ impl UpdateConfig {
     }
 }
 
-impl UpdateStatus {
+impl FromModel for UpdateStatus {
+    type Model = model::UpdateStatus;
+
     fn of(status: &model::UpdateStatus) -> Self {
         let time = |at: skep_model::Timestamp| at.is_set().then(|| at.to_rfc3339());
         Self {
-            state: update_state_name(status.state),
+            state: update_state_name(status.state).into(),
             started_at: time(status.started_at),
             completed_at: time(status.completed_at),
             message: status.message.clone(),
@@ -177,8 +193,10 @@ impl UpdateStatus {
     }
 }
 
-impl EndpointSpec {
-    pub(crate) fn of(spec: &model::EndpointSpec) -> Self {
+impl FromModel for EndpointSpec {
+    type Model = model::EndpointSpec;
+
+    fn of(spec: &model::EndpointSpec) -> Self {
         let mode = match spec.mode {
             model::EndpointMode::Vip => "vip",
             model::EndpointMode::DnsRr => "dnsrr",
@@ -187,8 +205,10 @@ impl EndpointSpec {
     }
 }
 
-impl PortConfig {
-    pub(crate) fn of(port: &model::PortConfig) -> Self {
+impl FromModel for PortConfig {
+    type Model = model::PortConfig;
+
+    fn of(port: &model::PortConfig) -> Self {
         let publish_mode = match port.publish_mode {
             model::PublishMode::Ingress => "ingress",
             model::PublishMode::Host => "host",
@@ -203,7 +223,9 @@ impl PortConfig {
     }
 }
 
-impl Endpoint {
+impl FromModel for Endpoint {
+    type Model = model::ServiceEndpoint;
+
     fn of(endpoint: &model::ServiceEndpoint) -> Self {
         let allocated = !endpoint.ports.is_empty() || !endpoint.virtual_ips.is_empty();
         Self {
@@ -218,8 +240,10 @@ impl Endpoint {
     }
 }
 
-impl TaskSpec {
-    pub(crate) fn of(task: &model::TaskSpec) -> Self {
+impl FromModel for TaskSpec {
+    type Model = model::TaskSpec;
+
+    fn of(task: &model::TaskSpec) -> Self {
         Self {
             container_spec: Some(ContainerSpec::of(&task.container)),
             plugin_spec: None,
@@ -235,7 +259,9 @@ impl TaskSpec {
     }
 }
 
-impl Resources {
+impl FromModel for Resources {
+    type Model = model::TaskResources;
+
     fn of(resources: &model::TaskResources) -> Self {
         // GPUs are reserved by a label.
         let generic =
@@ -262,7 +288,9 @@ impl Resources {
     }
 }
 
-impl RestartPolicy {
+impl FromModel for RestartPolicy {
+    type Model = model::RestartConfig;
+
     fn of(restart: &model::RestartConfig) -> Self {
         let condition = match restart.condition {
             model::RestartCondition::Any => "any",
@@ -278,7 +306,9 @@ impl RestartPolicy {
     }
 }
 
-impl Placement {
+impl FromModel for Placement {
+    type Model = model::Placement;
+
     fn of(placement: &model::Placement) -> Self {
         let spread = |label: &String| Preference { spread: Some(Spread { spread_descriptor: label.clone() }) };
         let platforms = placement.platforms.iter();
@@ -291,7 +321,9 @@ impl Placement {
     }
 }
 
-impl NetworkAttachment {
+impl FromModel for NetworkAttachment {
+    type Model = model::NetworkAttachmentConfig;
+
     fn of(network: &model::NetworkAttachmentConfig) -> Self {
         Self {
             target: network.target.clone(),
@@ -301,7 +333,9 @@ impl NetworkAttachment {
     }
 }
 
-impl ContainerSpec {
+impl FromModel for ContainerSpec {
+    type Model = model::TaskContainer;
+
     fn of(container: &model::TaskContainer) -> Self {
         Self {
             image: container.image.clone(),
@@ -313,7 +347,7 @@ impl ContainerSpec {
             dir: container.dir.clone(),
             user: container.user.clone(),
             groups: container.groups.clone(),
-            privileges: Privileges::of(&container.security_opt),
+            privileges: from_security_options(&container.security_opt),
             init: container.init,
             stop_signal: container.stop_signal.clone(),
             tty: container.tty,
@@ -340,7 +374,9 @@ impl ContainerSpec {
     }
 }
 
-impl SecretReference {
+impl FromModel for SecretReference {
+    type Model = model::SecretReference;
+
     fn of(secret: &model::SecretReference) -> Self {
         Self {
             file: Some(FileTarget::of(&secret.file)),
@@ -350,7 +386,9 @@ impl SecretReference {
     }
 }
 
-impl ConfigReference {
+impl FromModel for ConfigReference {
+    type Model = model::ConfigReference;
+
     fn of(config: &model::ConfigReference) -> Self {
         Self {
             file: Some(FileTarget::of(&config.file)),
@@ -361,7 +399,9 @@ impl ConfigReference {
     }
 }
 
-impl FileTarget {
+impl FromModel for FileTarget {
+    type Model = model::FileTarget;
+
     fn of(file: &model::FileTarget) -> Self {
         Self { name: file.name.clone(), uid: file.uid.clone(), gid: file.gid.clone(), mode: file.mode }
     }

@@ -1,7 +1,7 @@
 //! Tracks which parts of a service spec the client omitted, so that the spec is returned as it was sent. Tools compare
 //! their desired spec with the returned one.
 
-use super::service::{ServiceSpec, TaskSpec};
+use skep_api_types::service::{ServiceSpec, TaskSpec};
 use std::collections::BTreeSet;
 use std::mem::take;
 
@@ -40,23 +40,19 @@ const PARTS: [OptionalPart; 8] = [
     ),
 ];
 
-impl ServiceSpec {
-    /// Returns the names of the spec parts that the client omitted.
-    pub(super) fn left_out(&self) -> BTreeSet<String> {
-        PARTS.iter().filter(|(_, is_missing, _)| is_missing(self)).map(|(name, ..)| (*name).to_owned()).collect()
-    }
-
-    /// Removes the named parts from the spec.
-    pub(super) fn remove_parts(&mut self, parts: &BTreeSet<String>) {
-        PARTS.iter().filter(|(name, ..)| parts.contains(*name)).for_each(|(.., remove)| remove(self));
-    }
+/// Returns the names of the spec parts that the client omitted.
+pub(super) fn omitted_parts(spec: &ServiceSpec) -> BTreeSet<String> {
+    PARTS.iter().filter(|(_, is_missing, _)| is_missing(spec)).map(|(name, ..)| (*name).to_owned()).collect()
 }
 
-impl TaskSpec {
-    /// Removes the parts of the task template that the client omitted.
-    pub(super) fn without_omitted_parts(self, left_out: &BTreeSet<String>) -> Self {
-        let mut service = ServiceSpec { task_template: self, ..ServiceSpec::default() };
-        service.remove_parts(left_out);
-        service.task_template
-    }
+/// Removes the named parts from the spec.
+pub(super) fn remove_parts(spec: &mut ServiceSpec, parts: &BTreeSet<String>) {
+    PARTS.iter().filter(|(name, ..)| parts.contains(*name)).for_each(|(.., remove)| remove(spec));
+}
+
+/// Removes the parts of the task template that the client omitted.
+pub(super) fn without_omitted_parts(task: TaskSpec, left_out: &BTreeSet<String>) -> TaskSpec {
+    let mut service = ServiceSpec { task_template: task, ..ServiceSpec::default() };
+    remove_parts(&mut service, left_out);
+    service.task_template
 }

@@ -1,41 +1,58 @@
 //! The `Skep` field of a service, which shows the state of the features that `skep.*` labels configure.
 
-use serde_json::{Map, Value, json};
+use skep_api_types::service::{self as shared, BackupStatus, ServiceExtensions};
 use skep_model::Timestamp;
-use skep_model::schedule::{Run, Schedule};
+use skep_model::schedule::{Run, RunResult, Schedule};
 use skep_model::service::Service;
 
 /// Builds the `Skep` field. Returns `None` if the service has no skep-specific state.
-pub(super) fn of(service: &Service) -> Option<Value> {
-    let backup = service.backup.as_ref().map(|backup| json!({"SucceededAt": format_time(backup.succeeded_at)}));
-    let fields = [
-        ("ImageID", service.spec.task.container.image_pin.as_ref().map(|pin| json!(pin.id))),
-        ("Schedule", service.schedule.as_ref().map(schedule)),
-        ("VolumeNodes", (!service.homes.is_empty()).then(|| json!(service.homes))),
-        ("VolumeRisk", skep_manager::volumes::overlap_risk(service).map(Value::from)),
-        ("Backup", backup),
-        ("Troubles", (!service.troubles.is_empty()).then(|| json!(service.troubles))),
-    ];
-    let present: Map<String, Value> =
-        fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-    (!present.is_empty()).then_some(Value::Object(present))
+pub(super) fn of(service: &Service) -> Option<ServiceExtensions> {
+    let extensions = ServiceExtensions {
+        image_id: service.spec.task.container.image_pin.as_ref().map(|pin| pin.id.clone()),
+        schedule: service.schedule.as_ref().map(schedule),
+        volume_nodes: service.homes.iter().map(|(volume, node)| (volume.clone(), node.to_string())).collect(),
+        volume_risk: skep_manager::volumes::overlap_risk(service),
+        backup: service.backup.as_ref().map(|backup| BackupStatus { succeeded_at: format_time(backup.succeeded_at) }),
+        troubles: service.troubles.clone(),
+    };
+    (extensions != ServiceExtensions::default()).then_some(extensions)
 }
 
 fn format_time(at: Timestamp) -> Option<String> {
     at.is_set().then(|| at.to_rfc3339())
 }
 
-fn schedule(schedule: &Schedule) -> Value {
-    let runs: Vec<Value> = schedule.runs.iter().map(run).collect();
-    json!({
-        "Pattern": schedule.pattern, "Zone": schedule.zone, "Next": format_time(schedule.next),
-        "Queued": format_time(schedule.queued), "Runs": runs,
-    })
+fn schedule(schedule: &Schedule) -> shared::Schedule {
+    shared::Schedule {
+        pattern: schedule.pattern.clone(),
+        zone: schedule.zone.clone(),
+        next: format_time(schedule.next),
+        queued: format_time(schedule.queued),
+        runs: schedule.runs.iter().map(run).collect(),
+    }
 }
 
-fn run(run: &Run) -> Value {
-    json!({
-        "Number": run.number, "Due": format_time(run.due), "StartedAt": format_time(run.started_at), "EndedAt": format_time(run.ended_at),
-        "Result": run.result, "TaskID": run.task, "NodeID": run.node, "ExitCode": run.exit_code, "Error": run.error,
-    })
+fn run(run: &Run) -> shared::Run {
+    shared::Run {
+        number: run.number,
+        due: format_time(run.due),
+        started_at: format_time(run.started_at),
+        ended_at: format_time(run.ended_at),
+        result: result_name(run.result).into(),
+        task_id: run.task.to_string(),
+        node_id: run.node.to_string(),
+        exit_code: run.exit_code,
+        error: run.error.clone(),
+    }
+}
+
+fn result_name(result: RunResult) -> &'static str {
+    match result {
+        RunResult::Running => "running",
+        RunResult::Complete => "complete",
+        RunResult::Failed => "failed",
+        RunResult::Replaced => "replaced",
+        RunResult::Skipped => "skipped",
+        RunResult::Missed => "missed",
+    }
 }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::json::IntoModel;
 use serde_json::{Value, json};
 use skep_model::{ErrorKind, Result};
 

@@ -1,13 +1,16 @@
 //! Converts a service from the API type to the model. Unsupported fields are rejected by name.
 
-use super::service::{
+use super::config::check_env;
+use super::host_config::ulimit_to_model;
+use super::privileges::to_security_options;
+use super::service_omitted::omitted_parts;
+use super::{IntoModel, duration_from_nanos, reject_unsupported, unsupported_error};
+use skep_api_types::container::Healthcheck;
+use skep_api_types::mount::{Driver, Mount};
+use skep_api_types::service::{
     ConfigReference, ContainerSpec, EndpointSpec, FileTarget, Mode, NetworkAttachment, Placement, PortConfig,
     Resources, RestartPolicy, SecretReference, ServiceSpec, TaskSpec, UpdateConfig,
 };
-use super::{duration_from_nanos, reject_unsupported, unsupported_error};
-use crate::json::config::{Healthcheck, check_env};
-use crate::json::host_config::Ulimit;
-use crate::json::mount::{Driver, Mount};
 use skep_model::node::Platform as ModelPlatform;
 use skep_model::service as model;
 use skep_model::stored::Unknown;
@@ -24,13 +27,15 @@ fn task_duration(what: &str, nanos: i64) -> Result<Duration> {
     duration_from_nanos(&format!("rpc error: code = InvalidArgument desc = TaskSpec: {what}"), nanos)
 }
 
-impl ServiceSpec {
+impl IntoModel for ServiceSpec {
+    type Model = model::ServiceSpec;
+
     /// Converts to the model type.
     ///
     /// # Errors
     /// Reports the first malformed or unsupported field.
-    pub(crate) fn into_model(self) -> Result<model::ServiceSpec> {
-        let left_out = self.left_out();
+    fn into_model(self) -> Result<model::ServiceSpec> {
+        let left_out = omitted_parts(&self);
         let mut task = self.task_template;
         if task.networks.is_empty() {
             task.networks = self.networks;
@@ -40,9 +45,9 @@ impl ServiceSpec {
             labels: self.labels,
             task: task.into_model()?,
             mode: self.mode.into_model()?,
-            update: self.update_config.map(|config| config.into_model("update")).transpose()?,
+            update: self.update_config.map(|config| update_config_to_model(config, "update")).transpose()?,
             // A failed rollback cannot be rolled back itself, so it pauses whatever its failure action says.
-            rollback: self.rollback_config.map(|config| config.into_model("rollback")).transpose()?,
+            rollback: self.rollback_config.map(|config| update_config_to_model(config, "rollback")).transpose()?,
             endpoint: self.endpoint_spec.unwrap_or_default().into_model()?,
             left_out,
             followed_nodes: Default::default(),
@@ -51,7 +56,9 @@ impl ServiceSpec {
     }
 }
 
-impl Mode {
+impl IntoModel for Mode {
+    type Model = model::ServiceMode;
+
     fn into_model(self) -> Result<model::ServiceMode> {
         match (self.replicated, self.global, self.replicated_job, self.global_job) {
             (None, None, None, None) => Ok(model::ServiceMode::default()),
@@ -70,38 +77,38 @@ impl Mode {
     }
 }
 
-impl UpdateConfig {
-    fn into_model(self, what: &str) -> Result<model::UpdateConfig> {
-        let failure_action = match self.failure_action.as_str() {
-            "" | "pause" => model::FailureAction::Pause,
-            "continue" => model::FailureAction::Continue,
-            "rollback" => model::FailureAction::Rollback,
-            other => return Err(Error::invalid(format!("unrecognized {what} failure action {other}"))),
-        };
-        let order = match self.order.as_str() {
-            "" | "stop-first" => model::UpdateOrder::StopFirst,
-            "start-first" => model::UpdateOrder::StartFirst,
-            other => return Err(Error::invalid(format!("unrecognized {what} order {other}"))),
-        };
-        // This also rejects NaN.
-        if !(0.0..=1.0).contains(&self.max_failure_ratio) {
-            let text = format!("TaskSpec: {what}-maxfailureratio cannot be less than 0 or bigger than 1");
-            return Err(invalid(&text));
-        }
-        let monitor = task_duration(&format!("{what}-monitor"), self.monitor)?;
-        Ok(model::UpdateConfig {
-            parallelism: self.parallelism,
-            delay: task_duration(&format!("{what}-delay"), self.delay)?,
-            failure_action,
-            monitor: if monitor.is_zero() { model::UpdateConfig::default().monitor } else { monitor },
-            max_failure_ratio: self.max_failure_ratio,
-            order,
-            unknown: Unknown::NONE,
-        })
+fn update_config_to_model(config: UpdateConfig, what: &str) -> Result<model::UpdateConfig> {
+    let failure_action = match config.failure_action.as_str() {
+        "" | "pause" => model::FailureAction::Pause,
+        "continue" => model::FailureAction::Continue,
+        "rollback" => model::FailureAction::Rollback,
+        other => return Err(Error::invalid(format!("unrecognized {what} failure action {other}"))),
+    };
+    let order = match config.order.as_str() {
+        "" | "stop-first" => model::UpdateOrder::StopFirst,
+        "start-first" => model::UpdateOrder::StartFirst,
+        other => return Err(Error::invalid(format!("unrecognized {what} order {other}"))),
+    };
+    // This also rejects NaN.
+    if !(0.0..=1.0).contains(&config.max_failure_ratio) {
+        let text = format!("TaskSpec: {what}-maxfailureratio cannot be less than 0 or bigger than 1");
+        return Err(invalid(&text));
     }
+    let monitor = task_duration(&format!("{what}-monitor"), config.monitor)?;
+    Ok(model::UpdateConfig {
+        parallelism: config.parallelism,
+        delay: task_duration(&format!("{what}-delay"), config.delay)?,
+        failure_action,
+        monitor: if monitor.is_zero() { model::UpdateConfig::default().monitor } else { monitor },
+        max_failure_ratio: config.max_failure_ratio,
+        order,
+        unknown: Unknown::NONE,
+    })
 }
 
-impl EndpointSpec {
+impl IntoModel for EndpointSpec {
+    type Model = model::EndpointSpec;
+
     fn into_model(self) -> Result<model::EndpointSpec> {
         let mode = match self.mode.as_str() {
             "" | "vip" => model::EndpointMode::Vip,
@@ -113,7 +120,9 @@ impl EndpointSpec {
     }
 }
 
-impl PortConfig {
+impl IntoModel for PortConfig {
+    type Model = model::PortConfig;
+
     fn into_model(self) -> Result<model::PortConfig> {
         let port = |number: u32| {
             u16::try_from(number).map_err(|_| Error::invalid(format!("invalid port {number}: 65535 is the largest")))
@@ -134,7 +143,9 @@ impl PortConfig {
     }
 }
 
-impl TaskSpec {
+impl IntoModel for TaskSpec {
+    type Model = model::TaskSpec;
+
     fn into_model(self) -> Result<model::TaskSpec> {
         reject_unsupported(&[
             ("PluginSpec", self.plugin_spec.is_some()),
@@ -151,7 +162,7 @@ impl TaskSpec {
             resources: self.resources.unwrap_or_default().into_model()?,
             restart: self.restart_policy.unwrap_or_default().into_model()?,
             placement: self.placement.unwrap_or_default().into_model()?,
-            networks: self.networks.into_iter().map(NetworkAttachment::into_model).collect(),
+            networks: self.networks.into_iter().map(attachment_to_model).collect(),
             // Options without a driver name apply to the default driver.
             log_driver: self.log_driver.filter(|driver| *driver != Driver::default()).map(|d| (d.name, d.options)),
             force_update: self.force_update,
@@ -160,7 +171,9 @@ impl TaskSpec {
     }
 }
 
-impl Resources {
+impl IntoModel for Resources {
+    type Model = model::TaskResources;
+
     fn into_model(self) -> Result<model::TaskResources> {
         reject_unsupported(&[
             ("Resources.SwapBytes", self.swap_bytes.is_some_and(|bytes| bytes != 0)),
@@ -193,7 +206,9 @@ impl Resources {
     }
 }
 
-impl RestartPolicy {
+impl IntoModel for RestartPolicy {
+    type Model = model::RestartConfig;
+
     fn into_model(self) -> Result<model::RestartConfig> {
         let condition = match self.condition.as_str() {
             "" | "any" => model::RestartCondition::Any,
@@ -216,7 +231,9 @@ impl RestartPolicy {
     }
 }
 
-impl Placement {
+impl IntoModel for Placement {
+    type Model = model::Placement;
+
     fn into_model(self) -> Result<model::Placement> {
         let mut spread = Vec::new();
         for preference in self.preferences {
@@ -238,20 +255,20 @@ impl Placement {
     }
 }
 
-impl NetworkAttachment {
-    fn into_model(self) -> model::NetworkAttachmentConfig {
-        model::NetworkAttachmentConfig {
-            target: self.target,
-            aliases: self.aliases,
-            driver_opts: self.driver_opts,
-            unknown: Unknown::NONE,
-        }
+fn attachment_to_model(attachment: NetworkAttachment) -> model::NetworkAttachmentConfig {
+    model::NetworkAttachmentConfig {
+        target: attachment.target,
+        aliases: attachment.aliases,
+        driver_opts: attachment.driver_opts,
+        unknown: Unknown::NONE,
     }
 }
 
-impl ContainerSpec {
+impl IntoModel for ContainerSpec {
+    type Model = model::TaskContainer;
+
     fn into_model(self) -> Result<model::TaskContainer> {
-        let security_opt = self.privileges.unwrap_or_default().into_options()?;
+        let security_opt = to_security_options(self.privileges.unwrap_or_default())?;
         if !matches!(self.isolation.as_str(), "" | "default") {
             return Err(Error::invalid(format!("invalid isolation mode: {}", self.isolation)));
         }
@@ -285,7 +302,7 @@ impl ContainerSpec {
             sysctls: self.sysctls,
             capability_add: self.capability_add,
             capability_drop: self.capability_drop,
-            ulimits: self.ulimits.into_iter().map(Ulimit::into_model).collect(),
+            ulimits: self.ulimits.into_iter().map(ulimit_to_model).collect(),
             oom_score_adj: self.oom_score_adj,
             security_opt,
             // Sent separately, in a request header.
@@ -298,7 +315,9 @@ impl ContainerSpec {
     }
 }
 
-impl SecretReference {
+impl IntoModel for SecretReference {
+    type Model = model::SecretReference;
+
     fn into_model(self) -> Result<model::SecretReference> {
         let Some(file) = self.file else {
             return Err(Error::invalid(format!(
@@ -309,13 +328,15 @@ impl SecretReference {
         Ok(model::SecretReference {
             secret_id: self.secret_id.into(),
             secret_name: self.secret_name,
-            file: file.into_model(),
+            file: file_to_model(file),
             unknown: Unknown::NONE,
         })
     }
 }
 
-impl ConfigReference {
+impl IntoModel for ConfigReference {
+    type Model = model::ConfigReference;
+
     fn into_model(self) -> Result<model::ConfigReference> {
         reject_unsupported(&[("a config as runtime target", self.runtime.is_some())])?;
         let Some(file) = self.file else {
@@ -327,14 +348,12 @@ impl ConfigReference {
         Ok(model::ConfigReference {
             config_id: self.config_id.into(),
             config_name: self.config_name,
-            file: file.into_model(),
+            file: file_to_model(file),
             unknown: Unknown::NONE,
         })
     }
 }
 
-impl FileTarget {
-    fn into_model(self) -> model::FileTarget {
-        model::FileTarget { name: self.name, uid: self.uid, gid: self.gid, mode: self.mode, unknown: Unknown::NONE }
-    }
+fn file_to_model(file: FileTarget) -> model::FileTarget {
+    model::FileTarget { name: file.name, uid: file.uid, gid: file.gid, mode: file.mode, unknown: Unknown::NONE }
 }

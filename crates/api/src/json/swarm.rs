@@ -1,37 +1,27 @@
 //! API types for swarm init, join, settings and tokens, and the metadata that all swarm objects share.
 
-use super::mount::Driver;
-use super::{Redacted, duration_from_nanos, is_default, to_nanos, unsupported_error, wire};
+use super::{FromModel, IntoModel, Redacted, duration_from_nanos, to_nanos, unsupported_error, wire, wrapper};
 use crate::backend::{InitRequest, JoinRequest};
-use serde::Serialize;
+use skep_api_types::meta::{Meta, Version};
+use skep_api_types::mount::Driver;
+use skep_api_types::swarm::{
+    self as shared, CaConfig, Dispatcher, EncryptionConfig, ExternalCa, JoinTokens, Orchestration, Raft, TaskDefaults,
+    TlsInfo,
+};
 use skep_model::cluster::{Cluster, ClusterSpec, ExternalCa as ModelExternalCa, Meta as ModelMeta, SecretBytes};
 use skep_model::node::{Availability, NodeDescription};
 use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
-use std::collections::BTreeMap;
 
 /// The only supported protocol for external CAs.
 const CA_PROTOCOL: &str = "cfssl";
 /// Ports that VXLAN may use.
 const DATA_PATH_PORTS: std::ops::RangeInclusive<u32> = 1024..=49151;
 
-/// The version and timestamps that are flattened into every swarm object.
-#[derive(Debug, Clone, PartialEq, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Meta {
-    version: Version,
-    created_at: String,
-    updated_at: String,
-}
+impl FromModel for Meta {
+    type Model = ModelMeta;
 
-#[derive(Debug, Clone, PartialEq, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Version {
-    pub(crate) index: u64,
-}
-
-impl Meta {
-    pub(crate) fn of(meta: &ModelMeta) -> Self {
+    fn of(meta: &ModelMeta) -> Self {
         Self {
             version: Version { index: meta.version },
             created_at: meta.created_at.to_rfc3339(),
@@ -40,64 +30,7 @@ impl Meta {
     }
 }
 
-wire!(
-    SwarmSpec {
-        #[serde(skip_serializing_if = "is_default")]
-        name: String,
-        labels: Option<BTreeMap<String, String>>,
-        orchestration: Orchestration,
-        raft: Raft,
-        dispatcher: Dispatcher,
-        #[serde(rename = "CAConfig")]
-        ca_config: CaConfig,
-        task_defaults: TaskDefaults,
-        encryption_config: EncryptionConfig,
-    }
-);
-wire!(Orchestration { #[serde(skip_serializing_if = "is_default")] task_history_retention_limit: Option<i64> });
-wire!(
-    Raft {
-        #[serde(skip_serializing_if = "is_default")]
-        snapshot_interval: u64,
-        #[serde(skip_serializing_if = "is_default")]
-        keep_old_snapshots: Option<u64>,
-        #[serde(skip_serializing_if = "is_default")]
-        log_entries_for_slow_followers: u64,
-        election_tick: u32,
-        heartbeat_tick: u32,
-    }
-);
-wire!(Dispatcher {
-    #[serde(skip_serializing_if = "is_default")]
-    heartbeat_period: i64
-});
-wire!(
-    CaConfig {
-        #[serde(skip_serializing_if = "is_default")]
-        node_cert_expiry: i64,
-        #[serde(rename = "ExternalCAs", skip_serializing_if = "is_default")]
-        external_cas: Vec<ExternalCa>,
-        #[serde(rename = "SigningCACert", skip_serializing_if = "is_default")]
-        signing_ca_cert: String,
-        #[serde(rename = "SigningCAKey", skip_serializing)]
-        signing_ca_key: Redacted,
-        #[serde(skip_serializing_if = "is_default")]
-        force_rotate: u64,
-    }
-);
-wire!(
-    ExternalCa {
-        protocol: String,
-        #[serde(rename = "URL")]
-        url: String,
-        #[serde(skip_serializing_if = "is_default")]
-        options: BTreeMap<String, String>,
-        #[serde(rename = "CACert")]
-        ca_cert: String,
-    }
-);
-wire!(TaskDefaults { #[serde(skip_serializing_if = "is_default")] log_driver: Option<Driver> });
-wire!(EncryptionConfig { auto_lock_managers: bool });
+wrapper!(SwarmSpec(shared::SwarmSpec));
 
 impl SwarmSpec {
     /// Merges these settings into `present`. Zero and absent fields keep their current values.
@@ -105,46 +38,47 @@ impl SwarmSpec {
     /// # Errors
     /// A setting is malformed or unsupported.
     pub(crate) fn merge(self, present: &ClusterSpec) -> Result<ClusterSpec> {
-        if !matches!(self.name.as_str(), "" | "default") {
+        let requested = self.0;
+        if !matches!(requested.name.as_str(), "" | "default") {
             return Err(Error::invalid(r#"invalid swarm spec: expected name to be "default""#));
         }
         super::reject_unsupported(&[(
             "TaskDefaults.LogDriver",
-            self.task_defaults.log_driver.is_some_and(|d| d != Driver::default()),
+            requested.task_defaults.log_driver.is_some_and(|d| d != Driver::default()),
         )])?;
         let mut spec = present.clone();
-        if let Some(labels) = self.labels {
+        if let Some(labels) = requested.labels {
             spec.labels = labels;
         }
-        if let Some(limit) = self.orchestration.task_history_retention_limit {
+        if let Some(limit) = requested.orchestration.task_history_retention_limit {
             spec.task_history_retention_limit = limit;
         }
-        set_if_nonzero(&mut spec.snapshot_interval, self.raft.snapshot_interval);
-        if let Some(count) = self.raft.keep_old_snapshots {
+        set_if_nonzero(&mut spec.snapshot_interval, requested.raft.snapshot_interval);
+        if let Some(count) = requested.raft.keep_old_snapshots {
             spec.keep_old_snapshots = count;
         }
-        set_if_nonzero(&mut spec.log_entries_for_slow_followers, self.raft.log_entries_for_slow_followers);
-        check_tick_unchanged("ElectionTick", spec.election_tick, self.raft.election_tick)?;
-        check_tick_unchanged("HeartbeatTick", spec.heartbeat_tick, self.raft.heartbeat_tick)?;
+        set_if_nonzero(&mut spec.log_entries_for_slow_followers, requested.raft.log_entries_for_slow_followers);
+        check_tick_unchanged("ElectionTick", spec.election_tick, requested.raft.election_tick)?;
+        check_tick_unchanged("HeartbeatTick", spec.heartbeat_tick, requested.raft.heartbeat_tick)?;
         set_if_nonzero(
             &mut spec.heartbeat_period,
-            duration_from_nanos("HeartbeatPeriod", self.dispatcher.heartbeat_period)?,
+            duration_from_nanos("HeartbeatPeriod", requested.dispatcher.heartbeat_period)?,
         );
         set_if_nonzero(
             &mut spec.node_cert_expiry,
-            duration_from_nanos("NodeCertExpiry", self.ca_config.node_cert_expiry)?,
+            duration_from_nanos("NodeCertExpiry", requested.ca_config.node_cert_expiry)?,
         );
-        spec.ca_force_rotate = spec.ca_force_rotate.max(self.ca_config.force_rotate);
+        spec.ca_force_rotate = spec.ca_force_rotate.max(requested.ca_config.force_rotate);
         spec.external_cas =
-            self.ca_config.external_cas.into_iter().map(ExternalCa::into_model).collect::<Result<_>>()?;
-        spec.signing_ca_cert = self.ca_config.signing_ca_cert;
-        spec.signing_ca_key = SecretBytes(self.ca_config.signing_ca_key.0.into_bytes());
-        spec.auto_lock_managers = self.encryption_config.auto_lock_managers;
+            requested.ca_config.external_cas.into_iter().map(ExternalCa::into_model).collect::<Result<_>>()?;
+        spec.signing_ca_cert = requested.ca_config.signing_ca_cert;
+        spec.signing_ca_key = SecretBytes(requested.ca_config.signing_ca_key.0.into_bytes());
+        spec.auto_lock_managers = requested.encryption_config.auto_lock_managers;
         Ok(spec)
     }
 
     pub(crate) fn of(spec: &ClusterSpec) -> Self {
-        Self {
+        Self(shared::SwarmSpec {
             name: spec.name.clone(),
             labels: Some(spec.labels.clone()),
             orchestration: Orchestration { task_history_retention_limit: Some(spec.task_history_retention_limit) },
@@ -165,11 +99,13 @@ impl SwarmSpec {
             },
             task_defaults: TaskDefaults::default(),
             encryption_config: EncryptionConfig { auto_lock_managers: spec.auto_lock_managers },
-        }
+        })
     }
 }
 
-impl ExternalCa {
+impl IntoModel for ExternalCa {
+    type Model = ModelExternalCa;
+
     fn into_model(self) -> Result<ModelExternalCa> {
         if self.protocol != CA_PROTOCOL {
             return Err(Error::invalid(format!("invalid CAProtocol: {:?}", self.protocol)));
@@ -182,6 +118,10 @@ impl ExternalCa {
         }
         Ok(ModelExternalCa { url: self.url, options: self.options, ca_cert: self.ca_cert, unknown: Unknown::NONE })
     }
+}
+
+impl FromModel for ExternalCa {
+    type Model = ModelExternalCa;
 
     fn of(external: &ModelExternalCa) -> Self {
         let ModelExternalCa { url, options, ca_cert, .. } = external.clone();
@@ -209,7 +149,7 @@ fn set_if_nonzero<T: Default + PartialEq>(present: &mut T, wanted: T) {
 }
 
 wire!(
-    InitBody {
+    pub(crate) InitBody {
         listen_addr: String,
         advertise_addr: String,
         data_path_addr: String,
@@ -262,7 +202,7 @@ impl InitBody {
 }
 
 wire!(
-    JoinBody {
+    pub(crate) JoinBody {
         listen_addr: String,
         advertise_addr: String,
         data_path_addr: String,
@@ -295,8 +235,8 @@ impl JoinBody {
     }
 }
 
-wire!(UnlockBody { unlock_key: Redacted });
-wire!(AddressBody { advertise_addr: String, data_path_addr: String, manager_addr: String });
+wire!(pub(crate) UnlockBody { unlock_key: Redacted });
+wire!(pub(crate) AddressBody { advertise_addr: String, data_path_addr: String, manager_addr: String });
 
 /// Parses a node availability. Empty means `active`.
 ///
@@ -311,50 +251,10 @@ pub(crate) fn parse_availability(text: &str) -> Result<Availability> {
     }
 }
 
-/// Response of `GET /swarm`. Without the join tokens, it is also `.Swarm.Cluster` in `/info`.
-#[derive(Debug, Serialize)]
-pub(crate) struct ClusterInfo {
-    #[serde(rename = "ID")]
-    id: String,
-    #[serde(flatten)]
-    meta: Meta,
-    #[serde(rename = "Spec")]
-    spec: SwarmSpec,
-    #[serde(rename = "TLSInfo")]
-    tls_info: TlsInfo,
-    #[serde(rename = "RootRotationInProgress")]
-    root_rotation_in_progress: bool,
-    #[serde(rename = "DefaultAddrPool")]
-    default_addr_pool: Option<Vec<String>>,
-    #[serde(rename = "SubnetSize")]
-    subnet_size: u8,
-    #[serde(rename = "DataPathPort")]
-    data_path_port: u16,
-    #[serde(rename = "JoinTokens", skip_serializing_if = "Option::is_none")]
-    join_tokens: Option<JoinTokens>,
-}
+impl FromModel for TlsInfo {
+    type Model = NodeDescription;
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct JoinTokens {
-    worker: String,
-    manager: String,
-}
-
-/// A node's trust root and certificate issuer. The issuer fields are base64-encoded DER.
-#[derive(Debug, Clone, PartialEq, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct TlsInfo {
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) trust_root: String,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) cert_issuer_subject: String,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) cert_issuer_public_key: String,
-}
-
-impl TlsInfo {
-    pub(crate) fn of(description: &NodeDescription) -> Self {
+    fn of(description: &NodeDescription) -> Self {
         Self {
             trust_root: description.trust_root_pem.clone(),
             cert_issuer_subject: base64(&description.cert_issuer_subject_der),
@@ -368,15 +268,17 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }
 
+wrapper!(ClusterInfo(shared::ClusterInfo));
+
 impl ClusterInfo {
     /// Builds the response. `TLSInfo` comes from `trust`, the description of a node that has the swarm's desired trust
     /// root and issuer.
     pub(crate) fn of(cluster: &Cluster, trust: &NodeDescription, with_tokens: bool) -> Self {
         let pools: Vec<String> = cluster.default_address_pools.iter().map(ToString::to_string).collect();
-        Self {
+        Self(shared::ClusterInfo {
             id: cluster.id.to_string(),
             meta: Meta::of(&cluster.meta),
-            spec: SwarmSpec::of(&cluster.spec),
+            spec: SwarmSpec::of(&cluster.spec).0,
             tls_info: TlsInfo::of(trust),
             root_rotation_in_progress: cluster.root_ca.rotation.is_some(),
             default_addr_pool: super::list_or_null(pools),
@@ -386,7 +288,7 @@ impl ClusterInfo {
                 worker: cluster.root_ca.worker_token.clone(),
                 manager: cluster.root_ca.manager_token.clone(),
             }),
-        }
+        })
     }
 }
 

@@ -2,10 +2,14 @@
 
 use super::container::STORAGE_DRIVER;
 use super::swarm::ClusterInfo;
+use super::wrapper;
 use crate::backend::{LocalNodeState, SwarmStatus, SystemInfo};
 use crate::version::{API_VERSION, API_VERSION_MIN, SERVER_VERSION};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
+use skep_api_types::system::{
+    self as shared, Component, Peer, Plugins, RegistryConfig, SwarmInfo, VersionInfo, VersionPlatform,
+};
 use skep_model::Timestamp;
 use skep_model::image::host_architecture;
 use std::collections::BTreeMap;
@@ -75,30 +79,7 @@ fn parse_memory_total(text: &str) -> u64 {
     kib * 1024
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Version {
-    platform: Value,
-    components: Vec<Component>,
-    version: &'static str,
-    api_version: String,
-    #[serde(rename = "MinAPIVersion")]
-    min_api_version: String,
-    git_commit: &'static str,
-    go_version: &'static str,
-    os: &'static str,
-    arch: &'static str,
-    kernel_version: String,
-    build_time: &'static str,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Component {
-    name: &'static str,
-    version: &'static str,
-    details: BTreeMap<&'static str, String>,
-}
+wrapper!(Version(VersionInfo));
 
 impl Version {
     pub(crate) fn of(machine: &HostInfo) -> Self {
@@ -113,20 +94,21 @@ impl Version {
             ("MinAPIVersion", API_VERSION_MIN.to_string()),
             ("Os", "linux".to_owned()),
         ];
-        let engine = Component { name: "Engine", version: SERVER_VERSION, details: details.into_iter().collect() };
-        Self {
-            platform: json!({ "Name": concat!("skep ", env!("CARGO_PKG_VERSION")) }),
+        let details = details.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
+        let engine = Component { name: "Engine".into(), version: SERVER_VERSION.into(), details };
+        Self(VersionInfo {
+            platform: VersionPlatform { name: concat!("skep ", env!("CARGO_PKG_VERSION")).into() },
             components: vec![engine],
-            version: SERVER_VERSION,
+            version: SERVER_VERSION.into(),
             api_version: API_VERSION.to_string(),
             min_api_version: API_VERSION_MIN.to_string(),
-            git_commit: "",
-            go_version: "",
-            os: "linux",
-            arch: host_architecture(),
+            git_commit: String::new(),
+            go_version: String::new(),
+            os: "linux".into(),
+            arch: host_architecture().into(),
             kernel_version: machine.kernel.clone(),
-            build_time: "",
-        }
+            build_time: String::new(),
+        })
     }
 }
 
@@ -163,108 +145,7 @@ pub(crate) struct InfoInputs<'a> {
     pub(crate) now: Timestamp,
 }
 
-/// Response of `/info`, with fields in Docker's order.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Info {
-    #[serde(rename = "ID")]
-    id: String,
-    containers: usize,
-    containers_running: usize,
-    containers_paused: usize,
-    containers_stopped: usize,
-    images: usize,
-    driver: &'static str,
-    driver_status: Vec<(String, String)>,
-    plugins: Value,
-    memory_limit: bool,
-    swap_limit: bool,
-    cpu_cfs_period: bool,
-    cpu_cfs_quota: bool,
-    #[serde(rename = "CPUShares")]
-    cpu_shares: bool,
-    #[serde(rename = "CPUSet")]
-    cpu_set: bool,
-    pids_limit: bool,
-    #[serde(rename = "IPv4Forwarding")]
-    ipv4_forwarding: bool,
-    #[serde(rename = "BridgeNfIptables")]
-    bridge_nf_iptables: bool,
-    #[serde(rename = "BridgeNfIp6tables")]
-    bridge_nf_ip6tables: bool,
-    debug: bool,
-    n_fd: usize,
-    oom_kill_disable: bool,
-    n_goroutines: usize,
-    system_time: String,
-    logging_driver: &'static str,
-    cgroup_driver: &'static str,
-    cgroup_version: String,
-    n_events_listener: usize,
-    kernel_version: String,
-    operating_system: String,
-    #[serde(rename = "OSVersion")]
-    os_version: String,
-    #[serde(rename = "OSType")]
-    os_type: &'static str,
-    architecture: &'static str,
-    index_server_address: &'static str,
-    registry_config: Value,
-    #[serde(rename = "NCPU")]
-    ncpu: usize,
-    mem_total: u64,
-    generic_resources: Option<()>,
-    docker_root_dir: String,
-    http_proxy: String,
-    https_proxy: String,
-    no_proxy: String,
-    name: String,
-    labels: Vec<String>,
-    experimental_build: bool,
-    server_version: &'static str,
-    runtimes: Value,
-    default_runtime: &'static str,
-    swarm: Swarm,
-    live_restore_enabled: bool,
-    isolation: &'static str,
-    init_binary: &'static str,
-    containerd_commit: Value,
-    runc_commit: Value,
-    init_commit: Value,
-    security_options: Vec<&'static str>,
-    #[serde(rename = "CDISpecDirs")]
-    cdi_spec_dirs: Vec<String>,
-    warnings: Option<Vec<String>>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Swarm {
-    #[serde(rename = "NodeID")]
-    node_id: String,
-    node_addr: String,
-    local_node_state: &'static str,
-    control_available: bool,
-    error: String,
-    remote_managers: Option<Vec<Peer>>,
-    #[serde(skip_serializing_if = "super::is_default")]
-    nodes: usize,
-    /// The swarm's feature level. This field is a skep extension.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    feature_level: Option<String>,
-    #[serde(skip_serializing_if = "super::is_default")]
-    managers: usize,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cluster: Option<ClusterInfo>,
-}
-
-#[derive(Debug, Serialize)]
-struct Peer {
-    #[serde(rename = "NodeID")]
-    node_id: String,
-    #[serde(rename = "Addr")]
-    addr: String,
-}
+wrapper!(Info(shared::Info));
 
 impl Info {
     pub(crate) fn of(facts: InfoInputs<'_>) -> Self {
@@ -278,20 +159,21 @@ impl Info {
             ("name=userns", system.maps_users),
             ("name=cgroupns", !v1),
         ];
-        Self {
+        Self(shared::Info {
             id: system.id.clone(),
             containers: counts.running + counts.paused + counts.stopped,
             containers_running: counts.running,
             containers_paused: counts.paused,
             containers_stopped: counts.stopped,
             images: counts.images,
-            driver: STORAGE_DRIVER,
+            driver: STORAGE_DRIVER.into(),
             driver_status: vec![pair("Supports d_type", "true"), pair("Load Balancer", &balancer)],
-            plugins: json!({
-                "Volume": ["local", "sshfs"],
-                "Network": ["bridge", "host", "ipvlan", "macvlan", "null", "overlay"], "Authorization": null,
-                "Log": skep_engine::container::LOG_DRIVERS
-            }),
+            plugins: Plugins {
+                authorization: None,
+                log: skep_engine::container::LOG_DRIVERS.iter().map(ToString::to_string).collect(),
+                network: ["bridge", "host", "ipvlan", "macvlan", "null", "overlay"].map(String::from).into(),
+                volume: ["local", "sshfs"].map(String::from).into(),
+            },
             memory_limit: true,
             swap_limit: machine.swap_accounting,
             cpu_cfs_period: true,
@@ -308,16 +190,16 @@ impl Info {
             oom_kill_disable: v1,
             n_goroutines: 0,
             system_time: now.to_rfc3339(),
-            logging_driver: "json-file",
-            cgroup_driver: "cgroupfs",
+            logging_driver: "json-file".into(),
+            cgroup_driver: "cgroupfs".into(),
             cgroup_version: machine.cgroup_version.to_string(),
             n_events_listener: 0,
             kernel_version: machine.kernel.clone(),
             operating_system: machine.os_name.clone(),
             os_version: machine.os_version.clone(),
-            os_type: "linux",
-            architecture: std::env::consts::ARCH,
-            index_server_address: "https://index.docker.io/v1/",
+            os_type: "linux".into(),
+            architecture: std::env::consts::ARCH.into(),
+            index_server_address: "https://index.docker.io/v1/".into(),
             registry_config: registry_config(system),
             ncpu: machine.cpu_count,
             mem_total: machine.memory_bytes,
@@ -329,42 +211,44 @@ impl Info {
             name: system.hostname.clone(),
             labels: system.labels.iter().map(|(key, value)| format!("{key}={value}")).collect(),
             experimental_build: false,
-            server_version: SERVER_VERSION,
+            server_version: SERVER_VERSION.into(),
             // The runtime names that clients know are aliases of skep's only runtime.
             runtimes: json!({ "io.containerd.runc.v2": { "path": "skep" }, "runc": { "path": "skep" }, "skep": { "path": "skep" } }),
-            default_runtime: "runc",
-            swarm: Swarm::of(swarm),
+            default_runtime: "runc".into(),
+            swarm: swarm_info(swarm),
             // Containers always outlive the daemon.
             live_restore_enabled: true,
-            isolation: "",
-            init_binary: "skep",
+            isolation: String::new(),
+            init_binary: "skep".into(),
             containerd_commit: commit(),
             runc_commit: commit(),
             init_commit: commit(),
-            security_options: security.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name).collect(),
+            security_options: security
+                .into_iter()
+                .filter(|(_, is_on)| *is_on)
+                .map(|(name, _)| name.to_owned())
+                .collect(),
             cdi_spec_dirs: system.cdi_directories.iter().map(|path| path.display().to_string()).collect(),
             warnings: super::list_or_null(warnings),
-        }
+        })
     }
 }
 
-impl Swarm {
-    fn of(section: SwarmSection) -> Self {
-        let SwarmSection { status, cluster, nodes, feature_level, managers } = section;
-        let peers = status.remote_managers.into_iter();
-        let peers = peers.map(|(node_id, addr)| Peer { node_id: node_id.to_string(), addr });
-        Self {
-            node_id: status.node_id.to_string(),
-            node_addr: status.node_addr,
-            local_node_state: state_name(status.state),
-            control_available: status.control_available,
-            error: status.error,
-            remote_managers: super::list_or_null(peers.collect()),
-            nodes,
-            feature_level,
-            managers,
-            cluster,
-        }
+fn swarm_info(section: SwarmSection) -> SwarmInfo {
+    let SwarmSection { status, cluster, nodes, feature_level, managers } = section;
+    let peers = status.remote_managers.into_iter();
+    let peers = peers.map(|(node_id, addr)| Peer { node_id: node_id.to_string(), addr });
+    SwarmInfo {
+        node_id: status.node_id.to_string(),
+        node_addr: status.node_addr,
+        local_node_state: state_name(status.state).into(),
+        control_available: status.control_available,
+        error: status.error,
+        remote_managers: super::list_or_null(peers.collect()),
+        nodes,
+        feature_level,
+        managers,
+        cluster: cluster.map(|cluster| cluster.0),
     }
 }
 
@@ -387,9 +271,9 @@ pub(crate) fn swarm_header(status: &SwarmStatus) -> &'static str {
     }
 }
 
-fn registry_config(system: &SystemInfo) -> Value {
+fn registry_config(system: &SystemInfo) -> RegistryConfig {
     let mut cidrs = vec!["127.0.0.0/8".to_owned(), "::1/128".to_owned()];
-    let mut indexes = serde_json::Map::new();
+    let mut indexes = BTreeMap::new();
     for registry in &system.insecure_registries {
         if registry.parse::<ipnet::IpNet>().is_ok() {
             cidrs.push(registry.clone());
@@ -401,7 +285,7 @@ fn registry_config(system: &SystemInfo) -> Value {
     let mirrors = &system.registry_mirrors;
     let hub = json!({ "Name": "docker.io", "Mirrors": mirrors, "Secure": true, "Official": true });
     indexes.insert("docker.io".into(), hub);
-    json!({ "InsecureRegistryCIDRs": cidrs, "IndexConfigs": indexes, "Mirrors": mirrors })
+    RegistryConfig { index_configs: indexes, insecure_registry_cidrs: cidrs, mirrors: mirrors.clone() }
 }
 
 /// Body of `/auth`. Does not implement `Debug`, because it holds a password.

@@ -1,65 +1,26 @@
 //! API types and filters for swarm tasks.
 
-use super::is_default;
 use super::network::TaskNetwork;
 use super::node::assigned_resources_json;
-use super::service::{PortConfig, TaskSpec};
-use super::swarm::{Meta, Version};
+use super::service_omitted::without_omitted_parts;
+use super::{FromModel, wrapper};
 use crate::filters::Filters;
-use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+use skep_api_types::meta::{Meta, Version};
+use skep_api_types::service::{PortConfig, TaskSpec};
+use skep_api_types::task::{self as shared, ContainerStatus, PortStatus, TaskStatus};
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, PortConfig as Published, PublishMode, Service};
 use skep_model::task::{Task as Model, TaskState};
 use skep_model::{Error, Result};
 use skep_os::now;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) const FILTERS: [&str; 8] =
     ["_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service"];
 
-/// A task in API responses, with fields in Docker's order.
-#[derive(Debug, Serialize)]
-pub(crate) struct Task {
-    #[serde(rename = "ID")]
-    id: String,
-    #[serde(flatten)]
-    meta: Meta,
-    #[serde(rename = "Labels")]
-    labels: Map<String, Value>,
-    #[serde(rename = "Spec")]
-    spec: TaskSpec,
-    #[serde(rename = "ServiceID", skip_serializing_if = "is_default")]
-    service_id: String,
-    #[serde(rename = "Slot", skip_serializing_if = "is_default")]
-    slot: u64,
-    #[serde(rename = "NodeID", skip_serializing_if = "is_default")]
-    node_id: String,
-    #[serde(rename = "Status")]
-    status: Status,
-    #[serde(rename = "DesiredState")]
-    desired_state: &'static str,
-    #[serde(rename = "NetworksAttachments", skip_serializing_if = "Vec::is_empty")]
-    attachments: Vec<Value>,
-    #[serde(rename = "GenericResources", skip_serializing_if = "Vec::is_empty")]
-    generic_resources: Vec<Value>,
-    #[serde(rename = "JobIteration", skip_serializing_if = "Option::is_none")]
-    job_iteration: Option<Version>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Status {
-    timestamp: String,
-    state: &'static str,
-    #[serde(skip_serializing_if = "is_default")]
-    message: String,
-    #[serde(skip_serializing_if = "is_default")]
-    err: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    container_status: Option<Value>,
-    port_status: Value,
-}
+wrapper!(Task(shared::Task));
 
 impl Task {
     /// Converts a task to the API type. If its `service` still exists, spec parts that the client omitted are hidden.
@@ -80,23 +41,23 @@ impl Task {
             Some(json!({ "Network": TaskNetwork::of(network), "Addresses": addresses }))
         });
         let attachments = ingress_attachment(task, node, networks).into_iter().chain(attachments).collect();
-        Self {
+        Self(shared::Task {
             id: task.id.to_string(),
             meta: Meta::of(&task.meta),
-            labels: Map::new(),
+            labels: BTreeMap::new(),
             spec: match made_from {
-                Some(spec) => TaskSpec::of(&task.spec).without_omitted_parts(&spec.left_out),
+                Some(spec) => without_omitted_parts(TaskSpec::of(&task.spec), &spec.left_out),
                 None => TaskSpec::of(&task.spec),
             },
             service_id: task.service_id.to_string(),
             slot: task.public_slot(),
             node_id: task.node_id.to_string(),
-            status: Status::of(task),
-            desired_state: task.desired_state.as_str(),
+            status: TaskStatus::of(task),
+            desired_state: task.desired_state.as_str().into(),
             attachments,
             generic_resources: assigned_resources_json(&task.resources),
             job_iteration: task.job_iteration.map(|index| Version { index }),
-        }
+        })
     }
 }
 
@@ -113,21 +74,23 @@ fn ingress_attachment(task: &Model, node: Option<&Node>, networks: &[Arc<Cluster
     Some(json!({ "Network": TaskNetwork::of(network), "Addresses": [address.to_string()] }))
 }
 
-impl Status {
+impl FromModel for TaskStatus {
+    type Model = Model;
+
     fn of(task: &Model) -> Self {
         let status = &task.status;
         let ports: Vec<PortConfig> = status.ports.iter().map(PortConfig::of).collect();
         Self {
             timestamp: status.timestamp.to_rfc3339(),
-            state: status.state.as_str(),
+            state: status.state.as_str().into(),
             message: status.message.clone(),
             err: if status.err.is_empty() { task.held_reason(now()).unwrap_or_default() } else { status.err.clone() },
-            container_status: status.container.as_ref().map(|container| {
-                json!({
-                    "ContainerID": container.container_id, "PID": container.pid, "ExitCode": container.exit_code
-                })
+            container_status: status.container.as_ref().map(|container| ContainerStatus {
+                container_id: container.container_id.to_string(),
+                exit_code: container.exit_code.into(),
+                pid: container.pid.into(),
             }),
-            port_status: if ports.is_empty() { json!({}) } else { json!({ "Ports": ports }) },
+            port_status: PortStatus { ports },
         }
     }
 }
@@ -180,7 +143,6 @@ mod tests {
     use super::*;
     use skep_model::service::{PortConfig as ModelPort, ServiceSpec};
     use skep_model::task::{TaskAttachment, TaskContainerStatus};
-    use std::collections::BTreeMap;
 
     fn task() -> Model {
         let mut task = Model {

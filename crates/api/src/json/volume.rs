@@ -1,8 +1,11 @@
 //! API types and filters for volumes.
 
-use super::{map_or_null, reject_unsupported, wire};
+pub(crate) use skep_api_types::volume::Usage;
+
+use super::{map_or_null, reject_unsupported, wire, wrapper};
 use crate::filters::Filters;
 use serde::Serialize;
+use skep_api_types::volume::{self as shared, VolumeStatus};
 use skep_model::Result;
 use skep_model::volume::VolumeInfo;
 use std::collections::BTreeMap;
@@ -11,7 +14,7 @@ pub(crate) const FILTERS: [&str; 4] = ["dangling", "driver", "label", "name"];
 pub(crate) const PRUNE_FILTERS: [&str; 3] = ["all", "label", "label!"];
 
 wire!(
-    CreateBody {
+    pub(crate) CreateBody {
         name: String,
         driver: String,
         driver_opts: BTreeMap<String, String>,
@@ -36,41 +39,18 @@ impl CreateBody {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Volume {
-    created_at: String,
-    driver: String,
-    labels: Option<BTreeMap<String, String>>,
-    mountpoint: String,
-    pub(crate) name: String,
-    options: Option<BTreeMap<String, String>>,
-    scope: &'static str,
-    /// Docker's field for driver-specific status. skep reports `UsedBy` and `StaleSince` in it.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    status: BTreeMap<&'static str, String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) usage_data: Option<Usage>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Usage {
-    pub(crate) ref_count: i64,
-    /// The size in bytes, or -1 if unknown.
-    pub(crate) size: i64,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
 pub(crate) struct List {
     pub(crate) volumes: Vec<Volume>,
     pub(crate) warnings: Option<Vec<String>>,
 }
 
+wrapper!(Volume(shared::Volume));
+
 impl Volume {
     pub(crate) fn of(volume: &VolumeInfo) -> Self {
         // Volume timestamps are truncated to seconds.
         let created = skep_model::Timestamp(volume.created.as_secs() * 1_000_000_000);
-        Self {
+        Self(shared::Volume {
             created_at: created.to_rfc3339(),
             driver: if volume.driver.is_empty() { "local".into() } else { volume.driver.clone() },
             labels: map_or_null(volume.labels.clone()),
@@ -78,9 +58,9 @@ impl Volume {
             name: volume.name.clone(),
             options: map_or_null(volume.options.clone()),
             status: status_fields(volume),
-            scope: if volume.global { "global" } else { "local" },
+            scope: if volume.global { "global" } else { "local" }.into(),
             usage_data: None,
-        }
+        })
     }
 }
 
@@ -96,10 +76,11 @@ pub(crate) fn matches_filters(volume: &VolumeInfo, used: bool, filters: &Filters
         && filters.labels("label", &volume.labels))
 }
 
-fn status_fields(volume: &VolumeInfo) -> BTreeMap<&'static str, String> {
-    let used_by = (!volume.used_by.is_empty()).then(|| ("UsedBy", volume.used_by.clone()));
-    let stale_since = volume.stale_since.is_set().then(|| ("StaleSince", volume.stale_since.to_rfc3339()));
-    used_by.into_iter().chain(stale_since).collect()
+fn status_fields(volume: &VolumeInfo) -> VolumeStatus {
+    VolumeStatus {
+        stale_since: volume.stale_since.is_set().then(|| volume.stale_since.to_rfc3339()),
+        used_by: (!volume.used_by.is_empty()).then(|| volume.used_by.clone()),
+    }
 }
 
 #[cfg(test)]

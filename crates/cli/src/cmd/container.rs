@@ -3,7 +3,6 @@
 use super::inspect::{CONTAINER, inspect_with_query};
 use super::ports::ports;
 use super::{container_files, container_resources, copy, for_each, process};
-use crate::cell::text;
 use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::container::{Container, Kill, Logs, Port, Ps, Rename, Rm, Stop, Top};
 use crate::format::{Listing, effective_format, format_labels, table_with_min_width};
@@ -12,6 +11,8 @@ use crate::{Client, Failure, Outcome, humanize, raw_format, stream};
 use anyhow::anyhow;
 use chrono::Utc;
 use serde_json::{Value, json};
+use skep_api_types::container::{ContainerSummary, Processes, WaitResponse};
+use skep_api_types::mount::MountPoint;
 use skep_units::size;
 use std::fmt::Write as _;
 
@@ -77,8 +78,8 @@ pub(crate) async fn list(client: &Client, flags: &Ps) -> Outcome {
         ("size", if size { "1" } else { "" }),
         ("filters", &encode_filters(&flags.list.filter)?),
     ]);
-    let answer = client.get(&format!("/containers/json{path}")).await?;
-    let rows = answer.as_array().into_iter().flatten().map(|c| row(c, flags.list.no_trunc)).collect();
+    let containers: Vec<ContainerSummary> = client.get_as(&format!("/containers/json{path}")).await?;
+    let rows = containers.iter().map(|container| row(container, flags.list.no_trunc)).collect();
     let mut columns = COLUMNS.to_vec();
     if flags.size {
         columns.push(("Size", "SIZE"));
@@ -97,44 +98,29 @@ fn shows_size(format: &str) -> anyhow::Result<bool> {
     }
 }
 
-pub(crate) fn row(container: &Value, whole: bool) -> Value {
-    let id = text(&container["Id"]);
-    let command = text(&container["Command"]);
-    let names: Vec<&str> = container["Names"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .map(|n| n.trim_start_matches('/'))
-        .collect();
-    let mounts = container["Mounts"].as_array().into_iter().flatten();
-    let mounts: Vec<String> = mounts
-        .map(|m| text(m.get("Name").filter(|n| n.as_str() != Some("")).unwrap_or_else(|| &m["Source"])))
-        .collect();
-    let networks: Vec<&str> = container["NetworkSettings"]["Networks"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name.as_str())
-        .collect();
-    let written = size::format_decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
-    let size = match container["SizeRootFs"].as_f64().filter(|size| *size > 0.0) {
-        Some(whole) => format!("{written} (virtual {})", size::format_decimal(whole)),
-        None => written,
-    };
-    let created = container["Created"].as_i64().unwrap_or(0);
+pub(crate) fn row(container: &ContainerSummary, no_trunc: bool) -> Value {
+    let names: Vec<&str> = container.names.iter().map(|name| name.trim_start_matches('/')).collect();
+    let command =
+        if no_trunc { container.command.clone() } else { humanize::truncate_with_ellipsis(&container.command, 20) };
+    let mount_name = |mount: &MountPoint| if mount.name.is_empty() { mount.source.clone() } else { mount.name.clone() };
+    let mounts: Vec<String> = container.mounts.iter().map(mount_name).collect();
+    let networks: Vec<&str> = container.network_settings.networks.keys().map(String::as_str).collect();
+    let mut size = size::format_decimal(container.size_rw as f64);
+    if container.size_root_fs > 0 {
+        size = format!("{size} (virtual {})", size::format_decimal(container.size_root_fs as f64));
+    }
     json!({
-        "ID": if whole { id } else { humanize::short_id(&id) },
-        "Image": container["Image"],
-        "Command": format!("\"{}\"", if whole { command } else { humanize::truncate_with_ellipsis(&command, 20) }),
-        "CreatedAt": humanize::go_time_of_seconds(created),
-        "RunningFor": humanize::format_unix_time_ago(created, Utc::now()),
-        "Status": container["Status"],
-        "State": container["State"],
-        "Ports": ports(&container["Ports"]),
+        "ID": if no_trunc { container.id.clone() } else { humanize::short_id(&container.id) },
+        "Image": container.image,
+        "Command": format!("\"{command}\""),
+        "CreatedAt": humanize::go_time_of_seconds(container.created),
+        "RunningFor": humanize::format_unix_time_ago(container.created, Utc::now()),
+        "Status": container.status,
+        "State": container.state,
+        "Ports": ports(&container.ports),
         "Names": names.join(","),
-        "Labels": format_labels(&container["Labels"]),
-        "Label": container["Labels"],
+        "Labels": format_labels(&container.labels),
+        "Label": container.labels,
         "Mounts": mounts.join(","),
         "LocalVolumes": mounts.len().to_string(),
         "Networks": networks.join(","),
@@ -203,14 +189,15 @@ pub(crate) async fn rename(client: &Client, flags: &Rename) -> Outcome {
 
 pub(crate) async fn wait(client: &Client, names: &[String]) -> Outcome {
     for_each(names, |name| async move {
-        let answer = client.post(&format!("/containers/{}/wait", encode_segment(name)), Value::Null).await?;
-        Ok(Some(answer["StatusCode"].to_string()))
+        let response: WaitResponse =
+            client.post_as(&format!("/containers/{}/wait", encode_segment(name)), Value::Null).await?;
+        Ok(response.status_code.map(|code| code.to_string()))
     })
     .await
 }
 
 pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
-    let seen = client.get(&format!("/containers/{}/json", encode_segment(&flags.container))).await?;
+    let container = client.container(&flags.container).await?;
     let now = Utc::now();
     let one = |on: bool| if on { "1" } else { "" };
     let options = query(&[
@@ -225,22 +212,22 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
     ]);
     let answer =
         stream::get_stream(client, &format!("/containers/{}/logs{options}", encode_segment(&flags.container))).await?;
-    let multiplexed = seen["Config"]["Tty"] != true;
+    let multiplexed = !container.config.tty;
     stream::copy_output(stream::body_reader(answer), multiplexed).await
 }
 
 pub(crate) async fn port(client: &Client, flags: &Port) -> Outcome {
-    let seen = client.get(&format!("/containers/{}/json", encode_segment(&flags.container))).await?;
+    let container = client.container(&flags.container).await?;
     let wanted = flags.port.as_ref().map(|p| if p.contains('/') { p.clone() } else { format!("{p}/tcp") });
     let mut lines = String::new();
-    for (port, bindings) in seen["NetworkSettings"]["Ports"].as_object().into_iter().flatten() {
+    for (port, bindings) in &container.network_settings.ports {
         if wanted.as_ref().is_some_and(|w| w != port) {
             continue;
         }
-        for binding in bindings.as_array().into_iter().flatten() {
-            let ip = text(&binding["HostIp"]);
-            let host = text(&binding["HostPort"]);
-            let ip = if ip.contains(':') { format!("[{ip}]") } else { ip };
+        for binding in bindings.iter().flatten() {
+            let ip = &binding.host_ip;
+            let host = &binding.host_port;
+            let ip = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };
             let _ = match &wanted {
                 Some(_) => writeln!(lines, "{ip}:{host}"),
                 None => writeln!(lines, "{port} -> {ip}:{host}"),
@@ -261,9 +248,8 @@ const TOP_WIDTH_MIN: usize = 20;
 
 pub(crate) async fn top(client: &Client, flags: &Top) -> Outcome {
     let options = query(&[("ps_args", &flags.options.join(" "))]);
-    let answer = client.get(&format!("/containers/{}/top{options}", encode_segment(&flags.container))).await?;
-    let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
-    let rows: Vec<Vec<String>> = answer["Processes"].as_array().into_iter().flatten().map(words).collect();
-    print!("{}", table_with_min_width(&words(&answer["Titles"]), &rows, TOP_WIDTH_MIN));
+    let top: Processes =
+        client.get_as(&format!("/containers/{}/top{options}", encode_segment(&flags.container))).await?;
+    print!("{}", table_with_min_width(&top.titles, &top.processes, TOP_WIDTH_MIN));
     Ok(())
 }

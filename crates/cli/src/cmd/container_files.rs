@@ -1,21 +1,22 @@
 //! `diff`, `export` and `commit`. Copying is in `copy`.
 
-use crate::cell::text;
 use crate::client::{add_parameter, encode_segment, query};
 use crate::flags::container_files::{Commit, Diff, Export};
 use crate::{Client, Outcome, stream};
 use anyhow::anyhow;
 use serde_json::Value;
+use skep_api_types::container::{FileChange, IdResponse};
 
 pub(crate) async fn diff(client: &Client, flags: &Diff) -> Outcome {
-    let answer = client.get(&format!("/containers/{}/changes", encode_segment(&flags.container))).await?;
-    for change in answer.as_array().into_iter().flatten() {
-        let kind = match change["Kind"].as_u64() {
-            Some(0) => "C",
-            Some(1) => "A",
+    let changes: Vec<FileChange> =
+        client.get_as(&format!("/containers/{}/changes", encode_segment(&flags.container))).await?;
+    for change in changes {
+        let kind = match change.kind {
+            0 => "C",
+            1 => "A",
             _ => "D",
         };
-        println!("{kind} {}", text(&change["Path"]));
+        println!("{kind} {}", change.path);
     }
     Ok(())
 }
@@ -49,6 +50,6 @@ pub(crate) async fn commit(client: &Client, flags: &Commit) -> Outcome {
     for change in &flags.change {
         add_parameter(&mut options, "changes", change);
     }
-    println!("{}", text(&client.post(&format!("/commit{options}"), Value::Null).await?["Id"]));
+    println!("{}", client.post_as::<IdResponse>(&format!("/commit{options}"), Value::Null).await?.id);
     Ok(())
 }

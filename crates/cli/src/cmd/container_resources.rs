@@ -9,6 +9,7 @@ use crate::{Client, Failure, Outcome, humanize, parse, raw_format, terminal};
 use anyhow::anyhow;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
+use skep_api_types::container::{ContainerSummary, Warnings};
 use skep_units::size;
 use std::time::Duration;
 
@@ -61,8 +62,9 @@ pub(crate) async fn stats(client: &Client, flags: &Stats) -> Outcome {
 }
 
 async fn list_container_ids(client: &Client, all: bool) -> Outcome<Vec<String>> {
-    let answer = client.get(if all { "/containers/json?all=1" } else { "/containers/json" }).await?;
-    Ok(answer.as_array().into_iter().flatten().map(|container| text(&container["Id"])).collect())
+    let containers: Vec<ContainerSummary> =
+        client.get_as(if all { "/containers/json?all=1" } else { "/containers/json" }).await?;
+    Ok(containers.into_iter().map(|container| container.id).collect())
 }
 
 async fn fetch_stats(client: &Client, name: &str) -> Outcome<Value> {
@@ -119,8 +121,9 @@ fn network_totals(interfaces: &Value) -> (f64, f64) {
 pub(crate) async fn update(client: &Client, flags: &Update) -> Outcome {
     let body = &update_body(flags)?;
     for_each(&flags.containers, |name| async move {
-        let answer = client.post(&format!("/containers/{}/update", encode_segment(name)), body.clone()).await?;
-        super::service_response::print_warnings(&answer);
+        let response: Warnings =
+            client.post_as(&format!("/containers/{}/update", encode_segment(name)), body.clone()).await?;
+        super::service_response::print_warnings(&response.warnings);
         Ok(Some(name.to_owned()))
     })
     .await

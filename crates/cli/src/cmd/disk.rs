@@ -1,12 +1,15 @@
 //! `system df`: shows disk usage and how much of it is reclaimable.
 
-use crate::cell::text;
 use crate::flags::system::Df;
 use crate::format::{Listing, table};
 use crate::{Client, Outcome, humanize, raw_format};
 use anyhow::anyhow;
 use chrono::Utc;
 use serde_json::{Value, json};
+use skep_api_types::container::ContainerSummary;
+use skep_api_types::image::ImageSummary;
+use skep_api_types::system::{BuildCacheRecord, DiskUsage};
+use skep_api_types::volume::{Usage, Volume};
 use skep_units::size;
 
 const COLUMNS: [(&str, &str); 5] =
@@ -16,7 +19,7 @@ pub(crate) async fn usage(client: &Client, flags: &Df) -> Outcome {
     if flags.verbose && !flags.format.is_empty() {
         return Err(anyhow!("--verbose has tables of its own: leave --format out").into());
     }
-    let usage = client.get("/system/df").await?;
+    let usage: DiskUsage = client.get_as("/system/df").await?;
     if flags.verbose {
         print!("{}", format_details(&usage));
         return Ok(());
@@ -26,105 +29,134 @@ pub(crate) async fn usage(client: &Client, flags: &Df) -> Outcome {
 }
 
 /// Renders the verbose output, with one table per object type.
-fn format_details(usage: &Value) -> String {
-    let size = |value: &Value| {
-        value.as_f64().filter(|size| *size >= 0.0).map_or_else(|| "N/A".to_owned(), size::format_decimal)
-    };
-    let ago = |value: &Value| humanize::format_unix_time_ago(value.as_i64().unwrap_or(0), Utc::now());
-    let part = |title: &str, headers: &[&str], list: &str, row: &dyn Fn(&Value) -> Vec<String>| {
-        let headers: Vec<String> = headers.iter().map(|&header| header.to_owned()).collect();
-        let rows: Vec<Vec<String>> = usage[list].as_array().into_iter().flatten().map(row).collect();
-        format!("{title} space usage:\n\n{}\n", table(&headers, &rows))
-    };
-    let images = part(
-        "Images",
-        &["REPOSITORY", "TAG", "IMAGE ID", "CREATED", "SIZE", "SHARED SIZE", "UNIQUE SIZE", "CONTAINERS"],
-        "Images",
-        &|image| {
-            let name = text(&image["RepoTags"][0]);
-            let (repository, tag) = name.rsplit_once(':').unwrap_or(("<none>", "<none>"));
-            let whole = &image["Size"];
-            let shared = &image["SharedSize"];
-            let unique = whole.as_f64().unwrap_or(0.0) - shared.as_f64().unwrap_or(0.0).max(0.0);
-            let id = humanize::short_id(&text(&image["Id"]));
-            let sizes = [size(whole), size(shared), size::format_precise(unique), image["Containers"].to_string()];
-            [repository.to_owned(), tag.to_owned(), id, ago(&image["Created"])].into_iter().chain(sizes).collect()
-        },
-    );
-    let containers = part(
-        "Containers",
-        &["CONTAINER ID", "IMAGE", "SIZE", "CREATED", "STATUS", "NAMES"],
-        "Containers",
-        &|container| {
-            let name = text(&container["Names"][0]).trim_start_matches('/').to_owned();
-            let written = size::format_decimal(container["SizeRw"].as_f64().unwrap_or(0.0));
-            let id = humanize::short_id(&text(&container["Id"]));
-            let created = ago(&container["Created"]);
-            vec![id, text(&container["Image"]), written, created, text(&container["Status"]), name]
-        },
-    );
-    let volumes = part("Local Volumes", &["VOLUME NAME", "LINKS", "SIZE"], "Volumes", &|volume| {
-        let used = &volume["UsageData"];
-        vec![text(&volume["Name"]), used["RefCount"].to_string(), size(&used["Size"])]
-    });
-    let cache = part("Build cache", &["CACHE ID", "SIZE", "USAGE"], "BuildCache", &|entry| {
-        vec![humanize::short_id(&text(&entry["ID"])), size(&entry["Size"]), text(&entry["UsageCount"])]
-    });
-    [images, containers, volumes, cache].concat()
+fn format_details(usage: &DiskUsage) -> String {
+    let image_headers =
+        ["REPOSITORY", "TAG", "IMAGE ID", "CREATED", "SIZE", "SHARED SIZE", "UNIQUE SIZE", "CONTAINERS"];
+    let container_headers = ["CONTAINER ID", "IMAGE", "SIZE", "CREATED", "STATUS", "NAMES"];
+    [
+        format_section("Images", &image_headers, usage.images.iter().map(image_cells)),
+        format_section("Containers", &container_headers, usage.containers.iter().map(container_cells)),
+        format_section("Local Volumes", &["VOLUME NAME", "LINKS", "SIZE"], usage.volumes.iter().map(volume_cells)),
+        format_section("Build cache", &["CACHE ID", "SIZE", "USAGE"], usage.build_cache.iter().map(cache_cells)),
+    ]
+    .concat()
 }
 
-/// Builds the summary rows. Unknown sizes are negative and count as zero.
-fn summary_rows(usage: &Value) -> Vec<Value> {
-    let list = |name: &str| usage[name].as_array().map_or(&[][..], Vec::as_slice);
-    let size = |value: &Value| value.as_f64().filter(|size| *size > 0.0).unwrap_or(0.0);
-    let used = |image: &Value| image["Containers"].as_i64().unwrap_or(0) > 0;
-    let layers = size(&usage["LayersSize"]);
-    // Layers shared with other images are not freed by removing one image.
-    let needed =
-        sum_sizes(list("Images").iter().filter(|i| used(i)).map(|i| size(&i["Size"]) - size(&i["SharedSize"])));
-    let runs = |container: &Value| matches!(container["State"].as_str(), Some("running" | "paused" | "restarting"));
-    let written = |wanted: bool| -> f64 {
-        sum_sizes(list("Containers").iter().filter(|c| wanted || !runs(c)).map(|c| size(&c["SizeRw"])))
-    };
-    let mounted = |volume: &Value| volume["UsageData"]["RefCount"].as_i64().unwrap_or(0) > 0;
-    let stored = |wanted: bool| -> f64 {
-        sum_sizes(list("Volumes").iter().filter(|v| wanted || !mounted(v)).map(|v| size(&v["UsageData"]["Size"])))
-    };
-    let cached = |wanted: bool| -> f64 {
-        sum_sizes(list("BuildCache").iter().filter(|c| wanted || c["InUse"] != true).map(|c| size(&c["Size"])))
-    };
-    let row = |kind: &str, list: &[Value], active: usize, size: f64, free: f64| {
-        let share = if size > 0.0 && kind != "Build Cache" {
-            format!(" ({}%)", (free * 100.0 / size) as i64)
-        } else {
-            String::new()
-        };
-        json!({"Type": kind, "TotalCount": list.len().to_string(), "Active": active.to_string(),
-            "Size": size::format_precise(size), "Reclaimable": format!("{}{share}", size::format_precise(free))})
-    };
-    let count = |name: &str, active: &dyn Fn(&Value) -> bool| list(name).iter().filter(|object| active(object)).count();
+fn format_section(title: &str, headers: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let headers: Vec<String> = headers.iter().map(|&header| header.to_owned()).collect();
+    format!("{title} space usage:\n\n{}\n", table(&headers, &rows.collect::<Vec<_>>()))
+}
+
+fn image_cells(image: &ImageSummary) -> Vec<String> {
+    let (repository, tag) =
+        image.repo_tags.first().and_then(|name| name.rsplit_once(':')).unwrap_or(("<none>", "<none>"));
+    let unique = image.size - image.shared_size.max(0);
     vec![
-        row("Images", list("Images"), count("Images", &used), layers, (layers - needed).max(0.0)),
-        row("Containers", list("Containers"), count("Containers", &runs), written(true), written(false)),
-        row("Local Volumes", list("Volumes"), count("Volumes", &mounted), stored(true), stored(false)),
-        row(
-            "Build Cache",
-            list("BuildCache"),
-            count("BuildCache", &|c| c["InUse"] == true),
-            cached(true),
-            cached(false),
-        ),
+        repository.to_owned(),
+        tag.to_owned(),
+        humanize::short_id(&image.id),
+        humanize::format_unix_time_ago(image.created, Utc::now()),
+        format_size(image.size),
+        format_size(image.shared_size),
+        size::format_precise(unique as f64),
+        image.containers.to_string(),
     ]
 }
 
-/// Sums sizes starting from positive zero. `Iterator::sum` returns `-0.0` for no items, which would be printed.
-fn sum_sizes(sizes: impl Iterator<Item = f64>) -> f64 {
-    sizes.fold(0.0, |sum, size| sum + size)
+fn container_cells(container: &ContainerSummary) -> Vec<String> {
+    vec![
+        humanize::short_id(&container.id),
+        container.image.clone(),
+        size::format_decimal(container.size_rw as f64),
+        humanize::format_unix_time_ago(container.created, Utc::now()),
+        container.status.clone(),
+        container.name().to_owned(),
+    ]
+}
+
+fn volume_cells(volume: &Volume) -> Vec<String> {
+    let usage = usage_of(volume);
+    vec![volume.name.clone(), usage.ref_count.to_string(), format_size(usage.size)]
+}
+
+fn cache_cells(record: &BuildCacheRecord) -> Vec<String> {
+    vec![humanize::short_id(&record.id), format_size(record.size), record.usage_count.to_string()]
+}
+
+fn usage_of(volume: &Volume) -> Usage {
+    volume.usage_data.clone().unwrap_or(Usage { ref_count: 0, size: -1 })
+}
+
+/// Formats a size in bytes, which is negative if it is unknown.
+fn format_size(bytes: i64) -> String {
+    if bytes < 0 { "N/A".to_owned() } else { size::format_decimal(bytes as f64) }
+}
+
+/// The totals of one object type. Unknown sizes count as zero.
+#[derive(Default)]
+struct Totals {
+    count: usize,
+    active: usize,
+    bytes: i64,
+    reclaimable_bytes: i64,
+}
+
+impl Totals {
+    /// Sums up objects, each given as whether it is in use and its size.
+    fn of(objects: impl Iterator<Item = (bool, i64)>) -> Self {
+        let mut totals = Self::default();
+        for (is_active, bytes) in objects {
+            totals.count += 1;
+            totals.bytes += bytes.max(0);
+            if is_active {
+                totals.active += 1;
+            } else {
+                totals.reclaimable_bytes += bytes.max(0);
+            }
+        }
+        totals
+    }
+
+    fn of_images(usage: &DiskUsage) -> Self {
+        let used = || usage.images.iter().filter(|image| image.containers > 0);
+        // Layers shared with other images are not freed by removing one image.
+        let needed: i64 = used().map(|image| image.size.max(0) - image.shared_size.max(0)).sum();
+        let bytes = usage.layers_size.max(0);
+        Self { count: usage.images.len(), active: used().count(), bytes, reclaimable_bytes: (bytes - needed).max(0) }
+    }
+
+    fn row(&self, kind: &str) -> Value {
+        let bytes = self.bytes as f64;
+        let free = self.reclaimable_bytes as f64;
+        let mut reclaimable = size::format_precise(free);
+        if bytes > 0.0 && kind != "Build Cache" {
+            reclaimable.push_str(&format!(" ({}%)", (free * 100.0 / bytes) as i64));
+        }
+        json!({
+            "Type": kind, "TotalCount": self.count.to_string(), "Active": self.active.to_string(),
+            "Size": size::format_precise(bytes), "Reclaimable": reclaimable,
+        })
+    }
+}
+
+fn summary_rows(usage: &DiskUsage) -> Vec<Value> {
+    let is_running =
+        |container: &ContainerSummary| matches!(container.state.as_str(), "running" | "paused" | "restarting");
+    let containers = usage.containers.iter().map(|container| (is_running(container), container.size_rw));
+    let volumes = usage.volumes.iter().map(usage_of).map(|usage| (usage.ref_count > 0, usage.size));
+    let build_cache = usage.build_cache.iter().map(|record| (record.in_use, record.size));
+    vec![
+        Totals::of_images(usage).row("Images"),
+        Totals::of(containers).row("Containers"),
+        Totals::of(volumes).row("Local Volumes"),
+        Totals::of(build_cache).row("Build Cache"),
+    ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn details_show_what_each_object_takes() {
@@ -132,7 +164,7 @@ mod tests {
             "Images": [{"Id": "sha256:0123456789abcdef", "RepoTags": ["127.0.0.1:5000/a:1"], "Size": 400, "SharedSize": 100, "Containers": 1}],
             "Volumes": [{"Name": "data", "UsageData": {"RefCount": 2, "Size": -1}}],
         });
-        let shown = format_details(&usage);
+        let shown = format_details(&typed(usage));
         let words = |start: &str| {
             let line = shown.lines().find(|line| line.starts_with(start)).unwrap_or_default();
             line.split_whitespace().map(str::to_owned).collect::<Vec<_>>().join(" ")
@@ -151,7 +183,7 @@ mod tests {
             "Volumes": [{"UsageData": {"RefCount": 0, "Size": 5}}, {"UsageData": {"RefCount": 1, "Size": -1}}],
             "BuildCache": [],
         });
-        let shown: Vec<String> = summary_rows(&usage)
+        let shown: Vec<String> = summary_rows(&typed(usage))
             .iter()
             .map(|row| {
                 format!("{} {} {} {}", row["TotalCount"], row["Active"], row["Size"], row["Reclaimable"])

@@ -7,11 +7,13 @@ use crate::cell::text;
 use crate::client::{Payload, add_parameter, encode_filters, encode_segment, query};
 use crate::flags::image::{History, Image, Images, Import, Load, Rmi, Save, Tag};
 use crate::format::Listing;
+use crate::response::decode;
 use crate::{Client, Outcome, humanize, raw_format, stream};
 use anyhow::{Context, anyhow};
 use chrono::Utc;
 use hyper::Method;
 use serde_json::{Value, json};
+use skep_api_types::image::{HistoryEntry, ImageSummary, Removal};
 use skep_units::size;
 use std::slice;
 use tokio::io::AsyncRead;
@@ -53,8 +55,8 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
     let mut given = flags.list.filter.clone();
     given.extend(flags.repository.iter().map(|name| format!("reference={name}")));
     let options = query(&[("all", if flags.all { "1" } else { "" }), ("filters", &encode_filters(&given)?)]);
-    let answer = client.get(&format!("/images/json{options}")).await?;
-    let rows = answer.as_array().into_iter().flatten().flat_map(|image| image_rows(image, flags)).collect();
+    let images: Vec<ImageSummary> = client.get_as(&format!("/images/json{options}")).await?;
+    let rows = images.iter().flat_map(|image| image_rows(image, flags)).collect();
     let mut columns = vec![
         ("Repository", "REPOSITORY"),
         ("Tag", "TAG"),
@@ -70,24 +72,23 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
 }
 
 /// Builds one row per tag of an image, or a single `<none>` row if it is untagged.
-fn image_rows(image: &Value, flags: &Images) -> Vec<Value> {
-    let id = text(&image["Id"]);
-    let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
-    let tags = words(&image["RepoTags"]);
-    let digests = words(&image["RepoDigests"]);
+fn image_rows(image: &ImageSummary, flags: &Images) -> Vec<Value> {
+    let id = &image.id;
+    let tags = &image.repo_tags;
+    let digests = &image.repo_digests;
     let digest_of = |repository: &str| {
         digests.iter().find_map(|d| d.strip_prefix(repository)?.strip_prefix('@')).unwrap_or("<none>").to_owned()
     };
     let row = |repository: &str, tag: &str| {
         json!({
-            "ID": if flags.list.no_trunc { id.clone() } else { humanize::short_id(&id) },
+            "ID": if flags.list.no_trunc { id.clone() } else { humanize::short_id(id) },
             "Repository": repository,
             "Tag": tag,
             "Digest": digest_of(repository),
-            "CreatedSince": humanize::format_unix_time_ago(image["Created"].as_i64().unwrap_or(0), Utc::now()),
-            "CreatedAt": humanize::go_time_of_seconds(image["Created"].as_i64().unwrap_or(0)),
-            "Size": size::format_decimal(image["Size"].as_f64().unwrap_or(0.0)),
-            "VirtualSize": size::format_precise(image["Size"].as_f64().unwrap_or(0.0)),
+            "CreatedSince": humanize::format_unix_time_ago(image.created, Utc::now()),
+            "CreatedAt": humanize::go_time_of_seconds(image.created),
+            "Size": size::format_decimal(image.size as f64),
+            "VirtualSize": size::format_precise(image.size as f64),
             "Containers": "N/A", "SharedSize": "N/A", "UniqueSize": "N/A",
         })
     };
@@ -107,22 +108,23 @@ fn image_rows(image: &Value, flags: &Images) -> Vec<Value> {
 pub(crate) async fn history(client: &Client, flags: &History) -> Outcome {
     check_platform(client, slice::from_ref(&flags.image), &flags.platform).await?;
     let platform = query(&[("platform", &platform(&flags.platform))]);
-    let answer = client.get(&format!("/images/{}/history{platform}", encode_segment(&flags.image))).await?;
+    let entries: Vec<HistoryEntry> =
+        client.get_as(&format!("/images/{}/history{platform}", encode_segment(&flags.image))).await?;
     let now = Utc::now();
     let shorten = |text: String, width| {
         if flags.no_trunc { text } else { humanize::truncate_with_ellipsis(&text.replace(['\t', '\n'], " "), width) }
     };
-    let rows = answer.as_array().into_iter().flatten().map(|entry| {
-        let id = text(&entry["Id"]);
-        let created = entry["Created"].as_i64().unwrap_or(0);
-        let size = entry["Size"].as_f64().unwrap_or(0.0);
+    let rows = entries.into_iter().map(|entry| {
+        let id = entry.id;
+        let created = entry.created;
+        let size = entry.size as f64;
         json!({
             "ID": if flags.no_trunc || id == "<missing>" { id } else { humanize::short_id(&id) },
             "CreatedSince": humanize::format_unix_time_ago(created, now),
             "CreatedAt": humanize::rfc3339_of_seconds(created),
-            "CreatedBy": shorten(text(&entry["CreatedBy"]), 45),
+            "CreatedBy": shorten(entry.created_by, 45),
             "Size": if flags.human { size::format_decimal(size) } else { size.to_string() },
-            "Comment": entry["Comment"],
+            "Comment": entry.comment,
         })
     });
     let created = if flags.human { ("CreatedSince", "CREATED") } else { ("CreatedAt", "CREATED AT") };
@@ -208,13 +210,13 @@ pub(crate) async fn remove(client: &Client, flags: &Rmi) -> Outcome {
     check_platform(client, &flags.images, &flags.platform).await?;
     super::for_each(&flags.images, |name| async move {
         let options = query(&[("force", one(flags.force)), ("noprune", one(flags.no_prune))]);
-        let answer = client.delete(&format!("/images/{}{options}", encode_segment(name))).await?;
-        let lines = answer.as_array().into_iter().flatten().flat_map(|entry| {
-            ["Untagged", "Deleted"]
-                .into_iter()
-                .filter_map(|kind| entry[kind].as_str().map(|what| format!("{kind}: {what}")))
-        });
-        let lines: Vec<String> = lines.collect();
+        let removals: Vec<Removal> =
+            decode(&client.delete(&format!("/images/{}{options}", encode_segment(name))).await?)?;
+        let mut lines = Vec::new();
+        for removal in removals {
+            lines.extend(removal.untagged.map(|name| format!("Untagged: {name}")));
+            lines.extend(removal.deleted.map(|id| format!("Deleted: {id}")));
+        }
         Ok((!lines.is_empty()).then(|| lines.join("\n")))
     })
     .await
@@ -232,6 +234,7 @@ pub(crate) async fn tag(client: &Client, flags: &Tag) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     fn flags(words: &[&str]) -> Images {
         let words = ["skep", "images"].iter().chain(words);
@@ -250,11 +253,11 @@ mod tests {
     #[test]
     fn an_image_has_a_row_for_each_name() {
         let image = json!({"Id": "sha256:0123456789abcdef", "RepoTags": ["a:1", "127.0.0.1:5000/b:2"], "RepoDigests": ["a@sha256:99"], "Size": 1000, "Created": 1});
-        let found = image_rows(&image, &flags(&[]));
+        let found = image_rows(&typed(image), &flags(&[]));
         assert_eq!(found.len(), 2);
         assert_eq!((&found[1]["Repository"], &found[1]["Tag"]), (&json!("127.0.0.1:5000/b"), &json!("2")));
         assert_eq!(found[0]["Digest"], "sha256:99");
         let nameless = json!({"Id": "sha256:0123456789abcdef", "RepoTags": []});
-        assert_eq!(image_rows(&nameless, &flags(&[]))[0]["Repository"], "<none>");
+        assert_eq!(image_rows(&typed(nameless), &flags(&[]))[0]["Repository"], "<none>");
     }
 }

@@ -5,14 +5,15 @@ use crate::flags::image::Images;
 use crate::format::Listing;
 use crate::{Client, Outcome, humanize, raw_format};
 use serde_json::{Value, json};
+use skep_api_types::image::ImageCopy;
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) async fn list(client: &Client, flags: &Images) -> Outcome {
-    let copies = client.get("/skep/images").await?;
-    let mut images: BTreeMap<String, Vec<&Value>> = BTreeMap::new();
-    for copy in copies.as_array().into_iter().flatten() {
-        images.entry(text(&copy["Id"])).or_default().push(copy);
+    let copies: Vec<ImageCopy> = client.get_as("/skep/images").await?;
+    let mut images: BTreeMap<&str, Vec<&ImageCopy>> = BTreeMap::new();
+    for copy in &copies {
+        images.entry(&copy.id).or_default().push(copy);
     }
     let mut rows: Vec<Value> = images.iter().flat_map(|(id, copies)| image_rows(id, copies, flags)).collect();
     rows.sort_by_key(|row| (row["Repository"] == "<none>", text(&row["Repository"]), text(&row["Tag"])));
@@ -28,15 +29,10 @@ pub(super) async fn list(client: &Client, flags: &Images) -> Outcome {
 }
 
 /// Builds a row for each tag that the image has on any node. An untagged image is shown if a service uses it.
-fn image_rows(id: &str, copies: &[&Value], flags: &Images) -> Vec<Value> {
-    let all = |field: &str| -> BTreeSet<String> {
-        let values = copies
-            .iter()
-            .flat_map(|copy| copy[field].as_array().map_or_else(|| std::slice::from_ref(&copy[field]), Vec::as_slice));
-        values.map(text).collect()
-    };
-    let names = all("Names");
-    let services = all("Services");
+fn image_rows(id: &str, copies: &[&ImageCopy], flags: &Images) -> Vec<Value> {
+    let names: BTreeSet<String> = copies.iter().flat_map(|copy| copy.names.clone()).collect();
+    let services: BTreeSet<String> = copies.iter().flat_map(|copy| copy.services.clone()).collect();
+    let nodes: BTreeSet<String> = copies.iter().map(|copy| copy.node.clone()).collect();
     let mut tags: Vec<(&str, &str)> =
         names.iter().filter(|name| !name.contains('@')).filter_map(|name| name.rsplit_once(':')).collect();
     if tags.is_empty() && (flags.all || !names.is_empty() || !services.is_empty()) {
@@ -49,7 +45,7 @@ fn image_rows(id: &str, copies: &[&Value], flags: &Images) -> Vec<Value> {
     let row = |(repository, tag): (&str, &str)| {
         json!({
             "Repository": repository, "Tag": tag, "ID": if flags.list.no_trunc { id.to_owned() } else { humanize::short_id(id) },
-            "Size": size::format_decimal(copies[0]["Size"].as_f64().unwrap_or(0.0)), "Nodes": joined(&all("Node")), "Services": joined(&services),
+            "Size": size::format_decimal(copies[0].size), "Nodes": joined(&nodes), "Services": joined(&services),
         })
     };
     tags.into_iter().map(row).collect()

@@ -2,7 +2,6 @@
 
 use super::for_each;
 use super::inspect::{NETWORK, VOLUME, inspect_kind, inspect_with_query};
-use crate::cell::text;
 use crate::client::error_hints::reword_message;
 use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::network::{Connect, Network, NetworkCreate, VerifyFlags, Volume, VolumeCreate};
@@ -11,6 +10,8 @@ use crate::format::{Listing, format_labels};
 use crate::{Client, Outcome, humanize, parse, raw_format};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
+use skep_api_types::network::{Network as ApiNetwork, NetworkCreated, Verification};
+use skep_api_types::volume::{Volume as ApiVolume, VolumeList};
 use skep_units::size;
 
 pub(crate) async fn dispatch_network(client: &Client, verb: Network) -> Outcome {
@@ -44,10 +45,10 @@ pub(crate) async fn dispatch_network(client: &Client, verb: Network) -> Outcome 
 /// `network verify`: prints each difference on its own line, and succeeds if there are none.
 async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
     let options = query(&[("all", if flags.all_nodes { "1" } else { "" })]);
-    let answer = client.get(&format!("/skep/networks/verify{options}")).await?;
-    let lines = format_verification(&answer);
+    let verification = client.get_with_json::<Verification>(&format!("/skep/networks/verify{options}")).await?;
+    let lines = format_verification(&verification);
     if flags.format == "json" {
-        println!("{answer}");
+        println!("{}", verification.json());
     } else {
         lines.iter().for_each(|(line, _)| println!("{line}"));
     }
@@ -59,57 +60,52 @@ async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
 }
 
 /// Returns the lines to print for one node or all nodes, each with a flag that is `false` if it reports a problem.
-fn format_verification(answer: &Value) -> Vec<(String, bool)> {
-    let Some(nodes) = answer["Nodes"].as_array() else { return format_node_verification(answer, "") };
-    nodes.iter().flat_map(|node| format_node_verification(node, &format!("{}: ", text(&node["Hostname"])))).collect()
+fn format_verification(verification: &Verification) -> Vec<(String, bool)> {
+    let Some(nodes) = &verification.nodes else { return format_node_verification(verification, "") };
+    nodes.iter().flat_map(|node| format_node_verification(node, &format!("{}: ", node.hostname))).collect()
 }
 
-fn format_node_verification(node: &Value, prefix: &str) -> Vec<(String, bool)> {
-    if let Some(error) = node["Error"].as_str() {
+fn format_node_verification(node: &Verification, prefix: &str) -> Vec<(String, bool)> {
+    if let Some(error) = &node.error {
         return vec![(format!("{prefix}{}", reword_message(error)), false)];
     }
-    let list = |field: &str| node[field].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let mut lines: Vec<(String, bool)> =
-        list("Differences").into_iter().map(|line| (format!("{prefix}{line}"), false)).collect();
-    lines.extend(list("Failing").into_iter().map(|line| (format!("{prefix}failing: {line}"), false)));
+        node.differences.iter().map(|line| (format!("{prefix}{line}"), false)).collect();
+    lines.extend(node.failing.iter().map(|line| (format!("{prefix}failing: {line}"), false)));
     if lines.is_empty() {
-        let generation = &node["Generation"];
-        let repairs = &node["Repairs"];
+        let Verification { generation, repairs, .. } = node;
         lines.push((format!("{prefix}as wanted (generation {generation}, {repairs} repairs)"), true));
     }
     lines
 }
 
 async fn list_networks(client: &Client, flags: &ListFlags) -> Outcome {
-    let answer = client.get(&format!("/networks{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
-    let mut rows: Vec<Value> = answer
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|network| {
-            let id = text(&network["Id"]);
-            json!({
-                "ID": if flags.no_trunc { id } else { humanize::short_id(&id) },
-                "Name": network["Name"], "Driver": network["Driver"], "Scope": network["Scope"],
-                "Internal": text(&network["Internal"]),
-                "IPv4": text(network.get("EnableIPv4").unwrap_or(&Value::Bool(true))),
-                "IPv6": text(&network["EnableIPv6"]), "CreatedAt": humanize::go_time(&text(&network["Created"])),
-                "Labels": format_labels(&network["Labels"]), "Label": network["Labels"],
-            })
-        })
-        .collect();
-    rows.sort_by_key(|row| text(&row["Name"]));
+    let mut networks: Vec<ApiNetwork> =
+        client.get_as(&format!("/networks{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+    networks.sort_by(|a, b| a.name.cmp(&b.name));
+    let rows = networks.iter().map(|network| network_row(network, flags.no_trunc)).collect();
     let columns = [("ID", "NETWORK ID"), ("Name", "NAME"), ("Driver", "DRIVER"), ("Scope", "SCOPE")];
     Listing { columns: &columns, rows, id: "ID", formats: raw_format::NETWORKS }.print(&flags.format, flags.quiet)
 }
 
+fn network_row(network: &ApiNetwork, no_trunc: bool) -> Value {
+    json!({
+        "ID": if no_trunc { network.id.clone() } else { humanize::short_id(&network.id) },
+        "Name": network.name, "Driver": network.driver, "Scope": network.scope,
+        "Internal": network.internal.to_string(),
+        "IPv4": network.enable_ipv4.unwrap_or(true).to_string(), "IPv6": network.enable_ipv6.to_string(),
+        "CreatedAt": humanize::go_time(&network.created),
+        "Labels": format_labels(network.labels.iter().flatten()), "Label": network.labels,
+    })
+}
+
 async fn create_network(client: &Client, flags: &NetworkCreate) -> Outcome {
     let body = network_body(flags)?;
-    let answer = client.post("/networks/create", body).await?;
-    if let Some(warning) = answer["Warning"].as_str().filter(|w| !w.is_empty()) {
-        eprintln!("WARNING: {warning}");
+    let created: NetworkCreated = client.post_as("/networks/create", body).await?;
+    if !created.warning.is_empty() {
+        eprintln!("WARNING: {}", created.warning);
     }
-    println!("{}", text(&answer["Id"]));
+    println!("{}", created.id);
     Ok(())
 }
 
@@ -218,42 +214,46 @@ pub(crate) async fn volumes(client: &Client, verb: Volume) -> Outcome {
 
 async fn create_volume(client: &Client, flags: &VolumeCreate) -> Outcome {
     let body = json!({"Name": flags.name, "Driver": flags.driver, "DriverOpts": parse::options(&flags.opt), "Labels": parse::labels(&flags.label)?});
-    println!("{}", text(&client.post("/volumes/create", body).await?["Name"]));
+    println!("{}", client.post_as::<ApiVolume>("/volumes/create", body).await?.name);
     Ok(())
 }
 
 async fn list_volumes(client: &Client, flags: &ListFlags) -> Outcome {
-    let answer = client.get(&format!("/volumes{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
-    show_volumes(answer["Volumes"].as_array().into_iter().flatten(), &flags.format, flags.quiet)
+    let list: VolumeList =
+        client.get_as(&format!("/volumes{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+    show_volumes(list.volumes, &flags.format, flags.quiet)
 }
 
 /// Prints a list of volumes from the API.
 ///
 /// # Errors
 /// The format template is malformed.
-pub(crate) fn show_volumes<'a>(volumes: impl Iterator<Item = &'a Value>, format: &str, quiet: bool) -> Outcome {
-    let mut rows: Vec<Value> = volumes.map(|volume| {
-        let used = &volume["UsageData"];
-        let counted = |field: &str| used[field].as_i64().filter(|count| *count >= 0);
-        json!({
-            "Driver": volume["Driver"], "Name": volume["Name"], "Mountpoint": volume["Mountpoint"], "Scope": volume["Scope"],
-            "Labels": format_labels(&volume["Labels"]), "Label": volume["Labels"],
-            "Links": counted("RefCount").map_or_else(|| "N/A".to_owned(), |links| links.to_string()),
-            "Size": counted("Size").map_or_else(|| "N/A".to_owned(), |bytes| size::format_decimal(bytes as f64)),
-            "Availability": "N/A", "Group": "N/A", "Status": "N/A",
-        })
-    }).collect();
-    rows.sort_by_key(|row| text(&row["Name"]));
+pub(crate) fn show_volumes(mut volumes: Vec<ApiVolume>, format: &str, quiet: bool) -> Outcome {
+    volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    let rows = volumes.iter().map(volume_row).collect();
     let columns = [("Driver", "DRIVER"), ("Name", "VOLUME NAME")];
     Listing { columns: &columns, rows, id: "Name", formats: raw_format::VOLUMES }.print(format, quiet)
+}
+
+fn volume_row(volume: &ApiVolume) -> Value {
+    let links = volume.usage_data.as_ref().map(|usage| usage.ref_count).filter(|count| *count >= 0);
+    let bytes = volume.usage_data.as_ref().map(|usage| usage.size).filter(|bytes| *bytes >= 0);
+    json!({
+        "Driver": volume.driver, "Name": volume.name, "Mountpoint": volume.mountpoint, "Scope": volume.scope,
+        "Labels": format_labels(volume.labels.iter().flatten()), "Label": volume.labels,
+        "Links": links.map_or_else(|| "N/A".to_owned(), |links| links.to_string()),
+        "Size": bytes.map_or_else(|| "N/A".to_owned(), |bytes| size::format_decimal(bytes as f64)),
+        "Availability": "N/A", "Group": "N/A", "Status": "N/A",
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     fn check(answer: &Value, expect: &[(&str, bool)]) {
-        let lines = format_verification(answer);
+        let lines = format_verification(&typed(answer.clone()));
         let lines: Vec<(&str, bool)> = lines.iter().map(|(line, fine)| (line.as_str(), *fine)).collect();
         assert_eq!(lines, expect);
     }

@@ -1,31 +1,30 @@
 //! `skep network trace`: shows the path of a service's packets, for troubleshooting.
 
-use crate::cell::text;
 use crate::client::error_hints::reword_message;
 use crate::client::query;
 use crate::flags::network::TraceFlags;
 use crate::{Client, Outcome};
-use serde_json::Value;
+use skep_api_types::trace::{LinkCounters, Trace, TracePath};
 use std::fmt::Write as _;
 
 pub(crate) async fn trace(client: &Client, flags: &TraceFlags) -> Outcome {
     let all = if flags.all_nodes { "1" } else { "" };
     let options = query(&[("service", flags.service.as_str()), ("all", all)]);
-    let answer = client.get(&format!("/skep/networks/trace{options}")).await?;
+    let trace = client.get_with_json::<Trace>(&format!("/skep/networks/trace{options}")).await?;
     if flags.format == "json" {
-        println!("{answer}");
+        println!("{}", trace.json());
     } else {
-        print!("{}", format_trace(&answer));
+        print!("{}", format_trace(&trace));
     }
     Ok(())
 }
 
 /// Formats a trace with one block per node and one line per hop.
-fn format_trace(answer: &Value) -> String {
-    let mut out = format!("service {} ({})\n", text(&answer["Name"]), text(&answer["ID"]));
-    match answer["Nodes"].as_array() {
+fn format_trace(trace: &Trace) -> String {
+    let mut out = format!("service {} ({})\n", trace.name, trace.id);
+    match &trace.nodes {
         Some(nodes) => nodes.iter().for_each(|node| show_node(node, &mut out)),
-        None => show_paths(answer, &mut out),
+        None => show_paths(trace, &mut out),
     }
     out
 }
@@ -35,95 +34,88 @@ macro_rules! line {
     ($out:expr, $($part:tt)*) => { let _ = writeln!($out, $($part)*); };
 }
 
-fn show_node(node: &Value, out: &mut String) {
-    match node["Error"].as_str() {
+fn show_node(node: &Trace, out: &mut String) {
+    match &node.error {
         Some(error) => {
-            line!(out, "node {}: {}", text(&node["Hostname"]), reword_message(error));
+            line!(out, "node {}: {}", node.hostname, reword_message(error));
         }
         None => {
-            line!(out, "node {}", text(&node["Hostname"]));
+            line!(out, "node {}", node.hostname);
             show_paths(node, out);
         }
     }
 }
 
-fn array_items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn show_paths(node: &Value, out: &mut String) {
-    if array_items(&node["Networks"]).is_empty() && array_items(&node["Ports"]).is_empty() {
+fn show_paths(node: &Trace, out: &mut String) {
+    if node.networks.is_empty() && node.ports.is_empty() {
         line!(out, "  no path here: neither its networks nor a port of it are on this node");
     }
-    let balancer = text(&node["Balancer"]);
-    for network in array_items(&node["Networks"]) {
-        let target = match network["VirtualIP"].as_str() {
+    let balancer = &node.balancer;
+    for network in &node.networks {
+        let target = match &network.virtual_ip {
             Some(address) => format!("{address} balanced by {balancer}"),
             None => "names lead to the tasks themselves".to_owned(),
         };
-        line!(out, "  network {}: {target} in {}", text(&network["Name"]), text(&network["Namespace"]));
-        if let Some(own) = network["BalancerIP"].as_str() {
+        line!(out, "  network {}: {target} in {}", network.name, network.namespace);
+        if let Some(own) = &network.balancer_ip {
             line!(out, "    tasks see balanced connections come from {own}");
         }
         show_hops(network, out);
-        if network["ForgedFrames"].as_u64().unwrap_or(0) > 0 {
-            line!(out, "    {} frames of tasks here posed as another and were dropped", network["ForgedFrames"]);
+        if network.forged_frames > 0 {
+            line!(out, "    {} frames of tasks here posed as another and were dropped", network.forged_frames);
         }
     }
-    for port in array_items(&node["Ports"]) {
-        let from = &port["PublishedPort"];
-        let to = &port["TargetPort"];
-        line!(out, "  port {from}/{} to {to}: balanced by {balancer} on the host", text(&port["Protocol"]));
+    for port in &node.ports {
+        let from = &port.published_port;
+        let to = &port.target_port;
+        line!(out, "  port {from}/{} to {to}: balanced by {balancer} on the host", port.protocol);
         show_hops(port, out);
     }
 }
 
-fn show_hops(path: &Value, out: &mut String) {
-    for (name, counters) in path["Links"].as_object().into_iter().flatten() {
+fn show_hops(path: &TracePath, out: &mut String) {
+    for (name, counters) in &path.links {
         line!(out, "    link {name}: {}", format_counters(counters));
     }
-    if array_items(&path["Tasks"]).is_empty() {
+    if path.tasks.is_empty() {
         line!(out, "    no task takes connections");
     }
-    for task in array_items(&path["Tasks"]) {
-        let name = match text(&task["Name"]) {
-            name if name.is_empty() => text(&task["ID"]),
-            name => name,
-        };
-        let way = &task["Way"];
-        let way = match way["Kind"].as_str() {
-            Some("here") => format!("here by {}: {}", text(&way["Link"]), format_counters(&way["Counters"])),
-            Some("tunnel") => format!("by the tunnel to {}", text(&way["Node"])),
+    for task in &path.tasks {
+        let name = if task.name.is_empty() { &task.id } else { &task.name };
+        let route = &task.route;
+        let route = match route.kind.as_str() {
+            "here" => format!("here by {}: {}", route.link, format_counters(&route.counters)),
+            "tunnel" => format!("by the tunnel to {}", route.node),
             _ => "NOWHERE: this node does not know where it is".to_owned(),
         };
-        let draining = if task["Draining"] == true { ", draining" } else { "" };
-        let tracked = &task["Connections"];
-        line!(out, "    to {} ({name}) {way}, {tracked} tracked{draining}", text(&task["Target"]));
+        let draining = if task.draining { ", draining" } else { "" };
+        let tracked = &task.connections;
+        line!(out, "    to {} ({name}) {route}, {tracked} tracked{draining}", task.target);
     }
-    for problem in array_items(&path["Problems"]) {
-        line!(out, "    PROBLEM: {}", text(problem));
+    for problem in &path.problems {
+        line!(out, "    PROBLEM: {problem}");
     }
 }
 
-fn format_counters(counters: &Value) -> String {
-    let number = |field: &str| counters[field].as_u64().unwrap_or(0);
-    let received = number("ReceivedPackets");
-    let sent = number("SentPackets");
-    let dropped = number("DroppedPackets");
-    format!("{received} packets in, {sent} out, {dropped} dropped")
+fn format_counters(counters: &LinkCounters) -> String {
+    format!(
+        "{} packets in, {} out, {} dropped",
+        counters.received_packets, counters.sent_packets, counters.dropped_packets
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::response::typed;
+    use serde_json::{Value, json};
 
     fn counters(received: u64) -> Value {
         json!({"ReceivedPackets": received, "SentPackets": 2, "DroppedPackets": 0})
     }
 
-    fn task(target: &str, way: Value) -> Value {
-        json!({"ID": "t1", "Name": "web.1.t1", "Target": target, "Draining": false, "Way": way, "Connections": 3})
+    fn task(target: &str, route: Value) -> Value {
+        json!({"ID": "t1", "Name": "web.1.t1", "Target": target, "Draining": false, "Way": route, "Connections": 3})
     }
 
     #[test]
@@ -164,6 +156,6 @@ node b
   no path here: neither its networks nor a port of it are on this node
 node c: it did not answer in time
 ";
-        assert_eq!(format_trace(&json!({"ID": "s1", "Name": "web", "Nodes": nodes})), expect);
+        assert_eq!(format_trace(&typed(json!({"ID": "s1", "Name": "web", "Nodes": nodes}))), expect);
     }
 }

@@ -3,38 +3,36 @@
 use super::conflict_retry::retry_on_conflict;
 use super::inspect::{NODE, inspect_kind};
 use super::{for_each, task};
-use crate::cell::text;
 use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
-use crate::flags::swarm::{Node, NodePs, NodeUpdate};
+use crate::flags::swarm::{Node as Verb, NodePs, NodeUpdate};
 use crate::format::{Listing, effective_format};
 use crate::{Client, Outcome, raw_format};
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
+use skep_api_types::node::Node;
+use skep_api_types::swarm::TlsInfo;
 
 /// The default format of `node ls`, which marks the current node with `*`.
 const TABLE: &str = "table {{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t\
                      {{.ManagerStatus}}\t{{.EngineVersion}}";
 
-pub(crate) async fn dispatch(client: &Client, verb: Node) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
     match verb {
-        Node::Demote(names) => change_role(client, &names.names, "worker").await,
-        Node::Promote(names) => change_role(client, &names.names, "manager").await,
-        Node::Inspect(flags) if flags.pretty => {
+        Verb::Demote(names) => change_role(client, &names.names, "worker").await,
+        Verb::Promote(names) => change_role(client, &names.names, "manager").await,
+        Verb::Inspect(flags) if flags.pretty => {
             for name in &resolve_self(client, flags.names).await? {
-                print!(
-                    "{}",
-                    super::node_pretty::format_node(&client.get(&format!("/nodes/{}", encode_segment(name))).await?)
-                );
+                print!("{}", super::node_pretty::format_node(&fetch_node(client, name).await?));
             }
             Ok(())
         }
-        Node::Inspect(flags) => {
+        Verb::Inspect(flags) => {
             inspect_kind(client, &resolve_self(client, flags.names).await?, &flags.format, &NODE).await
         }
-        Node::Ls(flags) => list(client, &flags).await,
-        Node::Ps(flags) => list_tasks(client, flags).await,
-        Node::Rm(flags) => {
+        Verb::Ls(flags) => list(client, &flags).await,
+        Verb::Ps(flags) => list_tasks(client, flags).await,
+        Verb::Rm(flags) => {
             super::volume_loss::confirm_node_removal(client, &flags.names, flags.force).await?;
             let force = query(&[("force", if flags.force { "1" } else { "" })]);
             let force = &force;
@@ -44,17 +42,21 @@ pub(crate) async fn dispatch(client: &Client, verb: Node) -> Outcome {
             })
             .await
         }
-        Node::Update(flags) => update(client, &flags).await,
+        Verb::Update(flags) => update(client, &flags).await,
     }
 }
 
+async fn fetch_node(client: &Client, name: &str) -> Outcome<Node> {
+    client.get_as(&format!("/nodes/{}", encode_segment(name))).await
+}
+
 async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let answer = client.get(&format!("/nodes{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
-    let swarm = client.get("/info").await?["Swarm"].clone();
-    let me = text(&swarm["NodeID"]);
-    let mut nodes: Vec<&Value> = answer.as_array().into_iter().flatten().collect();
-    nodes.sort_by(|a, b| task::natural_cmp(&text(&a["Description"]["Hostname"]), &text(&b["Description"]["Hostname"])));
-    let rows = nodes.into_iter().map(|node| node_row(node, &me, &swarm["Cluster"]["TLSInfo"])).collect();
+    let mut nodes: Vec<Node> =
+        client.get_as(&format!("/nodes{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+    let swarm = client.info().await?.swarm;
+    let swarm_tls = swarm.cluster.map(|cluster| cluster.tls_info).unwrap_or_default();
+    nodes.sort_by(|a, b| task::natural_cmp(&a.description.hostname, &b.description.hostname));
+    let rows = nodes.iter().map(|node| node_row(node, &swarm.node_id, &swarm_tls)).collect();
     let columns = [
         ("ID", "ID"),
         ("Hostname", "HOSTNAME"),
@@ -70,39 +72,39 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     Listing { columns: &columns, rows, id: "ID", formats: raw_format::NODES }.print(&format, flags.quiet)
 }
 
-fn node_row(node: &Value, me: &str, trust: &Value) -> Value {
-    let id = text(&node["ID"]);
-    let is_self = id == me;
-    let manager = &node["ManagerStatus"];
-    let manager_status = match manager["Leader"] == true {
-        true => "Leader".to_owned(),
-        false => task::capitalize(&text(&manager["Reachability"])),
+fn node_row(node: &Node, own_id: &str, swarm_tls: &TlsInfo) -> Value {
+    let manager_status = match &node.manager_status {
+        Some(status) if status.leader => "Leader".to_owned(),
+        Some(status) => task::capitalize(&status.reachability),
+        None => String::new(),
     };
     json!({
-        "ID": id, "Self": is_self,
-        "Hostname": node["Description"]["Hostname"],
-        "Status": task::capitalize(&text(&node["Status"]["State"])),
-        "Availability": task::capitalize(&text(&node["Spec"]["Availability"])),
+        "ID": node.id,
+        "Self": node.id == own_id,
+        "Hostname": node.description.hostname,
+        "Status": task::capitalize(&node.status.state),
+        "Availability": task::capitalize(&node.spec.availability),
         "ManagerStatus": manager_status,
-        "EngineVersion": node["Description"]["Engine"]["EngineVersion"],
-        "TLSStatus": tls_status(&node["Description"]["TLSInfo"], trust),
+        "EngineVersion": node.description.engine.engine_version,
+        "TLSStatus": tls_status(&node.description.tls_info, swarm_tls),
     })
 }
 
 /// Returns a node's TLS status by comparing its `TLSInfo` with the swarm's.
-fn tls_status(told: &Value, wanted: &Value) -> &'static str {
-    let is_known = |info: &Value| info.as_object().is_some_and(|fields| !fields.is_empty());
-    match (is_known(told) && is_known(wanted), told == wanted) {
-        (false, _) => "Unknown",
-        (true, true) => "Ready",
-        (true, false) => "Needs Rotation",
+fn tls_status(node: &TlsInfo, swarm: &TlsInfo) -> &'static str {
+    if *node == TlsInfo::default() || *swarm == TlsInfo::default() {
+        "Unknown"
+    } else if node == swarm {
+        "Ready"
+    } else {
+        "Needs Rotation"
     }
 }
 
 /// Replaces `self` in a list of node names with the current node's ID.
 async fn resolve_self(client: &Client, mut names: Vec<String>) -> Outcome<Vec<String>> {
     for name in names.iter_mut().filter(|name| *name == "self") {
-        *name = text(&client.get("/info").await?["Swarm"]["NodeID"]);
+        *name = client.info().await?.swarm.node_id;
     }
     Ok(names)
 }
@@ -116,19 +118,18 @@ async fn list_tasks(client: &Client, flags: NodePs) -> Outcome {
 async fn update_spec(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> Outcome {
     let edit = &edit;
     retry_on_conflict(|| async move {
-        let node = client.get(&format!("/nodes/{}", encode_segment(name))).await?;
-        let mut spec = node["Spec"].clone();
+        let node = client.get_with_json::<Node>(&format!("/nodes/{}", encode_segment(name))).await?;
+        let mut spec = node.spec_json().clone();
         edit(&mut spec)?;
-        let version = query(&[("version", &node["Version"]["Index"].to_string())]);
-        client.post(&format!("/nodes/{}/update{version}", encode_segment(&text(&node["ID"]))), spec).await.map(drop)
+        let version = query(&[("version", &node.meta.version.index.to_string())]);
+        client.post(&format!("/nodes/{}/update{version}", encode_segment(&node.id)), spec).await.map(drop)
     })
     .await
 }
 
 async fn change_role(client: &Client, names: &[String], role: &str) -> Outcome {
     for_each(names, |name| async move {
-        let node = client.get(&format!("/nodes/{}", encode_segment(name))).await?;
-        if text(&node["Spec"]["Role"]) == role {
+        if fetch_node(client, name).await?.spec.role == role {
             return Ok(Some(format!("Node {name} is already a {role}.")));
         }
         update_spec(client, name, |spec| {

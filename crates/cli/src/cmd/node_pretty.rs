@@ -1,49 +1,48 @@
 //! `node inspect --pretty`.
 
 use super::task::capitalize;
-use crate::cell::text;
 use crate::format::format_pairs;
 use crate::humanize;
-use serde_json::Value;
+use skep_api_types::node::{EnginePlugin, Node};
+use skep_api_types::swarm::TlsInfo;
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 /// Formats a node in Docker's `--pretty` layout.
-pub(crate) fn format_node(node: &Value) -> String {
-    let description = &node["Description"];
-    let status = &node["Status"];
-    let mut out = format!("ID:\t\t\t{}\n", text(&node["ID"]));
-    write_labels(&mut out, "Labels:", &node["Spec"]["Labels"]);
-    let _ = writeln!(out, "Hostname:              \t{}", text(&description["Hostname"]));
-    let _ = writeln!(out, "Joined at:             \t{}", humanize::pretty_timestamp(&text(&node["CreatedAt"])));
-    let _ = writeln!(out, "Status:\n State:\t\t\t{}", capitalize(&text(&status["State"])));
-    if let Some(message) = status["Message"].as_str().filter(|message| !message.is_empty()) {
-        let _ = writeln!(out, " Message:              \t{}", capitalize(message));
+pub(crate) fn format_node(node: &Node) -> String {
+    let description = &node.description;
+    let status = &node.status;
+    let mut out = format!("ID:\t\t\t{}\n", node.id);
+    write_labels(&mut out, "Labels:", &node.spec.labels);
+    let _ = writeln!(out, "Hostname:              \t{}", description.hostname);
+    let _ = writeln!(out, "Joined at:             \t{}", humanize::pretty_timestamp(&node.meta.created_at));
+    let _ = writeln!(out, "Status:\n State:\t\t\t{}", capitalize(&status.state));
+    if !status.message.is_empty() {
+        let _ = writeln!(out, " Message:              \t{}", capitalize(&status.message));
     }
-    let _ = writeln!(out, " Availability:         \t{}", capitalize(&text(&node["Spec"]["Availability"])));
-    let _ = writeln!(out, " Address:\t\t{}", text(&status["Addr"]));
-    let manager = &node["ManagerStatus"];
-    if !manager.is_null() {
-        let leader = if manager["Leader"] == true { "Yes" } else { "No" };
-        let _ = writeln!(out, "Manager Status:\n Address:\t\t{}", text(&manager["Addr"]));
-        let _ = writeln!(out, " Raft Status:\t\t{}\n Leader:\t\t{leader}", capitalize(&text(&manager["Reachability"])));
+    let _ = writeln!(out, " Availability:         \t{}", capitalize(&node.spec.availability));
+    let _ = writeln!(out, " Address:\t\t{}", status.addr);
+    if let Some(manager) = &node.manager_status {
+        let leader = if manager.leader { "Yes" } else { "No" };
+        let _ = writeln!(out, "Manager Status:\n Address:\t\t{}", manager.addr);
+        let _ = writeln!(out, " Raft Status:\t\t{}\n Leader:\t\t{leader}", capitalize(&manager.reachability));
     }
-    let platform = &description["Platform"];
-    let _ = writeln!(out, "Platform:\n Operating System:\t{}", text(&platform["OS"]));
-    let _ = writeln!(out, " Architecture:\t\t{}", text(&platform["Architecture"]));
-    let resources = &description["Resources"];
-    let _ = writeln!(out, "Resources:\n CPUs:\t\t\t{}", resources["NanoCPUs"].as_i64().unwrap_or(0) / 1_000_000_000);
-    let _ = writeln!(out, " Memory:\t\t{}", size::format_binary(resources["MemoryBytes"].as_f64().unwrap_or(0.0)));
-    let engine = &description["Engine"];
-    write_plugins(&mut out, &engine["Plugins"]);
-    let _ = writeln!(out, "Engine Version:\t\t{}", text(&engine["EngineVersion"]));
-    write_labels(&mut out, "Engine Labels:", &engine["Labels"]);
-    write_tls_info(&mut out, &description["TLSInfo"]);
+    let platform = &description.platform;
+    let _ = writeln!(out, "Platform:\n Operating System:\t{}", platform.os);
+    let _ = writeln!(out, " Architecture:\t\t{}", platform.architecture);
+    let resources = &description.resources;
+    let _ = writeln!(out, "Resources:\n CPUs:\t\t\t{}", resources.nano_cpus / 1_000_000_000);
+    let _ = writeln!(out, " Memory:\t\t{}", size::format_binary(resources.memory_bytes as f64));
+    let engine = &description.engine;
+    write_plugins(&mut out, &engine.plugins);
+    let _ = writeln!(out, "Engine Version:\t\t{}", engine.engine_version);
+    write_labels(&mut out, "Engine Labels:", &engine.labels);
+    write_tls_info(&mut out, &description.tls_info);
     out
 }
 
-fn write_labels(out: &mut String, title: &str, map: &Value) {
+fn write_labels(out: &mut String, title: &str, map: &BTreeMap<String, String>) {
     let labels = format_pairs(map);
     if !labels.is_empty() {
         let _ = writeln!(out, "{title}\n - {}", labels.join("\n - "));
@@ -51,10 +50,10 @@ fn write_labels(out: &mut String, title: &str, map: &Value) {
 }
 
 /// Writes one line per plugin type.
-fn write_plugins(out: &mut String, plugins: &Value) {
-    let mut by_type: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for plugin in plugins.as_array().into_iter().flatten() {
-        by_type.entry(text(&plugin["Type"])).or_default().insert(text(&plugin["Name"]));
+fn write_plugins(out: &mut String, plugins: &[EnginePlugin]) {
+    let mut by_type: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for plugin in plugins {
+        by_type.entry(&plugin.kind).or_default().insert(&plugin.name);
     }
     if !by_type.is_empty() {
         out.push_str("Plugins:\n");
@@ -64,19 +63,20 @@ fn write_plugins(out: &mut String, plugins: &Value) {
     }
 }
 
-fn write_tls_info(out: &mut String, info: &Value) {
-    let root = text(&info["TrustRoot"]);
+fn write_tls_info(out: &mut String, info: &TlsInfo) {
+    let root = &info.trust_root;
     if root.is_empty() {
         return;
     }
     let _ = writeln!(out, "TLS Info:\n TrustRoot:\n{root}");
-    let _ = writeln!(out, " Issuer Subject:\t{}", text(&info["CertIssuerSubject"]));
-    let _ = writeln!(out, " Issuer Public Key:\t{}", text(&info["CertIssuerPublicKey"]));
+    let _ = writeln!(out, " Issuer Subject:\t{}", info.cert_issuer_subject);
+    let _ = writeln!(out, " Issuer Public Key:\t{}", info.cert_issuer_public_key);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     #[test]
@@ -126,6 +126,6 @@ TLS Info:
  Issuer Subject:\tsubject
  Issuer Public Key:\tkey
 ";
-        assert_eq!(format_node(&node), expect);
+        assert_eq!(format_node(&typed(node)), expect);
     }
 }

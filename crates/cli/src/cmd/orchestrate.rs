@@ -1,11 +1,11 @@
 //! `service rebalance` and `service why`, which Docker does not have.
 
-use crate::cell::text;
 use crate::client::{encode_segment, query};
 use crate::flags::service::{Rebalance, WhyFlags};
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
-use serde_json::{Value, json};
+use serde_json::json;
+use skep_api_types::orchestrate::{Move, Moves, Why};
 
 pub(crate) async fn rebalance(client: &Client, flags: &Rebalance) -> Outcome {
     let names = match (flags.all, flags.services.as_slice()) {
@@ -17,7 +17,7 @@ pub(crate) async fn rebalance(client: &Client, flags: &Rebalance) -> Outcome {
     let options = query(&[("dryRun", if flags.dry_run { "1" } else { "" })]);
     for name in names {
         let path = format!("/services/{}/rebalance{options}", encode_segment(&name));
-        for line in format_moves(&client.post(&path, json!({})).await?) {
+        for line in format_moves(&client.post_as(&path, json!({})).await?) {
             println!("{line}");
         }
     }
@@ -25,18 +25,15 @@ pub(crate) async fn rebalance(client: &Client, flags: &Rebalance) -> Outcome {
 }
 
 /// Formats a rebalance response: one line per move, then the total.
-fn format_moves(answer: &Value) -> Vec<String> {
-    let list = |field: &str| answer[field].as_array().into_iter().flatten();
-    let mut lines: Vec<String> = list("Moves")
-        .map(|one| {
-            let name = format!("{}.{}", text(&one["ServiceName"]), one["Slot"]);
-            format!("{name}: {} -> {}", text(&one["FromNode"]), text(&one["ToNode"]))
-        })
-        .collect();
+fn format_moves(response: &Moves) -> Vec<String> {
+    let format_move = |Move { service_name, slot, from_node, to_node, .. }: &Move| {
+        format!("{service_name}.{slot}: {from_node} -> {to_node}")
+    };
+    let mut lines: Vec<String> = response.moves.iter().map(format_move).collect();
     let count = lines.len();
-    lines.extend(list("Skipped").map(|line| format!("left as it is: {}", text(line))));
+    lines.extend(response.skipped.iter().map(|line| format!("left as it is: {line}")));
     let tasks = if count == 1 { "task" } else { "tasks" };
-    lines.push(match (count, answer["DryRun"] == true) {
+    lines.push(match (count, response.dry_run) {
         (0, _) => "nothing to move".into(),
         (_, true) => format!("{count} {tasks} would be moved"),
         (_, false) => format!("{count} {tasks} to be moved, each started before the old one stops"),
@@ -46,58 +43,57 @@ fn format_moves(answer: &Value) -> Vec<String> {
 
 pub(crate) async fn why(client: &Client, flags: &WhyFlags) -> Outcome {
     let name = encode_segment(&flags.name);
-    let answer = match client.get(&format!("/services/{name}/why")).await {
-        Err(Failure::Api(error)) if error.status == 404 => match client.get(&format!("/tasks/{name}/why")).await {
-            Err(Failure::Api(error)) if error.status == 404 => {
-                return Err(anyhow!("no such service or task: {}", flags.name).into());
+    let why = match client.get_with_json::<Why>(&format!("/services/{name}/why")).await {
+        Err(Failure::Api(error)) if error.status == 404 => {
+            match client.get_with_json::<Why>(&format!("/tasks/{name}/why")).await {
+                Err(Failure::Api(error)) if error.status == 404 => {
+                    return Err(anyhow!("no such service or task: {}", flags.name).into());
+                }
+                other => other?,
             }
-            other => other?,
-        },
+        }
         other => other?,
     };
     if flags.format == "json" {
-        println!("{answer}");
+        println!("{}", why.json());
         return Ok(());
     }
-    format_reasons(&answer).iter().for_each(|line| println!("{line}"));
+    format_reasons(&why).iter().for_each(|line| println!("{line}"));
     Ok(())
 }
 
 /// Formats a `why` response: the summary, what the service is waiting for, and each task's reason.
-fn format_reasons(answer: &Value) -> Vec<String> {
-    let list = |field: &str| answer[field].as_array().into_iter().flatten();
-    let mut lines = vec![format!("{}: {}", text(&answer["Service"]), text(&answer["Summary"]))];
+fn format_reasons(why: &Why) -> Vec<String> {
+    let mut lines = vec![format!("{}: {}", why.service, why.summary)];
     // Skip lines about tasks that are listed individually below.
-    let ids: Vec<String> = list("Tasks").map(|task| text(&task["ID"])).collect();
-    let general = |line: &&Value| !ids.iter().any(|id| text(line).starts_with(&format!("task {id}")));
-    lines.extend(list("Causes").map(|line| format!("  {}", text(line))));
-    lines.extend(list("Waiting").filter(general).map(|line| format!("  {}", text(line))));
-    for task in list("Tasks") {
-        let node = text(&task["Node"]);
-        let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
-        let state = text(&task["State"]);
-        lines.push(format!("  {} ({state}{place}): {}", text(&task["Name"]), text(&task["Reason"])));
+    let is_general = |line: &&String| !why.tasks.iter().any(|task| line.starts_with(&format!("task {}", task.id)));
+    lines.extend(why.causes.iter().map(|line| format!("  {line}")));
+    lines.extend(why.waiting.iter().filter(is_general).map(|line| format!("  {line}")));
+    for task in &why.tasks {
+        let place = if task.node.is_empty() { String::new() } else { format!(" on {}", task.node) };
+        lines.push(format!("  {} ({}{place}): {}", task.name, task.state, task.reason));
     }
     if lines.len() == 1 {
         lines.push("  nothing is waited for".into());
     }
-    lines.extend(list("Warnings").map(|line| format!("  warning: {}", text(line))));
+    lines.extend(why.warnings.iter().map(|line| format!("  warning: {line}")));
     lines
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn moves_are_named_and_counted() {
         let answer = json!({"DryRun": true, "Skipped": ["service db: it is being updated"],
             "Moves": [{"ServiceName": "web", "Slot": 3, "FromNode": "a", "ToNode": "b"}]});
         assert_eq!(
-            format_moves(&answer),
+            format_moves(&typed(answer)),
             ["web.3: a -> b", "left as it is: service db: it is being updated", "1 task would be moved"]
         );
-        assert_eq!(format_moves(&json!({"DryRun": false, "Moves": []})), ["nothing to move"]);
+        assert_eq!(format_moves(&typed(json!({"DryRun": false, "Moves": []}))), ["nothing to move"]);
     }
 
     #[test]
@@ -106,7 +102,7 @@ mod tests {
             "Waiting": ["task t1: no suitable node", "service web: 1 slots to update, 0 busy"],
             "Tasks": [{"ID": "t1", "Name": "web.1", "State": "pending", "Node": "", "Reason": "no suitable node"}]});
         assert_eq!(
-            format_reasons(&answer),
+            format_reasons(&typed(answer)),
             [
                 "web: 0 of 1 tasks run",
                 "  service web: 1 slots to update, 0 busy",
@@ -114,8 +110,8 @@ mod tests {
             ]
         );
         let crash = json!({"Service": "web", "Summary": "0 of 1 tasks run", "Causes": ["web.1 ended 3 times"]});
-        assert_eq!(format_reasons(&crash)[1], "  web.1 ended 3 times");
+        assert_eq!(format_reasons(&typed(crash))[1], "  web.1 ended 3 times");
         let calm = json!({"Service": "web", "Summary": "1 of 1 tasks run", "Waiting": [], "Tasks": []});
-        assert_eq!(format_reasons(&calm)[1], "  nothing is waited for");
+        assert_eq!(format_reasons(&typed(calm))[1], "  nothing is waited for");
     }
 }

@@ -1,7 +1,6 @@
 //! Formats a container's ports for `ps`.
 
-use crate::cell::text;
-use serde_json::Value;
+use skep_api_types::container::Port;
 
 /// A range of consecutive ports that are either unpublished or published under the same numbers.
 struct PortRange {
@@ -25,20 +24,17 @@ impl PortRange {
 
 /// Formats ports like `81/tcp, 0.0.0.0:8080->80/tcp`. Consecutive ports are merged into ranges, and ports published
 /// under a different number come last.
-pub(crate) fn ports(list: &Value) -> String {
-    let number = |port: &Value, field: &str| port[field].as_u64().unwrap_or(0);
-    let mut ports: Vec<&Value> = list.as_array().into_iter().flatten().collect();
-    ports.sort_by_key(|port| {
-        (number(port, "PrivatePort"), text(&port["IP"]), number(port, "PublicPort"), text(&port["Type"]))
-    });
+pub(crate) fn ports(list: &[Port]) -> String {
+    let mut ports: Vec<&Port> = list.iter().collect();
+    ports.sort_by_key(|port| (port.private_port, &port.ip, port.public_port, &port.kind));
     let mut open: Vec<PortRange> = Vec::new();
     let mut shown = Vec::new();
     let mut moved = Vec::new();
     for port in ports {
-        let inside = number(port, "PrivatePort");
-        let outside = number(port, "PublicPort");
-        let address = text(&port["IP"]);
-        let protocol = text(&port["Type"]);
+        let inside = u64::from(port.private_port);
+        let outside = u64::from(port.public_port);
+        let address = port.ip.clone();
+        let protocol = port.kind.clone();
         if !address.is_empty() && inside != outside {
             moved.push(format!("{}:{outside}->{inside}/{protocol}", bracket_ipv6(&address)));
             continue;
@@ -65,6 +61,7 @@ fn bracket_ipv6(address: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     fn check(list: &[(&str, u64, u64, &str)], expect: &str) {
@@ -72,7 +69,7 @@ mod tests {
             "" => json!({"PrivatePort": inside, "Type": protocol}),
             address => json!({"IP": address, "PublicPort": outside, "PrivatePort": inside, "Type": protocol}),
         };
-        assert_eq!(ports(&list.iter().map(port).collect()), expect);
+        assert_eq!(ports(&list.iter().map(port).map(typed).collect::<Vec<Port>>()), expect);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use super::{create as create_body, registry};
 use crate::client::{ApiError, encode_segment, query};
 use crate::detach::DetachKeys;
 use crate::flags::container::{Attach, Create, CreateFlags, Exec, Run, Start};
+use crate::response::require_id;
 use crate::stream::{self, End, Input};
 use crate::terminal::{self, RawMode};
 use crate::{Client, Failure, Outcome, parse};
@@ -12,6 +13,7 @@ use anyhow::{Context, anyhow};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
+use skep_api_types::container::{ContainerCreated, ExecState, IdResponse, WaitResponse};
 
 /// Docker's exit codes for a container that could not be started.
 const CANNOT_RUN: i32 = 125;
@@ -142,15 +144,15 @@ impl PendingWait {
     /// Waits for the container to exit, and returns its exit code as the command's outcome.
     async fn exit(self) -> Outcome {
         let bytes = self.0.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
-        exit_outcome(&serde_json::from_slice(&bytes).context("the answer to wait")?)
+        exit_outcome(&serde_json::from_slice(&bytes).context("cannot read the container's exit status")?)
     }
 }
 
-fn exit_outcome(wait: &Value) -> Outcome {
-    if let Some(message) = wait["Error"]["Message"].as_str().filter(|m| !m.is_empty()) {
-        return Err(anyhow!("{message}").into());
+fn exit_outcome(wait: &WaitResponse) -> Outcome {
+    if !wait.error.message.is_empty() {
+        return Err(anyhow!("{}", wait.error.message).into());
     }
-    match wait["StatusCode"].as_i64() {
+    match wait.status_code {
         Some(0) => Ok(()),
         Some(code) => Err(Failure::Code(i32::try_from(code).unwrap_or(CANNOT_RUN))),
         None => Err(anyhow!("the daemon did not say how the container ended").into()),
@@ -172,20 +174,20 @@ async fn create_container(client: &Client, flags: &CreateFlags, body: Value) -> 
         pull().await?;
     }
     let path = format!("/containers/create{}", query(&[("name", &flags.name), ("platform", &flags.platform)]));
-    let created = match client.post(&path, body.clone()).await {
+    let created: ContainerCreated = match client.post_as(&path, body.clone()).await {
         Err(Failure::Api(ApiError { status: 404, message }))
             if flags.pull == "missing" && message.contains("No such image") =>
         {
             eprintln!("Unable to find image '{}' locally", registry::with_default_tag(&image));
             pull().await?;
-            client.post(&path, body).await?
+            client.post_as(&path, body).await?
         }
         other => other?,
     };
-    for warning in created["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    for warning in &created.warnings {
         eprintln!("WARNING: {warning}");
     }
-    let id = created["Id"].as_str().context("the daemon gave no container id")?.to_owned();
+    let id = require_id(created.id, "container")?;
     if let Some(file) = id_file {
         file.write(&id)?;
     }
@@ -203,18 +205,18 @@ pub(crate) async fn start(client: &Client, flags: &Start) -> Outcome {
     let [name] = flags.names.as_slice() else {
         return Err(anyhow!("you cannot start and attach multiple containers at once").into());
     };
-    let seen = client.get(&format!("/containers/{}/json", encode_segment(name))).await?;
-    let id = seen["Id"].as_str().unwrap_or(name).to_owned();
+    let container = client.container(name).await?;
+    let id = container.id;
     let keys = DetachKeys::of(&flags.detach_keys)?;
     let stdin = if flags.interactive { "1" } else { "" };
     let attach =
         [("stream", "1"), ("stdin", stdin), ("stdout", "1"), ("stderr", "1"), ("detachKeys", &flags.detach_keys)];
     let (stream, multiplexed) =
         client.hijack(&format!("/containers/{id}/attach{}", query(&attach)), Value::Null).await?;
-    let is_removed = seen["HostConfig"]["AutoRemove"] == true;
+    let is_removed = container.host_config.auto_remove;
     let end = PendingWait::of(client, &id, if is_removed { "removed" } else { "next-exit" }).await?;
     client.post(&format!("/containers/{id}/start"), Value::Null).await?;
-    let tty = seen["Config"]["Tty"] == true;
+    let tty = container.config.tty;
     let path = format!("/containers/{id}");
     let signals_to = (flags.sig_proxy && !tty).then_some(id);
     let session = Session { path, tty, with_input: flags.interactive, keys, signals_to };
@@ -225,20 +227,20 @@ pub(crate) async fn start(client: &Client, flags: &Start) -> Outcome {
 }
 
 pub(crate) async fn attach(client: &Client, flags: &Attach) -> Outcome {
-    let seen = client.get(&format!("/containers/{}/json", encode_segment(&flags.container))).await?;
-    let why = match &seen["State"] {
-        state if state["Paused"] == true => "You cannot attach to a paused container, unpause it first",
-        state if state["Restarting"] == true => "You cannot attach to a restarting container, wait until it is running",
-        state if state["Running"] != true => "You cannot attach to a stopped container, start it first",
+    let container = client.container(&flags.container).await?;
+    let why = match &container.state {
+        state if state.paused => "You cannot attach to a paused container, unpause it first",
+        state if state.restarting => "You cannot attach to a restarting container, wait until it is running",
+        state if !state.running => "You cannot attach to a stopped container, start it first",
         _ => "",
     };
     if !why.is_empty() {
         return Err(anyhow!("{why}").into());
     }
-    let id = seen["Id"].as_str().unwrap_or(&flags.container).to_owned();
+    let id = container.id;
     let keys = DetachKeys::of(&flags.detach_keys)?;
-    let tty = seen["Config"]["Tty"] == true;
-    let with_input = !flags.no_stdin && seen["Config"]["OpenStdin"] == true;
+    let tty = container.config.tty;
+    let with_input = !flags.no_stdin && container.config.open_stdin;
     let attach = query(&[
         ("stream", "1"),
         ("stdin", if with_input { "1" } else { "" }),
@@ -282,8 +284,9 @@ pub(crate) async fn exec(client: &Client, flags: Exec) -> Outcome {
     if let Some((height, width)) = size {
         body["ConsoleSize"] = json!([height, width]);
     }
-    let created = client.post(&format!("/containers/{}/exec", encode_segment(&flags.words[0])), body).await?;
-    let id = created["Id"].as_str().context("the daemon gave no exec id")?.to_owned();
+    let created: IdResponse =
+        client.post_as(&format!("/containers/{}/exec", encode_segment(&flags.words[0])), body).await?;
+    let id = require_id(created.id, "exec")?;
     let mut start = json!({"Detach": flags.detach, "Tty": flags.tty});
     if let Some((height, width)) = size {
         start["ConsoleSize"] = json!([height, width]);
@@ -298,8 +301,8 @@ pub(crate) async fn exec(client: &Client, flags: Exec) -> Outcome {
     if session.run(client, stream, multiplexed).await? == End::Detached {
         return Err(detach_error());
     }
-    let seen = client.get(&format!("/exec/{id}/json")).await?;
-    match seen["ExitCode"].as_i64() {
+    let exec: ExecState = client.get_as(&format!("/exec/{id}/json")).await?;
+    match exec.exit_code {
         Some(0) | None => Ok(()),
         Some(code) => Err(Failure::Code(i32::try_from(code).unwrap_or(CANNOT_RUN))),
     }

@@ -2,7 +2,6 @@
 
 use super::for_each;
 use super::inspect::{CONFIG, SECRET, inspect_kind};
-use crate::cell::text;
 use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
 use crate::flags::swarm::{Config, CreateFile, PrettyInspect, Secret, UpdateFile};
@@ -12,7 +11,9 @@ use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::Utc;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use skep_api_types::meta::ObjectId;
+use skep_api_types::secret::SecretOrConfig;
 use std::io::Read;
 
 /// Maximum number of bytes read. It exceeds the size limit of configs.
@@ -51,7 +52,7 @@ async fn create(client: &Client, flags: &CreateFile, kind: &str) -> Outcome {
     if let Some(driver) = &flags.template_driver {
         body["Templating"] = json!({ "Name": driver });
     }
-    println!("{}", text(&client.post(&format!("/{kind}/create"), body).await?["ID"]));
+    println!("{}", client.post_as::<ObjectId>(&format!("/{kind}/create"), body).await?.id);
     Ok(())
 }
 
@@ -71,15 +72,16 @@ fn read_content(file: &str) -> anyhow::Result<Vec<u8>> {
 
 /// Updates a secret or config with a read-modify-write at the version that was read.
 async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
-    let object = client.get(&format!("/{kind}/{}", encode_segment(&flags.name))).await?;
-    let mut labels = object["Spec"]["Labels"].as_object().cloned().unwrap_or_default();
+    let object: SecretOrConfig = client.get_as(&format!("/{kind}/{}", encode_segment(&flags.name))).await?;
+    let mut labels =
+        object.spec.labels.into_iter().map(|(key, value)| (key, Value::from(value))).collect::<Map<_, _>>();
     for key in &flags.label_rm {
         labels.remove(key);
     }
     if let Value::Object(added) = parse::labels(&flags.label_add)? {
         labels.extend(added);
     }
-    let mut body = json!({"Name": object["Spec"]["Name"], "Labels": labels});
+    let mut body = json!({"Name": object.spec.name, "Labels": labels});
     if let Some(file) = &flags.file {
         let data = read_content(file)?;
         if data.is_empty() {
@@ -88,28 +90,18 @@ async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
         }
         body["Data"] = STANDARD.encode(data).into();
     }
-    let version = object["Version"]["Index"].to_string();
-    let path = format!("/{kind}/{}/update{}", encode_segment(&text(&object["ID"])), query(&[("version", &version)]));
+    let version = object.meta.version.index.to_string();
+    let path = format!("/{kind}/{}/update{}", encode_segment(&object.id), query(&[("version", &version)]));
     client.post(&path, body).await?;
     println!("{}", flags.name);
     Ok(())
 }
 
 async fn list(client: &Client, flags: &ListFlags, kind: &str, with_driver: bool) -> Outcome {
-    let answer = client.get(&format!("/{kind}{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
-    let now = Utc::now();
-    let mut rows: Vec<Value> = answer.as_array().into_iter().flatten().map(|object| {
-        let mut row = json!({
-            "ID": object["ID"], "Name": object["Spec"]["Name"],
-            "Labels": format_labels(&object["Spec"]["Labels"]), "Label": object["Spec"]["Labels"],
-            "CreatedAt": humanize::ago(&text(&object["CreatedAt"]), now), "UpdatedAt": humanize::ago(&text(&object["UpdatedAt"]), now),
-        });
-        if with_driver {
-            row["Driver"] = text(&object["Spec"]["Driver"]["Name"]).into();
-        }
-        row
-    }).collect();
-    rows.sort_by_key(|row| text(&row["Name"]));
+    let mut objects: Vec<SecretOrConfig> =
+        client.get_as(&format!("/{kind}{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+    objects.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
+    let rows = objects.iter().map(|object| row(object, with_driver)).collect();
     let mut columns = vec![("ID", "ID"), ("Name", "NAME"), ("CreatedAt", "CREATED"), ("UpdatedAt", "UPDATED")];
     if with_driver {
         columns.insert(2, ("Driver", "DRIVER"));
@@ -118,34 +110,52 @@ async fn list(client: &Client, flags: &ListFlags, kind: &str, with_driver: bool)
     Listing { columns: &columns, rows, id: "ID", formats }.print(&flags.format, flags.quiet)
 }
 
+fn row(object: &SecretOrConfig, with_driver: bool) -> Value {
+    let now = Utc::now();
+    let mut row = json!({
+        "ID": object.id, "Name": object.spec.name,
+        "Labels": format_labels(&object.spec.labels), "Label": object.spec.labels,
+        "CreatedAt": humanize::ago(&object.meta.created_at, now),
+        "UpdatedAt": humanize::ago(&object.meta.updated_at, now),
+    });
+    if with_driver {
+        row["Driver"] = driver_name(object).into();
+    }
+    row
+}
+
+fn driver_name(secret: &SecretOrConfig) -> &str {
+    secret.spec.driver.as_ref().map_or("", |driver| &driver.name)
+}
+
 async fn inspect(client: &Client, flags: &PrettyInspect, kind: &str) -> Outcome {
     if !flags.pretty {
         let kind = if kind == "configs" { &CONFIG } else { &SECRET };
         return inspect_kind(client, &flags.names, &flags.format, kind).await;
     }
     for name in &flags.names {
-        let object = client.get(&format!("/{kind}/{}", encode_segment(name))).await?;
+        let object: SecretOrConfig = client.get_as(&format!("/{kind}/{}", encode_segment(name))).await?;
         print!("{}", format_pretty(&object, kind)?);
     }
     Ok(())
 }
 
 /// Formats a secret or config in Docker's `--pretty` layout, which differs between the two.
-fn format_pretty(object: &Value, kind: &str) -> anyhow::Result<String> {
-    let spec = &object["Spec"];
-    let id = text(&object["ID"]);
-    let name = text(&spec["Name"]);
-    let created = humanize::pretty_timestamp(&text(&object["CreatedAt"]));
-    let updated = humanize::pretty_timestamp(&text(&object["UpdatedAt"]));
-    let lines: String = format_pairs(&spec["Labels"]).iter().map(|label| format!(" - {label}\n")).collect();
+fn format_pretty(object: &SecretOrConfig, kind: &str) -> anyhow::Result<String> {
+    let spec = &object.spec;
+    let id = &object.id;
+    let name = &spec.name;
+    let created = humanize::pretty_timestamp(&object.meta.created_at);
+    let updated = humanize::pretty_timestamp(&object.meta.updated_at);
+    let lines: String = format_pairs(&spec.labels).iter().map(|label| format!(" - {label}\n")).collect();
     let labels = if lines.is_empty() { lines } else { format!("Labels:\n{lines}") };
     if kind == "secrets" {
-        let driver = text(&spec["Driver"]["Name"]);
+        let driver = driver_name(object);
         return Ok(format!(
             "ID:              {id}\nName:              {name}\n{labels}Driver:            {driver}\nCreated at:        {created}\nUpdated at:        {updated}\n"
         ));
     }
-    let data = STANDARD.decode(text(&spec["Data"])).context("the config's data")?;
+    let data = STANDARD.decode(spec.data.as_deref().unwrap_or_default()).context("the config's data")?;
     Ok(format!(
         "ID:\t\t\t{id}\nName:\t\t\t{name}\n{labels}Created at:            \t{created}\nUpdated at:            \t{updated}\nData:\n{}\n",
         String::from_utf8_lossy(&data)
@@ -163,12 +173,13 @@ async fn remove(client: &Client, names: &[String], kind: &str) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn people_see_what_docker_shows() {
         let at = "2026-11-24T04:05:32.043089871Z";
-        let object = json!({"ID": "i", "CreatedAt": at, "UpdatedAt": at,
-            "Spec": {"Name": "n", "Labels": {"a": "b", "c": ""}, "Data": "aGVsbG8K"}});
+        let object = typed(json!({"ID": "i", "CreatedAt": at, "UpdatedAt": at,
+            "Spec": {"Name": "n", "Labels": {"a": "b", "c": ""}, "Data": "aGVsbG8K"}}));
         assert_eq!(
             format_pretty(&object, "secrets").unwrap(),
             "ID:              i\nName:              n\nLabels:\n - a=b\n - c\nDriver:            \nCreated at:        2026-11-24 04:05:32.043089871 +0000 utc\nUpdated at:        2026-11-24 04:05:32.043089871 +0000 utc\n"

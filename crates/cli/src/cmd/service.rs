@@ -3,55 +3,59 @@
 use super::conflict_retry::retry_on_conflict;
 use super::inspect::{SERVICE, inspect_kind};
 use super::service_progress::converge;
-use super::service_response::{fetch_spec, mode, print_warnings};
+use super::service_response::{fetch_spec, mode, post_spec};
 use super::{for_each, service_scale, service_spec, service_update, task};
 use crate::cell::text;
 use crate::client::{Payload, encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
-use crate::flags::service::{Create, Rollback, Service};
+use crate::flags::service::{Create, Rollback, Service as Verb};
 use crate::flags::service_settings::ConvergenceFlags;
 use crate::flags::service_update::Update;
 use crate::format::Listing;
+use crate::response::decode;
 use crate::{Client, Failure, Outcome, humanize, raw_format};
 use hyper::Method;
 use serde_json::{Value, json};
+use skep_api_types::image::{BuiltImage, Distribution, ImagePlatform};
+use skep_api_types::service::{PortConfig, Service, ServiceStatus};
 
-pub(crate) async fn dispatch(client: &Client, verb: Service) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
     match verb {
-        Service::Backup(flags) => super::service_backup::run(client, &flags).await,
-        Service::Create(flags) => create(client, &flags).await,
-        Service::Inspect(flags) if flags.pretty => {
+        Verb::Backup(flags) => super::service_backup::run(client, &flags).await,
+        Verb::Create(flags) => create(client, &flags).await,
+        Verb::Inspect(flags) if flags.pretty => {
             for name in &flags.names {
-                let service = client.get(&format!("/services/{}?insertDefaults=true", encode_segment(name))).await?;
+                let path = format!("/services/{}?insertDefaults=true", encode_segment(name));
+                let service: Box<Service> = client.get_as(&path).await?;
                 super::service_pretty::print(client, &service).await?;
             }
             Ok(())
         }
-        Service::Inspect(flags) => inspect_kind(client, &flags.names, &flags.format, &SERVICE).await,
-        Service::Logs(flags) => super::service_logs::logs(client, &flags).await,
-        Service::Ls(flags) => list(client, &flags).await,
-        Service::Ps(mut flags) => {
+        Verb::Inspect(flags) => inspect_kind(client, &flags.names, &flags.format, &SERVICE).await,
+        Verb::Logs(flags) => super::service_logs::logs(client, &flags).await,
+        Verb::Ls(flags) => list(client, &flags).await,
+        Verb::Ps(mut flags) => {
             // Only `service ps -q` prints full IDs. `node ps` and `stack ps` truncate them.
             flags.list.no_trunc |= flags.list.quiet;
             task::print_tasks_of(client, &flags.services, "service", &flags.list, !flags.no_resolve).await
         }
-        Service::Rebalance(flags) => super::orchestrate::rebalance(client, &flags).await,
-        Service::Rm(names) => {
+        Verb::Rebalance(flags) => super::orchestrate::rebalance(client, &flags).await,
+        Verb::Rm(names) => {
             for_each(&names.names, |name| async move {
                 client.delete(&format!("/services/{}", encode_segment(name))).await?;
                 Ok(Some(name.to_owned()))
             })
             .await
         }
-        Service::Rollback(flags) => rollback(client, &flags).await,
-        Service::Run(flags) => super::service_runs::run(client, &flags).await,
-        Service::Runs(flags) => super::service_runs::list(client, &flags).await,
-        Service::Restart(flags) => service_scale::restart(client, &flags).await,
-        Service::Scale(flags) => service_scale::scale(client, &flags).await,
-        Service::Start(flags) => service_scale::start(client, &flags).await,
-        Service::Stop(flags) => service_scale::stop(client, &flags).await,
-        Service::Update(flags) => update(client, &flags).await,
-        Service::Why(flags) => super::orchestrate::why(client, &flags).await,
+        Verb::Rollback(flags) => rollback(client, &flags).await,
+        Verb::Run(flags) => super::service_runs::run(client, &flags).await,
+        Verb::Runs(flags) => super::service_runs::list(client, &flags).await,
+        Verb::Restart(flags) => service_scale::restart(client, &flags).await,
+        Verb::Scale(flags) => service_scale::scale(client, &flags).await,
+        Verb::Start(flags) => service_scale::start(client, &flags).await,
+        Verb::Stop(flags) => service_scale::stop(client, &flags).await,
+        Verb::Update(flags) => update(client, &flags).await,
+        Verb::Why(flags) => super::orchestrate::why(client, &flags).await,
     }
 }
 
@@ -68,9 +72,7 @@ async fn create(client: &Client, flags: &Create) -> Outcome {
         pin_image_digest(client, &mut spec).await?;
     }
     let headers = registry_auth(&spec, flags.with_registry_auth);
-    let answer = client.request_json(Method::POST, "/services/create", &headers, Payload::Json(spec)).await?;
-    print_warnings(&answer);
-    let id = text(&answer["ID"]);
+    let id = post_spec(client, "/services/create", &headers, spec).await?.id;
     println!("{id}");
     wait_for_convergence(client, &id, &flags.convergence).await
 }
@@ -93,17 +95,18 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outco
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone().into();
     let path = format!("/distribution/{}/json", image.split('/').map(encode_segment).collect::<Vec<_>>().join("/"));
     match client.request_json(Method::GET, &path, &super::registry::auth_header(&image), Payload::Empty).await {
-        Ok(answer) => {
-            let digest = text(&answer["Descriptor"]["digest"]);
+        Ok(response) => {
+            let distribution: Distribution = decode(&response)?;
+            let digest = &distribution.descriptor.digest;
             spec["TaskTemplate"]["ContainerSpec"]["Image"] = format!("{image}@{digest}").into();
-            let platforms = image_platforms(&answer);
+            let platforms = image_platforms(&distribution);
             if !platforms.is_empty() {
                 spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.into();
             }
         }
         // The image was built on a node, so the managers pin it by its content.
         Err(Failure::Api(_))
-            if find_built_image(client, &image, "").await.is_ok_and(|built| built["ImageID"].is_string()) => {}
+            if find_built_image(client, &image, "").await.is_ok_and(|built| built.image_id.is_some()) => {}
         Err(Failure::Api(_)) => eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
         ),
@@ -114,22 +117,22 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outco
 
 /// Asks which node-built image a tag resolves to, as an update of `service` if that exists. The result has its
 /// `ImageID` and the `Worker` that built it. Docker daemons return neither.
-pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Outcome<Value> {
-    match client.get(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await {
+pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Outcome<BuiltImage> {
+    match client.get_as(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await {
         // Docker and older versions lack this endpoint, and a proxy in front of the daemon may refuse it.
-        Err(Failure::Api(error)) if error.status < 500 || error.status == 501 => Ok(Value::Null),
+        Err(Failure::Api(error)) if error.status < 500 || error.status == 501 => Ok(BuiltImage::default()),
         response => response,
     }
 }
 
 /// Returns an image's platforms for the scheduler. As in Docker, `arm` matches any architecture, because nodes name ARM
 /// variants inconsistently.
-fn image_platforms(answer: &Value) -> Vec<Value> {
-    let wire = |platform: &Value| {
-        let architecture = text(&platform["architecture"]);
-        json!({"Architecture": if architecture == "arm" { String::new() } else { architecture }, "OS": text(&platform["os"])})
+fn image_platforms(distribution: &Distribution) -> Vec<Value> {
+    let to_json = |platform: &ImagePlatform| {
+        let architecture = if platform.architecture == "arm" { "" } else { &platform.architecture };
+        json!({"Architecture": architecture, "OS": platform.os})
     };
-    answer["Platforms"].as_array().into_iter().flatten().map(wire).collect()
+    distribution.platforms.iter().map(to_json).collect()
 }
 
 async fn wait_for_convergence(client: &Client, id: &str, convergence: &ConvergenceFlags) -> Outcome {
@@ -148,7 +151,7 @@ async fn update(client: &Client, flags: &Update) -> Outcome {
         let options = query(&[("version", &version), ("rollback", rollback), ("resolveImage", resolve)]);
         let path = format!("/services/{id}/update{options}");
         let headers = registry_auth(&spec, flags.with_registry_auth);
-        print_warnings(&client.request_json(Method::POST, &path, &headers, Payload::Json(spec)).await?);
+        post_spec(client, &path, &headers, spec).await?;
         Ok(id)
     })
     .await?;
@@ -159,23 +162,22 @@ async fn update(client: &Client, flags: &Update) -> Outcome {
 async fn rollback(client: &Client, flags: &Rollback) -> Outcome {
     let (id, version, spec) = fetch_spec(client, &flags.service).await?;
     let path = format!("/services/{id}/update{}", query(&[("version", &version), ("rollback", "previous")]));
-    print_warnings(&client.post(&path, spec).await?);
+    post_spec(client, &path, &[], spec).await?;
     println!("{}", flags.service);
     wait_for_convergence(client, &id, &flags.convergence).await
 }
 
 async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     let options = query(&[("status", "true"), ("filters", &encode_filters(&flags.filter)?)]);
-    let answer = client.get(&format!("/services{options}")).await?;
-    print(answer.as_array().cloned().unwrap_or_default(), flags)
+    print(client.get_as(&format!("/services{options}")).await?, flags)
 }
 
 /// Prints services sorted by name, for `service ls` and `stack services`.
 ///
 /// # Errors
 /// The format template is malformed.
-pub(crate) fn print(mut services: Vec<Value>, flags: &ListFlags) -> Outcome {
-    services.sort_by(|a, b| task::natural_cmp(&text(&a["Spec"]["Name"]), &text(&b["Spec"]["Name"])));
+pub(crate) fn print(mut services: Vec<Service>, flags: &ListFlags) -> Outcome {
+    services.sort_by(|a, b| task::natural_cmp(&a.spec.name, &b.spec.name));
     let rows = services.iter().map(|service| service_row(service, flags.no_trunc)).collect();
     let columns = [
         ("ID", "ID"),
@@ -188,37 +190,40 @@ pub(crate) fn print(mut services: Vec<Value>, flags: &ListFlags) -> Outcome {
     Listing { columns: &columns, rows, id: "ID", formats: raw_format::SERVICES }.print(&flags.format, flags.quiet)
 }
 
-fn service_row(service: &Value, whole: bool) -> Value {
-    let spec = &service["Spec"];
-    let status = &service["ServiceStatus"];
-    let mode = mode(&spec["Mode"]);
-    let count = |field: &str| status[field].as_u64().unwrap_or(0);
-    let desired = count("DesiredTasks");
-    let completed = count("CompletedTasks");
-    let mut replicas = format!("{}/{desired}", count("RunningTasks"));
-    if let Some(schedule) = service["Skep"].get("Schedule") {
-        replicas.push_str(&schedule["Next"].as_str().map(|next| format!(" (next at {next})")).unwrap_or_default());
-    } else if let Some(total) = spec["Mode"]["ReplicatedJob"]["TotalCompletions"].as_u64() {
-        replicas.push_str(&format!(" ({completed}/{total} completed)"));
-    } else if mode == "global job" {
-        replicas.push_str(&format!(" ({completed}/{} completed)", desired + completed));
-    } else if let Some(limit) = spec["TaskTemplate"]["Placement"]["MaxReplicas"].as_u64().filter(|n| *n > 0) {
-        replicas.push_str(&format!(" (max {limit} per node)"));
-    }
-    let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
-    let image = image.split('@').next().unwrap_or_default();
-    let id = text(&service["ID"]);
+fn service_row(service: &Service, no_trunc: bool) -> Value {
+    let spec = &service.spec;
+    let id = if no_trunc { service.id.clone() } else { humanize::short_id(&service.id) };
+    let image = spec.task_template.image().split('@').next().unwrap_or_default();
     let mut published = super::service_extensions::format_routes(spec);
-    published.extend(Some(ports(&service["Endpoint"]["Ports"])).filter(|ports| !ports.is_empty()));
+    published.extend(Some(ports(&service.endpoint.ports)).filter(|ports| !ports.is_empty()));
     json!({
-        "ID": if whole { id } else { humanize::short_id(&id) },
-        "Name": spec["Name"], "Mode": mode, "Replicas": replicas, "Image": image, "Ports": published.join(", "),
+        "ID": id, "Name": spec.name, "Mode": mode(&spec.mode), "Replicas": format_replicas(service), "Image": image,
+        "Ports": published.join(", "),
     })
+}
+
+/// Formats the replicas column, such as `2/3` or `1/2 (3/5 completed)`.
+fn format_replicas(service: &Service) -> String {
+    let spec = &service.spec;
+    let ServiceStatus { running_tasks, desired_tasks, completed_tasks } = service.status.clone().unwrap_or_default();
+    let max_per_node = spec.task_template.placement.as_ref().map_or(0, |placement| placement.max_replicas);
+    let detail = if let Some(schedule) = service.schedule() {
+        schedule.next.as_ref().map(|next| format!(" (next at {next})")).unwrap_or_default()
+    } else if let Some(total) = spec.mode.replicated_job.as_ref().and_then(|job| job.total_completions) {
+        format!(" ({completed_tasks}/{total} completed)")
+    } else if spec.mode.global_job.is_some() {
+        format!(" ({completed_tasks}/{} completed)", desired_tasks + completed_tasks)
+    } else if max_per_node > 0 {
+        format!(" (max {max_per_node} per node)")
+    } else {
+        String::new()
+    };
+    format!("{running_tasks}/{desired_tasks}{detail}")
 }
 
 /// Formats the ports published by the routing mesh, merging consecutive ones into ranges such as
 /// `*:8080-8082->80-82/tcp`.
-fn ports(list: &Value) -> String {
+fn ports(list: &[PortConfig]) -> String {
     struct Run {
         protocol: String,
         published: (u64, u64),
@@ -233,11 +238,8 @@ fn ports(list: &Value) -> String {
             self.protocol == protocol && published == self.published.1 + 1 && (moves_along || stays)
         }
     }
-    let port = |entry: &Value| {
-        let number = |field: &str| entry[field].as_u64().unwrap_or(0);
-        (text(&entry["Protocol"]), number("PublishedPort"), number("TargetPort"))
-    };
-    let ingress = list.as_array().into_iter().flatten().filter(|entry| entry["PublishMode"] != "host");
+    let port = |port: &PortConfig| (port.protocol.clone(), u64::from(port.published_port), u64::from(port.target_port));
+    let ingress = list.iter().filter(|port| port.publish_mode != "host");
     let mut ports: Vec<_> = ingress.map(port).collect();
     ports.sort();
     let mut runs: Vec<Run> = Vec::new();
@@ -258,25 +260,26 @@ fn ports(list: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn a_row_shows_mode_replicas_and_ports() {
         let service = json!({"ID": "0123456789abcdef", "Spec": {"Name": "web", "Mode": {"Replicated": {"Replicas": 3}},
             "TaskTemplate": {"ContainerSpec": {"Image": "whoami:latest@sha256:1"}}}, "ServiceStatus": {"RunningTasks": 2, "DesiredTasks": 3},
             "Endpoint": {"Ports": [{"PublishedPort": 8080, "TargetPort": 80, "Protocol": "tcp", "PublishMode": "ingress"}]}});
-        let row = service_row(&service, false);
+        let row = service_row(&typed(service), false);
         assert_eq!(
             (&row["Replicas"], &row["Ports"], &row["Image"]),
             (&json!("2/3"), &json!("*:8080->80/tcp"), &json!("whoami:latest"))
         );
-        assert_eq!(mode(&json!({"Global": {}})), "global");
+        assert_eq!(mode(&typed(json!({"Global": {}}))), "global");
     }
 
     #[test]
     fn ports_in_a_row_are_shown_as_a_range() {
         let check = |published: &[&str], expect: &str| {
             let given: Vec<String> = published.iter().map(|&text| text.to_owned()).collect();
-            assert_eq!(ports(&service_spec::ports(&given).unwrap().into()), expect);
+            assert_eq!(ports(&typed::<Vec<PortConfig>>(service_spec::ports(&given).unwrap().into())), expect);
         };
         check(&["8082:82", "8080-8081:80-81"], "*:8080-8082->80-82/tcp");
         check(&["80:80", "81:80", "82:81", "83:82/udp"], "*:80-81->80/tcp, *:82->81/tcp, *:83->82/udp");
@@ -290,7 +293,7 @@ mod tests {
                    "ServiceStatus": {"RunningTasks": 1, "DesiredTasks": 2, "CompletedTasks": 3}})
         };
         let job = service(json!({"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 5}}));
-        assert_eq!(service_row(&job, false)["Replicas"], "1/2 (3/5 completed)");
-        assert_eq!(service_row(&service(json!({"GlobalJob": {}})), false)["Replicas"], "1/2 (3/5 completed)");
+        assert_eq!(service_row(&typed(job), false)["Replicas"], "1/2 (3/5 completed)");
+        assert_eq!(service_row(&typed(service(json!({"GlobalJob": {}}))), false)["Replicas"], "1/2 (3/5 completed)");
     }
 }

@@ -4,6 +4,7 @@ use crate::cell::text;
 use crate::flags::service_extensions::ExtensionFlags;
 use anyhow::Result;
 use serde_json::Value;
+use skep_api_types::service::ServiceSpec;
 use skep_model::https::{ROUTES_LABEL, Route};
 
 /// The suffix that marks a `--publish` value as an HTTPS route.
@@ -19,7 +20,9 @@ pub(super) fn apply(spec: &mut Value, flags: &ExtensionFlags) {
 
 fn set_label(spec: &mut Value, label: &str, value: String) {
     match spec["Labels"].as_object_mut() {
-        Some(labels) if value.is_empty() => drop(labels.remove(label)),
+        Some(labels) if value.is_empty() => {
+            labels.remove(label);
+        }
         _ if value.is_empty() => {}
         _ => spec["Labels"][label] = value.into(),
     }
@@ -46,7 +49,8 @@ pub(super) fn change_routes(spec: &mut Value, add: &[String], remove: &[String])
 }
 
 /// Formats a service's HTTPS routes for the ports column of `service ls`.
-pub(super) fn format_routes(spec: &Value) -> Vec<String> {
-    let routes = Route::of_labels(&[(ROUTES_LABEL.to_owned(), text(&spec["Labels"][ROUTES_LABEL]))].into());
+pub(super) fn format_routes(spec: &ServiceSpec) -> Vec<String> {
+    let label = spec.labels.get(ROUTES_LABEL).cloned().unwrap_or_default();
+    let routes = Route::of_labels(&[(ROUTES_LABEL.to_owned(), label)].into());
     routes.unwrap_or_default().iter().map(|Route { host, path, port }| format!("{host}{path}->{port}{HTTPS}")).collect()
 }

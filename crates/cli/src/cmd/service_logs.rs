@@ -1,11 +1,14 @@
 //! `service logs`: prints each line prefixed with the name of its task.
 
-use crate::cell::text;
+use super::service_response::fetch_service;
 use crate::client::{encode_segment, query};
 use crate::flags::service::Logs;
 use crate::{Client, Failure, Outcome, output, stream};
 use chrono::Utc;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use skep_api_types::node::Node;
+use skep_api_types::service::Service;
+use skep_api_types::task::Task;
 use skep_model::task::SERVICE_ID_LABEL;
 use std::collections::BTreeMap;
 
@@ -29,12 +32,11 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         ("since", &since),
     ]);
     let name = encode_segment(&flags.name);
-    let found = client.get(&format!("/services/{name}")).await;
-    let (kind, tty) = match found {
+    let (kind, tty) = match fetch_service(client, &flags.name).await {
         Err(Failure::Api(error)) if error.status == 404 => {
-            ("tasks", has_tty(&client.get(&format!("/tasks/{name}")).await?["Spec"]))
+            ("tasks", client.get_as::<Task>(&format!("/tasks/{name}")).await?.spec.has_tty())
         }
-        service => ("services", has_tty(&service?["Spec"]["TaskTemplate"])),
+        service => ("services", service?.spec.task_template.has_tty()),
     };
     let answer = stream::get_stream(client, &format!("/{kind}/{name}/logs{options}")).await?;
     let reader = stream::body_reader(answer);
@@ -54,10 +56,6 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         output::write_stream(number, &line)?;
     }
     Ok(())
-}
-
-fn has_tty(task: &Value) -> bool {
-    task["ContainerSpec"]["TTY"].as_bool().unwrap_or_default()
 }
 
 /// Resolves IDs to names, caching each result.
@@ -106,36 +104,32 @@ impl NameResolver<'_> {
     }
 
     async fn slot(&mut self, task: &str) -> Outcome<String> {
-        let name = |task: &Value| match task["Slot"].as_u64() {
-            Some(slot) if slot > 0 => slot.to_string(),
-            _ => text(&task["NodeID"]),
-        };
+        let name = |task: Task| if task.slot > 0 { task.slot.to_string() } else { task.node_id };
         cached_name(self.client, &mut self.tasks, "tasks", task, name).await
     }
 
     async fn service(&mut self, service: &str) -> Outcome<String> {
-        cached_name(self.client, &mut self.services, "services", service, |service| text(&service["Spec"]["Name"]))
-            .await
+        cached_name(self.client, &mut self.services, "services", service, |service: Service| service.spec.name).await
     }
 
     async fn node(&mut self, node: &str) -> Outcome<String> {
-        cached_name(self.client, &mut self.nodes, "nodes", node, |node| text(&node["Description"]["Hostname"])).await
+        cached_name(self.client, &mut self.nodes, "nodes", node, |node: Node| node.description.hostname).await
     }
 }
 
-async fn cached_name(
+async fn cached_name<T: DeserializeOwned + Default>(
     client: &Client,
     known: &mut BTreeMap<String, String>,
     kind: &str,
     id: &str,
-    name: impl Fn(&Value) -> String,
+    name: impl Fn(T) -> String,
 ) -> Outcome<String> {
     if let Some(name) = known.get(id) {
         return Ok(name.clone());
     }
     // Use the ID as the name of an object that no longer exists.
-    let name = match client.get(&format!("/{kind}/{}", encode_segment(id))).await {
-        Ok(object) => name(&object),
+    let name = match client.get_as(&format!("/{kind}/{}", encode_segment(id))).await {
+        Ok(object) => name(object),
         Err(Failure::Api(error)) if error.status == 404 => id.to_owned(),
         Err(failure) => return Err(failure),
     };

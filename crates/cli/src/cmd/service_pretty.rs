@@ -2,12 +2,17 @@
 
 use super::service_response::mode;
 use super::task::capitalize;
-use crate::cell::text;
 use crate::client::encode_segment;
 use crate::format::format_pairs;
 use crate::{Client, Outcome, humanize};
 use chrono::Utc;
-use serde_json::Value;
+use skep_api_types::container::{Healthcheck, Ulimit};
+use skep_api_types::mount::{Driver, Mount};
+use skep_api_types::network::Network;
+use skep_api_types::service::{
+    ContainerSpec, FileTarget, Mode, Placement, PortConfig, Preference, Resources, Service, ServiceExtensions,
+    UpdateConfig, UpdateStatus,
+};
 use skep_units::{duration, size};
 use std::fmt::Write as _;
 
@@ -15,55 +20,52 @@ use std::fmt::Write as _;
 ///
 /// # Errors
 /// The service's networks cannot be looked up.
-pub(crate) async fn print(client: &Client, service: &Value) -> Outcome {
+pub(crate) async fn print(client: &Client, service: &Service) -> Outcome {
     let mut networks = Vec::new();
-    for network in array_items(&service["Spec"]["TaskTemplate"]["Networks"]) {
-        let found = client.get(&format!("/networks/{}", encode_segment(&text(&network["Target"])))).await?;
-        networks.push(text(&found["Name"]));
+    for attachment in &service.spec.task_template.networks {
+        let network: Network = client.get_as(&format!("/networks/{}", encode_segment(&attachment.target))).await?;
+        networks.push(network.name);
     }
     println!("{}", format_service(service, &networks));
     Ok(())
 }
 
 /// Formats a service in Docker's `--pretty` layout.
-fn format_service(service: &Value, networks: &[String]) -> String {
-    let spec = &service["Spec"];
-    let task = &service["Spec"]["TaskTemplate"];
-    let mut out = format!("\nID:\t\t{}\nName:\t\t{}\n", text(&service["ID"]), text(&spec["Name"]));
-    write_list(&mut out, "Labels:\n", &format_pairs(&spec["Labels"]));
-    let own = &service["Skep"];
-    for (title, value) in [
-        ("Image ID:", &own["ImageID"]),
-        ("Next Run:", &own["Schedule"]["Next"]),
-        ("Last Backup:", &own["Backup"]["SucceededAt"]),
-    ] {
-        out.extend(value.as_str().map(|value| format!("{title}\t{value}\n")));
+fn format_service(service: &Service, networks: &[String]) -> String {
+    let spec = &service.spec;
+    let task = &spec.task_template;
+    let container = task.container_spec.clone().unwrap_or_default();
+    let mut out = format!("\nID:\t\t{}\nName:\t\t{}\n", service.id, spec.name);
+    write_list(&mut out, "Labels:\n", &format_pairs(&spec.labels));
+    if let Some(extensions) = &service.extensions {
+        write_extensions(&mut out, extensions);
     }
-    write_list(&mut out, "Troubles:\n", &format_pairs(&own["Troubles"]));
-    write_mode(&mut out, &spec["Mode"]);
-    write_update_status(&mut out, &service["UpdateStatus"]);
-    write_placement(&mut out, &task["Placement"]);
-    write_update_config(&mut out, "Update", &spec["UpdateConfig"]);
-    write_update_config(&mut out, "Rollback", &spec["RollbackConfig"]);
-    write_container_spec(&mut out, &task["ContainerSpec"]);
-    write_mounts(&mut out, &task["ContainerSpec"]);
-    write_log_driver(&mut out, &task["LogDriver"]);
-    write_resources(&mut out, &task["Resources"]);
+    write_mode(&mut out, &spec.mode);
+    if let Some(status) = service.update_status.as_ref().filter(|status| !status.state.is_empty()) {
+        write_update_status(&mut out, status);
+    }
+    write_placement(&mut out, &task.placement.clone().unwrap_or_default());
+    if let Some(config) = &spec.update_config {
+        write_update_config(&mut out, "Update", config);
+    }
+    if let Some(config) = &spec.rollback_config {
+        write_update_config(&mut out, "Rollback", config);
+    }
+    write_container_spec(&mut out, &container);
+    write_mounts(&mut out, &container);
+    if let Some(driver) = task.log_driver.as_ref().filter(|driver| !driver.name.is_empty()) {
+        write_log_driver(&mut out, driver);
+    }
+    write_resources(&mut out, task.resources.clone().unwrap_or_default());
     if !networks.is_empty() {
         let _ = writeln!(out, "Networks: {} ", networks.join(" "));
     }
-    let _ = writeln!(out, "Endpoint Mode:\t{}", text(&spec["EndpointSpec"]["Mode"]));
-    write_ports(&mut out, &service["Endpoint"]["Ports"]);
-    write_health_check(&mut out, &task["ContainerSpec"]["Healthcheck"]);
+    let _ = writeln!(out, "Endpoint Mode:\t{}", spec.endpoint_spec.as_ref().map_or("", |endpoint| &endpoint.mode));
+    write_ports(&mut out, &service.endpoint.ports);
+    if let Some(check) = &container.healthcheck {
+        write_health_check(&mut out, check);
+    }
     out
-}
-
-fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-fn string_list(value: &Value) -> Vec<String> {
-    array_items(value).map(text).collect()
 }
 
 /// Writes a title and one line per entry. Writes nothing if there are no entries.
@@ -83,150 +85,150 @@ fn line(out: &mut String, title: &str, words: &[String]) {
     }
 }
 
-fn write_mode(out: &mut String, wanted: &Value) {
-    let _ = writeln!(out, "Service Mode:\t{}", capitalize(mode(wanted)));
-    if let Some(replicas) = wanted["Replicated"]["Replicas"].as_u64() {
+fn write_extensions(out: &mut String, extensions: &ServiceExtensions) {
+    let next_run = extensions.schedule.as_ref().and_then(|schedule| schedule.next.as_ref());
+    let last_backup = extensions.backup.as_ref().and_then(|backup| backup.succeeded_at.as_ref());
+    for (title, value) in
+        [("Image ID:", extensions.image_id.as_ref()), ("Next Run:", next_run), ("Last Backup:", last_backup)]
+    {
+        out.extend(value.map(|value| format!("{title}\t{value}\n")));
+    }
+    write_list(out, "Troubles:\n", &format_pairs(&extensions.troubles));
+}
+
+fn write_mode(out: &mut String, service_mode: &Mode) {
+    let _ = writeln!(out, "Service Mode:\t{}", capitalize(mode(service_mode)));
+    if let Some(replicas) = service_mode.replicated.as_ref().and_then(|replicated| replicated.replicas) {
         let _ = writeln!(out, " Replicas:\t{replicas}");
     }
-    let job = &wanted["ReplicatedJob"];
-    if !job.is_null() {
-        let _ = writeln!(out, " Max Concurrent:\t{}", job["MaxConcurrent"]);
-        let _ = writeln!(out, " Total Completions:\t{}", job["TotalCompletions"]);
+    if let Some(job) = &service_mode.replicated_job {
+        let _ = writeln!(out, " Max Concurrent:\t{}", job.max_concurrent.unwrap_or(0));
+        let _ = writeln!(out, " Total Completions:\t{}", job.total_completions.unwrap_or(0));
     }
 }
 
-fn write_update_status(out: &mut String, status: &Value) {
-    if status["State"].is_null() {
-        return;
-    }
-    let _ = writeln!(out, "UpdateStatus:\n State:\t\t{}", text(&status["State"]));
-    for (title, field) in [("Started", "StartedAt"), ("Completed", "CompletedAt")] {
-        let ago = humanize::ago(&text(&status[field]), Utc::now());
+fn write_update_status(out: &mut String, status: &UpdateStatus) {
+    let _ = writeln!(out, "UpdateStatus:\n State:\t\t{}", status.state);
+    for (title, time) in [("Started", &status.started_at), ("Completed", &status.completed_at)] {
+        let ago = humanize::ago(time.as_deref().unwrap_or_default(), Utc::now());
         if !ago.is_empty() {
             let _ = writeln!(out, " {title}:\t{ago}");
         }
     }
-    let _ = writeln!(out, " Message:\t{}", text(&status["Message"]));
+    let _ = writeln!(out, " Message:\t{}", status.message);
 }
 
-fn write_placement(out: &mut String, placement: &Value) {
+fn write_placement(out: &mut String, placement: &Placement) {
     out.push_str("Placement:\n");
-    let preference = |entry: &Value| format!("spread={}", text(&entry["Spread"]["SpreadDescriptor"]));
-    let preferences: Vec<String> = array_items(&placement["Preferences"]).map(preference).collect();
-    for (title, words) in [("Constraints:\t", string_list(&placement["Constraints"])), ("Preferences:   ", preferences)]
-    {
+    let format_preference = |preference: &Preference| {
+        format!("spread={}", preference.spread.as_ref().map_or("", |spread| &spread.spread_descriptor))
+    };
+    let preferences: Vec<String> = placement.preferences.iter().map(format_preference).collect();
+    for (title, words) in [("Constraints:\t", &placement.constraints), ("Preferences:   ", &preferences)] {
         if !words.is_empty() {
             let _ = writeln!(out, " {title}[{}]", words.join(" "));
         }
     }
-    if let Some(limit) = placement["MaxReplicas"].as_u64().filter(|limit| *limit > 0) {
-        let _ = writeln!(out, " Max Replicas Per Node:   {limit}");
+    if placement.max_replicas > 0 {
+        let _ = writeln!(out, " Max Replicas Per Node:   {}", placement.max_replicas);
     }
 }
 
 /// Writes the update or rollback config. `kind` is `Update` or `Rollback`.
-fn write_update_config(out: &mut String, kind: &str, config: &Value) {
-    if config.is_null() {
-        return;
+fn write_update_config(out: &mut String, kind: &str, config: &UpdateConfig) {
+    let _ = writeln!(out, "{kind}Config:\n Parallelism:\t{}", config.parallelism);
+    if config.delay > 0 {
+        let _ = writeln!(out, " Delay:\t\t{}", duration::text(config.delay));
     }
-    let _ = writeln!(out, "{kind}Config:\n Parallelism:\t{}", config["Parallelism"]);
-    if let Some(delay) = config["Delay"].as_i64().filter(|delay| *delay > 0) {
-        let _ = writeln!(out, " Delay:\t\t{}", duration::text(delay));
-    }
-    let _ = writeln!(out, " On failure:\t{}", text(&config["FailureAction"]));
-    let _ = writeln!(out, " Monitoring Period: {}", duration::text(config["Monitor"].as_i64().unwrap_or(0)));
-    let _ = writeln!(out, " Max failure ratio: {}", config["MaxFailureRatio"].as_f64().unwrap_or(0.0));
-    let _ = writeln!(out, " {:<18} {}", format!("{kind} order:"), text(&config["Order"]));
+    let _ = writeln!(out, " On failure:\t{}", config.failure_action);
+    let _ = writeln!(out, " Monitoring Period: {}", duration::text(config.monitor));
+    let _ = writeln!(out, " Max failure ratio: {}", config.max_failure_ratio);
+    let _ = writeln!(out, " {:<18} {}", format!("{kind} order:"), config.order);
 }
 
-fn write_container_spec(out: &mut String, spec: &Value) {
-    let _ = writeln!(out, "ContainerSpec:\n Image:\t\t{}", text(&spec["Image"]));
-    line(out, " Args:\t\t", &string_list(&spec["Args"]));
-    line(out, " Env:\t\t", &string_list(&spec["Env"]));
-    let one = |field: &str| spec[field].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
-    line(out, " Dir:\t\t", one("Dir").as_slice());
-    let _ = writeln!(out, " Init:\t\t{}", spec["Init"] == true);
-    line(out, " User: ", one("User").as_slice());
-    let added = string_list(&spec["CapabilityAdd"]);
-    let dropped = string_list(&spec["CapabilityDrop"]);
-    if !(added.is_empty() && dropped.is_empty()) {
+fn write_container_spec(out: &mut String, spec: &ContainerSpec) {
+    let _ = writeln!(out, "ContainerSpec:\n Image:\t\t{}", spec.image);
+    line(out, " Args:\t\t", &spec.args);
+    line(out, " Env:\t\t", &spec.env);
+    if !spec.dir.is_empty() {
+        let _ = writeln!(out, " Dir:\t\t{}", spec.dir);
+    }
+    let _ = writeln!(out, " Init:\t\t{}", spec.init == Some(true));
+    if !spec.user.is_empty() {
+        let _ = writeln!(out, " User: {}", spec.user);
+    }
+    if !(spec.capability_add.is_empty() && spec.capability_drop.is_empty()) {
         out.push_str("Capabilities:\n");
     }
-    line(out, " Add: ", &added);
-    line(out, " Drop: ", &dropped);
-    let settings = spec["Sysctls"].as_object().into_iter().flatten();
-    let settings: Vec<String> = settings.map(|(name, value)| format!("{name}: {}", text(value))).collect();
-    write_list(out, "SysCtls:\n", &settings);
-    let limit = |limit: &Value| format!("{}: {}:{}", text(&limit["Name"]), limit["Soft"], limit["Hard"]);
-    write_list(out, "Ulimits:\n", &array_items(&spec["Ulimits"]).map(limit).collect::<Vec<_>>());
+    line(out, " Add: ", &spec.capability_add);
+    line(out, " Drop: ", &spec.capability_drop);
+    let sysctls: Vec<String> = spec.sysctls.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+    write_list(out, "SysCtls:\n", &sysctls);
+    let format_limit = |Ulimit { name, soft, hard }: &Ulimit| format!("{name}: {soft}:{hard}");
+    write_list(out, "Ulimits:\n", &spec.ulimits.iter().map(format_limit).collect::<Vec<_>>());
 }
 
-/// Prints a service's mounts, configs and secrets.
-fn write_mounts(out: &mut String, spec: &Value) {
-    let mount = |mount: &Value| {
-        let target = text(&mount["Target"]);
-        let source = text(&mount["Source"]);
-        let kind = text(&mount["Type"]);
-        let read_only = mount["ReadOnly"] == true;
+/// Writes a service's mounts, configs and secrets.
+fn write_mounts(out: &mut String, spec: &ContainerSpec) {
+    let format_mount = |Mount { target, source, read_only, kind, .. }: &Mount| {
         format!("Target:\t{target}\n  Source:\t{source}\n  ReadOnly:\t{read_only}\n  Type:\t\t{kind}")
     };
-    write_list(out, "Mounts:\n", &array_items(&spec["Mounts"]).map(mount).collect::<Vec<_>>());
-    for (title, field, name) in [("Configs:\n", "Configs", "ConfigName"), ("Secrets:\n", "Secrets", "SecretName")] {
-        let file =
-            |entry: &Value| format!("Target:\t{}\n  Source:\t{}", text(&entry["File"]["Name"]), text(&entry[name]));
-        write_list(out, title, &array_items(&spec[field]).map(file).collect::<Vec<_>>());
-    }
+    write_list(out, "Mounts:\n", &spec.mounts.iter().map(format_mount).collect::<Vec<_>>());
+    let configs = spec.configs.iter().map(|config| format_file(config.file.as_ref(), &config.config_name));
+    write_list(out, "Configs:\n", &configs.collect::<Vec<_>>());
+    let secrets = spec.secrets.iter().map(|secret| format_file(secret.file.as_ref(), &secret.secret_name));
+    write_list(out, "Secrets:\n", &secrets.collect::<Vec<_>>());
 }
 
-fn write_log_driver(out: &mut String, driver: &Value) {
-    let name = text(&driver["Name"]);
-    if name.is_empty() {
-        return;
-    }
-    let _ = writeln!(out, "Log Driver:\n Name:\t\t{name}");
-    let options = driver["Options"].as_object().into_iter().flatten();
-    let options: Vec<String> = options.map(|(key, value)| format!(" {key}:       {}", text(value))).collect();
+fn format_file(target: Option<&FileTarget>, source: &str) -> String {
+    format!("Target:\t{}\n  Source:\t{source}", target.map_or("", |target| &target.name))
+}
+
+fn write_log_driver(out: &mut String, driver: &Driver) {
+    let _ = writeln!(out, "Log Driver:\n Name:\t\t{}", driver.name);
+    let options: Vec<String> = driver.options.iter().map(|(key, value)| format!(" {key}:       {value}")).collect();
     write_list(out, " LogOpts:\n", &options);
 }
 
-fn write_resources(out: &mut String, resources: &Value) {
+fn write_resources(out: &mut String, resources: Resources) {
     out.push_str("Resources:\n");
-    for section in ["Reservations", "Limits"] {
-        let amount = |field: &str| resources[section][field].as_f64().filter(|amount| *amount > 0.0);
-        let cpus = amount("NanoCPUs").map(|nanos| format!("CPU:\t\t{}", nanos / 1e9));
-        let memory = amount("MemoryBytes").map(|bytes| format!("Memory:\t{}", size::format_binary(bytes)));
-        let pids = amount("Pids").map(|count| format!("PIDs:\t\t{count}"));
-        let amounts: Vec<String> = [cpus, memory, pids].into_iter().flatten().map(|line| format!(" {line}")).collect();
-        write_list(out, &format!(" {section}:\n"), &amounts);
-    }
+    let reserved = resources.reservations.unwrap_or_default();
+    write_list(out, " Reservations:\n", &format_amounts(reserved.nano_cpus, reserved.memory_bytes, 0));
+    let limits = resources.limits.unwrap_or_default();
+    write_list(out, " Limits:\n", &format_amounts(limits.nano_cpus, limits.memory_bytes, limits.pids));
 }
 
-fn write_ports(out: &mut String, ports: &Value) {
-    let port = |port: &Value| {
-        let protocol = text(&port["Protocol"]);
-        let mode = text(&port["PublishMode"]);
-        let published = &port["PublishedPort"];
-        let target = &port["TargetPort"];
-        format!("PublishedPort = {published}\n  Protocol = {protocol}\n  TargetPort = {target}\n  PublishMode = {mode}")
+/// Formats one line for each amount that is set.
+fn format_amounts(nano_cpus: i64, memory_bytes: i64, pids: i64) -> Vec<String> {
+    let cpus = (nano_cpus > 0).then(|| format!(" CPU:\t\t{}", nano_cpus as f64 / 1e9));
+    let memory = (memory_bytes > 0).then(|| format!(" Memory:\t{}", size::format_binary(memory_bytes as f64)));
+    let pids = (pids > 0).then(|| format!(" PIDs:\t\t{pids}"));
+    [cpus, memory, pids].into_iter().flatten().collect()
+}
+
+fn write_ports(out: &mut String, ports: &[PortConfig]) {
+    let format_port = |port: &PortConfig| {
+        format!(
+            "PublishedPort = {}\n  Protocol = {}\n  TargetPort = {}\n  PublishMode = {}",
+            port.published_port, port.protocol, port.target_port, port.publish_mode
+        )
     };
-    write_list(out, "Ports:\n", &array_items(ports).map(port).collect::<Vec<_>>());
+    write_list(out, "Ports:\n", &ports.iter().map(format_port).collect::<Vec<_>>());
 }
 
-fn write_health_check(out: &mut String, check: &Value) {
-    if check.is_null() {
-        return;
-    }
-    let span = |field: &str| duration::text(check[field].as_i64().unwrap_or(0));
-    let _ = writeln!(out, "Healthcheck:\n  Interval = {}", span("Interval"));
-    let _ = writeln!(out, "  Retries = {}", check["Retries"].as_u64().unwrap_or(0));
-    let _ = writeln!(out, "  StartPeriod =\t{}\n  Timeout =\t{}", span("StartPeriod"), span("Timeout"));
-    let tests: Vec<String> = array_items(&check["Test"]).map(|word| format!("\t Test = {}", text(word))).collect();
+fn write_health_check(out: &mut String, check: &Healthcheck) {
+    let _ = writeln!(out, "Healthcheck:\n  Interval = {}", duration::text(check.interval));
+    let _ = writeln!(out, "  Retries = {}", check.retries);
+    let _ = writeln!(out, "  StartPeriod =\t{}", duration::text(check.start_period));
+    let _ = writeln!(out, "  Timeout =\t{}", duration::text(check.timeout));
+    let tests: Vec<String> = check.test.iter().map(|word| format!("\t Test = {word}")).collect();
     write_list(out, "  Tests:\n", &tests);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     #[test]
@@ -270,7 +272,7 @@ Ports:
   TargetPort = 80
   PublishMode = ingress
 ";
-        assert_eq!(format_service(&service, &["mynet".to_owned()]), expect);
+        assert_eq!(format_service(&typed(service), &["mynet".to_owned()]), expect);
     }
 
     #[test]
@@ -285,7 +287,7 @@ Ports:
             "LogDriver": {"Name": "syslog", "Options": {"tag": "web"}},
             "Resources": {"Limits": {"Pids": 9}},
         });
-        let shown = format_service(&json!({"Spec": {"TaskTemplate": task}}), &[]);
+        let shown = format_service(&typed(json!({"Spec": {"TaskTemplate": task}})), &[]);
         for expect in [
             "Mounts:\n Target:\t/b\n  Source:\t/a\n  ReadOnly:\ttrue\n  Type:\t\tbind\n",
             "Secrets:\n Target:\tpassword\n  Source:\tdb\n",

@@ -1,11 +1,12 @@
 //! Shows a service's convergence, with one bar per task, until all tasks are running and stable.
 
-use crate::cell::text;
-use crate::client::{encode_filters, encode_segment, query};
+use super::service_response::fetch_service;
+use crate::client::{encode_filters, query};
 use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
-use serde_json::Value;
+use skep_api_types::service::{RestartPolicy, Service};
+use skep_api_types::task::Task;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -54,14 +55,14 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
     let mut last_wait = None;
     loop {
         let (service, progress) = fetch_progress(client, id).await?;
-        if let Some(schedule) = service["Skep"].get("Schedule") {
-            if let Some(next) = schedule["Next"].as_str().filter(|_| !quiet) {
+        if let Some(schedule) = service.schedule() {
+            if let Some(next) = schedule.next.as_ref().filter(|_| !quiet) {
                 println!("next run at {next}");
             }
             return Ok(());
         }
         if let Some(message) = &progress.ended {
-            return Err(anyhow!("service {}: {message}", text(&service["Spec"]["Name"])).into());
+            return Err(anyhow!("service {}: {message}", service.spec.name).into());
         }
         let line = progress.line();
         // Print the reason explicitly, since there are no bars to show it without a terminal.
@@ -113,18 +114,20 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(crate) async fn fetch_progress(client: &Client, name: &str) -> Outcome<(Value, ServiceProgress)> {
-    let service = client.get(&format!("/services/{}", encode_segment(name))).await?;
-    let given = [format!("service={}", text(&service["ID"])), UP_TO_DATE.to_owned()];
-    let tasks = client.get(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
-    let progress = compute_progress(&service, tasks.as_array().into_iter().flatten());
+pub(crate) async fn fetch_progress(client: &Client, name: &str) -> Outcome<(Box<Service>, ServiceProgress)> {
+    let service = fetch_service(client, name).await?;
+    let filters = encode_filters(&[format!("service={}", service.id), UP_TO_DATE.to_owned()])?;
+    let tasks: Vec<Task> = client.get_as(&format!("/tasks{}", query(&[("filters", &filters)]))).await?;
+    let progress = compute_progress(&service, tasks.iter());
     Ok((service, progress))
 }
 
 /// Returns how long tasks must stay up before the service counts as converged.
-pub(crate) fn monitor_period(service: &Value) -> Duration {
-    let given = service["Spec"]["UpdateConfig"]["Monitor"].as_u64().filter(|ns| *ns > 0);
-    given.map_or(MONITOR_DEFAULT, Duration::from_nanos)
+pub(crate) fn monitor_period(service: &Service) -> Duration {
+    match service.spec.update_config.as_ref().map(|config| config.monitor) {
+        Some(nanos) if nanos > 0 => Duration::from_nanos(nanos.unsigned_abs()),
+        _ => MONITOR_DEFAULT,
+    }
 }
 
 impl ServiceProgress {
@@ -149,19 +152,20 @@ impl ServiceProgress {
 }
 
 /// Computes a service's progress. `tasks` must be its up-to-date tasks (see `UP_TO_DATE`).
-pub(crate) fn compute_progress<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> ServiceProgress {
-    let mode = &service["Spec"]["Mode"];
-    let per_node = mode["Global"].is_object() || mode["GlobalJob"].is_object();
-    let run = |of: &Value| of["JobIteration"]["Index"].as_u64().unwrap_or(0);
-    let is_job = service["JobStatus"].is_object();
+pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> ServiceProgress {
+    let mode = &service.spec.mode;
+    let per_node = mode.global.is_some() || mode.global_job.is_some();
+    let current_run = service.job_status.as_ref().map(|status| status.job_iteration.index);
+    let run_of = |task: &Task| task.job_iteration.as_ref().map_or(0, |iteration| iteration.index);
+    let is_job = current_run.is_some();
     // Pick one task per slot: a job's completed task, else the one meant to run, else the newest.
-    let weight = |task: &Value| (is_job && task_state(task) == "complete", is_desired(task), text(&task["CreatedAt"]));
-    let mut slots: BTreeMap<String, &Value> = BTreeMap::new();
+    let weight = |task: &'a Task| (is_job && task.status.state == "complete", is_desired(task), &task.meta.created_at);
+    let mut slots: BTreeMap<String, &Task> = BTreeMap::new();
     let mut completed = BTreeSet::new();
-    let mut newest_error: Option<&Value> = None;
-    for task in tasks.filter(|task| !is_job || run(task) == run(&service["JobStatus"])) {
-        let slot = if per_node { text(&task["NodeID"]) } else { format!("{:09}", task["Slot"].as_u64().unwrap_or(0)) };
-        if task_state(task) == "complete" {
+    let mut newest_error: Option<&Task> = None;
+    for task in tasks.filter(|task| current_run.is_none_or(|run| run_of(task) == run)) {
+        let slot = if per_node { task.node_id.clone() } else { format!("{:09}", task.slot) };
+        if task.status.state == "complete" {
             completed.insert(slot.clone());
         }
         if is_desired(task) || has_exited_for_good(service, task) {
@@ -170,27 +174,27 @@ pub(crate) fn compute_progress<'a>(service: &Value, tasks: impl Iterator<Item = 
                 *known = task;
             }
         }
-        let newer = newest_error.is_none_or(|known| text(&task["CreatedAt"]) > text(&known["CreatedAt"]));
+        let newer = newest_error.is_none_or(|known| task.meta.created_at > known.meta.created_at);
         // The message of a task in desired state `ready` is its start time, not an error.
-        if newer && task["DesiredState"] != "ready" && !text(&task["Status"]["Err"]).is_empty() {
+        if newer && task.desired_state != "ready" && !task.status.err.is_empty() {
             newest_error = Some(task);
         }
     }
-    let count = |is: &dyn Fn(&Value) -> bool| slots.values().filter(|task| is(task)).count();
-    let is_over = |task: &Value| task_state(task) == "complete" && (is_job || !is_desired(task));
+    let count = |is: &dyn Fn(&Task) -> bool| slots.values().filter(|task| is(task)).count();
+    let is_over = |task: &Task| task.status.state == "complete" && (is_job || !is_desired(task));
     let failed = count(&|task| !is_desired(task) && !is_over(task)) > 0;
-    let number = mode["Replicated"]["Replicas"].as_u64().or_else(|| mode["ReplicatedJob"]["TotalCompletions"].as_u64());
-    let updating = matches!(service["UpdateStatus"]["State"].as_str(), Some("updating" | "rollback_started"));
-    let error = newest_error.map(|task| text(&task["Status"]["Err"]));
+    let replicas = mode.replicated.as_ref().and_then(|replicated| replicated.replicas);
+    let number = replicas.or_else(|| mode.replicated_job.as_ref()?.total_completions);
+    let updating = matches!(service.update_state(), "updating" | "rollback_started");
+    let error = newest_error.map(|task| task.status.err.clone());
     // During an update, the swarm's failure policy decides what a failed task means.
     let given_up = (failed && !updating).then(|| error.clone().unwrap_or_else(|| "its task failed".into()));
-    let shown = |task: &Value| {
-        let error = text(&task["Status"]["Err"]);
-        (position(task_state(task)), if error.is_empty() { task_state(task).to_owned() } else { error })
+    let shown = |Task { status, .. }: &Task| {
+        (position(&status.state), if status.err.is_empty() { status.state.clone() } else { status.err.clone() })
     };
     ServiceProgress {
         wanted: number.map_or(slots.len(), |number| usize::try_from(number).unwrap_or(usize::MAX)),
-        running: count(&|task| task_state(task) == "running" && task["DesiredState"] == "running"),
+        running: count(&|task| task.status.state == "running" && task.desired_state == "running"),
         over: count(&is_over),
         completed: completed.len(),
         is_job,
@@ -203,45 +207,45 @@ pub(crate) fn compute_progress<'a>(service: &Value, tasks: impl Iterator<Item = 
     }
 }
 
-fn volume_wait_message<'a>(service: &Value, tasks: impl Iterator<Item = &'a Value>) -> Option<String> {
-    let of_update =
-        Some(text(&service["UpdateStatus"]["Message"])).filter(|message| message.starts_with("update waits"));
-    let mut errors = tasks.filter(|task| task_state(task) == "pending").map(|task| text(&task["Status"]["Err"]));
-    of_update.or_else(|| errors.find(|error| error.contains("volume ")))
+fn volume_wait_message<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
+    if service.update_message().starts_with("update waits") {
+        return Some(service.update_message().to_owned());
+    }
+    let mut errors = tasks.filter(|task| task.status.state == "pending").map(|task| &task.status.err);
+    errors.find(|error| error.contains("volume ")).cloned()
 }
 
 /// Returns the status message if the last update was paused or automatically rolled back.
-pub(crate) fn stopped_update_message(service: &Value) -> Option<String> {
-    let update = &service["UpdateStatus"];
-    let stopped = match update["State"].as_str() {
-        Some("paused" | "rollback_paused") => true,
+pub(crate) fn stopped_update_message(service: &Service) -> Option<String> {
+    let stopped = match service.update_state() {
+        "paused" | "rollback_paused" => true,
         // Only a user-requested rollback leaves a previous spec.
-        Some("rollback_started" | "rollback_completed") => service["PreviousSpec"].is_null(),
+        "rollback_started" | "rollback_completed" => service.previous_spec.is_none(),
         _ => false,
     };
-    stopped.then(|| text(&update["Message"]))
-}
-
-fn task_state(task: &Value) -> &str {
-    task["Status"]["State"].as_str().unwrap_or_default()
+    stopped.then(|| service.update_message().to_owned())
 }
 
 /// Whether a task's desired state is still active, meaning that it has not been stopped or replaced.
-fn is_desired(task: &Value) -> bool {
-    matches!(task["DesiredState"].as_str(), Some("running" | "ready" | "accepted" | "complete"))
+fn is_desired(task: &Task) -> bool {
+    matches!(task.desired_state.as_str(), "running" | "ready" | "accepted" | "complete")
 }
 
 /// Whether a task exited on its own and, if it is the last in its slot, will not be restarted.
-fn has_exited_for_good(service: &Value, task: &Value) -> bool {
-    let policy = &service["Spec"]["TaskTemplate"]["RestartPolicy"];
-    let some = |field: &str| policy[field].as_u64().is_some_and(|number| number > 0);
-    // With a restart window, old attempts expire, so there is always another attempt.
-    let limited = policy["Condition"] == "none" || (some("MaxAttempts") && !some("Window"));
-    match task_state(task) {
-        "complete" => task["DesiredState"] != "remove",
-        "failed" | "rejected" => limited && task["DesiredState"] == "shutdown",
+fn has_exited_for_good(service: &Service, task: &Task) -> bool {
+    let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(limits_restarts);
+    match task.status.state.as_str() {
+        "complete" => task.desired_state != "remove",
+        "failed" | "rejected" => limited && task.desired_state == "shutdown",
         _ => false,
     }
+}
+
+/// Whether a restart policy gives up at some point. With a window, old attempts expire, so it never does.
+fn limits_restarts(policy: &RestartPolicy) -> bool {
+    let has_max_attempts = policy.max_attempts.is_some_and(|attempts| attempts > 0);
+    let has_window = policy.window.is_some_and(|window| window > 0);
+    policy.condition == "none" || (has_max_attempts && !has_window)
 }
 
 /// Maps a task state to a bar position: 1 for `new` up to 9 for `running`, and 10 for a job's `complete`.
@@ -333,10 +337,11 @@ impl Drop for ProgressDisplay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::response::typed;
+    use serde_json::{Value, json};
 
     fn check(service: &Value, tasks: Value) -> ServiceProgress {
-        compute_progress(service, tasks.as_array().unwrap().iter())
+        compute_progress(&typed(service.clone()), typed::<Vec<Task>>(tasks).iter())
     }
 
     fn replicated(replicas: u64, policy: Value) -> Value {

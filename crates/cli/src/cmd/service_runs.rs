@@ -1,7 +1,7 @@
 //! `service run` and `service runs`: start a job and list its runs.
 
 use super::service_progress::converge;
-use crate::cell::text;
+use super::service_response::fetch_service;
 use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::service::{Rollback, Runs};
 use crate::format::Listing;
@@ -9,6 +9,9 @@ use crate::output::write_stream;
 use crate::{Client, Failure, Outcome, humanize, raw_format, stream};
 use anyhow::{Context, anyhow};
 use serde_json::{Value, json};
+use skep_api_types::node::Node;
+use skep_api_types::service::{Run, Service};
+use skep_api_types::task::Task;
 use skep_model::Timestamp;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
@@ -21,12 +24,8 @@ const INCOMPLETE_LOGS_PREFIX: &[u8] = b"warning: incomplete log stream";
 /// Longer lines of TTY output are printed in chunks.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
-async fn fetch_service(client: &Client, name: &str) -> Outcome<Value> {
-    client.get(&format!("/services/{}", encode_segment(name))).await
-}
-
-fn job_runs(service: &Value) -> &[Value] {
-    service["Skep"]["Schedule"]["Runs"].as_array().map_or(&[], Vec::as_slice)
+fn job_runs(service: &Service) -> &[Run] {
+    service.schedule().map_or(&[], |schedule| &schedule.runs)
 }
 
 /// Runs a job now, and exits with its exit code.
@@ -38,53 +37,37 @@ pub(super) async fn run(client: &Client, flags: &Rollback) -> Outcome {
     if flags.convergence.detach {
         return Ok(());
     }
-    if before["Skep"]["Schedule"].is_null() {
-        return converge(client, &text(&before["ID"]), flags.convergence.quiet).await;
+    if before.schedule().is_none() {
+        return converge(client, &before.id, flags.convergence.quiet).await;
     }
-    let last = job_runs(&before).iter().filter_map(|run| run["Number"].as_u64()).max().unwrap_or(0);
+    let last = job_runs(&before).iter().map(|run| run.number).max().unwrap_or(0);
     loop {
         let service = fetch_service(client, name).await?;
-        let own = job_runs(&service).iter().find(|run| run["Number"].as_u64() > Some(last));
-        if let Some(run) = own.filter(|run| run["Result"] != "running") {
+        let own = job_runs(&service).iter().find(|run| run.number > last);
+        if let Some(run) = own.filter(|run| run.result != "running") {
             if !flags.convergence.quiet {
-                println!("run {}: {}", run["Number"], result(run));
+                println!("run {}: {}", run.number, result(run));
             }
-            let code = run["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok()).filter(|code| *code != 0);
-            return if run["Result"] == "complete" { Ok(()) } else { Err(Failure::Code(code.unwrap_or(1))) };
+            let code = run.exit_code.filter(|code| *code != 0);
+            return if run.result == "complete" { Ok(()) } else { Err(Failure::Code(code.unwrap_or(1))) };
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn result(run: &Value) -> String {
-    match (text(&run["Result"]), text(&run["Error"])) {
-        (result, error) if error.is_empty() => result,
-        (result, error) => format!("{result}: {error}"),
-    }
+fn result(run: &Run) -> String {
+    if run.error.is_empty() { run.result.clone() } else { format!("{}: {}", run.result, run.error) }
 }
 
 pub(super) async fn list(client: &Client, flags: &Runs) -> Outcome {
     let service = fetch_service(client, &flags.service).await?;
-    if service["Skep"]["Schedule"].is_null() {
+    if service.schedule().is_none() {
         return Err(anyhow!("service {} has no schedule: skep service ps lists its tasks", flags.service).into());
     }
     if let Some(number) = flags.logs {
         return print_run_logs(client, &service, number).await;
     }
-    let nodes = client.get("/nodes").await?;
-    let row = |run: &Value| {
-        let time = |field: &str| Timestamp::parse_rfc3339(run[field].as_str()?);
-        let took = time("StartedAt")
-            .zip(time("EndedAt"))
-            .map(|(start, end)| format!("{:.1}s", end.since(start).as_secs_f64()));
-        let node = nodes.as_array().into_iter().flatten().find(|node| node["ID"] == run["NodeID"]);
-        json!({
-            "Run": run["Number"].as_u64().filter(|number| *number > 0).map(|number| number.to_string()).unwrap_or_default(),
-            "Due": time("Due").map(|due| humanize::rfc3339_of_seconds(due.as_secs())).unwrap_or_default(),
-            "Took": took.unwrap_or_default(), "Node": node.map(|node| text(&node["Description"]["Hostname"])).unwrap_or_default(),
-            "ExitCode": run["ExitCode"].as_i64().map(|code| code.to_string()).unwrap_or_default(), "Result": result(run),
-        })
-    };
+    let nodes: Vec<Node> = client.get_as("/nodes").await?;
     let columns = [
         ("Run", "RUN"),
         ("Due", "DUE"),
@@ -95,26 +78,40 @@ pub(super) async fn list(client: &Client, flags: &Runs) -> Outcome {
     ];
     Listing {
         columns: &columns,
-        rows: job_runs(&service).iter().rev().map(row).collect(),
+        rows: job_runs(&service).iter().rev().map(|run| run_row(run, &nodes)).collect(),
         id: "Run",
         formats: raw_format::NONE,
     }
     .print(&flags.format, false)
 }
 
+fn run_row(run: &Run, nodes: &[Node]) -> Value {
+    let parse = |time: &Option<String>| Timestamp::parse_rfc3339(time.as_deref()?);
+    let number = if run.number > 0 { run.number.to_string() } else { String::new() };
+    let due = parse(&run.due).map(|due| humanize::rfc3339_of_seconds(due.as_secs()));
+    let span = parse(&run.started_at).zip(parse(&run.ended_at));
+    let took = span.map(|(start, end)| format!("{:.1}s", end.since(start).as_secs_f64()));
+    let node = nodes.iter().find(|node| node.id == run.node_id).map_or("", |node| &node.description.hostname);
+    let exit_code = run.exit_code.map(|code| code.to_string());
+    json!({
+        "Run": number, "Due": due.unwrap_or_default(), "Took": took.unwrap_or_default(), "Node": node,
+        "ExitCode": exit_code.unwrap_or_default(), "Result": result(run),
+    })
+}
+
 /// Prints the output of a run's tasks, one after the other.
-async fn print_run_logs(client: &Client, service: &Value, number: u64) -> Outcome {
-    let given = [format!("service={}", text(&service["ID"]))];
-    let tasks = client.get(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
-    let mut tasks: Vec<&Value> =
-        tasks.as_array().into_iter().flatten().filter(|task| task["JobIteration"]["Index"] == number).collect();
+async fn print_run_logs(client: &Client, service: &Service, number: u64) -> Outcome {
+    let given = [format!("service={}", service.id)];
+    let mut tasks: Vec<Task> =
+        client.get_as(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
+    tasks.retain(|task| task.job_iteration.as_ref().is_some_and(|iteration| iteration.index == number));
     if tasks.is_empty() {
         let advice = "swarm update --task-history-limit says how many are kept";
         return Err(anyhow!("no task of run {number} is there: {advice}").into());
     }
-    tasks.sort_by_key(|task| Timestamp::parse_rfc3339(&text(&task["CreatedAt"])));
+    tasks.sort_by_key(|task| Timestamp::parse_rfc3339(&task.meta.created_at));
     let mut reasons = Vec::new();
-    for task in tasks {
+    for task in &tasks {
         match print_output(client, task).await {
             Ok(None) => {}
             Ok(Some(reason)) => reasons.push(reason),
@@ -125,7 +122,7 @@ async fn print_run_logs(client: &Client, service: &Value, number: u64) -> Outcom
     if reasons.is_empty() {
         return Ok(());
     }
-    let name = text(&service["Spec"]["Name"]);
+    let name = &service.spec.name;
     let reasons = reasons.join("; ");
     Err(anyhow!(
         "cannot get all output of run {number} of service {name}: {reasons}. The output is in the task's container: \
@@ -135,10 +132,10 @@ async fn print_run_logs(client: &Client, service: &Value, number: u64) -> Outcom
 }
 
 /// Prints a task's output. Returns the daemon's reason if some of it is missing.
-async fn print_output(client: &Client, task: &Value) -> Outcome<Option<String>> {
-    let path = format!("/tasks/{}/logs?stdout=1&stderr=1", text(&task["ID"]));
+async fn print_output(client: &Client, task: &Task) -> Outcome<Option<String>> {
+    let path = format!("/tasks/{}/logs?stdout=1&stderr=1", task.id);
     let mut reader = stream::body_reader(stream::get_stream(client, &path).await?);
-    let has_terminal = task["Spec"]["ContainerSpec"]["TTY"] == true;
+    let has_terminal = task.spec.has_tty();
     while !reader.fill_buf().await.context("the output broke off")?.is_empty() {
         if has_terminal {
             let mut line = Vec::new();

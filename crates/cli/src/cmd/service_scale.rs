@@ -3,7 +3,7 @@
 use super::conflict_retry::retry_on_conflict;
 use super::for_each;
 use super::service_progress::converge;
-use super::service_response::{fetch_spec, print_warnings};
+use super::service_response::{fetch_spec, post_spec};
 use super::service_update::{replace_tasks, set_replicas};
 use crate::client::query;
 use crate::flags::service::{Scale, Services};
@@ -73,9 +73,7 @@ async fn update_services(
         let (id, line) = retry_on_conflict(|| async move {
             let (id, version, mut spec) = fetch_spec(client, text.split('=').next().unwrap_or(text)).await?;
             let line = edit(text, &mut spec)?;
-            print_warnings(
-                &client.post(&format!("/services/{id}/update{}", query(&[("version", &version)])), spec).await?,
-            );
+            post_spec(client, &format!("/services/{id}/update{}", query(&[("version", &version)])), &[], spec).await?;
             Ok((id, line))
         })
         .await?;

@@ -1,11 +1,11 @@
 //! The `swarm` subcommands.
 
 use super::{swarm_backup, swarm_ca, swarm_lock};
-use crate::cell::text;
 use crate::client::query;
 use crate::flags::swarm::{Address, Init, Join, JoinToken, Leave, Settings, Swarm, Update};
 use crate::{Client, Outcome, parse};
 use serde_json::{Value, json};
+use skep_api_types::swarm::ClusterInfo;
 
 pub(crate) async fn dispatch(client: &Client, verb: Swarm) -> Outcome {
     match verb {
@@ -40,7 +40,7 @@ async fn init(client: &Client, flags: &Init) -> Outcome {
         "AutoLockManagers": flags.autolock,
         "Spec": spec,
     });
-    let id = text(&client.post("/swarm/init", body).await?);
+    let id: String = client.post_as("/swarm/init", body).await?;
     println!("Swarm initialized: current node ({id}) is now a manager.\n");
     print_join_command(client, "worker").await?;
     println!("To add a manager to this swarm, run 'skep swarm join-token manager' and follow the instructions.\n");
@@ -73,20 +73,19 @@ fn apply_settings(spec: &mut Value, settings: &Settings) -> anyhow::Result<()> {
 }
 
 async fn print_join_command(client: &Client, role: &str) -> Outcome {
-    let swarm = client.get("/swarm").await?;
-    let info = client.get("/info").await?;
-    let token = text(&swarm["JoinTokens"][capitalize_role(role)]);
-    let node = text(&info["Swarm"]["NodeID"]);
-    let managers = info["Swarm"]["RemoteManagers"].as_array().cloned().unwrap_or_default();
-    let address = managers.iter().find(|m| text(&m["NodeID"]) == node).map(|m| text(&m["Addr"])).unwrap_or_default();
+    let token = fetch_join_token(client, role).await?;
+    let swarm = client.info().await?.swarm;
+    let own = swarm.remote_managers.iter().flatten().find(|manager| manager.node_id == swarm.node_id);
+    let address = own.map_or("", |manager| &manager.addr);
     println!(
         "To add a {role} to this swarm, run the following command:\n\n    skep swarm join --token {token} {address}\n"
     );
     Ok(())
 }
 
-fn capitalize_role(role: &str) -> &'static str {
-    if role == "manager" { "Manager" } else { "Worker" }
+async fn fetch_join_token(client: &Client, role: &str) -> Outcome<String> {
+    let tokens = client.get_as::<ClusterInfo>("/swarm").await?.join_tokens.unwrap_or_default();
+    Ok(if role == "manager" { tokens.manager } else { tokens.worker })
 }
 
 async fn join(client: &Client, flags: &Join) -> Outcome {
@@ -99,27 +98,28 @@ async fn join(client: &Client, flags: &Join) -> Outcome {
         "Availability": flags.availability,
     });
     client.post("/swarm/join", body).await?;
-    let info = client.get("/info").await?;
-    let role = if info["Swarm"]["ControlAvailable"] == true { "manager" } else { "worker" };
+    let role = if client.info().await?.swarm.control_available { "manager" } else { "worker" };
     println!("This node joined a swarm as a {role}.");
     Ok(())
 }
 
 async fn join_token(client: &Client, flags: &JoinToken) -> Outcome {
     if flags.rotate {
-        let swarm = client.get("/swarm").await?;
-        let version = swarm["Version"]["Index"].to_string();
+        let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
+        let version = swarm.meta.version.index.to_string();
         let rotate = if flags.role == "manager" { "rotateManagerToken" } else { "rotateWorkerToken" };
         client
-            .post(&format!("/swarm/update{}", query(&[("version", &version), (rotate, "true")])), swarm["Spec"].clone())
+            .post(
+                &format!("/swarm/update{}", query(&[("version", &version), (rotate, "true")])),
+                swarm.spec_json().clone(),
+            )
             .await?;
         if !flags.quiet {
             println!("Successfully rotated {} join token.\n", flags.role);
         }
     }
     if flags.quiet {
-        let swarm = client.get("/swarm").await?;
-        println!("{}", text(&swarm["JoinTokens"][capitalize_role(&flags.role)]));
+        println!("{}", fetch_join_token(client, &flags.role).await?);
         return Ok(());
     }
     print_join_command(client, &flags.role).await
@@ -145,16 +145,16 @@ async fn leave(client: &Client, flags: &Leave) -> Outcome {
 }
 
 async fn update(client: &Client, flags: &Update) -> Outcome {
-    let swarm = client.get("/swarm").await?;
-    let mut spec = swarm["Spec"].clone();
+    let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
+    let mut spec = swarm.spec_json().clone();
     apply_settings(&mut spec, &flags.settings)?;
     if let Some(autolock) = flags.autolock {
         spec["EncryptionConfig"]["AutoLockManagers"] = autolock.into();
     }
-    let version = swarm["Version"]["Index"].to_string();
+    let version = swarm.meta.version.index.to_string();
     client.post(&format!("/swarm/update{}", query(&[("version", &version)])), spec).await?;
     println!("Swarm updated.");
-    let was_locked = swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true;
+    let was_locked = swarm.spec.encryption_config.auto_lock_managers;
     if flags.autolock == Some(true) && !was_locked {
         swarm_lock::print_key(&swarm_lock::fetch_unlock_key(client).await?);
     }

@@ -2,7 +2,6 @@
 
 use super::secret_text::{read_old_passphrases, read_passphrase};
 use super::swarm_lock::prompt_secret;
-use crate::cell::text;
 use crate::client::{Payload, query};
 use crate::flags::swarm::{Backup, Restore};
 use crate::output_file::OutputFile;
@@ -13,6 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::Method;
+use skep_api_types::swarm::ClusterInfo;
 use std::io::{Cursor, Read as _};
 use std::path::Path;
 use tokio::io::AsyncWriteExt;
@@ -27,8 +27,8 @@ pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
     if is_output && terminal::output_is_terminal() {
         return Err(anyhow!("a backup is no text: name a file, or lead standard output into one").into());
     }
-    let swarm = client.get("/swarm").await?;
-    let is_locked = swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] == true;
+    let swarm: ClusterInfo = client.get_as("/swarm").await?;
+    let is_locked = swarm.spec.encryption_config.auto_lock_managers;
     let passphrase = match &flags.passphrase_file {
         Some(path) => Some(read_passphrase(path)?),
         None if is_locked => None,
@@ -39,7 +39,7 @@ pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
     let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     let with = if passphrase.is_some() { "the passphrase" } else { "the swarm's unlock key" };
     let place = if is_output { "standard output".to_owned() } else { flags.file.display().to_string() };
-    let said = format!("Swarm {} written to {place} ({} bytes, sealed with {with}).", text(&swarm["ID"]), bytes.len());
+    let said = format!("Swarm {} written to {place} ({} bytes, sealed with {with}).", swarm.id, bytes.len());
     if is_output {
         crate::output::write_stream(1, &bytes)?;
         eprintln!("{said}");

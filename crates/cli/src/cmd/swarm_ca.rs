@@ -1,6 +1,5 @@
 //! `swarm ca`: shows the swarm's root certificate, or rotates it and shows the nodes' progress.
 
-use crate::cell::text;
 use crate::client::query;
 use crate::flags::swarm::Ca;
 use crate::{Client, Outcome, parse, terminal};
@@ -8,6 +7,8 @@ use anyhow::{Context, anyhow};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
+use skep_api_types::node::Node;
+use skep_api_types::swarm::{ClusterInfo, TlsInfo};
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,12 +16,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CERT_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
-    let swarm = client.get("/swarm").await?;
+    let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
     check(flags)?;
     if !flags.rotate {
         return print_root_certificate(&swarm);
     }
-    let mut spec = swarm["Spec"].clone();
+    let mut spec = swarm.spec_json().clone();
     if let Some(expiry) = &flags.cert_expiry {
         spec["CAConfig"]["NodeCertExpiry"] = parse::duration_ns(expiry)?.into();
     }
@@ -32,11 +33,11 @@ pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
         spec["CAConfig"]["ExternalCAs"] = externals.into();
     }
     if cert.is_empty() && key.is_empty() {
-        spec["CAConfig"]["ForceRotate"] = (spec["CAConfig"]["ForceRotate"].as_u64().unwrap_or(0) + 1).into();
+        spec["CAConfig"]["ForceRotate"] = (swarm.spec.ca_config.force_rotate + 1).into();
     }
     spec["CAConfig"]["SigningCACert"] = cert.into();
     spec["CAConfig"]["SigningCAKey"] = key.into();
-    let version = swarm["Version"]["Index"].to_string();
+    let version = swarm.meta.version.index.to_string();
     client.post(&format!("/swarm/update{}", query(&[("version", &version)])), spec).await?;
     if flags.detach {
         return Ok(());
@@ -45,7 +46,7 @@ pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
     if flags.quiet {
         return Ok(());
     }
-    print_root_certificate(&client.get("/swarm").await?)
+    print_root_certificate(&client.get_as("/swarm").await?)
 }
 
 fn check(flags: &Ca) -> anyhow::Result<()> {
@@ -91,7 +92,9 @@ fn parse_external_ca(text: &str) -> anyhow::Result<Value> {
             "protocol" => protocol = value.to_ascii_lowercase(),
             "url" => value.clone_into(&mut url),
             "cacert" => cert = read(Some(Path::new(value))).context("unable to read CA cert for external CA")?,
-            _ => drop(options.insert(key.trim().to_owned(), value.into())),
+            _ => {
+                options.insert(key.trim().to_owned(), value.into());
+            }
         }
     }
     match protocol.as_str() {
@@ -114,8 +117,8 @@ fn read(path: Option<&Path>) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| path.display().to_string())
 }
 
-fn print_root_certificate(swarm: &Value) -> Outcome {
-    let root = text(&swarm["TLSInfo"]["TrustRoot"]);
+fn print_root_certificate(swarm: &ClusterInfo) -> Outcome {
+    let root = &swarm.tls_info.trust_root;
     if root.is_empty() {
         return Err(anyhow!("No CA information available").into());
     }
@@ -137,8 +140,9 @@ struct RotationProgress {
 async fn wait_for_rotation(client: &Client, quiet: bool) -> Outcome {
     let mut display = (!quiet).then(RotationDisplay::new);
     loop {
-        let swarm = client.get("/swarm").await?;
-        let progress = rotation_progress(&swarm, &client.get("/nodes").await?);
+        let swarm: ClusterInfo = client.get_as("/swarm").await?;
+        let nodes: Vec<Node> = client.get_as("/nodes").await?;
+        let progress = rotation_progress(&swarm, &nodes);
         if let Some(display) = &mut display {
             display.show(&progress);
         }
@@ -149,21 +153,21 @@ async fn wait_for_rotation(client: &Client, quiet: bool) -> Outcome {
     }
 }
 
-fn rotation_progress(swarm: &Value, nodes: &Value) -> RotationProgress {
-    let wanted = &swarm["TLSInfo"];
-    let root = text(&wanted["TrustRoot"]);
-    let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
-    let count = |fields: &[&str]| {
-        let same = |node: &&Value| fields.iter().all(|field| node["Description"]["TLSInfo"][field] == wanted[field]);
-        nodes.iter().filter(same).count() as u64
+fn rotation_progress(swarm: &ClusterInfo, nodes: &[Node]) -> RotationProgress {
+    let desired = &swarm.tls_info;
+    let count = |matches: &dyn Fn(&TlsInfo) -> bool| {
+        nodes.iter().filter(|node| matches(&node.description.tls_info)).count() as u64
     };
     let total = nodes.len() as u64;
-    let certs = count(&["CertIssuerPublicKey", "CertIssuerSubject"]);
-    let trusting = count(&["TrustRoot"]);
-    let in_progress = swarm["RootRotationInProgress"] == true || certs < total;
+    let certs = count(&|info| {
+        info.cert_issuer_public_key == desired.cert_issuer_public_key
+            && info.cert_issuer_subject == desired.cert_issuer_subject
+    });
+    let trusting = count(&|info| info.trust_root == desired.trust_root);
+    let in_progress = swarm.root_rotation_in_progress || certs < total;
     // No trust root counts as rotated while certificates are still being reissued.
     let roots = if in_progress { 0 } else { trusting };
-    let digest = format!("sha256:{}", hex::encode(Sha256::digest(root.as_bytes())));
+    let digest = format!("sha256:{}", hex::encode(Sha256::digest(desired.trust_root.as_bytes())));
     RotationProgress { digest, certs, roots, total, done: !in_progress && trusting == total }
 }
 
@@ -221,6 +225,7 @@ impl Drop for RotationDisplay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     #[test]
@@ -236,7 +241,7 @@ mod tests {
             json!({"Description": {"TLSInfo": info}})
         };
         let check = |swarm: &Value, nodes: &[Value], expect: (u64, u64, bool)| {
-            let progress = rotation_progress(swarm, &json!(nodes));
+            let progress = rotation_progress(&typed(swarm.clone()), &typed::<Vec<Node>>(json!(nodes)));
             assert_eq!((progress.certs, progress.roots, progress.done), expect, "{nodes:?}");
         };
         check(&swarm(true), &[node("new", "old"), node("new", "k")], (1, 0, false));

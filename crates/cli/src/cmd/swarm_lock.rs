@@ -1,22 +1,21 @@
 //! `swarm unlock` and `swarm unlock-key`.
 
 use super::secret_text::without_line_end;
-use crate::cell::text;
 use crate::client::query;
 use crate::flags::swarm::UnlockKey;
 use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
 use serde_json::json;
+use skep_api_types::swarm::{self as api, ClusterInfo};
 use std::io::{BufRead, Write};
 
 /// Maximum length of a key that is read from input.
 const KEY_BYTES_MAX: u64 = 1024;
 
 pub(crate) async fn unlock(client: &Client) -> Outcome {
-    let info = client.get("/info").await?;
-    match info["Swarm"]["LocalNodeState"].as_str() {
-        Some("locked") => {}
-        Some("inactive") => return Err(anyhow!("Error: This node is not part of a swarm").into()),
+    match client.info().await?.swarm.local_node_state.as_str() {
+        "locked" => {}
+        "inactive" => return Err(anyhow!("Error: This node is not part of a swarm").into()),
         _ => return Err(anyhow!("Error: swarm is not locked").into()),
     }
     let key =
@@ -27,13 +26,13 @@ pub(crate) async fn unlock(client: &Client) -> Outcome {
 
 pub(crate) async fn unlock_key(client: &Client, flags: &UnlockKey) -> Outcome {
     if flags.rotate {
-        let swarm = client.get("/swarm").await?;
-        if swarm["Spec"]["EncryptionConfig"]["AutoLockManagers"] != true {
+        let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
+        if !swarm.spec.encryption_config.auto_lock_managers {
             return Err(anyhow!("cannot rotate because autolock is not turned on").into());
         }
-        let version = swarm["Version"]["Index"].to_string();
+        let version = swarm.meta.version.index.to_string();
         let path = format!("/swarm/update{}", query(&[("version", &version), ("rotateManagerUnlockKey", "true")]));
-        client.post(&path, swarm["Spec"].clone()).await?;
+        client.post(&path, swarm.spec_json().clone()).await?;
         if !flags.quiet {
             println!("Successfully rotated manager unlock key.\n");
         }
@@ -52,7 +51,7 @@ pub(crate) async fn unlock_key(client: &Client, flags: &UnlockKey) -> Outcome {
 /// # Errors
 /// No unlock key is set, or the daemon returns an error.
 pub(crate) async fn fetch_unlock_key(client: &Client) -> Outcome<String> {
-    let key = text(&client.get("/swarm/unlockkey").await?["UnlockKey"]);
+    let key = client.get_as::<api::UnlockKey>("/swarm/unlockkey").await?.unlock_key.0;
     if key.is_empty() { Err(anyhow!("no unlock key is set").into()) } else { Ok(key) }
 }
 

@@ -1,16 +1,19 @@
 //! The `system` subcommands.
 
 use super::confirm;
-use crate::cell::text;
 use crate::client::{encode_filters, query};
 use crate::flags::PruneFlags;
 use crate::flags::system::{Events, System, SystemPrune};
 use crate::format::template_failure;
+use crate::response::decode;
 use crate::template::Format;
 use crate::{Client, Outcome, parse, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use serde_json::{Value, json};
+use skep_api_types::image::Removal;
+use skep_api_types::node::Node;
+use skep_api_types::system::{Event, Info, PruneReport, SwarmInfo, VersionInfo};
 use skep_model::image::host_architecture;
 use skep_units::size;
 
@@ -59,16 +62,12 @@ pub(crate) async fn version(client: &Client, format: &str) -> Outcome {
         host_architecture(),
         client.host()
     );
-    let server = server?;
-    println!("\nServer: {}", text(&server["Platform"]["Name"]));
-    println!(" Engine:\n  Version:          {}", text(&server["Version"]));
-    println!(
-        "  API version:      {} (minimum version {})",
-        text(&server["ApiVersion"]),
-        text(&server["MinAPIVersion"])
-    );
-    println!("  OS/Arch:          {}/{}", text(&server["Os"]), text(&server["Arch"]));
-    println!("  Kernel:           {}", text(&server["KernelVersion"]));
+    let server: VersionInfo = decode(&server?)?;
+    println!("\nServer: {}", server.platform.name);
+    println!(" Engine:\n  Version:          {}", server.version);
+    println!("  API version:      {} (minimum version {})", server.api_version, server.min_api_version);
+    println!("  OS/Arch:          {}/{}", server.os, server.arch);
+    println!("  Kernel:           {}", server.kernel_version);
     Ok(())
 }
 
@@ -77,64 +76,52 @@ pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
     if !format.is_empty() {
         return print_formatted("system.dockerInfo", &with_client_info(info), format);
     }
-    let line = |indent: usize, name: &str, value: String| println!("{}{name}: {value}", " ".repeat(indent));
+    print_info(&decode(&info)?);
+    Ok(())
+}
+
+fn print_info(info: &Info) {
     println!("Server:");
-    for (name, field) in [
-        ("Containers", "Containers"),
-        (" Running", "ContainersRunning"),
-        (" Paused", "ContainersPaused"),
-        (" Stopped", "ContainersStopped"),
-        ("Images", "Images"),
-        ("Server Version", "ServerVersion"),
-        ("Storage Driver", "Driver"),
-    ] {
-        line(1, name, text(&info[field]));
+    println!(" Containers: {}", info.containers);
+    println!("  Running: {}", info.containers_running);
+    println!("  Paused: {}", info.containers_paused);
+    println!("  Stopped: {}", info.containers_stopped);
+    println!(" Images: {}", info.images);
+    println!(" Server Version: {}", info.server_version);
+    println!(" Storage Driver: {}", info.driver);
+    for (name, value) in &info.driver_status {
+        println!("  {name}: {value}");
     }
-    for pair in info["DriverStatus"].as_array().into_iter().flatten() {
-        line(2, &text(&pair[0]), text(&pair[1]));
-    }
-    for (name, field) in
-        [("Logging Driver", "LoggingDriver"), ("Cgroup Driver", "CgroupDriver"), ("Cgroup Version", "CgroupVersion")]
-    {
-        line(1, name, text(&info[field]));
-    }
+    println!(" Logging Driver: {}", info.logging_driver);
+    println!(" Cgroup Driver: {}", info.cgroup_driver);
+    println!(" Cgroup Version: {}", info.cgroup_version);
     println!(" Plugins:");
-    for kind in ["Volume", "Network", "Log"] {
-        let names: Vec<String> = info["Plugins"][kind].as_array().into_iter().flatten().map(text).collect();
-        line(2, kind, names.join(" "));
-    }
-    print_swarm_section(&info["Swarm"]);
-    for (name, field) in [
-        ("Kernel Version", "KernelVersion"),
-        ("Operating System", "OperatingSystem"),
-        ("OSType", "OSType"),
-        ("Architecture", "Architecture"),
-        ("CPUs", "NCPU"),
-    ] {
-        line(1, name, text(&info[field]));
-    }
-    line(1, "Total Memory", size::format_binary(info["MemTotal"].as_f64().unwrap_or(0.0)));
-    for (name, field) in [
-        ("Name", "Name"),
-        ("ID", "ID"),
-        ("Root Dir", "DockerRootDir"),
-        ("Debug Mode", "Debug"),
-        ("Live Restore Enabled", "LiveRestoreEnabled"),
-    ] {
-        line(1, name, text(&info[field]));
-    }
+    println!("  Volume: {}", info.plugins.volume.join(" "));
+    println!("  Network: {}", info.plugins.network.join(" "));
+    println!("  Log: {}", info.plugins.log.join(" "));
+    print_swarm_section(&info.swarm);
+    println!(" Kernel Version: {}", info.kernel_version);
+    println!(" Operating System: {}", info.operating_system);
+    println!(" OSType: {}", info.os_type);
+    println!(" Architecture: {}", info.architecture);
+    println!(" CPUs: {}", info.ncpu);
+    println!(" Total Memory: {}", size::format_binary(info.mem_total as f64));
+    println!(" Name: {}", info.name);
+    println!(" ID: {}", info.id);
+    println!(" Root Dir: {}", info.docker_root_dir);
+    println!(" Debug Mode: {}", info.debug);
+    println!(" Live Restore Enabled: {}", info.live_restore_enabled);
     for (name, list) in
-        [("Labels", &info["Labels"]), ("Insecure Registries", &info["RegistryConfig"]["InsecureRegistryCIDRs"])]
+        [("Labels", &info.labels), ("Insecure Registries", &info.registry_config.insecure_registry_cidrs)]
     {
         println!(" {name}:");
-        for entry in list.as_array().into_iter().flatten() {
-            println!("  {}", text(entry));
+        for entry in list {
+            println!("  {entry}");
         }
     }
-    for warning in info["Warnings"].as_array().into_iter().flatten() {
-        eprintln!("{}", text(warning));
+    for warning in info.warnings.iter().flatten() {
+        eprintln!("{warning}");
     }
-    Ok(())
 }
 
 /// Adds the `ClientInfo` field to an `/info` response, for format templates.
@@ -146,27 +133,23 @@ fn with_client_info(mut info: Value) -> Value {
     info
 }
 
-fn print_swarm_section(swarm: &Value) {
-    println!(" Swarm: {}", text(&swarm["LocalNodeState"]));
-    if swarm["LocalNodeState"] != "active" {
+fn print_swarm_section(swarm: &SwarmInfo) {
+    println!(" Swarm: {}", swarm.local_node_state);
+    if swarm.local_node_state != "active" {
         return;
     }
-    println!("  NodeID: {}\n  Is Manager: {}", text(&swarm["NodeID"]), swarm["ControlAvailable"]);
-    if swarm["ControlAvailable"] == true {
-        println!(
-            "  ClusterID: {}\n  Managers: {}\n  Nodes: {}",
-            text(&swarm["Cluster"]["ID"]),
-            swarm["Managers"],
-            swarm["Nodes"]
-        );
-        println!("  Data Path Port: {}", swarm["Cluster"]["DataPathPort"]);
-        if let Some(level) = swarm["FeatureLevel"].as_str() {
+    println!("  NodeID: {}\n  Is Manager: {}", swarm.node_id, swarm.control_available);
+    if swarm.control_available {
+        let cluster = swarm.cluster.clone().unwrap_or_default();
+        println!("  ClusterID: {}\n  Managers: {}\n  Nodes: {}", cluster.id, swarm.managers, swarm.nodes);
+        println!("  Data Path Port: {}", cluster.data_path_port);
+        if let Some(level) = &swarm.feature_level {
             println!("  Feature Level: {level}");
         }
     }
-    println!("  Node Address: {}\n  Manager Addresses:", text(&swarm["NodeAddr"]));
-    for manager in swarm["RemoteManagers"].as_array().into_iter().flatten() {
-        println!("   {}", text(&manager["Addr"]));
+    println!("  Node Address: {}\n  Manager Addresses:", swarm.node_addr);
+    for manager in swarm.remote_managers.iter().flatten() {
+        println!("   {}", manager.addr);
     }
 }
 
@@ -214,24 +197,19 @@ pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
         match &format {
             Some(format) => println!("{}", format.render("events.Message", &event)?),
             None if as_json => println!("{event}"),
-            None => println!("{}", format_event(&event)),
+            None => println!("{}", format_event(&decode(&event)?)),
         }
         Ok(())
     })
     .await
 }
 
-fn format_event(event: &Value) -> String {
-    let at = DateTime::from_timestamp_nanos(event["timeNano"].as_i64().unwrap_or(0)).with_timezone(&Local);
+fn format_event(event: &Event) -> String {
+    let at = DateTime::from_timestamp_nanos(event.time_nano).with_timezone(&Local);
     let at = at.to_rfc3339_opts(SecondsFormat::Nanos, true);
-    let attributes: Vec<String> = event["Actor"]["Attributes"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(k, v)| format!("{k}={}", text(v)))
-        .collect();
+    let attributes: Vec<String> = event.actor.attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let tail = if attributes.is_empty() { String::new() } else { format!(" ({})", attributes.join(", ")) };
-    format!("{at} {} {} {}{tail}", text(&event["Type"]), text(&event["Action"]), text(&event["Actor"]["ID"]))
+    format!("{at} {} {} {}{tail}", event.kind, event.action, event.actor.id)
 }
 
 /// Prunes one kind of object, after asking for confirmation.
@@ -245,38 +223,33 @@ pub(crate) async fn prune_kind(client: &Client, kind: &str, flags: &PruneFlags, 
         "volumes" if flags.all => given.push("all=true".into()),
         _ => {}
     }
-    let answer =
-        client.post(&format!("/{kind}/prune{}", query(&[("filters", &encode_filters(&given)?)])), Value::Null).await?;
-    print_prune_report(&answer);
-    println!("Total reclaimed space: {}", size::format_decimal(answer["SpaceReclaimed"].as_f64().unwrap_or(0.0)));
+    let report: PruneReport = client
+        .post_as(&format!("/{kind}/prune{}", query(&[("filters", &encode_filters(&given)?)])), Value::Null)
+        .await?;
+    print_prune_report(&report);
+    println!("Total reclaimed space: {}", size::format_decimal(report.space_reclaimed));
     Ok(())
 }
 
-fn print_prune_report(answer: &Value) {
-    for (field, title) in [
-        ("ContainersDeleted", "Deleted Containers:"),
-        ("NetworksDeleted", "Deleted Networks:"),
-        ("VolumesDeleted", "Deleted Volumes:"),
-        ("ImagesDeleted", "Deleted Images:"),
-        ("CachesDeleted", "Deleted build cache objects:"),
+fn print_prune_report(report: &PruneReport) {
+    let images: Vec<String> = report.images_deleted.iter().map(format_removal).collect();
+    for (title, lines) in [
+        ("Deleted Containers:", &report.containers_deleted),
+        ("Deleted Networks:", &report.networks_deleted),
+        ("Deleted Volumes:", &report.volumes_deleted),
+        ("Deleted Images:", &images),
+        ("Deleted build cache objects:", &report.caches_deleted),
     ] {
-        let lines: Vec<String> = answer[field]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|entry| match entry.as_str() {
-                Some(text) => text.to_owned(),
-                None => ["Untagged", "Deleted"]
-                    .iter()
-                    .filter_map(|kind| entry[*kind].as_str().map(|what| format!("{}: {what}", kind.to_lowercase())))
-                    .collect::<Vec<_>>()
-                    .join("\n"),
-            })
-            .collect();
         if !lines.is_empty() {
             println!("{title}\n{}\n", lines.join("\n"));
         }
     }
+}
+
+fn format_removal(removal: &Removal) -> String {
+    let untagged = removal.untagged.iter().map(|name| format!("untagged: {name}"));
+    let deleted = removal.deleted.iter().map(|id| format!("deleted: {id}"));
+    untagged.chain(deleted).collect::<Vec<_>>().join("\n")
 }
 
 async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
@@ -319,22 +292,22 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
 async fn prune_kinds(client: &Client, place: &str, kinds: &[(&str, String)]) -> Outcome<f64> {
     let mut reclaimed = 0.0;
     for (kind, options) in kinds {
-        let answer = client.post(&format!("{place}/{kind}/prune{options}"), Value::Null).await?;
-        print_prune_report(&answer);
-        reclaimed += answer["SpaceReclaimed"].as_f64().unwrap_or(0.0);
+        let report: PruneReport = client.post_as(&format!("{place}/{kind}/prune{options}"), Value::Null).await?;
+        print_prune_report(&report);
+        reclaimed += report.space_reclaimed;
     }
     Ok(reclaimed)
 }
 
 /// Prunes all nodes in turn, continuing after errors. Returns the bytes freed, and whether every node succeeded.
 async fn prune_nodes(client: &Client, kinds: &[(&str, String)]) -> Outcome<(f64, bool)> {
-    let mut nodes = client.get("/nodes").await?.as_array().cloned().unwrap_or_default();
-    nodes.sort_by_key(|node| text(&node["Description"]["Hostname"]));
+    let mut nodes: Vec<Node> = client.get_as("/nodes").await?;
+    nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
     let mut reclaimed = 0.0;
     let mut is_whole = true;
     for node in nodes {
-        println!("Node {}:", text(&node["Description"]["Hostname"]));
-        match prune_kinds(client, &format!("/skep/nodes/{}", text(&node["ID"])), kinds).await {
+        println!("Node {}:", node.description.hostname);
+        match prune_kinds(client, &format!("/skep/nodes/{}", node.id), kinds).await {
             Ok(bytes) => reclaimed += bytes,
             Err(failure) => {
                 eprintln!("{failure}");

@@ -1,13 +1,16 @@
 //! Task tables, shared by `service ps` and `node ps`.
 
 use super::for_each;
-use crate::cell::text;
 use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::ListFlags;
 use crate::format::{Listing, effective_format};
 use crate::{Client, Outcome, humanize, raw_format};
 use chrono::Utc;
 use serde_json::{Value, json};
+use skep_api_types::meta::ObjectId;
+use skep_api_types::node::Node;
+use skep_api_types::service::{PortConfig, Service};
+use skep_api_types::task::Task;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -37,11 +40,12 @@ pub(crate) async fn print_tasks_of(
     let found = RefCell::new(Vec::new());
     let list = &found;
     let all_found = for_each(names, |name| async move {
-        let object = client.get(&format!("/{kind}s/{}", encode_segment(name))).await?;
+        let object: ObjectId = client.get_as(&format!("/{kind}s/{}", encode_segment(name))).await?;
         let mut given = flags.filter.clone();
-        given.push(format!("{kind}={}", text(&object["ID"])));
-        let answer = client.get(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
-        list.borrow_mut().extend(answer.as_array().cloned().unwrap_or_default());
+        given.push(format!("{kind}={}", object.id));
+        let tasks: Vec<Task> =
+            client.get_as(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
+        list.borrow_mut().extend(tasks);
         Ok(None)
     })
     .await;
@@ -56,11 +60,10 @@ pub(crate) async fn print_tasks_of(
 ///
 /// # Errors
 /// The template is malformed, or the daemon returns an error.
-pub(crate) async fn print(client: &Client, mut tasks: Vec<Value>, flags: &ListFlags, resolve: bool) -> Outcome {
+pub(crate) async fn print(client: &Client, mut tasks: Vec<Task>, flags: &ListFlags, resolve: bool) -> Outcome {
     let names = if resolve { NameLookup::fetch(client).await? } else { NameLookup::default() };
     tasks.sort_by(|a, b| {
-        let key = |task: &Value| (names.task(task), std::cmp::Reverse(text(&task["CreatedAt"])));
-        natural_cmp(&key(a).0, &key(b).0).then_with(|| key(a).1.cmp(&key(b).1))
+        natural_cmp(&names.task(a), &names.task(b)).then_with(|| b.meta.created_at.cmp(&a.meta.created_at))
     });
     let mut previous = String::new();
     let mut rows = Vec::new();
@@ -76,36 +79,34 @@ pub(crate) async fn print(client: &Client, mut tasks: Vec<Value>, flags: &ListFl
     Listing { columns: &COLUMNS, rows, id: "ID", formats: raw_format::TASKS }.print(&flags.format, flags.quiet)
 }
 
-fn task_row(task: &Value, names: &NameLookup, whole: bool, indent: bool) -> Value {
-    let id = text(&task["ID"]);
-    let status = &task["Status"];
-    let mut image = text(&task["Spec"]["ContainerSpec"]["Image"]);
-    if !whole && let Some((name, _)) = image.split_once('@') {
-        image = name.to_owned();
+fn task_row(task: &Task, names: &NameLookup, no_trunc: bool, indent: bool) -> Value {
+    let status = &task.status;
+    let mut image = task.spec.image();
+    if !no_trunc && let Some((name, _)) = image.split_once('@') {
+        image = name;
     }
-    let error = text(&status["Err"]);
-    let error = match (error.is_empty(), whole) {
+    let error = match (status.err.is_empty(), no_trunc) {
         (true, _) => String::new(),
-        (false, true) => format!("\"{error}\""),
-        (false, false) => format!("\"{}\"", humanize::truncate_with_ellipsis(&error, 30)),
+        (false, true) => format!("\"{}\"", status.err),
+        (false, false) => format!("\"{}\"", humanize::truncate_with_ellipsis(&status.err, 30)),
     };
     let name = names.task(task);
+    let since = humanize::ago(&status.timestamp, Utc::now()).to_lowercase();
     json!({
-        "ID": if whole { id } else { humanize::short_id(&id) },
+        "ID": if no_trunc { task.id.clone() } else { humanize::short_id(&task.id) },
         "Name": if indent { format!(" \\_ {name}") } else { name },
         "Image": image,
-        "Node": names.node(&text(&task["NodeID"])),
-        "DesiredState": capitalize(&text(&task["DesiredState"])),
-        "CurrentState": format!("{} {}", capitalize(&text(&status["State"])), humanize::ago(&text(&status["Timestamp"]), Utc::now()).to_lowercase()),
+        "Node": names.node(&task.node_id),
+        "DesiredState": capitalize(&task.desired_state),
+        "CurrentState": format!("{} {since}", capitalize(&status.state)),
         "Error": error,
-        "Ports": format_ports(&status["PortStatus"]["Ports"]),
+        "Ports": format_ports(&status.port_status.ports),
     })
 }
 
-fn format_ports(list: &Value) -> String {
-    let show =
-        |port: &Value| format!("*:{}->{}/{}", port["PublishedPort"], port["TargetPort"], text(&port["Protocol"]));
-    list.as_array().into_iter().flatten().map(show).collect::<Vec<_>>().join(",")
+fn format_ports(ports: &[PortConfig]) -> String {
+    let show = |port: &PortConfig| format!("*:{}->{}/{}", port.published_port, port.target_port, port.protocol);
+    ports.iter().map(show).collect::<Vec<_>>().join(",")
 }
 
 pub(crate) fn capitalize(word: &str) -> String {
@@ -122,28 +123,20 @@ struct NameLookup {
 
 impl NameLookup {
     async fn fetch(client: &Client) -> Outcome<Self> {
-        let map = |list: &Value, name: fn(&Value) -> String| {
-            list.as_array().into_iter().flatten().map(|o| (text(&o["ID"]), name(o))).collect()
-        };
-        let services = client.get("/services").await?;
-        let nodes = client.get("/nodes").await?;
+        let services: Vec<Service> = client.get_as("/services").await?;
+        let nodes: Vec<Node> = client.get_as("/nodes").await?;
+        let node_name =
+            |node: Node| (node.id, if node.spec.name.is_empty() { node.description.hostname } else { node.spec.name });
         Ok(Self {
-            services: map(&services, |s| text(&s["Spec"]["Name"])),
-            nodes: map(&nodes, |n| {
-                let name = text(&n["Spec"]["Name"]);
-                if name.is_empty() { text(&n["Description"]["Hostname"]) } else { name }
-            }),
+            services: services.into_iter().map(|service| (service.id, service.spec.name)).collect(),
+            nodes: nodes.into_iter().map(node_name).collect(),
         })
     }
 
     /// Returns a task's display name: `web.1`, or `agent.<node id>` for a global service.
-    fn task(&self, task: &Value) -> String {
-        let service = text(&task["ServiceID"]);
-        let service = self.services.get(&service).cloned().unwrap_or(service);
-        match task["Slot"].as_u64() {
-            Some(slot) if slot > 0 => format!("{service}.{slot}"),
-            _ => format!("{service}.{}", text(&task["NodeID"])),
-        }
+    fn task(&self, task: &Task) -> String {
+        let service = self.services.get(&task.service_id).unwrap_or(&task.service_id);
+        if task.slot > 0 { format!("{service}.{}", task.slot) } else { format!("{service}.{}", task.node_id) }
     }
 
     fn node(&self, id: &str) -> String {
@@ -179,6 +172,7 @@ pub(crate) fn natural_cmp(a: &str, b: &str) -> std::cmp::Ordering {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn slots_sort_by_number() {
@@ -191,7 +185,7 @@ mod tests {
     fn a_row_names_the_error_in_quotes() {
         let task = json!({"ID": "0123456789abcdef", "Slot": 1, "ServiceID": "s", "DesiredState": "shutdown",
             "Status": {"State": "rejected", "Err": "No such image: busybox:nosuchtagatall"}, "Spec": {"ContainerSpec": {"Image": "a@sha256:1"}}});
-        let row = task_row(&task, &NameLookup::default(), false, true);
+        let row = task_row(&typed(task), &NameLookup::default(), false, true);
         assert_eq!(row["Error"], "\"No such image: busybox:nosuch…\"");
         assert_eq!(
             (&row["Name"], &row["Image"], &row["DesiredState"]),

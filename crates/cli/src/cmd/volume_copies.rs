@@ -3,7 +3,6 @@
 use super::volume_swarm::{
     Copy, copies_if_manager, current_copies, list_copies, make_current, missing_copy_error, resolve_copy,
 };
-use crate::cell::text;
 use crate::client::{Payload, encode_segment, query};
 use crate::flags::network::{VolumeBackup, VolumeRestore};
 use crate::output_file::OutputFile;
@@ -12,6 +11,8 @@ use anyhow::{Context, anyhow};
 use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
+use skep_api_types::meta::ObjectId;
+use skep_api_types::volume::Volume;
 use tokio::io::AsyncRead;
 
 /// Response header that names the volume holding the data replaced by a restore.
@@ -32,11 +33,10 @@ impl VolumeLocation {
     /// Selects a volume's copy, in order of preference: on the named node, the current copy, the local copy, the only
     /// copy.
     async fn find(client: &Client, volume: &str, node: Option<&String>) -> Outcome<Self> {
-        let info = client.get("/info").await?;
-        let own_id = text(&info["Swarm"]["NodeID"]);
+        let own_id = client.info().await?.swarm.node_id;
         let swarm = copies_if_manager(client).await?;
         let node_id = match (node, &swarm) {
-            (Some(node), _) => text(&client.get(&format!("/nodes/{}", encode_segment(node))).await?["ID"]),
+            (Some(node), _) => client.get_as::<ObjectId>(&format!("/nodes/{}", encode_segment(node))).await?.id,
             (None, None) => own_id.clone(),
             (None, Some(all)) => default_node(client, all, volume, &own_id).await?,
         };
@@ -84,15 +84,15 @@ async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str)
 async fn check_source(client: &Client, place: &VolumeLocation, flags: &VolumeBackup) -> Outcome {
     let volume = &flags.volume;
     if place.is_worker {
-        let status = client.get(&format!("/volumes/{}", encode_segment(volume))).await?["Status"].take();
-        if !status["StaleSince"].is_null() {
+        let status = client.get_as::<Volume>(&format!("/volumes/{}", encode_segment(volume))).await?.status;
+        if status.stale_since.is_some() {
             return Err(anyhow!(
                 "this node's copy of volume {volume} is stale: on a manager, skep volume backup takes the current \
                  copy, or this one with --node"
             )
             .into());
         }
-        if status["UsedBy"].is_null() {
+        if status.used_by.is_none() {
             eprintln!(
                 "WARNING: no task has used this node's volume {volume}. To back up the copy that a service uses, run \
                  the command on a manager."

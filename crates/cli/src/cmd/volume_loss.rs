@@ -3,12 +3,12 @@
 
 use super::confirm;
 use super::volume_swarm::{Copy, copies_if_manager};
-use crate::cell::text;
 use crate::client::{encode_filters, encode_segment, query};
 use crate::flags::{PruneFlags, RemoveFlags};
 use crate::{Client, Outcome, terminal};
 use anyhow::anyhow;
-use serde_json::Value;
+use skep_api_types::meta::ObjectId;
+use skep_api_types::volume::{Volume, VolumeList};
 
 /// Whether to prompt the user. Both stdin and stdout must be terminals, so that scripts that capture the output are
 /// never prompted.
@@ -53,23 +53,22 @@ fn describe_removal(lost: &[(String, String)]) -> String {
 /// Lists this node's unused volumes that hold a service's current data, each with a description.
 async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<Vec<(String, String)>> {
     let given = [labels, &["dangling=true".to_owned()]].concat();
-    let unused = client.get(&format!("/volumes{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
-    let own_id = text(&client.get("/info").await?["Swarm"]["NodeID"]);
+    let unused: VolumeList =
+        client.get_as(&format!("/volumes{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
+    let own_id = client.info().await?.swarm.node_id;
     let swarm = copies_if_manager(client).await?;
-    let facts = |volume: &Value| match &swarm {
+    let facts = |volume: &Volume| match &swarm {
         Some(all) => {
-            let is_it =
-                |copy: &&Copy| copy.may_be_newest() && copy.node_id() == own_id && volume["Name"] == copy.name();
+            let is_it = |copy: &&Copy| copy.may_be_newest() && copy.node_id() == own_id && volume.name == copy.name();
             all.iter().find(is_it).map(describe_copy)
         }
         // A worker only has the status that its tasks and the leader recorded on the volume.
         None => {
-            let used_by = volume["Status"]["UsedBy"].as_str().filter(|_| volume["Status"]["StaleSince"].is_null());
+            let used_by = volume.status.used_by.as_ref().filter(|_| volume.status.stale_since.is_none());
             used_by.map(|slot| format!("last used by {slot}"))
         }
     };
-    let volumes = unused["Volumes"].as_array().into_iter().flatten();
-    Ok(volumes.filter_map(|volume| Some((text(&volume["Name"]), facts(volume)?))).collect())
+    Ok(unused.volumes.iter().filter_map(|volume| Some((volume.name.clone(), facts(volume)?))).collect())
 }
 
 fn describe_copy(copy: &Copy) -> String {
@@ -87,8 +86,8 @@ pub(super) async fn confirm_node_removal(client: &Client, nodes: &[String], forc
     let mut lines = String::new();
     for name in nodes.iter().filter(|_| !current.is_empty()) {
         // The removal itself reports a missing node.
-        let Ok(node) = client.get(&format!("/nodes/{}", encode_segment(name))).await else { continue };
-        for copy in current.iter().filter(|copy| node["ID"] == copy.node_id()) {
+        let Ok(node) = client.get_as::<ObjectId>(&format!("/nodes/{}", encode_segment(name))).await else { continue };
+        for copy in current.iter().filter(|copy| node.id == copy.node_id()) {
             lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node(), describe_copy(copy)));
         }
     }

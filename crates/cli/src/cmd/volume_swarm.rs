@@ -1,7 +1,6 @@
 //! `volume ls --swarm`, `move`, `use` and `abandon`: the subcommands for the swarm's volume records.
 
 use super::for_each;
-use crate::cell::text;
 use crate::client::{encode_segment, query};
 use crate::flags::ListFlags;
 use crate::flags::network::{VolumeAbandon, VolumeMove, VolumeUse};
@@ -9,6 +8,8 @@ use crate::format::Listing;
 use crate::{Client, Failure, Outcome, humanize, raw_format};
 use anyhow::anyhow;
 use serde_json::{Value, json};
+use skep_api_types::meta::ObjectId;
+use skep_api_types::volume::{MoveStarted, VolumeCopy, VolumeMove as MoveState};
 use skep_units::size;
 use std::time::Duration;
 
@@ -16,67 +17,67 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One copy of a volume, as a row of the swarm's volume list.
 #[derive(Debug, Clone)]
-pub(super) struct Copy(Value);
+pub(super) struct Copy(VolumeCopy);
 
 impl Copy {
     pub(super) fn name(&self) -> String {
-        text(&self.0["Name"])
+        self.0.name.clone()
     }
 
     pub(super) fn node(&self) -> String {
-        text(&self.0["Node"])
+        self.0.node.clone()
     }
 
     pub(super) fn node_id(&self) -> String {
-        text(&self.0["NodeID"])
+        self.0.node_id.clone()
     }
 
     /// The id of the swarm's record, if this copy has one.
     pub(super) fn record_id(&self) -> Option<&str> {
-        self.0["ID"].as_str()
+        self.0.record_id.as_deref()
     }
 
     /// Whether services use this copy. It may be on a node that is down.
     pub(super) fn is_current(&self) -> bool {
-        self.0["Copy"] == "current"
+        self.0.state == "current"
     }
 
     pub(super) fn is_stale(&self) -> bool {
-        self.0["Copy"] == "stale"
+        self.0.state == "stale"
     }
 
     /// Whether removing this copy may lose a service's newest data.
     pub(super) fn may_be_newest(&self) -> bool {
-        self.is_current() || self.0["Copy"] == "unknown"
+        self.is_current() || self.0.state == "unknown"
     }
 
     /// Whether the row represents a current copy that no longer exists.
     pub(super) fn is_missing(&self) -> bool {
-        self.0["Copy"] == "missing"
+        self.0.state == "missing"
     }
 
     /// Whether the row represents an abandoned volume that no task has recreated yet.
     pub(super) fn is_abandoned(&self) -> bool {
-        self.0["Copy"] == "new" && self.node_id().is_empty()
+        self.0.state == "new" && self.node_id().is_empty()
     }
 
     /// Whether the copy is complete on its node.
     pub(super) fn exists(&self) -> bool {
-        !matches!(self.0["Copy"].as_str(), Some("missing" | "new" | "arriving"))
-            && self.0["Move"]["Phase"] != "removing"
+        !matches!(self.0.state.as_str(), "missing" | "new" | "arriving")
+            && self.0.moving.as_ref().is_none_or(|moving| moving.phase != "removing")
     }
 
     pub(super) fn is_reachable(&self) -> bool {
-        self.0["NodeState"].as_str().is_some_and(|state| state != "down")
+        self.0.node_state.as_ref().is_some_and(|state| state != "down")
     }
 
     pub(super) fn services(&self) -> Vec<String> {
-        self.0["Services"].as_array().into_iter().flatten().map(text).collect()
+        self.0.services.clone()
     }
 
     /// Returns the services that use the volume, or else the slot that last used it.
     pub(super) fn owner(&self) -> String {
-        let last_user = text(&self.0["LastUser"]);
+        let last_user = &self.0.last_user;
         match self.services().join(", ") {
             services if services.is_empty() && !last_user.is_empty() => format!("(was {last_user})"),
             services => services,
@@ -84,11 +85,11 @@ impl Copy {
     }
 
     pub(super) fn size(&self) -> String {
-        self.0["Size"].as_f64().map(size::format_decimal).unwrap_or_default()
+        self.0.size.map(size::format_decimal).unwrap_or_default()
     }
 
     pub(super) fn last_backup(&self) -> String {
-        match self.0["BackedUpAt"].as_str() {
+        match &self.0.backed_up_at {
             Some(at) => humanize::ago(at, chrono::Utc::now()),
             None if self.record_id().is_some() => "never".to_owned(),
             None => String::new(),
@@ -96,21 +97,21 @@ impl Copy {
     }
 
     fn status(&self) -> String {
-        match (&self.0["NodeState"], self.0["DrainObstacle"].as_str(), &self.0["Move"]) {
+        match (self.0.node_state.as_deref(), &self.0.drain_obstacle, &self.0.moving) {
             _ if self.is_abandoned() => "abandoned; the next task starts empty".to_owned(),
-            (Value::Null, ..) => "its node is not in the swarm".to_owned(),
-            (state, ..) if state == "down" => "its node is down".to_owned(),
+            (None, ..) => "its node is not in the swarm".to_owned(),
+            (Some("down"), ..) => "its node is down".to_owned(),
             _ if self.is_missing() => "see skep service why".to_owned(),
             (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
-            (_, None, Value::Null) => String::new(),
-            (_, None, moving) => format_move_state(moving),
+            (_, None, None) => String::new(),
+            (_, None, Some(moving)) => format_move_state(moving),
         }
     }
 }
 
 pub(super) async fn list_copies(client: &Client) -> Outcome<Vec<Copy>> {
-    let listed = client.get("/skep/volumes?all=1").await?;
-    Ok(listed.as_array().into_iter().flatten().cloned().map(Copy).collect())
+    let listed: Vec<VolumeCopy> = client.get_as("/skep/volumes?all=1").await?;
+    Ok(listed.into_iter().map(Copy).collect())
 }
 
 /// Lists all volume copies in the swarm. Returns `None` if this node is not a manager.
@@ -124,13 +125,14 @@ pub(super) async fn copies_if_manager(client: &Client) -> Outcome<Option<Vec<Cop
 pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     let row = |copy: &Copy| {
         json!({
-            "Name": copy.name(), "ID": text(&copy.0["ID"]), "Node": copy.node(), "Owner": copy.owner(),
-            "Services": copy.services().join(", "), "Copy": text(&copy.0["Copy"]), "Size": copy.size(),
+            "Name": copy.name(), "ID": copy.record_id().unwrap_or_default(), "Node": copy.node(), "Owner": copy.owner(),
+            "Services": copy.services().join(", "), "Copy": copy.0.state, "Size": copy.size(),
             "LastBackup": copy.last_backup(), "Status": copy.status(),
         })
     };
-    let mut rows: Vec<Value> = list_copies(client).await?.iter().map(row).collect();
-    rows.sort_by_key(|row| (text(&row["Name"]), text(&row["Node"])));
+    let mut copies = list_copies(client).await?;
+    copies.sort_by_key(|copy| (copy.name(), copy.node()));
+    let rows = copies.iter().map(row).collect();
     let columns = [
         ("Name", "VOLUME NAME"),
         ("Node", "NODE"),
@@ -146,11 +148,11 @@ pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
 /// Warns about volumes that cannot leave a node that was just drained, since their tasks keep running there.
 pub(super) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcome {
     let all = copies_if_manager(client).await?.unwrap_or_default();
-    let mut blocked = all.iter().filter_map(|copy| Some((copy, copy.0["DrainObstacle"].as_str()?))).peekable();
+    let mut blocked = all.iter().filter_map(|copy| Some((copy, copy.0.drain_obstacle.as_ref()?))).peekable();
     if blocked.peek().is_none() {
         return Ok(());
     }
-    let id = text(&client.get(&format!("/nodes/{}", encode_segment(node))).await?["ID"]);
+    let id = client.get_as::<ObjectId>(&format!("/nodes/{}", encode_segment(node))).await?.id;
     for (copy, obstacle) in blocked.filter(|(copy, _)| copy.node_id() == id) {
         let volume = copy.name();
         let owner = copy.owner();
@@ -168,11 +170,11 @@ pub(super) async fn warn_of_data_elsewhere(client: &Client, project: &str) -> Ou
     if all.is_empty() {
         return Ok(());
     }
-    let info = client.get("/info").await?;
-    for copy in all.iter().filter(|copy| info["Swarm"]["NodeID"] != copy.node_id()) {
+    let info = client.info().await?;
+    for copy in all.iter().filter(|copy| info.swarm.node_id != copy.node_id()) {
         let volume = copy.name();
         let node = copy.node();
-        let here = text(&info["Name"]);
+        let here = &info.name;
         eprintln!(
             "WARNING: the swarm's volume {volume} is on node {node}, and this project gets a separate one without that \
              data. To use that data here, first run skep volume move {volume} {here}"
@@ -257,24 +259,27 @@ pub(super) async fn move_volume(client: &Client, flags: &VolumeMove) -> Outcome 
     };
     let path =
         format!("/skep/volumes/{}/move{}", encode_segment(volume), query(&[("from", &from), ("to", &flags.node)]));
-    let begun = client.post(&path, Value::Null).await?;
+    let started: MoveStarted = client.post_as(&path, Value::Null).await?;
     if !flags.detach {
-        follow_move(client, volume, &begun).await?;
+        follow_move(client, volume, &started).await?;
     }
-    begun["Volumes"].as_array().into_iter().flatten().for_each(|volume| println!("{}", text(volume)));
+    for volume in &started.volumes {
+        println!("{volume}");
+    }
     Ok(())
 }
 
 /// Prints each phase of a volume move until it finishes.
-async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
+async fn follow_move(client: &Client, volume: &str, started: &MoveStarted) -> Outcome {
     let mut told = String::new();
     loop {
         let all = list_copies(client).await?;
-        let Some(moving) = all.iter().map(|copy| &copy.0["Move"]).find(|moving| moving["ID"] == begun["ID"]) else {
-            return check_move_completed(&all, volume, begun);
+        let Some(moving) = all.iter().filter_map(|copy| copy.0.moving.as_ref()).find(|moving| moving.id == started.id)
+        else {
+            return check_move_completed(&all, volume, started);
         };
-        if moving["Phase"] == "failed" {
-            return Err(anyhow!("volume {volume} stays where it is: {}", text(&moving["Error"])).into());
+        if moving.phase == "failed" {
+            return Err(anyhow!("volume {volume} stays where it is: {}", moving.error).into());
         }
         let state = format_move_state(moving);
         if state != told {
@@ -287,31 +292,32 @@ async fn follow_move(client: &Client, volume: &str, begun: &Value) -> Outcome {
 
 /// Checks that the volume reached its target. A move also disappears from the list if its node is removed, or if it
 /// failed and a drain started another.
-fn check_move_completed(all: &[Copy], volume: &str, begun: &Value) -> Outcome {
+fn check_move_completed(all: &[Copy], volume: &str, started: &MoveStarted) -> Outcome {
     // A manager of version 0.3 does not name the target.
-    let Some(target) = begun["ToNodeID"].as_str() else { return Ok(()) };
+    let Some(target) = started.to_node_id.as_deref() else { return Ok(()) };
     if all.iter().any(|copy| copy.name() == volume && copy.node_id() == target && copy.exists()) {
         return Ok(());
     }
     Err(anyhow!("the move of volume {volume} ended before it had arrived: see skep volume ls --swarm").into())
 }
 
-fn format_move_state(moving: &Value) -> String {
-    let to = text(&moving["To"]);
-    match moving["Phase"].as_str().unwrap_or_default() {
+fn format_move_state(moving: &MoveState) -> String {
+    let to = &moving.to;
+    match moving.phase.as_str() {
         "copying" => format!("copying to {to} while its tasks run"),
         "stopping" => format!("stopping its tasks and copying the rest to {to}"),
         "removing" => format!("moved to {to}; removing the old copy"),
-        _ => format!("its move to {to} failed: {}", text(&moving["Error"])),
+        _ => format!("its move to {to} failed: {}", moving.error),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     fn node_meant(rows: &[(&str, &str)]) -> Result<Option<String>, String> {
-        let copy = |(node, role): &(&str, &str)| Copy(json!({"Name": "pg", "Node": node, "Copy": role}));
+        let copy = |(node, role): &(&str, &str)| Copy(typed(json!({"Name": "pg", "Node": node, "Copy": role})));
         let all: Vec<Copy> = rows.iter().map(copy).collect();
         resolve_copy(&all, "pg", "--node").map(|found| found.map(Copy::node)).map_err(|failure| failure.to_string())
     }
@@ -319,7 +325,7 @@ mod tests {
     #[test]
     fn a_copy_that_a_service_uses_comes_before_that_of_a_former_replica() {
         let copy = |node: &str, services: &[&str]| {
-            Copy(json!({"Name": "pg", "Node": node, "Copy": "current", "Services": services}))
+            Copy(typed(json!({"Name": "pg", "Node": node, "Copy": "current", "Services": services})))
         };
         let all = [copy("one", &[]), copy("two", &["db"])];
         assert_eq!(current_copies(&all, "pg").into_iter().map(Copy::node).collect::<Vec<_>>(), ["two"]);

@@ -12,7 +12,7 @@ const MEMORY_MIN: i64 = 6 << 20;
 
 pub(crate) type ThrottleDevices = Option<Vec<ThrottleDevice>>;
 
-wire!(DeviceRequest {
+wire!(pub(crate) DeviceRequest {
     driver: String,
     count: i64,
     #[serde(rename = "DeviceIDs")]
@@ -20,8 +20,8 @@ wire!(DeviceRequest {
     capabilities: Option<Vec<Vec<String>>>,
     options: BTreeMap<String, String>,
 });
-wire!(ThrottleDevice { path: String, rate: u64 });
-wire!(DeviceJson { path_on_host: String, path_in_container: String, cgroup_permissions: String });
+wire!(pub(crate) ThrottleDevice { path: String, rate: u64 });
+wire!(pub(crate) DeviceJson { path_on_host: String, path_in_container: String, cgroup_permissions: String });
 
 impl HostConfig {
     /// Extracts the resource limits, which `update` can change.

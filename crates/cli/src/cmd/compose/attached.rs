@@ -3,15 +3,16 @@
 use super::logs::{self, LogPrefixes, Options, short_name};
 use super::observed_state::{self, ProjectContainer};
 use super::{Context, labels, progress, requests, shutdown};
-use crate::cell::text;
 use crate::client::query;
 use crate::cmd::system::parse_time_argument;
+use crate::response::decode;
 use crate::{Client, Failure, Outcome, stream};
 use chrono::Utc;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use serde_json::json;
+use skep_api_types::system::Event;
 use std::collections::BTreeSet;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
@@ -178,8 +179,8 @@ async fn stop_all(context: &Context<'_>, follow: &FollowOptions, first: i64, ask
 }
 
 async fn fetch_start_time(client: &Client, id: &str) -> Outcome<String> {
-    let seen = client.get(&format!("/containers/{id}/json")).await?;
-    Ok(parse_time_argument(&text(&seen["State"]["StartedAt"]), Utc::now())?)
+    let state = client.container(id).await?.state;
+    Ok(parse_time_argument(&state.started_at, Utc::now())?)
 }
 
 /// Sends the id of each container of a project that starts from now on.
@@ -190,7 +191,7 @@ async fn watch_container_starts(client: &Client, project: &str, sender: mpsc::Un
     let answer = stream::get_stream(client, &path).await?;
     stream::for_each_json_line(answer, |event| {
         // The receiver is only dropped when the command ends.
-        let _ = sender.send(text(&event["Actor"]["ID"]));
+        let _ = sender.send(decode::<Event>(&event)?.actor.id);
         Ok(())
     })
     .await
@@ -202,8 +203,7 @@ async fn selected_exit_code(context: &Context<'_>, follow: &FollowOptions) -> Ou
     let Some(one) = context.seen().await?.into_iter().find(|one| one.service == *key && !one.one_off) else {
         return Ok(None);
     };
-    let state = context.client.get(&format!("/containers/{}/json", one.id)).await?;
-    Ok(state["State"]["ExitCode"].as_i64())
+    Ok(Some(context.client.container(&one.id).await?.state.exit_code))
 }
 
 async fn stop_gracefully(

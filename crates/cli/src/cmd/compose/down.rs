@@ -3,12 +3,13 @@
 use super::progress::{print_message, report_status};
 use super::stack_conflict::SameNameStack;
 use super::{Context, labels, shutdown};
-use crate::cell::text;
 use crate::client::{encode_segment, query};
 use crate::flags::compose::Down;
 use crate::{Failure, Outcome};
 use anyhow::anyhow;
 use serde_json::{Value, json};
+use skep_api_types::network::Network;
+use skep_api_types::volume::VolumeList;
 
 pub(super) async fn down(context: &Context<'_>, flags: &Down) -> Outcome {
     if let Some(which) = flags.rmi.as_deref().filter(|which| !matches!(*which, "all" | "local")) {
@@ -53,12 +54,17 @@ pub(super) async fn down(context: &Context<'_>, flags: &Down) -> Outcome {
 /// Removes the networks or volumes that have the project's label. Returns how many were found.
 async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize> {
     let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
-    let answer = context.client.get(&format!("/{section}{}", query(&[("filters", &filters)]))).await?;
-    let list = if section == "volumes" { &answer["Volumes"] } else { &answer };
+    let path = format!("/{section}{}", query(&[("filters", &filters)]));
+    let ids_and_names: Vec<(String, String)> = if section == "volumes" {
+        let list: VolumeList = context.client.get_as(&path).await?;
+        list.volumes.into_iter().map(|volume| (volume.name.clone(), volume.name)).collect()
+    } else {
+        let networks: Vec<Network> = context.client.get_as(&path).await?;
+        networks.into_iter().map(|network| (network.id, network.name)).collect()
+    };
     let stack = if section == "volumes" { SameNameStack::find(context.client, context.name()).await? } else { None };
     let mut count = 0;
-    for object in list.as_array().into_iter().flatten() {
-        let name = text(&object["Name"]);
+    for (id, name) in ids_and_names {
         let kind = if section == "volumes" { "Volume" } else { "Network" };
         count += 1;
         if stack.as_ref().is_some_and(|stack| stack.may_use(&name)) {
@@ -70,7 +76,6 @@ async fn remove_labelled(context: &Context<'_>, section: &str) -> Outcome<usize>
             continue;
         }
         report_status(kind, &name, "Removing");
-        let id = if section == "volumes" { name.clone() } else { text(&object["Id"]) };
         match context.client.delete(&format!("/{section}/{}", encode_segment(&id))).await {
             Ok(_) => report_status(kind, &name, "Removed"),
             Err(Failure::Api(error)) if error.status == 404 => report_status(kind, &name, "Removed"),

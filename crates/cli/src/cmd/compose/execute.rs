@@ -9,11 +9,13 @@ use super::progress::{print_message, report_status};
 use super::requests::{remove, with_error_context};
 use super::{Context, hooks, stop_query};
 use crate::client::{Payload, query};
+use crate::response::require_id;
 use crate::{Client, Outcome};
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use hyper::Method;
 use serde_json::Value;
+use skep_api_types::container::ContainerCreated;
 use skep_compose::{LocalService, PlacedFile};
 use std::io::Cursor;
 
@@ -146,11 +148,12 @@ pub(super) async fn create_container(
     service: &LocalService,
 ) -> Outcome<String> {
     let path = format!("/containers/create{}", query(&[("name", name), ("platform", &service.platform)]));
-    let created = with_error_context(client.post(&path, body).await, || format!("failed to create container {name}"))?;
-    for warning in created["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    let created: ContainerCreated =
+        with_error_context(client.post_as(&path, body).await, || format!("failed to create container {name}"))?;
+    for warning in &created.warnings {
         print_message(&format!("WARNING: {warning}"));
     }
-    let id = created["Id"].as_str().context("the daemon gave no container id")?.to_owned();
+    let id = require_id(created.id, "container")?;
     if let Err(failure) = copy_files_in(client, &id, &service.files).await {
         client.delete(&format!("/containers/{id}?v=1&force=1")).await?;
         return Err(failure);

@@ -2,15 +2,16 @@
 
 use super::project::{self, LoadOptions, ProjectFiles, Requirement, Settings};
 use super::{labels, order};
-use crate::cell::text;
 use crate::client::{Payload, encode_segment};
 use crate::cmd::registry;
 use crate::flags::compose::{Config, Files};
 use crate::format::Listing;
+use crate::response::decode;
 use crate::{Client, Outcome, raw_format};
 use anyhow::{Context as _, anyhow};
 use http::Method;
 use serde_json::{Value, json};
+use skep_api_types::image::Distribution;
 use skep_compose::LocalService;
 use std::collections::BTreeMap;
 
@@ -140,7 +141,7 @@ async fn digest_override_file(client: &Client, services: &[LocalService]) -> Out
                 let path = format!("/distribution/{}/json", encode_segment(image));
                 let headers = registry::auth_header(image);
                 let answer = client.request_json(Method::GET, &path, &headers, Payload::Empty).await?;
-                text(&answer["Descriptor"]["digest"])
+                decode::<Distribution>(&answer)?.descriptor.digest
             }
         };
         digests.insert(image, digest.clone());

@@ -2,11 +2,11 @@
 
 use super::observed_state::ProjectContainer;
 use super::{Context, progress, requests};
-use crate::cell::text;
 use crate::stream::FrameReader;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use serde_json::json;
+use skep_api_types::container::{ExecState, IdResponse};
 use skep_compose::Hook;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -66,13 +66,13 @@ pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> O
         "Cmd": hook.command, "Env": hook.environment, "User": hook.user, "WorkingDir": hook.working_dir,
         "Privileged": hook.privileged, "AttachStdout": true, "AttachStderr": true,
     });
-    let created = text(&client.post(&format!("/containers/{id}/exec"), body).await?["Id"]);
+    let created = client.post_as::<IdResponse>(&format!("/containers/{id}/exec"), body).await?.id;
     let start = json!({"Detach": false, "Tty": false});
     let (stream, multiplexed) = client.hijack(&format!("/exec/{created}/start"), start).await?;
     print_hook_output(stream, multiplexed, name).await?;
     loop {
-        let seen = client.get(&format!("/exec/{created}/json")).await?;
-        match (seen["Running"] == true, seen["ExitCode"].as_i64()) {
+        let exec: ExecState = client.get_as(&format!("/exec/{created}/json")).await?;
+        match (exec.running, exec.exit_code) {
             // A command may close its output before it ends.
             (true, _) => tokio::time::sleep(POLL_INTERVAL).await,
             (false, Some(0) | None) => return Ok(()),

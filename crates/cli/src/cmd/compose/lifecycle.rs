@@ -11,6 +11,7 @@ use crate::{Failure, Outcome};
 use anyhow::anyhow;
 use futures_util::future::{select_all, try_join_all};
 use serde_json::Value;
+use skep_api_types::container::WaitResponse;
 use std::collections::BTreeSet;
 
 pub(super) async fn stop(context: &Context<'_>, flags: &Stop) -> Outcome {
@@ -119,8 +120,9 @@ pub(super) async fn wait(context: &Context<'_>, flags: &Wait) -> Outcome {
     }
     let waits = containers.iter().map(|one| {
         Box::pin(async move {
-            let answer = context.client.post(&format!("/containers/{}/wait", one.id), Value::Null).await?;
-            Ok::<_, Failure>((one.name.clone(), answer["StatusCode"].as_i64().unwrap_or(0)))
+            let response: WaitResponse =
+                context.client.post_as(&format!("/containers/{}/wait", one.id), Value::Null).await?;
+            Ok::<_, Failure>((one.name.clone(), response.status_code.unwrap_or(0)))
         })
     });
     let (name, code) = select_all(waits).await.0?;

@@ -2,7 +2,6 @@
 
 use super::observed_state::ProjectContainer;
 use super::{Context, progress};
-use crate::cell::text;
 use crate::client::query;
 use crate::cmd::system::parse_time_argument;
 use crate::flags::compose::Logs;
@@ -11,6 +10,7 @@ use crate::{Client, Failure, Outcome, output};
 use chrono::Utc;
 use futures_util::future::join_all;
 use serde_json::Value;
+use skep_api_types::container::ContainerState;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
@@ -104,11 +104,11 @@ pub(super) async fn follow(client: &Client, one: &ProjectContainer, prefix: Stri
     output(client, one, &prefix, options).await?;
     loop {
         let Some(state) = container_state(client, one).await? else { return Ok(0) };
-        match (state["Restarting"] == true, state["Running"] == true) {
+        match (state.restarting, state.running) {
             (true, _) => tokio::time::sleep(POLL_INTERVAL).await,
             (false, true) => {
                 let again = Options {
-                    since: parse_time_argument(&text(&state["StartedAt"]), Utc::now())?,
+                    since: parse_time_argument(&state.started_at, Utc::now())?,
                     until: String::new(),
                     tail: "all".into(),
                     timestamps: options.timestamps,
@@ -116,7 +116,7 @@ pub(super) async fn follow(client: &Client, one: &ProjectContainer, prefix: Stri
                 };
                 output(client, one, &prefix, &again).await?;
             }
-            (false, false) => return Ok(state["ExitCode"].as_i64().unwrap_or(0)),
+            (false, false) => return Ok(state.exit_code),
         }
     }
 }
@@ -125,10 +125,10 @@ pub(super) async fn follow(client: &Client, one: &ProjectContainer, prefix: Stri
 pub(super) async fn end(client: &Client, one: &ProjectContainer) -> Outcome<i64> {
     loop {
         let Some(state) = container_state(client, one).await? else { return Ok(0) };
-        if state["Restarting"] != true && state["Running"] != true {
-            return Ok(state["ExitCode"].as_i64().unwrap_or(0));
+        if !state.restarting && !state.running {
+            return Ok(state.exit_code);
         }
-        if state["Restarting"] == true {
+        if state.restarting {
             tokio::time::sleep(POLL_INTERVAL).await;
         } else {
             client.post(&format!("/containers/{}/wait", one.id), Value::Null).await?;
@@ -137,16 +137,16 @@ pub(super) async fn end(client: &Client, one: &ProjectContainer) -> Outcome<i64>
 }
 
 /// Returns a container's `State`, or `None` if the container has been removed.
-async fn container_state(client: &Client, one: &ProjectContainer) -> Outcome<Option<Value>> {
-    match client.get(&format!("/containers/{}/json", one.id)).await {
-        Ok(seen) => Ok(Some(seen["State"].clone())),
+async fn container_state(client: &Client, one: &ProjectContainer) -> Outcome<Option<ContainerState>> {
+    match client.container(&one.id).await {
+        Ok(seen) => Ok(Some(seen.state)),
         Err(Failure::Api(error)) if error.status == 404 => Ok(None),
         Err(failure) => Err(failure),
     }
 }
 
 async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: &Options) -> Outcome {
-    let seen = client.get(&format!("/containers/{}/json", one.id)).await?;
+    let seen = client.container(&one.id).await?;
     let flag = |on: bool| if on { "1" } else { "" };
     let path = query(&[
         ("stdout", "1"),
@@ -167,7 +167,7 @@ async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: 
     };
     let mut reader = stream::body_reader(answer);
     let mut lines = LineBuffer { prefix, pending: [Vec::new(), Vec::new()] };
-    if seen["Config"]["Tty"] == true {
+    if seen.config.tty {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
             lines.add(1, &buffer[..count])?;

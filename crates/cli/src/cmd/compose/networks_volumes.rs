@@ -5,10 +5,11 @@ use super::observed_state::ProjectContainer;
 use super::plan::{NetworkPlan, ServiceSteps, Step};
 use super::requests::with_error_context;
 use super::{Context, body, hashes, labels, progress, shutdown};
-use crate::cell::text;
 use crate::client::{encode_segment, query};
 use crate::{Failure, Outcome};
 use serde_json::{Value, json};
+use skep_api_types::network::Network;
+use skep_api_types::volume::VolumeList;
 use skep_compose::{LocalNetwork, LocalService, LocalVolume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -90,47 +91,44 @@ async fn compare_objects<'a>(context: &'a Context<'_>, services: &[&LocalService
         services.iter().flat_map(|service| body::named_volumes(&service.body)).map(|(name, _)| name).collect();
     let files = context.files()?;
     let definitions = files.project.to_local_json();
-    let present = context.client.get("/networks").await?;
+    let present: Vec<Network> = context.client.get_as("/networks").await?;
     let mut networks = Vec::new();
     let mut outdated = Vec::new();
     for wish in files.local.networks.iter().filter(is_used) {
-        let found = present.as_array().into_iter().flatten().find(|one| one["Name"] == wish.name.as_str());
+        let found = present.iter().find(|one| one.name == wish.name);
         let definition = &definitions["networks"][&wish.key];
         let fate = objects::network(wish, definition, found)?;
-        let id = found.map(|found| text(&found["Id"])).unwrap_or_default();
-        let renamed = present.as_array().into_iter().flatten().filter(|one| {
-            let label = |name: &str| text(&one["Labels"][name]);
-            one["Name"] != wish.name.as_str()
-                && label(labels::PROJECT) == context.name()
-                && label(labels::NETWORK) == wish.key
+        let id = found.map(|found| found.id.clone()).unwrap_or_default();
+        let renamed = present.iter().filter(|one| {
+            let label = |name: &str| objects::label(one.labels.as_ref(), name);
+            one.name != wish.name && label(labels::PROJECT) == context.name() && label(labels::NETWORK) == wish.key
         });
         outdated.extend(renamed.map(|one| RenamedNetwork {
-            id: text(&one["Id"]),
-            name: text(&one["Name"]),
+            id: one.id.clone(),
+            name: one.name.clone(),
             present: wish.name.clone(),
         }));
         networks.push(Object { wish, fate, hash: hashes::network(definition), id });
         if let Some(found) = found.filter(|_| wish.body.is_some()) {
-            warn_if_foreign("network", &wish.name, found, context.name());
+            warn_if_foreign("network", &wish.name, found.labels.as_ref(), context.name());
         }
     }
-    let present = context.client.get("/volumes").await?;
+    let present: VolumeList = context.client.get_as("/volumes").await?;
     let mut volumes = Vec::new();
     for wish in files.local.volumes.iter().filter(|wish| mounted.contains(&wish.name)) {
-        let all = present["Volumes"].as_array().into_iter().flatten();
-        let found = all.into_iter().find(|one| one["Name"] == wish.name.as_str());
+        let found = present.volumes.iter().find(|one| one.name == wish.name);
         let definition = &definitions["volumes"][&wish.key];
         let fate = objects::volume(wish, definition, found)?;
         volumes.push(Object { wish, fate, hash: hashes::volume(definition), id: String::new() });
         if let Some(found) = found.filter(|_| wish.body.is_some()) {
-            warn_if_foreign("volume", &wish.name, found, context.name());
+            warn_if_foreign("volume", &wish.name, found.labels.as_ref(), context.name());
         }
     }
     Ok(PlannedObjects { networks, volumes, outdated })
 }
 
-fn warn_if_foreign(kind: &str, name: &str, found: &Value, project: &str) {
-    let owner = text(&found["Labels"][labels::PROJECT]);
+fn warn_if_foreign(kind: &str, name: &str, found_labels: Option<&BTreeMap<String, String>>, project: &str) {
+    let owner = objects::label(found_labels, labels::PROJECT);
     if owner.is_empty() {
         progress::print_message(&format!(
             "WARNING: {kind} \"{name}\" was not created by compose. Use `external: true` to use an existing {kind}"

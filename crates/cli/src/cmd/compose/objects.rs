@@ -4,7 +4,10 @@ use super::{hashes, labels};
 use crate::cell::text;
 use anyhow::{Result, anyhow};
 use serde_json::Value;
+use skep_api_types::network::Network;
+use skep_api_types::volume::Volume;
 use skep_compose::{LocalNetwork, LocalVolume};
+use std::collections::BTreeMap;
 
 /// The planned action for a network or volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +27,7 @@ const PREDEFINED_NETWORKS: [&str; 3] = ["host", "none", "bridge"];
 ///
 /// # Errors
 /// An external network does not exist.
-pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Value>) -> Result<ObjectAction> {
+pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Network>) -> Result<ObjectAction> {
     let Some(body) = &wish.body else {
         return match found {
             None if !PREDEFINED_NETWORKS.contains(&wish.name.as_str()) => {
@@ -34,19 +37,17 @@ pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Va
         };
     };
     let Some(found) = found else { return Ok(ObjectAction::Made) };
-    let hash = text(&found["Labels"][labels::HASH]);
-    let same = match hash.as_str() {
+    let hash = label(found.labels.as_ref(), labels::HASH);
+    let same = match hash {
         // Without a config hash, compare only the settings that the daemon does not fill with defaults.
         "" => {
-            let subnets = |config: &Value| {
-                config.as_array().into_iter().flatten().map(|pool| text(&pool["Subnet"])).collect::<Vec<_>>()
-            };
-            let present = subnets(&found["IPAM"]["Config"]);
-            text(&body["Driver"]) == text(&found["Driver"])
-                && is_true(&body["Internal"]) == is_true(&found["Internal"])
-                && contains_all(&found["Options"], &body["Options"])
-                && contains_all(&found["Labels"], &body["Labels"])
-                && subnets(&body["IPAM"]["Config"]).iter().all(|wanted| wanted.is_empty() || present.contains(wanted))
+            let has_subnet = |subnet: &str| found.ipam.config.iter().any(|pool| pool.subnet == subnet);
+            let mut subnets = body["IPAM"]["Config"].as_array().into_iter().flatten().map(|pool| text(&pool["Subnet"]));
+            text(&body["Driver"]) == found.driver
+                && (body["Internal"] == true) == found.internal
+                && contains_all(found.options.as_ref(), &body["Options"])
+                && contains_all(found.labels.as_ref(), &body["Labels"])
+                && subnets.all(|subnet| subnet.is_empty() || has_subnet(&subnet))
         }
         hash => hash == hashes::network(definition),
     };
@@ -58,35 +59,40 @@ pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Va
 ///
 /// # Errors
 /// An external volume does not exist.
-pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Value>) -> Result<ObjectAction> {
+pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Volume>) -> Result<ObjectAction> {
     let (body, found) = match (&wish.body, found) {
         (None, None) => return Err(anyhow!("external volume \"{}\" not found", wish.name)),
         (None, Some(_)) => return Ok(ObjectAction::Stays),
         (Some(_), None) => return Ok(ObjectAction::Made),
         (Some(body), Some(found)) => (body, found),
     };
-    let hash = text(&found["Labels"][labels::HASH]);
+    let hash = label(found.labels.as_ref(), labels::HASH);
     let same = hash == hashes::volume(definition)
-        || text(&body["Driver"]) == text(&found["Driver"])
-            && contains_all(&found["Options"], &body["DriverOpts"])
-            && contains_all(&body["DriverOpts"], &found["Options"])
+        || text(&body["Driver"]) == found.driver
+            && found.options.clone().unwrap_or_default() == string_map(&body["DriverOpts"])
             // Without a config hash, differing labels do not justify recreating the volume.
-            && (hash.is_empty() || contains_all(&found["Labels"], &body["Labels"]));
+            && (hash.is_empty() || contains_all(found.labels.as_ref(), &body["Labels"]));
     Ok(if same { ObjectAction::Stays } else { ObjectAction::Changed })
 }
 
-fn is_true(value: &Value) -> bool {
-    value == true
+/// Whether `map` contains all entries of `pairs`.
+fn contains_all(map: Option<&BTreeMap<String, String>>, pairs: &Value) -> bool {
+    string_map(pairs).iter().all(|(key, value)| map.and_then(|map| map.get(key)) == Some(value))
 }
 
-/// Whether `map` contains all entries of `pairs`.
-fn contains_all(map: &Value, pairs: &Value) -> bool {
-    pairs.as_object().into_iter().flatten().all(|(key, value)| map.get(key).is_some_and(|own| text(own) == text(value)))
+fn string_map(object: &Value) -> BTreeMap<String, String> {
+    object.as_object().into_iter().flatten().map(|(key, value)| (key.clone(), text(value))).collect()
+}
+
+/// Returns a label of a network or volume, or an empty string if it is not set.
+pub(super) fn label<'a>(labels: Option<&'a BTreeMap<String, String>>, name: &str) -> &'a str {
+    labels.and_then(|labels| labels.get(name)).map_or("", String::as_str)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     fn check_network(definition: Value, labels: Value, expect: ObjectAction) {
@@ -95,7 +101,7 @@ mod tests {
         let wish = LocalNetwork { key: "n".into(), name: "x_n".into(), body: Some(body) };
         let found = json!({"Driver": "bridge", "Labels": labels, "Options": {"more": "there"}, "Internal": false,
             "IPAM": {"Config": [{"Subnet": "10.0.0.0/24", "Gateway": "10.0.0.1"}]}});
-        assert_eq!(network(&wish, &definition, Some(&found)).unwrap(), expect, "{definition} {found}");
+        assert_eq!(network(&wish, &definition, Some(&typed(found.clone()))).unwrap(), expect, "{definition} {found}");
     }
 
     #[test]
@@ -113,7 +119,7 @@ mod tests {
         let external = |name: &str| LocalNetwork { key: "n".into(), name: name.into(), body: None };
         assert_eq!(network(&external("host"), &json!({}), None).unwrap(), ObjectAction::Stays);
         assert_eq!(
-            network(&external("x"), &json!({}), Some(&json!({"Driver": "other"}))).unwrap(),
+            network(&external("x"), &json!({}), Some(&typed(json!({"Driver": "other"})))).unwrap(),
             ObjectAction::Stays
         );
         assert!(network(&external("x"), &json!({}), None).unwrap_err().to_string().contains("could not be found"));
@@ -126,7 +132,7 @@ mod tests {
         let wish = LocalVolume { key: "v".into(), name: "x_v".into(), body: Some(body) };
         let definition = json!({"name": "x_v", "driver_opts": {"o": "size=1m"}, "labels": {"a": "1"}});
         let found = json!({"Driver": "local", "Labels": found_labels, "Options": options});
-        assert_eq!(volume(&wish, &definition, Some(&found)).unwrap(), expect, "{found}");
+        assert_eq!(volume(&wish, &definition, Some(&typed(found.clone()))).unwrap(), expect, "{found}");
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! A project's observed state: its containers, as the daemon lists them.
 
 use super::{labels, sharing};
-use crate::cell::text;
 use crate::client::{encode_segment, query};
 use crate::{Client, Failure, Outcome};
 use serde_json::{Value, json};
+use skep_api_types::container::ContainerSummary;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A container of a project.
@@ -30,8 +30,8 @@ pub(super) struct ProjectContainer {
     /// IDs of the containers whose namespaces or volumes this one uses. Filled in by [`inspect_sharing`].
     pub(super) shares: BTreeSet<String>,
     pub(super) shares_missing_container: bool,
-    /// The container's raw entry in the daemon's list.
-    pub(super) row: Value,
+    /// The container's entry in the daemon's list.
+    pub(super) row: ContainerSummary,
 }
 
 impl ProjectContainer {
@@ -43,7 +43,8 @@ impl ProjectContainer {
 /// Lists all containers of a project, including stopped ones, sorted by service and number.
 pub(super) async fn containers(client: &Client, project: &str) -> Outcome<Vec<ProjectContainer>> {
     let filters = json!({"label": [format!("{}={project}", labels::PROJECT)]}).to_string();
-    let rows = client.get(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
+    let rows: Vec<ContainerSummary> =
+        client.get_as(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
     Ok(parse_list(&rows))
 }
 
@@ -79,25 +80,25 @@ async fn inspect(client: &Client, id: &str) -> Outcome<Option<Value>> {
     }
 }
 
-pub(super) fn parse_list(rows: &Value) -> Vec<ProjectContainer> {
-    let mut all: Vec<ProjectContainer> = rows.as_array().into_iter().flatten().map(parse_container).collect();
+pub(super) fn parse_list(rows: &[ContainerSummary]) -> Vec<ProjectContainer> {
+    let mut all: Vec<ProjectContainer> = rows.iter().map(parse_container).collect();
     all.sort_by(|a, b| (&a.service, a.one_off, a.number, &a.name).cmp(&(&b.service, b.one_off, b.number, &b.name)));
     all
 }
 
-fn parse_container(row: &Value) -> ProjectContainer {
-    let label = |name: &str| text(&row["Labels"][name]);
-    let names = row["Names"].as_array().into_iter().flatten().filter_map(Value::as_str);
+fn parse_container(row: &ContainerSummary) -> ProjectContainer {
+    let label = |name: &str| row.labels.get(name).cloned().unwrap_or_default();
+    let names = row.names.iter();
     // Names with a second slash are link aliases.
     let own = names.map(|name| name.trim_start_matches('/')).find(|name| !name.contains('/'));
     ProjectContainer {
-        id: text(&row["Id"]),
+        id: row.id.clone(),
         name: own.unwrap_or_default().to_owned(),
         service: label(labels::SERVICE),
         number: label(labels::NUMBER).parse().unwrap_or(0),
         hash: label(labels::HASH),
-        image_id: text(&row["ImageID"]),
-        state: text(&row["State"]),
+        image_id: row.image_id.clone(),
+        state: row.state.clone(),
         one_off: label(labels::ONE_OFF).eq_ignore_ascii_case("true"),
         needs: labels::parse_depends_on(&label(labels::DEPENDS_ON)),
         networks: parse_networks(row),
@@ -108,19 +109,20 @@ fn parse_container(row: &Value) -> ProjectContainer {
     }
 }
 
-fn parse_networks(row: &Value) -> BTreeMap<String, String> {
-    let all = row["NetworkSettings"]["Networks"].as_object().into_iter().flatten();
-    all.map(|(name, endpoint)| (name.clone(), text(&endpoint["NetworkID"]))).collect()
+fn parse_networks(row: &ContainerSummary) -> BTreeMap<String, String> {
+    let all = row.network_settings.networks.iter();
+    all.map(|(name, endpoint)| (name.clone(), endpoint.network_id.clone())).collect()
 }
 
-fn parse_volumes(row: &Value) -> Vec<(String, String)> {
-    let mounts = row["Mounts"].as_array().into_iter().flatten().filter(|mount| mount["Type"] == "volume");
-    mounts.map(|mount| (text(&mount["Name"]), sharing::normalize_path(&text(&mount["Destination"])))).collect()
+fn parse_volumes(row: &ContainerSummary) -> Vec<(String, String)> {
+    let mounts = row.mounts.iter().filter(|mount| mount.kind == "volume");
+    mounts.map(|mount| (mount.name.clone(), sharing::normalize_path(&mount.destination))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn rows_of_either_tool_are_read() {
@@ -129,11 +131,11 @@ mod tests {
                 "Labels": {labels::SERVICE: "web", labels::NUMBER: number, labels::ONE_OFF: one_off,
                     labels::DEPENDS_ON: "db:service_started:false"}})
         };
-        let seen = parse_list(&json!([
+        let seen = parse_list(&typed::<Vec<ContainerSummary>>(json!([
             row("p-web-run-1", "1", "True"),
             row("p_web_10", "10", "False"),
             row("p-web-2", "2", "")
-        ]));
+        ])));
         let names: Vec<&str> = seen.iter().map(|one| one.name.as_str()).collect();
         assert_eq!(names, ["p-web-2", "p_web_10", "p-web-run-1"]);
         assert!(seen[2].one_off && seen[0].is_running() && seen[0].needs == ["db"]);

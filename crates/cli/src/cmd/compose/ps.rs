@@ -11,6 +11,7 @@ use crate::format::Listing;
 use crate::{Client, Outcome, raw_format};
 use anyhow::anyhow;
 use serde_json::{Value, json};
+use skep_api_types::container::{ContainerSummary, Port};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
@@ -65,18 +66,13 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
 
 /// Returns a container's row of `skep ps`, with the project's columns added.
 fn row(project: &str, one: &ProjectContainer, whole: bool) -> Value {
-    let status = text(&one.row["Status"]);
+    let status = &one.row.status;
     let health = ["healthy", "unhealthy", "starting"]
         .into_iter()
         .find(|word| status.ends_with(&format!("({word})")) || status.ends_with(&format!("(health: {word})")));
     let code = status.strip_prefix("Exited (").and_then(|rest| rest.split(')').next()?.parse::<i64>().ok());
-    let ports = one.row["Ports"].as_array().into_iter().flatten();
-    let publishers: Vec<Value> = ports
-        .map(|port| {
-            json!({"URL": text(&port["IP"]), "TargetPort": port["PrivatePort"], "Protocol": port["Type"],
-                "PublishedPort": port["PublicPort"].as_u64().unwrap_or(0)})
-        })
-        .collect();
+    let publisher = |port: &Port| json!({"URL": port.ip, "TargetPort": port.private_port, "Protocol": port.kind, "PublishedPort": port.public_port});
+    let publishers: Vec<Value> = one.row.ports.iter().map(publisher).collect();
     let mut row = container::row(&one.row, whole);
     for (field, value) in [
         ("Name", one.name.clone().into()),
@@ -103,8 +99,9 @@ pub(super) async fn list_projects(client: &Client, flags: &Ls) -> Outcome {
         }
     }
     let filters = json!({"label": [labels::PROJECT]}).to_string();
-    let answer = client.get(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
-    let mut rows = project_rows(&answer, flags.all);
+    let containers: Vec<ContainerSummary> =
+        client.get_as(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
+    let mut rows = project_rows(&containers, flags.all);
     rows.retain(|row| names.is_empty() || names.iter().any(|name| text(&row["Name"]).contains(name)));
     if flags.format == "json" && !flags.quiet {
         println!("{}", Value::from(rows));
@@ -114,11 +111,11 @@ pub(super) async fn list_projects(client: &Client, flags: &Ls) -> Outcome {
     Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
 }
 
-fn project_rows(answer: &Value, all: bool) -> Vec<Value> {
+fn project_rows(containers: &[ContainerSummary], all: bool) -> Vec<Value> {
     let mut projects: BTreeMap<String, (BTreeMap<String, usize>, String)> = BTreeMap::new();
-    for container in answer.as_array().into_iter().flatten() {
-        let label = |name: &str| text(&container["Labels"][name]);
-        let state = text(&container["State"]);
+    for container in containers {
+        let label = |name: &str| container.labels.get(name).cloned().unwrap_or_default();
+        let state = container.state.clone();
         if label(labels::ONE_OFF).eq_ignore_ascii_case("true") || !all && state != "running" {
             continue;
         }
@@ -138,24 +135,26 @@ fn project_rows(answer: &Value, all: bool) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn projects_are_counted_by_state() {
         let one = |project: &str, state: &str, one_off: &str| json!({"State": state, "Labels": {labels::PROJECT: project, labels::ONE_OFF: one_off, labels::CONFIG_FILES: "/c"}});
-        let answer = json!([
+        let containers: Vec<ContainerSummary> = typed(json!([
             one("a", "running", "False"),
             one("a", "exited", "False"),
             one("b", "exited", "False"),
             one("a", "running", "True")
-        ]);
+        ]));
         let row = |name: &str, status: &str| json!({"Name": name, "Status": status, "ConfigFiles": "/c"});
-        assert_eq!(project_rows(&answer, false), [row("a", "running(1)")]);
-        assert_eq!(project_rows(&answer, true), [row("a", "exited(1), running(1)"), row("b", "exited(1)")]);
+        assert_eq!(project_rows(&containers, false), [row("a", "running(1)")]);
+        assert_eq!(project_rows(&containers, true), [row("a", "exited(1), running(1)"), row("b", "exited(1)")]);
     }
 
     #[test]
     fn rows_tell_health_and_exit_codes() {
-        let seen = |status: &str| ProjectContainer { row: json!({ "Status": status }), ..ProjectContainer::default() };
+        let seen =
+            |status: &str| ProjectContainer { row: typed(json!({ "Status": status })), ..ProjectContainer::default() };
         let check = |status: &str, health: &str, code: i64| {
             let row = row("p", &seen(status), false);
             assert_eq!((&row["Health"], &row["ExitCode"]), (&json!(health), &json!(code)), "{status}");

@@ -14,6 +14,8 @@ use crate::{Outcome, humanize, raw_format, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use serde_json::{Map, Value, json};
+use skep_api_types::container::Processes;
+use skep_api_types::volume::VolumeList;
 use skep_units::size;
 use std::collections::BTreeSet;
 
@@ -73,7 +75,7 @@ pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
     let containers = context.selected_containers(named).await?;
     let mut answers = Vec::new();
     for one in containers.into_iter().filter(ProjectContainer::is_running) {
-        let answer = context.client.get(&format!("/containers/{}/top", one.id)).await?;
+        let answer = context.client.get_as(&format!("/containers/{}/top", one.id)).await?;
         answers.push((one, answer));
     }
     let (titles, rows) = process_table(&answers);
@@ -83,20 +85,19 @@ pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
     Ok(())
 }
 
-fn process_table(answers: &[(ProjectContainer, Value)]) -> (Vec<String>, Vec<Vec<String>>) {
-    let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
+fn process_table(answers: &[(ProjectContainer, Processes)]) -> (Vec<String>, Vec<Vec<String>>) {
     let mut titles = vec!["SERVICE".to_owned(), "#".to_owned()];
     for (_, answer) in answers {
-        for title in words(&answer["Titles"]) {
-            if !titles.contains(&title) {
-                titles.push(title);
+        for title in &answer.titles {
+            if !titles.contains(title) {
+                titles.push(title.clone());
             }
         }
     }
     let mut rows = Vec::new();
     for (one, answer) in answers {
-        let own = words(&answer["Titles"]);
-        for process in answer["Processes"].as_array().into_iter().flatten().map(words) {
+        let own = &answer.titles;
+        for process in &answer.processes {
             let cell = |title: &String| {
                 let place = own.iter().position(|known| known == title);
                 place.and_then(|place| process.get(place)).cloned().unwrap_or_else(|| "-".to_owned())
@@ -201,7 +202,7 @@ pub(super) async fn export(context: &Context<'_>, flags: Export) -> Outcome {
 /// `compose volumes`: lists the project's volumes, or only those mounted by the given services.
 pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
     let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
-    let answer = context.client.get(&format!("/volumes{}", query(&[("filters", &filters)]))).await?;
+    let mut list: VolumeList = context.client.get_as(&format!("/volumes{}", query(&[("filters", &filters)]))).await?;
     let mounted: Option<BTreeSet<String>> = match flags.services.as_slice() {
         [] => None,
         named => Some(
@@ -214,9 +215,8 @@ pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
                 .collect(),
         ),
     };
-    let all = answer["Volumes"].as_array().into_iter().flatten();
-    let wanted = all.filter(|volume| mounted.as_ref().is_none_or(|names| names.contains(&text(&volume["Name"]))));
-    cmd::network::show_volumes(wanted, &flags.format, flags.quiet)
+    list.volumes.retain(|volume| mounted.as_ref().is_none_or(|names| names.contains(&volume.name)));
+    cmd::network::show_volumes(list.volumes, &flags.format, flags.quiet)
 }
 
 pub(super) fn version(flags: &Version) -> Outcome {
@@ -268,6 +268,7 @@ pub(super) async fn copy(context: &Context<'_>, flags: Cp) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn events_are_of_services_and_without_the_projects_labels() {
@@ -288,8 +289,8 @@ mod tests {
         let one =
             |service: &str| ProjectContainer { service: service.into(), number: 1, ..ProjectContainer::default() };
         let answers = [
-            (one("a"), json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]})),
-            (one("b"), json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]})),
+            (one("a"), typed(json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]}))),
+            (one("b"), typed(json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]}))),
         ];
         let (titles, rows) = process_table(&answers);
         assert_eq!(titles, ["SERVICE", "#", "UID", "CMD", "PID"]);

@@ -2,7 +2,6 @@
 
 use super::observed_state::ProjectContainer;
 use super::{Context, body, hooks, order, requests};
-use crate::cell::text;
 use crate::{Failure, Outcome};
 use futures_util::future::try_join_all;
 
@@ -38,15 +37,17 @@ pub(super) async fn stop_and_remove(
 /// Removes a container's anonymous volumes explicitly. The daemon would keep those inherited from a previous container,
 /// because they are mounted by name.
 async fn remove_anonymous_volumes(context: &Context<'_>, one: &ProjectContainer) -> Outcome {
-    for mount in one.row["Mounts"].as_array().into_iter().flatten() {
-        let name = text(&mount["Name"]);
-        if mount["Type"] != "volume" || !body::is_anonymous_volume(&name) {
+    for mount in &one.row.mounts {
+        let name = &mount.name;
+        if mount.kind != "volume" || !body::is_anonymous_volume(name) {
             continue;
         }
         match context.client.delete(&format!("/volumes/{name}")).await {
             // Already removed with the container, or in use by another one.
             Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
-            other => drop(other?),
+            other => {
+                other?;
+            }
         }
     }
     Ok(())

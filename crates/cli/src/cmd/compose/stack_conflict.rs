@@ -1,19 +1,19 @@
 //! Detects a swarm stack with the same name as the project. Both would use the same volume names, so the project could
 //! start a second database on the stack's data, or delete that data.
 
-use crate::cell::text;
 use crate::client::{encode_filters, query};
 use crate::flags::compose::Verb;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
-use serde_json::Value;
+use serde::de::IgnoredAny;
+use skep_api_types::service::Service;
 use skep_compose::NAMESPACE_LABEL;
 use skep_model::task::SERVICE_ID_LABEL;
 
 /// A deployed stack with the project's name, as seen from this node.
 pub(super) enum SameNameStack {
     /// The stack's services, as seen by a manager.
-    Services(Vec<Value>),
+    Services(Vec<Service>),
     /// A worker sees only the containers of its own tasks.
     Tasks,
 }
@@ -23,24 +23,24 @@ impl SameNameStack {
     pub(super) async fn find(client: &Client, name: &str) -> Outcome<Option<Self>> {
         let of_stack = format!("label={NAMESPACE_LABEL}={name}");
         let wanted = encode_filters(std::slice::from_ref(&of_stack))?;
-        match client.get(&format!("/services{}", query(&[("filters", &wanted)]))).await {
-            Ok(Value::Array(services)) if !services.is_empty() => return Ok(Some(Self::Services(services))),
+        match client.get_as::<Vec<Service>>(&format!("/services{}", query(&[("filters", &wanted)]))).await {
+            Ok(services) if !services.is_empty() => return Ok(Some(Self::Services(services))),
             // This node is not a manager, or hides services from this client. Tasks can also outlive a removed stack.
             Ok(_) | Err(Failure::Api(_)) => {}
             Err(failure) => return Err(failure),
         }
         // Ended tasks count too: their service may be about to start the next one.
         let wanted = encode_filters(&[of_stack, format!("label={SERVICE_ID_LABEL}")])?;
-        let tasks = client.get(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &wanted)]))).await?;
-        Ok(tasks.as_array().is_some_and(|tasks| !tasks.is_empty()).then_some(Self::Tasks))
+        let tasks: Vec<IgnoredAny> =
+            client.get_as(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &wanted)]))).await?;
+        Ok((!tasks.is_empty()).then_some(Self::Tasks))
     }
 
     /// Whether the stack may keep data in a volume.
     pub(super) fn may_use(&self, volume: &str) -> bool {
         let Self::Services(services) = self else { return true };
-        let mounts =
-            services.iter().filter_map(|one| one["Spec"]["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array());
-        mounts.flatten().any(|mount| may_expand_to(&text(&mount["Source"]), volume))
+        let containers = services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref());
+        containers.flat_map(|container| &container.mounts).any(|mount| may_expand_to(&mount.source, volume))
     }
 }
 
@@ -80,13 +80,15 @@ pub(super) async fn check(client: &Client, verb: &Verb, name: &str) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     #[test]
     fn a_manager_knows_the_stacks_volumes_and_a_worker_assumes_all() {
         let mounts = json!([{"Source": "shop_db"}, {"Source": "shop_slot{{.Task.Slot}}"}]);
-        let stack =
-            SameNameStack::Services(vec![json!({"Spec": {"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}})]);
+        let stack = SameNameStack::Services(vec![typed(
+            json!({"Spec": {"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}}),
+        )]);
         assert_eq!(["shop_db", "shop_slot2", "shop_db2"].map(|volume| stack.may_use(volume)), [true, true, false]);
         assert!(SameNameStack::Tasks.may_use("shop_db2"));
     }

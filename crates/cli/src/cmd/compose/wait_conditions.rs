@@ -3,10 +3,9 @@
 use super::Context;
 use super::observed_state::ProjectContainer;
 use super::progress::{self, print_message};
-use crate::cell::text;
 use crate::{Client, Outcome};
 use anyhow::anyhow;
-use serde_json::Value;
+use skep_api_types::container::ContainerState;
 use skep_compose::{Condition, Dependency};
 use std::time::{Duration, Instant};
 
@@ -69,7 +68,7 @@ pub(super) async fn wait_for_container(
 ) -> Outcome {
     progress::report_status("Container", &one.name, "Waiting");
     loop {
-        let state = client.get(&format!("/containers/{}/json", one.id)).await?;
+        let state = client.container(&one.id).await?.state;
         match evaluate_goal(&state, &one.name, goal) {
             WaitStatus::Reached => break,
             WaitStatus::Failed(reason) => {
@@ -90,12 +89,11 @@ pub(super) async fn wait_for_container(
     Ok(())
 }
 
-fn evaluate_goal(seen: &Value, name: &str, goal: WaitGoal) -> WaitStatus {
-    let state = &seen["State"];
-    let code = state["ExitCode"].as_i64().unwrap_or(0);
-    let ended = matches!(text(&state["Status"]).as_str(), "exited" | "dead") && state["Restarting"] != true;
-    let health = text(&state["Health"]["Status"]);
-    let has_health = !matches!(health.as_str(), "" | "none");
+fn evaluate_goal(state: &ContainerState, name: &str, goal: WaitGoal) -> WaitStatus {
+    let code = state.exit_code;
+    let ended = matches!(state.status.as_str(), "exited" | "dead") && !state.restarting;
+    let health = state.health.as_ref().map_or("", |health| &health.status);
+    let has_health = !matches!(health, "" | "none");
     match goal {
         WaitGoal::Completed if ended && code == 0 => WaitStatus::Reached,
         WaitGoal::Completed if ended => {
@@ -106,10 +104,10 @@ fn evaluate_goal(seen: &Value, name: &str, goal: WaitGoal) -> WaitStatus {
         _ if health == "healthy" => WaitStatus::Reached,
         _ if health == "unhealthy" => WaitStatus::Failed(format!("container {name} is unhealthy")),
         _ if has_health => WaitStatus::Wait,
-        WaitGoal::Healthy if state["Running"] == true => {
+        WaitGoal::Healthy if state.running => {
             WaitStatus::Failed(format!("container {name} has no healthcheck configured"))
         }
-        WaitGoal::Ready if state["Running"] == true => WaitStatus::Reached,
+        WaitGoal::Ready if state.running => WaitStatus::Reached,
         WaitGoal::Healthy | WaitGoal::Ready => WaitStatus::Wait,
     }
 }
@@ -117,10 +115,11 @@ fn evaluate_goal(seen: &Value, name: &str, goal: WaitGoal) -> WaitStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::response::typed;
+    use serde_json::{Value, json};
 
     fn check(state: Value, goal: WaitGoal, expect: &str) {
-        let found = match evaluate_goal(&json!({ "State": state }), "c", goal) {
+        let found = match evaluate_goal(&typed(state), "c", goal) {
             WaitStatus::Reached => "reached".into(),
             WaitStatus::Wait => "wait".into(),
             WaitStatus::Failed(reason) => reason,

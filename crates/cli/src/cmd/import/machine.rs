@@ -11,6 +11,8 @@ use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use hyper::{Method, Response, body::Incoming};
 use serde_json::{Value, json};
+use skep_api_types::container::{ContainerCreated, ContainerSummary};
+use skep_api_types::system::DiskUsage;
 use std::cell::RefCell;
 use std::io::Cursor;
 
@@ -26,7 +28,7 @@ type PartialVolume = RefCell<Option<String>>;
 
 pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
     let docker = connect_to_docker(&flags.socket).await?;
-    if docker.get("/info").await?["ID"] == client.get("/info").await?["ID"] {
+    if docker.info().await?.id == client.info().await?.id {
         return Err(anyhow!("{} is this daemon's own socket: name Docker's", flags.socket).into());
     }
     let plan = plan(&list_objects(&docker).await?, &list_objects(client).await?);
@@ -56,17 +58,17 @@ pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
 
 async fn list_objects(client: &Client) -> Outcome<ObjectInventory> {
     let mut containers = Vec::new();
-    for container in array_items(&client.get("/containers/json?all=1").await?) {
-        match client.get(&format!("/containers/{}/json", encode_segment(&text(&container["Id"])))).await {
+    for container in client.get_as::<Vec<ContainerSummary>>("/containers/json?all=1").await? {
+        match client.get(&format!("/containers/{}/json", encode_segment(&container.id))).await {
             // The container was removed since the listing.
             Err(Failure::Api(error)) if error.status == 404 => {}
             found => containers.push(found?),
         }
     }
     Ok(ObjectInventory {
-        images: client.get("/images/json").await?,
-        volumes: client.get("/system/df?type=volume").await?,
-        networks: client.get("/networks").await?,
+        images: client.get_as("/images/json").await?,
+        volumes: client.get_as::<DiskUsage>("/system/df?type=volume").await?.volumes,
+        networks: client.get_as("/networks").await?,
         containers,
     })
 }
@@ -101,8 +103,10 @@ async fn execute_step(docker: &Client, client: &Client, step: &Step, copying: &P
         "volume" => import_volume(docker, client, &step.name, body, copying).await,
         _ => {
             let options = query(&[("name", &step.name)]);
-            let made = client.post(&format!("/containers/create{options}"), body).await?;
-            array_items(&made["Warnings"]).for_each(|warning| eprintln!("{}: {}", step.name, text(warning)));
+            let created: ContainerCreated = client.post_as(&format!("/containers/create{options}"), body).await?;
+            for warning in created.warnings {
+                eprintln!("{}: {warning}", step.name);
+            }
             Ok(())
         }
     }

@@ -5,6 +5,9 @@ use super::{HELPER_NAME, array_items};
 use crate::cell::text;
 use crate::cmd::stack::compare::without_empty_fields;
 use serde_json::{Map, Value, json};
+use skep_api_types::image::ImageSummary;
+use skep_api_types::network::Network;
+use skep_api_types::volume::Volume;
 use skep_units::size;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,10 +24,10 @@ const ANONYMOUS_NAME_LENGTH: usize = 64;
 /// The objects of one engine as the API lists them. Containers are in `inspect` format.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ObjectInventory {
-    pub(super) images: Value,
-    /// The volumes with their sizes, in `system df` format.
-    pub(super) volumes: Value,
-    pub(super) networks: Value,
+    pub(super) images: Vec<ImageSummary>,
+    /// The volumes with their sizes.
+    pub(super) volumes: Vec<Volume>,
+    pub(super) networks: Vec<Network>,
     pub(super) containers: Vec<Value>,
 }
 
@@ -38,8 +41,8 @@ pub(super) fn plan(there: &ObjectInventory, here: &ObjectInventory) -> Plan {
     plan
 }
 
-fn image_tags(image: &Value) -> Vec<String> {
-    array_items(&image["RepoTags"]).map(text).filter(|tag| tag != NO_TAG && !tag.starts_with(HELPER_NAME)).collect()
+fn image_tags(image: &ImageSummary) -> Vec<String> {
+    image.repo_tags.iter().filter(|tag| *tag != NO_TAG && !tag.starts_with(HELPER_NAME)).cloned().collect()
 }
 
 /// Yields the standalone containers. Task containers are imported with their services instead.
@@ -48,13 +51,12 @@ fn standalone_containers(listing: &ObjectInventory) -> impl Iterator<Item = &Val
 }
 
 fn plan_images(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
-    let ids: BTreeSet<String> = array_items(&here.images).map(|image| text(&image["Id"])).collect();
-    let present: BTreeMap<String, String> = array_items(&here.images)
-        .flat_map(|image| image_tags(image).into_iter().map(|tag| (tag, text(&image["Id"]))))
-        .collect();
+    let ids: BTreeSet<String> = here.images.iter().map(|image| image.id.clone()).collect();
+    let present: BTreeMap<String, String> =
+        here.images.iter().flat_map(|image| image_tags(image).into_iter().map(|tag| (tag, image.id.clone()))).collect();
     let used: BTreeSet<String> = standalone_containers(there).map(|container| text(&container["Image"])).collect();
-    for image in array_items(&there.images) {
-        let id = text(&image["Id"]);
+    for image in &there.images {
+        let id = image.id.clone();
         let (old, new): (Vec<String>, Vec<String>) =
             image_tags(image).into_iter().partition(|tag| present.contains_key(tag));
         for tag in &old {
@@ -62,7 +64,7 @@ fn plan_images(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory)
             let to = if is_same { &mut plan.same } else { &mut plan.differing };
             to.push(format!("image {tag}"));
         }
-        let size = size::format_decimal(image["Size"].as_f64().unwrap_or(0.0));
+        let size = size::format_decimal(image.size as f64);
         if let Some(first) = new.first() {
             plan.make("image", first, size, json!({ "Names": new }));
         } else if old.is_empty() && used.contains(&id) && !ids.contains(&id) {
@@ -72,35 +74,33 @@ fn plan_images(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory)
 }
 
 fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
-    let present: BTreeMap<String, &Value> =
-        array_items(&here.networks).map(|network| (text(&network["Name"]), network)).collect();
-    let is_own =
-        |network: &&Value| network["Scope"] == "local" && !PREDEFINED.iter().any(|name| network["Name"] == *name);
-    for network in array_items(&there.networks).filter(is_own) {
-        let name = text(&network["Name"]);
+    let present: BTreeMap<String, &Network> =
+        here.networks.iter().map(|network| (network.name.clone(), network)).collect();
+    let is_own = |network: &&Network| network.scope == "local" && !PREDEFINED.iter().any(|name| network.name == *name);
+    for network in there.networks.iter().filter(is_own) {
+        let name = network.name.clone();
         match present.get(&name) {
             Some(old) => plan.compare("network", &name, &network_spec(old), &network_spec(network)),
             None => {
                 let mut body = network_spec(network);
                 body["Name"] = name.clone().into();
-                body["IPAM"] = json!({"Driver": "default", "Config": network["IPAM"]["Config"]});
+                body["IPAM"] = json!({"Driver": "default", "Config": network.ipam.config});
                 plan.make("network", &name, "", body);
             }
         }
     }
 }
 
-fn network_spec(network: &Value) -> Value {
+fn network_spec(network: &Network) -> Value {
     json!({
-        "Driver": network["Driver"], "Internal": network["Internal"] == true, "EnableIPv6": network["EnableIPv6"] == true,
-        "Options": network["Options"].as_object().cloned().unwrap_or_default(),
-        "Labels": network["Labels"].as_object().cloned().unwrap_or_default(),
+        "Driver": network.driver, "Internal": network.internal, "EnableIPv6": network.enable_ipv6,
+        "Options": network.options.clone().unwrap_or_default(),
+        "Labels": network.labels.clone().unwrap_or_default(),
     })
 }
 
 fn plan_volumes(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
-    let present: BTreeMap<String, &Value> =
-        array_items(&here.volumes["Volumes"]).map(|volume| (text(&volume["Name"]), volume)).collect();
+    let present: BTreeMap<String, &Volume> = here.volumes.iter().map(|volume| (volume.name.clone(), volume)).collect();
     let mounts = standalone_containers(there).flat_map(|container| array_items(&container["Mounts"]));
     let used: BTreeSet<String> = mounts.map(|mount| text(&mount["Name"])).collect();
     let running: BTreeSet<String> = standalone_containers(there)
@@ -108,20 +108,20 @@ fn plan_volumes(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory
         .flat_map(|container| array_items(&container["Mounts"]))
         .map(|mount| text(&mount["Name"]))
         .collect();
-    for volume in array_items(&there.volumes["Volumes"]) {
-        let name = text(&volume["Name"]);
-        let driver = text(&volume["Driver"]);
+    for volume in &there.volumes {
+        let name = volume.name.clone();
+        let driver = volume.driver.clone();
         let is_anonymous = name.len() == ANONYMOUS_NAME_LENGTH && name.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_anonymous && !used.contains(&name) {
             continue;
         }
-        let bytes = |volume: &Value| volume["UsageData"]["Size"].as_i64().unwrap_or(-1);
+        let bytes = |volume: &Volume| volume.usage_data.as_ref().map_or(-1, |usage| usage.size);
         if let Some(old) = present.get(&name) {
             // Imported services create empty volumes when they start.
             if driver == "local" && bytes(old) == 0 && bytes(volume) > 0 {
                 plan.make("data of volume", &name, "it is empty here", Value::Null);
             } else if bytes(old) != bytes(volume) {
-                let size = |volume: &Value| size::format_decimal(bytes(volume) as f64);
+                let size = |volume: &Volume| size::format_decimal(bytes(volume) as f64);
                 plan.differing.push(format!("volume {name}: {} here, {} there", size(old), size(volume)));
             } else {
                 plan.compare("volume", &name, &volume_spec(old), &volume_spec(volume));
@@ -138,10 +138,10 @@ fn plan_volumes(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory
     }
 }
 
-fn volume_spec(volume: &Value) -> Value {
+fn volume_spec(volume: &Volume) -> Value {
     json!({
-        "Driver": volume["Driver"], "DriverOpts": volume["Options"].as_object().cloned().unwrap_or_default(),
-        "Labels": volume["Labels"].as_object().cloned().unwrap_or_default(),
+        "Driver": volume.driver, "DriverOpts": volume.options.clone().unwrap_or_default(),
+        "Labels": volume.labels.clone().unwrap_or_default(),
     })
 }
 

@@ -2,6 +2,7 @@
 
 use super::plan::Plan;
 use super::{machine_plan, swarm_plan};
+use crate::response::typed;
 use serde_json::{Value, json};
 
 fn made(plan: &Plan) -> Vec<String> {
@@ -15,25 +16,25 @@ fn shop() -> swarm_plan::ObjectInventory {
             "ContainerSpec": {"Image": "web:1", "Secrets": [{"SecretID": "s1", "SecretName": "key"}],
                 "Mounts": [{"Type": "bind", "Source": "/srv"}, {"Type": "volume", "Source": "data"}]}}}});
     swarm_plan::ObjectInventory {
-        networks: json!([
+        networks: typed(json!([
             {"Id": "n1", "Name": "back", "Scope": "swarm", "Driver": "overlay", "Options": {
                 "com.docker.network.driver.overlay.vxlanid_list": "4097", "encrypted": ""},
              "IPAM": {"Config": [{"Subnet": "10.0.1.0/24"}]}},
             {"Id": "i", "Name": "ingress", "Scope": "swarm", "Driver": "overlay", "Ingress": true},
-            {"Id": "b", "Name": "bridge", "Scope": "local", "Driver": "bridge"}]),
+            {"Id": "b", "Name": "bridge", "Scope": "local", "Driver": "bridge"}])),
         configs: json!([{"ID": "c1", "Spec": {"Name": "conf", "Data": "YQ=="}}]),
         secrets: json!([
             {"ID": "s1", "Spec": {"Name": "key", "Labels": {"a": "b"}}},
             {"ID": "s2", "Spec": {"Name": "template", "Templating": {"Name": "golang"}}}]),
         services: json!([service, {"Spec": {"Name": "migrate", "Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}}]),
-        nodes: json!([
+        nodes: typed(json!([
             {"ID": "d1", "Description": {"Hostname": "h1"}, "Spec": {"Labels": {"disk": "ssd"}}},
-            {"ID": "d2", "Description": {"Hostname": "h2"}, "Spec": {"Labels": {"disk": "hdd"}}}]),
+            {"ID": "d2", "Description": {"Hostname": "h2"}, "Spec": {"Labels": {"disk": "hdd"}}}])),
     }
 }
 
 fn empty_swarm() -> swarm_plan::ObjectInventory {
-    let nodes = json!([{"ID": "k1", "Description": {"Hostname": "h1"}, "Spec": {"Labels": null}}]);
+    let nodes = typed(json!([{"ID": "k1", "Description": {"Hostname": "h1"}, "Spec": {"Labels": null}}]));
     swarm_plan::ObjectInventory { nodes, ..swarm_plan::ObjectInventory::default() }
 }
 
@@ -56,7 +57,7 @@ fn a_whole_swarm_is_made_in_the_order_in_which_it_is_needed() {
 #[test]
 fn what_is_there_is_left_alone_and_named_where_it_differs() {
     let mut here = shop();
-    here.networks[0]["Id"] = "other".into();
+    here.networks[0].id = "other".into();
     here.services[0]["Spec"]["TaskTemplate"]["Networks"][0]["Target"] = "other".into();
     here.services[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"][0]["SecretID"] = "another".into();
     let plan = swarm_plan::plan(&shop(), &here);
@@ -70,7 +71,7 @@ fn what_is_there_is_left_alone_and_named_where_it_differs() {
 #[test]
 fn a_subnet_that_is_taken_here_is_not_asked_for() {
     let mut here = empty_swarm();
-    here.networks = json!([{"Name": "x", "IPAM": {"Config": [{"Subnet": "10.0.0.0/16"}]}}]);
+    here.networks = typed(json!([{"Name": "x", "IPAM": {"Config": [{"Subnet": "10.0.0.0/16"}]}}]));
     let plan = swarm_plan::plan(&shop(), &here);
     assert!(plan.steps[0].body["IPAM"].is_null() && plan.steps[0].note.contains("another subnet"), "{plan:?}");
 }
@@ -89,11 +90,11 @@ fn machine() -> machine_plan::ObjectInventory {
         container
     };
     machine_plan::ObjectInventory {
-        images: json!([{"Id": "sha256:1", "RepoTags": ["web:1", "web:latest"], "Size": 1}, {"Id": "sha256:2"}]),
-        volumes: json!({"Volumes": [{"Name": "data", "Driver": "local"}, {"Name": "far", "Driver": "rexray"},
-            {"Name": "0".repeat(64), "Driver": "local"}]}),
-        networks: json!([{"Name": "shop_default", "Scope": "local", "Driver": "bridge"},
-            {"Name": "bridge", "Scope": "local", "Driver": "bridge"}]),
+        images: typed(json!([{"Id": "sha256:1", "RepoTags": ["web:1", "web:latest"], "Size": 1}, {"Id": "sha256:2"}])),
+        volumes: typed(json!([{"Name": "data", "Driver": "local"}, {"Name": "far", "Driver": "rexray"},
+            {"Name": "0".repeat(64), "Driver": "local"}])),
+        networks: typed(json!([{"Name": "shop_default", "Scope": "local", "Driver": "bridge"},
+            {"Name": "bridge", "Scope": "local", "Driver": "bridge"}])),
         containers: vec![
             container("shares", json!({"Id": "2", "HostConfig": {"NetworkMode": format!("container:{id}")}})),
             container("web", json!({})),
@@ -121,7 +122,7 @@ fn a_machine_is_made_again_without_what_is_dockers_alone() {
 fn a_volume_that_a_service_made_here_still_gets_its_data() {
     let sized = |bytes: u64| {
         let mut machine = machine();
-        machine.volumes["Volumes"][0]["UsageData"] = json!({ "Size": bytes });
+        machine.volumes[0].usage_data = typed(json!({ "Size": bytes }));
         machine
     };
     assert_eq!(made(&machine_plan::plan(&sized(7), &sized(0))), ["data of volume data"]);

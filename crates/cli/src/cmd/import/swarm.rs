@@ -4,21 +4,24 @@ use super::plan::{Plan, Step};
 use super::swarm_plan::{ObjectInventory, plan};
 use super::{array_items, check_failures, confirm_plan, connect_to_docker, report_step, secret_reader};
 use crate::cell::text;
-use crate::client::{Payload, encode_segment, query};
+use crate::client::{encode_segment, query};
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::registry::credentials;
+use crate::cmd::service_response::post_spec;
 use crate::flags::swarm::Import;
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hyper::Method;
 use serde_json::Value;
+use skep_api_types::meta::ObjectId;
+use skep_api_types::node::Node;
+use skep_api_types::system::SwarmInfo;
 use std::collections::BTreeMap;
 
 pub(crate) async fn import(client: &Client, flags: &Import) -> Outcome {
     let docker = connect_to_docker(&flags.socket).await?;
-    let node = check_managers(&docker, &client.get("/info").await?, &flags.socket).await?;
+    let node = check_managers(&docker, &client.info().await?.swarm, &flags.socket).await?;
     let there = list_objects(&docker).await?;
     let plan = plan(&there, &list_objects(client).await?);
     if !confirm_plan(&plan, flags.yes, flags.dry_run)? {
@@ -36,30 +39,29 @@ pub(crate) async fn import(client: &Client, flags: &Import) -> Outcome {
 }
 
 /// Returns the node ID of the Docker daemon, after checking that both daemons are managers of different swarms.
-async fn check_managers(docker: &Client, own: &Value, socket: &str) -> Outcome<String> {
-    if own["Swarm"]["ControlAvailable"] != true {
+async fn check_managers(docker: &Client, own: &SwarmInfo, socket: &str) -> Outcome<String> {
+    if !own.control_available {
         return Err(
             anyhow!("this daemon manages no swarm that could take one over: 'skep swarm init' makes one").into()
         );
     }
-    let info = docker.get("/info").await?;
-    let swarm = &info["Swarm"];
-    if swarm["ControlAvailable"] != true {
+    let swarm = docker.info().await?.swarm;
+    if !swarm.control_available {
         return Err(anyhow!("the daemon at {socket} manages no swarm: name the socket of a manager").into());
     }
-    if swarm["Cluster"]["ID"] == own["Swarm"]["Cluster"]["ID"] {
+    if swarm.cluster.as_ref().map(|cluster| &cluster.id) == own.cluster.as_ref().map(|cluster| &cluster.id) {
         return Err(anyhow!("the daemon at {socket} is in the same swarm: name Docker's socket").into());
     }
-    Ok(text(&swarm["NodeID"]))
+    Ok(swarm.node_id)
 }
 
 async fn list_objects(client: &Client) -> Outcome<ObjectInventory> {
     Ok(ObjectInventory {
-        networks: client.get("/networks").await?,
+        networks: client.get_as("/networks").await?,
         configs: client.get("/configs").await?,
         secrets: client.get("/secrets").await?,
         services: client.get("/services").await?,
-        nodes: client.get("/nodes").await?,
+        nodes: client.get_as("/nodes").await?,
     })
 }
 
@@ -97,10 +99,8 @@ async fn execute_step(client: &Client, step: &Step, contents: &BTreeMap<String, 
             let image = text(&body["TaskTemplate"]["ContainerSpec"]["Image"]);
             let auth = if with_auth { credentials(&image) } else { None };
             let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
-            client
-                .request_json(Method::POST, "/services/create", &headers, Payload::Json(body))
-                .await
-                .map(|answer| crate::cmd::service_response::print_warnings(&answer))
+            post_spec(client, "/services/create", &headers, body).await?;
+            Ok(())
         }
         _ => label_node(client, &body).await,
     }
@@ -112,8 +112,9 @@ async fn resolve_reference_ids(client: &Client, spec: &mut Value) -> Outcome {
         [("Secrets", "secrets", "SecretID", "SecretName"), ("Configs", "configs", "ConfigID", "ConfigName")]
     {
         for reference in spec["TaskTemplate"]["ContainerSpec"][kind].as_array_mut().into_iter().flatten() {
-            let found = client.get(&format!("/{path}/{}", encode_segment(&text(&reference[name])))).await?;
-            reference[id] = found["ID"].clone();
+            let found: ObjectId =
+                client.get_as(&format!("/{path}/{}", encode_segment(&text(&reference[name])))).await?;
+            reference[id] = found.id.into();
         }
     }
     Ok(())
@@ -122,12 +123,12 @@ async fn resolve_reference_ids(client: &Client, spec: &mut Value) -> Outcome {
 async fn label_node(client: &Client, body: &Value) -> Outcome {
     retry_on_conflict(|| async {
         let path = format!("/nodes/{}", encode_segment(&text(&body["ID"])));
-        let node = client.get(&path).await?;
-        let mut spec = node["Spec"].clone();
+        let node = client.get_with_json::<Node>(&path).await?;
+        let mut spec = node.spec_json().clone();
         for (key, value) in body["Labels"].as_object().into_iter().flatten() {
             spec["Labels"][key] = value.clone();
         }
-        let version = query(&[("version", &node["Version"]["Index"].to_string())]);
+        let version = query(&[("version", &node.meta.version.index.to_string())]);
         client.post(&format!("{path}/update{version}"), spec).await.map(drop)
     })
     .await

@@ -5,7 +5,9 @@ use super::plan::Plan;
 use crate::cell::text;
 use crate::cmd::stack::compare::{comparable, without_empty_fields};
 use ipnet::IpNet;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
+use skep_api_types::network::Network;
+use skep_api_types::node::Node;
 use std::collections::BTreeMap;
 
 /// The network option in which Docker reports an overlay's VXLAN ID.
@@ -16,11 +18,11 @@ const LOG_DRIVERS: [&str; 7] = ["json-file", "local", "syslog", "journald", "gel
 /// A swarm's objects, as the API lists them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ObjectInventory {
-    pub(super) networks: Value,
+    pub(super) networks: Vec<Network>,
     pub(super) configs: Value,
     pub(super) secrets: Value,
     pub(super) services: Value,
-    pub(super) nodes: Value,
+    pub(super) nodes: Vec<Node>,
 }
 
 /// Plans the objects to create here, dependencies first.
@@ -43,15 +45,13 @@ fn index_by_name(objects: &Value) -> BTreeMap<String, &Value> {
 }
 
 fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
-    let present: BTreeMap<String, &Value> =
-        array_items(&here.networks).map(|network| (text(&network["Name"]), network)).collect();
-    let taken: Vec<IpNet> = array_items(&here.networks).flat_map(subnets).collect();
-    for network in
-        array_items(&there.networks).filter(|network| network["Scope"] == "swarm" && network["Ingress"] != true)
-    {
-        let name = text(&network["Name"]);
-        if network["Driver"] != "overlay" {
-            let driver = text(&network["Driver"]);
+    let present: BTreeMap<String, &Network> =
+        here.networks.iter().map(|network| (network.name.clone(), network)).collect();
+    let taken: Vec<IpNet> = here.networks.iter().flat_map(subnets).collect();
+    for network in there.networks.iter().filter(|network| network.scope == "swarm" && !network.ingress) {
+        let name = network.name.clone();
+        if network.driver != "overlay" {
+            let driver = &network.driver;
             plan.left.push(format!("network {name}: there are no networks of the driver {driver} for a whole swarm"));
             continue;
         }
@@ -66,7 +66,7 @@ fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventor
         let note = match clash {
             Some(subnet) => format!("{subnet} is in use here: it gets another subnet"),
             None => {
-                body["IPAM"] = json!({"Driver": "default", "Config": network["IPAM"]["Config"]});
+                body["IPAM"] = json!({"Driver": "default", "Config": network.ipam.config});
                 String::new()
             }
         };
@@ -74,19 +74,18 @@ fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventor
     }
 }
 
-fn subnets(network: &Value) -> Vec<IpNet> {
-    array_items(&network["IPAM"]["Config"]).filter_map(|config| config["Subnet"].as_str()?.parse().ok()).collect()
+fn subnets(network: &Network) -> Vec<IpNet> {
+    network.ipam.config.iter().filter_map(|config| config.subnet.parse().ok()).collect()
 }
 
 /// Returns a network's settings without its addresses: those may differ.
-fn network_spec(network: &Value) -> Value {
-    let mut options = network["Options"].as_object().cloned().unwrap_or_default();
+fn network_spec(network: &Network) -> Value {
+    let mut options = network.options.clone().unwrap_or_default();
     options.remove(VXLAN_OPTION);
-    let flag = |name: &str| network[name] == true;
     json!({
-        "Driver": network["Driver"], "Attachable": flag("Attachable"), "Internal": flag("Internal"),
-        "EnableIPv6": flag("EnableIPv6"), "Options": options,
-        "Labels": network["Labels"].as_object().cloned().unwrap_or_default(),
+        "Driver": network.driver, "Attachable": network.attachable, "Internal": network.internal,
+        "EnableIPv6": network.enable_ipv6, "Options": options,
+        "Labels": network.labels.clone().unwrap_or_default(),
     })
 }
 
@@ -128,30 +127,21 @@ fn plan_secrets(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory
 
 /// Plans the node labels, which placement constraints depend on. Nodes are matched between the swarms by hostname.
 fn plan_node_labels(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
-    let host = |node: &Value| text(&node["Description"]["Hostname"]);
-    for node in array_items(&there.nodes) {
-        let labels = node["Spec"]["Labels"].as_object().cloned().unwrap_or_default();
-        if labels.is_empty() {
-            continue;
-        }
-        let name = host(node);
-        let shown: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={}", text(value))).collect();
-        let Some(own) = array_items(&here.nodes).find(|own| host(own) == name) else {
+    for node in there.nodes.iter().filter(|node| !node.spec.labels.is_empty()) {
+        let labels = &node.spec.labels;
+        let name = &node.description.hostname;
+        let shown: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let Some(own) = here.nodes.iter().find(|own| own.description.hostname == *name) else {
             plan.left.push(format!("labels of node {name} ({}): it is not in this swarm yet", shown.join(", ")));
             continue;
         };
-        let present = &own["Spec"]["Labels"];
-        let missing: Map<String, Value> = labels
-            .iter()
-            .filter(|(key, _)| present[key.as_str()].is_null())
-            .map(|(k, v)| (k.clone(), v.clone()))
-            .collect();
-        let kept: Map<String, Value> =
-            labels.keys().filter_map(|key| Some((key.clone(), present.get(key)?.clone()))).collect();
+        let present = &own.spec.labels;
+        let missing: BTreeMap<_, _> = labels.iter().filter(|(key, _)| !present.contains_key(*key)).collect();
+        let kept: BTreeMap<_, _> = present.iter().filter(|(key, _)| labels.contains_key(*key)).collect();
         if missing.is_empty() {
-            plan.compare("labels of node", &name, &kept.into(), &labels.into());
+            plan.compare("labels of node", name, &json!(kept), &json!(labels));
         } else {
-            plan.make("labels of node", &name, shown.join(", "), json!({"ID": own["ID"], "Labels": missing}));
+            plan.make("labels of node", name, shown.join(", "), json!({"ID": own.id, "Labels": missing}));
         }
     }
 }
@@ -191,7 +181,7 @@ fn describe_tasks(spec: &Value) -> String {
 }
 
 /// Makes a service spec portable between swarms: replaces object IDs with names and removes `ForceUpdate`.
-fn portable_spec(spec: &Value, networks: &Value) -> Value {
+fn portable_spec(spec: &Value, networks: &[Network]) -> Value {
     let mut spec = spec.clone();
     let task = &mut spec["TaskTemplate"];
     if let Some(task) = task.as_object_mut() {
@@ -206,8 +196,8 @@ fn portable_spec(spec: &Value, networks: &Value) -> Value {
     }
     let task = &mut spec["TaskTemplate"];
     for network in task["Networks"].as_array_mut().into_iter().flatten() {
-        if let Some(found) = array_items(networks).find(|found| found["Id"] == network["Target"]) {
-            network["Target"] = found["Name"].clone();
+        if let Some(found) = networks.iter().find(|found| network["Target"] == found.id) {
+            network["Target"] = found.name.clone().into();
         }
     }
     for (kind, id) in [("Secrets", "SecretID"), ("Configs", "ConfigID")] {

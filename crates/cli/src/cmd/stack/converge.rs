@@ -1,10 +1,11 @@
 //! Waits until a deployed stack has converged, showing its progress.
 
 use super::objects;
-use crate::cell::text;
 use crate::cmd::service_progress::{ServiceProgress, UP_TO_DATE, compute_progress, monitor_period};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
+use skep_api_types::service::Service as ApiService;
+use skep_api_types::task::Task;
 use skep_compose::Service;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,18 +20,18 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
     let mut told: BTreeMap<String, String> = BTreeMap::new();
     let mut stable_since: Option<Instant> = None;
     loop {
-        let services = objects::list(client, "services", stack, &[]).await?;
-        let tasks = objects::list(client, "tasks", stack, &[UP_TO_DATE.to_owned()]).await?;
+        let services: Vec<ApiService> = objects::list(client, "services", stack, &[]).await?;
+        let tasks: Vec<Task> = objects::list(client, "tasks", stack, &[UP_TO_DATE.to_owned()]).await?;
         let mut reached = true;
         let mut updating = false;
-        let mut patience = Duration::ZERO;
+        let mut monitor = Duration::ZERO;
         for service in &services {
-            let name = text(&service["Spec"]["Name"]);
+            let name = service.spec.name.clone();
             // Do not wait for scheduled jobs, which only run when they are due.
-            if !deployed.iter().any(|one| one.name == name) || service["Skep"]["Schedule"].is_object() {
+            if !deployed.iter().any(|one| one.name == name) || service.schedule().is_some() {
                 continue;
             }
-            let progress = compute_progress(service, tasks.iter().filter(|task| task["ServiceID"] == service["ID"]));
+            let progress = compute_progress(service, tasks.iter().filter(|task| task.service_id == service.id));
             if let Some(message) = &progress.ended {
                 return Err(anyhow!("service {name}: {message}").into());
             }
@@ -42,11 +43,11 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
             reached &= progress.has_converged();
             updating |= progress.updating;
             // A completed job needs no monitoring period.
-            patience = patience.max(if progress.is_job { Duration::ZERO } else { monitor_period(service) });
+            monitor = monitor.max(if progress.is_job { Duration::ZERO } else { monitor_period(service) });
         }
         if !reached {
             stable_since = None;
-        } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= patience && !updating {
+        } else if stable_since.get_or_insert_with(Instant::now).elapsed() >= monitor && !updating {
             if !quiet {
                 println!("verify: Stack {stack} converged");
             }
@@ -72,13 +73,16 @@ fn line(progress: &ServiceProgress) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     #[test]
     fn a_line_says_how_far_a_service_is_and_what_is_wrong() {
         let service = json!({"Spec": {"Mode": {"Replicated": {"Replicas": 2}}}, "UpdateStatus": {"State": "updating"}});
         let task = |slot: u64, state: &str, error: &str| json!({"Slot": slot, "DesiredState": "running", "Status": {"State": state, "Err": error}});
-        let shown = |tasks: &[serde_json::Value]| line(&compute_progress(&service, tasks.iter()));
+        let shown = |tasks: &[serde_json::Value]| {
+            line(&compute_progress(&typed(service.clone()), typed::<Vec<Task>>(json!(tasks)).iter()))
+        };
         let one = task(1, "running", "");
         assert_eq!(shown(&[one.clone(), task(2, "pending", "why")]), "1 out of 2 tasks, updating (why)");
         assert_eq!(shown(&[one, task(2, "running", "")]), "2 out of 2 tasks, updating");

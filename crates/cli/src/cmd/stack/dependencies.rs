@@ -87,7 +87,9 @@ fn evaluate_condition(progress: &ServiceProgress, condition: Condition) -> Depen
 mod tests {
     use super::*;
     use crate::cmd::service_progress::compute_progress;
+    use crate::response::typed;
     use serde_json::{Value, json};
+    use skep_api_types::task::Task;
 
     fn task(slot: u64, state: &str, error: &str) -> Value {
         let desired = if matches!(state, "complete" | "failed" | "rejected") { "shutdown" } else { "running" };
@@ -101,7 +103,10 @@ mod tests {
 
     fn check(service: &Value, tasks: &[Value], condition: Condition, expect: DependencyStatus) {
         assert_eq!(
-            evaluate_condition(&compute_progress(service, tasks.iter()), condition),
+            evaluate_condition(
+                &compute_progress(&typed(service.clone()), typed::<Vec<Task>>(json!(tasks)).iter()),
+                condition
+            ),
             expect,
             "{condition:?}: {service} {tasks:?}"
         );

@@ -1,9 +1,8 @@
 //! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
+use super::objects::StoredService;
 use super::resolve::{network_ids, resolve_spec};
-use super::{
-    compare, converge, dependencies, diff, files, index_by_name, objects, remove, validate_stack_name, volume_conflicts,
-};
+use super::{compare, converge, dependencies, diff, files, objects, remove, validate_stack_name, volume_conflicts};
 use crate::cell::text;
 use crate::client::{Payload, encode_segment, query};
 use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
@@ -15,6 +14,9 @@ use anyhow::anyhow;
 use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::Value;
+use skep_api_types::network::Network;
+use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::{Service as ApiService, ServiceResponse};
 use skep_compose::{FileObject, Service, Stack};
 
 type HttpResponse = hyper::Response<hyper::body::Incoming>;
@@ -49,9 +51,8 @@ pub(super) async fn deploy(client: &Client, flags: &Deploy) -> Outcome {
 }
 
 async fn prune(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let present = index_by_name(objects::list(client, "services", name, &[]).await?);
-    let old: Vec<(String, Value)> =
-        present.into_iter().filter(|(name, _)| !stack.services.iter().any(|service| service.name == *name)).collect();
+    let mut old = objects::ids_by_name(client, "services", name).await?;
+    old.retain(|name, _| !stack.services.iter().any(|service| service.name == *name));
     if remove::remove_all(client, "service", &old).await {
         return Err(anyhow!("failed to prune the stack's services").into());
     }
@@ -60,8 +61,8 @@ async fn prune(client: &Client, name: &str, stack: &Stack) -> Outcome {
 
 async fn check_external(client: &Client, stack: &Stack) -> Outcome {
     for network in stack.external_networks.iter().filter(|name| !NODE_LOCAL.contains(&name.as_str())) {
-        let scope = match client.get(&format!("/networks/{}", encode_segment(network))).await {
-            Ok(found) => text(&found["Scope"]),
+        let scope = match client.get_as::<Network>(&format!("/networks/{}", encode_segment(network))).await {
+            Ok(found) => found.scope,
             Err(Failure::Api(error)) if error.status == 404 => {
                 let text = "You need to create a swarm-scoped network before the stack can be deployed";
                 return Err(
@@ -79,7 +80,7 @@ async fn check_external(client: &Client, stack: &Stack) -> Outcome {
 }
 
 async fn create_networks(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let present = index_by_name(objects::list(client, "networks", name, &[]).await?);
+    let present = objects::ids_by_name(client, "networks", name).await?;
     for (network, body) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         println!("Creating network {network}");
         let mut body = body.clone();
@@ -94,18 +95,18 @@ async fn create_networks(client: &Client, name: &str, stack: &Stack) -> Outcome 
 async fn deploy_file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Outcome {
     for object in wanted {
         let path = format!("/{kind}s/{}", encode_segment(&object.name));
-        match client.get(&path).await {
-            Ok(present) if present["Spec"]["Name"] == object.name.as_str() => {
+        match client.get_with_json::<SecretOrConfig>(&path).await {
+            Ok(present) if present.spec.name == object.name => {
                 let same =
-                    compare::without_empty_fields(&present["Spec"]) == compare::without_empty_fields(&object.body);
+                    compare::without_empty_fields(present.spec_json()) == compare::without_empty_fields(&object.body);
                 // Always send secrets, because only the daemon can compare their data. If it differs, the services that
                 // use the secret are restarted.
                 if kind == "secret" || !same {
                     if !same && kind == "config" {
                         println!("Updating config {}", object.name);
                     }
-                    let version = present["Version"]["Index"].to_string();
-                    let id = text(&present["ID"]);
+                    let version = present.meta.version.index.to_string();
+                    let id = &present.id;
                     let path = format!("/{kind}s/{id}/update{}", query(&[("version", &version)]));
                     let updated = client.post(&path, object.body.clone()).await;
                     with_error_context(updated, || format!("failed to update {kind} {}", object.name))?;
@@ -125,7 +126,7 @@ async fn deploy_file_objects(client: &Client, kind: &str, wanted: &[FileObject])
 }
 
 async fn deploy_services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) -> Outcome {
-    let present = index_by_name(objects::list(client, "services", name, &[]).await?);
+    let present = objects::services_by_name(client, name).await?;
     let networks = network_ids(client).await?;
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
@@ -135,12 +136,12 @@ async fn deploy_services(client: &Client, flags: &Deploy, name: &str, stack: &St
             eprintln!("No credentials are stored for the registry of {}: nodes pull it without", wanted.image);
         }
         if let Some(old) = old {
-            let same = compare::specs_are_equal(&old["Spec"], &compare::with_network_ids(&spec, &networks));
+            let same = compare::specs_are_equal(old.spec_json(), &compare::with_network_ids(&spec, &networks));
             if same
                 && !needs_forced_update(old, auth.is_some())
                 && super::resolve::find_rebuilt_image(client, flags, old, &spec).await?.is_none()
             {
-                println!("Service {} (id: {}) is up to date", wanted.name, text(&old["ID"]));
+                println!("Service {} (id: {}) is up to date", wanted.name, old.id);
                 continue;
             }
         }
@@ -152,14 +153,14 @@ async fn deploy_services(client: &Client, flags: &Deploy, name: &str, stack: &St
 
 /// Whether to update a service even though its spec is unchanged: to resume a paused or rolled-back update, or to
 /// refresh the registry credentials. Jobs are not updated for credentials, because they would run again.
-fn needs_forced_update(stored: &Value, has_credentials: bool) -> bool {
-    stopped_update_message(stored).is_some() || (has_credentials && !stored["JobStatus"].is_object())
+fn needs_forced_update(stored: &ApiService, has_credentials: bool) -> bool {
+    stopped_update_message(stored).is_some() || (has_credentials && stored.job_status.is_none())
 }
 
 async fn deploy_service(
     client: &Client,
     wanted: &Service,
-    old: Option<&Value>,
+    old: Option<&StoredService>,
     spec: Value,
     auth: Option<String>,
 ) -> Outcome {
@@ -171,7 +172,7 @@ async fn deploy_service(
     let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
     let answer = match old {
         Some(old) => {
-            println!("Updating service {} (id: {})", wanted.name, text(&old["ID"]));
+            println!("Updating service {} (id: {})", wanted.name, old.id);
             let sent = update(client, old, spec, &headers).await;
             with_error_context(sent, || format!("failed to update service {}", wanted.name))?
         }
@@ -182,23 +183,29 @@ async fn deploy_service(
         }
     };
     let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
-    let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    service_response::print_warnings(&answer);
+    // The service is stored by now, so an unreadable body only costs its warnings.
+    let response: ServiceResponse = serde_json::from_slice(&bytes).unwrap_or_default();
+    service_response::print_warnings(&response.warnings);
     Ok(())
 }
 
 /// Updates a service, retrying on version conflicts, which a rolling update causes by recording its progress. The
 /// file's spec wins in any case.
-async fn update(client: &Client, old: &Value, mut spec: Value, headers: &[(&str, String)]) -> Outcome<HttpResponse> {
-    let id = text(&old["ID"]);
-    let mut version = old["Version"]["Index"].to_string();
+async fn update(
+    client: &Client,
+    old: &ApiService,
+    mut spec: Value,
+    headers: &[(&str, String)],
+) -> Outcome<HttpResponse> {
+    let id = &old.id;
+    let mut version = old.meta.version.index.to_string();
     for _ in 1..UPDATE_ATTEMPTS {
         let path = format!("/services/{id}/update{}", query(&[("version", &version)]));
         match client.send(Method::POST, &path, headers, Payload::Json(spec.clone())).await {
             Err(Failure::Api(error)) if error.message.contains(OUT_OF_SEQUENCE) => {
-                let present = client.get(&format!("/services/{id}")).await?;
-                version = present["Version"]["Index"].to_string();
-                spec["TaskTemplate"]["ForceUpdate"] = present["Spec"]["TaskTemplate"]["ForceUpdate"].clone();
+                let present: ApiService = client.get_as(&format!("/services/{id}")).await?;
+                version = present.meta.version.index.to_string();
+                spec["TaskTemplate"]["ForceUpdate"] = present.spec.task_template.force_update.into();
             }
             other => return other,
         }
@@ -219,6 +226,7 @@ fn with_error_context<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> 
 mod tests {
     use super::*;
     use crate::client::ApiError;
+    use crate::response::typed;
     use serde_json::json;
 
     #[test]
@@ -230,11 +238,11 @@ mod tests {
 
     #[test]
     fn an_unchanged_service_is_sent_for_a_stopped_update_or_credentials() {
-        let update = |state: &str| json!({"UpdateStatus": {"State": state}});
+        let update = |state: &str| typed::<ApiService>(json!({"UpdateStatus": {"State": state}}));
         assert!(
             needs_forced_update(&update("paused"), false) && needs_forced_update(&update("rollback_completed"), false)
         );
         assert!(!needs_forced_update(&update("completed"), false) && needs_forced_update(&update("completed"), true));
-        assert!(!needs_forced_update(&json!({"JobStatus": {}}), true));
+        assert!(!needs_forced_update(&typed(json!({"JobStatus": {}})), true));
     }
 }

@@ -1,14 +1,14 @@
 //! `stack deploy --diff`: shows what a deployment would create, update and remove.
 
 use super::json_diff::{self, Line};
-use super::{compare, index_by_name, objects, resolve};
-use crate::cell::text;
+use super::{compare, objects, resolve};
 use crate::client::encode_segment;
 use crate::cmd::service_progress::stopped_update_message;
 use crate::flags::stack::Deploy;
 use crate::{Client, Failure, Outcome};
 use console::style;
 use serde_json::Value;
+use skep_api_types::secret::SecretOrConfig;
 use skep_compose::{FileObject, Stack};
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stac
             }
         }
     };
-    let present = index_by_name(objects::list(client, "networks", name, &[]).await?);
+    let present = objects::ids_by_name(client, "networks", name).await?;
     for (network, _) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         print(format!("Network {network} would be created"), Vec::new());
     }
@@ -35,7 +35,7 @@ pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stac
             }
         }
     }
-    let present = index_by_name(objects::list(client, "services", name, &[]).await?);
+    let present = objects::services_by_name(client, name).await?;
     let networks = resolve::network_ids(client).await?;
     let names: BTreeMap<String, String> = networks.into_iter().map(|(name, id)| (id, name)).collect();
     for wanted in &stack.services {
@@ -47,10 +47,10 @@ pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stac
             continue;
         };
         let comparable = |spec: &Value| compare::comparable(&compare::with_network_ids(spec, &names));
-        let mut lines = json_diff::diff_fields(&comparable(&old["Spec"]), &comparable(&spec));
+        let mut lines = json_diff::diff_fields(&comparable(old.spec_json()), &comparable(&spec));
         if let Some(built) = resolve::find_rebuilt_image(client, flags, old, &spec).await? {
             lines.extend([
-                Line::Removed(format!("ImageID: {}", text(&old["Skep"]["ImageID"]))),
+                Line::Removed(format!("ImageID: {}", old.image_id().unwrap_or_default())),
                 Line::Added(format!("ImageID: {built}")),
             ]);
         }
@@ -78,8 +78,8 @@ pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stac
 async fn diff_file_object(client: &Client, kind: &str, wanted: &FileObject) -> Outcome<Option<(String, Vec<Line>)>> {
     let name = &wanted.name;
     let title = |what: &str| format!("{}{} {name} {what}", kind[..1].to_uppercase(), &kind[1..]);
-    let present = match client.get(&format!("/{kind}s/{}", encode_segment(name))).await {
-        Ok(present) if text(&present["Spec"]["Name"]) == *name => present,
+    let present = match client.get_with_json::<SecretOrConfig>(&format!("/{kind}s/{}", encode_segment(name))).await {
+        Ok(present) if present.spec.name == *name => present,
         // The name only matched a prefix of another object's ID.
         Ok(_) => return Ok(Some((title("would be created"), Vec::new()))),
         Err(Failure::Api(error)) if error.status == 404 => {
@@ -87,7 +87,7 @@ async fn diff_file_object(client: &Client, kind: &str, wanted: &FileObject) -> O
         }
         Err(failure) => return Err(failure),
     };
-    let mut old = compare::without_empty_fields(&present["Spec"]);
+    let mut old = compare::without_empty_fields(present.spec_json());
     let mut new = compare::without_empty_fields(&wanted.body);
     let data = [&mut old, &mut new].map(|spec| spec.as_object_mut().and_then(|fields| fields.remove("Data")));
     let [before, after] = data.map(Option::unwrap_or_default);

@@ -14,13 +14,13 @@ mod resolve;
 mod volume_conflicts;
 
 use super::{service, task};
-use crate::cell::text;
 use crate::client::{encode_filters, query};
 use crate::flags::stack::{Config, Ls, Ps, Services, Stack};
 use crate::format::Listing;
 use crate::{Client, Outcome, raw_format};
 use anyhow::anyhow;
-use serde_json::{Value, json};
+use serde_json::json;
+use skep_api_types::service::Service;
 use skep_compose::NAMESPACE_LABEL;
 use std::collections::BTreeMap;
 
@@ -43,10 +43,11 @@ fn config(flags: &Config) -> Outcome {
 
 async fn list(client: &Client, flags: &Ls) -> Outcome {
     let given = [format!("label={NAMESPACE_LABEL}")];
-    let answer = client.get(&format!("/services{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
+    let services: Vec<Service> =
+        client.get_as(&format!("/services{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-    for service in answer.as_array().into_iter().flatten() {
-        *counts.entry(text(&service["Spec"]["Labels"][NAMESPACE_LABEL])).or_default() += 1;
+    for service in &services {
+        *counts.entry(service.spec.labels.get(NAMESPACE_LABEL).cloned().unwrap_or_default()).or_default() += 1;
     }
     let mut names: Vec<(String, u64)> = counts.into_iter().collect();
     names.sort_by(|a, b| task::natural_cmp(&a.0, &b.0));
@@ -85,13 +86,4 @@ fn validate_stack_name(name: &str) -> anyhow::Result<&str> {
         return Err(anyhow!("invalid stack name: \"{name}\""));
     }
     Ok(name)
-}
-
-/// Indexes API objects by name.
-fn index_by_name(objects: Vec<Value>) -> BTreeMap<String, Value> {
-    let name = |object: &Value| {
-        let own = text(&object["Spec"]["Name"]);
-        if own.is_empty() { text(&object["Name"]) } else { own }
-    };
-    objects.into_iter().map(|object| (name(&object), object)).collect()
 }

@@ -1,23 +1,60 @@
 //! Lists the objects that have a stack's label.
 
 use crate::client::{encode_filters, query};
+use crate::response::WithJson;
 use crate::{Client, Outcome};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+use skep_api_types::network::Network;
+use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::Service;
 use skep_compose::NAMESPACE_LABEL;
+use std::collections::BTreeMap;
 
 /// Lists a stack's objects of one kind (`services`, `tasks`, `networks`, `secrets` or `configs`). Services include
 /// their task counts.
 ///
 /// # Errors
 /// A filter is malformed, or the daemon returns an error.
-pub(super) async fn list(client: &Client, kind: &str, stack: &str, given: &[String]) -> Outcome<Vec<Value>> {
-    let mut wanted = given.to_vec();
-    wanted.push(format!("label={NAMESPACE_LABEL}={stack}"));
+pub(super) async fn list<T: DeserializeOwned>(
+    client: &Client,
+    kind: &str,
+    stack: &str,
+    filters: &[String],
+) -> Outcome<Vec<T>> {
+    let mut filters = filters.to_vec();
+    filters.push(format!("label={NAMESPACE_LABEL}={stack}"));
     let status = if kind == "services" { "true" } else { "" };
-    let answer =
-        client.get(&format!("/{kind}{}", query(&[("status", status), ("filters", &encode_filters(&wanted)?)]))).await?;
-    match answer {
-        Value::Array(list) => Ok(list),
-        _ => Ok(Vec::new()),
+    client.get_as(&format!("/{kind}{}", query(&[("status", status), ("filters", &encode_filters(&filters)?)]))).await
+}
+
+/// A stack's service as the daemon has stored it.
+pub(super) type StoredService = WithJson<Service>;
+
+/// Fetches a stack's services, keyed by name.
+pub(super) async fn services_by_name(client: &Client, stack: &str) -> Outcome<BTreeMap<String, StoredService>> {
+    let mut services = BTreeMap::new();
+    for json in list::<Value>(client, "services", stack, &[]).await? {
+        let service = StoredService::decode(json)?;
+        services.insert(service.spec.name.clone(), service);
     }
+    Ok(services)
+}
+
+/// Fetches the IDs of a stack's `services`, `networks`, `secrets` or `configs`, keyed by name.
+pub(super) async fn ids_by_name(client: &Client, kind: &str, stack: &str) -> Outcome<BTreeMap<String, String>> {
+    Ok(match kind {
+        "services" => {
+            let services: Vec<Service> = list(client, kind, stack, &[]).await?;
+            services.into_iter().map(|service| (service.spec.name, service.id)).collect()
+        }
+        "networks" => {
+            let networks: Vec<Network> = list(client, kind, stack, &[]).await?;
+            networks.into_iter().map(|network| (network.name, network.id)).collect()
+        }
+        _ => {
+            let objects: Vec<SecretOrConfig> = list(client, kind, stack, &[]).await?;
+            objects.into_iter().map(|object| (object.spec.name, object.id)).collect()
+        }
+    })
 }

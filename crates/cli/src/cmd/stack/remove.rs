@@ -1,12 +1,13 @@
 //! `stack rm`: removes all of a stack's objects, then waits until they are gone.
 
-use super::{index_by_name, objects, validate_stack_name};
-use crate::cell::text;
+use super::{objects, validate_stack_name};
 use crate::client::encode_segment;
 use crate::flags::stack::Rm;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
-use serde_json::Value;
+use serde::de::IgnoredAny;
+use skep_api_types::node::Node;
+use skep_api_types::task::Task;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,8 +22,7 @@ pub(super) async fn remove(client: &Client, flags: &Rm) -> Outcome {
         let stack = validate_stack_name(name)?;
         let mut found = Vec::new();
         for (word, kind) in KINDS {
-            let objects = index_by_name(objects::list(client, kind, stack, &[]).await?);
-            found.push((word, objects.into_iter().collect::<Vec<_>>()));
+            found.push((word, objects::ids_by_name(client, kind, stack).await?));
         }
         if found.iter().all(|(_, objects)| objects.is_empty()) {
             eprintln!("Nothing found in stack: {stack}");
@@ -45,15 +45,11 @@ pub(super) async fn remove(client: &Client, flags: &Rm) -> Outcome {
 }
 
 /// Removes objects of one kind. Returns `true` if any removal failed.
-pub(super) async fn remove_all(client: &Client, word: &str, list: &[(String, Value)]) -> bool {
+pub(super) async fn remove_all(client: &Client, word: &str, ids_by_name: &BTreeMap<String, String>) -> bool {
     let mut refused = false;
-    for (name, object) in list {
+    for (name, id) in ids_by_name {
         println!("Removing {word} {name}");
-        let id = match text(&object["ID"]) {
-            id if id.is_empty() => text(&object["Id"]),
-            id => id,
-        };
-        match client.delete(&format!("/{word}s/{}", encode_segment(&id))).await {
+        match client.delete(&format!("/{word}s/{}", encode_segment(id))).await {
             Ok(_) => {}
             // Already removed or being removed.
             Err(Failure::Api(error)) if error.status == 404 => {}
@@ -70,13 +66,13 @@ pub(super) async fn remove_all(client: &Client, word: &str, list: &[(String, Val
 async fn wait_until_removed(client: &Client, stack: &str) -> Outcome {
     let mut told = String::new();
     loop {
-        let tasks = objects::list(client, "tasks", stack, &[]).await?;
-        let nodes = if tasks.is_empty() { Value::Null } else { client.get("/nodes").await? };
+        let tasks: Vec<Task> = objects::list(client, "tasks", stack, &[]).await?;
+        let nodes: Vec<Node> = if tasks.is_empty() { Vec::new() } else { client.get_as("/nodes").await? };
         let lost = tasks_on_down_nodes(&tasks, &nodes);
         let counts = [
             ("task", tasks.len() - lost.values().sum::<usize>()),
-            ("service", objects::list(client, "services", stack, &[]).await?.len()),
-            ("network", objects::list(client, "networks", stack, &[]).await?.len()),
+            ("service", objects::list::<IgnoredAny>(client, "services", stack, &[]).await?.len()),
+            ("network", objects::list::<IgnoredAny>(client, "networks", stack, &[]).await?.len()),
         ];
         let left: Vec<String> =
             counts.into_iter().filter(|(_, count)| *count > 0).map(|(word, count)| pluralize(count, word)).collect();
@@ -101,23 +97,25 @@ fn pluralize(count: usize, word: &str) -> String {
 }
 
 /// Counts the tasks on each down node, by hostname. These tasks cannot report that they have stopped.
-fn tasks_on_down_nodes(tasks: &[Value], nodes: &Value) -> BTreeMap<String, usize> {
-    let down = nodes.as_array().into_iter().flatten().filter(|node| node["Status"]["State"] == "down");
-    let count = |node: &Value| tasks.iter().filter(|task| task["NodeID"] == node["ID"]).count();
-    down.map(|node| (text(&node["Description"]["Hostname"]), count(node))).filter(|(_, count)| *count > 0).collect()
+fn tasks_on_down_nodes(tasks: &[Task], nodes: &[Node]) -> BTreeMap<String, usize> {
+    let down = nodes.iter().filter(|node| node.status.state == "down");
+    let count = |node: &Node| tasks.iter().filter(|task| task.node_id == node.id).count();
+    down.map(|node| (node.description.hostname.clone(), count(node))).filter(|(_, count)| *count > 0).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     #[test]
     fn tasks_of_a_node_that_is_down_are_not_waited_for() {
         let node =
             |id: &str, state: &str| json!({"ID": id, "Description": {"Hostname": id}, "Status": {"State": state}});
-        let nodes = json!([node("a", "ready"), node("b", "down"), node("c", "down")]);
-        let tasks = [json!({"NodeID": "a"}), json!({"NodeID": "b"}), json!({"NodeID": "b"}), json!({})];
+        let nodes: Vec<Node> = typed(json!([node("a", "ready"), node("b", "down"), node("c", "down")]));
+        let tasks =
+            [json!({"NodeID": "a"}), json!({"NodeID": "b"}), json!({"NodeID": "b"}), json!({})].map(typed::<Task>);
         assert_eq!(tasks_on_down_nodes(&tasks, &nodes), BTreeMap::from([("b".to_owned(), 2)]));
     }
 }

@@ -1,5 +1,6 @@
 //! Completes a stack's service specs with the IDs and digests that only the daemon knows.
 
+use super::objects::StoredService;
 use crate::cell::text;
 use crate::client::encode_segment;
 use crate::cmd::{registry, service};
@@ -7,6 +8,8 @@ use crate::flags::stack::Deploy;
 use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use serde_json::Value;
+use skep_api_types::network::Network;
+use skep_api_types::secret::SecretOrConfig;
 use skep_compose::{FileObject, IMAGE_LABEL, Service};
 use std::collections::BTreeMap;
 
@@ -16,7 +19,7 @@ pub(super) async fn resolve_spec(
     client: &Client,
     flags: &Deploy,
     wanted: &Service,
-    old: Option<&Value>,
+    old: Option<&StoredService>,
     to_come: &[&FileObject],
 ) -> Outcome<Value> {
     let mut spec = wanted.spec.clone();
@@ -24,7 +27,7 @@ pub(super) async fn resolve_spec(
     resolve_reference_ids(client, &mut spec, "Configs", "Config", to_come).await?;
     resolve_image(client, flags, wanted, old, &mut spec).await?;
     if let Some(old) = old {
-        spec["TaskTemplate"]["ForceUpdate"] = old["Spec"]["TaskTemplate"]["ForceUpdate"].clone();
+        spec["TaskTemplate"]["ForceUpdate"] = old.spec.task_template.force_update.into();
     }
     Ok(spec)
 }
@@ -35,15 +38,14 @@ async fn resolve_image(
     client: &Client,
     flags: &Deploy,
     wanted: &Service,
-    old: Option<&Value>,
+    old: Option<&StoredService>,
     spec: &mut Value,
 ) -> Outcome {
-    let unchanged = old.filter(|old| old["Spec"]["Labels"][IMAGE_LABEL] == wanted.image.as_str());
+    let unchanged = old.filter(|old| old.spec.labels.get(IMAGE_LABEL) == Some(&wanted.image));
     match (flags.resolve_image.as_str(), unchanged) {
         ("changed" | "never", Some(old)) => {
-            let image = &old["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"];
-            spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone();
-            let platforms = &old["Spec"]["TaskTemplate"]["Placement"]["Platforms"];
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = old.spec.task_template.image().into();
+            let platforms = &old.spec_json()["TaskTemplate"]["Placement"]["Platforms"];
             if platforms.is_array() {
                 spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.clone();
             }
@@ -62,17 +64,17 @@ async fn resolve_image(
 pub(super) async fn find_rebuilt_image(
     client: &Client,
     flags: &Deploy,
-    old: &Value,
+    old: &StoredService,
     spec: &Value,
 ) -> Outcome<Option<String>> {
     let image = text(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
     if flags.resolve_image != "always" || image.contains('@') {
         return Ok(None);
     }
-    let present = &old["Skep"]["ImageID"];
-    let built = service::find_built_image(client, &image, &text(&old["ID"])).await?;
-    let is_new = built["ImageID"] != *present && (present.is_string() || built["Worker"].is_string());
-    Ok(built["ImageID"].as_str().filter(|_| is_new).map(str::to_owned))
+    let present = old.image_id();
+    let built = service::find_built_image(client, &image, &old.id).await?;
+    let is_new = built.image_id.as_deref() != present && (present.is_some() || built.worker.is_some());
+    Ok(built.image_id.filter(|_| is_new))
 }
 
 /// Sets the IDs in a spec's secret or config references, by looking up their names.
@@ -89,9 +91,9 @@ async fn resolve_reference_ids(
     let references = spec["TaskTemplate"]["ContainerSpec"][field].as_array_mut();
     for reference in references.into_iter().flatten() {
         let name = text(&reference[&name_field]);
-        let found = client.get(&format!("/{word}s/{}", encode_segment(&name))).await;
+        let found = client.get_as::<SecretOrConfig>(&format!("/{word}s/{}", encode_segment(&name))).await;
         match found {
-            Ok(found) if found["Spec"]["Name"] == name.as_str() => reference[&id_field] = found["ID"].clone(),
+            Ok(found) if found.spec.name == name => reference[&id_field] = found.id.into(),
             Ok(_) | Err(Failure::Api(_)) if to_come.iter().any(|object| object.name == name) => {}
             Ok(_) => return Err(anyhow!("{word} not found: {name}").into()),
             Err(Failure::Api(error)) if error.status == 404 => {
@@ -104,7 +106,7 @@ async fn resolve_reference_ids(
 }
 
 pub(super) async fn network_ids(client: &Client) -> Outcome<BTreeMap<String, String>> {
-    let answer = client.get("/networks").await?;
-    let swarm = answer.as_array().into_iter().flatten().filter(|network| network["Scope"] == "swarm");
-    Ok(swarm.map(|network| (text(&network["Name"]), text(&network["Id"]))).collect())
+    let networks: Vec<Network> = client.get_as("/networks").await?;
+    let swarm = networks.into_iter().filter(|network| network.scope == "swarm");
+    Ok(swarm.map(|network| (network.name, network.id)).collect())
 }

@@ -1,29 +1,32 @@
 //! Rejects a deployment that would accidentally start a second writer on a volume.
 
-use super::{index_by_name, objects};
-use crate::cell::text;
+use super::objects;
 use crate::client::{encode_filters, query};
+use crate::response::decode;
 use crate::{Client, Outcome};
 use anyhow::anyhow;
-use serde_json::Value;
-use skep_compose::Stack;
+use skep_api_types::container::ContainerSummary;
+use skep_api_types::mount::Mount;
+use skep_api_types::service::{ContainerSpec, ServiceSpec};
+use skep_compose::{Service, Stack};
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
 pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &Stack) -> Outcome {
     let wanted = encode_filters(&[format!("label=com.docker.compose.project={name}")])?;
-    let running = client.get(&format!("/containers/json{}", query(&[("filters", &wanted)]))).await?;
-    let mounts = stack.services.iter().filter_map(|one| one.spec["TaskTemplate"]["ContainerSpec"]["Mounts"].as_array());
-    let volumes: Vec<&Value> = mounts.flatten().map(|mount| &mount["Source"]).filter(|name| name.is_string()).collect();
+    let running: Vec<ContainerSummary> =
+        client.get_as(&format!("/containers/json{}", query(&[("filters", &wanted)]))).await?;
+    let containers = stack.services.iter().filter_map(|service| decode_spec(service)?.task_template.container_spec);
+    let sources = containers.flat_map(|container| container.mounts).map(|mount| mount.source);
+    let volumes: Vec<String> = sources.filter(|source| !source.is_empty()).collect();
     // Task containers inherit the project label from images built by compose, so skip them.
-    let is_task = |container: &Value| container["Labels"][skep_model::task::SERVICE_ID_LABEL].is_string();
-    for container in running.as_array().into_iter().flatten().filter(|container| !is_task(container)) {
-        let mut used = container["Mounts"].as_array().into_iter().flatten().map(|mount| &mount["Name"]);
+    let is_task = |container: &ContainerSummary| container.labels.contains_key(skep_model::task::SERVICE_ID_LABEL);
+    for container in running.iter().filter(|container| !is_task(container)) {
+        let mut used = container.mounts.iter().map(|mount| &mount.name);
         let Some(volume) = used.find(|volume| volumes.contains(volume)) else { continue };
         return Err(anyhow!(
-            "stack {name} would write to volume {}, which container {} of the compose project {name} is using. Stop \
+            "stack {name} would write to volume {volume}, which container {} of the compose project {name} is using. Stop \
              the project first with skep compose -p {name} down, which keeps its volumes",
-            text(volume),
-            text(&container["Names"][0]).trim_start_matches('/')
+            container.name()
         )
         .into());
     }
@@ -33,11 +36,12 @@ pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &S
 /// Rejects a deployment that looks like a service rename without `--prune`: a new service runs the same image and
 /// command on a volume that is written by a service no longer in the file.
 pub(super) async fn check_renamed_services(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let present = index_by_name(objects::list(client, "services", name, &[]).await?);
+    let present = objects::services_by_name(client, name).await?;
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));
     for new in stack.services.iter().filter(|service| !present.contains_key(&service.name)) {
+        let Some(new_spec) = decode_spec(new) else { continue };
         if let Some((old, volume)) =
-            left_out().find_map(|(old, service)| Some((old, find_contested_volume(&service["Spec"], &new.spec)?)))
+            left_out().find_map(|(old, service)| Some((old, find_contested_volume(&service.spec, &new_spec)?)))
         {
             return Err(anyhow!(
                 "service {} would write to volume {volume} beside service {old}, which is not in the file and runs the \
@@ -51,29 +55,38 @@ pub(super) async fn check_renamed_services(client: &Client, name: &str, stack: &
     Ok(())
 }
 
+/// Decodes the spec of a service in the file. Returns `None` for a malformed spec, which the daemon will reject.
+fn decode_spec(service: &Service) -> Option<ServiceSpec> {
+    decode(&service.spec).ok()
+}
+
 /// Finds a named volume that two specs with the same program both mount read-write at the same path.
-fn find_contested_volume(old: &Value, new: &Value) -> Option<String> {
-    let [before, after] = [old, new].map(|spec| &spec["TaskTemplate"]["ContainerSpec"]);
-    let words = |container: &Value, key: &str| container[key].as_array().cloned().unwrap_or_default();
-    let is_same_program = repository(&text(&before["Image"])) == repository(&text(&after["Image"]))
-        && ["Command", "Args"].iter().all(|key| words(before, key) == words(after, key));
-    let is_shared = |spec: &Value| text(&spec["Labels"]["skep.volumes"]).contains("shared");
-    if !is_same_program || is_shared(old) || is_shared(new) || old["Mode"]["Replicated"]["Replicas"] == 0 {
+fn find_contested_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
+    let before = old.task_template.container_spec.as_ref()?;
+    let after = new.task_template.container_spec.as_ref()?;
+    let is_same_program = repository(&before.image) == repository(&after.image)
+        && before.command == after.command
+        && before.args == after.args;
+    let is_shared = |spec: &ServiceSpec| spec.labels.get("skep.volumes").is_some_and(|value| value.contains("shared"));
+    let is_stopped = old.mode.replicated.as_ref().is_some_and(|replicated| replicated.replicas == Some(0));
+    if !is_same_program || is_shared(old) || is_shared(new) || is_stopped {
         return None;
     }
-    let written = |container: &Value| -> Vec<(String, String)> {
-        let mounts = words(container, "Mounts");
-        let is_written = |mount: &&Value| {
-            mount["Type"] == "volume"
-                && mount["ReadOnly"] != true
-                && mount["VolumeOptions"]["DriverConfig"]["Options"]["device"].is_null()
-        };
-        mounts.iter().filter(is_written).map(|mount| (text(&mount["Source"]), text(&mount["Target"]))).collect()
+    let is_common = |mount: &&Mount| {
+        !mount.source.is_empty()
+            && !mount.source.contains("{{.Service")
+            && written_volumes(before).any(|other| other.source == mount.source && other.target == mount.target)
     };
-    let old_mounts = written(before);
-    let is_common =
-        |mount: &(String, String)| !mount.0.is_empty() && !mount.0.contains("{{.Service") && old_mounts.contains(mount);
-    written(after).into_iter().find(is_common).map(|(volume, _)| volume)
+    written_volumes(after).find(is_common).map(|mount| mount.source.clone())
+}
+
+/// Lists a container's read-write volume mounts, except those of a device such as an NFS export.
+fn written_volumes(container: &ContainerSpec) -> impl Iterator<Item = &Mount> {
+    container.mounts.iter().filter(|mount| {
+        let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
+        let has_device = driver.is_some_and(|driver| driver.options.contains_key("device"));
+        mount.kind == "volume" && !mount.read_only && !has_device
+    })
 }
 
 /// Strips the tag and digest from an image reference.
@@ -85,11 +98,12 @@ fn repository(image: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
-    fn spec(image: &str, args: &[&str], is_read_only: bool) -> Value {
+    fn spec(image: &str, args: &[&str], is_read_only: bool) -> ServiceSpec {
         let mount = json!({"Type": "volume", "Source": "shop_data", "Target": "/data", "ReadOnly": is_read_only});
-        json!({"TaskTemplate": {"ContainerSpec": {"Image": image, "Args": args, "Mounts": [mount]}}})
+        typed(json!({"TaskTemplate": {"ContainerSpec": {"Image": image, "Args": args, "Mounts": [mount]}}}))
     }
 
     #[test]

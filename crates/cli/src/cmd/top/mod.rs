@@ -49,21 +49,21 @@ struct View {
     /// The ID of the selected row, so that the selection survives reordering.
     chosen: String,
     /// The error from the last sample or command, if any.
-    trouble: String,
+    error: String,
 }
 
 pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
     let first = fetch_sample(client).await?;
     tokio::time::sleep(FIRST_SAMPLE_INTERVAL).await;
     let mut last = fetch_sample(client).await?;
-    let tab = if last.services.is_null() { 2 } else { 1 };
+    let tab = if !last.is_manager { 2 } else { 1 };
     let mut view =
-        View { tables: tables::build_tables(&first, &last), tab, chosen: String::new(), trouble: String::new() };
+        View { tables: tables::build_tables(&first, &last), tab, chosen: String::new(), error: String::new() };
     if !(terminal::input_is_terminal() && terminal::output_is_terminal()) {
         print!("{}", view.tables.map(|table| format_table(&table)).join("\n"));
         return output::flush();
     }
-    let (sender, mut looks) = mpsc::channel(1);
+    let (sender, mut samples) = mpsc::channel(1);
     let client = client.clone();
     tokio::spawn(async move {
         while let Ok(place) = sender.reserve().await {
@@ -84,9 +84,13 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
         }
         tokio::select! {
             _ = ends.recv() => return Ok(()),
-            Some(next) = looks.recv() => match next {
-                Ok(next) => (view.tables, view.trouble, last) = (tables::build_tables(&last, &next), String::new(), next),
-                Err(failure) => view.trouble = failure.to_string().replace(char::is_control, " "),
+            Some(next) = samples.recv() => match next {
+                Ok(next) => {
+                    view.tables = tables::build_tables(&last, &next);
+                    view.error.clear();
+                    last = next;
+                }
+                Err(failure) => view.error = failure.to_string().replace(char::is_control, " "),
             },
             () = tokio::time::sleep(KEY_POLL_INTERVAL) => {}
         }
@@ -96,7 +100,7 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
                 drop(screen);
                 let status =
                     tokio::process::Command::new(&program.path).args(&program.flags).args(&command).status().await?;
-                view.trouble = status
+                view.error = status
                     .code()
                     .filter(|code| *code != 0)
                     .map(|code| format!("skep {} ended with {code}", command.join(" ")))
@@ -109,13 +113,15 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
 }
 
 async fn fetch_sample(client: &Client) -> Outcome<Sample> {
-    let load = client.get("/skep/load").await?;
-    let nodes = match client.get("/nodes").await {
+    let load = client.get_as("/skep/load").await?;
+    let nodes = match client.get_as("/nodes").await {
         Err(Failure::Api(refusal)) if refusal.status == 503 => return Ok(Sample { load, ..Sample::default() }),
         nodes => nodes?,
     };
-    let wanted = format!("/tasks{}", query(&[("filters", r#"{"desired-state":["ready","running","complete"]}"#)]));
-    Ok(Sample { load, nodes, services: client.get("/services?status=true").await?, tasks: client.get(&wanted).await? })
+    let tasks_path = format!("/tasks{}", query(&[("filters", r#"{"desired-state":["ready","running","complete"]}"#)]));
+    let services = client.get_as("/services?status=true").await?;
+    let tasks = client.get_as(&tasks_path).await?;
+    Ok(Sample { load, is_manager: true, nodes, services, tasks })
 }
 
 /// Returns pending keyboard input without blocking. Returns `q` if the terminal has closed.
@@ -163,12 +169,12 @@ impl View {
             format!("\x1b[{style}m{}\x1b[0m", console::truncate_str(line, usize::from(width).saturating_sub(1), ""))
         };
         let title = |(tab, table): (usize, &Table)| {
-            let hurting = table.rows.iter().filter(|row| row.has_problem).count();
+            let problems = table.rows.iter().filter(|row| row.has_problem).count();
             let title = format!(
                 "{} {}{}",
                 table.title,
                 table.rows.len(),
-                if hurting > 0 { format!(", {hurting} in trouble") } else { String::new() }
+                if problems > 0 { format!(", {problems} in trouble") } else { String::new() }
             );
             if tab == self.tab { format!("[{title}]") } else { format!(" {title} ") }
         };
@@ -178,7 +184,7 @@ impl View {
             styled("1", &self.tables.iter().enumerate().map(title).collect::<Vec<_>>().join("  ")),
             styled("0", KEYS),
         ];
-        lines.extend([styled("31", &self.trouble), styled("1", &format!("  {head}"))]);
+        lines.extend([styled("31", &self.error), styled("1", &format!("  {head}"))]);
         let room = usize::from(height).saturating_sub(lines.len()).max(1);
         for (number, (line, row)) in
             rows.lines().zip(&table.rows).enumerate().skip((at + 1).saturating_sub(room)).take(room)

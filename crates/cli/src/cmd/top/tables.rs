@@ -1,7 +1,9 @@
 //! Builds the tables of `skep top` from two samples, with problem rows first. Does no I/O.
 
-use crate::cell::text;
-use serde_json::Value;
+use skep_api_types::load::{Load, NodeLoad};
+use skep_api_types::node::Node;
+use skep_api_types::service::Service;
+use skep_api_types::task::Task;
 use skep_units::size;
 use std::collections::BTreeMap;
 
@@ -11,10 +13,22 @@ const NEARLY_FULL: f64 = 0.9;
 /// One sample of API responses. Only `load` is set unless the node is a manager.
 #[derive(Default)]
 pub(super) struct Sample {
-    pub(super) load: Value,
-    pub(super) nodes: Value,
-    pub(super) services: Value,
-    pub(super) tasks: Value,
+    pub(super) load: Load,
+    pub(super) is_manager: bool,
+    pub(super) nodes: Vec<Node>,
+    pub(super) services: Vec<Service>,
+    pub(super) tasks: Vec<Task>,
+}
+
+impl Sample {
+    fn node(&self, id: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// Returns a node's load, or zeros if the sample lacks the node.
+    fn load_of(&self, node_id: &str) -> NodeLoad {
+        self.load.nodes.iter().find(|load| load.id == node_id).cloned().unwrap_or_default()
+    }
 }
 
 #[derive(Default)]
@@ -43,20 +57,8 @@ struct ResourceUsage {
     is_near_limit: bool,
 }
 
-fn array_items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn number_or_zero(value: &Value) -> f64 {
-    value.as_f64().unwrap_or(0.0)
-}
-
 fn percentage(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { (part / whole).max(0.0) } else { 0.0 }
-}
-
-fn find_by_id<'a>(all: &'a Value, id: &Value) -> &'a Value {
-    array_items(all).iter().find(|one| one["ID"] == *id).unwrap_or(&Value::Null)
 }
 
 fn command_args(command: &str, last: &[&str]) -> Vec<String> {
@@ -65,7 +67,7 @@ fn command_args(command: &str, last: &[&str]) -> Vec<String> {
 
 pub(super) fn build_tables(before: &Sample, now: &Sample) -> [Table; 3] {
     let loads = compute_usage(before, now);
-    let tasks = if now.tasks.is_null() { container_rows(&loads) } else { task_rows(now, &loads) };
+    let tasks = if now.is_manager { task_rows(now, &loads) } else { container_rows(&loads) };
     let mut tables = [
         Table {
             title: "Nodes",
@@ -75,7 +77,7 @@ pub(super) fn build_tables(before: &Sample, now: &Sample) -> [Table; 3] {
         Table {
             title: "Services",
             head: &["SERVICE", "REPLICAS", "CPU", "MEMORY", "TROUBLE"],
-            rows: services(now, &loads),
+            rows: service_rows(now, &loads),
         },
         Table { title: "Tasks", head: &["TASK", "NODE", "STATE", "CPU", "MEMORY", "TROUBLE"], rows: tasks },
     ];
@@ -100,106 +102,113 @@ pub(super) fn build_tables(before: &Sample, now: &Sample) -> [Table; 3] {
 /// Computes resource usage keyed by task ID, or by container ID if the node is not a manager.
 fn compute_usage(before: &Sample, now: &Sample) -> BTreeMap<String, ResourceUsage> {
     let mut loads = BTreeMap::new();
-    for node in array_items(&now.load["Nodes"]) {
-        let earlier = find_by_id(&before.load["Nodes"], &node["ID"]);
-        let nanoseconds = (number_or_zero(&node["Seconds"]) - number_or_zero(&earlier["Seconds"])) * 1e9;
-        for container in array_items(&node["Containers"]) {
-            let then = find_by_id(&earlier["Containers"], &container["ID"])["CPUNanoseconds"].as_f64();
-            let cpu = 100.0
-                * percentage(then.map_or(0.0, |then| number_or_zero(&container["CPUNanoseconds"]) - then), nanoseconds);
-            let memory = number_or_zero(&container["Memory"]);
-            let is_near_limit = percentage(memory, number_or_zero(&container["MemoryLimit"])) > NEARLY_FULL;
-            let id = if now.tasks.is_null() { &container["ID"] } else { &container["TaskID"] };
-            loads.insert(text(id), ResourceUsage { name: text(&container["Name"]), cpu, memory, is_near_limit });
+    for node in &now.load.nodes {
+        let earlier = before.load_of(&node.id);
+        let elapsed_ns = (node.seconds - earlier.seconds) * 1e9;
+        for container in &node.containers {
+            let previous = earlier.containers.iter().find(|previous| previous.id == container.id);
+            let used_ns = previous.map_or(0.0, |previous| container.cpu_nanoseconds - previous.cpu_nanoseconds);
+            let usage = ResourceUsage {
+                name: container.name.clone(),
+                cpu: 100.0 * percentage(used_ns, elapsed_ns),
+                memory: container.memory,
+                is_near_limit: percentage(container.memory, container.memory_limit) > NEARLY_FULL,
+            };
+            let id = if now.is_manager { &container.task_id } else { &container.id };
+            loads.insert(id.clone(), usage);
         }
     }
     loads
 }
 
 fn node_rows(before: &Sample, now: &Sample) -> Vec<Row> {
-    let row = |load: &Value| {
-        let node = find_by_id(&now.nodes, &load["ID"]);
-        let earlier = find_by_id(&before.load["Nodes"], &load["ID"]);
-        let grown = |key: &str| number_or_zero(&load[key]) - number_or_zero(&earlier[key]);
-        let full = |key: &str| percentage(number_or_zero(&load[key]), number_or_zero(&load[format!("{key}Limit")]));
-        let shares = [percentage(grown("BusyTicks"), grown("Ticks")), full("Memory"), full("Disk")];
-        let state = match (node["Status"]["State"].as_str(), node["Spec"]["Availability"].as_str()) {
-            (Some("ready"), _) if load["Error"].is_string() => "no answer",
-            (Some("ready") | None, Some("active") | None) => "ready",
-            (Some("ready") | None, Some(other)) | (Some(other), _) => other,
-        };
-        let role = if node["ManagerStatus"]["Leader"] == true { "leader".into() } else { text(&node["Spec"]["Role"]) };
-        let mut cells = vec![text(&load["Hostname"]), role, state.into()];
-        cells.extend(
-            shares.map(|share| if load["Error"].is_string() { "-".into() } else { format!("{:.0}%", share * 100.0) }),
-        );
-        cells.extend([
-            array_items(&load["Containers"]).len().to_string(),
-            text(&node["Description"]["Engine"]["EngineVersion"]),
-        ]);
-        let has_problem = load["Error"].is_string() || shares[1].max(shares[2]) > NEARLY_FULL;
-        Row { id: text(&load["ID"]), cells, has_problem, cpu: shares[0] * 100.0, ..Row::default() }
+    now.load.nodes.iter().map(|load| node_row(load, &before.load_of(&load.id), now.node(&load.id))).collect()
+}
+
+/// Builds a node's row. `node` is `None` unless the sample is from a manager.
+fn node_row(load: &NodeLoad, earlier: &NodeLoad, node: Option<&Node>) -> Row {
+    let has_failed = load.error.is_some();
+    let cpu = percentage(load.busy_ticks - earlier.busy_ticks, load.ticks - earlier.ticks);
+    let memory = percentage(load.memory, load.memory_limit);
+    let disk = percentage(load.disk, load.disk_limit);
+    let node = node.cloned().unwrap_or_default();
+    let state = match (node.status.state.as_str(), node.spec.availability.as_str()) {
+        ("ready", _) if has_failed => "no answer",
+        ("ready" | "", "active" | "") => "ready",
+        ("ready" | "", other) | (other, _) => other,
     };
-    array_items(&now.load["Nodes"]).iter().map(row).collect()
+    let is_leader = node.manager_status.is_some_and(|status| status.leader);
+    let role = if is_leader { "leader".into() } else { node.spec.role };
+    let mut cells = vec![load.hostname.clone(), role, state.into()];
+    cells.extend(
+        [cpu, memory, disk].map(|share| if has_failed { "-".into() } else { format!("{:.0}%", share * 100.0) }),
+    );
+    cells.extend([load.containers.len().to_string(), node.description.engine.engine_version]);
+    let has_problem = has_failed || memory.max(disk) > NEARLY_FULL;
+    Row { id: load.id.clone(), cells, has_problem, cpu: cpu * 100.0, ..Row::default() }
 }
 
 fn usage_cells(load: &ResourceUsage) -> [String; 2] {
     [format!("{:.1}%", load.cpu), size::format_binary(load.memory)]
 }
 
-fn services(now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
-    let row = |service: &Value| {
-        let tasks: Vec<&Value> =
-            array_items(&now.tasks).iter().filter(|task| task["ServiceID"] == service["ID"]).collect();
-        let mut sum = ResourceUsage::default();
-        for load in tasks.iter().filter_map(|task| loads.get(task["ID"].as_str()?)) {
-            sum.cpu += load.cpu;
-            sum.memory += load.memory;
-        }
-        let [running, desired] =
-            ["RunningTasks", "DesiredTasks"].map(|key| number_or_zero(&service["ServiceStatus"][key]));
-        let is_job = service["JobStatus"].is_object() || service["Skep"]["Schedule"].is_object();
-        let update = &service["UpdateStatus"];
-        let paused = text(&update["State"]).ends_with("paused").then_some(&update["Message"]);
-        let upkeep = service["Skep"]["Troubles"].as_object().and_then(|troubles| troubles.values().next());
-        let waits = || tasks.iter().map(|task| &task["Status"]["Err"]).find(|error| error.is_string());
-        let trouble = paused.or(upkeep).or_else(waits).map(text).unwrap_or_default();
-        let id = text(&service["ID"]);
-        let has_problem = !trouble.is_empty() || (running < desired && !is_job);
-        let first = tasks.iter().find(|task| task["Status"]["State"] == "running");
-        let [cpu, memory] = usage_cells(&sum);
-        Row {
-            cells: vec![text(&service["Spec"]["Name"]), format!("{running}/{desired}"), cpu, memory, trouble],
-            logs: command_args("service logs --follow --tail 100", &[&id]),
-            shell: first.map(|task| command_args("exec -it", &[&text(&task["ID"]), "sh"])).unwrap_or_default(),
-            cpu: sum.cpu,
-            id,
-            has_problem,
-        }
-    };
-    array_items(&now.services).iter().map(row).collect()
+fn service_rows(now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
+    now.services.iter().map(|service| service_row(service, &now.tasks, loads)).collect()
+}
+
+fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, ResourceUsage>) -> Row {
+    let tasks: Vec<&Task> = all_tasks.iter().filter(|task| task.service_id == service.id).collect();
+    let mut sum = ResourceUsage::default();
+    for load in tasks.iter().filter_map(|task| loads.get(&task.id)) {
+        sum.cpu += load.cpu;
+        sum.memory += load.memory;
+    }
+    let status = service.status.clone().unwrap_or_default();
+    let replicas = format!("{}/{}", status.running_tasks, status.desired_tasks);
+    let is_job = service.job_status.is_some() || service.schedule().is_some();
+    let problem = service_problem(service, &tasks).unwrap_or_default();
+    let running = tasks.iter().find(|task| task.status.state == "running");
+    let [cpu, memory] = usage_cells(&sum);
+    Row {
+        id: service.id.clone(),
+        cells: vec![service.spec.name.clone(), replicas, cpu, memory, problem.to_owned()],
+        has_problem: !problem.is_empty() || (status.running_tasks < status.desired_tasks && !is_job),
+        cpu: sum.cpu,
+        logs: command_args("service logs --follow --tail 100", &[&service.id]),
+        shell: running.map(|task| command_args("exec -it", &[&task.id, "sh"])).unwrap_or_default(),
+    }
+}
+
+/// Returns the message of a paused update, or else of a failing background job, or else of a task.
+fn service_problem<'a>(service: &'a Service, tasks: &[&'a Task]) -> Option<&'a str> {
+    if service.update_state().ends_with("paused") {
+        return Some(service.update_message());
+    }
+    let job_error = service.extensions.as_ref().and_then(|extensions| extensions.troubles.values().next());
+    let task_error = || tasks.iter().map(|task| &task.status.err).find(|error| !error.is_empty());
+    job_error.or_else(task_error).map(String::as_str)
 }
 
 fn task_rows(now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
-    let row = |task: &Value| {
-        let id = text(&task["ID"]);
-        let state = text(&task["Status"]["State"]);
-        let load = loads.get(&id).cloned().unwrap_or_default();
-        let node = text(&find_by_id(&now.nodes, &task["NodeID"])["Description"]["Hostname"]);
-        let slot = task["Slot"].as_u64().map_or_else(|| node.clone(), |slot| slot.to_string());
-        let name = format!("{}.{slot}", text(&find_by_id(&now.services, &task["ServiceID"])["Spec"]["Name"]));
-        let trouble = if load.is_near_limit { "near its limit of memory".into() } else { text(&task["Status"]["Err"]) };
-        let [cpu, memory] = usage_cells(&load);
-        Row {
-            has_problem: state != "running" || !trouble.is_empty(),
-            cells: vec![name, node, state, cpu, memory, trouble],
-            logs: command_args("service logs --follow --tail 100", &[&id]),
-            shell: command_args("exec -it", &[&id, "sh"]),
-            cpu: load.cpu,
-            id,
-        }
-    };
-    array_items(&now.tasks).iter().filter(|task| task["Status"]["State"] != "complete").map(row).collect()
+    now.tasks.iter().filter(|task| task.status.state != "complete").map(|task| task_row(task, now, loads)).collect()
+}
+
+fn task_row(task: &Task, now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Row {
+    let load = loads.get(&task.id).cloned().unwrap_or_default();
+    let node = now.node(&task.node_id).map(|node| node.description.hostname.clone()).unwrap_or_default();
+    let service = now.services.iter().find(|service| service.id == task.service_id);
+    let slot = if task.slot > 0 { task.slot.to_string() } else { node.clone() };
+    let name = format!("{}.{slot}", service.map_or("", |service| &service.spec.name));
+    let problem = if load.is_near_limit { "near its limit of memory" } else { &task.status.err };
+    let [cpu, memory] = usage_cells(&load);
+    Row {
+        id: task.id.clone(),
+        cells: vec![name, node, task.status.state.clone(), cpu, memory, problem.to_owned()],
+        has_problem: task.status.state != "running" || !problem.is_empty(),
+        cpu: load.cpu,
+        logs: command_args("service logs --follow --tail 100", &[&task.id]),
+        shell: command_args("exec -it", &[&task.id, "sh"]),
+    }
 }
 
 fn container_rows(loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
@@ -221,6 +230,7 @@ fn container_rows(loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
     use serde_json::json;
 
     fn sample(seconds: u64) -> Sample {
@@ -229,10 +239,11 @@ mod tests {
         let service = |id: &str, running: u64| json!({"ID": id, "Spec": {"Name": format!("{id}\x1b[2J")}, "ServiceStatus": {"RunningTasks": running, "DesiredTasks": 1}});
         let up = json!({"ID": "n", "Hostname": "a", "Seconds": seconds, "Containers": [container("idle", 0), container("work", 500_000_000)]});
         Sample {
-            load: json!({"Nodes": [up, json!({"ID": "m", "Hostname": "b", "Error": "away"})]}),
-            nodes: json!([{"ID": "m", "Status": {"State": "down"}}]),
-            services: json!([service("idle", 1), service("work", 1), service("stuck", 0)]),
-            tasks: json!([task("idle", "running"), task("work", "running"), task("stuck", "pending")]),
+            load: typed(json!({"Nodes": [up, json!({"ID": "m", "Hostname": "b", "Error": "away"})]})),
+            is_manager: true,
+            nodes: typed(json!([{"ID": "m", "Status": {"State": "down"}}])),
+            services: typed(json!([service("idle", 1), service("work", 1), service("stuck", 0)])),
+            tasks: typed(json!([task("idle", "running"), task("work", "running"), task("stuck", "pending")])),
         }
     }
 

@@ -1,0 +1,93 @@
+//! Images.
+
+use crate::{is_default, wire};
+use std::collections::BTreeMap;
+
+wire! {
+    /// An entry of `GET /images/json`. `containers` and `shared_size` are -1 if they were not computed.
+    pub ImageSummary {
+        containers: i64,
+        created: i64,
+        id: String,
+        labels: Option<BTreeMap<String, String>>,
+        parent_id: String,
+        repo_digests: Vec<String>,
+        repo_tags: Vec<String>,
+        shared_size: i64,
+        size: i64,
+        #[serde(skip_serializing_if = "is_default")]
+        virtual_size: i64,
+    }
+}
+
+wire! {
+    /// An entry of `GET /images/NAME/history`.
+    pub HistoryEntry {
+        comment: String,
+        created: i64,
+        created_by: String,
+        id: String,
+        size: u64,
+        tags: Option<Vec<String>>,
+    }
+}
+
+wire! {
+    /// One step of removing an image.
+    pub Removal {
+        #[serde(skip_serializing_if = "is_default")]
+        untagged: Option<String>,
+        #[serde(skip_serializing_if = "is_default")]
+        deleted: Option<String>,
+    }
+}
+
+wire! {
+    /// Response of `GET /distribution/NAME/json`.
+    pub Distribution {
+        descriptor: Descriptor,
+        platforms: Vec<ImagePlatform>,
+    }
+}
+
+wire! {
+    pub Descriptor {
+        #[serde(rename = "digest")]
+        digest: String,
+        #[serde(rename = "mediaType")]
+        media_type: String,
+        #[serde(rename = "size")]
+        size: i64,
+    }
+}
+
+wire! {
+    pub ImagePlatform {
+        #[serde(rename = "architecture")]
+        architecture: String,
+        #[serde(rename = "os")]
+        os: String,
+    }
+}
+
+wire! {
+    /// Response of `GET /skep/images/pin`: the node-built image that a tag resolves to.
+    pub BuiltImage {
+        #[serde(rename = "ImageID")]
+        image_id: Option<String>,
+        /// Set if a worker built the image.
+        worker: Option<String>,
+    }
+}
+
+wire! {
+    /// An entry of `GET /skep/images`: one node's copy of an image.
+    pub ImageCopy {
+        id: String,
+        names: Vec<String>,
+        size: f64,
+        /// The node's hostname.
+        node: String,
+        services: Vec<String>,
+    }
+}

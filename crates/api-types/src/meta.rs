@@ -1,0 +1,48 @@
+//! The ID, version and timestamps that all swarm objects have.
+
+use crate::wire;
+
+wire! {
+    /// The version and timestamps that are flattened into every swarm object.
+    pub Meta {
+        version: Version,
+        created_at: String,
+        updated_at: String,
+    }
+}
+
+wire! {
+    /// An object's version. An update must name the version that it was based on.
+    pub Version {
+        index: u64,
+    }
+}
+
+wire! {
+    /// The ID of a swarm object, as returned when it is created. It can also be read from the whole object.
+    pub ObjectId {
+        #[serde(rename = "ID")]
+        id: String,
+    }
+}
+
+/// Like `wire!`, for a swarm object. Its JSON starts with `ID` and the fields of [`Meta`].
+macro_rules! swarm_object {
+    ($(#[$meta:meta])* pub $name:ident { $( $(#[$field_meta:meta])* $field:ident : $ty:ty ),* $(,)? }) => {
+        $(#[$meta])*
+        #[derive(Debug, Clone, PartialEq, Default, serde::Serialize, serde::Deserialize)]
+        #[serde(default, rename_all = "PascalCase")]
+        pub struct $name {
+            #[serde(rename = "ID", deserialize_with = "skep_api_types::null_is_default")]
+            pub id: String,
+            #[serde(flatten)]
+            pub meta: $crate::meta::Meta,
+            $(
+                #[serde(deserialize_with = "skep_api_types::null_is_default")]
+                $(#[$field_meta])*
+                pub $field: $ty,
+            )*
+        }
+    };
+}
+pub(crate) use swarm_object;

@@ -1,0 +1,97 @@
+//! Networks. Local and swarm networks share one representation.
+
+use crate::{is_default, wire};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+wire! {
+    /// A network in API responses, with fields in Docker's order.
+    pub Network {
+        name: String,
+        id: String,
+        created: String,
+        scope: String,
+        driver: String,
+        #[serde(rename = "EnableIPv4")]
+        /// Absent before API 1.47, where IPv4 is always enabled.
+        enable_ipv4: Option<bool>,
+        #[serde(rename = "EnableIPv6")]
+        enable_ipv6: bool,
+        #[serde(rename = "IPAM")]
+        ipam: Ipam,
+        internal: bool,
+        attachable: bool,
+        ingress: bool,
+        config_from: ConfigFrom,
+        config_only: bool,
+        containers: Option<BTreeMap<String, NetworkContainer>>,
+        options: Option<BTreeMap<String, String>>,
+        labels: Option<BTreeMap<String, String>>,
+        #[serde(skip_serializing_if = "is_default")]
+        peers: Option<Vec<Value>>,
+        #[serde(skip_serializing_if = "is_default")]
+        services: Option<BTreeMap<String, Value>>,
+    }
+}
+
+wire! {
+    pub NetworkContainer {
+        name: String,
+        #[serde(rename = "EndpointID")]
+        endpoint_id: String,
+        mac_address: String,
+        #[serde(rename = "IPv4Address")]
+        ipv4_address: String,
+        #[serde(rename = "IPv6Address")]
+        ipv6_address: String,
+    }
+}
+
+wire! {
+    pub ConfigFrom {
+        network: String,
+    }
+}
+
+wire! {
+    pub Ipam {
+        driver: String,
+        options: Option<BTreeMap<String, String>>,
+        config: Vec<IpamConfig>,
+    }
+}
+
+wire! {
+    pub IpamConfig {
+        #[serde(skip_serializing_if = "is_default")]
+        subnet: String,
+        #[serde(rename = "IPRange", skip_serializing_if = "is_default")]
+        ip_range: String,
+        #[serde(skip_serializing_if = "is_default")]
+        gateway: String,
+        #[serde(rename = "AuxiliaryAddresses", skip_serializing_if = "is_default")]
+        auxiliary: BTreeMap<String, String>,
+    }
+}
+
+wire! {
+    /// Response of `POST /networks/create`.
+    pub NetworkCreated {
+        id: String,
+        warning: String,
+    }
+}
+
+wire! {
+    /// Response of `GET /skep/networks/verify`: the result for one node, or a list of `nodes`.
+    pub Verification {
+        nodes: Option<Vec<Verification>>,
+        hostname: String,
+        /// Why the node could not be queried.
+        error: Option<String>,
+        generation: u64,
+        repairs: u64,
+        differences: Vec<String>,
+        failing: Vec<String>,
+    }
+}

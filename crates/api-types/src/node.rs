@@ -1,0 +1,94 @@
+//! Nodes of the swarm.
+
+use crate::meta::swarm_object;
+use crate::swarm::TlsInfo;
+use crate::{is_default, wire};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+swarm_object! {
+    /// A node of the swarm.
+    pub Node {
+        spec: NodeSpec,
+        description: NodeDescription,
+        status: NodeStatus,
+        #[serde(skip_serializing_if = "is_default")]
+        manager_status: Option<ManagerStatus>,
+    }
+}
+
+wire! {
+    pub NodeSpec {
+        #[serde(skip_serializing_if = "is_default")]
+        name: String,
+        labels: BTreeMap<String, String>,
+        role: String,
+        availability: String,
+    }
+}
+
+wire! {
+    /// What a node reports about itself.
+    pub NodeDescription {
+        hostname: String,
+        platform: NodePlatform,
+        resources: NodeResources,
+        engine: Engine,
+        #[serde(rename = "TLSInfo")]
+        tls_info: TlsInfo,
+    }
+}
+
+wire! {
+    pub NodePlatform {
+        architecture: String,
+        #[serde(rename = "OS")]
+        os: String,
+    }
+}
+
+wire! {
+    pub NodeResources {
+        #[serde(rename = "NanoCPUs")]
+        nano_cpus: i64,
+        memory_bytes: i64,
+        #[serde(rename = "GenericResources", skip_serializing_if = "is_default")]
+        generic: Vec<Value>,
+    }
+}
+
+wire! {
+    pub Engine {
+        engine_version: String,
+        #[serde(skip_serializing_if = "is_default")]
+        labels: BTreeMap<String, String>,
+        plugins: Vec<EnginePlugin>,
+    }
+}
+
+wire! {
+    pub EnginePlugin {
+        name: String,
+        #[serde(rename = "Type")]
+        kind: String,
+    }
+}
+
+wire! {
+    pub NodeStatus {
+        state: String,
+        #[serde(skip_serializing_if = "is_default")]
+        message: String,
+        #[serde(skip_serializing_if = "is_default")]
+        addr: String,
+    }
+}
+
+wire! {
+    pub ManagerStatus {
+        #[serde(skip_serializing_if = "is_default")]
+        leader: bool,
+        reachability: String,
+        addr: String,
+    }
+}

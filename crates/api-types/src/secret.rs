@@ -1,0 +1,27 @@
+//! Secrets and configs, which have the same JSON.
+
+use crate::meta::swarm_object;
+use crate::mount::Driver;
+use crate::{is_default, wire};
+use std::collections::BTreeMap;
+
+swarm_object! {
+    pub SecretOrConfig {
+        spec: SecretOrConfigSpec,
+    }
+}
+
+wire! {
+    pub SecretOrConfigSpec {
+        name: String,
+        labels: BTreeMap<String, String>,
+        /// A config's data in base64. A secret's data is never returned.
+        #[serde(skip_serializing_if = "is_default")]
+        data: Option<String>,
+        /// The external store of a secret. Only Docker has them.
+        #[serde(skip_serializing_if = "is_default")]
+        driver: Option<Driver>,
+        #[serde(skip_serializing_if = "is_default")]
+        templating: Option<Driver>,
+    }
+}

@@ -1,0 +1,100 @@
+//! Volumes, and the swarm's records of their copies.
+
+use crate::{is_default, wire};
+use std::collections::BTreeMap;
+
+wire! {
+    pub Volume {
+        created_at: String,
+        driver: String,
+        labels: Option<BTreeMap<String, String>>,
+        mountpoint: String,
+        name: String,
+        options: Option<BTreeMap<String, String>>,
+        scope: String,
+        /// Docker's field for driver-specific status.
+        #[serde(skip_serializing_if = "is_default")]
+        status: VolumeStatus,
+        #[serde(skip_serializing_if = "is_default")]
+        usage_data: Option<Usage>,
+    }
+}
+
+wire! {
+    /// What skep reports in a volume's `Status`.
+    pub VolumeStatus {
+        /// When another copy of the volume became the current one.
+        #[serde(skip_serializing_if = "is_default")]
+        stale_since: Option<String>,
+        /// The service slot that last used the volume.
+        #[serde(skip_serializing_if = "is_default")]
+        used_by: Option<String>,
+    }
+}
+
+wire! {
+    pub Usage {
+        ref_count: i64,
+        /// The size in bytes, or -1 if unknown.
+        size: i64,
+    }
+}
+
+wire! {
+    /// Response of `GET /volumes`.
+    pub VolumeList {
+        volumes: Vec<Volume>,
+        warnings: Option<Vec<String>>,
+    }
+}
+
+wire! {
+    /// An entry of `GET /skep/volumes`: one node's copy of a volume.
+    pub VolumeCopy {
+        name: String,
+        /// The ID of the swarm's record, if this copy has one.
+        #[serde(rename = "ID")]
+        record_id: Option<String>,
+        /// The copy's role, such as `current`, `stale` or `missing`.
+        #[serde(rename = "Copy")]
+        state: String,
+        #[serde(rename = "NodeID")]
+        node_id: String,
+        /// The node's hostname.
+        node: String,
+        /// Absent if the node is not in the swarm.
+        node_state: Option<String>,
+        services: Vec<String>,
+        last_user: String,
+        size: Option<f64>,
+        backed_up_at: Option<String>,
+        #[serde(rename = "Move")]
+        moving: Option<VolumeMove>,
+        /// Why the volume cannot leave its drained node.
+        drain_obstacle: Option<String>,
+    }
+}
+
+wire! {
+    /// A move of a volume that is in progress or has failed.
+    pub VolumeMove {
+        #[serde(rename = "ID")]
+        id: String,
+        /// The target node's hostname.
+        to: String,
+        phase: String,
+        error: String,
+    }
+}
+
+wire! {
+    /// Response of `POST /skep/volumes/NAME/move`.
+    pub MoveStarted {
+        #[serde(rename = "ID")]
+        id: String,
+        volumes: Vec<String>,
+        /// Absent in version 0.3.
+        #[serde(rename = "ToNodeID")]
+        to_node_id: Option<String>,
+    }
+}

@@ -1,0 +1,83 @@
+//! Decodes the daemon's JSON responses into the types of `skep_api_types`.
+
+use crate::Outcome;
+use anyhow::Context;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// Decodes a response. `null` and an empty body give the type's default, such as an empty list.
+///
+/// # Errors
+/// A field has another JSON type than expected.
+pub(crate) fn decode<T: DeserializeOwned + Default>(json: &Value) -> Outcome<T> {
+    let decoded = Option::<T>::deserialize(json).context("the daemon's response has an unexpected format")?;
+    Ok(decoded.unwrap_or_default())
+}
+
+/// Checks that the response to creating an object of type `kind` has its ID.
+pub(crate) fn require_id(id: String, kind: &str) -> anyhow::Result<String> {
+    anyhow::ensure!(!id.is_empty(), "the daemon returned no {kind} ID");
+    Ok(id)
+}
+
+/// A decoded API object together with its JSON, which keeps the fields that this version does not know. Dereferences to
+/// the decoded object.
+pub(crate) struct WithJson<T> {
+    decoded: T,
+    json: Value,
+}
+
+impl<T: DeserializeOwned + Default> WithJson<T> {
+    /// # Errors
+    /// A field has another JSON type than expected.
+    pub(crate) fn decode(json: Value) -> Outcome<Self> {
+        Ok(Self { decoded: decode(&json)?, json })
+    }
+}
+
+impl<T> WithJson<T> {
+    /// The object as the daemon sent it.
+    pub(crate) fn json(&self) -> &Value {
+        &self.json
+    }
+
+    /// A swarm object's spec as the daemon sent it. An update must start from this, or it would erase unknown fields.
+    pub(crate) fn spec_json(&self) -> &Value {
+        &self.json["Spec"]
+    }
+}
+
+impl<T> std::ops::Deref for WithJson<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.decoded
+    }
+}
+
+/// Decodes a test's JSON literal.
+#[cfg(test)]
+pub(crate) fn typed<T: DeserializeOwned>(json: Value) -> T {
+    serde_json::from_value(json).unwrap()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use skep_api_types::node::Node;
+
+    #[test]
+    fn null_is_an_empty_list_and_a_wrong_type_is_an_error() {
+        assert!(decode::<Vec<Node>>(&Value::Null).unwrap().is_empty());
+        assert!(decode::<Node>(&json!({"ID": 1})).is_err());
+    }
+
+    #[test]
+    fn the_json_of_a_spec_keeps_unknown_fields() {
+        let spec = json!({"Role": "worker", "Future": true});
+        let node = WithJson::<Node>::decode(json!({"Spec": spec})).unwrap();
+        assert_eq!((node.spec.role.as_str(), node.spec_json()), ("worker", &spec));
+    }
+}
