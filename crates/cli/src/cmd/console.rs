@@ -1,6 +1,6 @@
 //! `skep console`: runs the web console and manages its users.
 
-use super::swarm_lock::prompt_secret;
+use super::swarm::lock::prompt_secret;
 use crate::flags::Skep;
 use crate::flags::console::{Account, Console};
 use crate::{Client, Outcome, format, output, terminal};

@@ -2,68 +2,37 @@
 //! contains no business logic.
 
 mod build;
-mod build_check;
-mod build_context;
-mod build_output;
-mod build_progress;
-mod cidfile;
 mod compose;
 pub(crate) mod conflict_retry;
 mod console;
 pub(crate) mod container;
-pub(crate) mod container_files;
-pub(crate) mod container_resources;
 mod context;
-pub(crate) mod copy;
-mod copy_paths;
-mod create;
-mod disk;
 mod image;
-mod image_swarm;
 mod import;
 mod inspect;
 mod login;
 mod manifest;
 mod manual;
 pub(crate) mod network;
-mod network_trace;
 mod node;
-mod node_pretty;
-mod orchestrate;
 mod platform;
 mod plugin;
-pub(crate) mod ports;
-pub(crate) mod process;
 pub(crate) mod registry;
 mod secret;
 mod secret_text;
-mod service;
-mod service_backup;
-mod service_extensions;
-mod service_logs;
-mod service_pretty;
-mod service_progress;
-mod service_response;
-mod service_runs;
-mod service_scale;
-pub(crate) mod service_spec;
-mod service_update;
+pub(crate) mod service;
 pub(crate) mod stack;
 mod swarm;
-mod swarm_backup;
-mod swarm_ca;
-mod swarm_lock;
 pub(crate) mod system;
 mod task;
 mod top;
-mod volume_copies;
-mod volume_loss;
-mod volume_swarm;
+mod volume;
 
+use crate::client::{encode_segment, query};
 use crate::context::ConnectionSettings;
 use crate::flags::container::Top;
 use crate::flags::system::TopArgs;
-use crate::flags::{Skep, Verb};
+use crate::flags::{RemoveFlags, Skep, Verb};
 use crate::{Client, Failure, Outcome, docker_config};
 use anyhow::anyhow;
 use std::ffi::OsString;
@@ -98,17 +67,17 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
     let client = Client::new(host.as_deref(), tls)?;
     let client = &client;
     match verb {
-        Verb::Run(flags) => process::run(client, *flags).await,
-        Verb::Exec(flags) => process::exec(client, flags).await,
-        Verb::Attach(flags) => process::attach(client, &flags).await,
-        Verb::Start(flags) => process::start(client, &flags).await,
-        Verb::Create(flags) => process::create(client, *flags).await,
-        Verb::Commit(flags) => container_files::commit(client, &flags).await,
-        Verb::Cp(flags) => copy::cp(client, &flags).await,
-        Verb::Diff(flags) => container_files::diff(client, &flags).await,
-        Verb::Export(flags) => container_files::export(client, &flags).await,
-        Verb::Stats(flags) => container_resources::stats(client, &flags).await,
-        Verb::Update(flags) => container_resources::update(client, &flags).await,
+        Verb::Run(flags) => container::process::run(client, *flags).await,
+        Verb::Exec(flags) => container::process::exec(client, flags).await,
+        Verb::Attach(flags) => container::process::attach(client, &flags).await,
+        Verb::Start(flags) => container::process::start(client, &flags).await,
+        Verb::Create(flags) => container::process::create(client, *flags).await,
+        Verb::Commit(flags) => container::files::commit(client, &flags).await,
+        Verb::Cp(flags) => container::copy::cp(client, &flags).await,
+        Verb::Diff(flags) => container::files::diff(client, &flags).await,
+        Verb::Export(flags) => container::files::export(client, &flags).await,
+        Verb::Stats(flags) => container::resources::stats(client, &flags).await,
+        Verb::Update(flags) => container::resources::update(client, &flags).await,
         Verb::Ps(flags) => container::list(client, &flags).await,
         Verb::Kill(flags) => container::kill(client, &flags).await,
         Verb::Logs(flags) => container::logs(client, &flags).await,
@@ -149,8 +118,8 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Rmi(flags) => image::remove(client, &flags).await,
         Verb::Tag(flags) => image::tag(client, &flags).await,
         Verb::Image(verb) => image::dispatch(client, verb).await,
-        Verb::Network(verb) => network::dispatch_network(client, verb).await,
-        Verb::Volume(verb) => network::volumes(client, verb).await,
+        Verb::Network(verb) => network::dispatch(client, verb).await,
+        Verb::Volume(verb) => volume::dispatch(client, verb).await,
         Verb::Plugin(verb) => plugin::dispatch(client, verb).await,
         Verb::Swarm(verb) => swarm::dispatch(client, verb).await,
         Verb::Node(verb) => node::dispatch(client, verb).await,
@@ -197,6 +166,23 @@ where
         }
     }
     if failed { Err(Failure::Code(1)) } else { Ok(()) }
+}
+
+/// Removes each named object of one `kind`, such as `networks`, and prints its name.
+async fn remove_each(client: &Client, flags: &RemoveFlags, kind: &str) -> Outcome {
+    let options = query(&[("force", if flags.force { "1" } else { "" })]);
+    let options = &options;
+    for_each(&flags.names, |name| async move {
+        client.delete(&format!("/{kind}/{}{options}", encode_segment(name))).await?;
+        Ok(Some(name.to_owned()))
+    })
+    .await
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("{warning}");
+    }
 }
 
 /// Asks the user to confirm a destructive action. `force` skips the prompt and returns `true`.

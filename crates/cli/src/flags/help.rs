@@ -51,7 +51,7 @@ fn extend_argument_help(arg: Arg, path: &str) -> Arg {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::service_spec::split_words;
+    use crate::cmd::service::spec::split_words;
     use crate::flags::Skep;
 
     /// Subcommands that are unsupported or have their own help.

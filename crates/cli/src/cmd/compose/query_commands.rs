@@ -5,8 +5,9 @@ use super::observed_state::ProjectContainer;
 use super::{Context, labels};
 use crate::cell::text;
 use crate::client::{encode_segment, query};
+use crate::cmd::container::{copy, resources};
 use crate::cmd::system::parse_time_argument;
-use crate::cmd::{self, container, container_resources, copy};
+use crate::cmd::{self, container};
 use crate::flags::compose::{Commit, Cp, Events, Export, Images, Port, Stats, Version, Volumes};
 use crate::flags::{container as container_flags, container_files, container_resources as tune_flags};
 use crate::format::{Listing, table};
@@ -179,7 +180,7 @@ pub(super) async fn stats(context: &Context<'_>, flags: Stats) -> Outcome {
         no_trunc: flags.no_trunc,
         containers: running,
     };
-    container_resources::stats(context.client, &flags).await
+    resources::stats(context.client, &flags).await
 }
 
 pub(super) async fn commit(context: &Context<'_>, flags: Commit) -> Outcome {
@@ -191,12 +192,12 @@ pub(super) async fn commit(context: &Context<'_>, flags: Commit) -> Outcome {
         container: context.one(&flags.service, flags.index).await?.id,
         reference: flags.reference,
     };
-    cmd::container_files::commit(context.client, &flags).await
+    cmd::container::files::commit(context.client, &flags).await
 }
 
 pub(super) async fn export(context: &Context<'_>, flags: Export) -> Outcome {
     let container = context.one(&flags.service, flags.index).await?.id;
-    cmd::container_files::export(context.client, &container_files::Export { output: flags.output, container }).await
+    cmd::container::files::export(context.client, &container_files::Export { output: flags.output, container }).await
 }
 
 /// `compose volumes`: lists the project's volumes, or only those mounted by the given services.
@@ -216,7 +217,7 @@ pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
         ),
     };
     list.volumes.retain(|volume| mounted.as_ref().is_none_or(|names| names.contains(&volume.name)));
-    cmd::network::show_volumes(list.volumes, &flags.format, flags.quiet)
+    cmd::volume::show_volumes(list.volumes, &flags.format, flags.quiet)
 }
 
 pub(super) fn version(flags: &Version) -> Outcome {

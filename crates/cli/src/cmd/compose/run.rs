@@ -4,7 +4,7 @@ use super::body::{self, ContainerKind};
 use super::converge::{Options, converge_project};
 use super::order::{self, check_supported};
 use super::{Context, execute, images, labels, networks_volumes, progress, start_order};
-use crate::cmd::process;
+use crate::cmd::container::process;
 use crate::flags::compose::{Attach, ConvergeFlags, Exec, Run};
 use crate::flags::container as container_flags;
 use crate::flags::container::CreateFlags;

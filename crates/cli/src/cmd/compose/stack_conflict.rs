@@ -66,7 +66,7 @@ pub(super) async fn check(client: &Client, verb: &Verb, name: &str) -> Outcome {
         return Ok(());
     }
     if SameNameStack::find(client, name).await?.is_none() {
-        return crate::cmd::volume_swarm::warn_of_data_elsewhere(client, name).await;
+        return crate::cmd::volume::copies::warn_of_data_elsewhere(client, name).await;
     }
     Err(anyhow!(
         "project {name} has the name of the running stack {name}, and its containers would write to that stack's \

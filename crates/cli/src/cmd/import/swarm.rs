@@ -7,7 +7,7 @@ use crate::cell::text;
 use crate::client::{encode_segment, query};
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::registry::credentials;
-use crate::cmd::service_response::post_spec;
+use crate::cmd::service::response::post_spec;
 use crate::flags::swarm::Import;
 use crate::{Client, Outcome};
 use anyhow::anyhow;

@@ -1,7 +1,7 @@
 //! Waits until a deployed stack has converged, showing its progress.
 
 use super::objects;
-use crate::cmd::service_progress::{ServiceProgress, UP_TO_DATE, compute_progress, monitor_period};
+use crate::cmd::service::progress::{ServiceProgress, UP_TO_DATE, compute_progress, monitor_period};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use skep_api_types::service::Service as ApiService;

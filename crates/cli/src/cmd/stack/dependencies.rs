@@ -1,6 +1,6 @@
 //! Implements `depends_on` for stacks: a service is deployed only after its dependencies meet their conditions.
 
-use crate::cmd::service_progress::{self, ServiceProgress};
+use crate::cmd::service::progress::{self, ServiceProgress};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use skep_compose::{Condition, Dependency, Service};
@@ -38,7 +38,7 @@ async fn wait_for_dependency(
     };
     let mut told = String::new();
     loop {
-        let (_, progress) = service_progress::fetch_progress(client, &needed.name).await?;
+        let (_, progress) = progress::fetch_progress(client, &needed.name).await?;
         let line = match evaluate_condition(&progress, dependency.condition) {
             DependencyStatus::Reached => return Ok(()),
             DependencyStatus::Failed(reason) => {
@@ -86,7 +86,7 @@ fn evaluate_condition(progress: &ServiceProgress, condition: Condition) -> Depen
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::service_progress::compute_progress;
+    use crate::cmd::service::progress::compute_progress;
     use crate::response::typed;
     use serde_json::{Value, json};
     use skep_api_types::task::Task;

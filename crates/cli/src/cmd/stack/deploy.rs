@@ -6,8 +6,8 @@ use super::{compare, converge, dependencies, diff, files, objects, remove, valid
 use crate::cell::text;
 use crate::client::{Payload, encode_segment, query};
 use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
-use crate::cmd::service_progress::stopped_update_message;
-use crate::cmd::{registry, service_response};
+use crate::cmd::service::progress::stopped_update_message;
+use crate::cmd::{print_warnings, registry};
 use crate::flags::stack::Deploy;
 use crate::{Client, Failure, Outcome, parse};
 use anyhow::anyhow;
@@ -185,7 +185,7 @@ async fn deploy_service(
     let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     // The service is stored by now, so an unreadable body only costs its warnings.
     let response: ServiceResponse = serde_json::from_slice(&bytes).unwrap_or_default();
-    service_response::print_warnings(&response.warnings);
+    print_warnings(&response.warnings);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use super::json_diff::{self, Line};
 use super::{compare, objects, resolve};
 use crate::client::encode_segment;
-use crate::cmd::service_progress::stopped_update_message;
+use crate::cmd::service::progress::stopped_update_message;
 use crate::flags::stack::Deploy;
 use crate::{Client, Failure, Outcome};
 use console::style;

@@ -1,0 +1,236 @@
+//! Packs the build context: the directory without its ignored files, plus the Dockerfile, which may be outside it.
+
+use crate::flags::image::Build;
+use crate::pack::{Pack, PackProgress};
+use anyhow::{Context, anyhow};
+use serde_json::{Map, Value};
+use skep_model::ignore::Ignore;
+use std::hash::{BuildHasher, Hasher};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+const DOCKERFILE: &str = "Dockerfile";
+const IGNORE_FILE: &str = ".dockerignore";
+/// Size of a tar block. The first block is enough to tell an archive from text.
+const BLOCK_BYTES: usize = 512;
+/// Magic numbers of gzip, bzip2, xz and zstd.
+const COMPRESSION_MAGIC: [&[u8]; 4] =
+    [&[0x1f, 0x8b, 0x08], b"BZh", &[0xfd, b'7', b'z', b'X', b'Z', 0], &[0x28, 0xb5, 0x2f, 0xfd]];
+
+/// The directory in the archive that holds the `--build-context` directories.
+const NAMED_CONTEXTS_DIR: &str = ".skep-contexts";
+/// Prefixes that identify a build context as a URL or Git remote.
+const URL_PREFIXES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git@", "github.com/"];
+
+/// A build context, ready to be sent to the daemon.
+pub(super) struct BuildContext {
+    /// The URL from which the daemon fetches the context, or empty if it is uploaded.
+    pub(super) address: String,
+    /// The named contexts, in the format of the daemon's `contexts` parameter.
+    pub(super) named: Map<String, Value>,
+    pub(super) reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
+    /// The Dockerfile's path in the archive, or empty for the default.
+    pub(super) dockerfile: String,
+    pub(super) packing: PackProgress,
+}
+
+pub(super) async fn prepare_context(flags: &Build) -> anyhow::Result<BuildContext> {
+    let (named, folders) = parse_named_contexts(&flags.build_context)?;
+    if is_remote_context(&flags.context) {
+        if flags.file.as_deref() == Some("-") {
+            return Err(anyhow!("the Dockerfile of {} is there, not on the standard input", flags.context));
+        }
+        let dockerfile = flags.file.clone().unwrap_or_default();
+        if !folders.is_empty() {
+            return Err(anyhow!("--build-context takes no folders when the context is behind an address"));
+        }
+        let packed = context_from_pack((Pack::default(), dockerfile))?;
+        return Ok(BuildContext { address: flags.context.clone(), named, ..packed });
+    }
+    if flags.context == "-" {
+        if !folders.is_empty() {
+            return Err(anyhow!("--build-context takes no folders when the context is the standard input"));
+        }
+        return Ok(BuildContext { named, ..from_stdin(flags).await? });
+    }
+    let folder = Path::new(&flags.context)
+        .canonicalize()
+        .with_context(|| format!("unable to prepare context: path \"{}\" not found", flags.context))?;
+    if !folder.is_dir() {
+        return Err(anyhow!("unable to prepare context: context must be a directory: {}", folder.display()));
+    }
+    let (mut pack, dockerfile) = pack_directory(folder, flags.file.as_deref(), std::io::stdin())?;
+    pack.also = folders;
+    Ok(BuildContext { named, ..context_from_pack((pack, dockerfile))? })
+}
+
+/// Reads only the Dockerfile, and returns its name and content.
+pub(super) fn read_dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
+    if is_remote_context(&flags.context) {
+        return Err(anyhow!("only a Dockerfile of this machine can be looked at without a build"));
+    }
+    let found = Dockerfile::find(Path::new(&flags.context), flags.file.as_deref(), std::io::stdin())?;
+    let name = found
+        .path
+        .as_deref()
+        .and_then(Path::file_name)
+        .map_or_else(|| DOCKERFILE.into(), |name| name.to_string_lossy());
+    let text = match (&found.path, found.source) {
+        (_, DockerfileSource::Elsewhere(text)) => text,
+        (Some(path), DockerfileSource::Inside(_)) => std::fs::read(path).with_context(|| path.display().to_string())?,
+        (None, DockerfileSource::Inside(_)) => Vec::new(),
+    };
+    Ok((name.into_owned(), String::from_utf8_lossy(&text).into_owned()))
+}
+
+fn is_remote_context(context: &str) -> bool {
+    URL_PREFIXES.iter().any(|start| context.starts_with(start)) && !Path::new(context).exists()
+}
+
+/// Parses `--build-context` flags into the daemon's parameter and the directories to send.
+fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
+    let mut named = Map::new();
+    let mut folders = Vec::new();
+    for (number, text) in given.iter().enumerate() {
+        let (name, value) = text
+            .split_once('=')
+            .with_context(|| format!("--build-context {text}: give NAME=FOLDER, or an address or image"))?;
+        if value.contains("://") || is_remote_context(value) {
+            named.insert(name.to_owned(), value.into());
+            continue;
+        }
+        let source = Path::new(value).canonicalize().with_context(|| format!("--build-context {text}"))?;
+        let rules = read_ignore_file(&source.join(IGNORE_FILE))?.unwrap_or_default();
+        let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
+        let entry = format!("{NAMED_CONTEXTS_DIR}/{number}");
+        named.insert(name.to_owned(), format!("folder:{entry}").into());
+        folders.push(Pack { source, name: Some(entry.into()), ignore, ..Pack::default() });
+    }
+    Ok((named, folders))
+}
+
+fn context_from_pack((pack, dockerfile): (Pack, String)) -> anyhow::Result<BuildContext> {
+    let (reader, packing) = pack.start();
+    let address = String::new();
+    let named = Map::new();
+    Ok(BuildContext { address, named, reader: Box::new(reader), dockerfile, packing })
+}
+
+/// Reads the context for `build -` from stdin, which holds either an archive or a bare Dockerfile.
+async fn from_stdin(flags: &Build) -> anyhow::Result<BuildContext> {
+    let mut input = tokio::io::stdin();
+    let mut first = Vec::new();
+    (&mut input).take(BLOCK_BYTES as u64).read_to_end(&mut first).await.context("read the standard input")?;
+    if is_archive(&first) {
+        let reader = Box::new(AsyncReadExt::chain(std::io::Cursor::new(first), input));
+        let dockerfile = flags.file.clone().unwrap_or_default();
+        let address = String::new();
+        let named = Map::new();
+        return Ok(BuildContext { address, named, reader, dockerfile, packing: PackProgress::default() });
+    }
+    if flags.file.is_some() {
+        return Err(anyhow!("the standard input is a Dockerfile, and --file names another: leave one out"));
+    }
+    input.read_to_end(&mut first).await.context("read the standard input")?;
+    context_from_pack((Pack { texts: vec![(DOCKERFILE.to_owned(), first)], ..Pack::default() }, String::new()))
+}
+
+fn is_archive(first: &[u8]) -> bool {
+    let is_tar = || tar::Header::from_byte_slice(first).cksum().is_ok_and(|sum| sum == tar_header_checksum(first));
+    COMPRESSION_MAGIC.iter().any(|magic| first.starts_with(magic)) || (first.len() == BLOCK_BYTES && is_tar())
+}
+
+/// Computes a tar header's checksum: the sum of its bytes, with the checksum field counted as spaces.
+fn tar_header_checksum(block: &[u8]) -> u32 {
+    let byte = |(at, byte): (usize, &u8)| u32::from(if (148..156).contains(&at) { b' ' } else { *byte });
+    block.iter().enumerate().map(byte).sum()
+}
+
+/// Prepares the archive of a context directory, and returns it with the Dockerfile's path in it. A Dockerfile from
+/// outside the directory is added under a name that is hidden from `COPY`.
+fn pack_directory(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
+    let dockerfile = Dockerfile::find(&folder, file, input)?;
+    // A Dockerfile-specific ignore file takes precedence over `.dockerignore`.
+    let own = dockerfile.path.as_deref().map_or(Ok(None), |path| read_ignore_file(&with_suffix(path, IGNORE_FILE)))?;
+    let rules = match own {
+        Some(rules) => rules,
+        None => read_ignore_file(&folder.join(IGNORE_FILE))?.unwrap_or_default(),
+    };
+    let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
+    let mut pack = Pack { source: folder, ignore, always: vec![IGNORE_FILE.to_owned()], ..Pack::default() };
+    match dockerfile.source {
+        DockerfileSource::Inside(name) => {
+            pack.always.extend([name.clone(), format!("{name}{IGNORE_FILE}")]);
+            Ok((pack, name))
+        }
+        DockerfileSource::Elsewhere(text) => {
+            let name = format!(".dockerfile.{:016x}", std::hash::RandomState::new().build_hasher().finish());
+            let own_rules = format!("{name}{IGNORE_FILE}");
+            let rules = format!("{rules}\n{name}\n{own_rules}\n");
+            pack.texts = vec![(name.clone(), text), (own_rules, rules.into_bytes())];
+            Ok((pack, name))
+        }
+    }
+}
+
+struct Dockerfile {
+    /// `None` if the Dockerfile was read from stdin.
+    path: Option<PathBuf>,
+    source: DockerfileSource,
+}
+
+enum DockerfileSource {
+    /// A Dockerfile inside the context, by its relative path.
+    Inside(String),
+    /// The content of a Dockerfile from outside the context.
+    Elsewhere(Vec<u8>),
+}
+
+impl Dockerfile {
+    fn find(folder: &Path, file: Option<&str>, mut input: impl Read) -> anyhow::Result<Self> {
+        let path = match file {
+            Some("-") => {
+                let mut text = Vec::new();
+                input.read_to_end(&mut text).context("read the standard input")?;
+                return Ok(Self { path: None, source: DockerfileSource::Elsewhere(text) });
+            }
+            Some(file) => {
+                let found = Path::new(file).canonicalize().or_else(|_| folder.join(file).canonicalize());
+                found.with_context(|| {
+                    format!("unable to prepare context: unable to evaluate symlinks in Dockerfile path: {file}")
+                })?
+            }
+            // If there is no Dockerfile, the daemon reports the error.
+            None => [DOCKERFILE, "dockerfile"]
+                .into_iter()
+                .find_map(|name| folder.join(name).canonicalize().ok())
+                .unwrap_or_else(|| folder.join(DOCKERFILE)),
+        };
+        let source = match path.strip_prefix(folder) {
+            Ok(inside) => DockerfileSource::Inside(inside.to_string_lossy().into_owned()),
+            Err(_) => DockerfileSource::Elsewhere(std::fs::read(&path).with_context(|| path.display().to_string())?),
+        };
+        Ok(Self { path: Some(path), source })
+    }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+/// Reads an ignore file. Returns `None` if it does not exist.
+fn read_ignore_file(path: &Path) -> anyhow::Result<Option<String>> {
+    match std::fs::read(path) {
+        // Decode lossily, because comments may use a legacy encoding.
+        Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(anyhow!("{}: {error}", path.display())),
+    }
+}
+
+#[cfg(test)]
+#[path = "context_tests.rs"]
+mod tests;

@@ -1,0 +1,347 @@
+//! `build`: uploads the build context and shows the progress.
+
+mod check;
+mod context;
+mod output;
+mod progress;
+
+use skep_api_types::system::PruneReport;
+use crate::client::{Payload, add_parameter, query};
+use crate::flags::build_limits::BuildLimits;
+use crate::flags::builder::{Builder, Prune};
+use crate::flags::image::Build;
+use crate::{Client, Outcome, humanize, parse, stream};
+use anyhow::{Context, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE};
+use hyper::Method;
+use output::Output;
+use progress::{Live, Plain, failure_summary};
+use serde_json::{Map, Value, json};
+use skep_units::size;
+use std::collections::BTreeMap;
+use std::slice;
+
+/// Maximum total size of the encoded build secrets, which are sent in a header.
+const SECRETS_BYTES_MAX: usize = 160 << 10;
+
+pub(crate) async fn dispatch(client: &Client, verb: Builder) -> Outcome {
+    match verb {
+        Builder::Build(flags) => build(client, *flags).await,
+        Builder::Prune(flags) => prune(client, &flags).await,
+    }
+}
+
+/// The style of progress output.
+enum ProgressDisplay {
+    Nothing,
+    /// Prints the classic builder's output lines as they arrive.
+    Classic,
+    Plain(Plain),
+    Live(Box<Live>),
+}
+
+impl ProgressDisplay {
+    fn of(flags: &Build) -> anyhow::Result<Self> {
+        let is_terminal = crate::terminal::output_is_terminal();
+        Ok(match flags.progress.as_str() {
+            _ if flags.quiet => Self::Classic,
+            "auto" if is_terminal => Self::Live(Box::default()),
+            "auto" | "classic" => Self::Classic,
+            "plain" => Self::Plain(Plain::default()),
+            "tty" if is_terminal => Self::Live(Box::default()),
+            "tty" => return Err(anyhow!("the output is no terminal: use --progress plain")),
+            other => return Err(anyhow!("invalid progress mode {other}: use auto, plain, tty or classic")),
+        })
+    }
+}
+
+pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
+    if flags.check {
+        return check::check(client, &flags).await;
+    }
+    if flags.push && flags.tag.is_empty() {
+        return Err(anyhow!("tag is needed when pushing to registry: give --tag REGISTRY/NAME").into());
+    }
+    let output = flags.output.as_deref().map(Output::parse).transpose()?.flatten();
+    let mut shown = match &output {
+        // Progress output would corrupt the archive on stdout.
+        Some(output) if output.is_stdout() => ProgressDisplay::Nothing,
+        _ => ProgressDisplay::of(&flags)?,
+    };
+    let headers = build_headers(&flags)?;
+    let context = context::prepare_context(&flags).await?;
+    let mut options = options(client, &flags, &context.dockerfile, !matches!(shown, ProgressDisplay::Classic))?;
+    if output.is_none() {
+        for tag in &flags.tag {
+            add_parameter(&mut options, "t", tag);
+        }
+    }
+    if !context.named.is_empty() {
+        add_parameter(&mut options, "contexts", &Value::Object(context.named).to_string());
+    }
+    if !context.address.is_empty() {
+        add_parameter(&mut options, "remote", &context.address);
+    }
+    let payload = Payload::Stream { reader: context.reader, content_type: "application/x-tar" };
+    let sent = client.send(Method::POST, &format!("/build{options}"), &headers, payload).await;
+    let answer = context.packing.explain(sent)?;
+    let mut image_id = String::new();
+    let mut images = Vec::new();
+    let told = stream::for_each_json_line(answer, |line| {
+        stream::check_progress_error(&line)?;
+        if let Some(id) = line["aux"]["ID"].as_str() {
+            id.clone_into(&mut image_id);
+        }
+        if let Some(ids) = line["aux"]["Images"].as_array() {
+            images = ids.iter().filter_map(Value::as_str).map(str::to_owned).collect();
+            return Ok(());
+        }
+        match &mut shown {
+            ProgressDisplay::Nothing => {}
+            ProgressDisplay::Classic => print_classic_progress(&line),
+            ProgressDisplay::Plain(plain) => print!("{}", plain.show(&line["aux"])),
+            ProgressDisplay::Live(live) => live.show(&line["aux"]),
+        }
+        Ok(())
+    })
+    .await;
+    let failed = match &shown {
+        ProgressDisplay::Nothing | ProgressDisplay::Classic => None,
+        ProgressDisplay::Plain(plain) => failure_summary(plain),
+        ProgressDisplay::Live(live) => live.end(),
+    };
+    if let (Err(_), Some(text)) = (&told, failed) {
+        eprint!("{text}");
+    }
+    context.packing.explain(told)?;
+    if let Some(output) = output {
+        output.fetch(client, if images.is_empty() { slice::from_ref(&image_id) } else { &images }, &flags.tag).await?;
+    } else if !matches!(shown, ProgressDisplay::Classic) {
+        println!("Successfully built {}", humanize::short_id(&image_id));
+        flags.tag.iter().for_each(|tag| println!("Successfully tagged {tag}"));
+    }
+    for tag in flags.tag.iter().filter(|_| flags.push) {
+        super::registry::push_images(client, &super::registry::with_default_tag(tag), &images, flags.quiet).await?;
+    }
+    if let Some(path) = &flags.iidfile {
+        std::fs::write(path, image_id).with_context(|| path.clone())?;
+    }
+    Ok(())
+}
+
+fn print_classic_progress(line: &Value) {
+    if let Some(text) = line["stream"].as_str() {
+        print!("{text}");
+    } else if let Some(status) = line["status"].as_str() {
+        println!("{status}");
+    }
+}
+
+fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> anyhow::Result<String> {
+    let arguments: Map<String, Value> = flags
+        .build_arg
+        .iter()
+        .map(|arg| match arg.split_once('=') {
+            Some((key, value)) => (key.to_owned(), value.into()),
+            None => (arg.clone(), std::env::var(arg).map_or(Value::Null, Value::String)),
+        })
+        .collect();
+    let memory = flags.memory.as_deref().map(parse::bytes).transpose()?.unwrap_or(0).to_string();
+    let shm = flags.shm_size.as_deref().map(parse::bytes).transpose()?.unwrap_or(0).to_string();
+    let one = |on: bool| if on { "1" } else { "" };
+    let agents = parse_ssh_agents(client, &flags.ssh)?;
+    let mut options = query(&[
+        ("dockerfile", dockerfile),
+        ("buildargs", &Value::Object(arguments).to_string()),
+        ("labels", &parse::options(&flags.label).to_string()),
+        ("target", &flags.target),
+        ("nocache", one(flags.no_cache)),
+        ("cachefrom", &json!(parse_cache_sources(&flags.cache_from)?).to_string()),
+        ("pull", one(flags.pull)),
+        ("q", one(flags.quiet)),
+        ("steps", one(steps)),
+        ("rules", "buildkit"),
+        ("ssh", &agents),
+        ("networkmode", &flags.network),
+        ("platform", &flags.platform),
+        ("memory", &memory),
+        ("shmsize", &shm),
+        ("cpushares", &flags.cpu_shares.to_string()),
+        ("rm", one(flags.rm)),
+        ("forcerm", one(flags.force_rm)),
+    ]);
+    for (name, value) in limit_parameters(&flags.limits)? {
+        add_parameter(&mut options, name, &value);
+    }
+    for host in &flags.add_host {
+        add_parameter(&mut options, "extrahosts", host);
+    }
+    Ok(options)
+}
+
+/// Returns query parameters for the limits that were set. The others are omitted, because a daemon may reject
+/// parameters it does not know.
+fn limit_parameters(flags: &BuildLimits) -> anyhow::Result<Vec<(&'static str, String)>> {
+    let swap = flags.memory_swap.as_deref().map(parse::swap_bytes).transpose()?.unwrap_or(0);
+    let ulimits = flags.ulimit.iter().map(|limit| parse::ulimit(limit)).collect::<anyhow::Result<Vec<_>>>()?;
+    let given = [
+        ("memswap", swap.to_string()),
+        ("cpuperiod", flags.cpu_period.to_string()),
+        ("cpuquota", flags.cpu_quota.to_string()),
+        ("cpusetcpus", flags.cpuset_cpus.clone()),
+        ("cpusetmems", flags.cpuset_mems.clone()),
+        ("cgroupparent", flags.cgroup_parent.clone()),
+        ("ulimits", json!(ulimits).to_string()),
+        ("securityopt", json!(flags.security_opt).to_string()),
+        ("squash", if flags.squash { "1".into() } else { String::new() }),
+        ("isolation", flags.isolation.clone()),
+    ];
+    Ok(given.into_iter().filter(|(_, value)| !matches!(value.as_str(), "" | "0" | "[]")).collect())
+}
+
+/// Parses `--cache-from` values (`name` or `type=registry,ref=name`) into image names.
+fn parse_cache_sources(given: &[String]) -> anyhow::Result<Vec<String>> {
+    given
+        .iter()
+        .map(|text| {
+            if !text.contains('=') {
+                return Ok(text.clone());
+            }
+            let pairs: BTreeMap<&str, &str> = text.split(',').filter_map(|pair| pair.split_once('=')).collect();
+            match (pairs.get("type"), pairs.get("ref")) {
+                (Some(&"registry") | None, Some(name)) => Ok((*name).to_owned()),
+                _ => Err(anyhow!("--cache-from {text}: only images are used (type=registry,ref=NAME)")),
+            }
+        })
+        .collect()
+}
+
+/// Parses `--ssh` values into a JSON map from ID to agent socket path. The daemon connects to the sockets itself.
+fn parse_ssh_agents(client: &Client, given: &[String]) -> anyhow::Result<String> {
+    if given.is_empty() {
+        return Ok(String::new());
+    }
+    if !client.host().starts_with("unix://") {
+        return Err(anyhow!("--ssh needs a daemon on this machine"));
+    }
+    let mut agents = Map::new();
+    for text in given {
+        let (id, path) = match text.split_once('=') {
+            Some((id, path)) => (id, path.to_owned()),
+            None => {
+                let path = std::env::var("SSH_AUTH_SOCK");
+                (text.as_str(), path.map_err(|_| anyhow!("--ssh {text}: no agent runs (SSH_AUTH_SOCK is not set)"))?)
+            }
+        };
+        let kind = std::fs::metadata(&path).with_context(|| path.clone())?.file_type();
+        if !std::os::unix::fs::FileTypeExt::is_socket(&kind) {
+            return Err(anyhow!("--ssh {text}: {path} is no agent's socket; add the key to an agent"));
+        }
+        agents.insert(id.to_owned(), path.into());
+    }
+    Ok(Value::Object(agents).to_string())
+}
+
+fn build_headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
+    let mut headers = Vec::new();
+    let auths = crate::docker_config::DockerConfig::read_or_warn().all_credentials();
+    if !auths.is_empty() {
+        headers.push(("X-Registry-Config", URL_SAFE.encode(Value::Object(auths).to_string())));
+    }
+    if !flags.secret.is_empty() {
+        let mut secrets = Map::new();
+        for text in &flags.secret {
+            let (id, content) = read_secret(text)?;
+            secrets.insert(id, STANDARD.encode(content).into());
+        }
+        let encoded = STANDARD.encode(Value::Object(secrets).to_string());
+        if encoded.len() > SECRETS_BYTES_MAX {
+            return Err(anyhow!("the secrets are too large: {} KiB are allowed", SECRETS_BYTES_MAX * 9 / 16 / 1024));
+        }
+        headers.push(("X-Skep-Build-Secrets", encoded));
+    }
+    Ok(headers)
+}
+
+/// Reads a secret given as `id=x[,src=file|,env=NAME]`. Without a source, uses the environment variable or file named
+/// like the ID.
+fn read_secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
+    let mut id = "";
+    let mut file = None;
+    let mut variable = None;
+    for pair in text.split(',') {
+        match pair.split_once('=') {
+            Some(("id", value)) => id = value,
+            Some(("src" | "source", value)) => file = Some(value),
+            Some(("env", value)) => variable = Some(value),
+            Some(("type", "file" | "env")) => {}
+            _ => {
+                return Err(anyhow!("--secret {text}: unexpected {pair:?} (id=NAME,src=FILE or id=NAME,env=VARIABLE)"));
+            }
+        }
+    }
+    if id.is_empty() {
+        return Err(anyhow!("--secret {text}: an id is required"));
+    }
+    if variable.is_none() && file.is_none() && std::env::var_os(id).is_some() {
+        variable = Some(id);
+    }
+    let content = match variable {
+        Some(name) => std::env::var(name).with_context(|| format!("--secret {id}: variable {name}"))?.into_bytes(),
+        None => {
+            let path = file.unwrap_or(id);
+            std::fs::read(path).with_context(|| format!("--secret {id}: {path}"))?
+        }
+    };
+    Ok((id.to_owned(), content))
+}
+
+pub(crate) async fn prune(client: &Client, flags: &Prune) -> Outcome {
+    let warning = match flags.all {
+        true => "This will remove all build cache.",
+        false => "This will remove all build caches that no build uses.",
+    };
+    if !super::confirm(flags.force, warning) {
+        return Ok(());
+    }
+    let keep = flags.keep_storage.as_deref().map(parse::bytes).transpose()?.map_or(String::new(), |n| n.to_string());
+    let options = query(&[
+        ("all", if flags.all { "1" } else { "" }),
+        ("keep-storage", &keep),
+        ("filters", &crate::client::encode_filters(&flags.filter)?),
+    ]);
+    let report: PruneReport = client.post_as(&format!("/build/prune{options}"), Value::Null).await?;
+    for id in &report.caches_deleted {
+        println!("{id}");
+    }
+    println!("Total reclaimed space: {}", size::format_decimal(report.space_reclaimed));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_come_from_files_and_variables() {
+        let dir = std::env::temp_dir().join(format!("skep-cli-secret-{}", std::process::id()));
+        std::fs::write(&dir, "content").unwrap();
+        let path = dir.to_string_lossy();
+        assert_eq!(read_secret(&format!("id=a,src={path}")).unwrap(), ("a".into(), b"content".to_vec()));
+        std::fs::remove_file(&dir).unwrap();
+        assert!(!read_secret("id=PATH").unwrap().1.is_empty());
+        assert!(
+            read_secret("src=x").is_err()
+                && read_secret("id=a,nope=b").is_err()
+                && read_secret("id=a,src=/nope/x").is_err()
+        );
+    }
+
+    #[test]
+    fn cache_sources_are_images() {
+        let given = ["a:1".to_owned(), "type=registry,ref=b".to_owned()];
+        assert_eq!(parse_cache_sources(&given).unwrap(), ["a:1", "b"]);
+        assert!(parse_cache_sources(&["type=gha".to_owned()]).is_err());
+    }
+}

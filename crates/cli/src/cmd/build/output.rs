@@ -1,0 +1,111 @@
+//! `build --output`: exports the build result to local files.
+
+use crate::client::{Payload, add_parameter, query};
+use crate::cmd::container::copy;
+use crate::{Client, Outcome, stream};
+use anyhow::{Context, anyhow};
+use hyper::Method;
+use std::path::PathBuf;
+
+/// The format of a build's output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum OutputFormat {
+    Folder,
+    Tar,
+    /// An image archive for `load`, which is also an OCI layout.
+    Image,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Output {
+    form: OutputFormat,
+    /// The destination path, or `-` for stdout.
+    to: String,
+}
+
+impl Output {
+    /// Parses `FOLDER`, `-` or `type=TYPE,dest=PATH`. Returns `None` if the result is to be stored as an image in the
+    /// daemon, which is the default.
+    pub(super) fn parse(text: &str) -> anyhow::Result<Option<Self>> {
+        let output = |form, to: &str| Ok(Some(Self { form, to: to.to_owned() }));
+        if text == "-" {
+            return output(OutputFormat::Tar, text);
+        }
+        if !text.contains('=') {
+            return output(OutputFormat::Folder, text);
+        }
+        let mut kind = "";
+        let mut to = None;
+        for pair in text.split(',') {
+            match pair.split_once('=') {
+                Some(("type", value)) => kind = value,
+                Some(("dest", value)) => to = Some(value),
+                _ => return Err(anyhow!("--output {text}: {pair} is not understood: give type=TYPE,dest=PATH")),
+            }
+        }
+        match (kind, to) {
+            ("local", Some(to)) => output(OutputFormat::Folder, to),
+            ("tar", to) => output(OutputFormat::Tar, to.unwrap_or("-")),
+            ("docker" | "oci", Some(to)) => output(OutputFormat::Image, to),
+            ("oci", None) => output(OutputFormat::Image, "-"),
+            ("docker" | "image", None) => Ok(None),
+            ("local", None) => Err(anyhow!("--output {text}: dest=FOLDER is needed")),
+            _ => Err(anyhow!("--output {text}: the types are local, tar, docker and oci")),
+        }
+    }
+
+    pub(super) fn is_stdout(&self) -> bool {
+        self.to == "-" && self.form != OutputFormat::Folder
+    }
+
+    /// Downloads the build result to the destination. Multiple `images` are the platform variants of one image.
+    pub(super) async fn fetch(&self, client: &Client, images: &[String], names: &[String]) -> Outcome {
+        let form = match self.form {
+            OutputFormat::Image if images.len() > 1 => "platforms",
+            OutputFormat::Image => "",
+            OutputFormat::Folder | OutputFormat::Tar => "files",
+        };
+        let (first, others) = images.split_first().context("the daemon told of no image")?;
+        let mut options = query(&[("names", first), ("form", form)]);
+        for image in others {
+            add_parameter(&mut options, "names", image);
+        }
+        for name in names.iter().filter(|_| self.form == OutputFormat::Image) {
+            add_parameter(&mut options, "as", name);
+        }
+        let answer = client.send(Method::GET, &format!("/images/get{options}"), &[], Payload::Empty).await?;
+        if self.is_stdout() {
+            return stream::print_body(answer).await;
+        }
+        if self.form != OutputFormat::Folder {
+            let file = tokio::fs::File::create(&self.to).await.with_context(|| self.to.clone())?;
+            return stream::download(answer, file).await.map(drop);
+        }
+        let folder = PathBuf::from(&self.to);
+        std::fs::create_dir_all(&folder).with_context(|| self.to.clone())?;
+        stream::read_blocking(answer, move |reader| copy::extract(reader, &folder, false)).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outputs_are_folders_files_or_images_here() {
+        let check = |text: &str, form, to: &str| {
+            assert_eq!(Output::parse(text).unwrap(), Some(Output { form, to: to.into() }), "{text}");
+        };
+        check("out", OutputFormat::Folder, "out");
+        check("-", OutputFormat::Tar, "-");
+        check("type=local,dest=x", OutputFormat::Folder, "x");
+        check("type=tar", OutputFormat::Tar, "-");
+        check("type=oci,dest=x.tar", OutputFormat::Image, "x.tar");
+        assert_eq!(Output::parse("type=docker").unwrap(), None);
+        for (text, expect) in
+            [("type=local", "dest=FOLDER"), ("type=registry", "the types are"), ("type=tar,push=true", "push=true")]
+        {
+            assert!(Output::parse(text).unwrap_err().to_string().contains(expect), "{text}");
+        }
+    }
+}

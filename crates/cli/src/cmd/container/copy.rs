@@ -1,0 +1,302 @@
+//! `cp`: copies files between a container and the host as a tar stream.
+
+use super::copy_paths::{Target, split_container_path, unpack_target};
+use crate::client::{Payload, encode_segment, query};
+use crate::flags::container_files::Cp;
+use crate::pack::{Pack, PackProgress};
+use crate::{Client, Failure, Outcome, stream};
+use anyhow::{Context, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::Method;
+use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+use serde_json::Value;
+use skep_units::size;
+use std::io::{BufReader, BufWriter, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+
+/// Buffer size of the pipe between the threads that rename and unpack entries.
+const PIPE_BUFFER_BYTES: usize = 64 * 1024;
+/// The directory bit of Go's `os.FileMode`. `MODE_LINK` is the symlink bit.
+const MODE_DIR: u64 = 1 << 31;
+const MODE_LINK: u64 = 1 << 27;
+/// Maximum number of symlinks followed inside a container.
+const SYMLINKS_MAX: usize = 8;
+
+pub(crate) async fn cp(client: &Client, flags: &Cp) -> Outcome {
+    match (split_container_path(&flags.source), split_container_path(&flags.destination)) {
+        ((Some(_), _), (Some(_), _)) => Err(anyhow!("copying between containers is not supported").into()),
+        ((None, _), (None, _)) => Err(anyhow!("must specify at least one container source").into()),
+        ((Some(container), path), (None, target)) => copy_from_container(client, flags, container, path, target).await,
+        ((None, path), (Some(container), target)) => copy_to_container(client, flags, path, container, target).await,
+    }
+}
+
+async fn copy_from_container(client: &Client, flags: &Cp, container: &str, path: &str, target: &str) -> Outcome {
+    let mut path = path.to_owned();
+    if flags.follow_link {
+        path = follow_symlinks(client, container, &path).await?.0;
+    }
+    let answer = archive(client, Method::GET, container, &path, false, Payload::Empty).await?;
+    let is_folder = parse_file_mode(answer.headers())? & MODE_DIR != 0;
+    if target == "-" {
+        return stream::print_body(answer).await;
+    }
+    let landing = unpack_target(&path, is_folder, target, local_target(target)).map_err(Failure::from)?;
+    let folder = PathBuf::from(&landing.folder);
+    let keep_owner = flags.archive;
+    let unpacking = move |reader: &mut dyn Read| unpack(reader, &folder, landing.rename, keep_owner);
+    let bytes = stream::read_blocking(answer, unpacking).await?;
+    report_copied(flags, bytes, target);
+    Ok(())
+}
+
+async fn copy_to_container(client: &Client, flags: &Cp, path: &str, container: &str, target: &str) -> Outcome {
+    let (target, state) = resolve_destination(client, container, target).await?;
+    let body: Box<dyn tokio::io::AsyncRead + Send + Sync + Unpin>;
+    let folder;
+    let mut packing = PackProgress::default();
+    if path == "-" {
+        if state != Target::Folder {
+            return Err(anyhow!("destination \"{container}:{target}\" must be a directory").into());
+        }
+        body = Box::new(tokio::io::stdin());
+        folder = target.clone();
+    } else {
+        let source = if flags.follow_link { std::fs::canonicalize(path) } else { Ok(PathBuf::from(path)) };
+        let source = source.with_context(|| format!("lstat {path}"))?;
+        let seen = std::fs::symlink_metadata(&source).with_context(|| format!("lstat {path}"))?;
+        let landing = unpack_target(path, seen.is_dir(), &target, state).map_err(Failure::from)?;
+        folder = landing.folder.clone();
+        let name = landing.rename.unwrap_or_else(|| base_name(path));
+        let (packed, progress) = Pack { source, name: Some(name.into()), ..Pack::default() }.start();
+        body = Box::new(packed);
+        packing = progress;
+    }
+    let payload = Payload::Stream { reader: body, content_type: "application/x-tar" };
+    packing.explain(archive(client, Method::PUT, container, &folder, flags.archive, payload).await)?;
+    report_copied(flags, packing.bytes(), &format!("{container}:{target}"));
+    Ok(())
+}
+
+fn report_copied(flags: &Cp, bytes: u64, target: &str) {
+    if !flags.quiet && flags.source != "-" {
+        eprintln!("Successfully copied {} to {target}", size::format_decimal(bytes as f64));
+    }
+}
+
+async fn archive(
+    client: &Client,
+    method: Method,
+    container: &str,
+    path: &str,
+    as_user: bool,
+    payload: Payload,
+) -> Outcome<hyper::Response<hyper::body::Incoming>> {
+    let overwrite = if method == Method::PUT { "true" } else { "" };
+    let options = query(&[
+        ("path", path),
+        ("noOverwriteDirNonDir", overwrite),
+        ("copyUIDGID", if as_user { "true" } else { "" }),
+    ]);
+    client.send(method, &format!("/containers/{}/archive{options}", encode_segment(container)), &[], payload).await
+}
+
+/// Resolves a destination path inside the container, and returns it with the kind of file there.
+async fn resolve_destination(client: &Client, container: &str, path: &str) -> Outcome<(String, Target)> {
+    match follow_symlinks(client, container, path).await {
+        Ok((path, true)) => Ok((path, Target::Folder)),
+        Ok((path, false)) => Ok((path, Target::File)),
+        // A HEAD response has no body, so only the status is available.
+        Err(Failure::Api(error)) if error.status == 404 => {
+            // Check whether the path or the container itself is missing.
+            client.get(&format!("/containers/{}/json", encode_segment(container))).await?;
+            Ok((path.to_owned(), Target::Nothing))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Follows symlinks in a container. Returns the final path and whether it is a directory.
+async fn follow_symlinks(client: &Client, container: &str, path: &str) -> Outcome<(String, bool)> {
+    let mut path = path.to_owned();
+    for _ in 0..SYMLINKS_MAX {
+        let answer = archive(client, Method::HEAD, container, &path, false, Payload::Empty).await?;
+        let seen = parse_stat_header(answer.headers())?;
+        let mode = seen["mode"].as_u64().unwrap_or(0);
+        if mode & MODE_LINK == 0 {
+            return Ok((path, mode & MODE_DIR != 0));
+        }
+        let link = seen["linkTarget"].as_str().unwrap_or_default();
+        let parent = Path::new(&path).parent().unwrap_or_else(|| Path::new("/"));
+        path = parent.join(link).to_string_lossy().into_owned();
+    }
+    Err(anyhow!("{path}: too many symbolic links").into())
+}
+
+fn parse_stat_header(headers: &hyper::HeaderMap) -> anyhow::Result<Value> {
+    let header = headers.get("X-Docker-Container-Path-Stat").context("the daemon did not say what the path is")?;
+    Ok(serde_json::from_slice(&STANDARD.decode(header.as_bytes()).context("a malformed path stat")?)?)
+}
+
+fn parse_file_mode(headers: &hyper::HeaderMap) -> anyhow::Result<u64> {
+    Ok(parse_stat_header(headers)?["mode"].as_u64().unwrap_or(0))
+}
+
+fn local_target(path: &str) -> Target {
+    match std::fs::metadata(path) {
+        Ok(seen) if seen.is_dir() => Target::Folder,
+        Ok(_) => Target::File,
+        Err(_) => Target::Nothing,
+    }
+}
+
+fn base_name(path: &str) -> String {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.into());
+    absolute.file_name().map_or_else(|| ".".into(), |name| name.to_string_lossy().into_owned())
+}
+
+/// Unpacks an archive into `folder`. If `rename` is set, it replaces the name of the top-level entry.
+fn unpack(reader: &mut dyn Read, folder: &Path, rename: Option<String>, keep_owner: bool) -> anyhow::Result<()> {
+    let Some(name) = rename else { return extract(reader, folder, keep_owner) };
+    let (renamed, writer) = std::io::pipe()?;
+    std::thread::scope(|scope| {
+        let extracting =
+            scope.spawn(|| extract(BufReader::with_capacity(PIPE_BUFFER_BYTES, renamed), folder, keep_owner));
+        let result = rename_entries(reader, BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer), &name);
+        let extracted = extracting.join().map_err(|_| anyhow!("the archive could not be read"))?;
+        extracted.and(result)
+    })
+}
+
+/// Extracts a tar archive into `folder`. The tar crate skips entries that would escape the directory.
+pub(crate) fn extract(reader: impl Read, folder: &Path, keep_owner: bool) -> anyhow::Result<()> {
+    let mut archive = tar::Archive::new(reader);
+    archive.set_preserve_permissions(true);
+    archive.set_preserve_ownerships(keep_owner);
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let is_inside = entry.unpack_in(folder)?;
+        if is_inside && let Some(kind) = special_file_type(entry.header().entry_type()) {
+            create_special_file(&entry, folder, kind)?;
+        }
+    }
+    Ok(())
+}
+
+fn special_file_type(kind: tar::EntryType) -> Option<SFlag> {
+    match kind {
+        tar::EntryType::Fifo => Some(SFlag::S_IFIFO),
+        tar::EntryType::Char => Some(SFlag::S_IFCHR),
+        tar::EntryType::Block => Some(SFlag::S_IFBLK),
+        _ => None,
+    }
+}
+
+/// Creates a FIFO or device node in place of the empty file that the tar crate extracted for it.
+fn create_special_file(entry: &tar::Entry<'_, impl Read>, folder: &Path, kind: SFlag) -> anyhow::Result<()> {
+    let name = entry.path()?.into_owned();
+    let place = folder.join(name.components().filter(|part| matches!(part, Component::Normal(_))).collect::<PathBuf>());
+    let header = entry.header();
+    let made = std::fs::metadata(&place)?;
+    // A FIFO has no device numbers, and some tar writers leave those fields blank.
+    let number = |field: std::io::Result<Option<u32>>| field.ok().flatten().unwrap_or_default().into();
+    let device = makedev(number(header.device_major()), number(header.device_minor()));
+    std::fs::remove_file(&place)?;
+    mknod(&place, kind, Mode::empty(), device).with_context(|| format!("cannot create {}", place.display()))?;
+    std::os::unix::fs::chown(&place, Some(made.uid()), Some(made.gid()))?;
+    std::fs::set_permissions(&place, made.permissions())?;
+    Ok(())
+}
+
+/// Rewrites an archive with its top-level entry renamed to `name`, adjusting hard link targets too.
+fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) -> anyhow::Result<()> {
+    let mut archive = tar::Archive::new(reader);
+    let mut renamed = tar::Builder::new(writer);
+    // The first entry is the top-level one. Its name is empty for a directory's contents and for the root directory.
+    let mut topmost = None;
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let topmost = *topmost.get_or_insert(normal_components(&entry.path()?).count());
+        let path = replace_top_level(name, &entry.path()?, topmost);
+        if path == Path::new(".") {
+            continue;
+        }
+        let mut header = entry.header().clone();
+        let link = entry.link_name()?.map(std::borrow::Cow::into_owned);
+        match (header.entry_type(), link) {
+            (tar::EntryType::Link, Some(link)) => {
+                renamed.append_link(&mut header, path, replace_top_level(name, &link, topmost))?;
+            }
+            (tar::EntryType::Symlink, Some(link)) => renamed.append_link(&mut header, path, link)?,
+            _ => renamed.append_data(&mut header, path, &mut entry)?,
+        }
+    }
+    Ok(renamed.finish()?)
+}
+
+fn normal_components(path: &Path) -> impl Iterator<Item = Component<'_>> {
+    path.components().filter(|part| !matches!(part, Component::CurDir | Component::RootDir))
+}
+
+/// Replaces the first `topmost` components of `path` with `name`.
+fn replace_top_level(name: &str, path: &Path, topmost: usize) -> PathBuf {
+    normal_components(path).skip(topmost).fold(PathBuf::from(name), |path, part| path.join(part))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Builds an archive with these entries. Names that end in a slash are directories.
+    fn archive(names: &[&str]) -> Vec<u8> {
+        let mut archive = tar::Builder::new(Vec::new());
+        for name in names {
+            let mut header = tar::Header::new_gnu();
+            let kind = if name.ends_with('/') { tar::EntryType::Directory } else { tar::EntryType::Regular };
+            header.set_entry_type(kind);
+            header.set_mode(0o755);
+            header.set_size(0);
+            // Write the name directly, as the daemon does. The tar builder would reject the root's name.
+            header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+            header.set_cksum();
+            archive.append(&header, std::io::empty()).unwrap();
+        }
+        archive.into_inner().unwrap()
+    }
+
+    #[test]
+    fn what_is_copied_gets_the_destinations_name() {
+        let check = |names: &[&str], name: &str, expect: &[&str]| {
+            let mut renamed = Vec::new();
+            rename_entries(&*archive(names), &mut renamed, name).unwrap();
+            let mut renamed = tar::Archive::new(&*renamed);
+            let entries = renamed.entries().unwrap();
+            let found: Vec<String> =
+                entries.map(|entry| entry.unwrap().path().unwrap().to_string_lossy().into_owned()).collect();
+            assert_eq!(found, expect, "{names:?} as {name}");
+        };
+        check(&["d/", "d/one"], "x", &["x", "x/one"]);
+        check(&["./", "./one", "./sub/two"], "x", &["x", "x/one", "x/sub/two"]);
+        check(&["./", "./one"], ".", &["one"]);
+        check(&["/", "/bin/", "/bin/sh"], "x", &["x", "x/bin", "x/bin/sh"]);
+        check(&["one"], "x", &["x"]);
+    }
+
+    #[test]
+    fn pipes_arrive_as_pipes() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut archive = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Fifo);
+        header.set_mode(0o620);
+        header.set_size(0);
+        header.set_mtime(1);
+        archive.append_data(&mut header, "deep/pipe", std::io::empty()).unwrap();
+        extract(&*archive.into_inner().unwrap(), folder.path(), false).unwrap();
+        let made = std::fs::metadata(folder.path().join("deep/pipe")).unwrap();
+        assert!(std::os::unix::fs::FileTypeExt::is_fifo(&made.file_type()));
+        assert_eq!(made.mode() & 0o777, 0o620);
+    }
+}

@@ -1,0 +1,310 @@
+//! `run`, `create`, `start`, `exec` and `attach`: the subcommands that connect a terminal to a process.
+
+use super::cidfile::IdFile;
+use super::create as create_body;
+use crate::client::{ApiError, encode_segment, query};
+use crate::cmd::registry;
+use crate::detach::DetachKeys;
+use crate::flags::container::{Attach, Create, CreateFlags, Exec, Run, Start};
+use crate::response::require_id;
+use crate::stream::{self, End, Input};
+use crate::terminal::{self, RawMode};
+use crate::{Client, Failure, Outcome, parse};
+use anyhow::{Context, anyhow};
+use http_body_util::BodyExt;
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use skep_api_types::container::{ContainerCreated, ExecState, IdResponse, WaitResponse};
+
+/// Docker's exit codes for a container that could not be started.
+const CANNOT_RUN: i32 = 125;
+const CANNOT_INVOKE: i32 = 126;
+const NOT_FOUND: i32 = 127;
+
+pub(crate) async fn create(client: &Client, flags: Create) -> Outcome {
+    let body = create_body::body(&flags.create, false, flags.rm)?;
+    println!("{}", create_container(client, &flags.create, body).await?);
+    Ok(())
+}
+
+pub(crate) async fn run(client: &Client, flags: Run) -> Outcome {
+    let attach = !flags.detach;
+    if attach && flags.create.tty && flags.create.interactive && !terminal::input_is_terminal() {
+        return Err(anyhow!("the input device is not a TTY").into());
+    }
+    let started = async {
+        let body = create_body::body(&flags.create, attach, flags.rm)?;
+        let id = create_container(client, &flags.create, body).await?;
+        if flags.detach {
+            client.post(&format!("/containers/{id}/start"), Value::Null).await?;
+            println!("{id}");
+            return Ok(());
+        }
+        run_attached(client, &flags, &id).await
+    };
+    match started.await {
+        Err(Failure::Api(error)) => {
+            let text = error.to_string();
+            let end = if text.ends_with('.') { "" } else { "." };
+            eprintln!("skep: {text}{end}\nSee 'skep run --help'.");
+            Err(Failure::Code(start_error_code(&error)))
+        }
+        Err(Failure::Other(error)) => {
+            eprintln!("skep: {error:#}");
+            Err(Failure::Code(CANNOT_RUN))
+        }
+        other => other,
+    }
+}
+
+fn start_error_code(error: &ApiError) -> i32 {
+    let text = &error.message;
+    if text.contains("executable file not found") || text.contains("no such file or directory") {
+        NOT_FOUND
+    } else if text.contains("permission denied") || text.contains("is a directory") {
+        CANNOT_INVOKE
+    } else {
+        CANNOT_RUN
+    }
+}
+
+/// Starts a created container with its streams attached, and exits with the container's exit code.
+pub(crate) async fn run_attached(client: &Client, flags: &Run, id: &str) -> Outcome {
+    let create = &flags.create;
+    let wants = |name: &str| {
+        if create.attach.is_empty() || create.attach.iter().any(|a| a.eq_ignore_ascii_case(name)) { "1" } else { "" }
+    };
+    let stdin = if create.interactive { wants("stdin") } else { "" };
+    let keys = DetachKeys::of(&flags.detach_keys)?;
+    let attach = query(&[
+        ("stream", "1"),
+        ("stdin", stdin),
+        ("stdout", wants("stdout")),
+        ("stderr", wants("stderr")),
+        ("detachKeys", &flags.detach_keys),
+    ]);
+    let (stream, multiplexed) = client.hijack(&format!("/containers/{id}/attach{attach}"), Value::Null).await?;
+    let end = PendingWait::of(client, id, if flags.rm { "removed" } else { "next-exit" }).await?;
+    client.post(&format!("/containers/{id}/start"), Value::Null).await?;
+    let session = Session {
+        path: format!("/containers/{id}"),
+        tty: create.tty,
+        with_input: !stdin.is_empty(),
+        keys,
+        signals_to: (flags.sig_proxy && !create.tty).then(|| id.to_owned()),
+    };
+    match session.run(client, stream, multiplexed).await? {
+        End::Output => end.exit().await,
+        End::Detached => Ok(()),
+    }
+}
+
+/// An attach session that connects the terminal or standard streams to a process.
+struct Session {
+    /// The API path of the container or exec, used to resize its TTY.
+    path: String,
+    tty: bool,
+    with_input: bool,
+    keys: DetachKeys,
+    /// The container to forward this process's signals to.
+    signals_to: Option<String>,
+}
+
+impl Session {
+    async fn run<T>(self, client: &Client, stream: TokioIo<T>, multiplexed: bool) -> Outcome<End>
+    where
+        T: hyper::rt::Read + hyper::rt::Write + Send + Unpin + 'static,
+    {
+        let raw = if self.tty && self.with_input { RawMode::enter() } else { None };
+        let resize = self.tty.then(|| stream::sync_tty_size(client.clone(), self.path));
+        let signals = self.signals_to.map(|id| stream::forward_signals(client.clone(), id));
+        let input = match (self.with_input, self.tty) {
+            (false, _) => Input::Nothing,
+            (true, false) => Input::Piped,
+            (true, true) => Input::Typed(self.keys),
+        };
+        let end = stream::connect(stream, multiplexed, input).await;
+        for task in [resize, signals].into_iter().flatten() {
+            task.abort();
+        }
+        drop(raw);
+        end
+    }
+}
+
+/// A pending `wait` request. It is sent before the container can exit, since the container may be removed right
+/// afterwards.
+struct PendingWait(hyper::Response<hyper::body::Incoming>);
+
+impl PendingWait {
+    async fn of(client: &Client, id: &str, condition: &str) -> Outcome<Self> {
+        let path = format!("/containers/{id}/wait?condition={condition}");
+        client.send(http::Method::POST, &path, &[], crate::client::Payload::Empty).await.map(Self)
+    }
+
+    /// Waits for the container to exit, and returns its exit code as the command's outcome.
+    async fn exit(self) -> Outcome {
+        let bytes = self.0.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
+        exit_outcome(&serde_json::from_slice(&bytes).context("cannot read the container's exit status")?)
+    }
+}
+
+fn exit_outcome(wait: &WaitResponse) -> Outcome {
+    if !wait.error.message.is_empty() {
+        return Err(anyhow!("{}", wait.error.message).into());
+    }
+    match wait.status_code {
+        Some(0) => Ok(()),
+        Some(code) => Err(Failure::Code(i32::try_from(code).unwrap_or(CANNOT_RUN))),
+        None => Err(anyhow!("the daemon did not say how the container ended").into()),
+    }
+}
+
+async fn create_container(client: &Client, flags: &CreateFlags, body: Value) -> Outcome<String> {
+    if !matches!(flags.pull.as_str(), "always" | "missing" | "never") {
+        return Err(anyhow!(
+            "invalid pull option: '{}': must be one of \"always\", \"missing\" or \"never\"",
+            flags.pull
+        )
+        .into());
+    }
+    let id_file = flags.cidfile.as_deref().filter(|path| !path.is_empty()).map(IdFile::create).transpose()?;
+    let image = flags.words[0].clone();
+    let pull = || registry::pull_to_stderr(client, &image, &flags.platform, flags.quiet);
+    if flags.pull == "always" {
+        pull().await?;
+    }
+    let path = format!("/containers/create{}", query(&[("name", &flags.name), ("platform", &flags.platform)]));
+    let created: ContainerCreated = match client.post_as(&path, body.clone()).await {
+        Err(Failure::Api(ApiError { status: 404, message }))
+            if flags.pull == "missing" && message.contains("No such image") =>
+        {
+            eprintln!("Unable to find image '{}' locally", registry::with_default_tag(&image));
+            pull().await?;
+            client.post_as(&path, body).await?
+        }
+        other => other?,
+    };
+    for warning in &created.warnings {
+        eprintln!("WARNING: {warning}");
+    }
+    let id = require_id(created.id, "container")?;
+    if let Some(file) = id_file {
+        file.write(&id)?;
+    }
+    Ok(id)
+}
+
+pub(crate) async fn start(client: &Client, flags: &Start) -> Outcome {
+    if !flags.attach && !flags.interactive {
+        return crate::cmd::for_each(&flags.names, |name| async move {
+            client.post(&format!("/containers/{}/start", encode_segment(name)), Value::Null).await?;
+            Ok(Some(name.to_owned()))
+        })
+        .await;
+    }
+    let [name] = flags.names.as_slice() else {
+        return Err(anyhow!("you cannot start and attach multiple containers at once").into());
+    };
+    let container = client.container(name).await?;
+    let id = container.id;
+    let keys = DetachKeys::of(&flags.detach_keys)?;
+    let stdin = if flags.interactive { "1" } else { "" };
+    let attach =
+        [("stream", "1"), ("stdin", stdin), ("stdout", "1"), ("stderr", "1"), ("detachKeys", &flags.detach_keys)];
+    let (stream, multiplexed) =
+        client.hijack(&format!("/containers/{id}/attach{}", query(&attach)), Value::Null).await?;
+    let is_removed = container.host_config.auto_remove;
+    let end = PendingWait::of(client, &id, if is_removed { "removed" } else { "next-exit" }).await?;
+    client.post(&format!("/containers/{id}/start"), Value::Null).await?;
+    let tty = container.config.tty;
+    let path = format!("/containers/{id}");
+    let signals_to = (flags.sig_proxy && !tty).then_some(id);
+    let session = Session { path, tty, with_input: flags.interactive, keys, signals_to };
+    match session.run(client, stream, multiplexed).await? {
+        End::Output => end.exit().await,
+        End::Detached => Ok(()),
+    }
+}
+
+pub(crate) async fn attach(client: &Client, flags: &Attach) -> Outcome {
+    let container = client.container(&flags.container).await?;
+    let why = match &container.state {
+        state if state.paused => "You cannot attach to a paused container, unpause it first",
+        state if state.restarting => "You cannot attach to a restarting container, wait until it is running",
+        state if !state.running => "You cannot attach to a stopped container, start it first",
+        _ => "",
+    };
+    if !why.is_empty() {
+        return Err(anyhow!("{why}").into());
+    }
+    let id = container.id;
+    let keys = DetachKeys::of(&flags.detach_keys)?;
+    let tty = container.config.tty;
+    let with_input = !flags.no_stdin && container.config.open_stdin;
+    let attach = query(&[
+        ("stream", "1"),
+        ("stdin", if with_input { "1" } else { "" }),
+        ("stdout", "1"),
+        ("stderr", "1"),
+        ("detachKeys", &flags.detach_keys),
+    ]);
+    let end = PendingWait::of(client, &id, "not-running").await?;
+    let (stream, multiplexed) = client.hijack(&format!("/containers/{id}/attach{attach}"), Value::Null).await?;
+    let path = format!("/containers/{id}");
+    let signals_to = (flags.sig_proxy && !tty).then_some(id);
+    match (Session { path, tty, with_input, keys, signals_to }).run(client, stream, multiplexed).await? {
+        End::Output => end.exit().await,
+        End::Detached => Err(detach_error()),
+    }
+}
+
+/// Returns Docker's error for detaching from a running process.
+fn detach_error() -> Failure {
+    anyhow!("read escape sequence").into()
+}
+
+pub(crate) async fn exec(client: &Client, flags: Exec) -> Outcome {
+    if flags.tty && flags.interactive && !terminal::input_is_terminal() {
+        return Err(anyhow!("the input device is not a TTY").into());
+    }
+    let keys = DetachKeys::of(&flags.detach_keys)?;
+    let mut body = json!({
+        "Cmd": flags.words[1..],
+        "Env": parse::environment(&flags.env, &flags.env_file)?,
+        "User": flags.user,
+        "WorkingDir": flags.workdir,
+        "Tty": flags.tty,
+        "Privileged": flags.privileged,
+        "AttachStdin": flags.interactive && !flags.detach,
+        "AttachStdout": !flags.detach,
+        "AttachStderr": !flags.detach,
+        "DetachKeys": flags.detach_keys,
+    });
+    let size = terminal::size().filter(|_| flags.tty);
+    if let Some((height, width)) = size {
+        body["ConsoleSize"] = json!([height, width]);
+    }
+    let created: IdResponse =
+        client.post_as(&format!("/containers/{}/exec", encode_segment(&flags.words[0])), body).await?;
+    let id = require_id(created.id, "exec")?;
+    let mut start = json!({"Detach": flags.detach, "Tty": flags.tty});
+    if let Some((height, width)) = size {
+        start["ConsoleSize"] = json!([height, width]);
+    }
+    if flags.detach {
+        client.post(&format!("/exec/{id}/start"), start).await?;
+        return Ok(());
+    }
+    let (stream, multiplexed) = client.hijack(&format!("/exec/{id}/start"), start).await?;
+    let path = format!("/exec/{id}");
+    let session = Session { path, tty: flags.tty, with_input: flags.interactive, keys, signals_to: None };
+    if session.run(client, stream, multiplexed).await? == End::Detached {
+        return Err(detach_error());
+    }
+    let exec: ExecState = client.get_as(&format!("/exec/{id}/json")).await?;
+    match exec.exit_code {
+        Some(0) | None => Ok(()),
+        Some(code) => Err(Failure::Code(i32::try_from(code).unwrap_or(CANNOT_RUN))),
+    }
+}

@@ -1,0 +1,311 @@
+//! The `service` subcommands.
+
+mod backup;
+mod extensions;
+mod logs;
+mod orchestrate;
+mod pretty;
+pub(crate) mod progress;
+pub(crate) mod response;
+mod runs;
+mod scale;
+pub(crate) mod spec;
+mod update;
+
+use super::conflict_retry::retry_on_conflict;
+use super::inspect::{SERVICE, inspect_kind};
+use super::{for_each, task};
+use crate::cell::text;
+use crate::client::{Payload, encode_filters, encode_segment, query};
+use crate::flags::ListFlags;
+use crate::flags::service::{Create, Rollback, Service as Verb};
+use crate::flags::service_settings::ConvergenceFlags;
+use crate::flags::service_update::Update;
+use crate::format::Listing;
+use crate::response::decode;
+use crate::{Client, Failure, Outcome, humanize, raw_format};
+use hyper::Method;
+use progress::converge;
+use response::{fetch_spec, mode, post_spec};
+use serde_json::{Value, json};
+use skep_api_types::image::{BuiltImage, Distribution, ImagePlatform};
+use skep_api_types::service::{PortConfig, Service, ServiceStatus};
+
+pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
+    match verb {
+        Verb::Backup(flags) => backup::run(client, &flags).await,
+        Verb::Create(flags) => create(client, &flags).await,
+        Verb::Inspect(flags) if flags.pretty => {
+            for name in &flags.names {
+                let path = format!("/services/{}?insertDefaults=true", encode_segment(name));
+                let service: Box<Service> = client.get_as(&path).await?;
+                pretty::print(client, &service).await?;
+            }
+            Ok(())
+        }
+        Verb::Inspect(flags) => inspect_kind(client, &flags.names, &flags.format, &SERVICE).await,
+        Verb::Logs(flags) => logs::logs(client, &flags).await,
+        Verb::Ls(flags) => list(client, &flags).await,
+        Verb::Ps(mut flags) => {
+            // Only `service ps -q` prints full IDs. `node ps` and `stack ps` truncate them.
+            flags.list.no_trunc |= flags.list.quiet;
+            task::print_tasks_of(client, &flags.services, "service", &flags.list, !flags.no_resolve).await
+        }
+        Verb::Rebalance(flags) => orchestrate::rebalance(client, &flags).await,
+        Verb::Rm(names) => {
+            for_each(&names.names, |name| async move {
+                client.delete(&format!("/services/{}", encode_segment(name))).await?;
+                Ok(Some(name.to_owned()))
+            })
+            .await
+        }
+        Verb::Rollback(flags) => rollback(client, &flags).await,
+        Verb::Run(flags) => runs::run(client, &flags).await,
+        Verb::Runs(flags) => runs::list(client, &flags).await,
+        Verb::Restart(flags) => scale::restart(client, &flags).await,
+        Verb::Scale(flags) => scale::scale(client, &flags).await,
+        Verb::Start(flags) => scale::start(client, &flags).await,
+        Verb::Stop(flags) => scale::stop(client, &flags).await,
+        Verb::Update(flags) => update(client, &flags).await,
+        Verb::Why(flags) => orchestrate::why(client, &flags).await,
+    }
+}
+
+async fn create(client: &Client, flags: &Create) -> Outcome {
+    let mut spec = spec::build_spec(flags)?;
+    for (kind, field, given) in [("secret", "Secrets", &flags.secret), ("config", "Configs", &flags.config)] {
+        let mut references = Vec::new();
+        for text in given {
+            references.push(spec::resolve_file_reference(client, text, kind).await?);
+        }
+        spec["TaskTemplate"]["ContainerSpec"][field] = references.into();
+    }
+    if !flags.no_resolve_image {
+        pin_image_digest(client, &mut spec).await?;
+    }
+    let headers = registry_auth(&spec, flags.with_registry_auth);
+    let id = post_spec(client, "/services/create", &headers, spec).await?.id;
+    println!("{id}");
+    wait_for_convergence(client, &id, &flags.convergence).await
+}
+
+fn image_of(spec: &Value) -> String {
+    text(&spec["TaskTemplate"]["ContainerSpec"]["Image"])
+}
+
+/// Returns the header with the credentials that nodes use to pull the image. Empty unless `wanted` is set.
+fn registry_auth(spec: &Value, wanted: bool) -> Vec<(&'static str, String)> {
+    if wanted { super::registry::auth_header(&image_of(spec)) } else { Vec::new() }
+}
+
+/// Pins the spec's image to its registry digest, so that all nodes run the same image.
+pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outcome {
+    let image = super::registry::with_default_tag(&image_of(spec));
+    if image.contains('@') {
+        return Ok(());
+    }
+    spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone().into();
+    let path = format!("/distribution/{}/json", image.split('/').map(encode_segment).collect::<Vec<_>>().join("/"));
+    match client.request_json(Method::GET, &path, &super::registry::auth_header(&image), Payload::Empty).await {
+        Ok(response) => {
+            let distribution: Distribution = decode(&response)?;
+            let digest = &distribution.descriptor.digest;
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = format!("{image}@{digest}").into();
+            let platforms = image_platforms(&distribution);
+            if !platforms.is_empty() {
+                spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.into();
+            }
+        }
+        // The image was built on a node, so the managers pin it by its content.
+        Err(Failure::Api(_))
+            if find_built_image(client, &image, "").await.is_ok_and(|built| built.image_id.is_some()) => {}
+        Err(Failure::Api(_)) => eprintln!(
+            "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
+        ),
+        Err(failure) => return Err(failure),
+    }
+    Ok(())
+}
+
+/// Asks which node-built image a tag resolves to, as an update of `service` if that exists. The result has its
+/// `ImageID` and the `Worker` that built it. Docker daemons return neither.
+pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Outcome<BuiltImage> {
+    match client.get_as(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await {
+        // Docker and older versions lack this endpoint, and a proxy in front of the daemon may refuse it.
+        Err(Failure::Api(error)) if error.status < 500 || error.status == 501 => Ok(BuiltImage::default()),
+        response => response,
+    }
+}
+
+/// Returns an image's platforms for the scheduler. As in Docker, `arm` matches any architecture, because nodes name ARM
+/// variants inconsistently.
+fn image_platforms(distribution: &Distribution) -> Vec<Value> {
+    let to_json = |platform: &ImagePlatform| {
+        let architecture = if platform.architecture == "arm" { "" } else { &platform.architecture };
+        json!({"Architecture": architecture, "OS": platform.os})
+    };
+    distribution.platforms.iter().map(to_json).collect()
+}
+
+async fn wait_for_convergence(client: &Client, id: &str, convergence: &ConvergenceFlags) -> Outcome {
+    if convergence.detach { Ok(()) } else { converge(client, id, convergence.quiet).await }
+}
+
+async fn update(client: &Client, flags: &Update) -> Outcome {
+    let id = retry_on_conflict(|| async {
+        let (id, version, mut spec) = fetch_spec(client, &flags.service).await?;
+        update::apply_update_flags(client, &mut spec, flags).await?;
+        if flags.image.is_some() && !flags.no_resolve_image {
+            pin_image_digest(client, &mut spec).await?;
+        }
+        let rollback = if flags.rollback { "previous" } else { "" };
+        let resolve = if flags.image.is_some() && !flags.no_resolve_image { "1" } else { "" };
+        let options = query(&[("version", &version), ("rollback", rollback), ("resolveImage", resolve)]);
+        let path = format!("/services/{id}/update{options}");
+        let headers = registry_auth(&spec, flags.with_registry_auth);
+        post_spec(client, &path, &headers, spec).await?;
+        Ok(id)
+    })
+    .await?;
+    println!("{}", flags.service);
+    wait_for_convergence(client, &id, &flags.convergence).await
+}
+
+async fn rollback(client: &Client, flags: &Rollback) -> Outcome {
+    let (id, version, spec) = fetch_spec(client, &flags.service).await?;
+    let path = format!("/services/{id}/update{}", query(&[("version", &version), ("rollback", "previous")]));
+    post_spec(client, &path, &[], spec).await?;
+    println!("{}", flags.service);
+    wait_for_convergence(client, &id, &flags.convergence).await
+}
+
+async fn list(client: &Client, flags: &ListFlags) -> Outcome {
+    let options = query(&[("status", "true"), ("filters", &encode_filters(&flags.filter)?)]);
+    print(client.get_as(&format!("/services{options}")).await?, flags)
+}
+
+/// Prints services sorted by name, for `service ls` and `stack services`.
+///
+/// # Errors
+/// The format template is malformed.
+pub(crate) fn print(mut services: Vec<Service>, flags: &ListFlags) -> Outcome {
+    services.sort_by(|a, b| task::natural_cmp(&a.spec.name, &b.spec.name));
+    let rows = services.iter().map(|service| service_row(service, flags.no_trunc)).collect();
+    let columns = [
+        ("ID", "ID"),
+        ("Name", "NAME"),
+        ("Mode", "MODE"),
+        ("Replicas", "REPLICAS"),
+        ("Image", "IMAGE"),
+        ("Ports", "PORTS"),
+    ];
+    Listing { columns: &columns, rows, id: "ID", formats: raw_format::SERVICES }.print(&flags.format, flags.quiet)
+}
+
+fn service_row(service: &Service, no_trunc: bool) -> Value {
+    let spec = &service.spec;
+    let id = if no_trunc { service.id.clone() } else { humanize::short_id(&service.id) };
+    let image = spec.task_template.image().split('@').next().unwrap_or_default();
+    let mut published = extensions::format_routes(spec);
+    published.extend(Some(ports(&service.endpoint.ports)).filter(|ports| !ports.is_empty()));
+    json!({
+        "ID": id, "Name": spec.name, "Mode": mode(&spec.mode), "Replicas": format_replicas(service), "Image": image,
+        "Ports": published.join(", "),
+    })
+}
+
+/// Formats the replicas column, such as `2/3` or `1/2 (3/5 completed)`.
+fn format_replicas(service: &Service) -> String {
+    let spec = &service.spec;
+    let ServiceStatus { running_tasks, desired_tasks, completed_tasks } = service.status.clone().unwrap_or_default();
+    let max_per_node = spec.task_template.placement.as_ref().map_or(0, |placement| placement.max_replicas);
+    let detail = if let Some(schedule) = service.schedule() {
+        schedule.next.as_ref().map(|next| format!(" (next at {next})")).unwrap_or_default()
+    } else if let Some(total) = spec.mode.replicated_job.as_ref().and_then(|job| job.total_completions) {
+        format!(" ({completed_tasks}/{total} completed)")
+    } else if spec.mode.global_job.is_some() {
+        format!(" ({completed_tasks}/{} completed)", desired_tasks + completed_tasks)
+    } else if max_per_node > 0 {
+        format!(" (max {max_per_node} per node)")
+    } else {
+        String::new()
+    };
+    format!("{running_tasks}/{desired_tasks}{detail}")
+}
+
+/// Formats the ports published by the routing mesh, merging consecutive ones into ranges such as
+/// `*:8080-8082->80-82/tcp`.
+fn ports(list: &[PortConfig]) -> String {
+    struct Run {
+        protocol: String,
+        published: (u64, u64),
+        target: (u64, u64),
+    }
+    impl Run {
+        /// Whether a port extends this range. The target port must either increase with the published port or stay
+        /// constant.
+        fn is_extended_by(&self, protocol: &str, published: u64, target: u64) -> bool {
+            let moves_along = target == self.target.1 + 1 && target - self.target.0 == published - self.published.0;
+            let stays = self.target == (target, target);
+            self.protocol == protocol && published == self.published.1 + 1 && (moves_along || stays)
+        }
+    }
+    let port = |port: &PortConfig| (port.protocol.clone(), u64::from(port.published_port), u64::from(port.target_port));
+    let ingress = list.iter().filter(|port| port.publish_mode != "host");
+    let mut ports: Vec<_> = ingress.map(port).collect();
+    ports.sort();
+    let mut runs: Vec<Run> = Vec::new();
+    for (protocol, published, target) in ports {
+        match runs.last_mut() {
+            Some(run) if run.is_extended_by(&protocol, published, target) => {
+                run.published.1 = published;
+                run.target.1 = target;
+            }
+            _ => runs.push(Run { protocol, published: (published, published), target: (target, target) }),
+        }
+    }
+    let range = |(first, last): (u64, u64)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let shown = runs.iter().map(|run| format!("*:{}->{}/{}", range(run.published), range(run.target), run.protocol));
+    shown.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::typed;
+
+    #[test]
+    fn a_row_shows_mode_replicas_and_ports() {
+        let service = json!({"ID": "0123456789abcdef", "Spec": {"Name": "web", "Mode": {"Replicated": {"Replicas": 3}},
+            "TaskTemplate": {"ContainerSpec": {"Image": "whoami:latest@sha256:1"}}}, "ServiceStatus": {"RunningTasks": 2, "DesiredTasks": 3},
+            "Endpoint": {"Ports": [{"PublishedPort": 8080, "TargetPort": 80, "Protocol": "tcp", "PublishMode": "ingress"}]}});
+        let row = service_row(&typed(service), false);
+        assert_eq!(
+            (&row["Replicas"], &row["Ports"], &row["Image"]),
+            (&json!("2/3"), &json!("*:8080->80/tcp"), &json!("whoami:latest"))
+        );
+        assert_eq!(mode(&typed(json!({"Global": {}}))), "global");
+    }
+
+    #[test]
+    fn ports_in_a_row_are_shown_as_a_range() {
+        let check = |published: &[&str], expect: &str| {
+            let given: Vec<String> = published.iter().map(|&text| text.to_owned()).collect();
+            assert_eq!(ports(&typed::<Vec<PortConfig>>(spec::ports(&given).unwrap().into())), expect);
+        };
+        check(&["8082:82", "8080-8081:80-81"], "*:8080-8082->80-82/tcp");
+        check(&["80:80", "81:80", "82:81", "83:82/udp"], "*:80-81->80/tcp, *:82->81/tcp, *:83->82/udp");
+        check(&["published=80,target=80,mode=host"], "");
+    }
+
+    #[test]
+    fn a_jobs_row_shows_what_is_completed() {
+        let service = |mode: Value| {
+            json!({"Spec": {"Mode": mode, "TaskTemplate": {"Placement": {"MaxReplicas": 1}}},
+                   "ServiceStatus": {"RunningTasks": 1, "DesiredTasks": 2, "CompletedTasks": 3}})
+        };
+        let job = service(json!({"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 5}}));
+        assert_eq!(service_row(&typed(job), false)["Replicas"], "1/2 (3/5 completed)");
+        assert_eq!(service_row(&typed(service(json!({"GlobalJob": {}}))), false)["Replicas"], "1/2 (3/5 completed)");
+    }
+}

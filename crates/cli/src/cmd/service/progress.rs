@@ -1,0 +1,447 @@
+//! Shows a service's convergence, with one bar per task, until all tasks are running and stable.
+
+use super::response::fetch_service;
+use crate::client::{encode_filters, query};
+use crate::{Client, Outcome, terminal};
+use anyhow::anyhow;
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use skep_api_types::service::{RestartPolicy, Service};
+use skep_api_types::task::Task;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// Maximum number of task bars. Larger services only show the overall progress.
+const BARS_MAX: usize = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MONITOR_DEFAULT: Duration = Duration::from_secs(5);
+/// The task filter for tasks that match their service's current spec.
+pub(crate) const UP_TO_DATE: &str = "_up-to-date=true";
+
+/// A service's progress at one poll.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ServiceProgress {
+    /// The desired number of slots: replicas, job completions, or nodes that have a task.
+    pub(crate) wanted: usize,
+    pub(crate) running: usize,
+    /// The number of slots whose task completed successfully and will not be restarted.
+    pub(crate) over: usize,
+    /// The number of slots in which a task completed successfully, even if it is restarted.
+    pub(crate) completed: usize,
+    /// The bar position and the state or error text of each slot.
+    slots: BTreeMap<String, (u64, String)>,
+    pub(crate) is_job: bool,
+    /// Whether an update or rollback is in progress.
+    pub(crate) updating: bool,
+    /// Whether the desired count is still incomplete, because it is not yet known which nodes get a task.
+    pub(crate) partial: bool,
+    /// The newest error of any task.
+    pub(crate) error: Option<String>,
+    /// Why the service waits for a volume.
+    pub(crate) wait: Option<String>,
+    /// The reason why the service will not converge, if any.
+    pub(crate) ended: Option<String>,
+}
+
+/// Waits until the service has converged, showing its progress.
+///
+/// # Errors
+/// The update was paused or rolled back, a task failed permanently, or the daemon returns an error.
+pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome {
+    let live = !quiet && terminal::output_is_terminal();
+    let display = live.then(ProgressDisplay::new);
+    let mut stable_since: Option<Instant> = None;
+    let mut told = String::new();
+    let mut last_wait = None;
+    loop {
+        let (service, progress) = fetch_progress(client, id).await?;
+        if let Some(schedule) = service.schedule() {
+            if let Some(next) = schedule.next.as_ref().filter(|_| !quiet) {
+                println!("next run at {next}");
+            }
+            return Ok(());
+        }
+        if let Some(message) = &progress.ended {
+            return Err(anyhow!("service {}: {message}", service.spec.name).into());
+        }
+        let line = progress.line();
+        // Print the reason explicitly, since there are no bars to show it without a terminal.
+        let wait = progress.wait.clone().filter(|_| !quiet && last_wait != progress.wait);
+        match (&display, wait) {
+            (Some(display), Some(wait)) => display.verify(&wait),
+            (None, Some(wait)) => eprintln!("{wait}"),
+            (_, None) => {}
+        }
+        last_wait.clone_from(&progress.wait);
+        match &display {
+            Some(display) => display.show(&line, &progress),
+            None if !quiet && line != told => println!("{line}"),
+            None => {}
+        }
+        told = line;
+        // A completed job needs no monitoring period.
+        if progress.is_job && progress.wanted > 0 && progress.has_converged() {
+            match &display {
+                Some(display) => display.verify("job complete"),
+                None if !quiet => println!("job complete"),
+                None => {}
+            }
+            return Ok(());
+        }
+        if progress.has_converged() {
+            let since = *stable_since.get_or_insert_with(Instant::now);
+            let monitor = monitor_period(&service);
+            if since.elapsed() >= monitor && !progress.updating {
+                if let Some(display) = &display {
+                    display.verify("verify: Service converged");
+                } else if !quiet {
+                    println!("verify: Service converged");
+                }
+                return Ok(());
+            }
+            if let Some(display) = &display {
+                let left = monitor.saturating_sub(since.elapsed()).as_secs() + 1;
+                display.verify(&format!("verify: Waiting {left} seconds to verify that tasks are stable..."));
+            }
+        } else {
+            stable_since = None;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Fetches a service by name or ID, together with its progress.
+///
+/// # Errors
+/// The daemon returns an error.
+pub(crate) async fn fetch_progress(client: &Client, name: &str) -> Outcome<(Box<Service>, ServiceProgress)> {
+    let service = fetch_service(client, name).await?;
+    let filters = encode_filters(&[format!("service={}", service.id), UP_TO_DATE.to_owned()])?;
+    let tasks: Vec<Task> = client.get_as(&format!("/tasks{}", query(&[("filters", &filters)]))).await?;
+    let progress = compute_progress(&service, tasks.iter());
+    Ok((service, progress))
+}
+
+/// Returns how long tasks must stay up before the service counts as converged.
+pub(crate) fn monitor_period(service: &Service) -> Duration {
+    match service.spec.update_config.as_ref().map(|config| config.monitor) {
+        Some(nanos) if nanos > 0 => Duration::from_nanos(nanos.unsigned_abs()),
+        _ => MONITOR_DEFAULT,
+    }
+}
+
+impl ServiceProgress {
+    pub(crate) fn done(&self) -> usize {
+        if self.is_job { self.over } else { self.running + self.over }
+    }
+
+    pub(crate) fn has_converged(&self) -> bool {
+        self.done() >= self.wanted
+    }
+
+    fn line(&self) -> String {
+        match self.is_job {
+            false => format!("overall progress: {} out of {} tasks", self.done(), self.wanted),
+            true if self.wanted == 0 => "job progress: waiting for tasks".into(),
+            true => {
+                let active = self.slots.len() - self.over;
+                format!("job progress: {} out of {} complete, {active} active", self.over, self.wanted)
+            }
+        }
+    }
+}
+
+/// Computes a service's progress. `tasks` must be its up-to-date tasks (see `UP_TO_DATE`).
+pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> ServiceProgress {
+    let mode = &service.spec.mode;
+    let per_node = mode.global.is_some() || mode.global_job.is_some();
+    let current_run = service.job_status.as_ref().map(|status| status.job_iteration.index);
+    let run_of = |task: &Task| task.job_iteration.as_ref().map_or(0, |iteration| iteration.index);
+    let is_job = current_run.is_some();
+    // Pick one task per slot: a job's completed task, else the one meant to run, else the newest.
+    let weight = |task: &'a Task| (is_job && task.status.state == "complete", is_desired(task), &task.meta.created_at);
+    let mut slots: BTreeMap<String, &Task> = BTreeMap::new();
+    let mut completed = BTreeSet::new();
+    let mut newest_error: Option<&Task> = None;
+    for task in tasks.filter(|task| current_run.is_none_or(|run| run_of(task) == run)) {
+        let slot = if per_node { task.node_id.clone() } else { format!("{:09}", task.slot) };
+        if task.status.state == "complete" {
+            completed.insert(slot.clone());
+        }
+        if is_desired(task) || has_exited_for_good(service, task) {
+            let known = slots.entry(slot).or_insert(task);
+            if weight(task) > weight(known) {
+                *known = task;
+            }
+        }
+        let newer = newest_error.is_none_or(|known| task.meta.created_at > known.meta.created_at);
+        // The message of a task in desired state `ready` is its start time, not an error.
+        if newer && task.desired_state != "ready" && !task.status.err.is_empty() {
+            newest_error = Some(task);
+        }
+    }
+    let count = |is: &dyn Fn(&Task) -> bool| slots.values().filter(|task| is(task)).count();
+    let is_over = |task: &Task| task.status.state == "complete" && (is_job || !is_desired(task));
+    let failed = count(&|task| !is_desired(task) && !is_over(task)) > 0;
+    let replicas = mode.replicated.as_ref().and_then(|replicated| replicated.replicas);
+    let number = replicas.or_else(|| mode.replicated_job.as_ref()?.total_completions);
+    let updating = matches!(service.update_state(), "updating" | "rollback_started");
+    let error = newest_error.map(|task| task.status.err.clone());
+    // During an update, the swarm's failure policy decides what a failed task means.
+    let given_up = (failed && !updating).then(|| error.clone().unwrap_or_else(|| "its task failed".into()));
+    let shown = |Task { status, .. }: &Task| {
+        (position(&status.state), if status.err.is_empty() { status.state.clone() } else { status.err.clone() })
+    };
+    ServiceProgress {
+        wanted: number.map_or(slots.len(), |number| usize::try_from(number).unwrap_or(usize::MAX)),
+        running: count(&|task| task.status.state == "running" && task.desired_state == "running"),
+        over: count(&is_over),
+        completed: completed.len(),
+        is_job,
+        updating,
+        partial: per_node && (updating || slots.is_empty()),
+        ended: stopped_update_message(service).or(given_up),
+        wait: volume_wait_message(service, slots.values().copied()),
+        error,
+        slots: slots.into_iter().map(|(slot, task)| (slot, shown(task))).collect(),
+    }
+}
+
+fn volume_wait_message<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> Option<String> {
+    if service.update_message().starts_with("update waits") {
+        return Some(service.update_message().to_owned());
+    }
+    let mut errors = tasks.filter(|task| task.status.state == "pending").map(|task| &task.status.err);
+    errors.find(|error| error.contains("volume ")).cloned()
+}
+
+/// Returns the status message if the last update was paused or automatically rolled back.
+pub(crate) fn stopped_update_message(service: &Service) -> Option<String> {
+    let stopped = match service.update_state() {
+        "paused" | "rollback_paused" => true,
+        // Only a user-requested rollback leaves a previous spec.
+        "rollback_started" | "rollback_completed" => service.previous_spec.is_none(),
+        _ => false,
+    };
+    stopped.then(|| service.update_message().to_owned())
+}
+
+/// Whether a task's desired state is still active, meaning that it has not been stopped or replaced.
+fn is_desired(task: &Task) -> bool {
+    matches!(task.desired_state.as_str(), "running" | "ready" | "accepted" | "complete")
+}
+
+/// Whether a task exited on its own and, if it is the last in its slot, will not be restarted.
+fn has_exited_for_good(service: &Service, task: &Task) -> bool {
+    let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(limits_restarts);
+    match task.status.state.as_str() {
+        "complete" => task.desired_state != "remove",
+        "failed" | "rejected" => limited && task.desired_state == "shutdown",
+        _ => false,
+    }
+}
+
+/// Whether a restart policy gives up at some point. With a window, old attempts expire, so it never does.
+fn limits_restarts(policy: &RestartPolicy) -> bool {
+    let has_max_attempts = policy.max_attempts.is_some_and(|attempts| attempts > 0);
+    let has_window = policy.window.is_some_and(|window| window > 0);
+    policy.condition == "none" || (has_max_attempts && !has_window)
+}
+
+/// Maps a task state to a bar position: 1 for `new` up to 9 for `running`, and 10 for a job's `complete`.
+fn position(state: &str) -> u64 {
+    let order = [
+        "new",
+        "allocated",
+        "pending",
+        "assigned",
+        "accepted",
+        "preparing",
+        "ready",
+        "starting",
+        "running",
+        "complete",
+    ];
+    order.iter().position(|name| *name == state).map_or(0, |at| at as u64 + 1)
+}
+
+struct ProgressDisplay {
+    bars: MultiProgress,
+    overall: ProgressBar,
+    verify: ProgressBar,
+    slots: RefCell<BTreeMap<String, ProgressBar>>,
+}
+
+/// Sets a bar's message only if it changed, to avoid a redraw.
+fn set_message_if_changed(bar: &ProgressBar, text: &str) {
+    if bar.message() != text {
+        bar.set_message(text.to_owned());
+    }
+}
+
+impl ProgressDisplay {
+    fn new() -> Self {
+        let bars = MultiProgress::new();
+        let line = || {
+            let bar = ProgressBar::no_length();
+            bar.set_style(ProgressStyle::with_template("{msg}").unwrap_or_else(|_| ProgressStyle::default_spinner()));
+            bar
+        };
+        let overall = bars.add(line());
+        let verify = bars.add(line());
+        Self { bars, overall, verify, slots: Default::default() }
+    }
+
+    fn show(&self, line: &str, progress: &ServiceProgress) {
+        set_message_if_changed(&self.overall, line);
+        let mut slots = self.slots.borrow_mut();
+        let is_shown = |slot: &String| progress.wanted <= BARS_MAX && progress.slots.contains_key(slot);
+        slots.extract_if(.., |slot, _| !is_shown(slot)).for_each(|(_, bar)| self.bars.remove(&bar));
+        if progress.wanted > BARS_MAX {
+            return;
+        }
+        for (number, (slot, (position, state))) in progress.slots.iter().enumerate() {
+            let bar = slots.entry(slot.clone()).or_insert_with(|| {
+                let steps = if progress.is_job { 10 } else { 9 };
+                let bar = self.bars.insert_before(&self.verify, ProgressBar::new(steps));
+                let style = ProgressStyle::with_template("{prefix}: {msg:9} [{bar:50}]");
+                bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "));
+                bar
+            });
+            let prefix = format!("{}/{}", number + 1, progress.wanted);
+            if bar.prefix() != prefix {
+                bar.set_prefix(prefix);
+            }
+            if bar.position() != *position {
+                bar.set_position(*position);
+            }
+            set_message_if_changed(bar, state);
+        }
+    }
+
+    fn verify(&self, line: &str) {
+        set_message_if_changed(&self.verify, line);
+    }
+}
+
+impl Drop for ProgressDisplay {
+    fn drop(&mut self) {
+        self.overall.abandon();
+        self.verify.abandon();
+        for bar in self.slots.borrow().values() {
+            bar.abandon();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::typed;
+    use serde_json::{Value, json};
+
+    fn check(service: &Value, tasks: Value) -> ServiceProgress {
+        compute_progress(&typed(service.clone()), typed::<Vec<Task>>(tasks).iter())
+    }
+
+    fn replicated(replicas: u64, policy: Value) -> Value {
+        json!({"Spec": {"Mode": {"Replicated": {"Replicas": replicas}}, "TaskTemplate": {"RestartPolicy": policy}}})
+    }
+
+    #[test]
+    fn a_look_counts_wanted_and_running() {
+        let tasks = json!([
+            {"Slot": 1, "DesiredState": "running", "Status": {"State": "running"}},
+            {"Slot": 2, "DesiredState": "running", "Status": {"State": "pending", "Err": "no suitable node"}},
+            {"Slot": 1, "DesiredState": "shutdown", "Status": {"State": "failed"}},
+        ]);
+        let progress = check(&replicated(2, Value::Null), tasks);
+        assert_eq!((progress.wanted, progress.running, progress.has_converged()), (2, 1, false));
+        assert_eq!(progress.slots["000000002"], (3, "no suitable node".into()));
+        assert_eq!((progress.error.as_deref(), progress.ended), (Some("no suitable node"), None));
+    }
+
+    #[test]
+    fn a_look_at_a_job_counts_what_is_complete_in_this_run() {
+        let service = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 3, "MaxConcurrent": 2}}},
+            "JobStatus": {"JobIteration": {"Index": 1}}});
+        let tasks = json!([
+            {"JobIteration": {"Index": 0}, "Slot": 2, "DesiredState": "shutdown", "Status": {"State": "complete"}},
+            {"JobIteration": {"Index": 1}, "DesiredState": "complete", "Status": {"State": "complete"}},
+            {"JobIteration": {"Index": 1}, "Slot": 1, "DesiredState": "shutdown", "Status": {"State": "failed"}},
+            {"JobIteration": {"Index": 1}, "Slot": 1, "DesiredState": "complete", "Status": {"State": "running"}},
+        ]);
+        let progress = check(&service, tasks);
+        assert_eq!((progress.wanted, progress.over, progress.is_job, progress.has_converged()), (3, 1, true, false));
+        assert_eq!(progress.line(), "job progress: 1 out of 3 complete, 1 active");
+    }
+
+    #[test]
+    fn a_task_that_ended_well_and_is_not_started_again_is_done() {
+        let ended = |state: &str, desired: &str| json!([{"Slot": 1, "CreatedAt": "1", "DesiredState": desired, "Status": {"State": state, "Err": "why"}}]);
+        for condition in ["none", "on-failure"] {
+            let service = replicated(1, json!({ "Condition": condition }));
+            assert!(check(&service, ended("complete", "shutdown")).has_converged(), "{condition}");
+        }
+        let any = replicated(1, json!({"Condition": "any"}));
+        assert!(!check(&any, ended("complete", "running")).has_converged(), "the next one is still to be made");
+        let mut tasks = ended("complete", "shutdown");
+        let next = json!({"Slot": 1, "CreatedAt": "2", "DesiredState": "ready", "Status": {"State": "new"}});
+        tasks.as_array_mut().unwrap().push(next);
+        assert!(!check(&any, tasks).has_converged(), "another one follows");
+    }
+
+    #[test]
+    fn a_task_that_failed_for_good_ends_the_wait() {
+        let failed = json!([{"Slot": 1, "DesiredState": "shutdown", "Status": {"State": "failed", "Err": "exit 1"}}]);
+        let ended = |policy: Value| check(&replicated(1, policy), failed.clone()).ended;
+        assert_eq!(ended(json!({"Condition": "none"})).as_deref(), Some("exit 1"));
+        assert_eq!(ended(json!({"Condition": "on-failure", "MaxAttempts": 2})).as_deref(), Some("exit 1"));
+        assert_eq!(ended(json!({"Condition": "on-failure", "MaxAttempts": 2, "Window": 5})), None);
+        assert_eq!(ended(json!({"Condition": "any"})), None);
+    }
+
+    #[test]
+    fn nodes_that_have_a_task_are_those_that_are_to_have_one() {
+        let task =
+            |node: &str, state: &str| json!({"NodeID": node, "DesiredState": "running", "Status": {"State": state}});
+        let mut service = json!({"Spec": {"Mode": {"Global": {}}}});
+        assert!(!check(&service, json!([task("a", "running"), task("b", "starting")])).has_converged());
+        let both = json!([task("a", "running"), task("b", "running")]);
+        assert!(check(&service, both.clone()).has_converged() && !check(&service, both.clone()).partial);
+        assert!(check(&service, json!([])).partial, "nothing is planned yet");
+        service["UpdateStatus"] = json!({"State": "updating"});
+        assert!(check(&service, both).partial, "the update may still get to other nodes");
+        let job = json!({"Spec": {"Mode": {"GlobalJob": {}}}, "JobStatus": {"JobIteration": {}}});
+        let progress = check(&job, json!([task("a", "complete"), task("b", "running")]));
+        assert_eq!((progress.wanted, progress.done()), (2, 1));
+    }
+
+    #[test]
+    fn a_slot_that_is_gone_loses_its_bar() {
+        let running = |slot: u64| json!({"Slot": slot, "DesiredState": "running", "Status": {"State": "running"}});
+        let display = ProgressDisplay::new();
+        for (replicas, expect) in [(3, 3), (2, 2), (BARS_MAX as u64 + 1, 0)] {
+            let progress = check(&replicated(replicas, json!({})), (1..=replicas).map(running).collect());
+            display.show("", &progress);
+            assert_eq!(display.slots.borrow().len(), expect, "{replicas} replicas");
+        }
+    }
+
+    #[test]
+    fn an_update_that_paused_or_was_taken_back_ends_the_wait() {
+        let ended = |state: &str, previous: Value| {
+            let update = json!({"State": state, "Message": "why"});
+            check(
+                &json!({"Spec": {"Mode": {"Global": {}}}, "UpdateStatus": update, "PreviousSpec": previous}),
+                json!([]),
+            )
+            .ended
+        };
+        assert_eq!(ended("paused", json!({})).as_deref(), Some("why"));
+        assert_eq!(ended("rollback_started", Value::Null).as_deref(), Some("why"));
+        assert_eq!(ended("rollback_completed", Value::Null).as_deref(), Some("why"));
+        assert_eq!(ended("rollback_completed", json!({"Name": "a"})), None, "the user asked for it");
+        assert_eq!(ended("updating", json!({})), None);
+    }
+}

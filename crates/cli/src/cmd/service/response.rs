@@ -1,0 +1,42 @@
+//! Helpers for the daemon's responses about services.
+
+use crate::client::{Payload, encode_segment};
+use crate::cmd::print_warnings;
+use crate::response::decode;
+use crate::{Client, Outcome};
+use hyper::Method;
+use serde_json::Value;
+use skep_api_types::service::{Mode, Service, ServiceResponse};
+
+/// Sends a spec to a service's create or update path, and prints the daemon's warnings.
+pub(crate) async fn post_spec(
+    client: &Client,
+    path: &str,
+    headers: &[(&str, String)],
+    spec: Value,
+) -> Outcome<ServiceResponse> {
+    let response: ServiceResponse =
+        decode(&client.request_json(Method::POST, path, headers, Payload::Json(spec)).await?)?;
+    print_warnings(&response.warnings);
+    Ok(response)
+}
+
+/// Fetches a service by name or ID. The result is boxed because it is large, and callers hold it across `await`.
+pub(super) async fn fetch_service(client: &Client, name: &str) -> Outcome<Box<Service>> {
+    client.get_as(&format!("/services/{}", encode_segment(name))).await
+}
+
+/// Fetches a service's ID, version and spec.
+pub(super) async fn fetch_spec(client: &Client, name: &str) -> Outcome<(String, String, Value)> {
+    let service = client.get_with_json::<Service>(&format!("/services/{}", encode_segment(name))).await?;
+    Ok((service.id.clone(), service.meta.version.index.to_string(), service.spec_json().clone()))
+}
+
+pub(crate) fn mode(mode: &Mode) -> &'static str {
+    match mode {
+        Mode { global: Some(_), .. } => "global",
+        Mode { global_job: Some(_), .. } => "global job",
+        Mode { replicated_job: Some(_), .. } => "replicated job",
+        _ => "replicated",
+    }
+}

@@ -1,0 +1,116 @@
+//! `swarm backup` and `swarm restore`: save the swarm's state to a file and restore it.
+
+use super::lock::prompt_secret;
+use crate::client::{Payload, query};
+use crate::cmd::secret_text::{read_old_passphrases, read_passphrase};
+use crate::flags::swarm::{Backup, Restore};
+use crate::output_file::OutputFile;
+use crate::{Client, Outcome, terminal};
+use anyhow::{Context, anyhow};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::Method;
+use skep_api_types::swarm::ClusterInfo;
+use std::io::{Cursor, Read as _};
+use std::path::Path;
+use tokio::io::AsyncWriteExt;
+
+const SECRET_HEADER: &str = "X-Skep-Secret";
+const FILE_MODE: u32 = 0o600;
+/// The file name that means stdin or stdout.
+const STANDARD: &str = "-";
+
+pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
+    let is_output = is_stdio(&flags.file);
+    if is_output && terminal::output_is_terminal() {
+        return Err(anyhow!("a backup is no text: name a file, or lead standard output into one").into());
+    }
+    let swarm: ClusterInfo = client.get_as("/swarm").await?;
+    let is_locked = swarm.spec.encryption_config.auto_lock_managers;
+    let passphrase = match &flags.passphrase_file {
+        Some(path) => Some(read_passphrase(path)?),
+        None if is_locked => None,
+        None => Some(prompt_passphrase("Enter a passphrase for the backup: ", "the backup").await?),
+    };
+    let headers: Vec<(&str, String)> = passphrase.iter().map(|text| (SECRET_HEADER, BASE64.encode(text))).collect();
+    let answer = client.send(Method::POST, "/swarm/backup", &headers, Payload::Empty).await?;
+    let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
+    let with = if passphrase.is_some() { "the passphrase" } else { "the swarm's unlock key" };
+    let place = if is_output { "standard output".to_owned() } else { flags.file.display().to_string() };
+    let said = format!("Swarm {} written to {place} ({} bytes, sealed with {with}).", swarm.id, bytes.len());
+    if is_output {
+        crate::output::write_stream(1, &bytes)?;
+        eprintln!("{said}");
+        return Ok(());
+    }
+    let mut output = OutputFile::create(&flags.file, FILE_MODE).await?;
+    output.file.write_all(&bytes).await.with_context(|| place)?;
+    output.finish(true).await?;
+    println!("{said}");
+    Ok(())
+}
+
+pub(crate) async fn restore(client: &Client, flags: &Restore) -> Outcome {
+    let mut secrets = match &flags.passphrase_file {
+        Some(path) => read_old_passphrases(path)?,
+        None => vec![prompt_passphrase("Enter the backup's passphrase or unlock key: ", "the backup").await?],
+    };
+    let last = secrets.pop().context("a passphrase is needed")?;
+    let backup = read_file(&flags.file).with_context(|| flags.file.display().to_string())?;
+    for secret in secrets {
+        if let Ok(id) = restore_with_secret(client, flags, &backup, &secret).await {
+            return print_restore_message(&id);
+        }
+    }
+    let id = restore_with_secret(client, flags, &backup, &last).await?;
+    print_restore_message(&id)
+}
+
+fn print_restore_message(id: &str) -> Outcome {
+    println!("Swarm restored: current node ({id}) is its only manager.");
+    println!("Other managers of before are not members any more: let them leave, and join again.");
+    Ok(())
+}
+
+/// Restores the swarm with one passphrase or unlock key, and returns the node ID.
+async fn restore_with_secret(client: &Client, flags: &Restore, backup: &Bytes, secret: &str) -> Outcome<String> {
+    let path = format!(
+        "/swarm/restore{}",
+        query(&[
+            ("listenAddr", &flags.listen_addr),
+            ("advertiseAddr", &flags.advertise_addr),
+            ("dataPathAddr", &flags.data_path_addr),
+        ])
+    );
+    let headers = [(SECRET_HEADER, BASE64.encode(secret))];
+    let payload =
+        Payload::Stream { reader: Box::new(Cursor::new(backup.clone())), content_type: "application/octet-stream" };
+    let answer = client.send(Method::POST, &path, &headers, payload).await?;
+    let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
+    Ok(serde_json::from_slice(&bytes)?)
+}
+
+/// Prompts for a passphrase.
+///
+/// # Errors
+/// No passphrase is entered. The message suggests `--passphrase-file`.
+async fn prompt_passphrase(prompt: &'static str, what: &str) -> anyhow::Result<String> {
+    let answer = tokio::task::spawn_blocking(move || prompt_secret(prompt)).await?;
+    answer.map_err(|error| anyhow!("{error}: {what} needs a passphrase, which --passphrase-file FILE reads"))
+}
+
+fn is_stdio(path: &Path) -> bool {
+    path.as_os_str() == STANDARD
+}
+
+fn read_file(path: &Path) -> std::io::Result<Bytes> {
+    let mut bytes = Vec::new();
+    if is_stdio(path) {
+        std::io::stdin().lock().read_to_end(&mut bytes)?;
+    } else {
+        std::fs::File::open(path)?.read_to_end(&mut bytes)?;
+    }
+    Ok(bytes.into())
+}

@@ -1,0 +1,165 @@
+//! The `swarm` subcommands.
+
+mod backup;
+mod ca;
+pub(crate) mod lock;
+
+use crate::client::query;
+use crate::flags::swarm::{Address, Init, Join, JoinToken, Leave, Settings, Swarm, Update};
+use crate::{Client, Outcome, parse};
+use serde_json::{Value, json};
+use skep_api_types::swarm::ClusterInfo;
+
+pub(crate) async fn dispatch(client: &Client, verb: Swarm) -> Outcome {
+    match verb {
+        Swarm::Address(flags) => address(client, flags).await,
+        Swarm::Backup(flags) => backup::backup(client, &flags).await,
+        Swarm::Ca(flags) => ca::run(client, &flags).await,
+        Swarm::Import(flags) => super::import::import_swarm(client, &flags).await,
+        Swarm::Init(flags) => init(client, &flags).await,
+        Swarm::Join(flags) => join(client, &flags).await,
+        Swarm::JoinToken(flags) => join_token(client, &flags).await,
+        Swarm::Leave(flags) => leave(client, &flags).await,
+        Swarm::Restore(flags) => backup::restore(client, &flags).await,
+        Swarm::Unlock => lock::unlock(client).await,
+        Swarm::UnlockKey(flags) => lock::unlock_key(client, &flags).await,
+        Swarm::Update(flags) => update(client, &flags).await,
+    }
+}
+
+async fn init(client: &Client, flags: &Init) -> Outcome {
+    let mut spec = json!({});
+    apply_settings(&mut spec, &flags.settings)?;
+    spec["EncryptionConfig"]["AutoLockManagers"] = flags.autolock.into();
+    let body = json!({
+        "ListenAddr": flags.listen_addr,
+        "AdvertiseAddr": flags.advertise_addr,
+        "DataPathAddr": flags.data_path_addr,
+        "DataPathPort": flags.data_path_port,
+        "DefaultAddrPool": flags.default_addr_pool,
+        "SubnetSize": flags.default_addr_pool_mask_length,
+        "Availability": flags.availability,
+        "ForceNewCluster": flags.force_new_cluster,
+        "AutoLockManagers": flags.autolock,
+        "Spec": spec,
+    });
+    let id: String = client.post_as("/swarm/init", body).await?;
+    println!("Swarm initialized: current node ({id}) is now a manager.\n");
+    print_join_command(client, "worker").await?;
+    println!("To add a manager to this swarm, run 'skep swarm join-token manager' and follow the instructions.\n");
+    if flags.autolock {
+        lock::print_key(&lock::fetch_unlock_key(client).await?);
+    }
+    Ok(())
+}
+
+fn apply_settings(spec: &mut Value, settings: &Settings) -> anyhow::Result<()> {
+    if !settings.external_ca.is_empty() {
+        spec["CAConfig"]["ExternalCAs"] = ca::parse_external_cas(&settings.external_ca)?.into();
+    }
+    if let Some(expiry) = &settings.cert_expiry {
+        spec["CAConfig"]["NodeCertExpiry"] = parse::duration_ns(expiry)?.into();
+    }
+    if let Some(period) = &settings.dispatcher_heartbeat {
+        spec["Dispatcher"]["HeartbeatPeriod"] = parse::duration_ns(period)?.into();
+    }
+    if let Some(count) = settings.max_snapshots {
+        spec["Raft"]["KeepOldSnapshots"] = count.into();
+    }
+    if let Some(interval) = settings.snapshot_interval {
+        spec["Raft"]["SnapshotInterval"] = interval.into();
+    }
+    if let Some(limit) = settings.task_history_limit {
+        spec["Orchestration"]["TaskHistoryRetentionLimit"] = limit.into();
+    }
+    Ok(())
+}
+
+async fn print_join_command(client: &Client, role: &str) -> Outcome {
+    let token = fetch_join_token(client, role).await?;
+    let swarm = client.info().await?.swarm;
+    let own = swarm.remote_managers.iter().flatten().find(|manager| manager.node_id == swarm.node_id);
+    let address = own.map_or("", |manager| &manager.addr);
+    println!(
+        "To add a {role} to this swarm, run the following command:\n\n    skep swarm join --token {token} {address}\n"
+    );
+    Ok(())
+}
+
+async fn fetch_join_token(client: &Client, role: &str) -> Outcome<String> {
+    let tokens = client.get_as::<ClusterInfo>("/swarm").await?.join_tokens.unwrap_or_default();
+    Ok(if role == "manager" { tokens.manager } else { tokens.worker })
+}
+
+async fn join(client: &Client, flags: &Join) -> Outcome {
+    let body = json!({
+        "ListenAddr": flags.listen_addr,
+        "AdvertiseAddr": flags.advertise_addr,
+        "DataPathAddr": flags.data_path_addr,
+        "RemoteAddrs": [flags.remote],
+        "JoinToken": flags.token,
+        "Availability": flags.availability,
+    });
+    client.post("/swarm/join", body).await?;
+    let role = if client.info().await?.swarm.control_available { "manager" } else { "worker" };
+    println!("This node joined a swarm as a {role}.");
+    Ok(())
+}
+
+async fn join_token(client: &Client, flags: &JoinToken) -> Outcome {
+    if flags.rotate {
+        let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
+        let version = swarm.meta.version.index.to_string();
+        let rotate = if flags.role == "manager" { "rotateManagerToken" } else { "rotateWorkerToken" };
+        client
+            .post(
+                &format!("/swarm/update{}", query(&[("version", &version), (rotate, "true")])),
+                swarm.spec_json().clone(),
+            )
+            .await?;
+        if !flags.quiet {
+            println!("Successfully rotated {} join token.\n", flags.role);
+        }
+    }
+    if flags.quiet {
+        println!("{}", fetch_join_token(client, &flags.role).await?);
+        return Ok(());
+    }
+    print_join_command(client, &flags.role).await
+}
+
+async fn address(client: &Client, flags: Address) -> Outcome {
+    let body = json!({
+        "AdvertiseAddr": flags.advertise_addr.unwrap_or_default(),
+        "DataPathAddr": flags.data_path_addr.unwrap_or_default(),
+        "ManagerAddr": flags.manager.unwrap_or_default(),
+    });
+    client.post("/swarm/address", body).await?;
+    println!("The swarm is told; tasks go on.");
+    Ok(())
+}
+
+async fn leave(client: &Client, flags: &Leave) -> Outcome {
+    client
+        .post(&format!("/swarm/leave{}", query(&[("force", if flags.force { "1" } else { "" })])), Value::Null)
+        .await?;
+    println!("Node left the swarm.");
+    Ok(())
+}
+
+async fn update(client: &Client, flags: &Update) -> Outcome {
+    let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
+    let mut spec = swarm.spec_json().clone();
+    apply_settings(&mut spec, &flags.settings)?;
+    if let Some(autolock) = flags.autolock {
+        spec["EncryptionConfig"]["AutoLockManagers"] = autolock.into();
+    }
+    let version = swarm.meta.version.index.to_string();
+    client.post(&format!("/swarm/update{}", query(&[("version", &version)])), spec).await?;
+    println!("Swarm updated.");
+    let was_locked = swarm.spec.encryption_config.auto_lock_managers;
+    if flags.autolock == Some(true) && !was_locked {
+        lock::print_key(&lock::fetch_unlock_key(client).await?);
+    }
+    Ok(())
+}

@@ -1,0 +1,335 @@
+//! The `system` subcommands.
+
+mod disk;
+
+use super::confirm;
+use crate::client::{encode_filters, query};
+use crate::flags::PruneFlags;
+use crate::flags::system::{Events, System, SystemPrune};
+use crate::format::template_failure;
+use crate::response::decode;
+use crate::template::Format;
+use crate::{Client, Outcome, parse, stream};
+use anyhow::anyhow;
+use chrono::{DateTime, Local, SecondsFormat, Utc};
+use serde_json::{Value, json};
+use skep_api_types::image::Removal;
+use skep_api_types::node::Node;
+use skep_api_types::system::{Event, Info, PruneReport, SwarmInfo, VersionInfo};
+use skep_model::image::host_architecture;
+use skep_units::size;
+
+pub(crate) async fn dispatch(client: &Client, verb: System) -> Outcome {
+    match verb {
+        System::DialStdio => client.dial_stdio().await,
+        System::Df(flags) => disk::usage(client, &flags).await,
+        System::Doctor(flags) => crate::doctor::run(client, &flags).await,
+        System::Events(flags) => events(client, &flags).await,
+        System::Info(flags) => info(client, &flags.format).await,
+        System::Prune(flags) => prune(client, &flags).await,
+    }
+}
+
+/// Prints an object according to `--format`. `kind` is its Go type name for templates.
+fn print_formatted(kind: &str, value: &Value, format: &str) -> Outcome {
+    match format {
+        "json" => println!("{value}"),
+        template => {
+            let template = Format::parse(template).map_err(template_failure)?;
+            match template.render(kind, value) {
+                Ok(text) => println!("{text}"),
+                Err(error) => {
+                    println!();
+                    return Err(error.into());
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn version(client: &Client, format: &str) -> Outcome {
+    let own = json!({
+        "Version": env!("CARGO_PKG_VERSION"), "ApiVersion": "1.50", "DefaultAPIVersion": "1.50",
+        "Os": std::env::consts::OS, "Arch": host_architecture(), "Context": "default",
+    });
+    let server = client.get("/version").await;
+    if !format.is_empty() {
+        return print_formatted("system.versionInfo", &json!({"Client": own, "Server": server?}), format);
+    }
+    println!("Client: skep\n Version:           {}\n API version:       1.50", env!("CARGO_PKG_VERSION"));
+    println!(
+        " OS/Arch:           {}/{}\n Host:              {}",
+        std::env::consts::OS,
+        host_architecture(),
+        client.host()
+    );
+    let server: VersionInfo = decode(&server?)?;
+    println!("\nServer: {}", server.platform.name);
+    println!(" Engine:\n  Version:          {}", server.version);
+    println!("  API version:      {} (minimum version {})", server.api_version, server.min_api_version);
+    println!("  OS/Arch:          {}/{}", server.os, server.arch);
+    println!("  Kernel:           {}", server.kernel_version);
+    Ok(())
+}
+
+pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
+    let info = client.get("/info").await?;
+    if !format.is_empty() {
+        return print_formatted("system.dockerInfo", &with_client_info(info), format);
+    }
+    print_info(&decode(&info)?);
+    Ok(())
+}
+
+fn print_info(info: &Info) {
+    println!("Server:");
+    println!(" Containers: {}", info.containers);
+    println!("  Running: {}", info.containers_running);
+    println!("  Paused: {}", info.containers_paused);
+    println!("  Stopped: {}", info.containers_stopped);
+    println!(" Images: {}", info.images);
+    println!(" Server Version: {}", info.server_version);
+    println!(" Storage Driver: {}", info.driver);
+    for (name, value) in &info.driver_status {
+        println!("  {name}: {value}");
+    }
+    println!(" Logging Driver: {}", info.logging_driver);
+    println!(" Cgroup Driver: {}", info.cgroup_driver);
+    println!(" Cgroup Version: {}", info.cgroup_version);
+    println!(" Plugins:");
+    println!("  Volume: {}", info.plugins.volume.join(" "));
+    println!("  Network: {}", info.plugins.network.join(" "));
+    println!("  Log: {}", info.plugins.log.join(" "));
+    print_swarm_section(&info.swarm);
+    println!(" Kernel Version: {}", info.kernel_version);
+    println!(" Operating System: {}", info.operating_system);
+    println!(" OSType: {}", info.os_type);
+    println!(" Architecture: {}", info.architecture);
+    println!(" CPUs: {}", info.ncpu);
+    println!(" Total Memory: {}", size::format_binary(info.mem_total as f64));
+    println!(" Name: {}", info.name);
+    println!(" ID: {}", info.id);
+    println!(" Root Dir: {}", info.docker_root_dir);
+    println!(" Debug Mode: {}", info.debug);
+    println!(" Live Restore Enabled: {}", info.live_restore_enabled);
+    for (name, list) in
+        [("Labels", &info.labels), ("Insecure Registries", &info.registry_config.insecure_registry_cidrs)]
+    {
+        println!(" {name}:");
+        for entry in list {
+            println!("  {entry}");
+        }
+    }
+    for warning in info.warnings.iter().flatten() {
+        eprintln!("{warning}");
+    }
+}
+
+/// Adds the `ClientInfo` field to an `/info` response, for format templates.
+fn with_client_info(mut info: Value) -> Value {
+    info["ClientInfo"] = json!({
+        "Debug": false, "Context": "default", "Version": env!("CARGO_PKG_VERSION"), "Os": std::env::consts::OS,
+        "Arch": host_architecture(), "Plugins": [], "Warnings": null,
+    });
+    info
+}
+
+fn print_swarm_section(swarm: &SwarmInfo) {
+    println!(" Swarm: {}", swarm.local_node_state);
+    if swarm.local_node_state != "active" {
+        return;
+    }
+    println!("  NodeID: {}\n  Is Manager: {}", swarm.node_id, swarm.control_available);
+    if swarm.control_available {
+        let cluster = swarm.cluster.clone().unwrap_or_default();
+        println!("  ClusterID: {}\n  Managers: {}\n  Nodes: {}", cluster.id, swarm.managers, swarm.nodes);
+        println!("  Data Path Port: {}", cluster.data_path_port);
+        if let Some(level) = &swarm.feature_level {
+            println!("  Feature Level: {level}");
+        }
+    }
+    println!("  Node Address: {}\n  Manager Addresses:", swarm.node_addr);
+    for manager in swarm.remote_managers.iter().flatten() {
+        println!("   {}", manager.addr);
+    }
+}
+
+/// Converts a time argument to the API's Unix timestamp format. Accepts a duration before `now`, RFC 3339 or Unix
+/// seconds.
+///
+/// # Errors
+/// The argument is neither a duration nor a time.
+pub(crate) fn parse_time_argument(given: &str, now: DateTime<Utc>) -> anyhow::Result<String> {
+    if given.is_empty() || given.parse::<f64>().is_ok() {
+        return Ok(given.to_owned());
+    }
+    if let Ok(span) = parse::duration_ns(given) {
+        let at = now - chrono::Duration::nanoseconds(span);
+        return Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()));
+    }
+    let at = DateTime::parse_from_rfc3339(given)
+        .map_err(|_| anyhow!("invalid time \"{given}\": use a span such as 10m, RFC 3339 or unix seconds"))?;
+    Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()))
+}
+
+pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
+    let now = Utc::now();
+    let options = query(&[
+        ("since", &parse_time_argument(&flags.since, now)?),
+        ("until", &parse_time_argument(&flags.until, now)?),
+        ("filters", &encode_filters(&flags.filter)?),
+    ]);
+    let format = match flags.format.as_str() {
+        "" | "json" => None,
+        template => {
+            let format = Format::parse(template).map_err(template_failure)?;
+            // Render an empty event, so that unknown fields fail now rather than at the first event. Ignore function
+            // errors, which the empty event itself may cause.
+            match format.render("events.Message", &json!({})) {
+                Err(error) if !error.to_string().contains("error calling") => return Err(template_failure(error)),
+                _ => {}
+            }
+            Some(format)
+        }
+    };
+    let as_json = flags.format == "json";
+    let answer = stream::get_stream(client, &format!("/events{options}")).await?;
+    stream::for_each_json_line(answer, |event| {
+        match &format {
+            Some(format) => println!("{}", format.render("events.Message", &event)?),
+            None if as_json => println!("{event}"),
+            None => println!("{}", format_event(&decode(&event)?)),
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn format_event(event: &Event) -> String {
+    let at = DateTime::from_timestamp_nanos(event.time_nano).with_timezone(&Local);
+    let at = at.to_rfc3339_opts(SecondsFormat::Nanos, true);
+    let attributes: Vec<String> = event.actor.attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let tail = if attributes.is_empty() { String::new() } else { format!(" ({})", attributes.join(", ")) };
+    format!("{at} {} {} {}{tail}", event.kind, event.action, event.actor.id)
+}
+
+/// Prunes one kind of object, after asking for confirmation.
+pub(crate) async fn prune_kind(client: &Client, kind: &str, flags: &PruneFlags, warning: &str) -> Outcome {
+    if !confirm(flags.force, warning) {
+        return Ok(());
+    }
+    let mut given = flags.filter.clone();
+    match kind {
+        "images" => given.push(format!("dangling={}", !flags.all)),
+        "volumes" if flags.all => given.push("all=true".into()),
+        _ => {}
+    }
+    let report: PruneReport = client
+        .post_as(&format!("/{kind}/prune{}", query(&[("filters", &encode_filters(&given)?)])), Value::Null)
+        .await?;
+    print_prune_report(&report);
+    println!("Total reclaimed space: {}", size::format_decimal(report.space_reclaimed));
+    Ok(())
+}
+
+fn print_prune_report(report: &PruneReport) {
+    let images: Vec<String> = report.images_deleted.iter().map(format_removal).collect();
+    for (title, lines) in [
+        ("Deleted Containers:", &report.containers_deleted),
+        ("Deleted Networks:", &report.networks_deleted),
+        ("Deleted Volumes:", &report.volumes_deleted),
+        ("Deleted Images:", &images),
+        ("Deleted build cache objects:", &report.caches_deleted),
+    ] {
+        if !lines.is_empty() {
+            println!("{title}\n{}\n", lines.join("\n"));
+        }
+    }
+}
+
+fn format_removal(removal: &Removal) -> String {
+    let untagged = removal.untagged.iter().map(|name| format!("untagged: {name}"));
+    let deleted = removal.deleted.iter().map(|id| format!("deleted: {id}"));
+    untagged.chain(deleted).collect::<Vec<_>>().join("\n")
+}
+
+async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
+    if flags.volumes && flags.filter.iter().any(|filter| filter.starts_with("until=")) {
+        return Err(anyhow!("The \"until\" filter is not supported with \"--volumes\"").into());
+    }
+    let images =
+        if flags.all { "all images without at least one container associated to them" } else { "all dangling images" };
+    let volumes = if flags.volumes { "\n  - all anonymous volumes not used by at least one container" } else { "" };
+    let place = if flags.all_nodes { " on every node" } else { "" };
+    let warning = format!(
+        "This will remove{place}:\n  - all stopped containers\n  - all networks not used by at least one container{volumes}\n  - {images}\n  - unused build cache\n"
+    );
+    if !confirm(flags.force, &warning) {
+        return Ok(());
+    }
+    let given = query(&[("filters", &encode_filters(&flags.filter)?)]);
+    let mut for_images = flags.filter.clone();
+    for_images.push(format!("dangling={}", !flags.all));
+    let for_images = query(&[("filters", &encode_filters(&for_images)?)]);
+    let mut kinds = vec![("containers", given.clone()), ("networks", given.clone()), ("images", for_images)];
+    if flags.volumes {
+        kinds.insert(2, ("volumes", given));
+    }
+    // Build caches have no labels, so prune them only if there is no label filter.
+    let ages: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("until=")).cloned().collect();
+    if ages.len() == flags.filter.len() {
+        let all = if flags.all { "1" } else { "" };
+        kinds.push(("build", query(&[("all", all), ("filters", &encode_filters(&ages)?)])));
+    }
+    let (reclaimed, is_whole) = match flags.all_nodes {
+        true => prune_nodes(client, &kinds).await?,
+        false => (prune_kinds(client, "", &kinds).await?, true),
+    };
+    println!("Total reclaimed space: {}", size::format_decimal(reclaimed));
+    if is_whole { Ok(()) } else { Err(crate::Failure::Code(1)) }
+}
+
+/// Prunes each kind with its query options under the API path prefix `place`. Returns the bytes freed.
+async fn prune_kinds(client: &Client, place: &str, kinds: &[(&str, String)]) -> Outcome<f64> {
+    let mut reclaimed = 0.0;
+    for (kind, options) in kinds {
+        let report: PruneReport = client.post_as(&format!("{place}/{kind}/prune{options}"), Value::Null).await?;
+        print_prune_report(&report);
+        reclaimed += report.space_reclaimed;
+    }
+    Ok(reclaimed)
+}
+
+/// Prunes all nodes in turn, continuing after errors. Returns the bytes freed, and whether every node succeeded.
+async fn prune_nodes(client: &Client, kinds: &[(&str, String)]) -> Outcome<(f64, bool)> {
+    let mut nodes: Vec<Node> = client.get_as("/nodes").await?;
+    nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
+    let mut reclaimed = 0.0;
+    let mut is_whole = true;
+    for node in nodes {
+        println!("Node {}:", node.description.hostname);
+        match prune_kinds(client, &format!("/skep/nodes/{}", node.id), kinds).await {
+            Ok(bytes) => reclaimed += bytes,
+            Err(failure) => {
+                eprintln!("{failure}");
+                is_whole = false;
+            }
+        }
+    }
+    Ok((reclaimed, is_whole))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spans_count_back_from_now() {
+        let now = DateTime::from_timestamp(1_000_000, 0).unwrap();
+        assert_eq!(parse_time_argument("10m", now).unwrap(), "999400.000000000");
+        assert_eq!(parse_time_argument("1234.5", now).unwrap(), "1234.5");
+        assert_eq!(parse_time_argument("1970-01-01T00:00:01Z", now).unwrap(), "1.000000000");
+        assert!(parse_time_argument("yesterday", now).is_err());
+    }
+}

@@ -1,0 +1,225 @@
+//! `volume backup` and `volume restore`.
+
+use super::copies::{
+    Copy, copies_if_manager, current_copies, list_copies, make_current, missing_copy_error, resolve_copy,
+};
+use crate::client::{Payload, encode_segment, query};
+use crate::flags::network::{VolumeBackup, VolumeRestore};
+use crate::output_file::OutputFile;
+use crate::{Client, Failure, Outcome, stream, terminal};
+use anyhow::{Context, anyhow};
+use hyper::Method;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::Value;
+use skep_api_types::meta::ObjectId;
+use skep_api_types::volume::Volume;
+use tokio::io::AsyncRead;
+
+/// Response header that names the volume holding the data replaced by a restore.
+const REPLACED_HEADER: &str = "Skep-Replaced-Volume";
+
+/// The copy of a volume that a command reads or writes.
+struct VolumeLocation {
+    /// The API path for the volume's content.
+    path: String,
+    node_id: String,
+    /// All volume copies in the swarm, or `None` if this node is not a manager.
+    swarm: Option<Vec<Copy>>,
+    /// Whether this node is a worker, which has no access to the swarm's volume records.
+    is_worker: bool,
+}
+
+impl VolumeLocation {
+    /// Selects a volume's copy, in order of preference: on the named node, the current copy, the local copy, the only
+    /// copy.
+    async fn find(client: &Client, volume: &str, node: Option<&String>) -> Outcome<Self> {
+        let own_id = client.info().await?.swarm.node_id;
+        let swarm = copies_if_manager(client).await?;
+        let node_id = match (node, &swarm) {
+            (Some(node), _) => client.get_as::<ObjectId>(&format!("/nodes/{}", encode_segment(node))).await?.id,
+            (None, None) => own_id.clone(),
+            (None, Some(all)) => default_node(client, all, volume, &own_id).await?,
+        };
+        let there = if node_id == own_id { String::new() } else { format!("/skep/nodes/{}", encode_segment(&node_id)) };
+        let is_worker = swarm.is_none() && !own_id.is_empty();
+        Ok(Self { path: format!("{there}/skep/volumes/{}/backup", encode_segment(volume)), node_id, swarm, is_worker })
+    }
+
+    fn copy(&self, volume: &str) -> Option<&Copy> {
+        self.swarm
+            .iter()
+            .flatten()
+            .find(|copy| copy.name() == volume && copy.node_id() == self.node_id && copy.exists())
+    }
+}
+
+async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str) -> Outcome<String> {
+    let current_copies = current_copies(all, volume);
+    let is_here = match current_copies.is_empty() {
+        true => client.get(&format!("/volumes/{}", encode_segment(volume))).await.is_ok(),
+        false => current_copies.iter().any(|copy| copy.is_current() && copy.node_id() == own_id),
+    };
+    if is_here && current_copies.len() > 1 {
+        let nodes: Vec<String> = current_copies.iter().map(|copy| copy.node()).collect();
+        eprintln!(
+            "WARNING: the nodes {} each have a volume {volume} of their own. This node's is taken; --node names another.",
+            nodes.join(", ")
+        );
+    }
+    if is_here {
+        return Ok(own_id.to_owned());
+    }
+    match resolve_copy(all, volume, "--node")? {
+        None => Ok(own_id.to_owned()),
+        Some(copy) if copy.is_reachable() => Ok(copy.node_id()),
+        Some(copy) => Err(anyhow!(
+            "volume {volume} is on node {}, which is down or has left the swarm: name another node with --node",
+            copy.node()
+        )
+        .into()),
+    }
+}
+
+/// Rejects a backup of a copy that services do not use, unless the user named its node.
+async fn check_source(client: &Client, place: &VolumeLocation, flags: &VolumeBackup) -> Outcome {
+    let volume = &flags.volume;
+    if place.is_worker {
+        let status = client.get_as::<Volume>(&format!("/volumes/{}", encode_segment(volume))).await?.status;
+        if status.stale_since.is_some() {
+            return Err(anyhow!(
+                "this node's copy of volume {volume} is stale: on a manager, skep volume backup takes the current \
+                 copy, or this one with --node"
+            )
+            .into());
+        }
+        if status.used_by.is_none() {
+            eprintln!(
+                "WARNING: no task has used this node's volume {volume}. To back up the copy that a service uses, run \
+                 the command on a manager."
+            );
+        }
+        return Ok(());
+    }
+    let all = place.swarm.as_deref().unwrap_or_default();
+    let lost = all.iter().find(|copy| copy.name() == *volume && copy.is_missing() && copy.node_id() == place.node_id);
+    if let Some(lost) = lost.filter(|_| flags.node.is_none()) {
+        return Err(missing_copy_error(lost));
+    }
+    let Some(copy) = place.copy(volume) else { return Ok(()) };
+    if copy.is_stale() && flags.node.is_none() {
+        let node = copy.node();
+        return Err(
+            anyhow!("the copy of volume {volume} on node {node} is stale: to back it up, give --node {node}").into()
+        );
+    }
+    if copy.is_stale() {
+        eprintln!("WARNING: the copy of volume {volume} on node {} is stale: services do not use it.", copy.node());
+    }
+    let services = copy.services();
+    let is_of_unit = |other: &&Copy| {
+        other.name() != *volume
+            && other.node_id() == place.node_id
+            && other.services().iter().any(|user| services.contains(user))
+    };
+    if let Some(other) = all.iter().find(is_of_unit) {
+        eprintln!(
+            "WARNING: {} also uses volume {}, which is not in this backup. skep service backup saves all volumes of a \
+             service at one instant.",
+            services.join(", "),
+            other.name()
+        );
+    }
+    Ok(())
+}
+
+/// Creates a byte counter that is shown on stderr if that is a terminal.
+fn byte_progress_bar() -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("{bytes} in {elapsed}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+    ProgressBar::no_length().with_style(style)
+}
+
+pub(super) async fn backup(client: &Client, flags: &VolumeBackup) -> Outcome {
+    let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
+    check_source(client, &place, flags).await?;
+    download(client, &format!("{}{}", place.path, query(&[("command", &flags.command)])), flags).await?;
+    if let Some(id) = place.copy(&flags.volume).and_then(Copy::record_id) {
+        let path = format!("/skep/volumes/{}/backed-up{}", encode_segment(&flags.volume), query(&[("id", id)]));
+        if let Err(failure) = client.post(&path, Value::Null).await {
+            eprintln!("WARNING: the backup is complete, but the swarm has not noted its time: {failure}");
+        }
+    }
+    Ok(())
+}
+
+async fn download(client: &Client, path: &str, flags: &VolumeBackup) -> Outcome {
+    if flags.file == "-" {
+        if terminal::output_is_terminal() {
+            return Err(anyhow!("refusing to write a backup to a terminal: name a file, or redirect").into());
+        }
+        return stream::print_body(stream::get_stream(client, path).await?).await;
+    }
+    let mut output = OutputFile::create(&flags.file, 0o600).await?;
+    stream::download(stream::get_stream(client, path).await?, byte_progress_bar().wrap_async_write(&mut output.file))
+        .await?;
+    Ok(output.finish(true).await?)
+}
+
+pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
+    let reader: Box<dyn AsyncRead + Send + Sync + Unpin> = match flags.file.as_str() {
+        "-" if terminal::input_is_terminal() => {
+            return Err(anyhow!("standard input is a terminal: name a file, or redirect").into());
+        }
+        "-" => Box::new(byte_progress_bar().wrap_async_read(tokio::io::stdin())),
+        path => Box::new(
+            byte_progress_bar()
+                .wrap_async_read(tokio::fs::File::open(path).await.with_context(|| format!("open {path}"))?),
+        ),
+    };
+    let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
+    let path = format!("{}{}", place.path, query(&[("force", if flags.force { "1" } else { "" })]));
+    let response =
+        client.send(Method::PUT, &path, &[], Payload::Stream { reader, content_type: "application/x-tar" }).await?;
+    if let Some(kept) = response.headers().get(REPLACED_HEADER).and_then(|name| name.to_str().ok()) {
+        eprintln!("The previous content is kept as volume {kept} on the same node, until you remove it.");
+    }
+    // `--force` implies that the user expected an existing volume, so the name may be mistyped.
+    let is_named = |copy: &Copy| copy.name() == flags.volume;
+    if flags.force && place.swarm.as_ref().is_some_and(|all| !all.iter().any(is_named)) {
+        eprintln!("WARNING: there was no volume {}, so it was created.", flags.volume);
+    }
+    if place.swarm.is_some() {
+        promote_restored_copy(client, &place, flags).await?;
+    }
+    println!("{}", flags.volume);
+    Ok(())
+}
+
+/// Makes a restored copy the current one if the current copy is lost. Warns if services keep using another copy.
+async fn promote_restored_copy(client: &Client, place: &VolumeLocation, flags: &VolumeRestore) -> Outcome {
+    let volume = &flags.volume;
+    let all = list_copies(client).await?;
+    let named: Vec<&Copy> = all.iter().filter(|copy| copy.name() == *volume).collect();
+    if named.iter().any(|copy| copy.is_current() && copy.node_id() == place.node_id) {
+        return Ok(());
+    }
+    let is_lost =
+        |copy: &&&Copy| copy.is_missing() || copy.is_abandoned() || (copy.is_current() && !copy.is_reachable());
+    let is_marked = named.iter().any(|copy| copy.is_stale() && copy.node_id() == place.node_id);
+    match (named.iter().find(is_lost), named.iter().find(|copy| copy.is_current())) {
+        (None, Some(current)) if flags.from.is_none() => eprintln!(
+            "WARNING: services go on using the copy of volume {volume} on node {}. To change that, stop them and run \
+             skep volume use {volume} {}",
+            current.node(),
+            flags.node.as_deref().unwrap_or("NODE")
+        ),
+        (None, None) if !is_marked => {}
+        _ => {
+            let not_chosen =
+                |failure: Failure| anyhow!("volume {volume} is restored, but services do not use it yet: {failure}");
+            make_current(client, volume, &place.node_id, flags.from.as_deref()).await.map_err(not_chosen)?;
+            eprintln!("The restored copy of volume {volume} is now the current one.");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,342 @@
+//! `volume ls --swarm`, `move`, `use` and `abandon`: the subcommands for the swarm's volume records.
+
+use crate::client::{encode_segment, query};
+use crate::cmd::for_each;
+use crate::flags::ListFlags;
+use crate::flags::network::{VolumeAbandon, VolumeMove, VolumeUse};
+use crate::format::Listing;
+use crate::{Client, Failure, Outcome, humanize, raw_format};
+use anyhow::anyhow;
+use serde_json::{Value, json};
+use skep_api_types::meta::ObjectId;
+use skep_api_types::volume::{MoveStarted, VolumeCopy, VolumeMove as MoveState};
+use skep_units::size;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// One copy of a volume, as a row of the swarm's volume list.
+#[derive(Debug, Clone)]
+pub(super) struct Copy(VolumeCopy);
+
+impl Copy {
+    pub(super) fn name(&self) -> String {
+        self.0.name.clone()
+    }
+
+    pub(super) fn node(&self) -> String {
+        self.0.node.clone()
+    }
+
+    pub(super) fn node_id(&self) -> String {
+        self.0.node_id.clone()
+    }
+
+    /// The id of the swarm's record, if this copy has one.
+    pub(super) fn record_id(&self) -> Option<&str> {
+        self.0.record_id.as_deref()
+    }
+
+    /// Whether services use this copy. It may be on a node that is down.
+    pub(super) fn is_current(&self) -> bool {
+        self.0.state == "current"
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.0.state == "stale"
+    }
+
+    /// Whether removing this copy may lose a service's newest data.
+    pub(super) fn may_be_newest(&self) -> bool {
+        self.is_current() || self.0.state == "unknown"
+    }
+
+    /// Whether the row represents a current copy that no longer exists.
+    pub(super) fn is_missing(&self) -> bool {
+        self.0.state == "missing"
+    }
+
+    /// Whether the row represents an abandoned volume that no task has recreated yet.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.0.state == "new" && self.node_id().is_empty()
+    }
+
+    /// Whether the copy is complete on its node.
+    pub(super) fn exists(&self) -> bool {
+        !matches!(self.0.state.as_str(), "missing" | "new" | "arriving")
+            && self.0.moving.as_ref().is_none_or(|moving| moving.phase != "removing")
+    }
+
+    pub(super) fn is_reachable(&self) -> bool {
+        self.0.node_state.as_ref().is_some_and(|state| state != "down")
+    }
+
+    pub(super) fn services(&self) -> Vec<String> {
+        self.0.services.clone()
+    }
+
+    /// Returns the services that use the volume, or else the slot that last used it.
+    pub(super) fn owner(&self) -> String {
+        let last_user = &self.0.last_user;
+        match self.services().join(", ") {
+            services if services.is_empty() && !last_user.is_empty() => format!("(was {last_user})"),
+            services => services,
+        }
+    }
+
+    pub(super) fn size(&self) -> String {
+        self.0.size.map(size::format_decimal).unwrap_or_default()
+    }
+
+    pub(super) fn last_backup(&self) -> String {
+        match &self.0.backed_up_at {
+            Some(at) => humanize::ago(at, chrono::Utc::now()),
+            None if self.record_id().is_some() => "never".to_owned(),
+            None => String::new(),
+        }
+    }
+
+    fn status(&self) -> String {
+        match (self.0.node_state.as_deref(), &self.0.drain_obstacle, &self.0.moving) {
+            _ if self.is_abandoned() => "abandoned; the next task starts empty".to_owned(),
+            (None, ..) => "its node is not in the swarm".to_owned(),
+            (Some("down"), ..) => "its node is down".to_owned(),
+            _ if self.is_missing() => "see skep service why".to_owned(),
+            (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
+            (_, None, None) => String::new(),
+            (_, None, Some(moving)) => format_move_state(moving),
+        }
+    }
+}
+
+pub(super) async fn list_copies(client: &Client) -> Outcome<Vec<Copy>> {
+    let listed: Vec<VolumeCopy> = client.get_as("/skep/volumes?all=1").await?;
+    Ok(listed.into_iter().map(Copy).collect())
+}
+
+/// Lists all volume copies in the swarm. Returns `None` if this node is not a manager.
+pub(super) async fn copies_if_manager(client: &Client) -> Outcome<Option<Vec<Copy>>> {
+    match list_copies(client).await {
+        Err(Failure::Api(error)) if matches!(error.status, 404 | 503) => Ok(None),
+        listed => listed.map(Some),
+    }
+}
+
+pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
+    let row = |copy: &Copy| {
+        json!({
+            "Name": copy.name(), "ID": copy.record_id().unwrap_or_default(), "Node": copy.node(), "Owner": copy.owner(),
+            "Services": copy.services().join(", "), "Copy": copy.0.state, "Size": copy.size(),
+            "LastBackup": copy.last_backup(), "Status": copy.status(),
+        })
+    };
+    let mut copies = list_copies(client).await?;
+    copies.sort_by_key(|copy| (copy.name(), copy.node()));
+    let rows = copies.iter().map(row).collect();
+    let columns = [
+        ("Name", "VOLUME NAME"),
+        ("Node", "NODE"),
+        ("Owner", "OWNER"),
+        ("Copy", "COPY"),
+        ("Size", "SIZE"),
+        ("LastBackup", "LAST BACKUP"),
+        ("Status", "STATUS"),
+    ];
+    Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
+}
+
+/// Warns about volumes that cannot leave a node that was just drained, since their tasks keep running there.
+pub(crate) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcome {
+    let all = copies_if_manager(client).await?.unwrap_or_default();
+    let mut blocked = all.iter().filter_map(|copy| Some((copy, copy.0.drain_obstacle.as_ref()?))).peekable();
+    if blocked.peek().is_none() {
+        return Ok(());
+    }
+    let id = client.get_as::<ObjectId>(&format!("/nodes/{}", encode_segment(node))).await?.id;
+    for (copy, obstacle) in blocked.filter(|(copy, _)| copy.node_id() == id) {
+        let volume = copy.name();
+        let owner = copy.owner();
+        let node = copy.node();
+        eprintln!("WARNING: volume {volume} cannot move, so {owner} stays on node {node} for now: {obstacle}");
+    }
+    Ok(())
+}
+
+/// Warns if a previous stack with the compose project's name left its volumes on another node.
+pub(crate) async fn warn_of_data_elsewhere(client: &Client, project: &str) -> Outcome {
+    // A proxy in front of the daemon may reject this path, which must not stop the project.
+    let Ok(mut all) = list_copies(client).await else { return Ok(()) };
+    all.retain(|copy| copy.is_current() && copy.name().starts_with(&format!("{project}_")));
+    if all.is_empty() {
+        return Ok(());
+    }
+    let info = client.info().await?;
+    for copy in all.iter().filter(|copy| info.swarm.node_id != copy.node_id()) {
+        let volume = copy.name();
+        let node = copy.node();
+        let here = &info.name;
+        eprintln!(
+            "WARNING: the swarm's volume {volume} is on node {node}, and this project gets a separate one without that \
+             data. To use that data here, first run skep volume move {volume} {here}"
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn use_copy(client: &Client, flags: &VolumeUse) -> Outcome {
+    make_current(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
+    println!("{}", flags.volume);
+    Ok(())
+}
+
+/// Makes the copy on `node` the current one.
+pub(super) async fn make_current(client: &Client, volume: &str, node: &str, from: Option<&str>) -> Outcome {
+    let options = query(&[("node", node), ("from", from.unwrap_or_default())]);
+    client.post(&format!("/skep/volumes/{}/use{options}", encode_segment(volume)), Value::Null).await?;
+    Ok(())
+}
+
+pub(super) async fn abandon(client: &Client, flags: &VolumeAbandon) -> Outcome {
+    let options = &query(&[("from", flags.from.as_deref().unwrap_or_default())]);
+    for_each(&flags.volumes, |volume| async move {
+        client.post(&format!("/skep/volumes/{}/abandon{options}", encode_segment(volume)), Value::Null).await?;
+        let all = list_copies(client).await?;
+        let left: Vec<String> =
+            all.iter().filter(|copy| copy.name() == volume && copy.is_stale()).map(Copy::node).collect();
+        if !left.is_empty() {
+            eprintln!(
+                "The old data of volume {volume} is still on {}. No task starts empty there until you remove it with \
+                 skep volume rm {volume}.",
+                left.join(", ")
+            );
+        }
+        Ok(Some(volume.to_owned()))
+    })
+    .await
+}
+
+/// Lists the current copies of volumes named `volume`, whether present or missing. If services use some of them, only
+/// those are returned.
+pub(super) fn current_copies<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
+    let mut found: Vec<&Copy> =
+        all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
+    if found.iter().any(|copy| !copy.services().is_empty()) {
+        found.retain(|copy| !copy.services().is_empty());
+    }
+    found
+}
+
+/// Resolves a volume name to the current copy, or else the only copy. If several match, the error suggests `flag` to
+/// choose a node.
+pub(super) fn resolve_copy<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Option<&'a Copy>> {
+    let mut found = current_copies(all, volume);
+    if found.is_empty() {
+        found = all.iter().filter(|copy| copy.name() == volume && copy.exists()).collect();
+    }
+    if found.len() > 1 {
+        let nodes: Vec<String> = found.iter().map(|copy| copy.node()).collect();
+        return Err(anyhow!("volume {volume} is on the nodes {}: name one with {flag}", nodes.join(", ")).into());
+    }
+    Ok(found.pop())
+}
+
+pub(super) fn missing_copy_error(copy: &Copy) -> Failure {
+    let volume = copy.name();
+    let node = copy.node();
+    anyhow!("the current copy of volume {volume}, last seen on node {node}, is missing: see skep volume ls --swarm")
+        .into()
+}
+
+pub(super) async fn move_volume(client: &Client, flags: &VolumeMove) -> Outcome {
+    let volume = &flags.volume;
+    let from = match &flags.from {
+        Some(from) => from.clone(),
+        None => match resolve_copy(&list_copies(client).await?, volume, "--from")? {
+            None => return Err(anyhow!("no node has a volume {volume} on its disk").into()),
+            Some(copy) if copy.is_missing() => return Err(missing_copy_error(copy)),
+            Some(copy) => copy.node_id(),
+        },
+    };
+    let path =
+        format!("/skep/volumes/{}/move{}", encode_segment(volume), query(&[("from", &from), ("to", &flags.node)]));
+    let started: MoveStarted = client.post_as(&path, Value::Null).await?;
+    if !flags.detach {
+        follow_move(client, volume, &started).await?;
+    }
+    for volume in &started.volumes {
+        println!("{volume}");
+    }
+    Ok(())
+}
+
+/// Prints each phase of a volume move until it finishes.
+async fn follow_move(client: &Client, volume: &str, started: &MoveStarted) -> Outcome {
+    let mut told = String::new();
+    loop {
+        let all = list_copies(client).await?;
+        let Some(moving) = all.iter().filter_map(|copy| copy.0.moving.as_ref()).find(|moving| moving.id == started.id)
+        else {
+            return check_move_completed(&all, volume, started);
+        };
+        if moving.phase == "failed" {
+            return Err(anyhow!("volume {volume} stays where it is: {}", moving.error).into());
+        }
+        let state = format_move_state(moving);
+        if state != told {
+            eprintln!("{state}");
+        }
+        told = state;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Checks that the volume reached its target. A move also disappears from the list if its node is removed, or if it
+/// failed and a drain started another.
+fn check_move_completed(all: &[Copy], volume: &str, started: &MoveStarted) -> Outcome {
+    // A manager of version 0.3 does not name the target.
+    let Some(target) = started.to_node_id.as_deref() else { return Ok(()) };
+    if all.iter().any(|copy| copy.name() == volume && copy.node_id() == target && copy.exists()) {
+        return Ok(());
+    }
+    Err(anyhow!("the move of volume {volume} ended before it had arrived: see skep volume ls --swarm").into())
+}
+
+fn format_move_state(moving: &MoveState) -> String {
+    let to = &moving.to;
+    match moving.phase.as_str() {
+        "copying" => format!("copying to {to} while its tasks run"),
+        "stopping" => format!("stopping its tasks and copying the rest to {to}"),
+        "removing" => format!("moved to {to}; removing the old copy"),
+        _ => format!("its move to {to} failed: {}", moving.error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::typed;
+
+    fn node_meant(rows: &[(&str, &str)]) -> Result<Option<String>, String> {
+        let copy = |(node, role): &(&str, &str)| Copy(typed(json!({"Name": "pg", "Node": node, "Copy": role})));
+        let all: Vec<Copy> = rows.iter().map(copy).collect();
+        resolve_copy(&all, "pg", "--node").map(|found| found.map(Copy::node)).map_err(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn a_copy_that_a_service_uses_comes_before_that_of_a_former_replica() {
+        let copy = |node: &str, services: &[&str]| {
+            Copy(typed(json!({"Name": "pg", "Node": node, "Copy": "current", "Services": services})))
+        };
+        let all = [copy("one", &[]), copy("two", &["db"])];
+        assert_eq!(current_copies(&all, "pg").into_iter().map(Copy::node).collect::<Vec<_>>(), ["two"]);
+    }
+
+    #[test]
+    fn a_name_means_the_current_copy_even_if_that_is_gone() {
+        assert_eq!(node_meant(&[("one", "stale"), ("two", "current")]), Ok(Some("two".into())));
+        assert_eq!(node_meant(&[("one", "stale"), ("two", "missing")]), Ok(Some("two".into())));
+        assert_eq!(node_meant(&[("one", "unused"), ("two", "arriving")]), Ok(Some("one".into())));
+        assert_eq!(node_meant(&[]), Ok(None));
+        assert!(node_meant(&[("one", "current"), ("two", "current")]).unwrap_err().contains("name one with --node"));
+    }
+}

@@ -1,0 +1,106 @@
+//! Warns about service data that `volume rm`, `volume prune` and `node rm` would destroy, and asks for confirmation on
+//! a terminal.
+
+use super::copies::{Copy, copies_if_manager};
+use crate::client::{encode_filters, encode_segment, query};
+use crate::cmd::confirm;
+use crate::flags::{PruneFlags, RemoveFlags};
+use crate::{Client, Outcome, terminal};
+use anyhow::anyhow;
+use skep_api_types::meta::ObjectId;
+use skep_api_types::volume::{Volume, VolumeList};
+
+/// Whether to prompt the user. Both stdin and stdout must be terminals, so that scripts that capture the output are
+/// never prompted.
+fn can_prompt(force: bool) -> bool {
+    !force && terminal::input_is_terminal() && terminal::output_is_terminal()
+}
+
+pub(super) async fn confirm_volume_removal(client: &Client, flags: &RemoveFlags) -> Outcome {
+    if !can_prompt(flags.force) {
+        return Ok(());
+    }
+    let mut lost = removable_service_data(client, &[]).await?;
+    lost.retain(|(name, _)| flags.names.contains(name));
+    if lost.is_empty() || confirm(false, &describe_removal(&lost)) {
+        return Ok(());
+    }
+    Err(anyhow!("nothing was removed").into())
+}
+
+/// Returns the warning for the confirmation prompt of `volume prune`.
+pub(super) async fn prune_warning(client: &Client, flags: &PruneFlags) -> Outcome<String> {
+    if !flags.all {
+        return Ok("This will remove anonymous local volumes not used by at least one container.".to_owned());
+    }
+    let warning = "This will remove all local volumes not used by at least one container.".to_owned();
+    if !can_prompt(flags.force) {
+        return Ok(warning);
+    }
+    let labels: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("label=")).cloned().collect();
+    let lost = removable_service_data(client, &labels).await?;
+    Ok(if lost.is_empty() { warning } else { format!("{warning}\n{}", describe_removal(&lost)) })
+}
+
+fn describe_removal(lost: &[(String, String)]) -> String {
+    let lines: String = lost.iter().map(|(name, facts)| format!("\n  - {name} ({facts})")).collect();
+    format!(
+        "This deletes the data of services:{lines}\nA service that names one of these volumes waits until you restore or \
+         abandon it."
+    )
+}
+
+/// Lists this node's unused volumes that hold a service's current data, each with a description.
+async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<Vec<(String, String)>> {
+    let given = [labels, &["dangling=true".to_owned()]].concat();
+    let unused: VolumeList =
+        client.get_as(&format!("/volumes{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
+    let own_id = client.info().await?.swarm.node_id;
+    let swarm = copies_if_manager(client).await?;
+    let facts = |volume: &Volume| match &swarm {
+        Some(all) => {
+            let is_it = |copy: &&Copy| copy.may_be_newest() && copy.node_id() == own_id && volume.name == copy.name();
+            all.iter().find(is_it).map(describe_copy)
+        }
+        // A worker only has the status that its tasks and the leader recorded on the volume.
+        None => {
+            let used_by = volume.status.used_by.as_ref().filter(|_| volume.status.stale_since.is_none());
+            used_by.map(|slot| format!("last used by {slot}"))
+        }
+    };
+    Ok(unused.volumes.iter().filter_map(|volume| Some((volume.name.clone(), facts(volume)?))).collect())
+}
+
+fn describe_copy(copy: &Copy) -> String {
+    if !copy.is_current() {
+        return "the current copy is missing, so this may be the newest".to_owned();
+    }
+    let facts = [copy.owner().replace(['(', ')'], ""), copy.size(), format!("last backup: {}", copy.last_backup())];
+    facts.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
+}
+
+/// Asks for confirmation if the nodes hold the current copy of a volume. Only warns if there is no terminal.
+pub(crate) async fn confirm_node_removal(client: &Client, nodes: &[String], force: bool) -> Outcome {
+    let mut current = copies_if_manager(client).await?.unwrap_or_default();
+    current.retain(Copy::may_be_newest);
+    let mut lines = String::new();
+    for name in nodes.iter().filter(|_| !current.is_empty()) {
+        // The removal itself reports a missing node.
+        let Ok(node) = client.get_as::<ObjectId>(&format!("/nodes/{}", encode_segment(name))).await else { continue };
+        for copy in current.iter().filter(|copy| node.id == copy.node_id()) {
+            lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node(), describe_copy(copy)));
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let warning = format!(
+        "The only current copy of these volumes leaves the swarm with its node:{lines}\nA service that stays with one \
+         of them waits until that machine joins again, or you restore or abandon the volume."
+    );
+    if !can_prompt(force) {
+        eprintln!("WARNING: {warning}");
+        return Ok(());
+    }
+    if confirm(false, &warning) { Ok(()) } else { Err(anyhow!("nothing was removed").into()) }
+}
