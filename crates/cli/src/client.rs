@@ -118,6 +118,7 @@ impl Client {
     pub(crate) async fn dial_stdio(&self) -> crate::Outcome {
         let (mut from_daemon, mut to_daemon) = tokio::io::split(self.connect().await?);
         let sending = tokio::spawn(async move {
+            // A read error counts as the end of the input, and a closed connection also ends the copy to stdout.
             let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut to_daemon).await;
             // Only half-close, because the daemon may still respond.
             let _ = to_daemon.shutdown().await;
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_tells_of_a_warning_once() {
+    async fn a_command_prints_a_warning_once() {
         let (client, _) = crate::fake_daemon::daemon(|_| (200, "Warning: 110 - \"old\"\r\n", "{}".to_owned()));
         assert!(!client.has_warned.load(Ordering::Relaxed));
         client.get("/nodes").await.unwrap();

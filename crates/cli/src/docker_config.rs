@@ -100,7 +100,7 @@ impl DockerConfig {
             let program = self.helper(&registry)?;
             let said = run(&program, "get", &registry).and_then(|said| Ok(serde_json::from_str::<Value>(&said)?));
             match said {
-                Ok(answer) => parse_helper_credentials(&answer),
+                Ok(response) => parse_helper_credentials(&response),
                 Err(error) if error.to_string().contains("credentials not found") => None,
                 Err(error) => {
                     eprintln!("WARNING: no credentials for {registry}: {program}: {error:#}");
@@ -206,9 +206,9 @@ impl DockerConfig {
 static CONFIG_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// Overrides the configuration directory for the rest of the process.
-pub(crate) fn set_config_dir(folder: PathBuf) {
+pub(crate) fn set_config_dir(directory: PathBuf) {
     // A process has only one command line, so a second call can be ignored.
-    let _ = CONFIG_DIR.set(folder);
+    let _ = CONFIG_DIR.set(directory);
 }
 
 fn config_path() -> anyhow::Result<PathBuf> {
@@ -220,12 +220,12 @@ fn config_path() -> anyhow::Result<PathBuf> {
 /// # Errors
 /// Neither `DOCKER_CONFIG` nor `HOME` is set.
 pub(crate) fn config_dir() -> anyhow::Result<PathBuf> {
-    if let Some(folder) = CONFIG_DIR.get() {
-        return Ok(folder.clone());
+    if let Some(directory) = CONFIG_DIR.get() {
+        return Ok(directory.clone());
     }
-    let own = std::env::var_os("DOCKER_CONFIG").filter(|folder| !folder.is_empty()).map(PathBuf::from);
+    let own = std::env::var_os("DOCKER_CONFIG").filter(|directory| !directory.is_empty()).map(PathBuf::from);
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
-    own.or_else(home).context("neither DOCKER_CONFIG nor HOME says where the client's configuration is")
+    own.or_else(home).context("cannot find the client's configuration: set DOCKER_CONFIG or HOME")
 }
 
 /// Looks up a JSON field case-insensitively, as Docker clients do.
@@ -254,12 +254,12 @@ fn parse_auth_entry(entry: &Value) -> Option<Value> {
     Some(json!({"username": username, "password": password}))
 }
 
-fn parse_helper_credentials(answer: &Value) -> Option<Value> {
-    match answer["Username"].as_str()? {
+fn parse_helper_credentials(response: &Value) -> Option<Value> {
+    match response["Username"].as_str()? {
         "" => None,
         // In the helper protocol, this username marks the secret as an identity token.
-        "<token>" => Some(json!({"identitytoken": answer["Secret"]})),
-        name => Some(json!({"username": name, "password": answer["Secret"]})),
+        "<token>" => Some(json!({"identitytoken": response["Secret"]})),
+        name => Some(json!({"username": name, "password": response["Secret"]})),
     }
 }
 
@@ -270,8 +270,10 @@ fn parse_helper_credentials(answer: &Value) -> Option<Value> {
 fn run_helper(program: &str, verb: &str, input: &str) -> anyhow::Result<String> {
     let mut command = Command::new(program);
     let mut helper = command.arg(verb).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    // If the helper does not read its input, it reports the error itself.
-    drop(helper.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes())));
+    if let Some(mut stdin) = helper.stdin.take() {
+        // A broken pipe means that the helper did not read its input. It reports the error itself.
+        let _ = stdin.write_all(input.as_bytes());
+    }
     let output = helper.wait_with_output()?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() { Ok(said) } else { Err(anyhow!("{}", said.trim())) }

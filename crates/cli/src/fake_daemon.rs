@@ -5,10 +5,10 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
-/// Starts a fake daemon. `answer` maps each request (`GET /path`) to a status, headers and body. Returns a client and
+/// Starts a fake daemon. `respond` maps each request (`GET /path`) to a status, headers and body. Returns a client and
 /// the log of requests.
 pub(crate) fn daemon(
-    answer: impl Fn(&str) -> (u16, &'static str, String) + Send + 'static,
+    respond: impl Fn(&str) -> (u16, &'static str, String) + Send + 'static,
 ) -> (Client, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = Client::new(Some(&format!("tcp://{}", listener.local_addr().unwrap())), None).unwrap();
@@ -19,7 +19,7 @@ pub(crate) fn daemon(
         for stream in listener.incoming() {
             let mut stream = BufReader::new(stream.unwrap());
             let request = read_request(&mut stream);
-            let (status, headers, body) = answer(&request);
+            let (status, headers, body) = respond(&request);
             requests.lock().unwrap().push(request);
             let length = body.len();
             let head = format!("HTTP/1.1 {status} -\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n");

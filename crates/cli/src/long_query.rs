@@ -40,7 +40,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for LongQueryWriter<T> {
         let Self { inner, query, first } = &mut *self;
         if let Some(query) = query.take() {
             let mark = bytes.windows(QUERY_PLACEHOLDER.len()).position(|found| found == QUERY_PLACEHOLDER.as_bytes());
-            let mark = mark.ok_or_else(|| io::Error::other("the request's line is not whole"))?;
+            let mark = mark.ok_or_else(|| io::Error::other("the HTTP request line is incomplete"))?;
             let whole = [&bytes[..mark], query.as_bytes(), &bytes[mark + QUERY_PLACEHOLDER.len()..]].concat();
             *first = Some((whole, 0, bytes.len()));
         }

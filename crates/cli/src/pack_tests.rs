@@ -16,20 +16,20 @@ fn packed(pack: Pack) -> Vec<String> {
     entries.collect()
 }
 
-fn folder(files: &[&str]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+fn directory(files: &[&str]) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
     for file in files {
-        let path = folder.path().join(file);
+        let path = directory.path().join(file);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, file).unwrap();
     }
-    folder
+    directory
 }
 
 #[test]
 fn all_kinds_of_files_travel_but_sockets() {
-    let folder = folder(&["a", "d/b"]);
-    let path = folder.path();
+    let directory = directory(&["a", "d/b"]);
+    let path = directory.path();
     let _socket = std::os::unix::net::UnixListener::bind(path.join("b.sock")).unwrap();
     fs::hard_link(path.join("a"), path.join("d/same")).unwrap();
     symlink("nowhere", path.join("link")).unwrap();
@@ -41,9 +41,9 @@ fn all_kinds_of_files_travel_but_sockets() {
 }
 
 #[test]
-fn ignored_folders_are_not_opened() {
-    let folder = folder(&["app/main", "data/secret", "logs/a.log", "logs/keep/b", "z"]);
-    let path = folder.path();
+fn ignored_directories_are_not_opened() {
+    let directory = directory(&["app/main", "data/secret", "logs/a.log", "logs/keep/b", "z"]);
+    let path = directory.path();
     let ignore = Ignore::parse("data\nlogs\n!logs/keep").unwrap();
     // Root can read everything, so the permission error only occurs for other users.
     let data = path.join("data");
@@ -63,8 +63,8 @@ async fn an_archive_that_is_not_whole_ends_with_an_error() {
     let (mut packed, packing) = Pack { source, name: Some("x".into()), ..Pack::default() }.start();
     let error = packed.read_to_end(&mut Vec::new()).await.unwrap_err();
     assert!(error.to_string().starts_with("cannot read /nowhere/at/all: No such file"), "{error}");
-    let told = packing.explain::<()>(Err(anyhow!("the daemon closed the connection").into())).unwrap_err();
-    assert_eq!(told.to_string(), error.to_string());
+    let last_printed = packing.explain::<()>(Err(anyhow!("the daemon closed the connection").into())).unwrap_err();
+    assert_eq!(last_printed.to_string(), error.to_string());
 }
 
 #[test]

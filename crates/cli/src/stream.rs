@@ -85,7 +85,7 @@ async fn send_input(mut writer: impl AsyncWrite + Unpin, mut keys: Option<Detach
             return std::future::pending().await;
         }
     }
-    // Pass EOF on to the process.
+    // Pass EOF on to the process. This fails only if the connection is closed, which the output side reports.
     let _ = writer.shutdown().await;
     std::future::pending().await
 }
@@ -130,7 +130,7 @@ pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed:
             let take = left.min(buffer.len());
             let count = reader.read(&mut buffer[..take]).await?;
             if count == 0 {
-                return Err(anyhow::anyhow!("the output broke off").into());
+                return Err(anyhow::anyhow!("the log stream ended unexpectedly").into());
             }
             write_stream(header[0], &buffer[..count])?;
             left -= count;
@@ -163,7 +163,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(anyhow::anyhow!("a line of {length} bytes: not a log").into());
         }
         let mut data = vec![0; length];
-        self.reader.read_exact(&mut data).await.context("the output broke off")?;
+        self.reader.read_exact(&mut data).await.context("the log stream ended unexpectedly")?;
         Ok(Some((header[0], data)))
     }
 }

@@ -249,7 +249,7 @@ impl Inspect {
 
 /// Returns the links on the container's primary network, formatted as `/other:/name/alias`.
 fn format_links(info: &ContainerInfo) -> Option<Vec<String>> {
-    let leg = info.endpoints.get(if info.host.network_mode == "default" {
+    let endpoint = info.endpoints.get(if info.host.network_mode == "default" {
         DEFAULT_NETWORK
     } else {
         &info.host.network_mode
@@ -258,7 +258,7 @@ fn format_links(info: &ContainerInfo) -> Option<Vec<String>> {
         let (name, alias) = link_parts(link);
         format!("/{}:/{}/{alias}", name.trim_start_matches('/'), info.name)
     };
-    super::list_or_null(leg.config.links.iter().map(whole).collect())
+    super::list_or_null(endpoint.config.links.iter().map(whole).collect())
 }
 
 impl FromModel for ContainerState {
@@ -321,8 +321,8 @@ impl NetworkSettings {
         let networks: BTreeMap<String, EndpointSettings> = info
             .endpoints
             .iter()
-            .map(|(name, leg)| {
-                let mut settings = EndpointSettings::of(leg);
+            .map(|(name, endpoint)| {
+                let mut settings = EndpointSettings::of(endpoint);
                 if !version.at_least(44) {
                     settings.dns_names = None;
                 }

@@ -61,7 +61,11 @@ impl Summary {
                 annotations: info.host.annotations.clone(),
             },
             network_settings: SummaryNetworks {
-                networks: info.endpoints.iter().map(|(name, leg)| (name.clone(), EndpointSettings::of(leg))).collect(),
+                networks: info
+                    .endpoints
+                    .iter()
+                    .map(|(name, endpoint)| (name.clone(), EndpointSettings::of(endpoint)))
+                    .collect(),
             },
             mounts: info.mounts.iter().map(MountPoint::of).collect(),
         })
@@ -209,7 +213,7 @@ fn matches_filters(info: &ContainerInfo, filters: &Filters) -> bool {
         && filters.exact("health", health_status_name(health))
         && filters.any("exited", |code| exited && code.parse() == Ok(info.state.exit_code))
         && filters.any("network", |wanted| {
-            info.endpoints.iter().any(|(name, leg)| name == wanted || leg.network_id.as_str() == wanted)
+            info.endpoints.iter().any(|(name, endpoint)| name == wanted || endpoint.network_id.as_str() == wanted)
         })
         && filters.any("volume", |wanted| {
             info.mounts

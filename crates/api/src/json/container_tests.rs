@@ -40,7 +40,7 @@ fn what_has_no_effect_is_said() {
 }
 
 #[test]
-fn links_go_to_the_networks_leg() {
+fn links_go_to_the_networks_endpoint() {
     let spec = create("", json!({"Image": "i", "HostConfig": {"Links": ["db:db"]}})).unwrap().0;
     assert_eq!(spec.networks["bridge"].links, ["db:db"]);
     assert!(create("", json!({"Image": "i", "HostConfig": {"Links": ["a"], "NetworkMode": "host"}})).is_err());
@@ -84,13 +84,13 @@ fn running() -> ContainerInfo {
             unknown: Default::default(),
         }],
     );
-    let leg = EndpointInfo {
+    let endpoint = EndpointInfo {
         ip_address: Some("172.17.0.2".parse().unwrap()),
         ip_prefix_len: 16,
         dns_names: vec!["c1".into()],
         ..EndpointInfo::default()
     };
-    info.endpoints.insert("bridge".into(), leg);
+    info.endpoints.insert("bridge".into(), endpoint);
     info
 }
 

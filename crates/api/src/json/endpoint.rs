@@ -37,30 +37,30 @@ impl IntoModel for EndpointSettings {
 impl FromModel for EndpointSettings {
     type Model = EndpointInfo;
 
-    fn of(leg: &EndpointInfo) -> Self {
+    fn of(endpoint: &EndpointInfo) -> Self {
         let text = |address: Option<IpAddr>| address.map(|a| a.to_string()).unwrap_or_default();
         let ipam = EndpointIpam {
-            ipv4_address: text(leg.config.ipv4_address),
-            ipv6_address: text(leg.config.ipv6_address),
+            ipv4_address: text(endpoint.config.ipv4_address),
+            ipv6_address: text(endpoint.config.ipv6_address),
             link_local_ips: vec![],
         };
         Self {
             ipam_config: (ipam != EndpointIpam::default()).then_some(ipam),
-            links: list_or_null(leg.config.links.clone()),
-            aliases: list_or_null(leg.config.aliases.clone()),
+            links: list_or_null(endpoint.config.links.clone()),
+            aliases: list_or_null(endpoint.config.aliases.clone()),
             // Before the container starts, only the requested MAC address is known.
-            mac_address: or_default(&leg.mac_address, &leg.config.mac_address),
-            driver_opts: map_or_null(leg.config.driver_opts.clone()),
-            gw_priority: leg.config.gateway_priority,
-            network_id: leg.network_id.to_string(),
-            endpoint_id: leg.endpoint_id.to_string(),
-            gateway: text(leg.gateway),
-            ip_address: text(leg.ip_address),
-            ip_prefix_len: leg.ip_prefix_len,
-            ipv6_gateway: text(leg.ipv6_gateway),
-            global_ipv6_address: text(leg.ipv6_address),
-            global_ipv6_prefix_len: leg.ipv6_prefix_len,
-            dns_names: list_or_null(leg.dns_names.clone()),
+            mac_address: or_default(&endpoint.mac_address, &endpoint.config.mac_address),
+            driver_opts: map_or_null(endpoint.config.driver_opts.clone()),
+            gw_priority: endpoint.config.gateway_priority,
+            network_id: endpoint.network_id.to_string(),
+            endpoint_id: endpoint.endpoint_id.to_string(),
+            gateway: text(endpoint.gateway),
+            ip_address: text(endpoint.ip_address),
+            ip_prefix_len: endpoint.ip_prefix_len,
+            ipv6_gateway: text(endpoint.ipv6_gateway),
+            global_ipv6_address: text(endpoint.ipv6_address),
+            global_ipv6_prefix_len: endpoint.ipv6_prefix_len,
+            dns_names: list_or_null(endpoint.dns_names.clone()),
         }
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn wishes_are_read_and_facts_ignored() {
+    fn requested_settings_are_read_and_assigned_ones_ignored() {
         let config = read(json!({
             "IPAMConfig": {"IPv4Address": "10.0.0.5"}, "Aliases": ["a"], "Links": ["x:y"],
             "MacAddress": "02:42:ac:11:00:02", "DriverOpts": {"k": "v"}, "IPAddress": "1.2.3.4", "NetworkID": "n"
@@ -103,12 +103,12 @@ mod tests {
         .unwrap();
         assert_eq!(config.ipv4_address, Some("10.0.0.5".parse().unwrap()));
         assert_eq!((config.aliases, config.links), (vec!["a".to_owned()], vec!["x:y".to_owned()]));
-        let leg = EndpointInfo { config: read(json!({"Aliases": ["a"]})).unwrap(), ..EndpointInfo::default() };
-        assert_eq!(EndpointSettings::of(&leg).aliases, Some(vec!["a".to_owned()]));
+        let endpoint = EndpointInfo { config: read(json!({"Aliases": ["a"]})).unwrap(), ..EndpointInfo::default() };
+        assert_eq!(EndpointSettings::of(&endpoint).aliases, Some(vec!["a".to_owned()]));
     }
 
     #[test]
-    fn malformed_wishes_are_refused() {
+    fn malformed_settings_are_refused() {
         for bad in [
             json!({"IPAMConfig": {"IPv4Address": "10.0.0"}}),
             json!({"IPAMConfig": {"IPv4Address": "::1"}}),

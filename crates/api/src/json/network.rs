@@ -215,13 +215,13 @@ impl Network {
         let swarm = info.scope == NetworkScope::Swarm;
         let mut network = Self::of_spec(&info.spec, info.id.to_string(), info.created, info.vni);
         network.shared.scope = if swarm { "swarm" } else { "local" }.into();
-        let member = |(id, leg): (&skep_model::id::ContainerId, &skep_model::network::NetworkContainer)| {
-            (id.to_string(), NetworkContainer::of(leg))
+        let member = |(id, endpoint): (&skep_model::id::ContainerId, &skep_model::network::NetworkContainer)| {
+            (id.to_string(), NetworkContainer::of(endpoint))
         };
         let mut members: BTreeMap<String, NetworkContainer> = info.containers.iter().map(member).collect();
-        if let Some(leg) = &info.balancer {
+        if let Some(endpoint) = &info.balancer {
             let key = if info.spec.ingress { "ingress-sbox".to_owned() } else { format!("lb-{}", info.spec.name) };
-            members.insert(key, NetworkContainer::of(leg));
+            members.insert(key, NetworkContainer::of(endpoint));
         }
         network.shared.containers = Some(members);
         if swarm {
@@ -308,8 +308,8 @@ impl Network {
     /// Describes a task by its address on this network and its node's address. Returns `None` unless the task is
     /// running.
     fn task(&self, task: &Task, nodes: &[Arc<Node>]) -> Option<Value> {
-        let leg = task.attachments.iter().find(|leg| leg.network.as_str() == self.id);
-        let address = leg.and_then(|leg| leg.addresses.first()).map(|net| net.addr().to_string());
+        let endpoint = task.attachments.iter().find(|endpoint| endpoint.network.as_str() == self.id);
+        let address = endpoint.and_then(|endpoint| endpoint.addresses.first()).map(|net| net.addr().to_string());
         let node = nodes.iter().find(|node| node.id == task.node_id)?;
         (task.status.state == TaskState::Running).then(|| {
             json!({
@@ -364,14 +364,14 @@ impl Network {
 impl FromModel for NetworkContainer {
     type Model = skep_model::network::NetworkContainer;
 
-    fn of(leg: &skep_model::network::NetworkContainer) -> Self {
+    fn of(endpoint: &skep_model::network::NetworkContainer) -> Self {
         let text = |address: Option<ipnet::IpNet>| address.map(|a| a.to_string()).unwrap_or_default();
         Self {
-            name: leg.name.clone(),
-            endpoint_id: leg.endpoint_id.to_string(),
-            mac_address: leg.mac_address.clone(),
-            ipv4_address: text(leg.ipv4),
-            ipv6_address: text(leg.ipv6),
+            name: endpoint.name.clone(),
+            endpoint_id: endpoint.endpoint_id.to_string(),
+            mac_address: endpoint.mac_address.clone(),
+            ipv4_address: text(endpoint.ipv4),
+            ipv6_address: text(endpoint.ipv6),
         }
     }
 }

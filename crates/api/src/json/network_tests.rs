@@ -90,7 +90,7 @@ fn an_overlay_shows_its_identifier_and_local_containers() {
 }
 
 #[test]
-fn verbose_tells_the_services_and_where_their_tasks_are() {
+fn verbose_lists_the_services_and_where_their_tasks_are() {
     let address = |text: &str| text.parse().unwrap();
     let mut web = Service { id: "s1".into(), ..Service::default() };
     web.spec.name = "web".into();

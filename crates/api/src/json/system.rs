@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ping_header_tells_the_role() {
+    fn the_ping_header_shows_the_role() {
         let status = |state, control_available| SwarmStatus { state, control_available, ..SwarmStatus::default() };
         assert_eq!(swarm_header(&status(LocalNodeState::Active, true)), "active/manager");
         assert_eq!(swarm_header(&status(LocalNodeState::Active, false)), "active/worker");

@@ -32,12 +32,12 @@ impl Task {
         networks: &[Arc<ClusterNetwork>],
     ) -> Self {
         let made_from = service.map(|service| match service.previous_spec.as_deref() {
-            Some(former) if task.spec_version != service.spec_version => former,
+            Some(previous) if task.spec_version != service.spec_version => previous,
             _ => &service.spec,
         });
-        let attachments = task.attachments.iter().filter_map(|leg| {
-            let network = networks.iter().find(|network| network.id == leg.network)?;
-            let addresses: Vec<String> = leg.addresses.iter().map(ToString::to_string).collect();
+        let attachments = task.attachments.iter().filter_map(|attachment| {
+            let network = networks.iter().find(|network| network.id == attachment.network)?;
+            let addresses: Vec<String> = attachment.addresses.iter().map(ToString::to_string).collect();
             Some(json!({ "Network": TaskNetwork::of(network), "Addresses": addresses }))
         });
         let attachments = ingress_attachment(task, node, networks).into_iter().chain(attachments).collect();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn host_ports_are_told() {
+    fn host_ports_are_reported() {
         let mut task = task();
         task.status.ports = vec![ModelPort { target_port: 80, published_port: 8080, ..ModelPort::default() }];
         let wire = serde_json::to_value(Task::of(&task, None, None, &[])).unwrap();

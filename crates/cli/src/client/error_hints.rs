@@ -32,7 +32,7 @@ const HINTS: [(&str, &str); 8] = [
         "mount root filesystem",
         "The data root may be on a file system that overlayfs cannot write to: 'skep system doctor' says what helps.",
     ),
-    ("the shim ended without a reason", "'skep system doctor' tells what containers need and this machine lacks."),
+    ("the shim ended without a reason", "'skep system doctor' lists the container features that this machine lacks."),
 ];
 
 /// Replacements applied to the daemon's messages. The leader message is reworded because there may be a leader that
@@ -86,7 +86,7 @@ mod tests {
     const OTHER: &str = "4apt80000000000000000000b";
 
     #[test]
-    fn ids_that_nobody_typed_are_found_with_their_kind() {
+    fn ids_that_the_user_did_not_type_are_found_with_their_kind() {
         let message = format!("network {NODE} is in use by service {OTHER}");
         let paths = |typed: &str| find_object_ids(&message, typed).into_values().collect::<Vec<_>>();
         assert_eq!(paths("/networks/app"), [format!("/services/{OTHER}"), format!("/networks/{NODE}")]);

@@ -19,13 +19,13 @@ pub(crate) fn connector_from_flags(flags: &TlsFlags) -> Result<Option<TlsConnect
     if !checks && !flags.tls && variable("DOCKER_TLS").is_none() {
         return Ok(None);
     }
-    let folder = match variable("DOCKER_CERT_PATH") {
-        Some(folder) => PathBuf::from(folder),
+    let directory = match variable("DOCKER_CERT_PATH") {
+        Some(directory) => PathBuf::from(directory),
         None => docker_config::config_dir()?,
     };
     // Default files are optional, but explicitly given files must exist.
     let file = |typed: &str, usual: &str| match typed {
-        "" => Some(folder.join(usual)).filter(|path| path.exists()),
+        "" => Some(directory.join(usual)).filter(|path| path.exists()),
         typed => Some(PathBuf::from(typed)),
     };
     let authorities = file(&flags.tlscacert, "ca.pem").filter(|_| checks);

@@ -25,7 +25,7 @@ pub(crate) async fn login(client: &Client, flags: &Login) -> Outcome {
     // Read the config first, since the login could not be stored if it is unreadable.
     let mut config = DockerConfig::read()?;
     let body = json!({"username": username, "password": password, "serveraddress": server});
-    let answer = client.post("/auth", body).await?;
+    let response = client.post("/auth", body).await?;
     if let LoginStorage::InFile(path) = config.log_in(&server, &username, &password)? {
         eprintln!(
             "WARNING! Your credentials are stored unencrypted in '{}'.\n\
@@ -33,7 +33,7 @@ pub(crate) async fn login(client: &Client, flags: &Login) -> Outcome {
             path.display()
         );
     }
-    println!("{}", text(&answer["Status"]));
+    println!("{}", text(&response["Status"]));
     Ok(())
 }
 

@@ -11,9 +11,9 @@ pub(crate) fn print_completion(shell: clap_complete::Shell) -> Outcome {
 }
 
 /// Writes `skep.1` and one page per subcommand, such as `skep-stack-deploy.1`, into a directory.
-pub(crate) fn write_man_pages(folder: &str) -> Outcome {
-    std::fs::create_dir_all(folder).with_context(|| folder.to_owned())?;
-    clap_mangen::generate_to(crate::grammar(), Path::new(folder)).with_context(|| folder.to_owned())?;
+pub(crate) fn write_man_pages(directory: &str) -> Outcome {
+    std::fs::create_dir_all(directory).with_context(|| directory.to_owned())?;
+    clap_mangen::generate_to(crate::grammar(), Path::new(directory)).with_context(|| directory.to_owned())?;
     Ok(())
 }
 
@@ -27,10 +27,10 @@ mod tests {
             let script = String::from_utf8(script).unwrap();
             assert!(script.contains("stack") && script.contains("compose-file"), "{shell}");
         }
-        let folder = std::env::temp_dir().join(format!("skep-man-{}", std::process::id()));
-        super::write_man_pages(&folder.to_string_lossy()).unwrap();
-        let page = std::fs::read_to_string(folder.join("skep-stack-deploy.1")).unwrap();
-        std::fs::remove_dir_all(&folder).unwrap();
+        let directory = std::env::temp_dir().join(format!("skep-man-{}", std::process::id()));
+        super::write_man_pages(&directory.to_string_lossy()).unwrap();
+        let page = std::fs::read_to_string(directory.join("skep-stack-deploy.1")).unwrap();
+        std::fs::remove_dir_all(&directory).unwrap();
         assert!(page.contains("compose\\-file"), "{page}");
     }
 }

@@ -40,8 +40,8 @@ use std::os::unix::process::CommandExt as _;
 
 /// Runs the subcommand of a parsed command line.
 pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
-    if let Some(folder) = parsed.config.clone() {
-        docker_config::set_config_dir(folder);
+    if let Some(directory) = parsed.config.clone() {
+        docker_config::set_config_dir(directory);
     }
     let said = ConnectionSettings::here(&parsed);
     let program = console::self_with_connection_flags(&parsed);
@@ -50,7 +50,7 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
         Verb::Manifest(verb) => return manifest::dispatch(verb).await,
         Verb::Trust(_) => {
             return Err(anyhow!(
-                "signatures of images are not supported: name an image by its digest to be sure of it"
+                "image signatures are not supported: refer to an image by its digest to pin its content"
             )
             .into());
         }
@@ -191,8 +191,8 @@ pub(crate) fn confirm(force: bool, warning: &str) -> bool {
         return true;
     }
     print!("WARNING! {warning}\nAre you sure you want to continue? [y/N] ");
-    let mut answer = String::new();
+    let mut response = String::new();
     crate::output::flush().is_ok()
-        && std::io::stdin().read_line(&mut answer).is_ok()
-        && answer.trim().eq_ignore_ascii_case("y")
+        && std::io::stdin().read_line(&mut response).is_ok()
+        && response.trim().eq_ignore_ascii_case("y")
 }

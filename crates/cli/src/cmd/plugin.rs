@@ -102,9 +102,9 @@ async fn pull_with_privileges(client: &Client, remote: &str, verb: &str, grant_a
     if !grant_all && !confirm_privileges(remote, &wanted)? {
         return Err(anyhow!("permission denied while {doing} plugin {remote}").into());
     }
-    let answer = client.send(Method::POST, verb, &auth, Payload::Json(wanted)).await?;
+    let response = client.send(Method::POST, verb, &auth, Payload::Json(wanted)).await?;
     let mut progress = Progress::new(false, false);
-    stream::for_each_json_line(answer, |line| progress.show(&line)).await
+    stream::for_each_json_line(response, |line| progress.show(&line)).await
 }
 
 /// Asks the user to grant a plugin's privileges. Returns `true` without asking if it requests none.
@@ -117,9 +117,9 @@ fn confirm_privileges(name: &str, wanted: &Value) -> anyhow::Result<bool> {
     lines.iter().for_each(|line| println!("{line}"));
     print!("Do you grant the above permissions? [y/N] ");
     crate::output::flush()?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(answer.trim().eq_ignore_ascii_case("y"))
+    let mut response = String::new();
+    std::io::stdin().read_line(&mut response)?;
+    Ok(response.trim().eq_ignore_ascii_case("y"))
 }
 
 fn format_privilege(privilege: &Value) -> String {
@@ -140,14 +140,14 @@ async fn create(client: &Client, flags: &Create) -> Outcome {
 
 async fn push(client: &Client, flags: &Push) -> Outcome {
     let auth = auth_header(&flags.name);
-    let answer =
+    let response =
         client.send(Method::POST, &format!("{}/push", plugin_path(&flags.name)), &auth, Payload::Empty).await?;
     let mut progress = Progress::new(false, false);
-    stream::for_each_json_line(answer, |line| progress.show(&line)).await
+    stream::for_each_json_line(response, |line| progress.show(&line)).await
 }
 
 async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let answer = client.get(&format!("/plugins{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+    let response = client.get(&format!("/plugins{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
     let row = |plugin: &Value| {
         let id = text(&plugin["Id"]);
         json!({
@@ -156,7 +156,7 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
             "PluginReference": plugin["PluginReference"],
         })
     };
-    let mut rows: Vec<Value> = answer.as_array().into_iter().flatten().map(row).collect();
+    let mut rows: Vec<Value> = response.as_array().into_iter().flatten().map(row).collect();
     rows.sort_by_key(|row| text(&row["Name"]));
     let columns = [("ID", "ID"), ("Name", "NAME"), ("Description", "DESCRIPTION"), ("Enabled", "ENABLED")];
     Listing { columns: &columns, rows, id: "ID", formats: raw_format::PLUGINS }.print(&flags.format, flags.quiet)

@@ -35,9 +35,9 @@ pub(crate) async fn pull_to_stderr(client: &Client, image: &str, platform: &str,
 async fn pull_image(client: &Client, image: &str, platform: &str, quiet: bool, to_stderr: bool) -> Outcome {
     let (name, tag) = split_tag(image);
     let path = format!("/images/create{}", query(&[("fromImage", name), ("tag", tag), ("platform", platform)]));
-    let answer = client.send(Method::POST, &path, &auth_header(image), Payload::Empty).await?;
+    let response = client.send(Method::POST, &path, &auth_header(image), Payload::Empty).await?;
     let mut progress = Progress::new(quiet, to_stderr);
-    stream::for_each_json_line(answer, |line| progress.show(&line)).await
+    stream::for_each_json_line(response, |line| progress.show(&line)).await
 }
 
 pub(crate) async fn push(client: &Client, flags: &Push) -> Outcome {
@@ -64,9 +64,9 @@ pub(super) async fn push_images(client: &Client, image: &str, images: &[String],
     let path = format!("/images/{name}/push{}", query(&[("tag", tag), ("images", &images.join(","))]));
     // Docker requires the header even for anonymous pushes.
     let auth = credentials(image).unwrap_or_else(|| URL_SAFE.encode("{}"));
-    let answer = client.send(Method::POST, &path, &[("X-Registry-Auth", auth)], Payload::Empty).await?;
+    let response = client.send(Method::POST, &path, &[("X-Registry-Auth", auth)], Payload::Empty).await?;
     let mut progress = Progress::new(quiet, false);
-    stream::for_each_json_line(answer, |line| progress.show(&line)).await
+    stream::for_each_json_line(response, |line| progress.show(&line)).await
 }
 
 /// `search`: searches a registry. skep's daemon rejects this, because registries have no common search API.
@@ -176,7 +176,10 @@ impl Progress {
 
     fn line(&self, text: &str) {
         match &self.bars {
-            Some(bars) => drop(bars.println(text)),
+            Some(bars) => {
+                // As with `eprintln!`, a failed write to the terminal cannot be reported.
+                let _ = bars.println(text);
+            }
             None if self.to_stderr => eprintln!("{text}"),
             None => println!("{text}"),
         }

@@ -56,7 +56,7 @@ fn parse_passphrase(bytes: &[u8]) -> anyhow::Result<String> {
         return Err(anyhow!("there is no passphrase in its first line"));
     }
     if line.trim() != line {
-        return Err(anyhow!("the passphrase begins or ends with a blank, which nobody sees or types: remove it"));
+        return Err(anyhow!("the passphrase begins or ends with a blank, which is easy to miss: remove it"));
     }
     Ok(line.to_owned())
 }

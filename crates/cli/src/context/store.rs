@@ -65,7 +65,7 @@ impl Context {
 
 /// A directory of stored contexts.
 pub(crate) struct Store {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Store {
@@ -74,12 +74,12 @@ impl Store {
     /// # Errors
     /// The configuration directory cannot be determined.
     pub(crate) fn open() -> Result<Self> {
-        Ok(Self { folder: docker_config::config_dir()?.join("contexts") })
+        Ok(Self { directory: docker_config::config_dir()?.join("contexts") })
     }
 
     /// Returns the context selected with `context use`, or an empty string for the default.
     pub(crate) fn chosen(&self) -> String {
-        fs::read_to_string(self.folder.join(CURRENT_CONTEXT_FILE))
+        fs::read_to_string(self.directory.join(CURRENT_CONTEXT_FILE))
             .map(|name| name.trim().to_owned())
             .unwrap_or_default()
     }
@@ -90,8 +90,8 @@ impl Store {
     /// The selection cannot be saved.
     pub(crate) fn choose(&self, name: Option<&str>) -> Result<()> {
         match name {
-            Some(name) => write(&self.folder, CURRENT_CONTEXT_FILE, name.as_bytes()),
-            None => match fs::remove_file(self.folder.join(CURRENT_CONTEXT_FILE)) {
+            Some(name) => write(&self.directory, CURRENT_CONTEXT_FILE, name.as_bytes()),
+            None => match fs::remove_file(self.directory.join(CURRENT_CONTEXT_FILE)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
                 _ => Ok(()),
             },
@@ -100,7 +100,7 @@ impl Store {
 
     /// Returns the directory for a context's `meta` or `tls` files.
     pub(crate) fn directory_for(&self, part: &str, name: &str) -> PathBuf {
-        self.folder.join(part).join(hex::encode(Sha256::digest(name.as_bytes())))
+        self.directory.join(part).join(hex::encode(Sha256::digest(name.as_bytes())))
     }
 
     /// Loads a context by name.
@@ -140,7 +140,7 @@ impl Store {
     /// # Errors
     /// The directory cannot be read.
     pub(crate) fn list(&self) -> Result<Vec<Context>> {
-        let entries = match fs::read_dir(self.folder.join("meta")) {
+        let entries = match fs::read_dir(self.directory.join("meta")) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
         };
@@ -196,17 +196,17 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-fn remove(folder: &Path) -> Result<()> {
-    match fs::remove_dir_all(folder) {
+fn remove(directory: &Path) -> Result<()> {
+    match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
         _ => Ok(()),
     }
 }
 
 /// Writes a file atomically into a directory that only the user can access, since it may hold keys.
-fn write(folder: &Path, name: &str, content: &[u8]) -> Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    Ok(AtomicFile::new(&folder.join(name)).shared().durability(Durability::Volatile).write(content)?)
+fn write(directory: &Path, name: &str, content: &[u8]) -> Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    Ok(AtomicFile::new(&directory.join(name)).shared().durability(Durability::Volatile).write(content)?)
 }
 
 #[cfg(test)]
@@ -215,8 +215,8 @@ mod tests {
 
     #[test]
     fn a_context_lies_where_docker_looks_for_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store { folder: folder.path().to_owned() };
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store { directory: directory.path().to_owned() };
         let key = TlsFile { name: "key.pem".into(), content: b"secret".to_vec() };
         let context = Context {
             name: "aa".into(),
@@ -226,7 +226,7 @@ mod tests {
         };
         store.put(&context).unwrap();
         let id = "961b6dd3ede3cb8ecbaacbd68de040cd78eb2ed5889130cceb4c49268ea4d506";
-        let meta = fs::read_to_string(folder.path().join("meta").join(id).join("meta.json")).unwrap();
+        let meta = fs::read_to_string(directory.path().join("meta").join(id).join("meta.json")).unwrap();
         let docker = r#"{"docker":{"Host":"unix:///x","SkipTLSVerify":false}}"#;
         assert_eq!(meta, format!(r#"{{"Name":"aa","Metadata":{{"Description":"one"}},"Endpoints":{docker}}}"#));
         assert_eq!(store.get("aa").unwrap(), context);

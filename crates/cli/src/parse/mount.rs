@@ -18,29 +18,57 @@ pub(crate) fn mount(text: &str) -> Result<Value> {
     let mut image = Map::new();
     for (key, value) in key_value_fields(text)? {
         match key.as_str() {
-            "type" => drop(object.insert("Type".into(), value.to_ascii_lowercase().into())),
-            "source" | "src" => drop(object.insert("Source".into(), mount_source(&value).into())),
-            "target" | "dst" | "destination" => drop(object.insert("Target".into(), value.into())),
-            "readonly" | "ro" => drop(object.insert("ReadOnly".into(), flag(&value)?.into())),
+            "type" => {
+                object.insert("Type".into(), value.to_ascii_lowercase().into());
+            }
+            "source" | "src" => {
+                object.insert("Source".into(), mount_source(&value).into());
+            }
+            "target" | "dst" | "destination" => {
+                object.insert("Target".into(), value.into());
+            }
+            "readonly" | "ro" => {
+                object.insert("ReadOnly".into(), flag(&value)?.into());
+            }
             "consistency" => {}
-            "bind-propagation" => drop(bind.insert("Propagation".into(), value.into())),
-            "bind-nonrecursive" => drop(bind.insert("NonRecursive".into(), flag(&value)?.into())),
+            "bind-propagation" => {
+                bind.insert("Propagation".into(), value.into());
+            }
+            "bind-nonrecursive" => {
+                bind.insert("NonRecursive".into(), flag(&value)?.into());
+            }
             "bind-recursive" => match value.as_str() {
                 "enabled" => {}
-                "disabled" => drop(bind.insert("NonRecursive".into(), true.into())),
-                "writable" => drop(bind.insert("ReadOnlyNonRecursive".into(), true.into())),
-                "readonly" => drop(bind.insert("ReadOnlyForceRecursive".into(), true.into())),
+                "disabled" => {
+                    bind.insert("NonRecursive".into(), true.into());
+                }
+                "writable" => {
+                    bind.insert("ReadOnlyNonRecursive".into(), true.into());
+                }
+                "readonly" => {
+                    bind.insert("ReadOnlyForceRecursive".into(), true.into());
+                }
                 _ => {
                     bail!("invalid value for bind-recursive: {value} (must be enabled, disabled, writable or readonly)")
                 }
             },
-            "volume-nocopy" => drop(volume.insert("NoCopy".into(), flag(&value)?.into())),
-            "volume-subpath" => drop(volume.insert("Subpath".into(), value.into())),
-            "volume-driver" => drop(driver_config_mut(&mut volume).insert("Name".into(), value.into())),
+            "volume-nocopy" => {
+                volume.insert("NoCopy".into(), flag(&value)?.into());
+            }
+            "volume-subpath" => {
+                volume.insert("Subpath".into(), value.into());
+            }
+            "volume-driver" => {
+                driver_config_mut(&mut volume).insert("Name".into(), value.into());
+            }
             "volume-opt" => insert_key_value(driver_config_mut(&mut volume), "Options", &value)?,
             "volume-label" => insert_key_value(&mut volume, "Labels", &value)?,
-            "image-subpath" => drop(image.insert("Subpath".into(), value.into())),
-            "tmpfs-size" => drop(tmpfs.insert("SizeBytes".into(), bytes(&value)?.into())),
+            "image-subpath" => {
+                image.insert("Subpath".into(), value.into());
+            }
+            "tmpfs-size" => {
+                tmpfs.insert("SizeBytes".into(), bytes(&value)?.into());
+            }
             "tmpfs-mode" => {
                 let mode =
                     u32::from_str_radix(&value, 8).map_err(|_| anyhow!("invalid value for tmpfs-mode: {value}"))?;

@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 /// Makes a mount source absolute if it starts with a dot. Absolute paths and volume names are returned unchanged.
 pub(crate) fn mount_source(typed: &str) -> String {
     match typed.starts_with('.') {
-        true => working_dir().map_or_else(|| typed.to_owned(), |folder| join_lexically(&folder, typed)),
+        true => working_dir().map_or_else(|| typed.to_owned(), |directory| join_lexically(&directory, typed)),
         false => typed.to_owned(),
     }
 }
@@ -22,12 +22,14 @@ fn working_dir() -> Option<PathBuf> {
 }
 
 /// Joins a relative path to a directory, resolving `.` and `..` lexically.
-fn join_lexically(folder: &Path, relative: &str) -> String {
+fn join_lexically(directory: &Path, relative: &str) -> String {
     let mut path = PathBuf::new();
-    for part in folder.join(relative).components() {
+    for part in directory.join(relative).components() {
         match part {
             Component::CurDir => {}
-            Component::ParentDir => drop(path.pop()),
+            Component::ParentDir => {
+                path.pop();
+            }
             other => path.push(other),
         }
     }
@@ -40,7 +42,7 @@ mod tests {
 
     #[test]
     fn only_what_begins_with_a_dot_is_a_path_from_here() {
-        let folder = Path::new("/home/me/project");
+        let directory = Path::new("/home/me/project");
         for (typed, expect) in [
             ("./data", "/home/me/project/data"),
             (".", "/home/me/project"),
@@ -49,7 +51,7 @@ mod tests {
             ("../../../../x", "/x"),
             (".hidden", "/home/me/project/.hidden"),
         ] {
-            assert_eq!(join_lexically(folder, typed), expect, "{typed}");
+            assert_eq!(join_lexically(directory, typed), expect, "{typed}");
         }
         for typed in ["data", "/data", "~/data", ""] {
             assert_eq!(mount_source(typed), typed);

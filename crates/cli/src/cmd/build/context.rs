@@ -36,39 +36,39 @@ pub(super) struct BuildContext {
 }
 
 pub(super) async fn prepare_context(flags: &Build) -> anyhow::Result<BuildContext> {
-    let (named, folders) = parse_named_contexts(&flags.build_context)?;
+    let (named, directories) = parse_named_contexts(&flags.build_context)?;
     if is_remote_context(&flags.context) {
         if flags.file.as_deref() == Some("-") {
-            return Err(anyhow!("the Dockerfile of {} is there, not on the standard input", flags.context));
+            return Err(anyhow!("the Dockerfile of {} is remote and cannot come from standard input", flags.context));
         }
         let dockerfile = flags.file.clone().unwrap_or_default();
-        if !folders.is_empty() {
+        if !directories.is_empty() {
             return Err(anyhow!("--build-context takes no folders when the context is behind an address"));
         }
         let packed = context_from_pack((Pack::default(), dockerfile))?;
         return Ok(BuildContext { address: flags.context.clone(), named, ..packed });
     }
     if flags.context == "-" {
-        if !folders.is_empty() {
+        if !directories.is_empty() {
             return Err(anyhow!("--build-context takes no folders when the context is the standard input"));
         }
         return Ok(BuildContext { named, ..from_stdin(flags).await? });
     }
-    let folder = Path::new(&flags.context)
+    let directory = Path::new(&flags.context)
         .canonicalize()
         .with_context(|| format!("unable to prepare context: path \"{}\" not found", flags.context))?;
-    if !folder.is_dir() {
-        return Err(anyhow!("unable to prepare context: context must be a directory: {}", folder.display()));
+    if !directory.is_dir() {
+        return Err(anyhow!("unable to prepare context: context must be a directory: {}", directory.display()));
     }
-    let (mut pack, dockerfile) = pack_directory(folder, flags.file.as_deref(), std::io::stdin())?;
-    pack.also = folders;
+    let (mut pack, dockerfile) = pack_directory(directory, flags.file.as_deref(), std::io::stdin())?;
+    pack.also = directories;
     Ok(BuildContext { named, ..context_from_pack((pack, dockerfile))? })
 }
 
 /// Reads only the Dockerfile, and returns its name and content.
 pub(super) fn read_dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
     if is_remote_context(&flags.context) {
-        return Err(anyhow!("only a Dockerfile of this machine can be looked at without a build"));
+        return Err(anyhow!("only a local Dockerfile can be checked without a build"));
     }
     let found = Dockerfile::find(Path::new(&flags.context), flags.file.as_deref(), std::io::stdin())?;
     let name = found
@@ -91,7 +91,7 @@ fn is_remote_context(context: &str) -> bool {
 /// Parses `--build-context` flags into the daemon's parameter and the directories to send.
 fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
     let mut named = Map::new();
-    let mut folders = Vec::new();
+    let mut directories = Vec::new();
     for (number, text) in given.iter().enumerate() {
         let (name, value) = text
             .split_once('=')
@@ -105,9 +105,9 @@ fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>,
         let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
         let entry = format!("{NAMED_CONTEXTS_DIR}/{number}");
         named.insert(name.to_owned(), format!("folder:{entry}").into());
-        folders.push(Pack { source, name: Some(entry.into()), ignore, ..Pack::default() });
+        directories.push(Pack { source, name: Some(entry.into()), ignore, ..Pack::default() });
     }
-    Ok((named, folders))
+    Ok((named, directories))
 }
 
 fn context_from_pack((pack, dockerfile): (Pack, String)) -> anyhow::Result<BuildContext> {
@@ -149,16 +149,16 @@ fn tar_header_checksum(block: &[u8]) -> u32 {
 
 /// Prepares the archive of a context directory, and returns it with the Dockerfile's path in it. A Dockerfile from
 /// outside the directory is added under a name that is hidden from `COPY`.
-fn pack_directory(folder: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
-    let dockerfile = Dockerfile::find(&folder, file, input)?;
+fn pack_directory(directory: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
+    let dockerfile = Dockerfile::find(&directory, file, input)?;
     // A Dockerfile-specific ignore file takes precedence over `.dockerignore`.
     let own = dockerfile.path.as_deref().map_or(Ok(None), |path| read_ignore_file(&with_suffix(path, IGNORE_FILE)))?;
     let rules = match own {
         Some(rules) => rules,
-        None => read_ignore_file(&folder.join(IGNORE_FILE))?.unwrap_or_default(),
+        None => read_ignore_file(&directory.join(IGNORE_FILE))?.unwrap_or_default(),
     };
     let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
-    let mut pack = Pack { source: folder, ignore, always: vec![IGNORE_FILE.to_owned()], ..Pack::default() };
+    let mut pack = Pack { source: directory, ignore, always: vec![IGNORE_FILE.to_owned()], ..Pack::default() };
     match dockerfile.source {
         DockerfileSource::Inside(name) => {
             pack.always.extend([name.clone(), format!("{name}{IGNORE_FILE}")]);
@@ -188,7 +188,7 @@ enum DockerfileSource {
 }
 
 impl Dockerfile {
-    fn find(folder: &Path, file: Option<&str>, mut input: impl Read) -> anyhow::Result<Self> {
+    fn find(directory: &Path, file: Option<&str>, mut input: impl Read) -> anyhow::Result<Self> {
         let path = match file {
             Some("-") => {
                 let mut text = Vec::new();
@@ -196,7 +196,7 @@ impl Dockerfile {
                 return Ok(Self { path: None, source: DockerfileSource::Elsewhere(text) });
             }
             Some(file) => {
-                let found = Path::new(file).canonicalize().or_else(|_| folder.join(file).canonicalize());
+                let found = Path::new(file).canonicalize().or_else(|_| directory.join(file).canonicalize());
                 found.with_context(|| {
                     format!("unable to prepare context: unable to evaluate symlinks in Dockerfile path: {file}")
                 })?
@@ -204,10 +204,10 @@ impl Dockerfile {
             // If there is no Dockerfile, the daemon reports the error.
             None => [DOCKERFILE, "dockerfile"]
                 .into_iter()
-                .find_map(|name| folder.join(name).canonicalize().ok())
-                .unwrap_or_else(|| folder.join(DOCKERFILE)),
+                .find_map(|name| directory.join(name).canonicalize().ok())
+                .unwrap_or_else(|| directory.join(DOCKERFILE)),
         };
-        let source = match path.strip_prefix(folder) {
+        let source = match path.strip_prefix(directory) {
             Ok(inside) => DockerfileSource::Inside(inside.to_string_lossy().into_owned()),
             Err(_) => DockerfileSource::Elsewhere(std::fs::read(&path).with_context(|| path.display().to_string())?),
         };

@@ -1,33 +1,34 @@
 use super::*;
 use std::fs;
 
-fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+fn directory(files: &[(&str, &str)]) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
     for (file, text) in files {
-        fs::write(folder.path().join(file), text).unwrap();
+        fs::write(directory.path().join(file), text).unwrap();
     }
-    folder
+    directory
 }
 
-fn of(folder: &Path, file: Option<&str>) -> (Pack, String) {
-    pack_directory(folder.canonicalize().unwrap(), file, &b"FROM input"[..]).unwrap()
+fn of(directory: &Path, file: Option<&str>) -> (Pack, String) {
+    pack_directory(directory.canonicalize().unwrap(), file, &b"FROM input"[..]).unwrap()
 }
 
 #[test]
-fn a_dockerfile_of_the_folder_travels_with_it() {
-    let folder = folder(&[("Dockerfile", ""), ("b.file", ""), (".dockerignore", "*"), ("b.file.dockerignore", "x")]);
-    let (pack, name) = of(folder.path(), None);
+fn a_dockerfile_in_the_directory_travels_with_it() {
+    let directory =
+        directory(&[("Dockerfile", ""), ("b.file", ""), (".dockerignore", "*"), ("b.file.dockerignore", "x")]);
+    let (pack, name) = of(directory.path(), None);
     assert_eq!((name.as_str(), pack.texts.len()), ("Dockerfile", 0));
     assert!(pack.ignore.excludes("y") && pack.always.contains(&name));
-    let (pack, name) = of(folder.path(), Some("b.file"));
+    let (pack, name) = of(directory.path(), Some("b.file"));
     assert_eq!(name, "b.file");
     assert!(pack.ignore.excludes("x") && !pack.ignore.excludes("y"), "its own rules win");
 }
 
 #[test]
 fn a_dockerfile_from_elsewhere_is_added_and_hidden() {
-    let context = folder(&[(".dockerignore", "secret")]);
-    let other = folder(&[("D", "FROM other")]);
+    let context = directory(&[(".dockerignore", "secret")]);
+    let other = directory(&[("D", "FROM other")]);
     let path = other.path().join("D");
     for (file, text) in [(path.to_str().unwrap(), "FROM other"), ("-", "FROM input")] {
         let (pack, name) = of(context.path(), Some(file));
@@ -41,7 +42,7 @@ fn a_dockerfile_from_elsewhere_is_added_and_hidden() {
 }
 
 #[test]
-fn archives_and_dockerfiles_are_told_apart() {
+fn archives_and_dockerfiles_are_distinguished() {
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_ustar();
     archive.append_data(&mut header, "Dockerfile", std::io::empty()).unwrap();

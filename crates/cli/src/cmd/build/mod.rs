@@ -5,7 +5,6 @@ mod context;
 mod output;
 mod progress;
 
-use skep_api_types::system::PruneReport;
 use crate::client::{Payload, add_parameter, query};
 use crate::flags::build_limits::BuildLimits;
 use crate::flags::builder::{Builder, Prune};
@@ -18,6 +17,7 @@ use hyper::Method;
 use output::Output;
 use progress::{Live, Plain, failure_summary};
 use serde_json::{Map, Value, json};
+use skep_api_types::system::PruneReport;
 use skep_units::size;
 use std::collections::BTreeMap;
 use std::slice;
@@ -50,7 +50,7 @@ impl ProgressDisplay {
             "auto" | "classic" => Self::Classic,
             "plain" => Self::Plain(Plain::default()),
             "tty" if is_terminal => Self::Live(Box::default()),
-            "tty" => return Err(anyhow!("the output is no terminal: use --progress plain")),
+            "tty" => return Err(anyhow!("the output is not a terminal: use --progress plain")),
             other => return Err(anyhow!("invalid progress mode {other}: use auto, plain, tty or classic")),
         })
     }
@@ -85,10 +85,10 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     }
     let payload = Payload::Stream { reader: context.reader, content_type: "application/x-tar" };
     let sent = client.send(Method::POST, &format!("/build{options}"), &headers, payload).await;
-    let answer = context.packing.explain(sent)?;
+    let response = context.packing.explain(sent)?;
     let mut image_id = String::new();
     let mut images = Vec::new();
-    let told = stream::for_each_json_line(answer, |line| {
+    let streamed = stream::for_each_json_line(response, |line| {
         stream::check_progress_error(&line)?;
         if let Some(id) = line["aux"]["ID"].as_str() {
             id.clone_into(&mut image_id);
@@ -111,10 +111,10 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
         ProgressDisplay::Plain(plain) => failure_summary(plain),
         ProgressDisplay::Live(live) => live.end(),
     };
-    if let (Err(_), Some(text)) = (&told, failed) {
+    if let (Err(_), Some(text)) = (&streamed, failed) {
         eprint!("{text}");
     }
-    context.packing.explain(told)?;
+    context.packing.explain(streamed)?;
     if let Some(output) = output {
         output.fetch(client, if images.is_empty() { slice::from_ref(&image_id) } else { &images }, &flags.tag).await?;
     } else if !matches!(shown, ProgressDisplay::Classic) {

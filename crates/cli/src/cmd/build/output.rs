@@ -10,7 +10,7 @@ use std::path::PathBuf;
 /// The format of a build's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OutputFormat {
-    Folder,
+    Directory,
     Tar,
     /// An image archive for `load`, which is also an OCI layout.
     Image,
@@ -32,7 +32,7 @@ impl Output {
             return output(OutputFormat::Tar, text);
         }
         if !text.contains('=') {
-            return output(OutputFormat::Folder, text);
+            return output(OutputFormat::Directory, text);
         }
         let mut kind = "";
         let mut to = None;
@@ -44,7 +44,7 @@ impl Output {
             }
         }
         match (kind, to) {
-            ("local", Some(to)) => output(OutputFormat::Folder, to),
+            ("local", Some(to)) => output(OutputFormat::Directory, to),
             ("tar", to) => output(OutputFormat::Tar, to.unwrap_or("-")),
             ("docker" | "oci", Some(to)) => output(OutputFormat::Image, to),
             ("oci", None) => output(OutputFormat::Image, "-"),
@@ -55,7 +55,7 @@ impl Output {
     }
 
     pub(super) fn is_stdout(&self) -> bool {
-        self.to == "-" && self.form != OutputFormat::Folder
+        self.to == "-" && self.form != OutputFormat::Directory
     }
 
     /// Downloads the build result to the destination. Multiple `images` are the platform variants of one image.
@@ -63,7 +63,7 @@ impl Output {
         let form = match self.form {
             OutputFormat::Image if images.len() > 1 => "platforms",
             OutputFormat::Image => "",
-            OutputFormat::Folder | OutputFormat::Tar => "files",
+            OutputFormat::Directory | OutputFormat::Tar => "files",
         };
         let (first, others) = images.split_first().context("the daemon told of no image")?;
         let mut options = query(&[("names", first), ("form", form)]);
@@ -73,17 +73,17 @@ impl Output {
         for name in names.iter().filter(|_| self.form == OutputFormat::Image) {
             add_parameter(&mut options, "as", name);
         }
-        let answer = client.send(Method::GET, &format!("/images/get{options}"), &[], Payload::Empty).await?;
+        let response = client.send(Method::GET, &format!("/images/get{options}"), &[], Payload::Empty).await?;
         if self.is_stdout() {
-            return stream::print_body(answer).await;
+            return stream::print_body(response).await;
         }
-        if self.form != OutputFormat::Folder {
+        if self.form != OutputFormat::Directory {
             let file = tokio::fs::File::create(&self.to).await.with_context(|| self.to.clone())?;
-            return stream::download(answer, file).await.map(drop);
+            return stream::download(response, file).await.map(drop);
         }
-        let folder = PathBuf::from(&self.to);
-        std::fs::create_dir_all(&folder).with_context(|| self.to.clone())?;
-        stream::read_blocking(answer, move |reader| copy::extract(reader, &folder, false)).await.map(drop)
+        let directory = PathBuf::from(&self.to);
+        std::fs::create_dir_all(&directory).with_context(|| self.to.clone())?;
+        stream::read_blocking(response, move |reader| copy::extract(reader, &directory, false)).await.map(drop)
     }
 }
 
@@ -92,13 +92,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outputs_are_folders_files_or_images_here() {
+    fn outputs_are_directories_files_or_images_here() {
         let check = |text: &str, form, to: &str| {
             assert_eq!(Output::parse(text).unwrap(), Some(Output { form, to: to.into() }), "{text}");
         };
-        check("out", OutputFormat::Folder, "out");
+        check("out", OutputFormat::Directory, "out");
         check("-", OutputFormat::Tar, "-");
-        check("type=local,dest=x", OutputFormat::Folder, "x");
+        check("type=local,dest=x", OutputFormat::Directory, "x");
         check("type=tar", OutputFormat::Tar, "-");
         check("type=oci,dest=x.tar", OutputFormat::Image, "x.tar");
         assert_eq!(Output::parse("type=docker").unwrap(), None);

@@ -178,7 +178,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn steps_are_told_with_their_numbers_and_times() {
+    fn steps_are_printed_with_their_numbers_and_times() {
         let mut plain = Plain::default();
         let at = |second: u32| format!("2026-01-01T00:00:{second:02}Z");
         let mut show = |event: Value| plain.show(&event);

@@ -188,8 +188,8 @@ async fn watch_container_starts(client: &Client, project: &str, sender: mpsc::Un
     let filters =
         json!({"type": ["container"], "event": ["start"], "label": [format!("{}={project}", labels::PROJECT)]});
     let path = format!("/events{}", query(&[("filters", &filters.to_string())]));
-    let answer = stream::get_stream(client, &path).await?;
-    stream::for_each_json_line(answer, |event| {
+    let response = stream::get_stream(client, &path).await?;
+    stream::for_each_json_line(response, |event| {
         // The receiver is only dropped when the command ends.
         let _ = sender.send(decode::<Event>(&event)?.actor.id);
         Ok(())

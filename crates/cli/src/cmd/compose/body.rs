@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, Default)]
 pub(super) struct ProjectLabels {
     pub(super) project: String,
-    pub(super) folder: String,
+    pub(super) directory: String,
     pub(super) files: String,
     pub(super) variables: String,
 }
@@ -43,7 +43,7 @@ pub(super) fn build_create_body(
         (labels::PROJECT, origin.project.clone()),
         (labels::SERVICE, service.key.clone()),
         (labels::HASH, labels::config_hash(service)),
-        (labels::WORKING_DIR, origin.folder.clone()),
+        (labels::WORKING_DIR, origin.directory.clone()),
         (labels::CONFIG_FILES, origin.files.clone()),
         (labels::DEPENDS_ON, labels::format_depends_on(service)),
         (labels::IMAGE, image_id.to_owned()),
@@ -72,7 +72,7 @@ fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Re
     let containers = |key: &str| {
         let all: Vec<&ProjectContainer> = seen.iter().filter(|one| one.service == key && !one.one_off).collect();
         if all.is_empty() {
-            Err(anyhow!("service \"{key}\", whose containers are to be shared, has none"))
+            Err(anyhow!("service \"{key}\", whose namespaces or volumes are shared, has no container"))
         } else {
             Ok(all)
         }
@@ -85,21 +85,21 @@ fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Re
         }
     }
     let mut from = Vec::new();
-    for wish in string_list(&host["VolumesFrom"]) {
-        let (source, mode) = match wish.strip_prefix("container:") {
+    for requested in string_list(&host["VolumesFrom"]) {
+        let (source, mode) = match requested.strip_prefix("container:") {
             Some(rest) => {
                 from.push(rest.to_owned());
                 continue;
             }
-            None => wish.split_once(':').map_or((wish.as_str(), ""), |(source, mode)| (source, mode)),
+            None => requested.split_once(':').map_or((requested.as_str(), ""), |(source, mode)| (source, mode)),
         };
         let mode = if mode.is_empty() { String::new() } else { format!(":{mode}") };
         from.extend(containers(source)?.iter().map(|one| format!("{}{mode}", one.id)));
     }
     host["VolumesFrom"] = from.into();
     let mut links = Vec::new();
-    for wish in string_list(&host["Links"]) {
-        let (key, alias) = wish.split_once(':').unwrap_or((&wish, &wish));
+    for requested in string_list(&host["Links"]) {
+        let (key, alias) = requested.split_once(':').unwrap_or((&requested, &requested));
         links.extend(containers(key)?.iter().map(|one| format!("{}:{alias}", one.name)));
     }
     host["Links"] = links.into();
@@ -111,8 +111,8 @@ pub(super) fn shared_services(body: &Value) -> BTreeSet<String> {
     let host = &body["HostConfig"];
     let spaces =
         NAMESPACE_FIELDS.iter().filter_map(|field| text(&host[*field]).strip_prefix("service:").map(str::to_owned));
-    let from = string_list(&host["VolumesFrom"]).into_iter().filter(|wish| !wish.starts_with("container:"));
-    spaces.chain(from.map(|wish| before_colon(&wish))).collect()
+    let from = string_list(&host["VolumesFrom"]).into_iter().filter(|requested| !requested.starts_with("container:"));
+    spaces.chain(from.map(|requested| before_colon(&requested))).collect()
 }
 
 /// Keys of services that a service is linked to.
@@ -150,8 +150,8 @@ pub(super) fn inherit_anonymous_volumes(body: &mut Value, old: &Value, of_image:
         if taken.contains(&target) || !is_anonymous_volume(&name) {
             continue;
         }
-        match kept.iter_mut().find(|wish| normalize_path(&text(&wish["Target"])) == normalize_path(&target)) {
-            Some(wish) => wish["Source"] = name.into(),
+        match kept.iter_mut().find(|requested| normalize_path(&text(&requested["Target"])) == normalize_path(&target)) {
+            Some(requested) => requested["Source"] = name.into(),
             None if of_image
                 .as_object()
                 .into_iter()
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_tells_what_it_stands_on() {
+    fn a_body_names_what_it_depends_on() {
         let set = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<BTreeSet<_>>();
         let body = json!({"HostConfig": {"NetworkMode": "service:gw", "PidMode": "host", "IpcMode": "container:x",
             "VolumesFrom": ["db:ro", "container:y"], "Links": ["cache:store"],

@@ -95,33 +95,33 @@ fn build_order<'a>(
 }
 
 async fn build_service(context: &Context<'_>, service: &LocalService, flags: &BuildFlags) -> Outcome {
-    let Some(wish) = &service.build else { return Ok(()) };
-    if wish.is_remote && wish.inline.is_some() {
+    let Some(spec) = &service.build else { return Ok(()) };
+    if spec.is_remote && spec.inline.is_some() {
         let text = "dockerfile_inline needs a folder as its context, not an address";
         return Err(anyhow!("service {}: {text}", service.key).into());
     }
-    let inline = wish.inline.as_deref().map(write_temp_file).transpose()?;
+    let inline = spec.inline.as_deref().map(write_temp_file).transpose()?;
     let variables = context.files()?.project.environment();
-    let (secrets, _files) = secret_args(&wish.secrets, variables)?;
-    let mut words = build_command_args(wish, flags);
+    let (secrets, _files) = secret_args(&spec.secrets, variables)?;
+    let mut words = build_command_args(spec, flags);
     words.extend(secrets.iter().map(|secret| format!("--secret={secret}")));
     if let Some(file) = &inline {
         words.push(format!("--file={}", file.path().display()));
-    } else if !wish.dockerfile.is_empty() {
-        words.push(format!("--file={}", wish.dockerfile));
+    } else if !spec.dockerfile.is_empty() {
+        words.push(format!("--file={}", spec.dockerfile));
     }
-    for (name, base) in &wish.from_services {
+    for (name, base) in &spec.from_services {
         let image = context.service(base).map_or(base, |service| &service.image);
         words.push(format!("--build-context={name}=docker-image://{image}"));
     }
-    words.push(wish.context.clone());
-    for source in wish.cache_from.iter().filter(|source| !is_image_source(source)) {
+    words.push(spec.context.clone());
+    for source in spec.cache_from.iter().filter(|source| !is_image_source(source)) {
         print_message(&format!(
             "WARNING: service {}: cache_from {source} is passed over: only images are used",
             service.key
         ));
     }
-    if !wish.cache_to.is_empty() {
+    if !spec.cache_to.is_empty() {
         print_message(&format!(
             "WARNING: service {}: cache_to is passed over: the daemon keeps its cache itself",
             service.key
@@ -172,34 +172,34 @@ fn secret_args(
 }
 
 /// Returns the `skep build` command line, without the secrets, the Dockerfile and the context.
-fn build_command_args(wish: &Build, flags: &BuildFlags) -> Vec<String> {
+fn build_command_args(spec: &Build, flags: &BuildFlags) -> Vec<String> {
     let mut words: Vec<String> = vec!["skep".into(), "build".into()];
     let mut add = |flag: &str, values: &[String]| {
         for value in values.iter().filter(|value| !value.is_empty()) {
             words.extend([format!("--{flag}={value}")]);
         }
     };
-    add("tag", &wish.tags);
+    add("tag", &spec.tags);
     // If a build argument is given twice, the later value wins.
-    add("build-arg", &wish.arguments);
+    add("build-arg", &spec.arguments);
     add("build-arg", &flags.build_arg);
-    add("build-context", &wish.named_contexts);
-    add("label", &wish.labels);
-    add("target", std::slice::from_ref(&wish.target));
-    add("network", std::slice::from_ref(&wish.network));
-    add("add-host", &wish.extra_hosts);
-    add("platform", std::slice::from_ref(&wish.platform));
-    add("shm-size", &wish.shm_bytes.map(|bytes| bytes.to_string()).into_iter().collect::<Vec<_>>());
-    add("ulimit", &wish.ulimits);
-    add("cache-from", &wish.cache_from.iter().filter(|source| is_image_source(source)).cloned().collect::<Vec<_>>());
-    add("ssh", if flags.ssh.is_empty() { &wish.ssh } else { &flags.ssh });
+    add("build-context", &spec.named_contexts);
+    add("label", &spec.labels);
+    add("target", std::slice::from_ref(&spec.target));
+    add("network", std::slice::from_ref(&spec.network));
+    add("add-host", &spec.extra_hosts);
+    add("platform", std::slice::from_ref(&spec.platform));
+    add("shm-size", &spec.shm_bytes.map(|bytes| bytes.to_string()).into_iter().collect::<Vec<_>>());
+    add("ulimit", &spec.ulimits);
+    add("cache-from", &spec.cache_from.iter().filter(|source| is_image_source(source)).cloned().collect::<Vec<_>>());
+    add("ssh", if flags.ssh.is_empty() { &spec.ssh } else { &flags.ssh });
     add("memory", flags.memory.as_slice());
     add("progress", std::slice::from_ref(&flags.progress));
     // The cache cannot be disabled for single stages, so disable it for all.
-    let no_cache = wish.no_cache || flags.no_cache || !wish.no_cache_filter.is_empty();
+    let no_cache = spec.no_cache || flags.no_cache || !spec.no_cache_filter.is_empty();
     for (flag, on) in [
         ("--no-cache", no_cache),
-        ("--pull", wish.pull || flags.pull),
+        ("--pull", spec.pull || flags.pull),
         ("--quiet", flags.quiet),
         ("--check", flags.check),
     ] {
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_build_becomes_a_command_line() {
-        let wish = Build {
+        let spec = Build {
             tags: vec!["shop-web".into()],
             arguments: vec!["A=b c".into()],
             target: "last".into(),
@@ -236,7 +236,7 @@ mod tests {
             ..Build::default()
         };
         let flags = BuildFlags { build_arg: vec!["A=d".into()], ..BuildFlags::default() };
-        let found = build_command_args(&wish, &flags);
+        let found = build_command_args(&spec, &flags);
         let expect = [
             "skep",
             "build",

@@ -59,9 +59,9 @@ impl Rule {
         if relative.is_empty() {
             return Some(relative);
         }
-        let (folder, ignored) = &self.context;
-        let unseen = match path.strip_prefix(folder) {
-            Ok(place) if !folder.as_os_str().is_empty() => ignored.excludes(&place.to_string_lossy()),
+        let (directory, ignored) = &self.context;
+        let unseen = match path.strip_prefix(directory) {
+            Ok(place) if !directory.as_os_str().is_empty() => ignored.excludes(&place.to_string_lossy()),
             _ => false,
         };
         let is_left_out = !self.include.is_empty() && !self.include.excludes(&relative);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_means_does_not_count() {
+    fn unintended_differences_do_not_count() {
         let all = || vec![watch("/src", Action::Sync, "/app")];
         check(all(), &["/src/node_modules/x/y.js", "/src/.git/index", "/src/a.js~", "/src/sub/.a.js.swp"], "");
         // Files excluded from the build context are not synced.

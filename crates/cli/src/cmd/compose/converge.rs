@@ -49,7 +49,7 @@ pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -
         services.iter().filter(|one| !body::shared_services(&one.body).is_empty() || shares_external_containers(one));
     observed_state::inspect_sharing(context.client, &mut seen, &sharing.map(|one| one.key.clone()).collect()).await?;
     let objects = networks_volumes::plan_objects(context, &seen, &chosen, options.making.yes).await?;
-    let wishes: Vec<DesiredService> = services
+    let desired_services: Vec<DesiredService> = services
         .iter()
         .map(|service| {
             let image = images.get(&service.key);
@@ -57,7 +57,7 @@ pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -
             desired_service(context, service, options, image, scale, &objects)
         })
         .collect();
-    let works = plan::plan_project(&wishes, &seen);
+    let works = plan::plan_project(&desired_services, &seen);
     print_plan(context, &objects, &works);
     warn_about_stale_sharers(&chosen, &works, context, &seen);
     if context.is_dry_run() {
@@ -68,7 +68,7 @@ pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -
         idle.filter(stays).for_each(|one| progress::report_status("Container", &one.name, "Start"));
         return Ok(chosen);
     }
-    let former = networks_volumes::create_objects(context, &objects, &works, &seen, options.timeout).await?;
+    let previous = networks_volumes::create_objects(context, &objects, &works, &seen, options.timeout).await?;
     let mut needs = order::service_dependencies(&files.local.services);
     needs.retain(|key, _| chosen.contains(key));
     for wave in order::dependency_levels(&needs) {
@@ -81,7 +81,7 @@ pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -
             let image = images.get(&service.key);
             let renew_volumes = options.renew_volumes;
             let timeout = options.timeout;
-            let manner = StepOptions { service, image, renew_volumes, timeout, former: &former };
+            let manner = StepOptions { service, image, renew_volumes, timeout, previous: &previous };
             let seen = &seen;
             async move { execute::execute_steps(context, &manner, &work.steps, seen).await }
         }))
@@ -112,7 +112,9 @@ fn desired_service(
         _ => Recreate::Changed,
     };
     let mut follows = body::linked_services(&service.body);
-    follows.extend(service.depends_on.iter().filter(|wish| wish.restart).map(|wish| wish.service.clone()));
+    follows.extend(
+        service.depends_on.iter().filter(|dependency| dependency.restart).map(|dependency| dependency.service.clone()),
+    );
     let connected = service.body["NetworkingConfig"]["EndpointsConfig"].as_object().into_iter().flatten();
     let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.net(name)?)));
     DesiredService {

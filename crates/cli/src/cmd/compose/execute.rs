@@ -27,7 +27,7 @@ pub(super) fn project_labels(context: &Context<'_>) -> anyhow::Result<ProjectLab
     let files = context.files()?;
     Ok(ProjectLabels {
         project: context.name().to_owned(),
-        folder: files.folder.to_string_lossy().into_owned(),
+        directory: files.directory.to_string_lossy().into_owned(),
         files: files.paths.join(","),
         variables: files.variables.join(","),
     })
@@ -40,7 +40,7 @@ pub(super) struct StepOptions<'a> {
     pub(super) renew_volumes: bool,
     pub(super) timeout: Option<i64>,
     /// Inspect data of the containers to replace that have already been removed.
-    pub(super) former: &'a RemovedContainers,
+    pub(super) previous: &'a RemovedContainers,
 }
 
 /// Executes a service's steps: renames first, then the rest concurrently.
@@ -100,18 +100,18 @@ async fn replace_container(
 ) -> Outcome {
     report_status("Container", old_name, "Recreate");
     let mut body = container_request(context, manner, number, seen)?;
-    let former = manner.former.get(old);
+    let previous = manner.previous.get(old);
     if !manner.renew_volumes {
         let of_image = manner.image.map(|image| &image.volumes).unwrap_or(&Value::Null);
-        match former {
-            Some(former) => body::inherit_anonymous_volumes(&mut body, former, of_image),
+        match previous {
+            Some(previous) => body::inherit_anonymous_volumes(&mut body, previous, of_image),
             None => {
                 let present = context.client.get(&format!("/containers/{old}/json")).await?;
                 body::inherit_anonymous_volumes(&mut body, &present, of_image);
             }
         }
     }
-    if former.is_some() {
+    if previous.is_some() {
         create_container(context.client, name, body, manner.service).await?;
         report_status("Container", name, "Recreated");
         return Ok(());

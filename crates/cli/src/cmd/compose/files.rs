@@ -140,8 +140,8 @@ async fn digest_override_file(client: &Client, services: &[LocalService]) -> Out
             None => {
                 let path = format!("/distribution/{}/json", encode_segment(image));
                 let headers = registry::auth_header(image);
-                let answer = client.request_json(Method::GET, &path, &headers, Payload::Empty).await?;
-                decode::<Distribution>(&answer)?.descriptor.digest
+                let response = client.request_json(Method::GET, &path, &headers, Payload::Empty).await?;
+                decode::<Distribution>(&response)?.descriptor.digest
             }
         };
         digests.insert(image, digest.clone());

@@ -46,7 +46,9 @@ pub(super) fn format_depends_on(service: &LocalService) -> String {
         Condition::Healthy => "service_healthy",
         Condition::Completed => "service_completed_successfully",
     };
-    let one = |wish: &skep_compose::Dependency| format!("{}:{}:{}", wish.service, word(wish.condition), wish.restart);
+    let one = |dependency: &skep_compose::Dependency| {
+        format!("{}:{}:{}", dependency.service, word(dependency.condition), dependency.restart)
+    };
     service.depends_on.iter().map(one).collect::<Vec<_>>().join(",")
 }
 
@@ -90,7 +92,7 @@ volumes: {data: {}}
 "#;
         let request = Request {
             inputs: vec![Input { path: "/x/compose.yaml".into(), text: Some(text.into()) }],
-            folder: "/x".into(),
+            directory: "/x".into(),
             environment: BTreeMap::new(),
             profiles: Vec::new(),
             interpolate: true,

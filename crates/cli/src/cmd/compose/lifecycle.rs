@@ -25,8 +25,9 @@ pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
         // Dependents with `restart: true` are restarted as well.
         let follows = |key: &str| {
             let all = context.services().iter();
-            let wishes = all.filter(|one| one.depends_on.iter().any(|wish| wish.restart && wish.service == key));
-            wishes.map(|one| one.key.clone()).collect::<Vec<_>>()
+            let dependents = all
+                .filter(|one| one.depends_on.iter().any(|dependency| dependency.restart && dependency.service == key));
+            dependents.map(|one| one.key.clone()).collect::<Vec<_>>()
         };
         let more: BTreeSet<String> = named.iter().flat_map(|key| follows(key)).collect();
         named.extend(more.into_iter().filter(|key| !flags.services.contains(key)));

@@ -157,7 +157,7 @@ async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: 
         ("since", &options.since),
         ("until", &options.until),
     ]);
-    let answer = match stream::get_stream(client, &format!("/containers/{}/logs{path}", one.id)).await {
+    let response = match stream::get_stream(client, &format!("/containers/{}/logs{path}", one.id)).await {
         // An unreadable log driver must not hide the logs of other containers.
         Err(Failure::Api(error)) if error.message.contains("does not support reading") => {
             progress::print_message(&format!("WARNING: {}: {}", one.name, error.message));
@@ -165,7 +165,7 @@ async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: 
         }
         other => other?,
     };
-    let mut reader = stream::body_reader(answer);
+    let mut reader = stream::body_reader(response);
     let mut lines = LineBuffer { prefix, pending: [Vec::new(), Vec::new()] };
     if seen.config.tty {
         let mut buffer = vec![0; CHUNK_BYTES];

@@ -75,11 +75,11 @@ async fn run_verb(client: &Client, flags: Compose, settings: Settings) -> Outcom
         Verb::Config(config) => return files::config(client, &flags.files, &settings, config).await,
         Verb::Version(version) => return query_commands::version(version),
         Verb::Publish(_) => {
-            let why = "files are not published to registries: keep them in a repository, and the images with 'skep compose push'";
+            let why = "publishing compose files is not supported: keep them in a repository, and the images with 'skep compose push'";
             return Err(anyhow!("{why}").into());
         }
         Verb::Bridge(_) => {
-            let why = "projects are not turned into files of other orchestrators: 'skep stack deploy' runs them on many machines as they are";
+            let why = "converting projects for other orchestrators is not supported: 'skep stack deploy' runs them on many machines as they are";
             return Err(anyhow!("{why}").into());
         }
         _ => {}

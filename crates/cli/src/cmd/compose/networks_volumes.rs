@@ -31,7 +31,7 @@ struct RenamedNetwork {
 }
 
 struct Object<'a, T> {
-    wish: &'a T,
+    spec: &'a T,
     fate: ObjectAction,
     /// The config hash of the object's definition.
     hash: String,
@@ -42,12 +42,12 @@ struct Object<'a, T> {
 impl PlannedObjects<'_> {
     /// Returns the planned state of the network `name`, or `None` if the project does not track it.
     pub(super) fn net(&self, name: &str) -> Option<NetworkPlan> {
-        let found = self.networks.iter().find(|one| one.wish.name == name)?;
+        let found = self.networks.iter().find(|one| one.spec.name == name)?;
         match found.fate {
             ObjectAction::Changed => Some(NetworkPlan::Renewed),
             ObjectAction::Made => {
-                let former = self.outdated.iter().find(|one| one.present == name);
-                Some(former.map_or(NetworkPlan::Missing, |former| NetworkPlan::Renamed(former.name.clone())))
+                let previous = self.outdated.iter().find(|one| one.present == name);
+                Some(previous.map_or(NetworkPlan::Missing, |previous| NetworkPlan::Renamed(previous.name.clone())))
             }
             ObjectAction::Stays if found.id.is_empty() => None,
             ObjectAction::Stays => Some(NetworkPlan::Present(found.id.clone())),
@@ -55,13 +55,13 @@ impl PlannedObjects<'_> {
     }
 
     pub(super) fn renewed_volumes(&self) -> BTreeSet<String> {
-        self.volumes.iter().filter(|one| one.fate == ObjectAction::Changed).map(|one| one.wish.name.clone()).collect()
+        self.volumes.iter().filter(|one| one.fate == ObjectAction::Changed).map(|one| one.spec.name.clone()).collect()
     }
 
     /// Yields the kind, name and planned action of each network and volume.
     pub(super) fn planned_actions(&self) -> impl Iterator<Item = (&'static str, String, ObjectAction)> {
-        let networks = self.networks.iter().map(|one| ("Network", one.wish.name.clone(), one.fate));
-        networks.chain(self.volumes.iter().map(|one| ("Volume", one.wish.name.clone(), one.fate)))
+        let networks = self.networks.iter().map(|one| ("Network", one.spec.name.clone(), one.fate));
+        networks.chain(self.volumes.iter().map(|one| ("Volume", one.spec.name.clone(), one.fate)))
     }
 }
 
@@ -84,8 +84,8 @@ pub(super) async fn plan_objects<'a>(
 
 /// Compares only the networks and volumes that `services` use. Those of other services may be invalid or not exist yet.
 async fn compare_objects<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Outcome<PlannedObjects<'a>> {
-    let is_used = |wish: &&LocalNetwork| {
-        services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&wish.name).is_some())
+    let is_used = |spec: &&LocalNetwork| {
+        services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&spec.name).is_some())
     };
     let mounted: BTreeSet<String> =
         services.iter().flat_map(|service| body::named_volumes(&service.body)).map(|(name, _)| name).collect();
@@ -94,34 +94,34 @@ async fn compare_objects<'a>(context: &'a Context<'_>, services: &[&LocalService
     let present: Vec<Network> = context.client.get_as("/networks").await?;
     let mut networks = Vec::new();
     let mut outdated = Vec::new();
-    for wish in files.local.networks.iter().filter(is_used) {
-        let found = present.iter().find(|one| one.name == wish.name);
-        let definition = &definitions["networks"][&wish.key];
-        let fate = objects::network(wish, definition, found)?;
+    for spec in files.local.networks.iter().filter(is_used) {
+        let found = present.iter().find(|one| one.name == spec.name);
+        let definition = &definitions["networks"][&spec.key];
+        let fate = objects::network(spec, definition, found)?;
         let id = found.map(|found| found.id.clone()).unwrap_or_default();
         let renamed = present.iter().filter(|one| {
             let label = |name: &str| objects::label(one.labels.as_ref(), name);
-            one.name != wish.name && label(labels::PROJECT) == context.name() && label(labels::NETWORK) == wish.key
+            one.name != spec.name && label(labels::PROJECT) == context.name() && label(labels::NETWORK) == spec.key
         });
         outdated.extend(renamed.map(|one| RenamedNetwork {
             id: one.id.clone(),
             name: one.name.clone(),
-            present: wish.name.clone(),
+            present: spec.name.clone(),
         }));
-        networks.push(Object { wish, fate, hash: hashes::network(definition), id });
-        if let Some(found) = found.filter(|_| wish.body.is_some()) {
-            warn_if_foreign("network", &wish.name, found.labels.as_ref(), context.name());
+        networks.push(Object { spec, fate, hash: hashes::network(definition), id });
+        if let Some(found) = found.filter(|_| spec.body.is_some()) {
+            warn_if_foreign("network", &spec.name, found.labels.as_ref(), context.name());
         }
     }
     let present: VolumeList = context.client.get_as("/volumes").await?;
     let mut volumes = Vec::new();
-    for wish in files.local.volumes.iter().filter(|wish| mounted.contains(&wish.name)) {
-        let found = present.volumes.iter().find(|one| one.name == wish.name);
-        let definition = &definitions["volumes"][&wish.key];
-        let fate = objects::volume(wish, definition, found)?;
-        volumes.push(Object { wish, fate, hash: hashes::volume(definition), id: String::new() });
-        if let Some(found) = found.filter(|_| wish.body.is_some()) {
-            warn_if_foreign("volume", &wish.name, found.labels.as_ref(), context.name());
+    for spec in files.local.volumes.iter().filter(|spec| mounted.contains(&spec.name)) {
+        let found = present.volumes.iter().find(|one| one.name == spec.name);
+        let definition = &definitions["volumes"][&spec.key];
+        let fate = objects::volume(spec, definition, found)?;
+        volumes.push(Object { spec, fate, hash: hashes::volume(definition), id: String::new() });
+        if let Some(found) = found.filter(|_| spec.body.is_some()) {
+            warn_if_foreign("volume", &spec.name, found.labels.as_ref(), context.name());
         }
     }
     Ok(PlannedObjects { networks, volumes, outdated })
@@ -160,14 +160,14 @@ async fn keep_protected_objects(
         others.iter().filter(|one| uses(one)).map(|one| one.name.clone()).collect::<Vec<_>>().join(", ")
     };
     for one in objects.networks.iter_mut().filter(|one| one.fate == ObjectAction::Changed) {
-        let users = users(&|other| other.networks.contains_key(&one.wish.name));
+        let users = users(&|other| other.networks.contains_key(&one.spec.name));
         if !users.is_empty() {
             one.fate = ObjectAction::Stays;
-            warn_still_in_use("network", &one.wish.name, &users);
+            warn_still_in_use("network", &one.spec.name, &users);
         }
     }
     for one in objects.volumes.iter_mut().filter(|one| one.fate == ObjectAction::Changed) {
-        let name = &one.wish.name;
+        let name = &one.spec.name;
         let users = users(&|other| other.volumes.iter().any(|(volume, _)| volume == name));
         if !users.is_empty() {
             one.fate = ObjectAction::Stays;
@@ -191,13 +191,14 @@ fn confirm_recreate_volume(name: &str) -> bool {
     eprint!(
         "Volume \"{name}\" exists but doesn't match configuration in compose file. Recreate (data will be lost)? [y/N] "
     );
+    // If stderr is closed, the prompt is lost but the reply can still be read.
     let _ = std::io::stderr().flush();
-    let mut answer = String::new();
-    let is_read = std::io::stdin().read_line(&mut answer).is_ok();
-    if !answer.ends_with('\n') {
+    let mut response = String::new();
+    let is_read = std::io::stdin().read_line(&mut response).is_ok();
+    if !response.ends_with('\n') {
         eprintln!();
     }
-    is_read && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes" | "1" | "t" | "true")
+    is_read && matches!(response.trim().to_ascii_lowercase().as_str(), "y" | "yes" | "1" | "t" | "true")
 }
 
 /// Inspect data, by ID, of containers that had to be removed before their replacements were created.
@@ -222,14 +223,14 @@ pub(super) async fn create_objects(
         objects.networks.iter().filter(|one| one.fate == ObjectAction::Changed).collect();
     let volumes = objects.renewed_volumes();
     let connected =
-        |one: &ProjectContainer| networks.iter().any(|network| one.networks.contains_key(&network.wish.name));
+        |one: &ProjectContainer| networks.iter().any(|network| one.networks.contains_key(&network.spec.name));
     let mounts = |one: &ProjectContainer| one.volumes.iter().any(|(name, _)| volumes.contains(name));
     let down: Vec<ProjectContainer> =
         seen.iter().filter(|one| restarts(one) || connected(one) || mounts(one)).cloned().collect();
     shutdown::stop_all(context, &down, timeout).await?;
-    let mut former = RemovedContainers::new();
+    let mut previous = RemovedContainers::new();
     for one in down.iter().filter(|one| mounts(one)) {
-        former.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
+        previous.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
         super::requests::remove(context.client, &one.id, &one.name, false).await?;
     }
     for network in networks {
@@ -237,9 +238,9 @@ pub(super) async fn create_objects(
             !steps()
                 .any(|step| matches!(step, Step::Replace { old: id, .. } | Step::Remove { id, .. } if *id == one.id))
         };
-        let name = &network.wish.name;
+        let name = &network.spec.name;
         let containers: Vec<&ProjectContainer> =
-            down.iter().filter(|one| one.networks.contains_key(name) && !former.contains_key(&one.id)).collect();
+            down.iter().filter(|one| one.networks.contains_key(name) && !previous.contains_key(&one.id)).collect();
         for one in &containers {
             disconnect(context, name, one).await?;
         }
@@ -251,7 +252,7 @@ pub(super) async fn create_objects(
         }
     }
     for volume in objects.volumes.iter().filter(|one| one.fate != ObjectAction::Stays) {
-        let name = &volume.wish.name;
+        let name = &volume.spec.name;
         if volume.fate == ObjectAction::Changed {
             let removed = context.client.delete(&format!("/volumes/{}", encode_segment(name))).await;
             with_error_context(removed, || format!("failed to remove volume {name}, whose definition has changed"))?;
@@ -260,13 +261,13 @@ pub(super) async fn create_objects(
     }
     for network in objects.networks.iter().filter(|one| one.fate == ObjectAction::Made) {
         create_network(context, network).await?;
-        let Some(NetworkPlan::Renamed(old)) = objects.net(&network.wish.name) else { continue };
+        let Some(NetworkPlan::Renamed(old)) = objects.net(&network.spec.name) else { continue };
         for one in down.iter().filter(|one| restarts(one) && one.networks.contains_key(&old)) {
             disconnect(context, &old, one).await?;
-            connect(context, &network.wish.name, one).await?;
+            connect(context, &network.spec.name, one).await?;
         }
     }
-    Ok(former)
+    Ok(previous)
 }
 
 /// Removes the networks left under previous names, unless they are still in use.
@@ -315,12 +316,12 @@ async fn connect(context: &Context<'_>, network: &str, one: &ProjectContainer) -
 }
 
 async fn create_network(context: &Context<'_>, network: &Object<'_, LocalNetwork>) -> Outcome {
-    let (Some(body), name) = (&network.wish.body, &network.wish.name) else { return Ok(()) };
+    let (Some(body), name) = (&network.spec.body, &network.spec.name) else { return Ok(()) };
     progress::report_status("Network", name, "Creating");
     let mut body = body.clone();
     body["Name"] = name.clone().into();
     body["CheckDuplicate"] = true.into();
-    labels::add_labels(&mut body, &ownership_labels(context, labels::NETWORK, &network.wish.key, &network.hash));
+    labels::add_labels(&mut body, &ownership_labels(context, labels::NETWORK, &network.spec.key, &network.hash));
     let made = context.client.post("/networks/create", body).await;
     with_error_context(made, || format!("failed to create network {name}"))?;
     progress::report_status("Network", name, "Created");
@@ -328,11 +329,11 @@ async fn create_network(context: &Context<'_>, network: &Object<'_, LocalNetwork
 }
 
 async fn create_volume(context: &Context<'_>, volume: &Object<'_, LocalVolume>) -> Outcome {
-    let (Some(body), name) = (&volume.wish.body, &volume.wish.name) else { return Ok(()) };
+    let (Some(body), name) = (&volume.spec.body, &volume.spec.name) else { return Ok(()) };
     let shown = format!("\"{name}\"");
     progress::report_status("Volume", &shown, "Creating");
     let mut body = body.clone();
-    labels::add_labels(&mut body, &ownership_labels(context, labels::VOLUME, &volume.wish.key, &volume.hash));
+    labels::add_labels(&mut body, &ownership_labels(context, labels::VOLUME, &volume.spec.key, &volume.hash));
     let made = context.client.post("/volumes/create", body).await;
     with_error_context(made, || format!("failed to create volume {name}"))?;
     progress::report_status("Volume", &shown, "Created");

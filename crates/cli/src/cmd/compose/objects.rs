@@ -27,11 +27,11 @@ const PREDEFINED_NETWORKS: [&str; 3] = ["host", "none", "bridge"];
 ///
 /// # Errors
 /// An external network does not exist.
-pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Network>) -> Result<ObjectAction> {
-    let Some(body) = &wish.body else {
+pub(super) fn network(spec: &LocalNetwork, definition: &Value, found: Option<&Network>) -> Result<ObjectAction> {
+    let Some(body) = &spec.body else {
         return match found {
-            None if !PREDEFINED_NETWORKS.contains(&wish.name.as_str()) => {
-                Err(anyhow!("network {} declared as external, but could not be found", wish.name))
+            None if !PREDEFINED_NETWORKS.contains(&spec.name.as_str()) => {
+                Err(anyhow!("network {} declared as external, but could not be found", spec.name))
             }
             _ => Ok(ObjectAction::Stays),
         };
@@ -59,9 +59,9 @@ pub(super) fn network(wish: &LocalNetwork, definition: &Value, found: Option<&Ne
 ///
 /// # Errors
 /// An external volume does not exist.
-pub(super) fn volume(wish: &LocalVolume, definition: &Value, found: Option<&Volume>) -> Result<ObjectAction> {
-    let (body, found) = match (&wish.body, found) {
-        (None, None) => return Err(anyhow!("external volume \"{}\" not found", wish.name)),
+pub(super) fn volume(spec: &LocalVolume, definition: &Value, found: Option<&Volume>) -> Result<ObjectAction> {
+    let (body, found) = match (&spec.body, found) {
+        (None, None) => return Err(anyhow!("external volume \"{}\" not found", spec.name)),
         (None, Some(_)) => return Ok(ObjectAction::Stays),
         (Some(_), None) => return Ok(ObjectAction::Made),
         (Some(body), Some(found)) => (body, found),
@@ -98,10 +98,10 @@ mod tests {
     fn check_network(definition: Value, labels: Value, expect: ObjectAction) {
         let body = json!({"Driver": "bridge", "Labels": {"a": "1"}, "Options": {}, "Internal": false,
             "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}});
-        let wish = LocalNetwork { key: "n".into(), name: "x_n".into(), body: Some(body) };
+        let spec = LocalNetwork { key: "n".into(), name: "x_n".into(), body: Some(body) };
         let found = json!({"Driver": "bridge", "Labels": labels, "Options": {"more": "there"}, "Internal": false,
             "IPAM": {"Config": [{"Subnet": "10.0.0.0/24", "Gateway": "10.0.0.1"}]}});
-        assert_eq!(network(&wish, &definition, Some(&typed(found.clone()))).unwrap(), expect, "{definition} {found}");
+        assert_eq!(network(&spec, &definition, Some(&typed(found.clone()))).unwrap(), expect, "{definition} {found}");
     }
 
     #[test]
@@ -123,16 +123,16 @@ mod tests {
             ObjectAction::Stays
         );
         assert!(network(&external("x"), &json!({}), None).unwrap_err().to_string().contains("could not be found"));
-        let volume_wish = LocalVolume { key: "v".into(), name: "v".into(), body: None };
-        assert!(volume(&volume_wish, &json!({}), None).is_err());
+        let volume_spec = LocalVolume { key: "v".into(), name: "v".into(), body: None };
+        assert!(volume(&volume_spec, &json!({}), None).is_err());
     }
 
     fn check_volume(found_labels: Value, options: Value, expect: ObjectAction) {
         let body = json!({"Driver": "local", "DriverOpts": {"o": "size=1m"}, "Labels": {"a": "1"}});
-        let wish = LocalVolume { key: "v".into(), name: "x_v".into(), body: Some(body) };
+        let spec = LocalVolume { key: "v".into(), name: "x_v".into(), body: Some(body) };
         let definition = json!({"name": "x_v", "driver_opts": {"o": "size=1m"}, "labels": {"a": "1"}});
         let found = json!({"Driver": "local", "Labels": found_labels, "Options": options});
-        assert_eq!(volume(&wish, &definition, Some(&typed(found.clone()))).unwrap(), expect, "{found}");
+        assert_eq!(volume(&spec, &definition, Some(&typed(found.clone()))).unwrap(), expect, "{found}");
     }
 
     #[test]

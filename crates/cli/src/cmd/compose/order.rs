@@ -29,7 +29,7 @@ pub(super) fn select_services(
             return Err(anyhow!("no such service: {key}"));
         };
         if chosen.insert(key) && with_needs {
-            waiting.extend(service.depends_on.iter().map(|wish| wish.service.clone()));
+            waiting.extend(service.depends_on.iter().map(|dependency| dependency.service.clone()));
         }
     }
     Ok(chosen)
@@ -37,7 +37,8 @@ pub(super) fn select_services(
 
 /// Returns the dependencies that the files declare.
 pub(super) fn service_dependencies(services: &[LocalService]) -> Dependencies {
-    let needs = |service: &LocalService| service.depends_on.iter().map(|wish| wish.service.clone()).collect();
+    let needs =
+        |service: &LocalService| service.depends_on.iter().map(|dependency| dependency.service.clone()).collect();
     services.iter().map(|service| (service.key.clone(), needs(service))).collect()
 }
 

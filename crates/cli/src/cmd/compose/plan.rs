@@ -83,11 +83,11 @@ impl fmt::Display for ChangeReason {
             Self::Definition => f.write_str("its definition changed"),
             Self::Image => f.write_str("its image changed"),
             Self::Network(name) => write!(f, "it is not attached to network {name}"),
-            Self::Volume(name) => write!(f, "volume {name} is another one"),
+            Self::Volume(name) => write!(f, "volume {name} has changed"),
             Self::Shared(service) => write!(f, "it shares namespaces or volumes of {service}, which is replaced"),
             Self::Follows(service) => write!(f, "{service} is replaced"),
             Self::SharedRestart(service) => write!(f, "it shares namespaces of {service}, which is restarted"),
-            Self::Connected(name) => write!(f, "network {name} is made anew"),
+            Self::Connected(name) => write!(f, "network {name} is recreated"),
             Self::Gone => f.write_str("the container whose namespaces or volumes it shares is gone"),
         }
     }
@@ -191,7 +191,7 @@ impl DesiredService {
             return Some(ChangeReason::Gone);
         }
         let lacks = |(name, wanted): &(&String, &NetworkPlan)| match (one.networks.get(*name), wanted) {
-            (None, NetworkPlan::Renamed(former)) => !one.networks.contains_key(former),
+            (None, NetworkPlan::Renamed(previous)) => !one.networks.contains_key(previous),
             (None, _) | (Some(_), NetworkPlan::Missing | NetworkPlan::Renamed(_)) => true,
             (Some(id), NetworkPlan::Present(wanted)) => !id.is_empty() && id != wanted,
             (Some(_), NetworkPlan::Renewed) => false,
@@ -205,8 +205,9 @@ impl DesiredService {
 
     /// Returns why a container that is not replaced must be restarted, if it must.
     fn restart_reason(&self, one: &ProjectContainer, fallout: &PlanEffects) -> Option<ChangeReason> {
-        let anew = self.networks.iter().find(|(_, net)| matches!(net, NetworkPlan::Renewed | NetworkPlan::Renamed(_)));
-        if let Some((name, _)) = anew {
+        let recreated =
+            self.networks.iter().find(|(_, net)| matches!(net, NetworkPlan::Renewed | NetworkPlan::Renamed(_)));
+        if let Some((name, _)) = recreated {
             return Some(ChangeReason::Connected(name.clone()));
         }
         if !one.is_running() {
@@ -219,39 +220,39 @@ impl DesiredService {
     }
 }
 
-/// Plans the steps for each service. `wishes` must be in start order, and `seen` holds the project's existing
+/// Plans the steps for each service. `desired_services` must be in start order, and `seen` holds the project's existing
 /// containers.
-pub(super) fn plan_project(wishes: &[DesiredService], seen: &[ProjectContainer]) -> Vec<ServiceSteps> {
+pub(super) fn plan_project(desired_services: &[DesiredService], seen: &[ProjectContainer]) -> Vec<ServiceSteps> {
     let mut fallout = PlanEffects::default();
     let mut all = Vec::new();
-    for wish in wishes {
-        let steps = service(wish, seen, &fallout);
+    for desired in desired_services {
+        let steps = service(desired, seen, &fallout);
         for step in &steps {
             if let Step::Replace { old: id, .. } | Step::Remove { id, .. } = step {
-                fallout.gone.insert(id.clone(), wish.service.clone());
+                fallout.gone.insert(id.clone(), desired.service.clone());
             }
         }
         if steps.iter().any(|step| matches!(step, Step::Restart { .. })) {
-            fallout.restarted.insert(wish.service.clone());
+            fallout.restarted.insert(desired.service.clone());
         }
         let is_renewed = steps.iter().any(|step| matches!(step, Step::Replace { .. }));
-        let had_any = seen.iter().any(|one| one.service == wish.service && !one.one_off);
+        let had_any = seen.iter().any(|one| one.service == desired.service && !one.one_off);
         if is_renewed || !had_any && !steps.is_empty() {
-            fallout.renewed.insert(wish.service.clone());
+            fallout.renewed.insert(desired.service.clone());
         }
-        all.push(ServiceSteps { service: wish.service.clone(), steps });
+        all.push(ServiceSteps { service: desired.service.clone(), steps });
     }
     all
 }
 
 /// Plans the steps for one service.
-fn service(wish: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffects) -> Vec<Step> {
-    let ours = seen.iter().filter(|one| one.service == wish.service && !one.one_off);
+fn service(desired: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffects) -> Vec<Step> {
+    let ours = seen.iter().filter(|one| one.service == desired.service && !one.one_off);
     let (temporary, mut present): (Vec<ProjectContainer>, Vec<ProjectContainer>) =
         ours.cloned().partition(|one| is_temporary_name(&one.name));
     let mut steps = Vec::new();
     for mut one in temporary {
-        let to = wish.name(one.number);
+        let to = desired.name(one.number);
         if present.iter().any(|other| other.number == one.number || other.name == to) {
             steps.push(Step::Remove { runs: one.is_running(), id: one.id, name: one.name });
         } else {
@@ -261,8 +262,8 @@ fn service(wish: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffec
         }
     }
     // When scaling down, prefer to keep up-to-date containers and low numbers.
-    present.sort_by_key(|one| (wish.recreate_reason(one, fallout).is_some(), one.number));
-    let keep = usize::try_from(wish.scale).unwrap_or(usize::MAX).min(present.len());
+    present.sort_by_key(|one| (desired.recreate_reason(one, fallout).is_some(), one.number));
+    let keep = usize::try_from(desired.scale).unwrap_or(usize::MAX).min(present.len());
     let last = present.iter().map(|one| one.number).max().unwrap_or(0);
     for one in present.drain(keep..) {
         steps.push(Step::Remove { runs: one.is_running(), id: one.id, name: one.name });
@@ -270,16 +271,16 @@ fn service(wish: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffec
     for one in &present {
         let id = one.id.clone();
         let old_name = one.name.clone();
-        if let Some(why) = wish.recreate_reason(one, fallout) {
+        if let Some(why) = desired.recreate_reason(one, fallout) {
             let number = one.number.max(1);
-            steps.push(Step::Replace { number, name: wish.name(number), old: id, old_name, why });
-        } else if let Some(why) = wish.restart_reason(one, fallout) {
+            steps.push(Step::Replace { number, name: desired.name(number), old: id, old_name, why });
+        } else if let Some(why) = desired.restart_reason(one, fallout) {
             steps.push(Step::Restart { id, name: old_name, why });
         }
     }
-    let missing = wish.scale - u64::try_from(keep).unwrap_or(wish.scale);
+    let missing = desired.scale - u64::try_from(keep).unwrap_or(desired.scale);
     for number in last + 1..=last + missing {
-        steps.push(Step::Create { number, name: wish.name(number) });
+        steps.push(Step::Create { number, name: desired.name(number) });
     }
     steps
 }

@@ -13,7 +13,7 @@ fn seen(name: &str, number: u64, hash: &str) -> ProjectContainer {
     }
 }
 
-fn wish(scale: u64, recreate: Recreate) -> DesiredService {
+fn desired(scale: u64, recreate: Recreate) -> DesiredService {
     DesiredService {
         project: "shop".into(),
         service: "web".into(),
@@ -42,54 +42,55 @@ fn line(step: &Step) -> String {
 }
 
 /// Checks the planned steps, formatted as one line.
-fn check(wish: &DesiredService, present: &[ProjectContainer], expect: &str) {
-    check_all(std::slice::from_ref(wish), present, expect);
+fn check(desired: &DesiredService, present: &[ProjectContainer], expect: &str) {
+    check_all(std::slice::from_ref(desired), present, expect);
 }
 
-fn check_all(wishes: &[DesiredService], present: &[ProjectContainer], expect: &str) {
-    let found: Vec<String> = plan_project(wishes, present).iter().flat_map(|work| &work.steps).map(line).collect();
+fn check_all(desired_services: &[DesiredService], present: &[ProjectContainer], expect: &str) {
+    let found: Vec<String> =
+        plan_project(desired_services, present).iter().flat_map(|work| &work.steps).map(line).collect();
     assert_eq!(found.join(" "), expect);
 }
 
 #[test]
 fn what_is_missing_is_made_and_what_is_there_stays() {
-    check(&wish(2, Recreate::Changed), &[], "+shop-web-1 +shop-web-2");
-    check(&wish(1, Recreate::Changed), &[seen("shop-web-1", 1, "new")], "");
-    check(&wish(1, Recreate::Changed), &[seen("shop-web-1", 1, "former")], "");
-    check(&wish(3, Recreate::Changed), &[seen("shop-web-2", 2, "new")], "+shop-web-3 +shop-web-4");
+    check(&desired(2, Recreate::Changed), &[], "+shop-web-1 +shop-web-2");
+    check(&desired(1, Recreate::Changed), &[seen("shop-web-1", 1, "new")], "");
+    check(&desired(1, Recreate::Changed), &[seen("shop-web-1", 1, "former")], "");
+    check(&desired(3, Recreate::Changed), &[seen("shop-web-2", 2, "new")], "+shop-web-3 +shop-web-4");
 }
 
 #[test]
-fn what_changed_is_replaced_unless_told_otherwise() {
+fn what_changed_is_replaced_by_default() {
     let old = [seen("shop_web_1", 1, "old")];
-    check(&wish(1, Recreate::Changed), &old, "shop_web_1>shop-web-1");
-    check(&wish(1, Recreate::Never), &old, "");
-    check(&wish(1, Recreate::Always), &[seen("shop-web-1", 1, "new")], "shop-web-1>shop-web-1");
-    let other_image = DesiredService { image_id: "sha256:2".into(), ..wish(1, Recreate::Changed) };
+    check(&desired(1, Recreate::Changed), &old, "shop_web_1>shop-web-1");
+    check(&desired(1, Recreate::Never), &old, "");
+    check(&desired(1, Recreate::Always), &[seen("shop-web-1", 1, "new")], "shop-web-1>shop-web-1");
+    let other_image = DesiredService { image_id: "sha256:2".into(), ..desired(1, Recreate::Changed) };
     check(&other_image, &[seen("shop-web-1", 1, "new")], "shop-web-1>shop-web-1");
-    let unknown = DesiredService { image_id: String::new(), ..wish(1, Recreate::Changed) };
+    let unknown = DesiredService { image_id: String::new(), ..desired(1, Recreate::Changed) };
     check(&unknown, &[seen("shop-web-1", 1, "new")], "");
 }
 
 #[test]
 fn of_too_many_the_outdated_and_the_high_go() {
     let three = [seen("shop-web-1", 1, "old"), seen("shop-web-2", 2, "new"), seen("shop-web-3", 3, "new")];
-    check(&wish(1, Recreate::Changed), &three, "-shop-web-3 -shop-web-1");
-    check(&wish(0, Recreate::Changed), &three, "-shop-web-2 -shop-web-3 -shop-web-1");
+    check(&desired(1, Recreate::Changed), &three, "-shop-web-3 -shop-web-1");
+    check(&desired(0, Recreate::Changed), &three, "-shop-web-2 -shop-web-3 -shop-web-1");
 }
 
 #[test]
 fn replacements_that_were_cut_short_are_finished() {
     let new = seen("0123456789ab_shop-web-1", 1, "new");
-    check(&wish(1, Recreate::Changed), std::slice::from_ref(&new), "0123456789ab_shop-web-1=shop-web-1");
+    check(&desired(1, Recreate::Changed), std::slice::from_ref(&new), "0123456789ab_shop-web-1=shop-web-1");
     let both = [seen("shop-web-1", 1, "old"), new];
-    check(&wish(1, Recreate::Changed), &both, "-0123456789ab_shop-web-1 shop-web-1>shop-web-1");
+    check(&desired(1, Recreate::Changed), &both, "-0123456789ab_shop-web-1 shop-web-1>shop-web-1");
     assert!(!is_temporary_name("some_name") && !is_temporary_name("0123456789abc_x"));
 }
 
 #[test]
 fn a_name_of_its_own_and_one_off_runs() {
-    let named = DesiredService { container_name: Some("front".into()), ..wish(1, Recreate::Changed) };
+    let named = DesiredService { container_name: Some("front".into()), ..desired(1, Recreate::Changed) };
     let run = ProjectContainer { one_off: true, ..seen("shop-web-run-1", 1, "old") };
     check(&named, std::slice::from_ref(&run), "+front");
     assert!(orphans(&["web".into()], std::slice::from_ref(&run)).is_empty());
@@ -113,7 +114,7 @@ fn gateway(hash: &str) -> Vec<DesiredService> {
             hashes,
             shares: set(shares),
             follows: set(follows),
-            ..wish(1, Recreate::Changed)
+            ..desired(1, Recreate::Changed)
         }
     };
     vec![
@@ -163,18 +164,18 @@ fn what_stood_on_a_removed_container_follows_the_new_one() {
 }
 
 #[test]
-fn more_containers_of_a_service_restart_nobody() {
-    let mut wishes = gateway("new");
-    wishes[0].scale = 2;
-    check_all(&wishes, &behind_gateway(), "+shop-gw-2");
+fn more_containers_of_a_service_restart_no_dependents() {
+    let mut desired_services = gateway("new");
+    desired_services[0].scale = 2;
+    check_all(&desired_services, &behind_gateway(), "+shop-gw-2");
 }
 
 fn check_network(connected: &[(&str, &str)], wanted: NetworkPlan, expect: &str) {
     let networks = connected.iter().map(|(name, id)| ((*name).to_owned(), (*id).to_owned())).collect();
     let one = ProjectContainer { networks, ..seen("shop-web-1", 1, "new") };
-    let wish =
-        DesiredService { networks: BTreeMap::from([("front".to_owned(), wanted)]), ..wish(1, Recreate::Changed) };
-    check(&wish, &[one], expect);
+    let desired =
+        DesiredService { networks: BTreeMap::from([("front".to_owned(), wanted)]), ..desired(1, Recreate::Changed) };
+    check(&desired, &[one], expect);
 }
 
 #[test]
@@ -193,22 +194,22 @@ fn containers_are_connected_to_the_networks_of_now() {
 
 #[test]
 fn what_shares_namespaces_of_a_restarted_container_restarts() {
-    let mut wishes = gateway("new");
-    wishes[0].networks = BTreeMap::from([("front".to_owned(), NetworkPlan::Renewed)]);
+    let mut desired_services = gateway("new");
+    desired_services[0].networks = BTreeMap::from([("front".to_owned(), NetworkPlan::Renewed)]);
     let mut seen = behind_gateway();
     seen[0].networks = BTreeMap::from([("front".to_owned(), "1".to_owned())]);
-    check_all(&wishes, &seen, "~shop-gw-1 ~shop-net-1 ~shop-more-1");
+    check_all(&desired_services, &seen, "~shop-gw-1 ~shop-net-1 ~shop-more-1");
 }
 
 #[test]
 fn containers_mount_the_volumes_of_now() {
     let at = |name: &str| vec![(name.to_owned(), "/data".to_owned())];
     let one = ProjectContainer { volumes: at("one"), ..seen("shop-web-1", 1, "new") };
-    let check_volume = |wish: &DesiredService, expect: &str| check(wish, std::slice::from_ref(&one), expect);
-    check_volume(&DesiredService { volumes: at("one"), ..wish(1, Recreate::Changed) }, "");
-    check_volume(&DesiredService { volumes: at("two"), ..wish(1, Recreate::Changed) }, "shop-web-1>shop-web-1");
+    let check_volume = |desired: &DesiredService, expect: &str| check(desired, std::slice::from_ref(&one), expect);
+    check_volume(&DesiredService { volumes: at("one"), ..desired(1, Recreate::Changed) }, "");
+    check_volume(&DesiredService { volumes: at("two"), ..desired(1, Recreate::Changed) }, "shop-web-1>shop-web-1");
     let renewed_volumes = BTreeSet::from(["one".to_owned()]);
-    let renewed = DesiredService { volumes: at("one"), renewed_volumes, ..wish(1, Recreate::Changed) };
+    let renewed = DesiredService { volumes: at("one"), renewed_volumes, ..desired(1, Recreate::Changed) };
     check_volume(&renewed, "shop-web-1>shop-web-1");
     // The container must be replaced even with `Recreate::Never`, or the volume could not be removed.
     check_volume(&DesiredService { recreate: Recreate::Never, ..renewed }, "shop-web-1>shop-web-1");

@@ -135,7 +135,10 @@ pub(super) fn report_before_output(object: &str, name: &str, what: &str) {
 /// Prints a line that belongs to no object, such as a warning.
 pub(super) fn print_message(text: &str) {
     match &lock_reporter().live {
-        Some(live) => drop(live.bars.println(text)),
+        Some(live) => {
+            // As with `eprintln!`, a failed write to the terminal cannot be reported.
+            let _ = live.bars.println(text);
+        }
         None => eprintln!("{text}"),
     }
 }
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn words_tell_how_far_an_object_is() {
+    fn status_words_show_the_progress_of_an_object() {
         for (what, expect) in [
             ("Creating", Phase::Working),
             ("Recreate", Phase::Working),

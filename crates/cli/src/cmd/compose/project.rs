@@ -52,7 +52,7 @@ pub(super) struct LoadOptions<'a> {
 pub(super) struct ProjectFiles {
     pub(super) project: Project,
     pub(super) local: Local,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) paths: Vec<String>,
     pub(super) variables: Vec<String>,
 }
@@ -84,11 +84,11 @@ pub(super) fn load(
             _ => Err(anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)")),
         };
     }
-    let folder = match &flags.project_directory {
-        Some(folder) => working_dir.join(folder),
+    let directory = match &flags.project_directory {
+        Some(directory) => working_dir.join(directory),
         None => found_in,
     };
-    let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
+    let directory = directory.canonicalize().with_context(|| directory.display().to_string())?;
     let named = env_files(flags, &settings.0);
     // The loader defaults to `.env` if given no env files, so pass an empty file to disable that.
     let none = if named.is_empty() && settings.is_on("COMPOSE_DISABLE_ENV_FILE") {
@@ -102,7 +102,7 @@ pub(super) fn load(
     };
     let request = Request {
         inputs: read_inputs(&paths, &working_dir, reading)?,
-        folder: folder.clone(),
+        directory: directory.clone(),
         profiles: enabled_profiles(flags, &settings.0),
         environment: environment(),
         interpolate: !reading.keep_variables,
@@ -126,7 +126,7 @@ pub(super) fn load(
         files: Some(ProjectFiles {
             project,
             local,
-            folder,
+            directory,
             paths: paths.iter().map(absolute).collect(),
             variables: named.iter().map(absolute).collect(),
         }),
@@ -170,14 +170,15 @@ fn env_files(flags: &Files, environment: &BTreeMap<String, String>) -> Vec<Strin
 pub(super) fn settings(flags: &Files) -> Result<Settings> {
     let environment = environment();
     let working_dir = working_dir()?;
-    let folder =
-        flags.project_directory.as_ref().map_or_else(|| working_dir.clone(), |folder| working_dir.join(folder));
+    let directory =
+        flags.project_directory.as_ref().map_or_else(|| working_dir.clone(), |directory| working_dir.join(directory));
     let mut paths: Vec<PathBuf> = env_files(flags, &environment).iter().map(|path| working_dir.join(path)).collect();
     if paths.is_empty() && !Settings(environment.clone()).is_on("COMPOSE_DISABLE_ENV_FILE") {
-        paths.push(folder.join(".env"));
+        paths.push(directory.join(".env"));
     }
     let mut found = BTreeMap::new();
     for path in paths {
+        // A missing or malformed file sets no options here. Loading the project reads it again and reports errors.
         let text = LocalFiles.read(&path, ENV_FILE_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let more = text.and_then(|text| skep_compose::variables(&text, &environment).ok()).unwrap_or_default();
         found.extend(more.into_iter().filter(|(name, _)| name.starts_with("COMPOSE_")));
@@ -200,16 +201,18 @@ fn compose_file_paths(
     }
     if let Some(first) = given.first() {
         let first = working_dir.join(first);
-        let folder = if given[0] == "-" { None } else { first.parent() };
-        return (given.clone(), folder.unwrap_or(working_dir).to_owned());
+        let directory = if given[0] == "-" { None } else { first.parent() };
+        return (given.clone(), directory.unwrap_or(working_dir).to_owned());
     }
-    let begin =
-        flags.project_directory.as_ref().map_or_else(|| working_dir.to_owned(), |folder| working_dir.join(folder));
-    for folder in begin.ancestors() {
-        let there = |names: &[&str]| names.iter().map(|name| folder.join(name)).find(|path| path.is_file());
+    let begin = flags
+        .project_directory
+        .as_ref()
+        .map_or_else(|| working_dir.to_owned(), |directory| working_dir.join(directory));
+    for directory in begin.ancestors() {
+        let there = |names: &[&str]| names.iter().map(|name| directory.join(name)).find(|path| path.is_file());
         if let Some(file) = there(&COMPOSE_FILE_NAMES) {
             let found = std::iter::once(file).chain(there(&OVERRIDE_FILE_NAMES));
-            return (found.map(|path| path.to_string_lossy().into_owned()).collect(), folder.to_owned());
+            return (found.map(|path| path.to_string_lossy().into_owned()).collect(), directory.to_owned());
         }
     }
     (Vec::new(), working_dir.to_owned())

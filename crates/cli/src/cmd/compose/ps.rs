@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_tell_health_and_exit_codes() {
+    fn rows_show_health_and_exit_codes() {
         let seen =
             |status: &str| ProjectContainer { row: typed(json!({ "Status": status })), ..ProjectContainer::default() };
         let check = |status: &str, health: &str, code: i64| {

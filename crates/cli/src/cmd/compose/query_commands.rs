@@ -74,31 +74,31 @@ fn image_row(container: &str, image: &Value) -> Value {
 /// `compose top`: prints the processes of all containers in one table, with the union of their columns.
 pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
     let containers = context.selected_containers(named).await?;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for one in containers.into_iter().filter(ProjectContainer::is_running) {
-        let answer = context.client.get_as(&format!("/containers/{}/top", one.id)).await?;
-        answers.push((one, answer));
+        let response = context.client.get_as(&format!("/containers/{}/top", one.id)).await?;
+        responses.push((one, response));
     }
-    let (titles, rows) = process_table(&answers);
+    let (titles, rows) = process_table(&responses);
     if !rows.is_empty() {
         print!("{}", table(&titles, &rows));
     }
     Ok(())
 }
 
-fn process_table(answers: &[(ProjectContainer, Processes)]) -> (Vec<String>, Vec<Vec<String>>) {
+fn process_table(responses: &[(ProjectContainer, Processes)]) -> (Vec<String>, Vec<Vec<String>>) {
     let mut titles = vec!["SERVICE".to_owned(), "#".to_owned()];
-    for (_, answer) in answers {
-        for title in &answer.titles {
+    for (_, response) in responses {
+        for title in &response.titles {
             if !titles.contains(title) {
                 titles.push(title.clone());
             }
         }
     }
     let mut rows = Vec::new();
-    for (one, answer) in answers {
-        let own = &answer.titles;
-        for process in &answer.processes {
+    for (one, response) in responses {
+        let own = &response.titles;
+        for process in &response.processes {
             let cell = |title: &String| {
                 let place = own.iter().position(|known| known == title);
                 place.and_then(|place| process.get(place)).cloned().unwrap_or_else(|| "-".to_owned())
@@ -127,8 +127,8 @@ pub(super) async fn events(context: &Context<'_>, flags: Events) -> Outcome {
         ("until", &parse_time_argument(&flags.until, now)?),
         ("filters", &filters.to_string()),
     ]);
-    let answer = stream::get_stream(context.client, &format!("/events{options}")).await?;
-    stream::for_each_json_line(answer, |event| {
+    let response = stream::get_stream(context.client, &format!("/events{options}")).await?;
+    stream::for_each_json_line(response, |event| {
         let shown = compose_event(&event);
         if !flags.services.is_empty() && !flags.services.iter().any(|service| shown["service"] == service.as_str()) {
             return Ok(());
@@ -289,11 +289,11 @@ mod tests {
     fn processes_of_all_containers_share_a_table() {
         let one =
             |service: &str| ProjectContainer { service: service.into(), number: 1, ..ProjectContainer::default() };
-        let answers = [
+        let responses = [
             (one("a"), typed(json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]}))),
             (one("b"), typed(json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]}))),
         ];
-        let (titles, rows) = process_table(&answers);
+        let (titles, rows) = process_table(&responses);
         assert_eq!(titles, ["SERVICE", "#", "UID", "CMD", "PID"]);
         assert_eq!(rows, [["a", "1", "root", "sleep", "-"], ["b", "1", "app", "-", "7"]]);
     }

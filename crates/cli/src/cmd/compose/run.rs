@@ -147,8 +147,8 @@ fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<(
     if let Some(user) = &flags.user {
         body["User"] = user.clone().into();
     }
-    if let Some(folder) = &flags.workdir {
-        body["WorkingDir"] = folder.clone().into();
+    if let Some(directory) = &flags.workdir {
+        body["WorkingDir"] = directory.clone().into();
     }
     extend_list(&mut body["Env"], parse::environment(&flags.env, &flags.env_from_file)?);
     let given: Vec<(String, String)> = flags
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_publishes_nothing_and_answers_to_no_name() {
+    fn a_run_publishes_nothing_and_has_no_aliases() {
         let body = changed(&["--rm", "web", "echo", "-n", "hi"]);
         assert_eq!(body["Cmd"], json!(["echo", "-n", "hi"]));
         assert_eq!(body["HostConfig"]["PortBindings"], json!({}));

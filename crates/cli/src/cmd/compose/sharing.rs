@@ -12,7 +12,7 @@ pub(super) fn shared_containers(container: &Value) -> BTreeSet<String> {
     let host = &container["HostConfig"];
     let spaces =
         NAMESPACE_FIELDS.iter().filter_map(|field| text(&host[*field]).strip_prefix("container:").map(str::to_owned));
-    spaces.chain(string_list(&host["VolumesFrom"]).iter().map(|wish| before_colon(wish))).collect()
+    spaces.chain(string_list(&host["VolumesFrom"]).iter().map(|source| before_colon(source))).collect()
 }
 
 /// Normalizes a container path to the form that the daemon reports.

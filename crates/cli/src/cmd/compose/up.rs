@@ -91,7 +91,8 @@ async fn wait_for_services(context: &Context<'_>, chosen: &BTreeSet<String>, sec
 
 /// Returns the state that `--wait` waits for: completion if another service depends on it, otherwise readiness.
 fn wait_goal(context: &Context<'_>, one: &ProjectContainer) -> wait_conditions::WaitGoal {
-    let ends = |wish: &Dependency| wish.service == one.service && wish.condition == Condition::Completed;
+    let ends =
+        |dependency: &Dependency| dependency.service == one.service && dependency.condition == Condition::Completed;
     let awaited = context.services().iter().any(|service| service.depends_on.iter().any(ends));
     if awaited { wait_conditions::WaitGoal::Completed } else { wait_conditions::WaitGoal::Ready }
 }

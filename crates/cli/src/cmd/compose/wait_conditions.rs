@@ -32,22 +32,22 @@ enum WaitStatus {
 /// # Errors
 /// A required dependency can no longer meet its condition.
 pub(super) async fn wait_for_dependencies(context: &Context<'_>, dependencies: &[Dependency]) -> Outcome {
-    for wish in dependencies {
-        let goal = match wish.condition {
+    for dependency in dependencies {
+        let goal = match dependency.condition {
             // The dependency was started in an earlier wave, so there is nothing to wait for.
             Condition::Started => continue,
             Condition::Healthy => WaitGoal::Healthy,
             Condition::Completed => WaitGoal::Completed,
         };
-        let containers = context.selected_containers(std::slice::from_ref(&wish.service)).await?;
+        let containers = context.selected_containers(std::slice::from_ref(&dependency.service)).await?;
         let all = containers.iter().map(|one| wait_for_container(context.client, one, goal, None));
         let reached = match futures_util::future::try_join_all(all).await {
-            _ if containers.is_empty() => Err(anyhow!("service \"{}\" has no container", wish.service).into()),
+            _ if containers.is_empty() => Err(anyhow!("service \"{}\" has no container", dependency.service).into()),
             other => other.map(drop),
         };
         match reached {
             Ok(()) => {}
-            Err(failure) if !wish.required => {
+            Err(failure) if !dependency.required => {
                 print_message(&format!("WARNING: optional dependency failed to start: {failure}"));
             }
             Err(failure) => return Err(anyhow!("dependency failed to start: {failure}").into()),

@@ -78,10 +78,10 @@ pub(super) async fn watch_loop(context: &Context<'_>, flags: &WatchOptions) -> O
     })
     .context("cannot watch files")?;
     for path in rules.iter().map(|rule| rule.watch.path.as_path()).collect::<BTreeSet<_>>() {
-        let is_folder = path.is_dir();
+        let is_directory = path.is_dir();
         // Watch a file's parent directory, because editors save by replacing the file.
         let (place, mode) = match path.parent() {
-            Some(parent) if !is_folder => (parent, RecursiveMode::NonRecursive),
+            Some(parent) if !is_directory => (parent, RecursiveMode::NonRecursive),
             _ => (path, RecursiveMode::Recursive),
         };
         watcher.watch(place, mode).with_context(|| format!("cannot watch {}", place.display()))?;
@@ -136,8 +136,8 @@ async fn handle_changes(context: &Context<'_>, flags: &WatchOptions, rules: &[Ru
 
 /// Adds `path` to `files`, recursing into directories. Files can appear in a new directory before it is watched.
 fn add_files(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
-    let is_folder = path.symlink_metadata().is_ok_and(|seen| seen.is_dir());
-    if !is_folder {
+    let is_directory = path.symlink_metadata().is_ok_and(|seen| seen.is_dir());
+    if !is_directory {
         files.insert(path.to_owned());
         return;
     }
@@ -213,7 +213,9 @@ async fn rebuild(context: &Context<'_>, flags: &WatchOptions, service: &str) -> 
         match context.client.delete(&format!("/images/{}", encode_segment(&id))).await {
             // The image is still in use or already removed.
             Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
-            other => drop(other?),
+            other => {
+                other?;
+            }
         }
     }
     Ok(())

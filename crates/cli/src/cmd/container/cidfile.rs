@@ -50,8 +50,8 @@ mod tests {
 
     #[test]
     fn a_file_is_for_one_container() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("cid").to_string_lossy().into_owned();
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cid").to_string_lossy().into_owned();
         drop(IdFile::create(&path).unwrap());
         IdFile::create(&path).unwrap().write("abc").unwrap();
         let error = IdFile::create(&path).err().unwrap().to_string();

@@ -38,16 +38,16 @@ async fn copy_from_container(client: &Client, flags: &Cp, container: &str, path:
     if flags.follow_link {
         path = follow_symlinks(client, container, &path).await?.0;
     }
-    let answer = archive(client, Method::GET, container, &path, false, Payload::Empty).await?;
-    let is_folder = parse_file_mode(answer.headers())? & MODE_DIR != 0;
+    let response = archive(client, Method::GET, container, &path, false, Payload::Empty).await?;
+    let is_directory = parse_file_mode(response.headers())? & MODE_DIR != 0;
     if target == "-" {
-        return stream::print_body(answer).await;
+        return stream::print_body(response).await;
     }
-    let landing = unpack_target(&path, is_folder, target, local_target(target)).map_err(Failure::from)?;
-    let folder = PathBuf::from(&landing.folder);
+    let landing = unpack_target(&path, is_directory, target, local_target(target)).map_err(Failure::from)?;
+    let directory = PathBuf::from(&landing.directory);
     let keep_owner = flags.archive;
-    let unpacking = move |reader: &mut dyn Read| unpack(reader, &folder, landing.rename, keep_owner);
-    let bytes = stream::read_blocking(answer, unpacking).await?;
+    let unpacking = move |reader: &mut dyn Read| unpack(reader, &directory, landing.rename, keep_owner);
+    let bytes = stream::read_blocking(response, unpacking).await?;
     report_copied(flags, bytes, target);
     Ok(())
 }
@@ -55,27 +55,27 @@ async fn copy_from_container(client: &Client, flags: &Cp, container: &str, path:
 async fn copy_to_container(client: &Client, flags: &Cp, path: &str, container: &str, target: &str) -> Outcome {
     let (target, state) = resolve_destination(client, container, target).await?;
     let body: Box<dyn tokio::io::AsyncRead + Send + Sync + Unpin>;
-    let folder;
+    let directory;
     let mut packing = PackProgress::default();
     if path == "-" {
-        if state != Target::Folder {
+        if state != Target::Directory {
             return Err(anyhow!("destination \"{container}:{target}\" must be a directory").into());
         }
         body = Box::new(tokio::io::stdin());
-        folder = target.clone();
+        directory = target.clone();
     } else {
         let source = if flags.follow_link { std::fs::canonicalize(path) } else { Ok(PathBuf::from(path)) };
         let source = source.with_context(|| format!("lstat {path}"))?;
         let seen = std::fs::symlink_metadata(&source).with_context(|| format!("lstat {path}"))?;
         let landing = unpack_target(path, seen.is_dir(), &target, state).map_err(Failure::from)?;
-        folder = landing.folder.clone();
+        directory = landing.directory.clone();
         let name = landing.rename.unwrap_or_else(|| base_name(path));
         let (packed, progress) = Pack { source, name: Some(name.into()), ..Pack::default() }.start();
         body = Box::new(packed);
         packing = progress;
     }
     let payload = Payload::Stream { reader: body, content_type: "application/x-tar" };
-    packing.explain(archive(client, Method::PUT, container, &folder, flags.archive, payload).await)?;
+    packing.explain(archive(client, Method::PUT, container, &directory, flags.archive, payload).await)?;
     report_copied(flags, packing.bytes(), &format!("{container}:{target}"));
     Ok(())
 }
@@ -106,7 +106,7 @@ async fn archive(
 /// Resolves a destination path inside the container, and returns it with the kind of file there.
 async fn resolve_destination(client: &Client, container: &str, path: &str) -> Outcome<(String, Target)> {
     match follow_symlinks(client, container, path).await {
-        Ok((path, true)) => Ok((path, Target::Folder)),
+        Ok((path, true)) => Ok((path, Target::Directory)),
         Ok((path, false)) => Ok((path, Target::File)),
         // A HEAD response has no body, so only the status is available.
         Err(Failure::Api(error)) if error.status == 404 => {
@@ -122,8 +122,8 @@ async fn resolve_destination(client: &Client, container: &str, path: &str) -> Ou
 async fn follow_symlinks(client: &Client, container: &str, path: &str) -> Outcome<(String, bool)> {
     let mut path = path.to_owned();
     for _ in 0..SYMLINKS_MAX {
-        let answer = archive(client, Method::HEAD, container, &path, false, Payload::Empty).await?;
-        let seen = parse_stat_header(answer.headers())?;
+        let response = archive(client, Method::HEAD, container, &path, false, Payload::Empty).await?;
+        let seen = parse_stat_header(response.headers())?;
         let mode = seen["mode"].as_u64().unwrap_or(0);
         if mode & MODE_LINK == 0 {
             return Ok((path, mode & MODE_DIR != 0));
@@ -136,7 +136,9 @@ async fn follow_symlinks(client: &Client, container: &str, path: &str) -> Outcom
 }
 
 fn parse_stat_header(headers: &hyper::HeaderMap) -> anyhow::Result<Value> {
-    let header = headers.get("X-Docker-Container-Path-Stat").context("the daemon did not say what the path is")?;
+    let header = headers
+        .get("X-Docker-Container-Path-Stat")
+        .context("the daemon's response has no file information for the path")?;
     Ok(serde_json::from_slice(&STANDARD.decode(header.as_bytes()).context("a malformed path stat")?)?)
 }
 
@@ -146,7 +148,7 @@ fn parse_file_mode(headers: &hyper::HeaderMap) -> anyhow::Result<u64> {
 
 fn local_target(path: &str) -> Target {
     match std::fs::metadata(path) {
-        Ok(seen) if seen.is_dir() => Target::Folder,
+        Ok(seen) if seen.is_dir() => Target::Directory,
         Ok(_) => Target::File,
         Err(_) => Target::Nothing,
     }
@@ -157,29 +159,29 @@ fn base_name(path: &str) -> String {
     absolute.file_name().map_or_else(|| ".".into(), |name| name.to_string_lossy().into_owned())
 }
 
-/// Unpacks an archive into `folder`. If `rename` is set, it replaces the name of the top-level entry.
-fn unpack(reader: &mut dyn Read, folder: &Path, rename: Option<String>, keep_owner: bool) -> anyhow::Result<()> {
-    let Some(name) = rename else { return extract(reader, folder, keep_owner) };
+/// Unpacks an archive into `directory`. If `rename` is set, it replaces the name of the top-level entry.
+fn unpack(reader: &mut dyn Read, directory: &Path, rename: Option<String>, keep_owner: bool) -> anyhow::Result<()> {
+    let Some(name) = rename else { return extract(reader, directory, keep_owner) };
     let (renamed, writer) = std::io::pipe()?;
     std::thread::scope(|scope| {
         let extracting =
-            scope.spawn(|| extract(BufReader::with_capacity(PIPE_BUFFER_BYTES, renamed), folder, keep_owner));
+            scope.spawn(|| extract(BufReader::with_capacity(PIPE_BUFFER_BYTES, renamed), directory, keep_owner));
         let result = rename_entries(reader, BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer), &name);
         let extracted = extracting.join().map_err(|_| anyhow!("the archive could not be read"))?;
         extracted.and(result)
     })
 }
 
-/// Extracts a tar archive into `folder`. The tar crate skips entries that would escape the directory.
-pub(crate) fn extract(reader: impl Read, folder: &Path, keep_owner: bool) -> anyhow::Result<()> {
+/// Extracts a tar archive into `directory`. The tar crate skips entries that would escape the directory.
+pub(crate) fn extract(reader: impl Read, directory: &Path, keep_owner: bool) -> anyhow::Result<()> {
     let mut archive = tar::Archive::new(reader);
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(keep_owner);
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let is_inside = entry.unpack_in(folder)?;
+        let is_inside = entry.unpack_in(directory)?;
         if is_inside && let Some(kind) = special_file_type(entry.header().entry_type()) {
-            create_special_file(&entry, folder, kind)?;
+            create_special_file(&entry, directory, kind)?;
         }
     }
     Ok(())
@@ -195,9 +197,10 @@ fn special_file_type(kind: tar::EntryType) -> Option<SFlag> {
 }
 
 /// Creates a FIFO or device node in place of the empty file that the tar crate extracted for it.
-fn create_special_file(entry: &tar::Entry<'_, impl Read>, folder: &Path, kind: SFlag) -> anyhow::Result<()> {
+fn create_special_file(entry: &tar::Entry<'_, impl Read>, directory: &Path, kind: SFlag) -> anyhow::Result<()> {
     let name = entry.path()?.into_owned();
-    let place = folder.join(name.components().filter(|part| matches!(part, Component::Normal(_))).collect::<PathBuf>());
+    let place =
+        directory.join(name.components().filter(|part| matches!(part, Component::Normal(_))).collect::<PathBuf>());
     let header = entry.header();
     let made = std::fs::metadata(&place)?;
     // A FIFO has no device numbers, and some tar writers leave those fields blank.
@@ -286,7 +289,7 @@ mod tests {
 
     #[test]
     fn pipes_arrive_as_pipes() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let mut archive = tar::Builder::new(Vec::new());
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(tar::EntryType::Fifo);
@@ -294,8 +297,8 @@ mod tests {
         header.set_size(0);
         header.set_mtime(1);
         archive.append_data(&mut header, "deep/pipe", std::io::empty()).unwrap();
-        extract(&*archive.into_inner().unwrap(), folder.path(), false).unwrap();
-        let made = std::fs::metadata(folder.path().join("deep/pipe")).unwrap();
+        extract(&*archive.into_inner().unwrap(), directory.path(), false).unwrap();
+        let made = std::fs::metadata(directory.path().join("deep/pipe")).unwrap();
         assert!(std::os::unix::fs::FileTypeExt::is_fifo(&made.file_type()));
         assert_eq!(made.mode() & 0o777, 0o620);
     }

@@ -7,13 +7,13 @@ use std::path::Path;
 pub(super) enum Target {
     Nothing,
     File,
-    Folder,
+    Directory,
 }
 
 /// The directory to unpack the archive into, and the new name of its top-level entry, if any.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct UnpackTarget {
-    pub(super) folder: String,
+    pub(super) directory: String,
     pub(super) rename: Option<String>,
 }
 
@@ -21,9 +21,9 @@ pub(super) struct UnpackTarget {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(super) enum DestinationError {
     #[error("cannot copy directory")]
-    FolderOverFile,
+    DirectoryOverFile,
     #[error("no such directory")]
-    NoSuchFolder,
+    NoSuchDirectory,
 }
 
 impl From<DestinationError> for crate::Failure {
@@ -49,7 +49,7 @@ pub(super) fn split_container_path(text: &str) -> (Option<&str>, &str) {
 /// A directory would replace a file, or a file is copied into a directory that does not exist.
 pub(super) fn unpack_target(
     source: &str,
-    is_folder: bool,
+    is_directory: bool,
     target: &str,
     there: Target,
 ) -> Result<UnpackTarget, DestinationError> {
@@ -65,15 +65,15 @@ pub(super) fn unpack_target(
     };
     let name =
         |path: &str| Path::new(path.trim_end_matches('/')).file_name().map(|name| name.to_string_lossy().into_owned());
-    match (there, is_folder) {
-        (Target::Folder, true) if content_only => {
-            Ok(UnpackTarget { folder: target.to_owned(), rename: Some(".".to_owned()) })
+    match (there, is_directory) {
+        (Target::Directory, true) if content_only => {
+            Ok(UnpackTarget { directory: target.to_owned(), rename: Some(".".to_owned()) })
         }
-        (Target::Folder, _) => Ok(UnpackTarget { folder: target.to_owned(), rename: None }),
-        (Target::File, true) => Err(DestinationError::FolderOverFile),
-        (Target::File, false) => Ok(UnpackTarget { folder: parent(target), rename: name(target) }),
-        (Target::Nothing, false) if target.ends_with('/') => Err(DestinationError::NoSuchFolder),
-        (Target::Nothing, _) => Ok(UnpackTarget { folder: parent(target), rename: name(target) }),
+        (Target::Directory, _) => Ok(UnpackTarget { directory: target.to_owned(), rename: None }),
+        (Target::File, true) => Err(DestinationError::DirectoryOverFile),
+        (Target::File, false) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
+        (Target::Nothing, false) if target.ends_with('/') => Err(DestinationError::NoSuchDirectory),
+        (Target::Nothing, _) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_and_paths_are_told_apart() {
+    fn containers_and_paths_are_distinguished() {
         assert_eq!(split_container_path("box:/etc"), (Some("box"), "/etc"));
         assert_eq!(split_container_path("box:"), (Some("box"), "/"));
         assert_eq!(split_container_path("/a:b"), (None, "/a:b"));
@@ -93,24 +93,26 @@ mod tests {
     #[test]
     fn cps_rules() {
         let check = |source: &str,
-                     is_folder: bool,
+                     is_directory: bool,
                      target: &str,
                      there: Target,
                      expect: Result<(&str, Option<&str>), DestinationError>| {
-            let expect =
-                expect.map(|(folder, rename)| UnpackTarget { folder: folder.into(), rename: rename.map(Into::into) });
-            assert_eq!(unpack_target(source, is_folder, target, there), expect, "{source} to {target}");
+            let expect = expect.map(|(directory, rename)| UnpackTarget {
+                directory: directory.into(),
+                rename: rename.map(Into::into),
+            });
+            assert_eq!(unpack_target(source, is_directory, target, there), expect, "{source} to {target}");
         };
-        check("/a/f", false, "/t", Target::Folder, Ok(("/t", None)));
+        check("/a/f", false, "/t", Target::Directory, Ok(("/t", None)));
         check("/a/f", false, "/t/g", Target::File, Ok(("/t", Some("g"))));
         check("/a/f", false, "g", Target::Nothing, Ok((".", Some("g"))));
         check("/a/f", false, "/g", Target::Nothing, Ok(("/", Some("g"))));
-        check("/a/f", false, "/t/none/", Target::Nothing, Err(DestinationError::NoSuchFolder));
-        check("/a", true, "/t", Target::Folder, Ok(("/t", None)));
-        check("/a/.", true, "/t", Target::Folder, Ok(("/t", Some("."))));
-        check("/", true, "/t", Target::Folder, Ok(("/t", Some("."))));
+        check("/a/f", false, "/t/none/", Target::Nothing, Err(DestinationError::NoSuchDirectory));
+        check("/a", true, "/t", Target::Directory, Ok(("/t", None)));
+        check("/a/.", true, "/t", Target::Directory, Ok(("/t", Some("."))));
+        check("/", true, "/t", Target::Directory, Ok(("/t", Some("."))));
         check("/a", true, "/t/b", Target::Nothing, Ok(("/t", Some("b"))));
         check("/a/.", true, "/t/b", Target::Nothing, Ok(("/t", Some("b"))));
-        check("/a", true, "/t/b", Target::File, Err(DestinationError::FolderOverFile));
+        check("/a", true, "/t/b", Target::File, Err(DestinationError::DirectoryOverFile));
     }
 }

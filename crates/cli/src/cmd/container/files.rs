@@ -25,12 +25,12 @@ pub(crate) async fn export(client: &Client, flags: &Export) -> Outcome {
     if flags.output.is_none() && crate::terminal::output_is_terminal() {
         return Err(anyhow!("cowardly refusing to save to a terminal. Use the -o flag or redirect").into());
     }
-    let answer =
+    let response =
         stream::get_stream(client, &format!("/containers/{}/export", encode_segment(&flags.container))).await?;
     let Some(path) = &flags.output else {
-        return stream::print_body(answer).await;
+        return stream::print_body(response).await;
     };
-    stream::save(answer, path).await
+    stream::save(response, path).await
 }
 
 pub(crate) async fn commit(client: &Client, flags: &Commit) -> Outcome {

@@ -219,10 +219,10 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         ("since", &super::system::parse_time_argument(&flags.since, now)?),
         ("until", &super::system::parse_time_argument(&flags.until, now)?),
     ]);
-    let answer =
+    let response =
         stream::get_stream(client, &format!("/containers/{}/logs{options}", encode_segment(&flags.container))).await?;
     let multiplexed = !container.config.tty;
-    stream::copy_output(stream::body_reader(answer), multiplexed).await
+    stream::copy_output(stream::body_reader(response), multiplexed).await
 }
 
 pub(crate) async fn port(client: &Client, flags: &Port) -> Outcome {

@@ -156,7 +156,7 @@ fn exit_outcome(wait: &WaitResponse) -> Outcome {
     match wait.status_code {
         Some(0) => Ok(()),
         Some(code) => Err(Failure::Code(i32::try_from(code).unwrap_or(CANNOT_RUN))),
-        None => Err(anyhow!("the daemon did not say how the container ended").into()),
+        None => Err(anyhow!("the daemon did not report the container's exit code").into()),
     }
 }
 

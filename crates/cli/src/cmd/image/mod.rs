@@ -159,8 +159,8 @@ pub(crate) async fn import(client: &Client, flags: Import) -> Outcome {
         add_parameter(&mut options, "changes", change);
     }
     let payload = Payload::Stream { reader, content_type: "application/x-tar" };
-    let answer = client.send(Method::POST, &format!("/images/create{options}"), &[], payload).await?;
-    stream::for_each_json_line(answer, |line| {
+    let response = client.send(Method::POST, &format!("/images/create{options}"), &[], payload).await?;
+    stream::for_each_json_line(response, |line| {
         stream::check_progress_error(&line)?;
         println!("{}", text(&line["status"]));
         Ok(())
@@ -172,9 +172,9 @@ pub(crate) async fn load(client: &Client, flags: &Load) -> Outcome {
     let reader = open_input(flags.input.as_deref()).await?;
     let options = query(&[("quiet", if flags.quiet { "1" } else { "0" }), ("platform", &platform(&flags.platform))]);
     let payload = Payload::Stream { reader, content_type: "application/x-tar" };
-    let answer = client.send(Method::POST, &format!("/images/load{options}"), &[], payload).await?;
+    let response = client.send(Method::POST, &format!("/images/load{options}"), &[], payload).await?;
     let mut progress = registry::Progress::new(flags.quiet, false);
-    stream::for_each_json_line(answer, |line| match line["stream"].as_str() {
+    stream::for_each_json_line(response, |line| match line["stream"].as_str() {
         Some(text) => {
             print!("{text}");
             Ok(())
@@ -200,10 +200,10 @@ pub(crate) async fn save(client: &Client, flags: &Save) -> Outcome {
     }
     check_platform(client, &flags.images, &flags.platform).await?;
     let names: Vec<String> = flags.images.iter().map(|name| query(&[("names", name)]).replacen('?', "", 1)).collect();
-    let answer = stream::get_stream(client, &format!("/images/get?{}", names.join("&"))).await?;
+    let response = stream::get_stream(client, &format!("/images/get?{}", names.join("&"))).await?;
     match &flags.output {
-        None => stream::print_body(answer).await,
-        Some(path) => stream::save(answer, path).await,
+        None => stream::print_body(response).await,
+        Some(path) => stream::save(response, path).await,
     }
 }
 

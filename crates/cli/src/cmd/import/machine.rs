@@ -95,7 +95,7 @@ async fn execute_step(docker: &Client, client: &Client, step: &Step, copying: &P
         "data of volume" => {
             let copied = copy_volume_data(docker, client, &step.name).await;
             if copied.is_err() {
-                eprintln!("volume {}: it may have a part of its data now: empty it before the next try", step.name);
+                eprintln!("volume {}: the copy may be incomplete: empty the volume before you retry", step.name);
                 remove_containers([docker, client]).await?;
             }
             copied
@@ -171,13 +171,13 @@ async fn copy_volume_data(docker: &Client, client: &Client, name: &str) -> Outco
 async fn pipe_to_daemon(from: Response<Incoming>, to: &Client, method: Method, path: &str) -> Outcome {
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
-    let (sent, answer) = tokio::join!(download(from, writer), to.send(method, path, &[], payload));
-    let answered = match answer {
-        Ok(answer) => for_each_json_line(answer, |line| check_progress_error(&line)).await,
+    let (sent, response) = tokio::join!(download(from, writer), to.send(method, path, &[], payload));
+    let received = match response {
+        Ok(response) => for_each_json_line(response, |line| check_progress_error(&line)).await,
         Err(failure) => Err(failure),
     };
     // Report the receiver's error first, since the sender then only sees a closed pipe.
-    answered?;
+    received?;
     sent.map(drop)
 }
 

@@ -128,7 +128,7 @@ fn plan_volumes(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory
             }
         } else if driver == "local" {
             let note =
-                if running.contains(&name) { "in use there: stop its containers for a copy of one moment" } else { "" };
+                if running.contains(&name) { "in use there: stop its containers for a consistent copy" } else { "" };
             let mut body = volume_spec(volume);
             body["Name"] = name.clone().into();
             plan.make("volume", &name, note, body);
@@ -206,9 +206,13 @@ fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value 
     host["Runtime"] = Value::Null;
     host["CgroupParent"] = Value::Null;
     host["Mounts"] = explicit_mounts(container, &host).into();
-    let endpoint = |(name, leg): (&String, &Value)| {
-        let aliases: Vec<String> = array_items(&leg["Aliases"]).map(text).filter(|alias| alias != short).collect();
-        (name.clone(), json!({"IPAMConfig": leg["IPAMConfig"], "Aliases": aliases, "DriverOpts": leg["DriverOpts"]}))
+    let endpoint = |(name, interface): (&String, &Value)| {
+        let aliases: Vec<String> =
+            array_items(&interface["Aliases"]).map(text).filter(|alias| alias != short).collect();
+        (
+            name.clone(),
+            json!({"IPAMConfig": interface["IPAMConfig"], "Aliases": aliases, "DriverOpts": interface["DriverOpts"]}),
+        )
     };
     let endpoints: Map<String, Value> =
         container["NetworkSettings"]["Networks"].as_object().into_iter().flatten().map(endpoint).collect();

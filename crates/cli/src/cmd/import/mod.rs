@@ -50,9 +50,9 @@ fn confirm_plan(plan: &Plan, yes: bool, dry_run: bool) -> Outcome<bool> {
     }
     print!("\nGo on? [y/N] ");
     crate::output::flush()?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    if answer.trim().eq_ignore_ascii_case("y") {
+    let mut response = String::new();
+    std::io::stdin().read_line(&mut response)?;
+    if response.trim().eq_ignore_ascii_case("y") {
         return Ok(true);
     }
     println!("Nothing was changed. -y goes on without a question.");

@@ -41,9 +41,7 @@ pub(crate) async fn import(client: &Client, flags: &Import) -> Outcome {
 /// Returns the node ID of the Docker daemon, after checking that both daemons are managers of different swarms.
 async fn check_managers(docker: &Client, own: &SwarmInfo, socket: &str) -> Outcome<String> {
     if !own.control_available {
-        return Err(
-            anyhow!("this daemon manages no swarm that could take one over: 'skep swarm init' makes one").into()
-        );
+        return Err(anyhow!("this daemon is not a swarm manager: run 'skep swarm init' first").into());
     }
     let swarm = docker.info().await?.swarm;
     if !swarm.control_available {

@@ -118,7 +118,8 @@ fn plan_secrets(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory
             plan.left.push(format!("secret {name}: the driver {driver} keeps it, not Docker"));
         } else if !spec["Templating"].is_null() {
             let how = format!("skep secret create --template-driver golang {name} FILE");
-            plan.left.push(format!("secret {name}: it is a template, of which tasks see only what it becomes: {how}"));
+            plan.left
+                .push(format!("secret {name}: it is a template, and tasks can only read the rendered result: {how}"));
         } else {
             plan.make("secret", &name, "a task on Docker's side reads it", spec.clone());
         }

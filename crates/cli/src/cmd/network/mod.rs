@@ -180,8 +180,8 @@ mod tests {
     use super::*;
     use crate::response::typed;
 
-    fn check(answer: &Value, expect: &[(&str, bool)]) {
-        let lines = format_verification(&typed(answer.clone()));
+    fn check(response: &Value, expect: &[(&str, bool)]) {
+        let lines = format_verification(&typed(response.clone()));
         let lines: Vec<(&str, bool)> = lines.iter().map(|(line, fine)| (line.as_str(), *fine)).collect();
         assert_eq!(lines, expect);
     }

@@ -54,7 +54,7 @@ fn show_paths(node: &Trace, out: &mut String) {
     for network in &node.networks {
         let target = match &network.virtual_ip {
             Some(address) => format!("{address} balanced by {balancer}"),
-            None => "names lead to the tasks themselves".to_owned(),
+            None => "DNS returns the task addresses".to_owned(),
         };
         line!(out, "  network {}: {target} in {}", network.name, network.namespace);
         if let Some(own) = &network.balancer_ip {

@@ -38,8 +38,8 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         }
         service => ("services", service?.spec.task_template.has_tty()),
     };
-    let answer = stream::get_stream(client, &format!("/{kind}/{name}/logs{options}")).await?;
-    let reader = stream::body_reader(answer);
+    let response = stream::get_stream(client, &format!("/{kind}/{name}/logs{options}")).await?;
+    let reader = stream::body_reader(response);
     if flags.raw || tty {
         return stream::copy_output(reader, !tty).await;
     }

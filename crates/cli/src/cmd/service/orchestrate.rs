@@ -87,10 +87,10 @@ mod tests {
 
     #[test]
     fn moves_are_named_and_counted() {
-        let answer = json!({"DryRun": true, "Skipped": ["service db: it is being updated"],
+        let response = json!({"DryRun": true, "Skipped": ["service db: it is being updated"],
             "Moves": [{"ServiceName": "web", "Slot": 3, "FromNode": "a", "ToNode": "b"}]});
         assert_eq!(
-            format_moves(&typed(answer)),
+            format_moves(&typed(response)),
             ["web.3: a -> b", "left as it is: service db: it is being updated", "1 task would be moved"]
         );
         assert_eq!(format_moves(&typed(json!({"DryRun": false, "Moves": []}))), ["nothing to move"]);
@@ -98,11 +98,11 @@ mod tests {
 
     #[test]
     fn reasons_are_said_once() {
-        let answer = json!({"Service": "web", "Summary": "0 of 1 tasks run",
+        let response = json!({"Service": "web", "Summary": "0 of 1 tasks run",
             "Waiting": ["task t1: no suitable node", "service web: 1 slots to update, 0 busy"],
             "Tasks": [{"ID": "t1", "Name": "web.1", "State": "pending", "Node": "", "Reason": "no suitable node"}]});
         assert_eq!(
-            format_reasons(&typed(answer)),
+            format_reasons(&typed(response)),
             [
                 "web: 0 of 1 tasks run",
                 "  service web: 1 slots to update, 0 busy",

@@ -51,7 +51,7 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
     let live = !quiet && terminal::output_is_terminal();
     let display = live.then(ProgressDisplay::new);
     let mut stable_since: Option<Instant> = None;
-    let mut told = String::new();
+    let mut last_printed = String::new();
     let mut last_wait = None;
     loop {
         let (service, progress) = fetch_progress(client, id).await?;
@@ -75,10 +75,10 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
         last_wait.clone_from(&progress.wait);
         match &display {
             Some(display) => display.show(&line, &progress),
-            None if !quiet && line != told => println!("{line}"),
+            None if !quiet && line != last_printed => println!("{line}"),
             None => {}
         }
-        told = line;
+        last_printed = line;
         // A completed job needs no monitoring period.
         if progress.is_job && progress.wanted > 0 && progress.has_converged() {
             match &display {

@@ -106,8 +106,8 @@ async fn print_run_logs(client: &Client, service: &Service, number: u64) -> Outc
         client.get_as(&format!("/tasks{}", query(&[("filters", &encode_filters(&given)?)]))).await?;
     tasks.retain(|task| task.job_iteration.as_ref().is_some_and(|iteration| iteration.index == number));
     if tasks.is_empty() {
-        let advice = "swarm update --task-history-limit says how many are kept";
-        return Err(anyhow!("no task of run {number} is there: {advice}").into());
+        let advice = "swarm update --task-history-limit sets how many are kept";
+        return Err(anyhow!("run {number} has no tasks left: {advice}").into());
     }
     tasks.sort_by_key(|task| Timestamp::parse_rfc3339(&task.meta.created_at));
     let mut reasons = Vec::new();
@@ -136,17 +136,21 @@ async fn print_output(client: &Client, task: &Task) -> Outcome<Option<String>> {
     let path = format!("/tasks/{}/logs?stdout=1&stderr=1", task.id);
     let mut reader = stream::body_reader(stream::get_stream(client, &path).await?);
     let has_terminal = task.spec.has_tty();
-    while !reader.fill_buf().await.context("the output broke off")?.is_empty() {
+    while !reader.fill_buf().await.context("the log stream ended unexpectedly")?.is_empty() {
         if has_terminal {
             let mut line = Vec::new();
-            (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await.context("the output broke off")?;
+            (&mut reader)
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut line)
+                .await
+                .context("the log stream ended unexpectedly")?;
             let (output, error) = split_error_frame(&line);
             write_stream(1, output)?;
             if error.is_some() {
                 return Ok(error.map(parse_error_reason));
             }
         } else {
-            match stream::FrameReader::new(&mut reader).next().await?.context("the output broke off")? {
+            match stream::FrameReader::new(&mut reader).next().await?.context("the log stream ended unexpectedly")? {
                 (ERROR_STREAM, message) => return Ok(Some(parse_error_reason(&message))),
                 (number, data) => write_stream(number, &data)?,
             }

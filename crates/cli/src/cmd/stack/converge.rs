@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// An update was paused or rolled back, a task failed permanently, or the daemon returns an error.
 pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], quiet: bool) -> Outcome {
-    let mut told: BTreeMap<String, String> = BTreeMap::new();
+    let mut last_printed: BTreeMap<String, String> = BTreeMap::new();
     let mut stable_since: Option<Instant> = None;
     loop {
         let services: Vec<ApiService> = objects::list(client, "services", stack, &[]).await?;
@@ -36,10 +36,10 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
                 return Err(anyhow!("service {name}: {message}").into());
             }
             let line = format!("{name}: {}", line(&progress));
-            if !quiet && told.get(&name) != Some(&line) {
+            if !quiet && last_printed.get(&name) != Some(&line) {
                 println!("{line}");
             }
-            told.insert(name, line);
+            last_printed.insert(name, line);
             reached &= progress.has_converged();
             updating |= progress.updating;
             // A completed job needs no monitoring period.

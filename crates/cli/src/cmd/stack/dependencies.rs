@@ -36,7 +36,7 @@ async fn wait_for_dependency(
         Condition::Started if needed.has_health_check => "to be healthy",
         Condition::Started => "to run",
     };
-    let mut told = String::new();
+    let mut last_printed = String::new();
     loop {
         let (_, progress) = progress::fetch_progress(client, &needed.name).await?;
         let line = match evaluate_condition(&progress, dependency.condition) {
@@ -47,10 +47,10 @@ async fn wait_for_dependency(
             }
             DependencyStatus::Wait(detail) => format!("Waiting for service {} {goal} {detail}", needed.name),
         };
-        if !quiet && line != told {
+        if !quiet && line != last_printed {
             println!("{line}");
         }
-        told = line;
+        last_printed = line;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -170,7 +170,7 @@ async fn deploy_service(
         }
     }
     let headers: Vec<(&str, String)> = auth.into_iter().map(|auth| ("X-Registry-Auth", auth)).collect();
-    let answer = match old {
+    let reply = match old {
         Some(old) => {
             println!("Updating service {} (id: {})", wanted.name, old.id);
             let sent = update(client, old, spec, &headers).await;
@@ -182,7 +182,7 @@ async fn deploy_service(
             with_error_context(sent, || format!("failed to create service {}", wanted.name))?
         }
     };
-    let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
+    let bytes = reply.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     // The service is stored by now, so an unreadable body only costs its warnings.
     let response: ServiceResponse = serde_json::from_slice(&bytes).unwrap_or_default();
     print_warnings(&response.warnings);

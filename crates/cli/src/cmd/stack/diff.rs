@@ -57,7 +57,7 @@ pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stac
         if !lines.is_empty() {
             print(format!("Service {} would be updated", wanted.name), lines);
         } else if let Some(reason) = stopped_update_message(old) {
-            print(format!("Service {} would go on with its update, which stopped: {reason}", wanted.name), Vec::new());
+            print(format!("Service {} would resume its update, which stopped: {reason}", wanted.name), Vec::new());
         }
     }
     for old in present.keys().filter(|old| !stack.services.iter().any(|service| service.name == **old)) {

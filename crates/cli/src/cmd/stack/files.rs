@@ -30,7 +30,7 @@ pub(super) fn load(flags: &Flags, interpolate: bool) -> Result<Project> {
         inputs.push(Input { path: name.into(), text });
     }
     let here = std::env::current_dir().context("the working directory is gone")?;
-    let folder = match flags.compose_file.first().map(String::as_str) {
+    let directory = match flags.compose_file.first().map(String::as_str) {
         None | Some("-") => here,
         Some(first) => here.join(first).parent().map_or_else(|| here.clone(), Path::to_path_buf),
     };
@@ -38,7 +38,8 @@ pub(super) fn load(flags: &Flags, interpolate: bool) -> Result<Project> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
     let profiles = flags.profile.clone();
-    let request = Request { inputs, folder: canonical_dir(&folder), environment, profiles, interpolate, local: None };
+    let request =
+        Request { inputs, directory: canonical_dir(&directory), environment, profiles, interpolate, local: None };
     let project = skep_compose::load(&request, &LocalFiles)?;
     print_warnings(&project);
     Ok(project)
@@ -64,6 +65,6 @@ pub(crate) fn read_stdin() -> Result<String> {
 }
 
 /// Canonicalizes a directory path, so that the same stack always gets the same paths.
-fn canonical_dir(folder: &Path) -> PathBuf {
-    folder.canonicalize().unwrap_or_else(|_| folder.to_path_buf())
+fn canonical_dir(directory: &Path) -> PathBuf {
+    directory.canonicalize().unwrap_or_else(|_| directory.to_path_buf())
 }

@@ -64,7 +64,7 @@ pub(super) async fn remove_all(client: &Client, word: &str, ids_by_name: &BTreeM
 
 /// Waits until the stack's tasks, services and networks are gone, since the daemon removes them asynchronously.
 async fn wait_until_removed(client: &Client, stack: &str) -> Outcome {
-    let mut told = String::new();
+    let mut last_printed = String::new();
     loop {
         let tasks: Vec<Task> = objects::list(client, "tasks", stack, &[]).await?;
         let nodes: Vec<Node> = if tasks.is_empty() { Vec::new() } else { client.get_as("/nodes").await? };
@@ -84,10 +84,10 @@ async fn wait_until_removed(client: &Client, stack: &str) -> Outcome {
             return Ok(());
         }
         let line = format!("Waiting for {} to go", left.join(" and "));
-        if line != told {
+        if line != last_printed {
             println!("{line}");
         }
-        told = line;
+        last_printed = line;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -25,7 +25,9 @@ const STANDARD: &str = "-";
 pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
     let is_output = is_stdio(&flags.file);
     if is_output && terminal::output_is_terminal() {
-        return Err(anyhow!("a backup is no text: name a file, or lead standard output into one").into());
+        return Err(
+            anyhow!("refusing to write a backup to a terminal: name a file, or redirect standard output").into()
+        );
     }
     let swarm: ClusterInfo = client.get_as("/swarm").await?;
     let is_locked = swarm.spec.encryption_config.auto_lock_managers;
@@ -35,8 +37,8 @@ pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
         None => Some(prompt_passphrase("Enter a passphrase for the backup: ", "the backup").await?),
     };
     let headers: Vec<(&str, String)> = passphrase.iter().map(|text| (SECRET_HEADER, BASE64.encode(text))).collect();
-    let answer = client.send(Method::POST, "/swarm/backup", &headers, Payload::Empty).await?;
-    let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
+    let response = client.send(Method::POST, "/swarm/backup", &headers, Payload::Empty).await?;
+    let bytes = response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     let with = if passphrase.is_some() { "the passphrase" } else { "the swarm's unlock key" };
     let place = if is_output { "standard output".to_owned() } else { flags.file.display().to_string() };
     let said = format!("Swarm {} written to {place} ({} bytes, sealed with {with}).", swarm.id, bytes.len());
@@ -87,8 +89,8 @@ async fn restore_with_secret(client: &Client, flags: &Restore, backup: &Bytes, s
     let headers = [(SECRET_HEADER, BASE64.encode(secret))];
     let payload =
         Payload::Stream { reader: Box::new(Cursor::new(backup.clone())), content_type: "application/octet-stream" };
-    let answer = client.send(Method::POST, &path, &headers, payload).await?;
-    let bytes = answer.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
+    let response = client.send(Method::POST, &path, &headers, payload).await?;
+    let bytes = response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     Ok(serde_json::from_slice(&bytes)?)
 }
 
@@ -97,8 +99,8 @@ async fn restore_with_secret(client: &Client, flags: &Restore, backup: &Bytes, s
 /// # Errors
 /// No passphrase is entered. The message suggests `--passphrase-file`.
 async fn prompt_passphrase(prompt: &'static str, what: &str) -> anyhow::Result<String> {
-    let answer = tokio::task::spawn_blocking(move || prompt_secret(prompt)).await?;
-    answer.map_err(|error| anyhow!("{error}: {what} needs a passphrase, which --passphrase-file FILE reads"))
+    let response = tokio::task::spawn_blocking(move || prompt_secret(prompt)).await?;
+    response.map_err(|error| anyhow!("{error}: {what} needs a passphrase, which --passphrase-file FILE reads"))
 }
 
 fn is_stdio(path: &Path) -> bool {

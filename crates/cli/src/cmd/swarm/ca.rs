@@ -174,7 +174,7 @@ fn rotation_progress(swarm: &ClusterInfo, nodes: &[Node]) -> RotationProgress {
 /// Shows rotation progress: two bars on a terminal, otherwise a message for each change.
 struct RotationDisplay {
     bars: Option<[ProgressBar; 3]>,
-    told: String,
+    last_printed: String,
 }
 
 impl RotationDisplay {
@@ -193,7 +193,7 @@ impl RotationDisplay {
             bars[2].set_prefix("  rotated CA certificates:   ");
             bars
         });
-        Self { bars, told: String::new() }
+        Self { bars, last_printed: String::new() }
     }
 
     fn show(&mut self, progress: &RotationProgress) {
@@ -202,9 +202,9 @@ impl RotationDisplay {
                 "desired root digest: {}\n  rotated TLS certificates:  {}/{} nodes\n  rotated CA certificates:   {}/{} nodes",
                 progress.digest, progress.certs, progress.total, progress.roots, progress.total
             );
-            if line != self.told {
+            if line != self.last_printed {
                 println!("{line}");
-                self.told = line;
+                self.last_printed = line;
             }
             return;
         };

@@ -135,7 +135,7 @@ async fn address(client: &Client, flags: Address) -> Outcome {
         "ManagerAddr": flags.manager.unwrap_or_default(),
     });
     client.post("/swarm/address", body).await?;
-    println!("The swarm is told; tasks go on.");
+    println!("Address updated. Tasks keep running.");
     Ok(())
 }
 

@@ -194,8 +194,8 @@ pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
         }
     };
     let as_json = flags.format == "json";
-    let answer = stream::get_stream(client, &format!("/events{options}")).await?;
-    stream::for_each_json_line(answer, |event| {
+    let response = stream::get_stream(client, &format!("/events{options}")).await?;
+    stream::for_each_json_line(response, |event| {
         match &format {
             Some(format) => println!("{}", format.render("events.Message", &event)?),
             None if as_json => println!("{event}"),

@@ -103,7 +103,7 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
                 view.error = status
                     .code()
                     .filter(|code| *code != 0)
-                    .map(|code| format!("skep {} ended with {code}", command.join(" ")))
+                    .map(|code| format!("skep {} exited with code {code}", command.join(" ")))
                     .unwrap_or_default();
                 screen = AlternateScreen::enter();
                 shown = String::new();

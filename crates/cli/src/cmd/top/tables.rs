@@ -199,7 +199,7 @@ fn task_row(task: &Task, now: &Sample, loads: &BTreeMap<String, ResourceUsage>) 
     let service = now.services.iter().find(|service| service.id == task.service_id);
     let slot = if task.slot > 0 { task.slot.to_string() } else { node.clone() };
     let name = format!("{}.{slot}", service.map_or("", |service| &service.spec.name));
-    let problem = if load.is_near_limit { "near its limit of memory" } else { &task.status.err };
+    let problem = if load.is_near_limit { "near its memory limit" } else { &task.status.err };
     let [cpu, memory] = usage_cells(&load);
     Row {
         id: task.id.clone(),
@@ -214,7 +214,7 @@ fn task_row(task: &Task, now: &Sample, loads: &BTreeMap<String, ResourceUsage>) 
 fn container_rows(loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
     let row = |(id, load): (&String, &ResourceUsage)| {
         let [cpu, memory] = usage_cells(load);
-        let trouble = if load.is_near_limit { "near its limit of memory" } else { "" };
+        let trouble = if load.is_near_limit { "near its memory limit" } else { "" };
         Row {
             id: id.clone(),
             cells: vec![load.name.clone(), String::new(), "running".into(), cpu, memory, trouble.into()],

@@ -271,7 +271,7 @@ pub(super) async fn move_volume(client: &Client, flags: &VolumeMove) -> Outcome 
 
 /// Prints each phase of a volume move until it finishes.
 async fn follow_move(client: &Client, volume: &str, started: &MoveStarted) -> Outcome {
-    let mut told = String::new();
+    let mut last_printed = String::new();
     loop {
         let all = list_copies(client).await?;
         let Some(moving) = all.iter().filter_map(|copy| copy.0.moving.as_ref()).find(|moving| moving.id == started.id)
@@ -282,10 +282,10 @@ async fn follow_move(client: &Client, volume: &str, started: &MoveStarted) -> Ou
             return Err(anyhow!("volume {volume} stays where it is: {}", moving.error).into());
         }
         let state = format_move_state(moving);
-        if state != told {
+        if state != last_printed {
             eprintln!("{state}");
         }
-        told = state;
+        last_printed = state;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_a_service_uses_comes_before_that_of_a_former_replica() {
+    fn a_copy_that_a_service_uses_comes_before_that_of_a_previous_replica() {
         let copy = |node: &str, services: &[&str]| {
             Copy(typed(json!({"Name": "pg", "Node": node, "Copy": "current", "Services": services})))
         };
