@@ -12,8 +12,8 @@ wire! {
         created: String,
         scope: String,
         driver: String,
-        #[serde(rename = "EnableIPv4")]
         /// Absent before API 1.47, where IPv4 is always enabled.
+        #[serde(rename = "EnableIPv4")]
         enable_ipv4: Option<bool>,
         #[serde(rename = "EnableIPv6")]
         enable_ipv6: bool,

@@ -215,7 +215,7 @@ impl Client {
         if bytes.is_empty() {
             return Ok(Value::Null);
         }
-        Ok(serde_json::from_slice(&bytes).context("the daemon's answer is not JSON")?)
+        Ok(serde_json::from_slice(&bytes).context("the daemon's response is not JSON")?)
     }
 
     pub(crate) async fn get(&self, path: &str) -> crate::Outcome<Value> {

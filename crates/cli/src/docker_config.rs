@@ -194,7 +194,7 @@ impl DockerConfig {
     fn write(&self) -> anyhow::Result<()> {
         let named = config_path()?;
         let path = std::fs::canonicalize(&named).unwrap_or(named);
-        let directory = path.parent().context("the client's configuration has no folder")?;
+        let directory = path.parent().context("the client's configuration path has no parent directory")?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let text = serde_json::to_string_pretty(&self.content)?;
         let file = AtomicFile::new(&path).shared().durability(Durability::Whole);

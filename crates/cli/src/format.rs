@@ -186,7 +186,7 @@ fn minify(json: &[u8]) -> anyhow::Result<String> {
     let mut out = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     serde_transcode::transcode(&mut deserializer, &mut serde_json::Serializer::new(&mut out))
-        .context("the daemon's answer is not JSON")?;
+        .context("the daemon's response is not JSON")?;
     Ok(String::from_utf8(out)?)
 }
 
@@ -207,7 +207,7 @@ pub(crate) fn indent_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> 
     let formatter = serde_json::ser::PrettyFormatter::with_indent(indent);
     let mut serializer = serde_json::Serializer::with_formatter(&mut out, formatter);
     let mut deserializer = serde_json::Deserializer::from_slice(json);
-    serde_transcode::transcode(&mut deserializer, &mut serializer).context("the daemon's answer is not JSON")?;
+    serde_transcode::transcode(&mut deserializer, &mut serializer).context("the daemon's response is not JSON")?;
     Ok(String::from_utf8(out)?)
 }
 

@@ -43,14 +43,16 @@ pub(super) async fn prepare_context(flags: &Build) -> anyhow::Result<BuildContex
         }
         let dockerfile = flags.file.clone().unwrap_or_default();
         if !directories.is_empty() {
-            return Err(anyhow!("--build-context takes no folders when the context is behind an address"));
+            return Err(anyhow!("--build-context cannot name directories when the context is a URL"));
         }
         let packed = context_from_pack((Pack::default(), dockerfile))?;
         return Ok(BuildContext { address: flags.context.clone(), named, ..packed });
     }
     if flags.context == "-" {
         if !directories.is_empty() {
-            return Err(anyhow!("--build-context takes no folders when the context is the standard input"));
+            return Err(anyhow!(
+                "--build-context cannot name directories when the context is read from standard input"
+            ));
         }
         return Ok(BuildContext { named, ..from_stdin(flags).await? });
     }

@@ -65,7 +65,7 @@ impl Output {
             OutputFormat::Image => "",
             OutputFormat::Directory | OutputFormat::Tar => "files",
         };
-        let (first, others) = images.split_first().context("the daemon told of no image")?;
+        let (first, others) = images.split_first().context("the daemon reported no built image")?;
         let mut options = query(&[("names", first), ("form", form)]);
         for image in others {
             add_parameter(&mut options, "names", image);

@@ -97,7 +97,7 @@ fn build_order<'a>(
 async fn build_service(context: &Context<'_>, service: &LocalService, flags: &BuildFlags) -> Outcome {
     let Some(spec) = &service.build else { return Ok(()) };
     if spec.is_remote && spec.inline.is_some() {
-        let text = "dockerfile_inline needs a folder as its context, not an address";
+        let text = "dockerfile_inline needs a directory as its context, not a URL";
         return Err(anyhow!("service {}: {text}", service.key).into());
     }
     let inline = spec.inline.as_deref().map(write_temp_file).transpose()?;

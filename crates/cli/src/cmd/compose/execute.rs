@@ -11,7 +11,6 @@ use super::{Context, hooks, stop_query};
 use crate::client::{Payload, query};
 use crate::response::require_id;
 use crate::{Client, Outcome};
-use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use hyper::Method;
 use serde_json::Value;
