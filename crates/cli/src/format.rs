@@ -7,6 +7,7 @@ use crate::template::Format;
 use crate::{Failure, Outcome};
 use anyhow::Context;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use unicode_width::UnicodeWidthStr;
 
 /// The minimum column width, as in Docker.
@@ -185,7 +186,7 @@ fn minify(json: &[u8]) -> anyhow::Result<String> {
     let mut out = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     serde_transcode::transcode(&mut deserializer, &mut serde_json::Serializer::new(&mut out))
-        .context("the daemon's answer is not JSON")?;
+        .context("the daemon's response is not JSON")?;
     Ok(String::from_utf8(out)?)
 }
 
@@ -206,23 +207,18 @@ pub(crate) fn indent_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> 
     let formatter = serde_json::ser::PrettyFormatter::with_indent(indent);
     let mut serializer = serde_json::Serializer::with_formatter(&mut out, formatter);
     let mut deserializer = serde_json::Deserializer::from_slice(json);
-    serde_transcode::transcode(&mut deserializer, &mut serializer).context("the daemon's answer is not JSON")?;
+    serde_transcode::transcode(&mut deserializer, &mut serializer).context("the daemon's response is not JSON")?;
     Ok(String::from_utf8(out)?)
 }
 
-/// Formats a JSON map as `key=value` strings in order. A key with an empty value is shown alone.
-pub(crate) fn format_pairs(map: &Value) -> Vec<String> {
-    let pair = |(key, value): (&String, &Value)| match text(value) {
-        value if value.is_empty() => key.clone(),
-        value => format!("{key}={value}"),
-    };
-    map.as_object().into_iter().flatten().map(pair).collect()
+/// Formats a map as `key=value` strings in order. A key with an empty value is shown alone.
+pub(crate) fn format_pairs(map: &BTreeMap<String, String>) -> Vec<String> {
+    map.iter().map(|(key, value)| if value.is_empty() { key.clone() } else { format!("{key}={value}") }).collect()
 }
 
 /// Formats labels for lists, such as `a=b,c=`.
-pub(crate) fn format_labels(labels: &Value) -> String {
-    let pair = |(key, value): (&String, &Value)| format!("{key}={}", text(value));
-    let mut pairs: Vec<String> = labels.as_object().into_iter().flatten().map(pair).collect();
+pub(crate) fn format_labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
+    let mut pairs: Vec<String> = labels.into_iter().map(|(key, value)| format!("{key}={value}")).collect();
     pairs.sort();
     pairs.join(",")
 }

@@ -186,7 +186,9 @@ impl Host {
     pub fn log(&self) -> String {
         let tail = |path: PathBuf| {
             let text = fs::read_to_string(path).unwrap_or_default();
-            let lines: Vec<&str> = text.lines().rev().take(40).collect();
+            // The requests with which a test polls would leave no other line.
+            let is_request = |line: &&str| line.contains("skep_api::request_log");
+            let lines: Vec<&str> = text.lines().rev().filter(|line| !is_request(line)).take(40).collect();
             lines.into_iter().rev().collect::<Vec<_>>().join("\n")
         };
         format!("{}\n--- netd:\n{}", tail(self.log_path()), tail(self.exec_root.join("netd/netd.log")))

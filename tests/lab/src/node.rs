@@ -378,7 +378,9 @@ impl Node {
             let text = fs::read_to_string(path).unwrap_or_default();
             // A leader writes dozens of these a second while a manager is away; they would leave no other line.
             let is_noise = |line: &&str| line.contains("WARN openraft::") && line.contains("Unreachable");
-            let lines: Vec<&str> = text.lines().filter(|line| !is_noise(line)).collect();
+            // So would the requests with which a test polls.
+            let is_request = |line: &&str| line.contains("skep_api::request_log");
+            let lines: Vec<&str> = text.lines().filter(|line| !is_noise(line) && !is_request(line)).collect();
             lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
         };
         let netd = self.run.join("skep/netd/netd.log");

@@ -213,7 +213,7 @@ fn dependencies(host: &mut Host) -> Result<()> {
 
     shop.write("services: {a: {image: busybox, depends_on: [b]}, b: {image: busybox, depends_on: [a]}}")?;
     let said = shop.refused(&["up", "-d"])?;
-    ensure!(said.contains("depends_on goes in a circle: a -> b -> a"), "{said}");
+    ensure!(said.contains("depends_on forms a cycle: a -> b -> a"), "{said}");
     shop.nothing_is_left()
 }
 

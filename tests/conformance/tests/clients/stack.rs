@@ -460,9 +460,9 @@ fn malformed_compose_files(host: &mut Host) -> Result<()> {
         ),
         (
             "services: {a: {image: x, extends: b}, b: {extends: a}}\n",
-            "extends goes in a circle: a (bad.yml) -> b (bad.yml) -> a (bad.yml)",
+            "extends forms a cycle: a (bad.yml) -> b (bad.yml) -> a (bad.yml)",
         ),
-        ("include: [bad.yml]\n", "include goes in a circle: bad.yml -> bad.yml"),
+        ("include: [bad.yml]\n", "include forms a cycle: bad.yml -> bad.yml"),
         (
             "services: {a: {image: '${NEEDED:?set it}'}}\n",
             "bad.yml:1:23: required variable NEEDED is missing a value: set it",

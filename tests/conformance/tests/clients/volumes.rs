@@ -120,7 +120,8 @@ fn a_directory_over_ssh(host: &mut Host) -> Result<()> {
     let data_root = host.scratch().join("lib").to_string_lossy().into_owned();
     let clear = host.inside(&["grep", "-rl", &secret, &data_root]).output()?;
     ensure!(clear.stdout.is_empty(), "in clear: {}", String::from_utf8_lossy(&clear.stdout));
-    ensure!(!host.log().contains(&secret), "the password is in the log");
+    let whole_log = fs::read_to_string(host.scratch().join("daemon.log"))?;
+    ensure!(!whole_log.contains(&secret), "the password is in the log");
 
     host.ok(&["rm", "-f", "writer"])?;
     wait::until("the end of sshfs", || {

@@ -127,7 +127,7 @@ fn the_only_manager_moves(lab: &Lab) -> Result<()> {
 
     let by_hand = closed.with(Client::skep());
     let refusal = by_hand.refused(&["swarm", "address", "--manager", "10.99.0.254"])?;
-    ensure!(refusal.contains("no manager of this swarm answers: cannot connect to 10.99.0.254:2377"), "{refusal}");
+    ensure!(refusal.contains("no manager of this swarm responds: cannot connect to 10.99.0.254:2377"), "{refusal}");
     by_hand.ok(&["swarm", "address", "--manager", "10.99.0.11"])?;
     knows_manager(closed, "10.99.0.11")?;
     knows_manager(called, "10.99.0.11")?;
@@ -186,7 +186,7 @@ fn the_manager_is_copied(lab: &mut Lab) -> Result<()> {
     original.start_daemon()?;
     knows_manager(original, &original.address())?;
     copy.start_daemon()?;
-    logged(copy, "a manager answers at this node's former address").map(drop)
+    logged(copy, "a manager responds at this node's previous address").map(drop)
 }
 
 /// h1 has a second network, whose range h2 knows nothing of and takes for `docker_gwbridge`.

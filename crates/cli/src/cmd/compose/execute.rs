@@ -9,11 +9,12 @@ use super::progress::{print_message, report_status};
 use super::requests::{remove, with_error_context};
 use super::{Context, hooks, stop_query};
 use crate::client::{Payload, query};
+use crate::response::require_id;
 use crate::{Client, Outcome};
-use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use hyper::Method;
 use serde_json::Value;
+use skep_api_types::container::ContainerCreated;
 use skep_compose::{LocalService, PlacedFile};
 use std::io::Cursor;
 
@@ -25,7 +26,7 @@ pub(super) fn project_labels(context: &Context<'_>) -> anyhow::Result<ProjectLab
     let files = context.files()?;
     Ok(ProjectLabels {
         project: context.name().to_owned(),
-        folder: files.folder.to_string_lossy().into_owned(),
+        directory: files.directory.to_string_lossy().into_owned(),
         files: files.paths.join(","),
         variables: files.variables.join(","),
     })
@@ -38,7 +39,7 @@ pub(super) struct StepOptions<'a> {
     pub(super) renew_volumes: bool,
     pub(super) timeout: Option<i64>,
     /// Inspect data of the containers to replace that have already been removed.
-    pub(super) former: &'a RemovedContainers,
+    pub(super) previous: &'a RemovedContainers,
 }
 
 /// Executes a service's steps: renames first, then the rest concurrently.
@@ -98,18 +99,18 @@ async fn replace_container(
 ) -> Outcome {
     report_status("Container", old_name, "Recreate");
     let mut body = container_request(context, manner, number, seen)?;
-    let former = manner.former.get(old);
+    let previous = manner.previous.get(old);
     if !manner.renew_volumes {
         let of_image = manner.image.map(|image| &image.volumes).unwrap_or(&Value::Null);
-        match former {
-            Some(former) => body::inherit_anonymous_volumes(&mut body, former, of_image),
+        match previous {
+            Some(previous) => body::inherit_anonymous_volumes(&mut body, previous, of_image),
             None => {
                 let present = context.client.get(&format!("/containers/{old}/json")).await?;
                 body::inherit_anonymous_volumes(&mut body, &present, of_image);
             }
         }
     }
-    if former.is_some() {
+    if previous.is_some() {
         create_container(context.client, name, body, manner.service).await?;
         report_status("Container", name, "Recreated");
         return Ok(());
@@ -146,11 +147,12 @@ pub(super) async fn create_container(
     service: &LocalService,
 ) -> Outcome<String> {
     let path = format!("/containers/create{}", query(&[("name", name), ("platform", &service.platform)]));
-    let created = with_error_context(client.post(&path, body).await, || format!("failed to create container {name}"))?;
-    for warning in created["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+    let created: ContainerCreated =
+        with_error_context(client.post_as(&path, body).await, || format!("failed to create container {name}"))?;
+    for warning in &created.warnings {
         print_message(&format!("WARNING: {warning}"));
     }
-    let id = created["Id"].as_str().context("the daemon gave no container id")?.to_owned();
+    let id = require_id(created.id, "container")?;
     if let Err(failure) = copy_files_in(client, &id, &service.files).await {
         client.delete(&format!("/containers/{id}?v=1&force=1")).await?;
         return Err(failure);

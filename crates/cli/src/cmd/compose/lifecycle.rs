@@ -11,6 +11,7 @@ use crate::{Failure, Outcome};
 use anyhow::anyhow;
 use futures_util::future::{select_all, try_join_all};
 use serde_json::Value;
+use skep_api_types::container::WaitResponse;
 use std::collections::BTreeSet;
 
 pub(super) async fn stop(context: &Context<'_>, flags: &Stop) -> Outcome {
@@ -24,8 +25,9 @@ pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
         // Dependents with `restart: true` are restarted as well.
         let follows = |key: &str| {
             let all = context.services().iter();
-            let wishes = all.filter(|one| one.depends_on.iter().any(|wish| wish.restart && wish.service == key));
-            wishes.map(|one| one.key.clone()).collect::<Vec<_>>()
+            let dependents = all
+                .filter(|one| one.depends_on.iter().any(|dependency| dependency.restart && dependency.service == key));
+            dependents.map(|one| one.key.clone()).collect::<Vec<_>>()
         };
         let more: BTreeSet<String> = named.iter().flat_map(|key| follows(key)).collect();
         named.extend(more.into_iter().filter(|key| !flags.services.contains(key)));
@@ -119,8 +121,9 @@ pub(super) async fn wait(context: &Context<'_>, flags: &Wait) -> Outcome {
     }
     let waits = containers.iter().map(|one| {
         Box::pin(async move {
-            let answer = context.client.post(&format!("/containers/{}/wait", one.id), Value::Null).await?;
-            Ok::<_, Failure>((one.name.clone(), answer["StatusCode"].as_i64().unwrap_or(0)))
+            let response: WaitResponse =
+                context.client.post_as(&format!("/containers/{}/wait", one.id), Value::Null).await?;
+            Ok::<_, Failure>((one.name.clone(), response.status_code.unwrap_or(0)))
         })
     });
     let (name, code) = select_all(waits).await.0?;

@@ -5,8 +5,9 @@ use super::observed_state::ProjectContainer;
 use super::{Context, labels};
 use crate::cell::text;
 use crate::client::{encode_segment, query};
+use crate::cmd::container::{copy, resources};
 use crate::cmd::system::parse_time_argument;
-use crate::cmd::{self, container, container_resources, copy};
+use crate::cmd::{self, container};
 use crate::flags::compose::{Commit, Cp, Events, Export, Images, Port, Stats, Version, Volumes};
 use crate::flags::{container as container_flags, container_files, container_resources as tune_flags};
 use crate::format::{Listing, table};
@@ -14,6 +15,8 @@ use crate::{Outcome, humanize, raw_format, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use serde_json::{Map, Value, json};
+use skep_api_types::container::Processes;
+use skep_api_types::volume::VolumeList;
 use skep_units::size;
 use std::collections::BTreeSet;
 
@@ -71,32 +74,31 @@ fn image_row(container: &str, image: &Value) -> Value {
 /// `compose top`: prints the processes of all containers in one table, with the union of their columns.
 pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
     let containers = context.selected_containers(named).await?;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for one in containers.into_iter().filter(ProjectContainer::is_running) {
-        let answer = context.client.get(&format!("/containers/{}/top", one.id)).await?;
-        answers.push((one, answer));
+        let response = context.client.get_as(&format!("/containers/{}/top", one.id)).await?;
+        responses.push((one, response));
     }
-    let (titles, rows) = process_table(&answers);
+    let (titles, rows) = process_table(&responses);
     if !rows.is_empty() {
         print!("{}", table(&titles, &rows));
     }
     Ok(())
 }
 
-fn process_table(answers: &[(ProjectContainer, Value)]) -> (Vec<String>, Vec<Vec<String>>) {
-    let words = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
+fn process_table(responses: &[(ProjectContainer, Processes)]) -> (Vec<String>, Vec<Vec<String>>) {
     let mut titles = vec!["SERVICE".to_owned(), "#".to_owned()];
-    for (_, answer) in answers {
-        for title in words(&answer["Titles"]) {
-            if !titles.contains(&title) {
-                titles.push(title);
+    for (_, response) in responses {
+        for title in &response.titles {
+            if !titles.contains(title) {
+                titles.push(title.clone());
             }
         }
     }
     let mut rows = Vec::new();
-    for (one, answer) in answers {
-        let own = words(&answer["Titles"]);
-        for process in answer["Processes"].as_array().into_iter().flatten().map(words) {
+    for (one, response) in responses {
+        let own = &response.titles;
+        for process in &response.processes {
             let cell = |title: &String| {
                 let place = own.iter().position(|known| known == title);
                 place.and_then(|place| process.get(place)).cloned().unwrap_or_else(|| "-".to_owned())
@@ -125,8 +127,8 @@ pub(super) async fn events(context: &Context<'_>, flags: Events) -> Outcome {
         ("until", &parse_time_argument(&flags.until, now)?),
         ("filters", &filters.to_string()),
     ]);
-    let answer = stream::get_stream(context.client, &format!("/events{options}")).await?;
-    stream::for_each_json_line(answer, |event| {
+    let response = stream::get_stream(context.client, &format!("/events{options}")).await?;
+    stream::for_each_json_line(response, |event| {
         let shown = compose_event(&event);
         if !flags.services.is_empty() && !flags.services.iter().any(|service| shown["service"] == service.as_str()) {
             return Ok(());
@@ -178,7 +180,7 @@ pub(super) async fn stats(context: &Context<'_>, flags: Stats) -> Outcome {
         no_trunc: flags.no_trunc,
         containers: running,
     };
-    container_resources::stats(context.client, &flags).await
+    resources::stats(context.client, &flags).await
 }
 
 pub(super) async fn commit(context: &Context<'_>, flags: Commit) -> Outcome {
@@ -190,18 +192,18 @@ pub(super) async fn commit(context: &Context<'_>, flags: Commit) -> Outcome {
         container: context.one(&flags.service, flags.index).await?.id,
         reference: flags.reference,
     };
-    cmd::container_files::commit(context.client, &flags).await
+    cmd::container::files::commit(context.client, &flags).await
 }
 
 pub(super) async fn export(context: &Context<'_>, flags: Export) -> Outcome {
     let container = context.one(&flags.service, flags.index).await?.id;
-    cmd::container_files::export(context.client, &container_files::Export { output: flags.output, container }).await
+    cmd::container::files::export(context.client, &container_files::Export { output: flags.output, container }).await
 }
 
 /// `compose volumes`: lists the project's volumes, or only those mounted by the given services.
 pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
     let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
-    let answer = context.client.get(&format!("/volumes{}", query(&[("filters", &filters)]))).await?;
+    let mut list: VolumeList = context.client.get_as(&format!("/volumes{}", query(&[("filters", &filters)]))).await?;
     let mounted: Option<BTreeSet<String>> = match flags.services.as_slice() {
         [] => None,
         named => Some(
@@ -214,9 +216,8 @@ pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
                 .collect(),
         ),
     };
-    let all = answer["Volumes"].as_array().into_iter().flatten();
-    let wanted = all.filter(|volume| mounted.as_ref().is_none_or(|names| names.contains(&text(&volume["Name"]))));
-    cmd::network::show_volumes(wanted, &flags.format, flags.quiet)
+    list.volumes.retain(|volume| mounted.as_ref().is_none_or(|names| names.contains(&volume.name)));
+    cmd::volume::show_volumes(list.volumes, &flags.format, flags.quiet)
 }
 
 pub(super) fn version(flags: &Version) -> Outcome {
@@ -268,6 +269,7 @@ pub(super) async fn copy(context: &Context<'_>, flags: Cp) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::response::typed;
 
     #[test]
     fn events_are_of_services_and_without_the_projects_labels() {
@@ -287,11 +289,11 @@ mod tests {
     fn processes_of_all_containers_share_a_table() {
         let one =
             |service: &str| ProjectContainer { service: service.into(), number: 1, ..ProjectContainer::default() };
-        let answers = [
-            (one("a"), json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]})),
-            (one("b"), json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]})),
+        let responses = [
+            (one("a"), typed(json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]}))),
+            (one("b"), typed(json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]}))),
         ];
-        let (titles, rows) = process_table(&answers);
+        let (titles, rows) = process_table(&responses);
         assert_eq!(titles, ["SERVICE", "#", "UID", "CMD", "PID"]);
         assert_eq!(rows, [["a", "1", "root", "sleep", "-"], ["b", "1", "app", "-", "7"]]);
     }

@@ -11,6 +11,8 @@ use crate::{Client, Failure, Outcome};
 use anyhow::anyhow;
 use hyper::{Method, Response, body::Incoming};
 use serde_json::{Value, json};
+use skep_api_types::container::{ContainerCreated, ContainerSummary};
+use skep_api_types::system::DiskUsage;
 use std::cell::RefCell;
 use std::io::Cursor;
 
@@ -26,7 +28,7 @@ type PartialVolume = RefCell<Option<String>>;
 
 pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
     let docker = connect_to_docker(&flags.socket).await?;
-    if docker.get("/info").await?["ID"] == client.get("/info").await?["ID"] {
+    if docker.info().await?.id == client.info().await?.id {
         return Err(anyhow!("{} is this daemon's own socket: name Docker's", flags.socket).into());
     }
     let plan = plan(&list_objects(&docker).await?, &list_objects(client).await?);
@@ -56,17 +58,17 @@ pub(crate) async fn import(client: &Client, flags: &ImportDocker) -> Outcome {
 
 async fn list_objects(client: &Client) -> Outcome<ObjectInventory> {
     let mut containers = Vec::new();
-    for container in array_items(&client.get("/containers/json?all=1").await?) {
-        match client.get(&format!("/containers/{}/json", encode_segment(&text(&container["Id"])))).await {
+    for container in client.get_as::<Vec<ContainerSummary>>("/containers/json?all=1").await? {
+        match client.get(&format!("/containers/{}/json", encode_segment(&container.id))).await {
             // The container was removed since the listing.
             Err(Failure::Api(error)) if error.status == 404 => {}
             found => containers.push(found?),
         }
     }
     Ok(ObjectInventory {
-        images: client.get("/images/json").await?,
-        volumes: client.get("/system/df?type=volume").await?,
-        networks: client.get("/networks").await?,
+        images: client.get_as("/images/json").await?,
+        volumes: client.get_as::<DiskUsage>("/system/df?type=volume").await?.volumes,
+        networks: client.get_as("/networks").await?,
         containers,
     })
 }
@@ -93,7 +95,7 @@ async fn execute_step(docker: &Client, client: &Client, step: &Step, copying: &P
         "data of volume" => {
             let copied = copy_volume_data(docker, client, &step.name).await;
             if copied.is_err() {
-                eprintln!("volume {}: it may have a part of its data now: empty it before the next try", step.name);
+                eprintln!("volume {}: the copy may be incomplete: empty the volume before you retry", step.name);
                 remove_containers([docker, client]).await?;
             }
             copied
@@ -101,8 +103,10 @@ async fn execute_step(docker: &Client, client: &Client, step: &Step, copying: &P
         "volume" => import_volume(docker, client, &step.name, body, copying).await,
         _ => {
             let options = query(&[("name", &step.name)]);
-            let made = client.post(&format!("/containers/create{options}"), body).await?;
-            array_items(&made["Warnings"]).for_each(|warning| eprintln!("{}: {}", step.name, text(warning)));
+            let created: ContainerCreated = client.post_as(&format!("/containers/create{options}"), body).await?;
+            for warning in created.warnings {
+                eprintln!("{}: {warning}", step.name);
+            }
             Ok(())
         }
     }
@@ -167,13 +171,13 @@ async fn copy_volume_data(docker: &Client, client: &Client, name: &str) -> Outco
 async fn pipe_to_daemon(from: Response<Incoming>, to: &Client, method: Method, path: &str) -> Outcome {
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
-    let (sent, answer) = tokio::join!(download(from, writer), to.send(method, path, &[], payload));
-    let answered = match answer {
-        Ok(answer) => for_each_json_line(answer, |line| check_progress_error(&line)).await,
+    let (sent, response) = tokio::join!(download(from, writer), to.send(method, path, &[], payload));
+    let received = match response {
+        Ok(response) => for_each_json_line(response, |line| check_progress_error(&line)).await,
         Err(failure) => Err(failure),
     };
     // Report the receiver's error first, since the sender then only sees a closed pipe.
-    answered?;
+    received?;
     sent.map(drop)
 }
 

@@ -1,6 +1,6 @@
 //! Implements `depends_on` for stacks: a service is deployed only after its dependencies meet their conditions.
 
-use crate::cmd::service_progress::{self, ServiceProgress};
+use crate::cmd::service::progress::{self, ServiceProgress};
 use crate::{Client, Outcome};
 use anyhow::anyhow;
 use skep_compose::{Condition, Dependency, Service};
@@ -36,9 +36,9 @@ async fn wait_for_dependency(
         Condition::Started if needed.has_health_check => "to be healthy",
         Condition::Started => "to run",
     };
-    let mut told = String::new();
+    let mut last_printed = String::new();
     loop {
-        let (_, progress) = service_progress::fetch_progress(client, &needed.name).await?;
+        let (_, progress) = progress::fetch_progress(client, &needed.name).await?;
         let line = match evaluate_condition(&progress, dependency.condition) {
             DependencyStatus::Reached => return Ok(()),
             DependencyStatus::Failed(reason) => {
@@ -47,10 +47,10 @@ async fn wait_for_dependency(
             }
             DependencyStatus::Wait(detail) => format!("Waiting for service {} {goal} {detail}", needed.name),
         };
-        if !quiet && line != told {
+        if !quiet && line != last_printed {
             println!("{line}");
         }
-        told = line;
+        last_printed = line;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -86,8 +86,10 @@ fn evaluate_condition(progress: &ServiceProgress, condition: Condition) -> Depen
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::service_progress::compute_progress;
+    use crate::cmd::service::progress::compute_progress;
+    use crate::response::typed;
     use serde_json::{Value, json};
+    use skep_api_types::task::Task;
 
     fn task(slot: u64, state: &str, error: &str) -> Value {
         let desired = if matches!(state, "complete" | "failed" | "rejected") { "shutdown" } else { "running" };
@@ -101,7 +103,10 @@ mod tests {
 
     fn check(service: &Value, tasks: &[Value], condition: Condition, expect: DependencyStatus) {
         assert_eq!(
-            evaluate_condition(&compute_progress(service, tasks.iter()), condition),
+            evaluate_condition(
+                &compute_progress(&typed(service.clone()), typed::<Vec<Task>>(json!(tasks)).iter()),
+                condition
+            ),
             expect,
             "{condition:?}: {service} {tasks:?}"
         );

@@ -179,7 +179,7 @@ async function service() {
   await act('Update shop_web', 'web:2');
   await page.getByRole('progressbar').waitFor();
   await see('update completed');
-  await see(/HTTPS requests a second: [1-9]/);
+  await see(/HTTPS requests per second: [1-9]/);
   await see(/Memory: [\d.]+ [KM]iB/);
   await check('service');
   load.kill();
@@ -226,7 +226,7 @@ async function task() {
   await press('Upload into the container');
   await see('is now in /tmp');
   for (const [path, isRight] of [[`/tmp/${name}`, got => got.equals(buffer)], ['/tmp', got => got.includes(buffer) && got.length % 512 === 0]]) {
-    await page.getByLabel('File or folder').fill(path);
+    await page.getByLabel('File or directory').fill(path);
     const [download] = await Promise.all([page.waitForEvent('download'), press('Download from the container')]);
     assert(isRight(readFileSync(await download.path())), path);
   }

@@ -108,7 +108,7 @@ fn users_and_top(lab: &Lab) -> Result<()> {
         ensure!(ask(manager, &look, request, &["-d", "{}"])?.ends_with(" 403"), "{request}");
     }
     ensure!(ask(manager, &change, "DELETE /api/services/web", &[])?.ends_with("200"));
-    ensure!(manager.log().contains("change from 127.0.0.1: DELETE /api/services/web"));
+    ensure!(std::fs::read_to_string(manager.log_path())?.contains("change from 127.0.0.1: DELETE /api/services/web"));
     ensure!(!lab.logs().contains(PASSWORD) && !lab.logs().contains(&change));
 
     shell(manager, &format!("{} console rmuser change", client::environment("SKEP_TEST_SKEP").display()))?;
