@@ -22,6 +22,7 @@ const HELPERS: [&str; 3] = ["skep-os", "skep-recurring", "skep-units"];
 
 /// The allowed dependencies between workspace crates. All others are rejected.
 const ALLOWED: &[(&str, &[&str])] = &[
+    ("skep-api-types", &[]),
     ("skep-derive", &[]),
     ("skep-os", &["skep-model"]),
     ("skep-units", &[]),
@@ -63,7 +64,18 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-compose", &[]),
     ("skep-gotemplate", &[]),
     ("skep-console", &["skep-tls"]),
-    ("skep-cli", &["skep-api-types", "skep-compose", "skep-console", "skep-gotemplate", "skep-registry", "skep-tls", "skep-model"]),
+    (
+        "skep-cli",
+        &[
+            "skep-api-types",
+            "skep-compose",
+            "skep-console",
+            "skep-gotemplate",
+            "skep-registry",
+            "skep-tls",
+            "skep-model",
+        ],
+    ),
     ("skep-sim", &["skep-cluster", "skep-model"]),
     ("skep-turmoil", &["skep-cluster", "skep-identity", "skep-manager", "skep-model", "skep-proto", "skep-sim"]),
     ("skep-lab", &[]),

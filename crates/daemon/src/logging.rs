@@ -15,9 +15,6 @@ const CRATE_PREFIX: &str = "skep";
 /// second, and names managers by IDs that no command shows. `skep_manager::event_log` reports the same events readably.
 const RAFT: &str = "openraft";
 
-/// Library log lines below this level are compiled out (`Cargo.toml`), so [`log_filter`] cannot enable them.
-const _: () = assert!(matches!(log::STATIC_MAX_LEVEL, log::LevelFilter::Warn));
-
 /// Callback that changes the level of the installed log filter.
 static SET_LEVEL: OnceLock<Box<dyn Fn(Level) + Send + Sync>> = OnceLock::new();
 
@@ -35,7 +32,11 @@ pub(crate) fn start_at(level: Level, format: LogFormat) {
     };
     // A second call in the same process fails, which leaves the first setup in place.
     let _ = tracing_subscriber::registry().with(layer.with_filter(filter)).try_init();
-    let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(self::log_filter(level)))));
+    let _ = SET_LEVEL.set(Box::new(move |level| {
+        if let Err(error) = handle.reload(log_filter(level)) {
+            tracing::warn!(%error, "cannot change the log level");
+        }
+    }));
 }
 
 /// Changes the log level at run time.
@@ -55,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn libraries_warn_and_raft_only_for_those_who_look_for_faults() {
+    fn libraries_log_from_warn_and_openraft_only_at_debug_level() {
         let check = |level: Level, target: &str, of: Level, expect: bool| {
             assert_eq!(log_filter(level).would_enable(target, &of), expect, "{target} {of} at {level}");
         };

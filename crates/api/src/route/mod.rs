@@ -18,6 +18,7 @@ pub(crate) mod node_backups;
 pub(crate) mod nodes_health;
 pub(crate) mod orchestrate;
 pub(crate) mod plugins;
+mod removed_settings;
 pub(crate) mod secrets;
 pub(crate) mod service_backups;
 pub(crate) mod service_logs;

@@ -1,6 +1,7 @@
 //! `/services` and `/tasks`.
 
 use super::data_loss_warnings::data_warnings;
+use super::removed_settings::removed_settings_warning;
 use super::service_backups;
 use crate::backend::Backend;
 use crate::error::{Reply, json_reply, ok};
@@ -104,6 +105,7 @@ async fn pin_and_collect_warnings(
     all.extend(pinned.warning(&container.image));
     all.extend(mount_warnings(backend, control, spec, before).await);
     all.extend(control.volume_warnings(spec));
+    all.extend(before.and_then(|before| removed_settings_warning(spec, before)));
     all.extend(control.cronjob_warnings(spec, present));
     spec.task.container.image_pin = pinned.after(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
     all.extend(Box::pin(data_warnings(backend, control, spec, before)).await);

@@ -131,7 +131,7 @@ pub(crate) fn row(container: &ContainerSummary, no_trunc: bool) -> Value {
         "Labels": format_labels(&container.labels),
         "Label": container.labels,
         "Mounts": mounts.join(","),
-        "LocalVolumes": mounts.len().to_string(),
+        "LocalVolumes": container.mounts.iter().filter(|mount| mount.driver == "local").count().to_string(),
         "Networks": networks.join(","),
         "Size": size,
         "Platform": Value::Null,

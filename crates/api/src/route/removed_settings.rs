@@ -1,0 +1,55 @@
+//! Warns when a stack's service loses `skep.*` settings. A deploy replaces the whole spec, so it removes the backup plan
+//! or the HTTPS routes that were added with `service update`.
+
+use skep_model::service::ServiceSpec;
+
+const STACK_LABEL: &str = "com.docker.stack.namespace";
+const SETTING_PREFIX: &str = "skep.";
+/// Set by `service stop` and removed by `service start`: it is state, not a setting.
+const STOPPED_REPLICAS: &str = "stopped-replicas";
+
+/// Returns a warning that names the settings of `before` which `spec` lacks.
+pub(super) fn removed_settings_warning(spec: &ServiceSpec, before: &ServiceSpec) -> Option<String> {
+    if !spec.labels.contains_key(STACK_LABEL) {
+        return None;
+    }
+    let removed: Vec<&str> = before
+        .labels
+        .iter()
+        .filter(|(label, value)| !value.is_empty() && !spec.labels.contains_key(*label))
+        .filter_map(|(label, _)| label.strip_prefix(SETTING_PREFIX))
+        .filter(|setting| *setting != STOPPED_REPLICAS)
+        .collect();
+    if removed.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "service {}: this update removes the settings {}. To keep them, put them under x-skep in the compose file and \
+         deploy again.",
+        spec.name,
+        removed.join(", ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(labels: &[&str]) -> ServiceSpec {
+        let labels = labels.iter().map(|label| ((*label).to_owned(), "x".to_owned())).collect();
+        ServiceSpec { name: "shop_db".into(), labels, ..ServiceSpec::default() }
+    }
+
+    #[test]
+    fn only_settings_that_a_service_of_a_stack_loses_are_named() {
+        let before =
+            spec(&[STACK_LABEL, "skep.backup", "skep.backup-to", "skep.https", "skep.stopped-replicas", "team"]);
+        let warning = removed_settings_warning(&spec(&[STACK_LABEL, "skep.https"]), &before).unwrap();
+        assert!(
+            warning.starts_with("service shop_db: this update removes the settings backup, backup-to. "),
+            "{warning}"
+        );
+        assert_eq!(removed_settings_warning(&before, &before), None);
+        assert_eq!(removed_settings_warning(&spec(&[]), &spec(&["skep.backup"])), None);
+    }
+}
