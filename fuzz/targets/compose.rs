@@ -30,7 +30,7 @@ fuzz_target!(|texts: (&str, &str)| {
     let files = Memory { compose, dotenv };
     let request = |local| Request {
         inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
-        folder: "/p".into(),
+        directory: "/p".into(),
         environment: BTreeMap::from([("A".to_owned(), "a".repeat(1000))]),
         profiles: vec![],
         interpolate: true,

@@ -25,7 +25,7 @@ const VARIABLES_BYTES_MAX: usize = 1 << 20;
 pub struct Request {
     pub inputs: Vec<Input>,
     /// The base of relative paths: the absolute directory of the first file.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     pub environment: BTreeMap<String, String>,
     /// Enabled profiles. A stack also enables those in `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
@@ -72,7 +72,7 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
         documents: BTreeMap::new(),
     };
     let given = request.local.as_ref().map(|local| local.variables.as_slice()).unwrap_or_default();
-    let beside = [request.folder.join(".env")];
+    let beside = [request.directory.join(".env")];
     let variables = if given.is_empty() { &beside } else { given };
     let mut environment = loader.load_environment(&request.environment, variables, !given.is_empty())?;
     let mut texts = Vec::new();
@@ -84,13 +84,18 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
     }
     let mut name = String::new();
     if let Some(local) = &request.local {
-        name =
-            naming::choose_project_name(local.name.as_deref(), &request.inputs, &texts, &environment, &request.folder)?;
+        name = naming::choose_project_name(
+            local.name.as_deref(),
+            &request.inputs,
+            &texts,
+            &environment,
+            &request.directory,
+        )?;
         environment.insert(naming::VARIABLE.into(), name.clone());
     }
     let mut root: Option<Node> = None;
     for (input, text) in request.inputs.iter().zip(&texts) {
-        let scope = LoadScope { folder: &request.folder, environment: &environment };
+        let scope = LoadScope { directory: &request.directory, environment: &environment };
         let node = loader.file(&input.path, text, &scope, &mut Vec::new())?;
         root = Some(match root {
             Some(base) => merge(base, node)?,
@@ -110,7 +115,7 @@ fn finalize_project(project: &mut Project, name: String, request: &Request, file
     if let Some(local) = &request.local {
         project.make_local(LocalContext {
             name,
-            folder: request.folder.clone(),
+            directory: request.directory.clone(),
             unchecked: local.unchecked,
             interpolated: request.interpolate,
         });
@@ -137,7 +142,7 @@ fn finalize_project(project: &mut Project, name: String, request: &Request, file
 }
 
 struct LoadScope<'a> {
-    folder: &'a Path,
+    directory: &'a Path,
     environment: &'a BTreeMap<String, String>,
 }
 
@@ -191,7 +196,7 @@ impl Loader<'_> {
     fn document(&mut self, path: &Path, text: &str, scope: &LoadScope<'_>) -> Result<Node> {
         let shown = path.to_string_lossy();
         let home = self.home.clone();
-        let mut around = RewriteContext::new(scope.folder, home.as_deref(), self.purpose);
+        let mut around = RewriteContext::new(scope.directory, home.as_deref(), self.purpose);
         around.ports = self.ports.into();
         around.interpolated = self.interpolate;
         around.keep_paths = self.keep_paths;
@@ -220,8 +225,8 @@ impl Loader<'_> {
             return Ok(known.clone());
         }
         let text = self.read(path, FILE_BYTES_MAX)?;
-        let folder = path.parent().unwrap_or_else(|| Path::new("/"));
-        let node = self.document(path, &text, &LoadScope { folder, environment })?;
+        let directory = path.parent().unwrap_or_else(|| Path::new("/"));
+        let node = self.document(path, &text, &LoadScope { directory, environment })?;
         self.documents.insert(path.to_owned(), node.clone());
         Ok(node)
     }
@@ -235,21 +240,21 @@ impl Loader<'_> {
         };
         let paths = if item.is_scalar() { vec![item.as_text().unwrap_or_default()] } else { words("path") };
         let home = self.home.clone();
-        let base = RewriteContext::new(scope.folder, home.as_deref(), self.purpose);
+        let base = RewriteContext::new(scope.directory, home.as_deref(), self.purpose);
         let absolute = |path: &String| PathBuf::from(resolve_path(&base, path));
         let paths: Vec<PathBuf> = paths.iter().map(absolute).collect();
         let Some(first) = paths.first().filter(|path| !path.as_os_str().is_empty()) else {
             return Err(item.error_here("include needs a path"));
         };
-        let folder = match item.text_of("project_directory").as_str() {
+        let directory = match item.text_of("project_directory").as_str() {
             "" => first.parent().unwrap_or_else(|| Path::new("/")).to_owned(),
             given => resolve_path(&base, given).into(),
         };
         let named: Vec<PathBuf> = words("env_file").iter().map(absolute).collect();
         let required = !named.is_empty();
-        let variables = if required { named } else { vec![folder.join(".env")] };
+        let variables = if required { named } else { vec![directory.join(".env")] };
         let environment = self.load_environment(scope.environment, &variables, required)?;
-        let scope = LoadScope { folder: &folder, environment: &environment };
+        let scope = LoadScope { directory: &directory, environment: &environment };
         let mut whole: Option<Node> = None;
         for path in &paths {
             let text = self.read(path, FILE_BYTES_MAX)?;
@@ -261,7 +266,7 @@ impl Loader<'_> {
         }
         let mut included = whole.ok_or_else(|| item.error_here("include needs a path"))?;
         remove_resets(&mut included);
-        set_default_build_contexts(&mut included, &folder)?;
+        set_default_build_contexts(&mut included, &directory)?;
         if let Some(map) = included.map_mut() {
             map.retain(|section, _| !section.starts_with("x-") && !matches!(section.as_str(), "version" | "name"));
         }

@@ -152,11 +152,11 @@ fn port_identity(node: &Node) -> String {
     format!("{address}:{}:{}/{protocol}", part("published", ""), part("target", ""))
 }
 
-/// Returns the mount path of a secret or config. A relative name is resolved against `folder`.
-fn file_identity(node: &Node, folder: &str) -> String {
+/// Returns the mount path of a secret or config. A relative name is resolved against `directory`.
+fn file_identity(node: &Node, directory: &str) -> String {
     let target = node.text_of("target");
     let name = if target.is_empty() { node.text_of("source") } else { target };
-    normalize_path(&if name.starts_with('/') { name } else { format!("{folder}/{name}") })
+    normalize_path(&if name.starts_with('/') { name } else { format!("{directory}/{name}") })
 }
 
 fn normalize_path(path: &str) -> String {

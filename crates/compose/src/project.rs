@@ -48,7 +48,7 @@ pub struct Project {
 /// A local project's name, base directory and loading options.
 pub(crate) struct LocalContext {
     pub(crate) name: String,
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     /// Whether references to undefined objects are accepted.
     pub(crate) unchecked: bool,
     /// Whether variables have been substituted.
@@ -125,8 +125,8 @@ impl Project {
         self.left_out.iter().map(String::as_str)
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        self.local.as_ref().map_or_else(|| Path::new("/"), |local| local.folder.as_path())
+    pub(crate) fn directory(&self) -> &Path {
+        self.local.as_ref().map_or_else(|| Path::new("/"), |local| local.directory.as_path())
     }
 
     pub(crate) fn root(&self) -> &Node {

@@ -1,5 +1,6 @@
 use super::*;
 use skep_model::container::{EndpointInfo, Health, MountPoint as ModelMountPoint};
+use std::collections::BTreeMap;
 
 const NOW: Timestamp = Timestamp(1_500_000_100_000_000_000);
 

@@ -78,6 +78,10 @@ impl Body {
 
 wrapper!(SecretOrConfig(shared::SecretOrConfig));
 
+fn templating_driver(driver: &str) -> Option<Driver> {
+    (!driver.is_empty()).then(|| Driver { name: driver.to_owned(), ..Driver::default() })
+}
+
 impl SecretOrConfig {
     pub(crate) fn of_secret(secret: &ModelSecret) -> Self {
         let spec = SecretOrConfigSpec {

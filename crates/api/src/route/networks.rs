@@ -172,7 +172,7 @@ pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply
             _ => backend.engine.network_remove(&network.id).await,
         };
         if removed.is_ok() {
-            deleted.push(network.name);
+            deleted.push(network.name.clone());
         }
     }
     ok(&json!({ "NetworksDeleted": crate::json::list_or_null(deleted) }))

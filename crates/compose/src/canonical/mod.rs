@@ -21,7 +21,7 @@ const PORTS_MAX: usize = 100_000;
 /// The context for canonicalizing one file: the base directory for relative paths, the home directory for `~`, and
 /// options.
 pub(crate) struct RewriteContext<'a> {
-    pub(crate) folder: &'a Path,
+    pub(crate) directory: &'a Path,
     pub(crate) home: Option<&'a str>,
     /// The number of ports seen so far, counting each port of a range.
     pub(crate) ports: Cell<usize>,
@@ -36,9 +36,9 @@ pub(crate) struct RewriteContext<'a> {
 }
 
 impl<'a> RewriteContext<'a> {
-    pub(crate) fn new(folder: &'a Path, home: Option<&'a str>, purpose: DeploymentKind) -> Self {
+    pub(crate) fn new(directory: &'a Path, home: Option<&'a str>, purpose: DeploymentKind) -> Self {
         let lenient = purpose == DeploymentKind::Local;
-        Self { folder, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
+        Self { directory, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
     }
 
     /// Whether a short form still contains uninterpolated variables, so that it cannot be parsed.
@@ -244,10 +244,10 @@ fn resolve_volume_device(options: &mut Node, base: &RewriteContext<'_>) -> Resul
 }
 
 /// Sets the context of each build that has none to the file's directory.
-pub(crate) fn set_default_build_contexts(root: &mut Node, folder: &Path) -> Result<()> {
+pub(crate) fn set_default_build_contexts(root: &mut Node, directory: &Path) -> Result<()> {
     for_each_in_section(root, "services", |_, service| {
         if let Some(build) = child_mut(service, "build").filter(|build| build.get("context").is_none()) {
-            set_key(build, "context", Value::Text(folder.to_string_lossy().into_owned()));
+            set_key(build, "context", Value::Text(directory.to_string_lossy().into_owned()));
         }
         Ok(())
     })
@@ -317,8 +317,8 @@ fn rewrite_build(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
     for (_, entry) in named.into_iter().flatten() {
         let is_directory =
             |text: &String| !text.contains("://") && !text.starts_with("service:") && !is_remote_context(text);
-        if let Some(folder) = entry.node.as_text().filter(is_directory) {
-            entry.node.value = Value::Text(base.path(&folder));
+        if let Some(directory) = entry.node.as_text().filter(is_directory) {
+            entry.node.value = Value::Text(base.path(&directory));
         }
     }
     Ok(long.value)
@@ -401,7 +401,7 @@ pub(crate) fn resolve_path(base: &RewriteContext<'_>, path: &str) -> String {
         _ => path.to_owned(),
     };
     let mut clean = PathBuf::new();
-    for part in base.folder.join(expanded).components() {
+    for part in base.directory.join(expanded).components() {
         match part {
             Component::CurDir => {}
             Component::ParentDir if matches!(clean.components().next_back(), Some(Component::Normal(_))) => {

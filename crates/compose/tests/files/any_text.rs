@@ -18,7 +18,7 @@ fn read(text: &str, dotenv: &str) -> Option<String> {
     let files = Memory::new(&[("/p/.env", dotenv), ("/p/f.yml", text)]);
     let request = |local, interpolate| Request {
         inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
-        folder: "/p".into(),
+        directory: "/p".into(),
         environment: BTreeMap::from([("A".to_owned(), "a".repeat(1000)), ("E".to_owned(), String::new())]),
         profiles: vec![],
         interpolate,
@@ -157,7 +157,7 @@ proptest! {
             let files = Memory::new(&[("/p/f.yml", text)]);
             let request = Request {
                 inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
-                folder: "/p".into(),
+                directory: "/p".into(),
                 environment: BTreeMap::new(),
                 profiles: vec![],
                 interpolate: true,

@@ -30,7 +30,7 @@ impl Files for Memory {
 pub(crate) fn project(files: &[(&str, &str)], inputs: &[&str], environment: &[(&str, &str)]) -> Result<Project, Error> {
     let request = Request {
         inputs: inputs.iter().map(|path| Input { path: path.into(), text: None }).collect(),
-        folder: "/p".into(),
+        directory: "/p".into(),
         environment: environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
         profiles: vec![],
         interpolate: true,

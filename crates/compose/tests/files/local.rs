@@ -17,7 +17,7 @@ fn requested(
 ) -> Result<Project, Error> {
     let request = Request {
         inputs: vec![Input { path: "/srv/shop/compose.yaml".into(), text: None }],
-        folder: "/srv/shop".into(),
+        directory: "/srv/shop".into(),
         environment: [("TOKEN".to_owned(), "t0ken".to_owned())].into(),
         profiles: profiles.iter().map(|word| (*word).to_owned()).collect(),
         interpolate,

@@ -25,7 +25,7 @@ fn one_service_that_makes_no_sense_stops_itself_alone() {
         ("{image: x, secrets: [s]}", "secrets: {s: {external: true}}", "unsupported external secret s: only a swarm"),
         ("{image: x, secrets: [s]}", "secrets: {s: {environment: NOWHERE}}", "variable NOWHERE is not set"),
         ("{image: x, pid: 'service:c'}", "", "undefined service \"c\""),
-        ("{image: x, depends_on: [c]}", "", "undefined service \"c\": define it, or take it out"),
+        ("{image: x, depends_on: [c]}", "", "undefined service \"c\": define it, or remove it"),
         ("{image: x, depends_on: [off]}", "  off: {image: z, profiles: [p]}", "none of its profiles is enabled"),
         ("{image: x, depends_on: {b: {condition: ready}}}", "", "condition \"ready\" is not known"),
         ("{image: x, restart: sometimes}", "", "unknown restart policy: sometimes: use no, always"),
@@ -86,7 +86,7 @@ fn what_makes_a_whole_file_unreadable_stops_all() {
         ("services: [", "/srv/shop/compose.yaml:1:11"),
         ("- a", "must be a mapping"),
         ("services: {a: {image: '${'}}", "invalid interpolation format"),
-        ("services: {a: {image: x, depends_on: [b]}, b: {image: x, links: [a]}}", "in a circle: a -> b -> a"),
+        ("services: {a: {image: x, depends_on: [b]}, b: {image: x, links: [a]}}", "forms a cycle: a -> b -> a"),
         ("services: {a: {image: x, imgae: y}}", "did you mean \"image\""),
     ] {
         let files = [("/srv/shop/compose.yaml", text)];

@@ -30,7 +30,7 @@ fn later_files_win() {
 fn standard_input_is_a_file_too() {
     let request = Request {
         inputs: vec![Input { path: "-".into(), text: Some("services: {w: {imag: x}}".into()) }],
-        folder: "/p".into(),
+        directory: "/p".into(),
         environment: Default::default(),
         profiles: vec![],
         interpolate: true,
@@ -128,7 +128,7 @@ fn a_text_in_utf_16_is_read() {
         let files = Memory::of_bytes("/p/f.yml", bytes);
         let request = Request {
             inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
-            folder: "/p".into(),
+            directory: "/p".into(),
             environment: Default::default(),
             profiles: vec![],
             interpolate: true,
@@ -177,7 +177,7 @@ fn profiles_choose_services() {
         let files = Memory::new(&[("/p/f.yml", text), ("/p/.env", variables)]);
         let request = Request {
             inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
-            folder: "/p".into(),
+            directory: "/p".into(),
             environment: Default::default(),
             profiles: profiles.iter().map(|p| (*p).to_owned()).collect(),
             interpolate: true,
@@ -210,7 +210,7 @@ fn short_forms_with_variables_stay_where_those_are_not_replaced() {
     ];
     let request = Request {
         inputs: files.iter().map(|(path, _)| Input { path: path.into(), text: None }).collect(),
-        folder: "/p".into(),
+        directory: "/p".into(),
         environment: Default::default(),
         profiles: vec![],
         interpolate: false,

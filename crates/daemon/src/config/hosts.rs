@@ -142,7 +142,7 @@ mod tests {
         ] {
             assert_eq!(parse_line(&format!("-H {host}")).unwrap().0, [expect], "{host}");
         }
-        refused("-H tcp://127.0.0.1:x", "x is no port");
+        refused("-H tcp://127.0.0.1:x", "x is not a port");
         refused("-H npipe:////./pipe/x", "only unix://, tcp:// and fd://");
         refused("-H /run/x.sock", "want unix://PATH");
     }

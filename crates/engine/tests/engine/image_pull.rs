@@ -297,7 +297,7 @@ async fn wrong_content_from_a_registry_is_reported_and_nothing_is_stored() {
     let list = "application/vnd.oci.image.index.v1+json";
     let typed = r#"{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json"}"#;
     let said = pull_tampered(move |_, _| with(respond(200, typed), "Content-Type", list)).await;
-    assert!(said.contains("it calls itself application/vnd.oci.image.manifest.v1+json"), "{said}");
+    assert!(said.contains("the manifest's mediaType is application/vnd.oci.image.manifest.v1+json"), "{said}");
     let said = pull_tampered(|_, _| respond(200, "{\"schemaVersion\":2,")).await;
     assert!(!said.is_empty());
 }

@@ -56,22 +56,12 @@ pub(crate) enum Outcome {
     Rejected(Rejection),
 }
 
-impl std::fmt::Display for Outcome {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing => f.write_str("no command"),
             Self::Applied(applied) if applied.duplicate => f.write_str("already applied"),
             Self::Applied(applied) => write!(f, "{} changed, {} dropped", applied.changed.len(), applied.dropped.len()),
-            Self::Rejected(rejection) => write!(f, "rejected: {rejection}"),
-        }
-    }
-}
-
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Nothing => f.write_str("nothing"),
-            Self::Applied(applied) => write!(f, "{} changed", applied.changed.len()),
             Self::Rejected(rejection) => write!(f, "rejected: {rejection}"),
         }
     }

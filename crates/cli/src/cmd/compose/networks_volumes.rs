@@ -153,7 +153,7 @@ async fn keep_protected_objects(
     }
     let ours: BTreeSet<&String> =
         seen.iter().filter(|one| !one.one_off && chosen.contains(&one.service)).map(|one| &one.id).collect();
-    let rows = context.client.get(&format!("/containers/json{}", query(&[("all", "1")]))).await?;
+    let rows: Vec<_> = context.client.get_as(&format!("/containers/json{}", query(&[("all", "1")]))).await?;
     let others: Vec<ProjectContainer> =
         super::observed_state::parse_list(&rows).into_iter().filter(|one| !ours.contains(&one.id)).collect();
     let users = |uses: &dyn Fn(&ProjectContainer) -> bool| {

@@ -55,7 +55,7 @@ pub struct Build {
 pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<Option<Build>> {
     let Some(node) = service.get("build") else { return Ok(None) };
     let given = node.text_of("context");
-    let context = if given.is_empty() { project.folder().to_string_lossy().into_owned() } else { given };
+    let context = if given.is_empty() { project.directory().to_string_lossy().into_owned() } else { given };
     let inline = node.get("dockerfile_inline").and_then(Node::as_text);
     let dockerfile = node.text_of("dockerfile");
     if inline.is_some() && !dockerfile.is_empty() {

@@ -65,7 +65,7 @@ pub(super) fn create_body(
         "OpenStdin": node.flag("stdin_open")?,
         "StopSignal": node.text_of("stop_signal"),
         "ExposedPorts": exposed,
-        "HostConfig": host::host_config(node, network_mode, ports, mounts, project.folder(), files)?,
+        "HostConfig": host::host_config(node, network_mode, ports, mounts, project.directory(), files)?,
         "NetworkingConfig": {"EndpointsConfig": endpoints},
     });
     // An empty list resets the image's value.
@@ -123,7 +123,7 @@ pub(super) fn files_to_copy(project: &Project, node: &Node) -> Result<Vec<Placed
                 continue;
             }
             placed.push(PlacedFile {
-                path: mounts::target(reference, &source, mounts::folder(section)),
+                path: mounts::target(reference, &source, mounts::directory(section)),
                 user: reference.get("uid").map_or(Ok(0), Node::as_count)?,
                 group: reference.get("gid").map_or(Ok(0), Node::as_count)?,
                 mode: reference.get("mode").map_or(Ok(MODE_DEFAULT), units::file_mode)?,

@@ -51,7 +51,7 @@ pub(super) fn host_config(
     network_mode: String,
     ports: Ports,
     mounts: Mounts,
-    folder: &Path,
+    directory: &Path,
     files: &dyn Files,
 ) -> Result<Json> {
     let links: Vec<String> = string_list(node.get("links"));
@@ -71,7 +71,7 @@ pub(super) fn host_config(
         "DnsOptions": string_list(node.get("dns_opt")),
         "DnsSearch": string_list(node.get("dns_search")),
         "ExtraHosts": string_list(node.get("extra_hosts")),
-        "SecurityOpt": security_options(node, folder, files)?,
+        "SecurityOpt": security_options(node, directory, files)?,
         "Sysctls": texts(node.get("sysctls")),
         "Ulimits": ulimits(node)?,
         "PidMode": node.text_of("pid"),
@@ -205,12 +205,12 @@ fn convert_restart_policy(node: &Node) -> Result<Json> {
 
 /// Converts `security_opt`. A seccomp profile is read and sent inline, because the daemon may not have access to local
 /// files.
-fn security_options(node: &Node, folder: &Path, files: &dyn Files) -> Result<Vec<String>> {
+fn security_options(node: &Node, directory: &Path, files: &dyn Files) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for option in string_list(node.get("security_opt")) {
         all.push(match option.split_once(['=', ':']) {
             Some(("seccomp", path)) if path != "unconfined" && path != "builtin" => {
-                let profile = read_text(files, &folder.join(path), PROFILE_BYTES_MAX);
+                let profile = read_text(files, &directory.join(path), PROFILE_BYTES_MAX);
                 format!("seccomp={}", profile.map_err(|error| node.error_here(&format!("seccomp profile: {error}")))?)
             }
             // The daemon only accepts the newer `name=value` form.

@@ -60,9 +60,9 @@ pub(super) fn convert(project: &Project, service: &Node) -> Result<Mounts> {
     for node in service.get("volumes").map_or(&[][..], Node::items) {
         add_mount(project, node, &mut all)?;
     }
-    for (section, folder) in [("secrets", SECRETS), ("configs", "")] {
+    for (section, directory) in [("secrets", SECRETS), ("configs", "")] {
         for node in service.get(section).map_or(&[][..], Node::items) {
-            if let Some(mount) = file_bind_mount(project, section, folder, node)? {
+            if let Some(mount) = file_bind_mount(project, section, directory, node)? {
                 all.mounts.push(mount);
             }
         }
@@ -168,7 +168,7 @@ fn mount_json(kind: &str, source: &str, target: &str, read_only: bool, field: &s
 }
 
 /// Returns the bind mount for a file-based secret or config. Returns `None` for the others, which are copied in later.
-fn file_bind_mount(project: &Project, section: &str, folder: &str, node: &Node) -> Result<Option<Json>> {
+fn file_bind_mount(project: &Project, section: &str, directory: &str, node: &Node) -> Result<Option<Json>> {
     let (source, Some(defined)) = find_definition(project, section, node)? else { return Ok(None) };
     if defined.flag("external")? {
         let word = section.trim_end_matches('s');
@@ -180,7 +180,7 @@ fn file_bind_mount(project: &Project, section: &str, folder: &str, node: &Node) 
         return Ok(None);
     }
     let options = json!({"CreateMountpoint": false});
-    Ok(Some(mount_json("bind", &path, &target(node, &source, folder), true, "BindOptions", options)))
+    Ok(Some(mount_json("bind", &path, &target(node, &source, directory), true, "BindOptions", options)))
 }
 
 /// Looks up the definition that a reference names.
@@ -197,14 +197,14 @@ pub(super) fn find_definition<'p>(
     Ok((source, defined))
 }
 
-/// Returns the container path of a secret or config. Relative targets are placed under `folder`.
-pub(super) fn target(node: &Node, source: &str, folder: &str) -> String {
+/// Returns the container path of a secret or config. Relative targets are placed under `directory`.
+pub(super) fn target(node: &Node, source: &str, directory: &str) -> String {
     let given = node.text_of("target");
     let name = if given.is_empty() { source } else { &given };
-    if name.starts_with('/') { name.to_owned() } else { format!("{folder}/{name}") }
+    if name.starts_with('/') { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
 /// Returns the default container directory for secrets or configs.
-pub(super) fn folder(section: &str) -> &'static str {
+pub(super) fn directory(section: &str) -> &'static str {
     if section == "secrets" { SECRETS } else { "" }
 }

@@ -75,8 +75,8 @@ impl Project {
         }
         let build = map.get_mut("build").and_then(|build| build.node.map_mut());
         if let Some(build) = build {
-            let folder = self.folder().to_string_lossy().into_owned();
-            build.entry("context".into()).or_insert_with(|| entry(Value::Text(folder)));
+            let directory = self.directory().to_string_lossy().into_owned();
+            build.entry("context".into()).or_insert_with(|| entry(Value::Text(directory)));
             if !build.contains_key("dockerfile_inline") {
                 build.entry("dockerfile".into()).or_insert_with(|| entry(Value::Text("Dockerfile".into())));
             }
