@@ -111,7 +111,7 @@ pub(crate) struct Build {
     /// Store the image in the daemon (the default without --output)
     #[arg(long, conflicts_with = "output")]
     pub(crate) load: bool,
-    /// Named context for FROM and --from (NAME=FOLDER, NAME=docker-image://IMAGE or NAME=ADDRESS; repeatable)
+    /// Named context for FROM and --from (NAME=DIR, NAME=docker-image://IMAGE or NAME=ADDRESS; repeatable)
     #[arg(long)]
     pub(crate) build_context: Vec<String>,
     #[command(flatten)]

@@ -49,7 +49,7 @@ pub(crate) struct Skep {
     #[arg(short, long)]
     pub(crate) context: Option<String>,
     /// Client configuration directory (default: ~/.docker)
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     pub(crate) config: Option<std::path::PathBuf>,
     #[command(flatten)]
     pub(crate) tls: TlsFlags,

@@ -49,7 +49,7 @@ pub(crate) struct ExtensionFlags {
     /// Back up the service's volumes on this schedule
     #[arg(long)]
     backup: Option<String>,
-    /// Backup destination: a directory on the volumes' node, or https://HOST/BUCKET[/FOLDER]
+    /// Backup destination: a directory on the volumes' node, or https://HOST/BUCKET[/DIRECTORY]
     #[arg(long)]
     backup_to: Option<String>,
     /// Number of backups to keep per volume (default 7)

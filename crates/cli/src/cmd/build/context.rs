@@ -97,7 +97,7 @@ fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>,
     for (number, text) in given.iter().enumerate() {
         let (name, value) = text
             .split_once('=')
-            .with_context(|| format!("--build-context {text}: give NAME=FOLDER, or an address or image"))?;
+            .with_context(|| format!("--build-context {text}: give NAME=DIR, or an address or image"))?;
         if value.contains("://") || is_remote_context(value) {
             named.insert(name.to_owned(), value.into());
             continue;

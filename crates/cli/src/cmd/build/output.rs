@@ -24,7 +24,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Parses `FOLDER`, `-` or `type=TYPE,dest=PATH`. Returns `None` if the result is to be stored as an image in the
+    /// Parses `DIR`, `-` or `type=TYPE,dest=PATH`. Returns `None` if the result is to be stored as an image in the
     /// daemon, which is the default.
     pub(super) fn parse(text: &str) -> anyhow::Result<Option<Self>> {
         let output = |form, to: &str| Ok(Some(Self { form, to: to.to_owned() }));
@@ -49,7 +49,7 @@ impl Output {
             ("docker" | "oci", Some(to)) => output(OutputFormat::Image, to),
             ("oci", None) => output(OutputFormat::Image, "-"),
             ("docker" | "image", None) => Ok(None),
-            ("local", None) => Err(anyhow!("--output {text}: dest=FOLDER is needed")),
+            ("local", None) => Err(anyhow!("--output {text}: dest=DIR is needed")),
             _ => Err(anyhow!("--output {text}: the types are local, tar, docker and oci")),
         }
     }
@@ -103,7 +103,7 @@ mod tests {
         check("type=oci,dest=x.tar", OutputFormat::Image, "x.tar");
         assert_eq!(Output::parse("type=docker").unwrap(), None);
         for (text, expect) in
-            [("type=local", "dest=FOLDER"), ("type=registry", "the types are"), ("type=tar,push=true", "push=true")]
+            [("type=local", "dest=DIR"), ("type=registry", "the types are"), ("type=tar,push=true", "push=true")]
         {
             assert!(Output::parse(text).unwrap_err().to_string().contains(expect), "{text}");
         }

@@ -31,7 +31,7 @@ pub(crate) struct Files {
     #[arg(short, long, value_name = "NAME")]
     pub(crate) project_name: Option<String>,
     /// Base directory for relative paths (default: that of the first compose file)
-    #[arg(long, visible_alias = "workdir", value_name = "FOLDER")]
+    #[arg(long, visible_alias = "workdir", value_name = "DIR")]
     pub(crate) project_directory: Option<String>,
     /// Enable the services of this profile (repeatable; also COMPOSE_PROFILES)
     #[arg(long)]
