@@ -48,7 +48,12 @@ fn a_job_runs_at_its_times_and_not_when_it_is_made_or_changed() {
     assert_eq!(after(&mut world, 10, &id), [Failed, Complete]);
     world.update(&id, |spec| spec.task.force_update += 1);
     assert_eq!(after(&mut world, 0, &id), [Failed, Complete, Running]);
-    assert!(edit::run_job(&world.store, &id, world.now).unwrap_err().message.contains("run 3 of service job goes on"));
+    assert!(
+        edit::run_job(&world.store, &id, world.now)
+            .unwrap_err()
+            .message
+            .contains("run 3 of service job is in progress")
+    );
 }
 
 #[test]
