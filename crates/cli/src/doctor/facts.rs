@@ -112,11 +112,12 @@ pub(super) fn collect_facts(
     })
 }
 
-/// Reads a file as text. Returns an empty string if it is unreadable, which the checks treat as missing.
+/// Reads a file as text, replacing bytes that are not UTF-8, as a mount's path may have. Returns an empty string if the
+/// file is unreadable, which the checks treat as missing.
 fn read_or_empty(path: &Path) -> String {
-    let mut text = String::new();
-    let read = fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
-    if read.is_ok() { text } else { String::new() }
+    let mut bytes = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    if read.is_ok() { String::from_utf8_lossy(&bytes).into_owned() } else { String::new() }
 }
 
 fn read_kernel_info(root: &Path) -> Kernel {
@@ -231,6 +232,13 @@ mod tests {
     use super::*;
 
     const HYBRID: &str = "25 1 8:1 / / rw - ext4 /dev/sda rw\n30 25 0:1 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n31 25 0:2 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n40 25 0:3 / /var/lib rw - xfs /dev/sdb rw\n";
+
+    #[test]
+    fn a_mount_path_that_is_not_utf8_hides_no_other_mount() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, [b"50 25 0:4 / /caf\xe9 rw - tmpfs tmpfs rw\n", HYBRID.as_bytes()].concat()).unwrap();
+        assert_eq!(detect_cgroups(&read_or_empty(file.path())), Cgroups::Hybrid);
+    }
 
     #[test]
     fn mounts_show_cgroups_and_file_systems() {

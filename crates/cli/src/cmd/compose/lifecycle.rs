@@ -123,7 +123,10 @@ pub(super) async fn wait(context: &Context<'_>, flags: &Wait) -> Outcome {
         Box::pin(async move {
             let response: WaitResponse =
                 context.client.post_as(&format!("/containers/{}/wait", one.id), Value::Null).await?;
-            Ok::<_, Failure>((one.name.clone(), response.status_code.unwrap_or(0)))
+            let code = response
+                .status_code
+                .ok_or_else(|| anyhow!("the daemon did not report the exit code of {}", one.name))?;
+            Ok::<_, Failure>((one.name.clone(), code))
         })
     });
     let (name, code) = select_all(waits).await.0?;
