@@ -1,4 +1,4 @@
-//! Compresses the console's files, and lists them for `src/files.rs`.
+//! Compresses the console's static files, and generates the list that embeds them in the binary.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;

@@ -205,7 +205,7 @@ wire! {
     /// An entry of `GET /containers/NAME/changes`.
     pub FileChange {
         path: String,
-        /// 0 for changed, 1 for added and 2 for deleted.
+        /// The kind of change: 0 for modified, 1 for added and 2 for deleted.
         kind: u8,
     }
 }

@@ -1,4 +1,4 @@
-//! Images.
+//! The API's JSON types for images.
 
 use crate::{is_default, wire};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ wire! {
 }
 
 wire! {
-    /// One step of removing an image.
+    /// An entry in the response to removing an image: a tag that was removed or an ID that was deleted.
     pub Removal {
         #[serde(skip_serializing_if = "is_default")]
         untagged: Option<String>,
@@ -71,11 +71,11 @@ wire! {
 }
 
 wire! {
-    /// Response of `GET /skep/images/pin`: the node-built image that a tag resolves to.
+    /// Response of `GET /skep/images/pin`: the image that a tag refers to, if that image was built on a swarm node.
     pub BuiltImage {
         #[serde(rename = "ImageID")]
         image_id: Option<String>,
-        /// Set if a worker built the image.
+        /// The worker node that built the image, if it was built on a worker.
         worker: Option<String>,
     }
 }

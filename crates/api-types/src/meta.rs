@@ -19,7 +19,8 @@ wire! {
 }
 
 wire! {
-    /// The ID of a swarm object, as returned when it is created. It can also be read from the whole object.
+    /// The response to creating a swarm object, which holds only its ID. The JSON of a whole object also deserializes
+    /// into this type.
     pub ObjectId {
         #[serde(rename = "ID")]
         id: String,

@@ -12,7 +12,7 @@ wire! {
         created: String,
         scope: String,
         driver: String,
-        /// Absent before API 1.47, where IPv4 is always enabled.
+        /// Whether the network has IPv4. Absent before API 1.47, where IPv4 is always enabled.
         #[serde(rename = "EnableIPv4")]
         enable_ipv4: Option<bool>,
         #[serde(rename = "EnableIPv6")]

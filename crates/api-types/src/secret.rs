@@ -18,7 +18,7 @@ wire! {
         /// A config's data in base64. A secret's data is never returned.
         #[serde(skip_serializing_if = "is_default")]
         data: Option<String>,
-        /// The external store of a secret. Only Docker has them.
+        /// The driver that stores a secret externally. Only Docker daemons support such drivers.
         #[serde(skip_serializing_if = "is_default")]
         driver: Option<Driver>,
         #[serde(skip_serializing_if = "is_default")]

@@ -143,7 +143,7 @@ wire! {
         remote_managers: Option<Vec<Peer>>,
         #[serde(skip_serializing_if = "is_default")]
         nodes: usize,
-        /// The swarm's feature level. This field is a skep extension.
+        /// The major and minor skep version of the swarm's oldest node. This field is a skep extension.
         #[serde(skip_serializing_if = "is_default")]
         feature_level: Option<String>,
         #[serde(skip_serializing_if = "is_default")]

@@ -4,7 +4,8 @@ use crate::wire;
 use std::collections::BTreeMap;
 
 wire! {
-    /// The paths on one node, or a list of `nodes`. Only the outermost object has the service's `id` and `name`.
+    /// The paths that a service's packets take on one node, or one nested trace per node in `nodes`. Only the outermost
+    /// object has the service's `id` and `name`.
     pub Trace {
         #[serde(rename = "ID")]
         id: String,
@@ -20,7 +21,7 @@ wire! {
 }
 
 wire! {
-    /// The path through a network or through a published port.
+    /// One path by which packets reach a service: through a network or through a published port.
     pub TracePath {
         name: String,
         namespace: String,
@@ -39,7 +40,7 @@ wire! {
 }
 
 wire! {
-    /// A backend of the service.
+    /// A task to which the service's traffic is load-balanced.
     pub TraceTask {
         #[serde(rename = "ID")]
         id: String,
@@ -54,7 +55,8 @@ wire! {
 }
 
 wire! {
-    /// How packets reach a task: `here` through `link`, or through a `tunnel` to `node`.
+    /// How packets reach a task. A local task (`here`) is reached through the interface `link`, and a remote task
+    /// through a `tunnel` to its `node`.
     pub Route {
         kind: String,
         link: String,

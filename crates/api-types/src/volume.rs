@@ -1,4 +1,4 @@
-//! Volumes, and the swarm's records of their copies.
+//! The API's JSON types for volumes, and for the copies of a named volume on different nodes.
 
 use crate::{is_default, wire};
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ wire! {
 wire! {
     /// What skep reports in a volume's `Status`.
     pub VolumeStatus {
-        /// When another copy of the volume became the current one.
+        /// The time since which this copy is outdated, because services use another node's copy of the volume.
         #[serde(skip_serializing_if = "is_default")]
         stale_since: Option<String>,
         /// The service slot that last used the volume.
@@ -52,17 +52,18 @@ wire! {
     /// An entry of `GET /skep/volumes`: one node's copy of a volume.
     pub VolumeCopy {
         name: String,
-        /// The ID of the swarm's record, if this copy has one.
+        /// The ID under which the managers track this copy of the volume, if they do.
         #[serde(rename = "ID")]
         record_id: Option<String>,
-        /// The copy's role, such as `current`, `stale` or `missing`.
+        /// The state of this copy, such as `current` (services use it), `stale` (they use another node's copy) or
+        /// `missing`.
         #[serde(rename = "Copy")]
         state: String,
         #[serde(rename = "NodeID")]
         node_id: String,
         /// The node's hostname.
         node: String,
-        /// Absent if the node is not in the swarm.
+        /// The state of the node that holds the copy. Absent if that node is not in the swarm.
         node_state: Option<String>,
         services: Vec<String>,
         last_user: String,
@@ -93,7 +94,7 @@ wire! {
         #[serde(rename = "ID")]
         id: String,
         volumes: Vec<String>,
-        /// Absent in version 0.3.
+        /// The ID of the target node. Daemons of version 0.3 do not send it.
         #[serde(rename = "ToNodeID")]
         to_node_id: Option<String>,
     }

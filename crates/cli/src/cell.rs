@@ -1,4 +1,4 @@
-//! JSON values as the text of a table cell or a message.
+//! Converts JSON values to plain text for table cells and messages.
 
 use serde_json::Value;
 

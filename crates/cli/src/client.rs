@@ -48,7 +48,7 @@ pub struct ApiError {
 pub struct Client {
     address: Address,
     host: String,
-    /// The daemon's name in messages.
+    /// The name by which error messages refer to the daemon.
     daemon: &'static str,
     /// The API minor version used in requests (`/v1.N`).
     revision: u32,
@@ -99,7 +99,7 @@ impl Client {
         Ok(Self { revision: latest.unwrap_or(API_VERSION_OLDEST).min(API_VERSION), ..oldest })
     }
 
-    /// The daemon's address as given.
+    /// Returns the daemon's address as the user gave it, without parsing.
     pub(crate) fn host(&self) -> &str {
         &self.host
     }

@@ -11,7 +11,8 @@ pub(crate) struct DetachKeys {
 }
 
 impl DetachKeys {
-    /// Uses the sequence from `--detach-keys`, else from `config.json`, else Docker's default.
+    /// Creates a detector for the key sequence `typed`, the value of `--detach-keys`. If that is empty, the sequence
+    /// comes from `config.json` or is Docker's default.
     ///
     /// # Errors
     /// `typed` is not a valid key sequence.

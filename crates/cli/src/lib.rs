@@ -38,7 +38,8 @@ use std::ffi::OsString;
 /// The failure of a subcommand: either a specific exit code or an error message.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// Exit with this code and print nothing more, as for a container's exit code in `run`, `exec` and `wait`.
+    /// Exit with this code without printing an error. `run`, `exec` and `wait` use this to pass on a container's exit
+    /// code.
     #[error("exit code {0}")]
     Code(i32),
     #[error("{0}")]

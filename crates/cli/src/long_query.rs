@@ -25,7 +25,8 @@ pub(crate) fn split_long_query(address: &str) -> (Cow<'_, str>, Option<String>) 
 pub(crate) struct LongQueryWriter<T> {
     inner: T,
     query: Option<String>,
-    /// The rewritten first write, the number of bytes sent so far, and its original length.
+    /// The state of the first write: its bytes with the real query string inserted, how many of them have been sent,
+    /// and its length before the insertion.
     first: Option<(Vec<u8>, usize, usize)>,
 }
 

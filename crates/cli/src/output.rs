@@ -1,6 +1,6 @@
 //! The CLI's stdout and stderr. If the reader closes the pipe (`skep ps | head -1`), the command exits silently, as if
-//! by SIGPIPE. The signal itself stays ignored, because it would also kill the command when the daemon responds and
-//! closes a connection.
+//! by SIGPIPE. The signal itself stays ignored, because otherwise a write to a connection that the daemon has closed
+//! would kill the command too.
 
 use crate::{Failure, Outcome};
 use std::fmt::Arguments;

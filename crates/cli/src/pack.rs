@@ -28,7 +28,7 @@ const CAPABILITY_XATTR: &str = "security.capability";
 /// The kernel's size limit for one extended attribute.
 const XATTR_BYTES_MAX: usize = 64 * 1024;
 
-/// A selection of files to send.
+/// The local files to pack into a tar archive for the daemon.
 #[derive(Debug, Default)]
 pub(crate) struct Pack {
     pub(crate) source: PathBuf,

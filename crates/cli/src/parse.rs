@@ -34,7 +34,7 @@ pub(crate) fn duration_ns(text: &str) -> Result<i64> {
     duration::parse_ns(text).ok_or_else(|| anyhow!("time: invalid duration \"{text}\""))
 }
 
-/// Tolerance for floating-point rounding.
+/// The floating-point rounding error that is tolerated when a CPU count is converted to billionths of a CPU.
 const NANO_CPUS_ERROR_MAX: f64 = 1e-3;
 
 /// Parses a CPU count such as `0.5` or `1/2` into billionths of a CPU.

@@ -17,7 +17,8 @@ impl Formats {
     }
 }
 
-/// Formats for a list that has none, where `raw` is printed as a literal template.
+/// The formats of a list command that has neither a raw format nor a `config.json` setting. `--format raw` then prints
+/// the literal word "raw".
 pub(crate) const NONE: Formats = Formats { raw: "raw", raw_quiet: "raw", setting: "" };
 
 pub(crate) const CONTAINERS: Formats = Formats {

@@ -29,8 +29,10 @@ pub(crate) struct WithJson<T> {
 }
 
 impl<T: DeserializeOwned + Default> WithJson<T> {
+    /// Decodes `json` and keeps the original next to the result.
+    ///
     /// # Errors
-    /// A field has another JSON type than expected.
+    /// A field has a different JSON type than expected.
     pub(crate) fn decode(json: Value) -> Outcome<Self> {
         Ok(Self { decoded: decode(&json)?, json })
     }

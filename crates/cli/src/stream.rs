@@ -175,10 +175,10 @@ pub(crate) fn body_reader(response: Response<Incoming>) -> impl AsyncBufRead + S
     tokio_util::io::StreamReader::new(data)
 }
 
-/// Calls `each` for every JSON line of a body.
+/// Calls `each` for every JSON line of a response body.
 ///
 /// # Errors
-/// The error of `each`, or a malformed line.
+/// A line is not valid JSON, or `each` fails.
 pub(crate) async fn for_each_json_line(
     response: Response<Incoming>,
     mut each: impl FnMut(Value) -> Outcome,

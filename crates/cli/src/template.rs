@@ -34,11 +34,11 @@ impl Format {
         fields.contains(field) || fields.contains(".")
     }
 
-    /// Renders an API object as the Docker client's Go type `kind`. If that fails, falls back to the raw JSON with its
-    /// field names.
+    /// Renders the template for an API object, using the field names of the Docker client's Go type `kind`. If that
+    /// fails, it tries again with the field names of the raw JSON.
     ///
     /// # Errors
-    /// The template uses a field that exists in neither.
+    /// The template uses a field that neither the Go type nor the JSON has.
     pub(crate) fn render(&self, kind: &str, object: &Value) -> Result<String> {
         let typed = self.template.render(&types::to_typed_value(kind, object));
         typed

@@ -100,8 +100,8 @@ struct Interpolator<'a> {
     variables: &'a BTreeMap<String, String>,
     /// Whether a `$` that does not start a reference is an error.
     strict: bool,
-    /// The number of enclosing default or alternative values that are not used. Missing variables inside them are not
-    /// reported.
+    /// The nesting depth inside default or alternative values that are being skipped, such as `$B` in `${A:-$B}` when
+    /// `A` is set. Missing variables are not reported while this is above zero.
     unused: usize,
     unset: BTreeSet<String>,
     used: BTreeSet<Variable>,

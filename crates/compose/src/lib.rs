@@ -1,15 +1,10 @@
-//! Compose files: text in, the API's objects out.
+//! Converts compose files to Docker API objects. The crate does no I/O: it reads files through [`Files`] and takes the
+//! environment as an argument.
 //!
-//! Pure: files come through [`Files`], the environment is an argument, nothing is sent
-//! anywhere. [`load`] reads, substitutes, checks and merges; [`Project::to_stack`] gives
-//! the objects of a stack, the same ones that `docker stack deploy` makes of the file;
-//! [`Project::to_local`] gives the containers, networks and volumes of one machine, as
-//! `docker compose` makes them.
-//!
-//! ```text
-//! text ─ yaml ─► tree ─ interpolate ─ schema ─ canonical ─► long forms ─ extends, include,
-//! merge ─► project ─ convert ─► networks, secrets, configs, services in start order
-//! ```
+//! [`load`] parses the YAML, interpolates variables, validates the schema, expands the short syntax, resolves `extends`
+//! and `include`, and merges the files into a project. [`Project::to_stack`] converts that to the networks, secrets,
+//! configs and services (in start order) that `docker stack deploy` would create. [`Project::to_local`] converts it to
+//! the containers, networks and volumes that `docker compose` would create on one host.
 
 mod canonical;
 mod coerce;

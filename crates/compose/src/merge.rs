@@ -120,7 +120,8 @@ pub(crate) fn first_duplicate<'n>(key: &str, items: &'n [Node]) -> Option<&'n No
     items.iter().find(|item| !seen.insert(identity(item)))
 }
 
-/// Returns the function that identifies the entries of a service's list.
+/// Returns the function that computes the identity of an entry in the service's list `key`, such as `ports`. Entries
+/// with the same identity are duplicates when lists are merged.
 fn identity(key: &str) -> fn(&Node) -> String {
     match key {
         "ports" => |node| identity_or_value(node, port_identity),
@@ -133,13 +134,15 @@ fn identity(key: &str) -> fn(&Node) -> String {
     }
 }
 
-/// Uses a node's whole value as its identity. A number equals its string form.
+/// Returns a list entry's whole value as the string by which duplicates are detected, so `80` and `"80"` are the same
+/// entry.
 fn whole(node: &Node) -> String {
     node.as_text().unwrap_or_else(|| node.to_json().to_string())
 }
 
-/// Applies `identity` to a long-form entry, and uses the whole value of a short-form entry. An entry stays in short
-/// form if it is invalid or its variables are not substituted yet.
+/// Returns the string by which duplicates of a list entry are detected: the result of `identity` for the long syntax,
+/// and the whole value for the short syntax. An entry is still in short syntax if it is invalid or its variables are
+/// not substituted yet.
 fn identity_or_value(node: &Node, identity: fn(&Node) -> String) -> String {
     if node.is_scalar() { whole(node) } else { identity(node) }
 }
@@ -197,8 +200,8 @@ fn drivers_differ(below: &Map, above: &Map) -> bool {
     }
 }
 
-/// Returns whether a null at `path` overrides the earlier value. `environment: {A:}` always takes the value from the
-/// caller's environment.
+/// Returns whether a null at `path` overrides the earlier file's value. This holds only for environment variables,
+/// where null means "take the value from the caller's environment".
 fn null_overrides(path: &[String]) -> bool {
     path.len() == 4 && path[2] == "environment"
 }

@@ -86,10 +86,11 @@ impl Project {
         self.local.as_ref().is_none_or(|local| local.interpolated)
     }
 
-    /// Applies `work` to every service. In a local project, an error is recorded for that service alone.
+    /// Applies `work` to every service. In a single-host project, an error is recorded for the failing service and the
+    /// others continue.
     ///
     /// # Errors
-    /// For a stack, the first error that `work` returns.
+    /// The project is a stack and `work` fails.
     pub(crate) fn for_services(&mut self, mut work: impl FnMut(&mut Node) -> Result<()>) -> Result<()> {
         let services = self.root.map_mut().and_then(|map| map.get_mut("services")).and_then(|all| all.node.map_mut());
         for (name, entry) in services.into_iter().flatten() {
@@ -114,7 +115,7 @@ impl Project {
         self.refused.get(service).map_or(Ok(()), |reason| Err(Error::Whole(reason.clone())))
     }
 
-    /// The project's name; empty for a stack, which is named elsewhere.
+    /// Returns the project's name. It is empty for a stack, whose name is passed to [`Project::to_stack`] instead.
     #[must_use]
     pub fn name(&self) -> &str {
         self.local.as_ref().map(|local| local.name.as_str()).unwrap_or_default()
@@ -175,10 +176,10 @@ impl Project {
     }
 
     /// Looks up a network, volume, secret or config that a service refers to. Returns `None` if it is undefined and the
-    /// project is unchecked.
+    /// project allows undefined references.
     ///
     /// # Errors
-    /// The object is not defined.
+    /// The object is undefined and the project does not allow that.
     pub(crate) fn defined(&self, section: &str, name: &str, user: &Node) -> Result<Option<&Node>> {
         let found = self.object(section, name);
         if found.is_none() && !self.is_unchecked() {
@@ -203,7 +204,7 @@ impl Project {
         all.filter_map(Node::as_text).collect()
     }
 
-    /// Removes the services that have profiles, none of which is in `asked`.
+    /// Removes each service that declares profiles, unless one of them is among the enabled profiles in `asked`.
     pub(crate) fn choose_profiles(&mut self, asked: &[String]) {
         let wanted = |node: &Node| {
             let profiles = node.get("profiles").map_or(&[][..], Node::items);
@@ -218,8 +219,8 @@ impl Project {
         self.left_out = left_out;
     }
 
-    /// Records required `depends_on` entries that name undefined services as ignored keys. A stack's services start
-    /// without them.
+    /// Adds required `depends_on` entries that name undefined services to the list of ignored keys. In a stack, the
+    /// dependent service then starts without waiting for them.
     pub(crate) fn ignore_undefined_dependencies(&mut self) {
         let is_absent = |name: &String, node: &Node| {
             self.object("services", name).is_none()
@@ -311,8 +312,9 @@ fn parse_dependency(service: &str, node: &Node) -> Result<Dependency> {
     Ok(Dependency { service: service.to_owned(), condition, restart: node.flag("restart")?, required })
 }
 
-/// Returns a service's implicit dependencies: the services whose namespaces, volumes or link names it uses. The flag
-/// tells whether it restarts with them, and is `false` for `volumes_from` because volumes outlive their container.
+/// Returns the services that a service implicitly depends on through shared namespaces, `volumes_from` or links. Each
+/// is paired with whether restarting it also restarts the dependent service. That is `false` for `volumes_from`,
+/// because volumes outlive their container.
 fn implicit_dependencies(service: &Node) -> Vec<(String, bool)> {
     let spaces = ["network_mode", "ipc", "pid"].into_iter().filter_map(|key| {
         let text = service.text_of(key);

@@ -7,7 +7,7 @@ use crate::tree::{Entry, Map, Node, Value};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Maximum size of an `read_env_file` or `label_file` in bytes.
+/// Maximum size in bytes of a service's env file or label file.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Merges a service's `label_file` into its labels. Labels in the compose file take precedence.
@@ -39,8 +39,8 @@ pub(crate) fn merge_label_files(service: &mut Node, files: &dyn Files) -> Result
 /// Environment variables, each with the position that defined it.
 type Variables = BTreeMap<String, (Position, Option<String>)>;
 
-/// Merges a service's `read_env_file` into its environment, and fills in bare names from `outside`. `taken` is `None`
-/// for a stack. For a local project it says whether to read the env files.
+/// Merges a service's env files into its environment. A variable without a value takes it from `outside`, the caller's
+/// environment. For a single-host project, `taken` says whether to read the env files; for a stack it is `None`.
 ///
 /// # Errors
 /// A file cannot be read or parsed.

@@ -38,9 +38,10 @@ pub(crate) enum Type {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeySupport {
     Both,
-    /// Only local projects, which run on one host without a swarm.
+    /// The key is supported only by projects that run on one host without a swarm.
     Local,
-    /// Only local projects. Like the Docker CLI, a stack does not even validate the value.
+    /// The key is supported only by single-host projects. For a stack its value is not even validated, as in the Docker
+    /// CLI.
     Unread,
     Unsupported,
 }

@@ -4,7 +4,7 @@ use crate::error::{Position, Result};
 use crate::shape::DeploymentKind;
 use crate::tree::{Entry, Map, Node, Value};
 
-/// Number of port numbers, which bounds the range that one short-syntax entry can expand to.
+/// Maximum number of ports that one short-syntax range can expand to. This is the number of possible port numbers.
 const PORTS_MAX: u32 = 65_536;
 
 /// Expands `[[ip:]published:]target[/protocol]`, where both ports may be ranges, or `host[/path]:target/https`.

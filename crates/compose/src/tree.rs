@@ -43,7 +43,7 @@ pub(crate) enum Value {
     Map(Map),
 }
 
-/// Ignores the position.
+/// Compares two nodes without regard to their source positions.
 impl PartialEq for Node {
     fn eq(&self, other: &Self) -> bool {
         self.value == other.value

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 /// Maximum size of one compose file in bytes.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
-/// Maximum total bytes to parse again after replacing tabs in flow collections.
+/// Maximum total number of bytes that may be reparsed. A file is parsed again each time tabs are replaced in one of its
+/// flow collections.
 const READ_BYTES_MAX: usize = FILE_BYTES_MAX;
 /// An unknown tag at least this similar to `!reset` or `!override` is rejected as a typo.
 const TAG_SIMILARITY_MIN: f64 = 0.85;
@@ -73,7 +74,7 @@ fn without_tabs(text: &str, line: usize) -> Option<String> {
     (spaced != text).then_some(spaced)
 }
 
-/// The size of a finished value, counted against the limits.
+/// The size of a fully parsed YAML value, which counts against the file's size limits.
 #[derive(Clone, Copy, Default)]
 struct Size {
     values: usize,

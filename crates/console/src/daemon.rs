@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::sync::{Mutex, PoisonError};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Maximum number of pooled connections. Opening a new one over SSH takes a second.
+/// Maximum number of idle connections kept to the daemon. They are reused because opening one over SSH takes a second.
 const POOL_SIZE_MAX: usize = 16;
 /// Maximum size of a buffered response, enough for the task list of a large swarm.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;

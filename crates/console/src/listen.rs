@@ -76,7 +76,7 @@ impl Certificate {
 }
 
 impl Console {
-    /// Binds the console's listener. `tell` writes a log line.
+    /// Binds the console's listener. `log_line` is the callback that writes a log line.
     ///
     /// # Errors
     /// The address is in use, or a file is malformed.

@@ -49,7 +49,8 @@ pub(crate) fn is_read_only(method: &Method, path: &str) -> bool {
     method == Method::GET && READ_ONLY_PATHS.iter().any(matches)
 }
 
-/// Returns whether `path` has a streaming response. Such responses contain no settings to redact.
+/// Returns whether the API endpoint `path` streams its response. Streams need no redaction, because they contain no
+/// settings.
 pub(crate) fn is_stream(path: &str) -> bool {
     match path.split('/').collect::<Vec<_>>()[..] {
         ["events"] | ["skep", "changes"] => true,

@@ -37,7 +37,7 @@ pub(crate) struct ConsoleServer {
     pub(crate) program: Program,
     /// The path of the users file. `None` in loopback mode.
     pub(crate) users: Option<PathBuf>,
-    /// Digest of the one-time link's key, until it is used.
+    /// The SHA-256 digest of the secret key in the one-time login link. `None` once the link has been used.
     pub(crate) key: Mutex<Option<[u8; 32]>>,
     pub(crate) sessions: Mutex<Sessions>,
     pub(crate) terminals: Terminals,

@@ -54,7 +54,8 @@ fn rate_limit_key(address: IpAddr) -> IpAddr {
 }
 
 impl Sessions {
-    /// Returns whether a login attempt is allowed. The attempt counts as a failure until [`Sessions::begin`] is called.
+    /// Returns whether the rate limit allows a login attempt from this address. The attempt counts as a failure unless
+    /// [`Sessions::begin`] then starts a session.
     pub(crate) fn allow_login_attempt(&mut self, from: IpAddr, now: Instant) -> bool {
         let (tries, _) = self.failures.entry(rate_limit_key(from)).or_insert((0, now));
         *tries = tries.saturating_add(1);

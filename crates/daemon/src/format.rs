@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 const FILE: &str = "format";
-/// The format that this version writes.
+/// The format version of the data root that this release writes.
 const FORMAT: u32 = 1;
 
 /// Rejects a data root with a newer format version. Call this read-only check before anything writes to the data root.

@@ -119,7 +119,8 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
     }
 }
 
-/// Returns the allowed grants without the devices that this host lacks, and the GPUs that the host offers.
+/// Returns the kinds of host access that `--allow-service` permits, minus devices that this host lacks. The second
+/// result lists the GPUs that the host offers to services.
 fn available_grants(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
     let (described, gpus) =
         if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices(cdi) };

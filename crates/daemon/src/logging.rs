@@ -23,7 +23,7 @@ pub(crate) fn start(config: &Config) {
     start_at(config.log_level, config.log_format);
 }
 
-/// Initializes logging with an explicit level and format, for the roles that have no configuration file.
+/// Initializes logging with an explicit level and format, for helper processes that have no configuration file.
 pub(crate) fn start_at(level: Level, format: LogFormat) {
     let (filter, handle) = reload::Layer::new(log_filter(level));
     let layer = match format {

@@ -58,8 +58,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Makes a panic in any thread abort the process, so that the parent notices. For single-purpose roles only: in the
-/// daemon, a panic fails just the current operation, and the manager is restarted.
+/// Makes a panic in any thread abort the process, so that its parent notices. Only the helper processes use this. In
+/// the daemon, a panic fails just the current operation, and the manager is restarted.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

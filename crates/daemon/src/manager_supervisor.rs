@@ -38,7 +38,7 @@ pub(crate) struct ManagerParams {
     pub(crate) identity: Identity,
     /// The agent's view of the swarm, which names the managers to join through.
     pub(crate) view: watch::Receiver<SwarmView>,
-    /// Manager addresses that were known before the agent had a session.
+    /// The addresses of managers to contact until the agent has connected to the swarm and learned the current ones.
     pub(crate) managers: Vec<String>,
 }
 
@@ -137,7 +137,8 @@ async fn supervise(
     }
 }
 
-/// While this node's manager is up, publishes swarm events to the engine's event stream and runs the upkeep jobs.
+/// While this node's manager is up, publishes swarm events to the engine's event stream and runs the background jobs
+/// for certificates, image tags, backups and volume moves.
 pub(crate) async fn run_alongside_manager(
     engine: Engine,
     acme: skep_upkeep::AcmeSettings,

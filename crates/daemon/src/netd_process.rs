@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Time within which netd must respond after starting. It inspects all containers first.
+/// Time within which netd must respond after starting. It is long because netd inspects all containers first.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between health checks of netd.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +31,8 @@ const FAILED_CHECKS_MAX: u32 = 3;
 const READY_POLL: Duration = Duration::from_millis(3);
 /// Time between SIGTERM and SIGKILL when stopping netd.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval for polling whether an adopted netd has exited. The kernel notifies only a process's parent.
+/// Interval for polling whether a netd started by a previous daemon has exited. Polling is needed because the kernel
+/// notifies only a process's parent.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// Uptime after which netd counts as started successfully, which resets the restart back-off.
@@ -177,7 +178,7 @@ impl NetdProcess {
         Ok(Self { client, started_here, stop, restarted, supervisor })
     }
 
-    /// Waits until netd has been restarted. A restart since the previous call counts.
+    /// Waits until netd has been restarted. Returns immediately if it was restarted since the previous call.
     pub(crate) async fn wait_for_restart(&self) {
         self.restarted.notified().await;
     }

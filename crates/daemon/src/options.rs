@@ -19,7 +19,7 @@ pub(crate) enum ValueType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SupportLevel {
     Full,
-    /// The listed values match skep's fixed behavior. Other values have no effect.
+    /// skep's behavior is fixed, and corresponds to the listed values of the option. Any other value has no effect.
     Given(&'static [&'static str]),
     /// A dockerd option that is accepted with a warning that it has no effect.
     None,

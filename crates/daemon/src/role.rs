@@ -35,17 +35,18 @@ use tokio::sync::{Mutex, watch};
 
 /// Timeout for the other managers to remove this manager.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay before retrying a failed resume. The cause, such as a full disk, may be gone by then.
+/// Delay before another attempt to restart the agent and manager from the saved settings. The cause of the failure,
+/// such as a full disk, may be gone by then.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
-/// Time that a host shutdown waits for the roles to start. It then waits up to `ANNOUNCE_TIMEOUT` for a manager to
-/// confirm the shutdown.
+/// Maximum time that a host shutdown waits for the agent and manager to finish starting. The shutdown then waits up to
+/// `ANNOUNCE_TIMEOUT` more for a manager to acknowledge it.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(20);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the agent's state directory.
 const WORKER_DIR: &str = "worker";
 
-/// The components and settings that a node's roles depend on.
+/// The components and settings that this node's agent and manager depend on.
 pub(crate) struct RoleContext {
     pub(crate) engine: Engine,
     pub(crate) netd: NetdClient,
@@ -70,7 +71,7 @@ pub(crate) struct Roles {
 
 pub(crate) struct RolesInner {
     pub(crate) deps: RoleContext,
-    /// Holds the key of this node's manager, and the unlock key once it is provided.
+    /// Holds the key that encrypts this manager's files, and the swarm's unlock key once the user provides it.
     pub(crate) vault: Vault,
     /// Held while the node joins, changes its address or leaves.
     pub(crate) changing: Mutex<()>,
@@ -85,18 +86,18 @@ pub(crate) enum State {
     Participant(Arc<Participant>),
     /// A locked manager that is waiting for the unlock key.
     Locked(Arc<SwarmSettings>),
-    /// Resuming the roles failed with this error and will be retried.
+    /// Restarting the agent and manager from the saved settings failed with this error, and will be retried.
     Broken(String),
 }
 
-/// A node that is a swarm member, with the roles that it runs.
+/// This node while it belongs to a swarm, with its running agent and, on a manager node, its manager.
 pub(crate) struct Participant {
     pub(crate) settings: SwarmSettings,
     pub(crate) node_id: NodeId,
     pub(crate) view: watch::Receiver<SwarmView>,
     pub(crate) manager: watch::Receiver<ManagerState>,
     pub(crate) attachments: Attachments,
-    /// The running roles. Set to `None` when they are stopped.
+    /// The running agent and manager. Set to `None` when they are stopped.
     parts: Mutex<Option<RunningRoles>>,
 }
 
@@ -132,7 +133,8 @@ impl Roles {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Resumes the roles from the stored settings in the background, so the API can already serve requests.
+    /// Restarts the agent and manager from the saved settings. This runs in the background, so that the API can already
+    /// serve requests.
     pub(crate) fn resume(&self) {
         // Unreadable settings are reported by the background task and do not block the rest of the daemon.
         if !matches!(self.shared.deps.store.load(), Ok(None)) {
@@ -142,7 +144,7 @@ impl Roles {
         tokio::spawn(self.shared.clone().follow_addresses());
     }
 
-    /// Stops the roles. Containers and settings are kept.
+    /// Stops the agent and the manager. Containers and settings are kept.
     pub(crate) async fn shutdown(&self) {
         let _changing = self.shared.changing.lock().await;
         if let State::Participant(participant) = self.shared.state()
@@ -211,7 +213,7 @@ impl RolesInner {
         self.state.send_replace(state);
     }
 
-    /// Resumes the roles from the stored settings, and retries whenever that fails.
+    /// Restarts the agent and manager from the saved settings, and retries whenever that fails.
     async fn resume_with_retry(self: Arc<Self>) {
         let mut state = self.state.subscribe();
         loop {
@@ -241,7 +243,7 @@ impl RolesInner {
         }));
     }
 
-    /// Restarts the roles that this node had before.
+    /// Restarts the agent, and also the manager if this node was one before the daemon stopped.
     async fn resume_roles(&self, settings: SwarmSettings) -> Result<State> {
         let locked = |settings| {
             tracing::info!("this manager is locked: it waits for the unlock key");
@@ -337,8 +339,8 @@ impl RolesInner {
         self.deps.store.clear()
     }
 
-    /// Starts the agent, and also the manager if the certificate has the manager role. `manager` is one that is already
-    /// running.
+    /// Starts the agent, and also the manager if the node's certificate has the manager role. If the caller has already
+    /// started the manager, it passes it as `manager`.
     async fn start_roles(
         &self,
         settings: SwarmSettings,
@@ -435,15 +437,16 @@ impl RolesInner {
         }
     }
 
-    /// Returns the subnets of this engine's own networks, in which no peer can reach this node.
+    /// Returns the subnets of this host's local container networks. Other nodes cannot reach this node at an address in
+    /// them.
     fn own_subnets(&self) -> Vec<IpNet> {
         let networks = self.deps.engine.network_list();
         networks.iter().flat_map(|network| network.spec.ipam.iter().filter_map(|ipam| ipam.subnet)).collect()
     }
 }
 
-/// Waits for a demotion in progress. The managers list a node as a worker shortly before it becomes one, and only then
-/// may it leave.
+/// Waits until a demotion of this node, if one is in progress, has finished. The managers list the node as a worker
+/// shortly before that, but it may leave the swarm only afterwards.
 async fn wait_for_demotion(participant: &Participant) {
     let stored = participant.control().and_then(|control| control.node(participant.node_id.as_str()).ok());
     // Raft may have removed this manager before it learned of the demotion, so check the agent's session too.

@@ -1,4 +1,4 @@
-//! Implements the API's `Swarm` trait for this node's roles.
+//! Implements the API's `Swarm` trait, through which clients query and change this node's swarm membership.
 
 use crate::address::host_of;
 use crate::role::preconditions::{LOCKED, not_in_swarm_error, not_manager_error, not_ready_error};

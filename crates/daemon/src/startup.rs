@@ -183,7 +183,8 @@ async fn serve(
     Ok(needs_netd && !host_goes_down)
 }
 
-/// Sends the swarm's network state after each restart of netd, whose own copy may be unreadable. Never returns.
+/// Sends the swarm's network state to netd after each of its restarts, because the state that netd saved may be
+/// unreadable. Never returns.
 async fn resync_after_restarts(netd: &NetdProcess, roles: &Roles) {
     loop {
         netd.wait_for_restart().await;
@@ -191,7 +192,7 @@ async fn resync_after_restarts(netd: &NetdProcess, roles: &Roles) {
     }
 }
 
-/// Stops the swarm roles and the engine. Returns whether netd must keep running.
+/// Stops the agent, the manager and the engine. Returns whether netd must keep running.
 async fn shut_down(
     engine: &Engine,
     roles: &Roles,

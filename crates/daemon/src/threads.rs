@@ -12,8 +12,8 @@ const WORKERS: usize = 4;
 const PREFERRED_WORKERS: RangeInclusive<usize> = 2..=4;
 /// Maximum number of threads for blocking file operations. Each costs a stack.
 const BLOCKING_MAX: usize = 64;
-/// Niceness of latency-sensitive threads; see setpriority(2). A container that logs or computes at full speed must not
-/// cost the swarm its leader or stall the API.
+/// Niceness of latency-sensitive threads; see setpriority(2). They get a higher priority so that a container that logs
+/// or computes at full speed cannot cause a Raft election or stall the API.
 const PREFERRED_NICENESS: i32 = -10;
 
 /// Separate runtimes for the daemon's components, so that none waits for another's work.
@@ -49,8 +49,8 @@ impl Runtimes {
     }
 }
 
-/// Builds a runtime whose first `preferred` threads have high priority. The workers are started first and never exit;
-/// later threads are for blocking work.
+/// Builds a runtime whose first `preferred` threads have high priority. This selects worker threads, because tokio
+/// starts them first and keeps them, and starts threads for blocking work later.
 fn build_runtime(name: &'static str, workers: usize, preferred: usize) -> Result<Runtime> {
     let given = getpriority_process(None).unwrap_or(0);
     let started = AtomicUsize::new(0);

@@ -33,7 +33,8 @@ pub(crate) struct Component {
 }
 
 impl Component {
-    /// Creates a watched component. `ask` must not block, and must have the component's own threads set the flag.
+    /// Creates a watched component. `ask` sends it a liveness probe: it must not block, and must make the component's
+    /// own threads set the flag that it receives.
     pub(crate) fn new(name: &'static str, ask: impl Fn(ProbeFlag) + Send + 'static) -> Self {
         Self { name, ask: Box::new(ask), responded: Arc::new(AtomicBool::new(true)), looks: TICKS_BETWEEN_PROBES }
     }

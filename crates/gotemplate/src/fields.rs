@@ -3,8 +3,8 @@
 use crate::parse::{Node, Pipe, Term, TermKind, Tree};
 use std::collections::BTreeSet;
 
-/// Returns the first name of every field path that may refer to the data, and `.` if the template uses the data as a
-/// whole.
+/// Returns the top-level data fields that a template may use, such as `A` for `.A.B`. The set includes `.` if the
+/// template uses the data as a whole.
 pub(crate) fn referenced_fields(tree: &Tree) -> BTreeSet<&str> {
     let mut found = BTreeSet::new();
     for nodes in std::iter::once(&tree.main).chain(tree.named.values()) {

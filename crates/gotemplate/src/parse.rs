@@ -48,7 +48,8 @@ pub(crate) struct Pipe {
 pub(crate) struct Term {
     pub(crate) begin: usize,
     pub(crate) end: usize,
-    /// The position that Go reports: that of the second field, if there is one.
+    /// The offset to report in errors. For a field chain such as `.A.B`, this is the offset of the second field, as in
+    /// Go.
     pub(crate) at: usize,
     pub(crate) kind: TermKind,
 }

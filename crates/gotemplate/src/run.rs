@@ -367,7 +367,8 @@ fn term_error(term: &Term, why: impl Into<String>) -> EvalError {
     EvalError { at: term.at, begin: term.begin, end: term.end, why: why.into() }
 }
 
-/// Wraps a function's error with the whole call, or with its name alone for a wrong number of arguments.
+/// Converts a function's error message to an evaluation error. The error quotes the whole call, or only the function's
+/// name if the number of arguments was wrong.
 fn call_error(term: &Term, end: usize, name: &str, why: String) -> EvalError {
     match why.starts_with("wrong number of args") {
         true => term_error(term, why),

@@ -11,7 +11,8 @@ use std::sync::Arc;
 /// Go struct declarations by name, used to give JSON values their types.
 pub struct StructTypes(BTreeMap<Arc<str>, Vec<FieldDeclaration>>);
 
-/// The field name that the `=` marker has after parsing.
+/// The empty field name that a `=` marker in a struct declaration parses to. The marker makes the struct print as the
+/// field that follows it.
 const PRINTED_AS: &str = "";
 /// The marker of a struct whose JSON omits zero values and undeclared fields.
 const SPARSE: &str = "!";
@@ -160,7 +161,7 @@ impl StructTypes {
         self.0.get(name).and_then(|fields| fields.first()).is_some_and(|first| &*first.name == SPARSE)
     }
 
-    /// Attaches the printed form to a struct declared with the `=` marker.
+    /// Makes a struct print as the value of one of its fields, if its declaration marks that field with `=`.
     fn with_display_text(&self, name: &str, value: Value) -> Value {
         let declared = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
         match (declared, &value) {
@@ -179,7 +180,7 @@ impl StructTypes {
     }
 }
 
-/// Returns Go's name for a type, as far as nil pointers need one.
+/// Returns the Go type name to record in a nil pointer to `kind`. Types that need no exact name are reported as `int`.
 fn type_name(kind: &FieldType) -> &str {
     match kind {
         FieldType::Struct(name) => name,

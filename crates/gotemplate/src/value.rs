@@ -6,7 +6,7 @@ use std::sync::Arc;
 /// A function or method that templates may call.
 pub type Function = Arc<dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync>;
 
-/// A value with as much of its Go type as the output depends on. Clones are cheap.
+/// A template value. It keeps the Go type information that affects how it is printed, and is cheap to clone.
 #[derive(Clone)]
 pub enum Value {
     /// A nil interface, printed on its own as `<no value>`.

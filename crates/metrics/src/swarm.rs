@@ -45,8 +45,8 @@ pub(crate) fn discovery_targets(control: &Control, port: u16) -> String {
     serde_json::Value::Array(named_nodes(control).into_iter().filter_map(target).collect()).to_string()
 }
 
-/// Pairs each node with a unique name: its hostname, plus its ID if the hostname is not unique. Prometheus drops
-/// duplicate series.
+/// Pairs each node with its hostname, plus its ID if another node has the same hostname. The names must be unique
+/// because Prometheus drops duplicate series.
 fn named_nodes(control: &Control) -> Vec<(String, Arc<Node>)> {
     let nodes = control.nodes();
     let mut uses = BTreeMap::<String, usize>::new();

@@ -17,7 +17,7 @@ pub(crate) const HOPS: HeaderName = HeaderName::from_static("skep-hops");
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RemotePeer {
     pub(crate) address: IpAddr,
-    /// Whether the caller presented the certificate of the swarm's proxies.
+    /// Whether the client is another node's proxy, as proven by the certificate that the swarm's proxies share.
     pub(crate) is_peer: bool,
 }
 

@@ -80,7 +80,8 @@ fn bind_and_drop_privileges(
     Ok((http, https, control))
 }
 
-/// Accepts control connections, from successive agents and from clients that only read the first status.
+/// Accepts connections on the control socket. They come from the agent, which reconnects after each restart, and from
+/// clients that only read the proxy's status once.
 async fn serve_control(state: Arc<State>, control: UnixListener) {
     loop {
         match control.accept().await {

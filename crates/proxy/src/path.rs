@@ -9,7 +9,7 @@ const DECODINGS_MAX: usize = 4;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RouteError {
     NoRoute,
-    /// Servers disagree on whether the path belongs to its route.
+    /// Different HTTP servers would normalize the path differently, so it could escape the route that it matches.
     Ambiguous,
 }
 

@@ -1,5 +1,5 @@
-//! Checks whether a task's process is still alive. After it exits, another container may get its address, and there may
-//! be no agent or manager to tell the proxy.
+//! Checks whether a task's process is still alive. The proxy checks this itself because another container may get the
+//! address of an exited task, and there may be no agent or manager to report that.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;

@@ -1,5 +1,5 @@
-//! Durations and sizes in Docker's notation, which is Go's. Existing libraries differ from it in units, rounding and
-//! spacing, and scripts compare the exact text.
+//! Parses and formats durations and sizes in Docker's notation, which is Go's. Existing libraries are not used because
+//! they differ in units, rounding and spacing, and scripts compare the exact text.
 
 pub mod duration;
 pub mod size;

@@ -25,8 +25,8 @@ pub(crate) const DIRECTORY_LABEL: &str = "skep.acme-directory";
 /// Timeout for the certificate authority's validation, and separately for its signing.
 const STEP_TIMEOUT: Duration = Duration::from_secs(90);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
-/// Time to wait for the nodes to learn of a new host. A node that is slower, or that the leader cannot reach, does not
-/// hold up the order.
+/// Time to wait until every node's proxy answers ACME challenges for a new host name. After that, the certificate is
+/// ordered even if some nodes are slow or unreachable.
 const PROXY_WAIT_MAX: Duration = Duration::from_secs(15);
 const NODE_PAUSE: Duration = Duration::from_millis(200);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;

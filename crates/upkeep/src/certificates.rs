@@ -21,7 +21,7 @@ const EXPIRY_LABEL: &str = "skep.expires";
 /// Back-off between failed orders. Public certificate authorities allow only a few failed validations per hour.
 const ORDER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(1800));
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Time before its expiry from which a user-provided certificate is reported as a problem.
+/// A user-provided certificate is reported as a problem once it expires within this time.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
 pub(crate) fn failure_key(host: &str) -> String {

@@ -11,7 +11,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay after a pass that removed nothing. It is long because each pass asks the leader about every unused image.
 const IDLE_DELAY: Duration = Duration::from_secs(60);
-/// Minimum age of an image before it is pruned. One that was just built, loaded or pulled is probably about to be used.
+/// Minimum age of an image before it is pruned, because an image that was just built, loaded or pulled is probably
+/// about to be used.
 const PRUNE_AGE_MIN: Duration = Duration::from_secs(3600);
 
 /// Prunes the oldest unused images whenever disk usage reaches `percent`, until it falls below that. Prunes only while

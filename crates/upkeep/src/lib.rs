@@ -118,7 +118,7 @@ fn jobs_of(service: &Service) -> Vec<UpkeepJob> {
     jobs
 }
 
-/// Returns the keys under which a job's failures are stored in a service's `troubles`.
+/// Returns the keys under which a job's failures are recorded on its service.
 fn topics(job: &UpkeepJob) -> Vec<String> {
     match job {
         UpkeepJob::Certificate { host } => vec![certificates::failure_key(host)],

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 /// Number of attempts for a copy pass. The delays between them grow, and together outlast a daemon restart.
 const ATTEMPTS: u32 = 4;
-/// Time to wait for a node to report a removed volume as gone. One that is still listed afterwards was recreated, or
-/// its node is gone.
+/// Time to wait for a node to report that a removed volume is gone. If the volume is still listed after that, it was
+/// recreated or the node is gone.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -146,7 +146,8 @@ async fn wait_until(control: &Control, nodes: &[&NodeId], holds: impl Fn() -> Re
     Ok(())
 }
 
-/// Streams one copy pass of each volume from the source node to the target node, through their tunnels.
+/// Copies each volume once from the source node to the target node, relaying the data through the leader's connections
+/// to both. A move takes several such passes, and `is_last` marks the final one.
 async fn copy_volumes(control: &Control, from: &NodeId, moving: &VolumeMove, is_last: bool) -> Result<()> {
     let flag = |is_set| if is_set { "1" } else { "0" };
     let query = [

@@ -1,5 +1,5 @@
-//! Marks stale volume copies on the nodes that hold them, so that a swarm restored from an older backup does not treat
-//! them as current.
+//! Flags outdated copies of volumes on the nodes that hold them. Without this flag, a swarm restored from an older
+//! backup could start services on an outdated copy.
 
 use crate::context::{Context, path};
 use axum::body::Body;
@@ -8,10 +8,11 @@ use skep_manager::volumes::StaleMark;
 use skep_operations::node_client::call_node;
 use std::time::Duration;
 
-/// Delay before retrying a mark that is still needed.
+/// Delay before asking a node again to update the flag that marks its copy of a volume as outdated.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Asks a node to mark its copy as stale. The job ends once the node's next report shows the mark.
+/// Asks a node to set or clear the flag that marks its copy of a volume as outdated. The job is repeated until the node
+/// reports the new value.
 pub(crate) async fn mark(context: &Context, mark: &StaleMark) {
     let created = mark.created.0.to_string();
     let since = mark.stale_since.0.to_string();

@@ -36,7 +36,8 @@ pub(crate) async fn follow_image_tag(context: &Context, id: &ServiceId) {
     }
 }
 
-/// Returns the pinned content or the digest of the image that a container spec runs.
+/// Returns the digest that identifies a container spec's image: that of the node-built image it is pinned to, or else
+/// the registry digest in its image reference.
 fn image_version(container: &TaskContainer) -> Option<String> {
     let pinned = container.image_pin.as_ref().map(|pin| pin.content.clone());
     pinned.or_else(|| Reference::parse(&container.image).ok()?.digest)

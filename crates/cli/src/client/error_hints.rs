@@ -35,8 +35,8 @@ const HINTS: [(&str, &str); 8] = [
     ("the shim ended without a reason", "'skep system doctor' lists the container features that this machine lacks."),
 ];
 
-/// Replacements applied to the daemon's messages. The leader message is reworded because there may be a leader that
-/// this manager cannot reach.
+/// Pairs of a phrase in the daemon's error messages and the text to show instead. The message that the swarm has no
+/// leader is reworded because there may be a leader that this manager cannot reach.
 const REWORDINGS: [(&str, &str); 2] = [
     ("\"docker swarm ", "\"skep swarm "),
     ("the swarm does not have a leader at present", "this manager hears of no leader ('skep system doctor' says more)"),

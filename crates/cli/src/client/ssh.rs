@@ -77,7 +77,7 @@ impl Ssh {
 /// A connection over a child process's stdin and stdout.
 pub(super) struct ChildConnection {
     _child: Child,
-    /// `None` after the write side is shut down.
+    /// The child's stdin, or `None` after the write side has been shut down.
     input: Option<ChildStdin>,
     output: ChildStdout,
 }

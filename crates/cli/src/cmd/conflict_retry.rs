@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 /// The daemon's error for an update with a stale version.
 pub(crate) const OUT_OF_SEQUENCE: &str = "update out of sequence";
-/// How long to keep retrying. A longer conflict is caused by a program, not by a user or a manager.
+/// How long to keep retrying after version conflicts. Users and managers cause only brief conflicts, so a longer one
+/// means that some program keeps updating the object.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between retries, which lets this manager catch up with writes made through another.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -13,7 +14,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Runs a read-modify-write `attempt`, retrying it on version conflicts.
 ///
 /// # Errors
-/// The errors of `attempt`.
+/// `attempt` fails for another reason, or still conflicts after `RETRY_TIMEOUT`.
 pub(crate) async fn retry_on_conflict<T, F>(mut attempt: impl FnMut() -> F) -> Outcome<T>
 where
     F: Future<Output = Outcome<T>>,

@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow, bail};
 use sha2::{Digest, Sha256};
 use skep_registry::Access;
 
-/// Docker's JSON indentation for image manifests. `LIST_INDENT` is for manifest lists.
+/// The JSON indentation with which Docker prints image manifests.
 const IMAGE_INDENT: &[u8] = b"\t";
 const LIST_INDENT: &[u8] = b"   ";
 

@@ -142,7 +142,8 @@ pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
     }
 }
 
-/// Re-executes this binary in another role, which is only recognized as the first argument.
+/// Re-executes this binary with `verb`, such as `daemon`, as its first argument, because the binary recognizes its
+/// non-client subcommands only in that position.
 fn exec_role(verb: &str, words: &[OsString]) -> Outcome {
     let program = std::env::current_exe()?;
     Err(std::process::Command::new(program).arg(verb).args(words).exec().into())

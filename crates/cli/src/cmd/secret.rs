@@ -16,7 +16,8 @@ use skep_api_types::meta::ObjectId;
 use skep_api_types::secret::SecretOrConfig;
 use std::io::Read;
 
-/// Maximum number of bytes read. It exceeds the size limit of configs.
+/// Maximum number of bytes read for a secret or config. It is above the daemon's size limit, so oversized content is
+/// rejected instead of being silently truncated.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) async fn dispatch_secret(client: &Client, verb: Secret) -> Outcome {
@@ -70,7 +71,8 @@ fn read_content(file: &str) -> anyhow::Result<Vec<u8>> {
     Ok(data)
 }
 
-/// Updates a secret or config with a read-modify-write at the version that was read.
+/// Reads a secret or config, applies the flags and writes it back. The write carries the version that was read, so that
+/// it cannot overwrite a concurrent change.
 async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
     let object: SecretOrConfig = client.get_as(&format!("/{kind}/{}", encode_segment(&flags.name))).await?;
     let mut labels =

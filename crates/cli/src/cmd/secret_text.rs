@@ -22,8 +22,8 @@ pub(crate) fn read_passphrase(path: &Path) -> anyhow::Result<String> {
     parse_passphrase(&read(path)?).with_context(|| path.display().to_string())
 }
 
-/// Returns the candidate passphrases in a file for restoring a backup: the normal one, and the raw first line including
-/// byte order mark and whitespace, which version 0.1.0 used.
+/// Reads the passphrases to try when restoring a backup: the file's first line as it is normally parsed, and the same
+/// line with its byte order mark and whitespace intact, because version 0.1.0 encrypted backups with the raw line.
 ///
 /// # Errors
 /// The file cannot be read or holds no passphrase.

@@ -6,7 +6,8 @@ use std::io::{Read, Write};
 use std::path::Path;
 use tar::{EntryType, Header};
 
-/// Maximum size of a file in the archive. A context has only a little metadata and three keys.
+/// Maximum size of a file in the archive. This is ample, since a context holds only a little metadata and three TLS
+/// files.
 const FILE_BYTES_MAX: u64 = 10 << 20;
 
 /// Writes a context as a tar archive.

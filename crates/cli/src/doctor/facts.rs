@@ -112,8 +112,8 @@ pub(super) fn collect_facts(
     })
 }
 
-/// Reads a file as text, replacing bytes that are not UTF-8, as a mount's path may have. Returns an empty string if the
-/// file is unreadable, which the checks treat as missing.
+/// Reads a file as text. Invalid UTF-8 is replaced, because mount paths can contain any bytes. An unreadable file
+/// yields an empty string, which the checks treat as a missing file.
 fn read_or_empty(path: &Path) -> String {
     let mut bytes = Vec::new();
     let read = fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));

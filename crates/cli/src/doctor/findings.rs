@@ -15,9 +15,10 @@ const MEMORY_BYTES_MIN: u64 = 256 << 20;
 const DISK_BYTES_MIN: u64 = 1 << 30;
 /// The fraction of free disk space or inodes below which cleanup is recommended.
 const FREE_SHARE_MIN: f64 = 0.1;
-/// The minimum open file limit. Each container uses several descriptors in its shim and in the daemon.
+/// The lowest acceptable limit on open files. The limit matters because each container uses several descriptors in its
+/// shim and in the daemon.
 const OPEN_FILES_MIN: u64 = 1024;
-/// The minimum number of inotify instances. `logs -f` and health checks watch files.
+/// The lowest acceptable limit on inotify instances, which `logs -f` and health checks need to watch files.
 const INOTIFY_INSTANCES_MIN: u64 = 128;
 /// A clock that shows an earlier year than this is wrong.
 const YEAR_MIN: i32 = 2025;

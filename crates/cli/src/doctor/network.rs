@@ -8,11 +8,13 @@ use serde_json::Value;
 
 /// The prefix of netd's warnings in `/info`.
 const NETD_WARNING_PREFIX: &str = "WARNING: network: ";
-/// The separator between a failure and the commands that fix it.
+/// The text in a network warning that separates the description of the failure from the commands that fix it.
 const REMEDY_SEPARATOR: &str = ": type ";
-/// Substrings of failures caused by a firewall that skep cannot open.
+/// Substrings that identify warnings about a host firewall which blocks container traffic and which skep cannot
+/// reconfigure.
 const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses what comes for ports"];
-/// The separator between a firewall failure and its remedy, if another program owns the firewall's table.
+/// The text in a firewall warning that precedes the suggested fix, when another program owns the firewall's nftables
+/// table.
 const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
 pub(super) fn evaluate(facts: &HostFacts) -> Vec<Finding> {

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 /// Maximum clock skew between nodes. More makes the timestamps in logs and events misleading.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 5;
-/// Certificates are renewed after 50% to 80% of their lifetime, so less than this fraction remaining means that renewal
-/// has failed.
+/// The smallest fraction of its lifetime that a node certificate should have left. Certificates are renewed after 50%
+/// to 80% of their lifetime, so a smaller remainder means that renewal has failed.
 const CERT_LIFETIME_LEFT_MIN: f64 = 0.15;
 /// The default lifetime of node certificates.
 const CERT_LIFETIME_SECONDS: f64 = 90.0 * 24.0 * 3600.0;
@@ -135,7 +135,7 @@ fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
     found
 }
 
-/// Checks the other nodes' clocks against this manager's, which may itself be the wrong one.
+/// Checks the other nodes' clocks against this manager's. A difference does not show which of the two clocks is wrong.
 fn check_clocks(facts: &SwarmFacts) -> Vec<Finding> {
     let apart = array_items(&facts.health["Nodes"]).filter_map(|node| {
         let ahead = node["ClockAheadSeconds"].as_i64().filter(|ahead| ahead.abs() > CLOCK_SKEW_SECONDS_MAX)?;

@@ -31,7 +31,7 @@ pub(crate) struct BuildLimits {
     /// Squash the newly built layers into a single layer
     #[arg(long)]
     pub(crate) squash: bool,
-    /// Isolation technology (default)
+    /// Isolation technology (only "default" exists on Linux)
     #[arg(long, default_value = "")]
     pub(crate) isolation: String,
     /// Compress the build context in transit (unnecessary for a local daemon)

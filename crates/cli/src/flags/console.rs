@@ -35,7 +35,8 @@ pub(crate) struct File {
 pub(crate) enum Account {
     /// Add or update a console user on this host; prompts for the password, or reads it from standard input
     Adduser {
-        /// "look" can read everything except secrets and files; "change" is equivalent to root on every node
+        /// Role of the user: "look" can read everything except secrets and files; "change" is equivalent to root on
+        /// every node
         #[arg(long, default_value = "look", value_parser = ["look", "change"])]
         role: String,
         /// Name to log in with

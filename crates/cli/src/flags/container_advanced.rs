@@ -10,7 +10,7 @@ pub(crate) struct RareFlags {
     /// Link-local address of the container
     #[arg(long)]
     pub(crate) link_local_ip: Vec<String>,
-    /// Isolation technology (default)
+    /// Isolation technology (only "default" exists on Linux)
     #[arg(long, default_value = "")]
     pub(crate) isolation: String,
     /// Skip image signature verification (signatures are never verified)

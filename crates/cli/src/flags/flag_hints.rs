@@ -17,7 +17,8 @@ const CONTAINER_FLAG_HINTS: [(&[&str], &str); 10] = [
     (&["--rm", "-i", "--interactive"], "a service's tasks have no keyboard. 'skep run' starts a single container"),
 ];
 
-/// Replaces clap's "unexpected argument" error, whose suggestions are based on spelling only, with a hint for services.
+/// Replaces clap's "unexpected argument" error when a container-only flag is passed to a `service` command. The new
+/// error names the equivalent for services, whereas clap would only suggest flags with a similar spelling.
 pub(super) fn error_with_hint(error: &Error, verb: Option<&str>) -> Option<Error> {
     if error.kind() != ErrorKind::UnknownArgument || verb != Some("service") {
         return None;

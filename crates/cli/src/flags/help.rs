@@ -10,12 +10,13 @@ use filters::FILTERS;
 /// Default values that mean "not set" and are hidden in help.
 const NO_VALUES: [&str; 3] = ["", "0", "-1"];
 
-/// Completes the help pages of a command and all its subcommands.
+/// Adds examples and `--filter` keys to the help of a command and all its subcommands, and hides empty defaults.
 pub(super) fn extend_help(command: Command) -> Command {
     complete_recursively(command, "")
 }
 
-/// Completes the help pages recursively. `path` is the command's name without the program name, such as `service ls`.
+/// Extends the help of `command` and its subcommands. `path` is the command's name without the program name, such as
+/// `service ls`.
 fn complete_recursively(command: Command, path: &str) -> Command {
     let command = command.mut_args(|arg| extend_argument_help(arg, path));
     let command = match find_entry(EXAMPLES, path) {

@@ -287,7 +287,7 @@ pub(crate) struct UnsupportedArgs {
     pub(crate) words: Vec<String>,
 }
 
-/// The arguments of a subcommand that another role of the binary parses itself.
+/// The arguments of a subcommand such as `daemon`, which the CLI passes on unparsed.
 #[derive(Args, Debug)]
 pub(crate) struct PassthroughArgs {
     /// Flags and arguments of the subcommand

@@ -179,7 +179,7 @@ pub(crate) enum Volume {
     Rm(RemoveFlags),
     /// Update a cluster volume (not supported)
     Update(VolumeUpdate),
-    /// Make a node's copy of a volume the current one, which services use
+    /// Choose which node's copy of a volume services use
     Use(VolumeUse),
 }
 
@@ -194,10 +194,10 @@ pub(crate) struct VolumeList {
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeBackup {
-    /// Command to run first in a container that uses the volume, instead of pausing such containers
+    /// Command to run before the backup in a container that uses the volume; without it, such containers are paused
     #[arg(long, default_value = "")]
     pub(crate) command: String,
-    /// Node to back up from (default: the node with the current copy)
+    /// Node to back up from (default: the node whose copy of the volume services use)
     #[arg(long)]
     pub(crate) node: Option<String>,
     /// Name of the volume
@@ -211,7 +211,7 @@ pub(crate) struct VolumeRestore {
     /// Replace the content of a volume that is not empty; the old content is kept as another volume
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Node to restore to (default: the node with the current copy, else this node)
+    /// Node to restore to (default: the node whose copy of the volume services use, else this node)
     #[arg(long)]
     pub(crate) node: Option<String>,
     /// Node of the lost volume to replace, if each replica has a volume of that name
@@ -244,7 +244,7 @@ pub(crate) struct VolumeUse {
     pub(crate) from: Option<String>,
     /// Name of the volume
     pub(crate) volume: String,
-    /// Node whose copy becomes current
+    /// Node whose copy of the volume services should use
     pub(crate) node: String,
 }
 

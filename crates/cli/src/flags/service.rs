@@ -49,7 +49,7 @@ pub(crate) enum Service {
 
 #[derive(Args, Debug)]
 pub(crate) struct Rebalance {
-    /// Rebalance all services, and the total load of the nodes
+    /// Rebalance all services, and also even out the total load across the nodes
     #[arg(long)]
     pub(crate) all: bool,
     /// Only print what would be moved

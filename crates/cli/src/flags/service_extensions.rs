@@ -43,7 +43,8 @@ pub(crate) struct ExtensionFlags {
     /// Workers whose builds --follow-tag may also roll out (comma-separated hostnames or IDs)
     #[arg(long)]
     follow_tag_nodes: Option<String>,
-    /// Named volume policy: stay (default) or anywhere; exclusive (default) or shared in start-first updates
+    /// Whether tasks run on the node of their named volumes: stay (default) or anywhere; and whether old and new tasks
+    /// may use a volume at once in start-first updates: exclusive (default) or shared
     #[arg(long)]
     volumes: Option<String>,
     /// Back up the service's volumes on this schedule

@@ -104,7 +104,8 @@ pub(crate) fn is_list(manifest: &FetchedManifest) -> bool {
     serde_json::from_slice::<Value>(&manifest.body).is_ok_and(|manifest| manifest["manifests"].is_array())
 }
 
-/// Converts a stored login, which has either a username and a password or an identity token.
+/// Converts a login from Docker's config to the registry client's credentials. A login has either a username and a
+/// password, or an identity token.
 fn registry_auth(login: &Value) -> RegistryAuth {
     let field = |name: &str| login[name].as_str().unwrap_or_default().to_owned();
     RegistryAuth { username: field("username"), password: field("password"), identity_token: field("identitytoken") }

@@ -1,4 +1,5 @@
-//! Validates placement constraints on the client. Like Docker, the daemon accepts any key and then matches no node.
+//! Validates placement constraints on the client, because the daemon, like Docker's, accepts an unknown key, and the
+//! constraint then matches no node.
 
 use anyhow::{Result, bail};
 

@@ -74,7 +74,7 @@ fn content_lines(bytes: &[u8]) -> Result<Vec<String>> {
 /// Builds the environment from flags and files. A bare name takes its value from this process's environment, if set.
 ///
 /// # Errors
-/// Those of [`merge_with_files`], or a flag has no name.
+/// A file cannot be read, or a line or flag has no variable name.
 pub(crate) fn environment(given: &[String], files: &[String]) -> Result<Vec<String>> {
     if let Some(bad) = given.iter().find(|text| text.is_empty() || text.starts_with('=')) {
         bail!("invalid environment variable: {bad}");

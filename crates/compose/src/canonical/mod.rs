@@ -31,7 +31,7 @@ pub(crate) struct RewriteContext<'a> {
     /// Whether to leave a service's invalid values unchanged, deferring the error until the service is created
     /// ([`check_service`]).
     pub(crate) lenient: bool,
-    /// Whether to leave relative paths unresolved, unless a file is read from them.
+    /// Whether to leave relative paths as written. Paths of files that must be read during loading are resolved anyway.
     pub(crate) keep_paths: bool,
 }
 
@@ -46,7 +46,8 @@ impl<'a> RewriteContext<'a> {
         !self.interpolated && short.as_text().is_some_and(|text| text.contains('$'))
     }
 
-    /// Returns the long form. In lenient mode, falls back to the value as written if it is invalid.
+    /// Returns `long`, the result of converting a value to the long syntax. If the conversion failed and lenient mode
+    /// is on, returns the original value from `written` instead.
     fn or<T>(&self, written: impl FnOnce() -> T, long: Result<T>) -> Result<T> {
         match long {
             Err(_) if self.lenient => Ok(written()),
@@ -54,13 +55,14 @@ impl<'a> RewriteContext<'a> {
         }
     }
 
-    /// Resolves a path from the file, unless `keep_paths` is set.
+    /// Resolves a path against the compose file's directory, unless `keep_paths` is set.
     fn path(&self, path: &str) -> String {
         if self.keep_paths { path.to_owned() } else { resolve_path(self, path) }
     }
 }
 
-/// Validates the values that [`rewrite`] left unchanged in a local service.
+/// Validates a service of a single-host project. This reports the invalid values that [`rewrite`] skipped in lenient
+/// mode.
 ///
 /// # Errors
 /// Reports the first invalid value.
@@ -165,7 +167,7 @@ fn handle_duplicates(key: &str, value: &Node, base: &RewriteContext<'_>) -> Resu
     }
 }
 
-/// Rewrites the keys that only local services have.
+/// Rewrites the service keys that only single-host projects support to the long syntax.
 fn rewrite_local_keys(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
     rewrite_key(node, "devices", |value| {
         expand_short_syntax(value, |item| {

@@ -27,7 +27,8 @@ pub(super) fn to_string_map(node: &Node) -> Value {
     Value::Map(node.items().iter().map(split).collect())
 }
 
-/// Like `pairs`, but a bare name maps to an empty string.
+/// Converts labels, given as a list or a mapping, to a mapping of strings. A name without a value maps to an empty
+/// string.
 pub(super) fn to_label_map(node: &Node) -> Value {
     let mut all = Node::new(&node.at, to_string_map(node));
     for (_, entry) in all.map_mut().into_iter().flatten() {

@@ -123,7 +123,7 @@ pub(super) fn convert_restart_policy(service: &Node) -> Result<Option<Json>> {
     Ok(Some(wire))
 }
 
-/// Converts an `convert_update_config` or `rollback_config`.
+/// Converts a service's `deploy.update_config` or `deploy.rollback_config`.
 ///
 /// # Errors
 /// A count, duration or ratio is malformed.

@@ -13,7 +13,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Maximum content size that is sent. The swarm has its own, lower limit.
+/// Maximum size of a secret or config that is sent to the daemon. The swarm enforces its own, lower limit.
 const CONTENT_BYTES_MAX: usize = 4 << 20;
 /// The default file mode of secrets and configs.
 const MODE_DEFAULT: u32 = 0o444;
@@ -43,7 +43,7 @@ impl Kind {
 /// Returns the secrets or configs to create, which excludes external ones.
 ///
 /// # Errors
-/// Content that is missing or cannot be read.
+/// The content of a secret or config is missing or cannot be read.
 pub(super) fn convert(
     project: &Project,
     kind: Kind,

@@ -40,7 +40,7 @@ pub struct FileObject {
     pub body: Json,
 }
 
-/// Omits the body, which may contain a secret.
+/// Formats the object without its request body, which may contain a secret.
 impl fmt::Debug for FileObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FileObject").field("name", &self.name).finish_non_exhaustive()

@@ -14,7 +14,8 @@ use std::time::Duration;
 const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl RolesInner {
-    /// Restarts the roles with a new address whenever the advertised one disappears. Tasks keep running.
+    /// Restarts the agent and manager with a new address whenever the host loses the advertised one. Tasks keep
+    /// running.
     pub(super) async fn follow_addresses(self: Arc<Self>) {
         loop {
             tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
@@ -66,7 +67,7 @@ impl RolesInner {
         self.restart_roles(&participant, settings).await
     }
 
-    /// Restarts the roles with new address settings.
+    /// Restarts the agent and manager with new address settings.
     async fn restart_roles(&self, participant: &Participant, settings: SwarmSettings) -> Result<()> {
         let Some(parts) = participant.parts.lock().await.take() else { return Ok(()) };
         self.set(State::Pending);

@@ -1,5 +1,5 @@
-//! Sends the leader's new address to workers that have no session with it. They may know no other manager, and a worker
-//! that was off during the move may return days later.
+//! Sends the leader's new address to workers that are not connected to it, because they may know no other manager. The
+//! notices are repeated, since a worker that was off when the address changed may return days later.
 
 use crate::address::DEFAULT_PORT;
 use crate::manager_supervisor::ManagerState;
@@ -12,14 +12,17 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Initial delay between rounds. It is short because workers must reconnect before their tasks are rescheduled.
+/// Initial delay between attempts to notify disconnected workers. It is short because they must reconnect before their
+/// tasks are rescheduled.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// The delay between rounds is the elapsed time divided by this number.
+/// The delay between attempts to notify workers grows with the time since the first attempt: it is that time divided by
+/// this number.
 const PAUSE_DIVISOR: u32 = 30;
 const CONCURRENT_CALLS_MAX: usize = 128;
 
-/// Notifies disconnected workers until the node's roles stop. Returns immediately if the node's address never changed.
+/// Keeps sending this manager's new address to disconnected workers until the agent and manager stop. Returns
+/// immediately if the address never changed.
 pub(super) async fn send(settings: SwarmSettings, identity: Identity, manager: watch::Receiver<ManagerState>) {
     let (Some(previous), Ok(present)) = (settings.moved_from, settings.advertise_addr.parse()) else { return };
     // A clone of a manager's disk also looks like a moved manager, and must not take over the original's workers.

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time that `swarm init` waits for the node's own agent session.
+/// Time that `swarm init` waits for this node's agent to connect to its new manager.
 const FIRST_SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl RolesInner {

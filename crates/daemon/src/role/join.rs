@@ -1,4 +1,5 @@
-//! `swarm join`: obtains a certificate first. The remaining steps may finish in the background.
+//! Implements `swarm join`. The node first obtains a certificate from a manager; connecting to the swarm may then
+//! finish in the background.
 
 use super::preconditions::{ALREADY_IN_SWARM, JOIN_TIMEOUT};
 use super::{Participant, RolesInner, State};
@@ -28,9 +29,9 @@ impl RolesInner {
         if wait_until_up(&*joined?).await { Ok(()) } else { Err(Error::unavailable(JOIN_TIMEOUT)) }
     }
 
-    /// Obtains a certificate and starts the roles. From then on the node is a member, whatever it still waits for: a
-    /// manager that the others have admitted must not back out after a timeout, because they may lose quorum without
-    /// it.
+    /// Obtains a certificate and starts the agent and manager. From then on the node belongs to the swarm, even if
+    /// connecting takes too long. A manager that Raft has admitted must not back out after a timeout, because the
+    /// others may lose quorum without it.
     async fn try_join(&self, request: JoinRequest, settings: SwarmSettings) -> Result<Arc<Participant>> {
         self.deps.store.save(&settings)?;
         let certificates = self.certificates();

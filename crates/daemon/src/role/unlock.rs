@@ -7,7 +7,7 @@ use skep_identity::{IdentityError, UnlockKey};
 use skep_model::{Error, Result};
 
 impl RolesInner {
-    /// Unlocks the manager and resumes the roles that were waiting for the key.
+    /// Unlocks the manager with the swarm's unlock key, then starts the agent and manager, which were waiting for it.
     pub(crate) async fn unlock(&self, key: &str) -> Result<()> {
         let settings = match self.state() {
             State::Locked(settings) => settings,

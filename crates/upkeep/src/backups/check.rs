@@ -32,7 +32,8 @@ pub(super) async fn check_destination(context: &Context, service: &Service, plan
     if reasons.is_empty() { Ok(()) } else { Err(Error::unavailable(reasons.join("; "))) }
 }
 
-/// Lists the nodes that need the plan's backup directory and support testing it.
+/// Lists the nodes on which to test the backup directory: those that are expected to write backups to it and are new
+/// enough to support the test.
 pub(super) fn nodes_to_check(context: &Context, service: &Service, plan: &BackupPlan) -> BTreeSet<NodeId> {
     if !plan.is_to_directory() {
         return BTreeSet::new();

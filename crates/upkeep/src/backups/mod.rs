@@ -18,11 +18,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use units::{list_units, record_backup_time};
 
-/// Key in a service's `troubles` for a failed last backup.
+/// The key under which a failure of the last backup is recorded among a service's background job errors.
 const FAILURE_TOPIC: &str = "backup";
-/// Key in a service's `troubles` for an unusable backup destination.
+/// The key under which an unusable backup destination is recorded among a service's background job errors.
 const DESTINATION_TOPIC: &str = "backup destination";
-/// Key in a service's `troubles` for a backup that succeeded with a warning.
+/// The key under which a warning from a successful backup is recorded among a service's background job errors.
 const NOTE_TOPIC: &str = "backup note";
 pub(crate) const TOPICS: [&str; 3] = [FAILURE_TOPIC, DESTINATION_TOPIC, NOTE_TOPIC];
 
@@ -40,8 +40,8 @@ enum BackupTrigger {
 /// The leader's in-memory state for one backup plan.
 #[derive(Default)]
 struct PlanState {
-    /// Slots that are already backed up, which a retry skips. Otherwise one failing slot would rotate out the history
-    /// of all others.
+    /// The service slots already backed up in this run, which a retry skips. Otherwise each retry for a failing slot
+    /// would back up the others again and push their older backups out of retention.
     backed_up: BTreeSet<String>,
     /// The nodes for which the destination was last checked.
     checked_nodes: Option<BTreeSet<NodeId>>,
@@ -98,7 +98,8 @@ fn due_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Opti
     (status.tried_at.plus(delay) <= now).then_some(BackupTrigger::Retry)
 }
 
-/// Backs up each unit that is not yet in `backed_up`, continuing after failures. Returns warnings for the user.
+/// Backs up the volumes of each service slot that is not yet in `backed_up`, continuing after failures. Returns
+/// warnings for the user.
 async fn back_up(
     context: &Context,
     service: &Service,
@@ -128,8 +129,9 @@ async fn back_up(
     if failures.is_empty() { Ok(notes) } else { Err(Error::unavailable(failures.join("; "))) }
 }
 
-/// Records the result of the run that started at `at`, when the latest request number was `requested`. The status is
-/// written last, because a waiting user reads the error as soon as the status changes.
+/// Records the result of the backup that started at `at`. `requested` is the sequence number of the latest user request
+/// at that time. Any error is stored before the status, because a waiting user reads the error as soon as the status
+/// changes.
 async fn record_result(
     context: &Context,
     id: &ServiceId,

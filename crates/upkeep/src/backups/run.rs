@@ -22,7 +22,7 @@ use tokio_util::io::StreamReader;
 /// Time that a node gets to connect to a new leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Backs up all volumes of a unit, then removes their oldest backups. Returns warnings for the user.
+/// Backs up all volumes of one service slot, then removes their oldest backups. Returns warnings for the user.
 pub(super) async fn back_up_unit(
     context: &Context,
     service: &Service,
@@ -92,7 +92,8 @@ async fn post(control: &Control, node: &NodeId, path: &str, backup: &NodeBackup)
     nodes::send_request(control, node, Method::POST, path, body.into()).await
 }
 
-/// Backs up to a directory on a version 0.3 node. Returns the reason if old backups were not removed.
+/// Backs up volumes to a directory on a node that runs skep 0.3. If expired backups could not be removed afterwards,
+/// returns the reason.
 async fn to_directory_of_old_node(control: &Control, node: &NodeId, backup: &NodeBackup) -> Result<Option<String>> {
     // Version 0.3 would rotate out the backups of an earlier volume too.
     let must_keep_all = backup.series.iter().any(|series| series.since.is_set());
@@ -108,7 +109,8 @@ async fn to_directory_of_old_node(control: &Control, node: &NodeId, backup: &Nod
     Ok(must_keep_all.then(|| format!("node {name} cannot tell them from those of an earlier volume: upgrade it")))
 }
 
-/// Streams a unit's volumes from their node to a bucket. Returns the reason if old backups were not removed.
+/// Streams the volumes of one service slot from their node to a bucket. If expired backups could not be removed
+/// afterwards, returns the reason.
 async fn back_up_to_bucket(
     control: &Control,
     node: &NodeId,
@@ -140,7 +142,8 @@ async fn back_up_to_bucket(
     Ok(rotation_error)
 }
 
-/// Asks the node where each series begins, because it may have restored a volume since its last report.
+/// Asks the node from which time on the existing backups belong to each volume, since only those may be removed as
+/// expired. The leader's own record may be outdated if the node has restored a volume since its last report.
 async fn series_to_rotate(control: &Control, node: &NodeId, backup: &NodeBackup) -> Result<Vec<Series>> {
     if !nodes::is_current(control, node) {
         return Ok(backup.series.clone());

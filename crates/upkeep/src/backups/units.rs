@@ -1,4 +1,4 @@
-//! Groups a service's volumes into units, which are backed up at the same instant.
+//! Groups a service's volumes by slot. The volumes of one slot are backed up at the same instant.
 
 use crate::context::Context;
 use skep_manager::volumes::BackupUnit;
@@ -16,7 +16,7 @@ pub(super) struct Unit {
     pub(super) slot_name: String,
     pub(super) node: NodeId,
     pub(super) volumes: Vec<UnitVolume>,
-    /// The reason why the current copy of the volumes cannot be backed up, if any.
+    /// The reason why these volumes cannot be backed up now, if any.
     pub(super) problem: Option<String>,
 }
 
@@ -24,12 +24,12 @@ pub(super) struct Unit {
 pub(super) struct UnitVolume {
     pub(super) name: String,
     pub(super) id: VolumeId,
-    /// The start time of this volume's backup series; see [`Series::since`].
+    /// Backups up to this time belong to a different volume of the same name; see [`Series::since`].
     pub(super) backups_since: Timestamp,
 }
 
 impl Unit {
-    /// Returns the backup series of each volume.
+    /// Returns, for each volume, the name and start time that identify its backups.
     pub(super) fn series(&self) -> Vec<Series> {
         let series = |volume: &UnitVolume| Series {
             volume: volume.name.clone(),
@@ -40,7 +40,7 @@ impl Unit {
     }
 }
 
-/// Lists the slots of a service that have volumes, with their current copies.
+/// Lists the slots of a service that have volumes, each with the volumes that it uses and the node that holds them.
 pub(super) fn list_units(context: &Context, service: &Service) -> Vec<Unit> {
     let volume = |record: &Arc<Volume>| UnitVolume {
         name: record.name.clone(),
@@ -56,7 +56,7 @@ pub(super) fn list_units(context: &Context, service: &Service) -> Vec<Unit> {
     context.control.backup_units(service).into_iter().map(unit).collect()
 }
 
-/// Records that all volumes of a unit were backed up at `at`.
+/// Records that all volumes of a service slot were backed up at `at`.
 pub(super) async fn record_backup_time(context: &Context, unit: &Unit, at: Timestamp) {
     let ids: Vec<VolumeId> = unit.volumes.iter().map(|volume| volume.id.clone()).collect();
     if let Err(error) = context.control.note_backup(&ids, at).await {

@@ -50,7 +50,7 @@ fn file_name(key: &str) -> &str {
 }
 
 impl Bucket {
-    /// Removes all but the newest `keep` backups of a series, after a backup was written at `at`.
+    /// Removes all but the newest `keep` backups of one volume. `at` is the time of the backup that was just written.
     pub(crate) async fn rotate(&self, series: &Series, at: Timestamp, keep: usize) -> Result<()> {
         let objects = self.list(series).await.map_err(|failure| self.failed(&failure))?;
         let names: BTreeSet<&str> = objects.iter().map(|path| file_name(path.as_ref())).collect();
@@ -67,7 +67,8 @@ impl Bucket {
             .map_err(|failure| self.failed(&failure).context("old versions"))
     }
 
-    /// Returns whether `key` is a backup of the series, rather than a file in a directory with a similar name.
+    /// Returns whether the object `key` is one of the volume backups in `series`, rather than a file in a directory
+    /// with a similar name.
     fn is_of_series(&self, key: &str, series: &Series) -> bool {
         self.location
             .directories()
@@ -121,8 +122,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Lists the object versions of a series with the delete markers last, because removing a marker first would
-    /// restore its object.
+    /// Lists the S3 object versions of one volume's backups. Delete markers come last, because removing a marker first
+    /// would restore its object.
     async fn list_versions(&self, series: &Series) -> Result<Vec<Version>, S3Error> {
         let mut versions = Vec::new();
         let mut markers = Vec::new();

@@ -36,7 +36,7 @@ const PLAIN_RETRY_TIME_MAX: Duration = Duration::from_secs(90);
 /// The characters that S3 percent-encodes in a key or a query.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The retry policy for a busy or unreachable store.
+/// How long to retry requests while the S3 server is busy or unreachable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RetryBudget {
     /// Retries each request for about a second.
@@ -136,7 +136,8 @@ struct RawClient {
 }
 
 impl RawClient {
-    /// Finds the interpretation of the URL under which the store lists a bucket.
+    /// Finds out whether the bucket's URL is virtual-hosted or path style, by trying to list the bucket at each of the
+    /// `candidates`.
     async fn locate(&self, candidates: &[BucketLocation], prefix: &str) -> Result<BucketLocation, S3Error> {
         for location in candidates {
             let prefix = format!("{}{prefix}", location.directory);

@@ -24,7 +24,7 @@ use std::time::Duration;
 use url::Url;
 
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
-/// Base timeout of a request. The time that its body takes at the slowest allowed rate is added.
+/// Base timeout of an S3 request. Each request also gets the time needed to send its body at the slowest allowed rate.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND_MIN: usize = 32 << 10;
 /// Timeout for completing a multipart upload. A store may take minutes to assemble the parts.

@@ -1,4 +1,4 @@
-//! Multipart uploads. An object exists only once its upload is published.
+//! S3 multipart uploads. An object appears in the bucket only once its upload is completed.
 
 use super::Bucket;
 use object_store::multipart::{MultipartStore, PartId};

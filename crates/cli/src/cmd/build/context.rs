@@ -177,7 +177,7 @@ fn pack_directory(directory: PathBuf, file: Option<&str>, input: impl Read) -> a
 }
 
 struct Dockerfile {
-    /// `None` if the Dockerfile was read from stdin.
+    /// The Dockerfile's local path, or `None` if it was read from stdin.
     path: Option<PathBuf>,
     source: DockerfileSource,
 }

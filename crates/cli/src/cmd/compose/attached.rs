@@ -164,7 +164,8 @@ pub(super) async fn follow_all(
     Ok(())
 }
 
-/// Stops the remaining containers, then returns the exit code selected by the flags.
+/// Stops the project's remaining containers after one has exited, and fails with the exit code that
+/// `--abort-on-container-failure` or `--exit-code-from` selects, unless that code is 0.
 async fn stop_all(context: &Context<'_>, follow: &FollowOptions, first: i64, asked: Option<i64>) -> Outcome {
     shutdown::stop_all(context, &context.seen().await?, follow.timeout).await?;
     let code = match (follow.first_end, asked) {

@@ -1,5 +1,5 @@
-//! Builds a container's create request from its service: adds labels, resolves service names to container IDs and
-//! inherits the anonymous volumes of the previous container. Does no I/O.
+//! Builds the request that creates a container for a compose service. This adds labels, resolves service names to
+//! container IDs and reuses the anonymous volumes of the container being replaced. Does no I/O.
 
 use super::labels;
 use super::observed_state::ProjectContainer;
@@ -23,14 +23,14 @@ pub(super) struct ProjectLabels {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ContainerKind<'a> {
     Number(u64),
-    /// A container of `compose run`, with its random slug.
+    /// A container created by `compose run`. Holds the random suffix of its name.
     OneOff(&'a str),
 }
 
 /// Builds the create request for a service's container, including the project labels.
 ///
 /// # Errors
-/// A service whose namespaces or volumes are shared has no container.
+/// The service uses the namespaces or volumes of another service, and that service has no container.
 pub(super) fn build_create_body(
     service: &LocalService,
     origin: &ProjectLabels,
@@ -106,7 +106,7 @@ fn resolve_service_references(body: &mut Value, seen: &[ProjectContainer]) -> Re
     Ok(())
 }
 
-/// Keys of services whose namespaces or volumes a service uses.
+/// Returns the names of the other services whose namespaces or volumes the create request `body` uses.
 pub(super) fn shared_services(body: &Value) -> BTreeSet<String> {
     let host = &body["HostConfig"];
     let spaces =
@@ -115,7 +115,7 @@ pub(super) fn shared_services(body: &Value) -> BTreeSet<String> {
     spaces.chain(from.map(|requested| before_colon(&requested))).collect()
 }
 
-/// Keys of services that a service is linked to.
+/// Returns the names of the services that the create request `body` links to.
 pub(super) fn linked_services(body: &Value) -> BTreeSet<String> {
     string_list(&body["HostConfig"]["Links"]).iter().map(|link| before_colon(link)).collect()
 }

@@ -67,8 +67,8 @@ impl<'a> BuildTracker<'a> {
     }
 }
 
-/// Returns the build order for a service: its base services first, then itself. `asking` is the chain of dependents,
-/// used to detect cycles.
+/// Returns the services to build for the service `key`: first those whose images it builds on, then the service itself.
+/// `asking` holds the services that the recursion is already visiting, to detect cycles.
 fn build_order<'a>(
     services: &'a [LocalService],
     key: &str,

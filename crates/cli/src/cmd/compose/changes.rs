@@ -69,7 +69,7 @@ impl Rule {
     }
 }
 
-/// Returns the actions that changes of these files trigger, by service.
+/// Returns the actions that the watch `rules` trigger for the `changed` files, keyed by service name.
 pub(super) fn actions_for_changes(rules: &[Rule], changed: &BTreeSet<PathBuf>) -> BTreeMap<String, WatchActions> {
     let mut all: BTreeMap<String, WatchActions> = BTreeMap::new();
     for rule in rules {

@@ -1,4 +1,4 @@
-//! Executes the container steps of a plan.
+//! Executes the planned steps that create, replace, rename and remove a compose project's containers.
 
 use super::body::{self, ContainerKind, ProjectLabels};
 use super::images::Image;
@@ -21,7 +21,7 @@ use std::io::Cursor;
 /// Returns the label values that all containers of the project share.
 ///
 /// # Errors
-/// The project's files are not known.
+/// The project was selected by name only, so its compose files are not loaded.
 pub(super) fn project_labels(context: &Context<'_>) -> anyhow::Result<ProjectLabels> {
     let files = context.files()?;
     Ok(ProjectLabels {
@@ -38,7 +38,7 @@ pub(super) struct StepOptions<'a> {
     pub(super) image: Option<&'a Image>,
     pub(super) renew_volumes: bool,
     pub(super) timeout: Option<i64>,
-    /// Inspect data of the containers to replace that have already been removed.
+    /// The saved `inspect` output of old containers that had to be removed before their replacements are created.
     pub(super) previous: &'a RemovedContainers,
 }
 

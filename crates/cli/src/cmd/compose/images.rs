@@ -37,10 +37,10 @@ enum Action {
     Pull,
 }
 
-/// Builds or pulls the services' images as needed, and returns them by service key.
+/// Builds or pulls the services' images as needed, and returns them by service name.
 ///
 /// # Errors
-/// A missing image may not or cannot be built or pulled.
+/// An image is missing, and building or pulling it is either disabled or fails.
 pub(super) async fn ensure_images(
     context: &Context<'_>,
     services: &[&LocalService],

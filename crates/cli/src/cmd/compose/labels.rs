@@ -24,7 +24,8 @@ pub(super) fn config_hash(service: &LocalService) -> String {
     hash_of(&service.definition, service)
 }
 
-/// Returns the config hash that skep's first releases put on containers of the same service.
+/// Computes a service's config hash in the format of skep's first releases, so that containers created by those
+/// releases still count as up to date.
 pub(super) fn legacy_hash(service: &LocalService) -> String {
     hash_of(&service.written_definition, service)
 }
@@ -39,7 +40,7 @@ fn hash_of(definition: &str, service: &LocalService) -> String {
     hex::encode(hasher.finalize())
 }
 
-/// Formats the `format_depends_on` label, such as `db:service_healthy:false,cache:service_started:true`.
+/// Formats the value of compose's depends_on label, such as `db:service_healthy:false,cache:service_started:true`.
 pub(super) fn format_depends_on(service: &LocalService) -> String {
     let word = |condition| match condition {
         Condition::Started => "service_started",
@@ -52,7 +53,7 @@ pub(super) fn format_depends_on(service: &LocalService) -> String {
     service.depends_on.iter().map(one).collect::<Vec<_>>().join(",")
 }
 
-/// Parses a `format_depends_on` label, written by skep or docker compose, into service keys.
+/// Parses the value of compose's depends_on label, written by skep or docker compose, into service names.
 pub(super) fn parse_depends_on(label: &str) -> Vec<String> {
     let key = |part: &str| part.split(':').next().unwrap_or_default().to_owned();
     label.split(',').map(key).filter(|key| !key.is_empty()).collect()

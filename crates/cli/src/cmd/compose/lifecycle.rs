@@ -75,8 +75,8 @@ pub(super) async fn kill(context: &Context<'_>, flags: &Kill) -> Outcome {
     .map(drop)
 }
 
-/// Applies a parameterless action, such as `pause`, to every running container. `words` are the progress labels before
-/// and after.
+/// Applies an API action without parameters, such as `pause`, to every running container of the `named` services.
+/// `words` holds the status to show while the action runs and the status to show when it is done.
 pub(super) async fn apply_to_running(context: &Context<'_>, named: &[String], verb: &str, words: [&str; 2]) -> Outcome {
     let containers = context.selected_containers(named).await?;
     try_join_all(containers.iter().filter(|one| one.is_running()).map(|one| async move {

@@ -59,7 +59,7 @@ pub(super) fn short_name(project: &str, one: &ProjectContainer) -> String {
 pub(super) struct LogPrefixes {
     project: String,
     width: usize,
-    /// The services in colour order, or `None` if colours are off.
+    /// The service names, whose positions in this list select their colours. `None` if colours are off.
     services: Option<Vec<String>>,
     is_wanted: bool,
 }

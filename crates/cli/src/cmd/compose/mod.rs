@@ -1,10 +1,8 @@
-//! `skep compose`: the containers, networks and volumes of compose files on one machine, named
-//! and labelled as docker compose does, so that either tool can take over the other's project.
+//! `skep compose`: runs the containers, networks and volumes of compose files on one host. They are named and labelled
+//! as docker compose does, so that either tool can take over the other's project.
 //!
-//! ```text
-//! files ─ skep_compose ─► Local ──────────────┐
-//! daemon ─ seen, objects ─► what is there ────┴─ plan, order, body (pure) ─► steps ─ renew, make ─► daemon
-//! ```
+//! `up` loads the desired state with `skep_compose` and reads the actual state from the daemon. Pure functions compare
+//! the two and plan the steps, which are then executed through the daemon's API.
 
 mod attached;
 mod bake;
@@ -197,8 +195,8 @@ fn supports_dry_run(verb: &Verb) -> bool {
     )
 }
 
-/// Returns the services that a subcommand names, which are enabled regardless of their profiles, and whether it needs
-/// the compose files.
+/// Returns what is needed to load the project for a subcommand: the services named on its command line, and whether it
+/// needs the compose files. The named services are enabled regardless of their profiles.
 fn load_requirements(verb: &Verb) -> (Vec<String>, Requirement) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();

@@ -14,7 +14,7 @@ use skep_compose::{LocalNetwork, LocalService, LocalVolume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-/// The networks and volumes that services use.
+/// The networks and volumes that the selected services use, each with the action planned for it.
 pub(super) struct PlannedObjects<'a> {
     networks: Vec<Object<'a, LocalNetwork>>,
     volumes: Vec<Object<'a, LocalVolume>>,
@@ -22,7 +22,7 @@ pub(super) struct PlannedObjects<'a> {
     outdated: Vec<RenamedNetwork>,
 }
 
-/// A project network under its previous name.
+/// An existing project network to which the compose files now give a different name.
 struct RenamedNetwork {
     id: String,
     name: String,
@@ -82,7 +82,8 @@ pub(super) async fn plan_objects<'a>(
     Ok(objects)
 }
 
-/// Compares only the networks and volumes that `services` use. Those of other services may be invalid or not exist yet.
+/// Compares the existing networks and volumes with their definitions in the compose files. Only those that `services`
+/// use are compared, because the others may be invalid or not exist yet.
 async fn compare_objects<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Outcome<PlannedObjects<'a>> {
     let is_used = |spec: &&LocalNetwork| {
         services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&spec.name).is_some())

@@ -54,8 +54,8 @@ pub(super) fn network(spec: &LocalNetwork, definition: &Value, found: Option<&Ne
     Ok(if same { ObjectAction::Stays } else { ObjectAction::Changed })
 }
 
-/// Decides the action for a volume. Its actual settings are compared too, so that a hash mismatch alone never destroys
-/// data.
+/// Decides whether to create, recreate or keep a volume. Recreating destroys data, so a different config hash is not
+/// enough: the volume's actual settings must differ too.
 ///
 /// # Errors
 /// An external volume does not exist.

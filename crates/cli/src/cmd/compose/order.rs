@@ -6,7 +6,7 @@ use anyhow::{Result, anyhow};
 use skep_compose::LocalService;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The dependencies of each service, by its key.
+/// Maps each service's name to the names of the services that it depends on.
 pub(super) type Dependencies = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns the keys of the named services, or of all services if none is named. With `with_needs`, their transitive
@@ -35,14 +35,14 @@ pub(super) fn select_services(
     Ok(chosen)
 }
 
-/// Returns the dependencies that the files declare.
+/// Returns the dependencies between services as the compose files declare them.
 pub(super) fn service_dependencies(services: &[LocalService]) -> Dependencies {
     let needs =
         |service: &LocalService| service.depends_on.iter().map(|dependency| dependency.service.clone()).collect();
     services.iter().map(|service| (service.key.clone(), needs(service))).collect()
 }
 
-/// Returns the dependencies that containers' labels record.
+/// Returns the dependencies between services as recorded in the labels of the existing containers.
 pub(super) fn container_dependencies(seen: &[ProjectContainer]) -> Dependencies {
     let mut all = Dependencies::new();
     for one in seen {
@@ -76,7 +76,7 @@ pub(super) fn dependency_levels(needs: &Dependencies) -> Vec<Vec<String>> {
     waves
 }
 
-/// Groups containers into waves in stop order, dependents first.
+/// Groups containers into batches to stop one after another, so that each container stops before those it depends on.
 pub(super) fn stop_order<'s>(needs: &Dependencies, seen: &'s [ProjectContainer]) -> Vec<Vec<&'s ProjectContainer>> {
     let mut order = dependency_levels(needs);
     order.reverse();
@@ -99,7 +99,8 @@ pub(super) fn check_supported(services: &[&LocalService]) -> Result<()> {
     }
 }
 
-/// Returns the dependencies of containers, from their labels and from the files where those are known.
+/// Returns the dependencies between the containers' services. They come from the containers' labels, and also from the
+/// compose files if those are loaded.
 pub(super) fn needs(context: &Context<'_>, seen: &[ProjectContainer]) -> Dependencies {
     let mut needs = container_dependencies(seen);
     for (key, needed) in service_dependencies(context.services()) {

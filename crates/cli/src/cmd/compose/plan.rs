@@ -26,7 +26,8 @@ pub(super) enum NetworkPlan {
     Missing,
     /// The network is recreated, and its containers are reconnected.
     Renewed,
-    /// The network is created to replace the network with this name, whose containers move to it.
+    /// The network was renamed in the compose files, so it is created and the containers move to it. Holds the old
+    /// name.
     Renamed(String),
 }
 
@@ -50,9 +51,9 @@ pub(super) struct DesiredService {
     pub(super) volumes: Vec<(String, String)>,
     /// The volumes that are recreated, losing their data.
     pub(super) renewed_volumes: BTreeSet<String>,
-    /// Services whose namespaces or volumes its containers use.
+    /// The other services whose namespaces or volumes this service's containers use.
     pub(super) shares: BTreeSet<String>,
-    /// Services whose replacement restarts this service.
+    /// Dependencies that cause this service to restart when their containers are replaced.
     pub(super) follows: BTreeSet<String>,
 }
 
@@ -64,15 +65,15 @@ pub(super) enum ChangeReason {
     Image,
     Network(String),
     Volume(String),
-    /// This service, whose namespaces or volumes the container shares, is replaced.
+    /// The container uses the namespaces or volumes of the named service, whose containers are being replaced.
     Shared(String),
-    /// A container whose namespaces or volumes are shared no longer exists.
+    /// The container uses the namespaces or volumes of another container that no longer exists.
     Gone,
-    /// This linked or `restart: true` dependency gets new containers.
+    /// The named dependency gets new containers, and this service links to it or depends on it with `restart: true`.
     Follows(String),
-    /// This service, whose namespaces the container shares, is restarted.
+    /// The container uses the namespaces of the named service, which is being restarted.
     SharedRestart(String),
-    /// This network is recreated.
+    /// The container is connected to the named network, which is being recreated.
     Connected(String),
 }
 
@@ -147,7 +148,7 @@ pub(super) struct ServiceSteps {
     pub(super) steps: Vec<Step>,
 }
 
-/// The effects of the plan so far on other services.
+/// The changes planned so far that can force dependent services to be replaced or restarted too.
 #[derive(Debug, Default)]
 struct PlanEffects {
     /// The IDs of containers that will be removed, mapped to their services.
@@ -291,7 +292,8 @@ fn is_temporary_name(name: &str) -> bool {
     id.len() == TEMPORARY_ID_LENGTH && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Returns the orphans: containers whose service is not in the files. Services disabled by profiles do not count.
+/// Returns the orphans: containers whose service is not defined in the compose files. Containers of a service that is
+/// only disabled by a profile are not orphans.
 pub(super) fn orphans(known: &[String], seen: &[ProjectContainer]) -> Vec<ProjectContainer> {
     seen.iter().filter(|one| !one.one_off && !known.contains(&one.service)).cloned().collect()
 }

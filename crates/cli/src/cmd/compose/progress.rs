@@ -187,7 +187,7 @@ impl Phase {
     }
 }
 
-/// Returns the phase that a status word stands for.
+/// Maps a status word, such as `Starting` or `Started`, to its progress phase.
 fn parse_phase(what: &str) -> Phase {
     match what {
         "Error" => Phase::Failed,

@@ -61,7 +61,8 @@ pub(super) struct ProjectFiles {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Requirement {
     Files,
-    /// The project name suffices, as for commands on existing containers.
+    /// Only the project name is needed, not the compose files. This applies to commands that act on existing
+    /// containers.
     Name,
 }
 

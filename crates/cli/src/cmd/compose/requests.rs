@@ -38,7 +38,7 @@ fn ignore_not_found(result: Outcome<Value>) -> Outcome {
     }
 }
 
-/// Adds the context `doing` to a daemon error.
+/// Prefixes a daemon error with the text that `doing` returns, which describes the failed operation.
 pub(super) fn with_error_context<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
     result.map_err(|failure| match failure {
         Failure::Api(error) => Failure::Other(anyhow::Error::from(error).context(doing())),

@@ -1,4 +1,4 @@
-//! Reads the namespaces, volumes and mount paths that containers share.
+//! Finds the other containers whose namespaces or volumes a container uses, and normalizes mount paths.
 
 use crate::cell::text;
 use serde_json::Value;

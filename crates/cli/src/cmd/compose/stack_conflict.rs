@@ -14,12 +14,12 @@ use skep_model::task::SERVICE_ID_LABEL;
 pub(super) enum SameNameStack {
     /// The stack's services, as seen by a manager.
     Services(Vec<Service>),
-    /// A worker sees only the containers of its own tasks.
+    /// This node is a worker, so it knows of the stack only from the task containers that it runs.
     Tasks,
 }
 
 impl SameNameStack {
-    /// Looks for a stack of that name.
+    /// Looks for a deployed swarm stack named `name`.
     pub(super) async fn find(client: &Client, name: &str) -> Outcome<Option<Self>> {
         let of_stack = format!("label={NAMESPACE_LABEL}={name}");
         let wanted = encode_filters(std::slice::from_ref(&of_stack))?;

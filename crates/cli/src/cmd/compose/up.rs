@@ -89,7 +89,8 @@ async fn wait_for_services(context: &Context<'_>, chosen: &BTreeSet<String>, sec
     try_join_all(all).await.map(drop)
 }
 
-/// Returns the state that `--wait` waits for: completion if another service depends on it, otherwise readiness.
+/// Returns the state that `--wait` expects of a container: completed if another service depends on its service with
+/// `service_completed_successfully`, and otherwise ready.
 fn wait_goal(context: &Context<'_>, one: &ProjectContainer) -> wait_conditions::WaitGoal {
     let ends =
         |dependency: &Dependency| dependency.service == one.service && dependency.condition == Condition::Completed;

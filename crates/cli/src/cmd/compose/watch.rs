@@ -49,7 +49,7 @@ pub(super) async fn watch(context: &Context<'_>, flags: &Watch) -> Outcome {
     watch_loop(context, &rules).await
 }
 
-/// Returns the error for a selection in which no service has rules.
+/// Returns the error to report when none of the selected services has `develop.watch` rules.
 pub(super) fn no_watch_rules_error() -> anyhow::Error {
     anyhow!("none of the selected services is configured for watch: give one a 'develop' section with 'watch'")
 }
@@ -134,7 +134,8 @@ async fn handle_changes(context: &Context<'_>, flags: &WatchOptions, rules: &[Ru
     }
 }
 
-/// Adds `path` to `files`, recursing into directories. Files can appear in a new directory before it is watched.
+/// Adds `path` to `files`, recursing into directories. The scan is needed because files can appear in a new directory
+/// before the watcher covers it.
 fn add_files(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
     let is_directory = path.symlink_metadata().is_ok_and(|seen| seen.is_dir());
     if !is_directory {

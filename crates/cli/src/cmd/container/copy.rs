@@ -18,7 +18,7 @@ use std::path::{Component, Path, PathBuf};
 
 /// Buffer size of the pipe between the threads that rename and unpack entries.
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
-/// The directory bit of Go's `os.FileMode`. `MODE_LINK` is the symlink bit.
+/// The bit of Go's `os.FileMode` that marks a directory.
 const MODE_DIR: u64 = 1 << 31;
 const MODE_LINK: u64 = 1 << 27;
 /// Maximum number of symlinks followed inside a container.

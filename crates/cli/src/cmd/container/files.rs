@@ -1,4 +1,4 @@
-//! `diff`, `export` and `commit`. Copying is in `copy`.
+//! The `diff`, `export` and `commit` subcommands, which read a container's filesystem.
 
 use crate::client::{add_parameter, encode_segment, query};
 use crate::flags::container_files::{Commit, Diff, Export};

@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use skep_api_types::container::{ContainerCreated, ExecState, IdResponse, WaitResponse};
 
-/// Docker's exit codes for a container that could not be started.
+/// Docker's exit code for a container that could not be started.
 const CANNOT_RUN: i32 = 125;
 const CANNOT_INVOKE: i32 = 126;
 const NOT_FOUND: i32 = 127;

@@ -1,4 +1,4 @@
-//! `stats` and `update`.
+//! The `stats` and `update` subcommands, which show containers' resource usage and change their limits.
 
 use crate::cell::text;
 use crate::client::encode_segment;

@@ -112,8 +112,8 @@ async fn execute_step(docker: &Client, client: &Client, step: &Step, copying: &P
     }
 }
 
-/// Creates a network with its original subnets, falling back to new ones if those are taken. On the same host, Docker's
-/// bridge still holds them.
+/// Creates a network with its original subnets, or with new ones if those are taken. They are taken when Docker runs on
+/// the same host, because Docker's bridge still uses them.
 async fn import_network(client: &Client, mut body: Value) -> Outcome {
     match client.post("/networks/create", body.clone()).await {
         Err(Failure::Api(error)) if !body["IPAM"].is_null() => {

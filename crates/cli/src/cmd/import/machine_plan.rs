@@ -31,7 +31,7 @@ pub(super) struct ObjectInventory {
     pub(super) containers: Vec<Value>,
 }
 
-/// Plans the objects to create here, dependencies first.
+/// Plans which objects of the Docker host (`there`) to create in this daemon (`here`), dependencies first.
 pub(super) fn plan(there: &ObjectInventory, here: &ObjectInventory) -> Plan {
     let mut plan = Plan::default();
     plan_images(&mut plan, there, here);
@@ -221,8 +221,8 @@ fn container_body(container: &Value, names: &BTreeMap<String, String>) -> Value 
     without_empty_fields(&body)
 }
 
-/// Returns the container's explicit mounts plus its image-defined volumes. Those are mounted by name, so that their
-/// data is kept.
+/// Returns the container's explicit mounts plus the anonymous volumes that its image defines. The anonymous volumes are
+/// mounted by their generated names, so that the imported container keeps their data.
 fn explicit_mounts(container: &Value, host: &Value) -> Vec<Value> {
     let mut mounts: Vec<Value> = array_items(&host["Mounts"]).cloned().collect();
     let asked: BTreeSet<String> = mounts
@@ -238,7 +238,8 @@ fn explicit_mounts(container: &Value, host: &Value) -> Vec<Value> {
     mounts
 }
 
-/// Extracts the user-chosen settings of a create request for comparison. Engines fill in the other fields differently.
+/// Extracts the settings that the user chose from a create request. Only these can be compared, because Docker and skep
+/// fill in the other fields differently.
 fn user_settings(body: &Value) -> Value {
     let pick = |from: &Value, names: &[&str]| -> Value {
         names.iter().map(|name| ((*name).to_owned(), from[*name].clone())).collect::<Map<_, _>>().into()

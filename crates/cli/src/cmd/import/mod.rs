@@ -68,7 +68,7 @@ fn report_step(kind: &str, name: &str, outcome: Outcome<()>) -> bool {
     outcome.is_ok()
 }
 
-/// Returns the closing error if any steps failed.
+/// Fails with the import's final error message if `failed`, the number of failed steps, is not zero.
 fn check_failures(failed: usize) -> Outcome {
     match failed {
         0 => Ok(()),
@@ -76,8 +76,9 @@ fn check_failures(failed: usize) -> Outcome {
     }
 }
 
-/// Runs `make`, then `work`, and always `undo`, even after SIGINT, SIGTERM or SIGHUP. Signals are deferred until `make`
-/// has finished, so that an object cannot be created after its cleanup.
+/// Runs `make` to create temporary objects, then `work`, and finally `undo` to remove the objects, even after SIGINT,
+/// SIGTERM or SIGHUP. Signals are deferred until `make` has finished, so that an object cannot be created after its
+/// cleanup.
 async fn with_cleanup<T>(
     make: impl Future<Output = Outcome>,
     work: impl Future<Output = Outcome<T>>,

@@ -25,7 +25,7 @@ pub(super) struct ObjectInventory {
     pub(super) nodes: Vec<Node>,
 }
 
-/// Plans the objects to create here, dependencies first.
+/// Plans which objects of Docker's swarm (`there`) to create in this swarm (`here`), dependencies first.
 pub(super) fn plan(there: &ObjectInventory, here: &ObjectInventory) -> Plan {
     let mut plan = Plan::default();
     plan_networks(&mut plan, there, here);
@@ -78,7 +78,7 @@ fn subnets(network: &Network) -> Vec<IpNet> {
     network.ipam.config.iter().filter_map(|config| config.subnet.parse().ok()).collect()
 }
 
-/// Returns a network's settings without its addresses: those may differ.
+/// Returns a network's settings without its addresses, because those may differ between the two swarms.
 fn network_spec(network: &Network) -> Value {
     let mut options = network.options.clone().unwrap_or_default();
     options.remove(VXLAN_OPTION);
@@ -105,7 +105,8 @@ fn plan_configs(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory
     }
 }
 
-/// Plans the secrets. Their data is read later through a task, and cannot be compared because neither API returns it.
+/// Plans which secrets to import. Their data cannot be compared, because neither API returns it. It is read later,
+/// through a temporary task that mounts the secrets.
 fn plan_secrets(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
     let present = index_by_name(&here.secrets);
     for secret in array_items(&there.secrets) {
@@ -212,7 +213,7 @@ fn portable_spec(spec: &Value, networks: &[Network]) -> Value {
     without_empty_fields(&spec)
 }
 
-/// Lists a service's ties to the old machines or to Docker, each with advice.
+/// Lists the settings of a service that depend on Docker or on the old swarm's machines, each with advice for the user.
 fn migration_notes(name: &str, spec: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     let task = &spec["TaskTemplate"];

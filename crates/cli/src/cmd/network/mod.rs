@@ -59,7 +59,8 @@ async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
     }
 }
 
-/// Returns the lines to print for one node or all nodes, each with a flag that is `false` if it reports a problem.
+/// Formats the result of `network verify` for one node or all nodes. Each line is paired with `false` if it reports a
+/// problem, and with `true` otherwise.
 fn format_verification(verification: &Verification) -> Vec<(String, bool)> {
     let Some(nodes) = &verification.nodes else { return format_node_verification(verification, "") };
     nodes.iter().flat_map(|node| format_node_verification(node, &format!("{}: ", node.hostname))).collect()

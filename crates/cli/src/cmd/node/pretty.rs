@@ -1,4 +1,4 @@
-//! `node inspect --pretty`.
+//! Formats a node for `node inspect --pretty`.
 
 use crate::cmd::task::capitalize;
 use crate::format::format_pairs;

@@ -1,4 +1,4 @@
-//! `service backup`: runs a service's backup plan now.
+//! `service backup`: backs up a service's volumes immediately, using its backup settings.
 
 use crate::client::encode_segment;
 use crate::cmd::print_warnings;

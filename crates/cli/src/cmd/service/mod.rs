@@ -127,8 +127,9 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outco
     Ok(())
 }
 
-/// Asks which node-built image a tag resolves to, as an update of `service` if that exists. The result has its
-/// `ImageID` and the `Worker` that built it. Docker daemons return neither.
+/// Asks the daemon whether the tag `image` refers to an image that was built on a swarm node. If `service` exists, the
+/// tag is resolved as it would be for an update of that service. The response has the `ImageID` and the `Worker` that
+/// built the image; a Docker daemon returns neither.
 pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Outcome<BuiltImage> {
     match client.get_as(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await {
         // Docker and older versions lack this endpoint, and a proxy in front of the daemon may refuse it.

@@ -1,4 +1,4 @@
-//! `service inspect --pretty`.
+//! Formats a service for `service inspect --pretty`.
 
 use super::response::mode;
 use crate::client::encode_segment;
@@ -198,7 +198,7 @@ fn write_resources(out: &mut String, resources: Resources) {
     write_list(out, " Limits:\n", &format_amounts(limits.nano_cpus, limits.memory_bytes, limits.pids));
 }
 
-/// Formats one line for each amount that is set.
+/// Formats the CPU, memory and PID amounts of a limit or reservation, one line for each that is set.
 fn format_amounts(nano_cpus: i64, memory_bytes: i64, pids: i64) -> Vec<String> {
     let cpus = (nano_cpus > 0).then(|| format!(" CPU:\t\t{}", nano_cpus as f64 / 1e9));
     let memory = (memory_bytes > 0).then(|| format!(" Memory:\t{}", size::format_binary(memory_bytes as f64)));

@@ -37,7 +37,7 @@ pub(crate) struct ServiceProgress {
     pub(crate) partial: bool,
     /// The newest error of any task.
     pub(crate) error: Option<String>,
-    /// Why the service waits for a volume.
+    /// The message that explains why the service is waiting for a volume, if it is.
     pub(crate) wait: Option<String>,
     /// The reason why the service will not converge, if any.
     pub(crate) ended: Option<String>,
@@ -241,7 +241,8 @@ fn has_exited_for_good(service: &Service, task: &Task) -> bool {
     }
 }
 
-/// Whether a restart policy gives up at some point. With a window, old attempts expire, so it never does.
+/// Whether a restart policy eventually stops restarting a task. A policy with a time window never does, because
+/// attempts older than the window are not counted.
 fn limits_restarts(policy: &RestartPolicy) -> bool {
     let has_max_attempts = policy.max_attempts.is_some_and(|attempts| attempts > 0);
     let has_window = policy.window.is_some_and(|window| window > 0);

@@ -1,4 +1,4 @@
-//! Helpers for the daemon's responses about services.
+//! Fetches services from the daemon, and sends their specs to it.
 
 use crate::client::{Payload, encode_segment};
 use crate::cmd::print_warnings;

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ERROR_STREAM: u8 = 3;
 /// The start of the daemon's message about missing logs.
 const INCOMPLETE_LOGS_PREFIX: &[u8] = b"warning: incomplete log stream";
-/// Longer lines of TTY output are printed in chunks.
+/// Maximum length of a line of TTY output. Longer lines are printed in chunks.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
 fn job_runs(service: &Service) -> &[Run] {
@@ -99,7 +99,7 @@ fn run_row(run: &Run, nodes: &[Node]) -> Value {
     })
 }
 
-/// Prints the output of a run's tasks, one after the other.
+/// Prints the output of each task of the job's run `number`, one task after the other.
 async fn print_run_logs(client: &Client, service: &Service, number: u64) -> Outcome {
     let given = [format!("service={}", service.id)];
     let mut tasks: Vec<Task> =
@@ -159,7 +159,8 @@ async fn print_output(client: &Client, task: &Task) -> Outcome<Option<String>> {
     Ok(None)
 }
 
-/// Splits the daemon's error frame off the end of a line. The error is framed even in otherwise unframed TTY output.
+/// Splits a log line into the task's output and the daemon's error frame at its end, if there is one. This is needed
+/// because the daemon sends errors as multiplexed frames even in TTY output, which otherwise has no frames.
 fn split_error_frame(line: &[u8]) -> (&[u8], Option<&[u8]>) {
     let is_frame = |at: &usize| {
         let rest = &line[*at..];

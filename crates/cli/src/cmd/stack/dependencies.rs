@@ -63,8 +63,8 @@ enum DependencyStatus {
     Failed(String),
 }
 
-/// Decides whether a dependency meets `condition`. A task with a health check only becomes RUNNING once the check
-/// passes.
+/// Decides whether a dependency meets `condition`. Health needs no separate query, because a task with a health check
+/// only becomes RUNNING once the check passes.
 fn evaluate_condition(progress: &ServiceProgress, condition: Condition) -> DependencyStatus {
     let (have, failed) = match condition {
         Condition::Completed => (progress.completed, None),

@@ -189,8 +189,8 @@ async fn deploy_service(
     Ok(())
 }
 
-/// Updates a service, retrying on version conflicts, which a rolling update causes by recording its progress. The
-/// file's spec wins in any case.
+/// Updates a service, retrying on version conflicts. These occur because a rolling update writes its progress to the
+/// service. Each retry sends the compose file's spec again, which overrides any concurrent change.
 async fn update(
     client: &Client,
     old: &ApiService,
@@ -214,7 +214,7 @@ async fn update(
     client.send(Method::POST, &path, headers, Payload::Json(spec)).await
 }
 
-/// Adds the context `doing` to a daemon error.
+/// Prefixes a daemon error with the text that `doing` returns, which describes the failed operation.
 fn with_error_context<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
     result.map_err(|failure| match failure {
         Failure::Api(error) => Failure::Other(anyhow::Error::from(error).context(doing())),

@@ -51,7 +51,7 @@ fn array_items(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Wraps a whole list as a single value.
+/// Wraps a list in a single JSON value, so that it is compared as a whole instead of item by item.
 fn wrap_list(items: &[Value]) -> Vec<Value> {
     vec![items.to_vec().into()]
 }

@@ -59,8 +59,8 @@ async fn resolve_image(
     }
 }
 
-/// Returns the ID of the service's new image if its tag has been rebuilt on a node. An unpinned service only gets one
-/// for a worker's build, which its tasks cannot fetch by name.
+/// Returns the ID of the service's new image if its tag has been rebuilt on a node. If the service is not pinned to an
+/// image, the ID is returned only for an image built on a worker, because tasks cannot fetch such an image by name.
 pub(super) async fn find_rebuilt_image(
     client: &Client,
     flags: &Deploy,

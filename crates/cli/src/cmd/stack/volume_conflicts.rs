@@ -33,8 +33,9 @@ pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &S
     Ok(())
 }
 
-/// Rejects a deployment that looks like a service rename without `--prune`: a new service runs the same image and
-/// command on a volume that is written by a service no longer in the file.
+/// Rejects a deployment that appears to rename a service without `--prune`, because the old and the new service would
+/// write to the same volume. A rename is assumed if a new service has the same image, command and volume as a service
+/// that is no longer in the compose file.
 pub(super) async fn check_renamed_services(client: &Client, name: &str, stack: &Stack) -> Outcome {
     let present = objects::services_by_name(client, name).await?;
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));

@@ -1,4 +1,4 @@
-//! `swarm unlock` and `swarm unlock-key`.
+//! The `swarm unlock` and `swarm unlock-key` subcommands, for swarms with autolock enabled.
 
 use crate::client::query;
 use crate::cmd::secret_text::without_line_end;

@@ -102,7 +102,7 @@ struct Totals {
 }
 
 impl Totals {
-    /// Sums up objects, each given as whether it is in use and its size.
+    /// Computes the totals from one `(is in use, size in bytes)` pair per object.
     fn of(objects: impl Iterator<Item = (bool, i64)>) -> Self {
         let mut totals = Self::default();
         for (is_active, bytes) in objects {

@@ -290,7 +290,8 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
     if is_whole { Ok(()) } else { Err(crate::Failure::Code(1)) }
 }
 
-/// Prunes each kind with its query options under the API path prefix `place`. Returns the bytes freed.
+/// Sends one prune request for each entry of `kinds`, which pairs an object kind with its query string. `place` is the
+/// API path prefix that selects the node. Returns the bytes freed.
 async fn prune_kinds(client: &Client, place: &str, kinds: &[(&str, String)]) -> Outcome<f64> {
     let mut reclaimed = 0.0;
     for (kind, options) in kinds {

@@ -16,7 +16,8 @@ use tokio::sync::mpsc;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay between the first two samples, which give the initial rates.
 const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval for polling the keyboard. A thread that blocked on stdin would steal input from a spawned shell.
+/// Interval for polling the keyboard. The dashboard polls because a thread that blocked on stdin would steal input from
+/// a shell opened from the dashboard.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(30);
 const KEYS: &str = "tab or 1-3: table   up/down: row   l: logs   s: shell   q: quit";
 

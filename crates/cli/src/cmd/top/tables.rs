@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// The fraction of a memory or disk limit above which usage is flagged as a problem.
 const NEARLY_FULL: f64 = 0.9;
 
-/// One sample of API responses. Only `load` is set unless the node is a manager.
+/// The API responses for one refresh of the dashboard. On a node that is not a manager, only `load` is set.
 #[derive(Default)]
 pub(super) struct Sample {
     pub(super) load: Load,
@@ -37,7 +37,7 @@ pub(super) struct Row {
     pub(super) cells: Vec<String>,
     pub(super) has_problem: bool,
     cpu: f64,
-    /// The command that shows this row's logs, or empty if there is none. `shell` is the command that opens a shell.
+    /// The command that shows this row's logs, or empty if there is none.
     pub(super) logs: Vec<String>,
     pub(super) shell: Vec<String>,
 }
@@ -179,7 +179,8 @@ fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, R
     }
 }
 
-/// Returns the message of a paused update, or else of a failing background job, or else of a task.
+/// Returns the problem to show for a service. In order of preference, this is the message of a paused update, of a
+/// failing background job, or of one of its tasks.
 fn service_problem<'a>(service: &'a Service, tasks: &[&'a Task]) -> Option<&'a str> {
     if service.update_state().ends_with("paused") {
         return Some(service.update_message());

@@ -1,4 +1,5 @@
-//! `volume backup` and `volume restore`.
+//! The `volume backup` and `volume restore` subcommands, which save a volume's content as a tar archive and load it
+//! back.
 
 use super::copies::{
     Copy, copies_if_manager, current_copies, list_copies, make_current, missing_copy_error, resolve_copy,
@@ -18,7 +19,7 @@ use tokio::io::AsyncRead;
 /// Response header that names the volume holding the data replaced by a restore.
 const REPLACED_HEADER: &str = "Skep-Replaced-Volume";
 
-/// The copy of a volume that a command reads or writes.
+/// Identifies which node's copy of a volume a backup reads or a restore writes.
 struct VolumeLocation {
     /// The API path for the volume's content.
     path: String,
@@ -30,8 +31,8 @@ struct VolumeLocation {
 }
 
 impl VolumeLocation {
-    /// Selects a volume's copy, in order of preference: on the named node, the current copy, the local copy, the only
-    /// copy.
+    /// Selects which node's copy of a volume to use. In order of preference: the copy on `node`, the copy that services
+    /// use, the copy on this node, or the only copy in the swarm.
     async fn find(client: &Client, volume: &str, node: Option<&String>) -> Outcome<Self> {
         let own_id = client.info().await?.swarm.node_id;
         let swarm = copies_if_manager(client).await?;
@@ -80,7 +81,8 @@ async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str)
     }
 }
 
-/// Rejects a backup of a copy that services do not use, unless the user named its node.
+/// Refuses to back up a node's copy of a volume if services use a different copy, unless the user chose that node with
+/// `--node`.
 async fn check_source(client: &Client, place: &VolumeLocation, flags: &VolumeBackup) -> Outcome {
     let volume = &flags.volume;
     if place.is_worker {
@@ -195,7 +197,8 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
     Ok(())
 }
 
-/// Makes a restored copy the current one if the current copy is lost. Warns if services keep using another copy.
+/// Switches services to the restored copy of a volume if the copy that they used is lost. Warns if they keep using
+/// another node's copy.
 async fn promote_restored_copy(client: &Client, place: &VolumeLocation, flags: &VolumeRestore) -> Outcome {
     let volume = &flags.volume;
     let all = list_copies(client).await?;

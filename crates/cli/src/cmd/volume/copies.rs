@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// One copy of a volume, as a row of the swarm's volume list.
+/// One node's copy of a named volume, as a row of `volume ls --swarm`.
 #[derive(Debug, Clone)]
 pub(super) struct Copy(VolumeCopy);
 
@@ -32,12 +32,12 @@ impl Copy {
         self.0.node_id.clone()
     }
 
-    /// The id of the swarm's record, if this copy has one.
+    /// Returns the ID under which the managers track this copy of the volume, if they do.
     pub(super) fn record_id(&self) -> Option<&str> {
         self.0.record_id.as_deref()
     }
 
-    /// Whether services use this copy. It may be on a node that is down.
+    /// Whether this is the copy of the volume that services use, even if its node is down.
     pub(super) fn is_current(&self) -> bool {
         self.0.state == "current"
     }
@@ -51,12 +51,12 @@ impl Copy {
         self.is_current() || self.0.state == "unknown"
     }
 
-    /// Whether the row represents a current copy that no longer exists.
+    /// Whether services should use this copy of the volume, but it no longer exists.
     pub(super) fn is_missing(&self) -> bool {
         self.0.state == "missing"
     }
 
-    /// Whether the row represents an abandoned volume that no task has recreated yet.
+    /// Whether the volume's data was given up with `volume abandon`, and no task has recreated the volume yet.
     pub(super) fn is_abandoned(&self) -> bool {
         self.0.state == "new" && self.node_id().is_empty()
     }
@@ -189,7 +189,7 @@ pub(super) async fn use_copy(client: &Client, flags: &VolumeUse) -> Outcome {
     Ok(())
 }
 
-/// Makes the copy on `node` the current one.
+/// Makes the copy of `volume` on `node` the one that services use.
 pub(super) async fn make_current(client: &Client, volume: &str, node: &str, from: Option<&str>) -> Outcome {
     let options = query(&[("node", node), ("from", from.unwrap_or_default())]);
     client.post(&format!("/skep/volumes/{}/use{options}", encode_segment(volume)), Value::Null).await?;
@@ -215,8 +215,8 @@ pub(super) async fn abandon(client: &Client, flags: &VolumeAbandon) -> Outcome {
     .await
 }
 
-/// Lists the current copies of volumes named `volume`, whether present or missing. If services use some of them, only
-/// those are returned.
+/// Lists the copies of `volume` that the managers consider up to date, including those that no longer exist. If
+/// services use some of these copies, only those are returned.
 pub(super) fn current_copies<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
     let mut found: Vec<&Copy> =
         all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
@@ -226,8 +226,8 @@ pub(super) fn current_copies<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy>
     found
 }
 
-/// Resolves a volume name to the current copy, or else the only copy. If several match, the error suggests `flag` to
-/// choose a node.
+/// Finds the up-to-date copy of `volume`, or else its only copy. If several nodes have a match, the error tells the
+/// user to choose a node with the option named by `flag`.
 pub(super) fn resolve_copy<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Option<&'a Copy>> {
     let mut found = current_copies(all, volume);
     if found.is_empty() {
@@ -290,8 +290,8 @@ async fn follow_move(client: &Client, volume: &str, started: &MoveStarted) -> Ou
     }
 }
 
-/// Checks that the volume reached its target. A move also disappears from the list if its node is removed, or if it
-/// failed and a drain started another.
+/// Checks that a moved volume has arrived on its target node. It is not enough that the move is no longer listed,
+/// because that also happens if its node is removed, or if it failed and a drain started another move.
 fn check_move_completed(all: &[Copy], volume: &str, started: &MoveStarted) -> Outcome {
     // A manager of version 0.3 does not name the target.
     let Some(target) = started.to_node_id.as_deref() else { return Ok(()) };

@@ -137,7 +137,8 @@ fn ulimits(build: &Node) -> Result<Vec<String>> {
     Ok(service::ulimits(build)?.iter().map(one).collect())
 }
 
-/// Splits `additional_contexts` into files and images, and references to other services' images.
+/// Splits `additional_contexts` into two lists: the contexts that name a directory, URL or image, and those that refer
+/// to another service's image.
 fn named_contexts(node: &Node) -> (Vec<String>, Vec<(String, String)>) {
     let mut named = Vec::new();
     let mut from_services = Vec::new();

@@ -29,7 +29,7 @@ pub struct PlacedFile {
     pub content: Vec<u8>,
 }
 
-/// Omits the content, which may be a secret.
+/// Formats the file without its content, which may be a secret.
 impl fmt::Debug for PlacedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PlacedFile").field("path", &self.path).finish_non_exhaustive()
@@ -110,10 +110,11 @@ fn exposed_ports(node: &Node) -> Result<Map<String, Json>> {
     Ok(all)
 }
 
-/// Returns the secrets and configs with inline or environment-sourced content, which are copied into containers.
+/// Returns the secrets and configs whose content is inline or comes from an environment variable. These are copied into
+/// the containers.
 ///
 /// # Errors
-/// One is undefined or has no content, or its owner is not numeric.
+/// A secret or config is undefined or has no content, or its UID or GID is not numeric.
 pub(super) fn files_to_copy(project: &Project, node: &Node) -> Result<Vec<PlacedFile>> {
     let mut placed = Vec::new();
     for section in ["secrets", "configs"] {

@@ -77,7 +77,8 @@ pub struct LocalService {
     pub body: Json,
     pub depends_on: Vec<Dependency>,
     pub has_health_check: bool,
-    /// Files with content from the project, copied into each container before it starts.
+    /// Secrets and configs whose content is inline or comes from the environment. They are copied into each container
+    /// before it starts.
     pub files: Vec<PlacedFile>,
     /// Whether `up` shows the service's output.
     pub attach: bool,
@@ -132,7 +133,8 @@ impl Project {
     }
 }
 
-/// Converts a service. If it is invalid, returns what `ps`, `stop` and `down` need, along with the reason.
+/// Converts a service for a single host. For an invalid service, the result holds only the error and the fields that
+/// `ps`, `stop` and `down` need.
 fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
     let nothing = Node::new(&project.root().at, Value::Null);
     let node = project.object("services", key).unwrap_or(&nothing);
@@ -217,7 +219,7 @@ fn health_check(node: &Node) -> Result<Json> {
     service::health_check(node)
 }
 
-/// Validates a service's `check_pull_policy`.
+/// Validates a service's pull policy.
 ///
 /// # Errors
 /// The policy is not in the Compose specification.
@@ -254,8 +256,9 @@ fn container_definition(node: &Node) -> Json {
     json
 }
 
-/// Serializes a service's definition canonically, regardless of how its values are written. Which networks and volumes
-/// its keys refer to is compared separately, against the existing containers.
+/// Serializes a service's definition so that equivalent spellings of its values give the same text. The text does not
+/// show which actual networks and volumes the service uses, so those are compared separately with the existing
+/// containers.
 fn serialize_definition(node: &Node) -> String {
     let mut node = node.clone();
     coerce::coerce_to_schema(&mut node, &Shape::Table(SERVICE));

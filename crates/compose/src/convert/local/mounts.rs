@@ -38,7 +38,7 @@ fn is_volume(node: &Node) -> bool {
     matches!(node.text_of("type").as_str(), "" | "volume")
 }
 
-/// A container's mounts, in the API's three forms.
+/// A container's mounts, grouped by the three fields of the create request that can hold them.
 #[derive(Debug, Default)]
 pub(super) struct Mounts {
     /// Short-form mounts as `source:target:options`.
@@ -183,10 +183,10 @@ fn file_bind_mount(project: &Project, section: &str, directory: &str, node: &Nod
     Ok(Some(mount_json("bind", &path, &target(node, &source, directory), true, "BindOptions", options)))
 }
 
-/// Looks up the definition that a reference names.
+/// Looks up the top-level definition of the secret or config that a service refers to in `node`.
 ///
 /// # Errors
-/// It is not defined.
+/// The secret or config is not defined.
 pub(super) fn find_definition<'p>(
     project: &'p Project,
     section: &str,

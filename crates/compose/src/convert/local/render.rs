@@ -121,7 +121,7 @@ fn collect_used_objects(service: &Node, used: &mut BTreeMap<&str, BTreeSet<Strin
     }
 }
 
-/// Doubles dollar signs, because reading the output interpolates again.
+/// Escapes each `$` as `$$`, so that it is not interpolated again when the output is loaded as a compose file.
 fn escape_dollars(node: &mut Node) {
     match &mut node.value {
         Value::Text(text) if text.contains('$') => *text = text.replace('$', "$$"),
