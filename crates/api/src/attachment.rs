@@ -1,5 +1,5 @@
-//! Attaches standalone containers to swarm networks. A manager allocates each attachment before the container is
-//! created or connected.
+//! Connects standalone containers to swarm networks. Before a container is created or connected, a manager allocates
+//! its addresses on the network (its attachment).
 
 use crate::backend::{Attachment, Backend, LocalNodeState};
 use crate::json::network::PREDEFINED;

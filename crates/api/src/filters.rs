@@ -16,7 +16,8 @@ pub(crate) struct Filters(BTreeMap<String, BTreeSet<String>>);
 #[serde(untagged)]
 enum Values {
     List(Vec<String>),
-    /// The form that clients before API 1.22 sent, and the CLI still does.
+    /// Filter values as a map from value to `true`. Clients before API 1.22 sent this form, and the Docker CLI still
+    /// does.
     Set(BTreeMap<String, bool>),
 }
 

@@ -17,7 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const LINE_BYTES: usize = 60_000;
 /// Docker's limit for a request line. Longer lines are passed to hyper, which rejects them.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// A first chunk that is shorter than this and has no newline is assumed to be typed by hand.
+/// If the first read of a request is shorter than this many bytes and has no newline, the request is assumed to be
+/// typed by hand.
 const TYPED_CHUNK_BYTES_MAX: usize = 1024;
 /// The headers with which a client asks to hijack the connection.
 const UPGRADE: &[u8; 35] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
@@ -25,7 +26,7 @@ const READ_BYTES: usize = 64 << 10;
 /// The placeholder that replaces a removed query string in the URL.
 const QUERY_PLACEHOLDER: &str = "taken-out";
 
-/// Request extension that holds the original query string when the URL has the placeholder.
+/// Request extension that holds a query string too long for hyper, which was replaced by a placeholder in the URL.
 #[derive(Debug, Clone)]
 pub(crate) struct LongQuery(pub(crate) Arc<str>);
 

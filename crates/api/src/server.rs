@@ -1,4 +1,4 @@
-//! Listeners and connections.
+//! The API server: listens on Unix and TCP sockets and serves HTTP on each connection.
 
 use crate::backend::Backend;
 use crate::connection::connection_builder;

@@ -125,7 +125,8 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
     if is_task(&info) { Ok(true) } else { Err(Error::not_found(format!("No such container: {container}"))) }
 }
 
-/// A swarm that refuses every call, so that a tunnelled request is never forwarded again.
+/// An implementation of [`Swarm`] that fails every call, so that a request forwarded from a manager is never forwarded
+/// again.
 struct NoSwarm;
 
 fn swarm_unavailable<T>() -> Result<T> {

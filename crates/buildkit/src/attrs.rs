@@ -63,7 +63,7 @@ struct CacheImport {
 }
 
 impl Request {
-    /// Creates a session's request from the options of `POST /build`.
+    /// Creates the build request for the client session with the ID `session`, from the options of `POST /build`.
     #[must_use]
     pub fn new(session: &str, options: BuildOptions) -> Self {
         Self {

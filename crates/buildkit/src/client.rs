@@ -36,9 +36,9 @@ const AGENT_BYTES: usize = 32 << 10;
 /// Maximum size of a gRPC message with a secret: the secret plus framing overhead.
 const SECRET_MESSAGE_MAX: usize = SECRET_BYTES_MAX + 4096;
 
-/// The URL of a context on the client's standard input.
+/// The URL by which a client refers to a build context that it reads from its standard input.
 pub(crate) const UPLOAD_ADDRESS: &str = "http://buildkit-session";
-/// The metadata key that names the upload.
+/// The gRPC metadata key that tells the client which of its offered uploads to stream.
 const UPLOAD_KEY: &str = "urlpath";
 
 /// Streams the client's standard input.

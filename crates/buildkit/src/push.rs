@@ -12,7 +12,8 @@ use skep_model::image::Reference;
 use skep_os::now;
 use tokio::sync::mpsc;
 
-/// Number of the first push step. It is above the numbers of the Dockerfile and context steps.
+/// The number of the first push step in the build's progress output. It is high so that it cannot collide with the
+/// numbers of the Dockerfile and context steps.
 const FIRST_STEP: u32 = 1 << 21;
 /// Capacity of the queue of push progress reports.
 const REPORTS_MAX: usize = 64;

@@ -1,4 +1,4 @@
-//! The state that all connections share.
+//! The state of the BuildKit API that all client connections share, such as sessions and running builds.
 
 use crate::gateway_builds::Gateways;
 use crate::session::{Connection, SessionInfo, Sessions};

@@ -57,7 +57,7 @@ impl SessionInfo {
     }
 }
 
-/// An open session.
+/// An open BuildKit session, over which the daemon makes gRPC calls to the client.
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
     pub(crate) channel: Channel,

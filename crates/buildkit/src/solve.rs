@@ -36,7 +36,7 @@ impl BuildKit {
         }
     }
 
-    /// Builds from a context supplied through [`BuildKit::stream_client_stdin`].
+    /// Builds from a context that the client uploads in a separate request, supplied through [`BuildKit::upload`].
     ///
     /// # Errors
     /// The engine's `build` fails, or the context does not arrive in time.
@@ -151,7 +151,8 @@ pub(crate) async fn fetch_dockerfile(
     Ok((decode_utf8_lossy(&content), own))
 }
 
-/// Returns the exclude patterns from `own` or, without it, from the directory's `.dockerignore`.
+/// Returns the context's exclude patterns. They come from `own`, the text of the Dockerfile's own `NAME.dockerignore`,
+/// or else from the directory's `.dockerignore`.
 async fn fetch_ignore_patterns(session: &Session, directory: &str, own: Option<String>) -> Result<Vec<String>> {
     const NAME: &str = ".dockerignore";
     let rules = match own {

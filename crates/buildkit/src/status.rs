@@ -57,7 +57,7 @@ pub(crate) struct StatusLogs(Mutex<LogsByBuild>);
 #[derive(Debug, Default)]
 struct LogsByBuild {
     by_name: HashMap<String, Arc<StatusLog>>,
-    /// Names of finished builds, oldest first. Some may have been read since.
+    /// The names of finished builds, oldest first. May include builds whose logs a client has since read.
     over: VecDeque<String>,
 }
 

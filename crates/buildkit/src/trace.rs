@@ -22,7 +22,7 @@ pub struct StatusEncoder {
 }
 
 impl StatusEncoder {
-    /// Creates a tracer for the named build.
+    /// Creates an encoder for the status messages of the named build.
     #[must_use]
     pub fn new(build: &str) -> Self {
         Self { build: build.to_owned(), steps: BTreeMap::new(), transfers: BTreeMap::new() }

@@ -39,7 +39,7 @@ impl Uploads {
         }
     }
 
-    /// Discards the build's slot, including a context that was never used.
+    /// Removes the named build's entry, dropping any uploaded context that the build never used.
     pub(crate) fn forget(&self, build: &str) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(build);
     }

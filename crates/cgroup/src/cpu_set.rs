@@ -1,6 +1,7 @@
-//! The CPUs available to containers.
+//! Finds the CPUs available to containers.
 //!
-//! The daemon's own affinity is no guide, because `CPUAffinity=`, `taskset` and `isolcpus` narrow it.
+//! They cannot be derived from the daemon's own CPU affinity, because `CPUAffinity=`, `taskset` and `isolcpus` narrow
+//! it.
 
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
@@ -72,8 +73,8 @@ impl fmt::Display for ProcessorSet {
     }
 }
 
-/// Lets the calling thread and its future children run on every CPU that their cgroup allows. Since Linux 6.2 an
-/// inherited affinity survives a move to another cgroup.
+/// Lets the calling thread and its future children run on every CPU that their cgroup allows. This is needed because,
+/// since Linux 6.2, an inherited affinity survives a move to another cgroup.
 ///
 /// # Errors
 /// `sched_setaffinity` fails.

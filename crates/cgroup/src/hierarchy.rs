@@ -95,7 +95,8 @@ impl Hierarchy {
         !self.names.is_empty()
     }
 
-    /// Returns the individual controller names if several are co-mounted. Each is also looked up by its own name.
+    /// Returns the individual controller names if several are co-mounted, such as `cpu` and `cpuacct`. Programs also
+    /// look the hierarchy up under each of these names.
     pub fn aliases(&self) -> impl Iterator<Item = &str> {
         let name = self.name().and_then(Path::to_str).filter(|name| name.contains(','));
         name.into_iter().flat_map(|name| name.split(','))

@@ -35,8 +35,8 @@ const TASKS_FILE: &str = "tasks";
 
 /// The file to which a single-threaded process writes `0` to join a cgroup.
 ///
-/// On cgroup v1 it joins as a thread. Moving a whole process takes a kernel lock that blocks all forks, and after an
-/// idle period acquiring that lock costs an RCU grace period (5 to 20 ms).
+/// On cgroup v1 this is the file that moves a single thread, because moving a whole process is slow: it takes a kernel
+/// lock that blocks all forks, and after an idle period acquiring that lock costs an RCU grace period (5 to 20 ms).
 #[derive(Debug)]
 pub struct Entry {
     pub file: PathBuf,

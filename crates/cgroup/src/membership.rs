@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// otherwise the container would share the daemon's cgroups.
 #[derive(Debug)]
 pub struct TemporaryMembership {
-    /// The cgroups to return to.
+    /// This process's original cgroups, to which it returns afterwards.
     origin: Vec<PathBuf>,
 }
 
@@ -46,8 +46,9 @@ impl TemporaryMembership {
     }
 }
 
-/// Creates the parent cgroup on v2 ahead of libcontainer, whose check-then-create races: one of the first two
-/// containers after boot can fail with "File exists". On v1 it tolerates an existing directory.
+/// On cgroup v2, creates the parent cgroup before libcontainer tries to. Libcontainer checks for the directory and then
+/// creates it, so when the first two containers after boot race, one can fail with "File exists". On v1, libcontainer
+/// tolerates an existing directory.
 fn create_unified_parent(hierarchies: &[Hierarchy], path: &Path) -> Result<()> {
     let unified = hierarchies.iter().find(|hierarchy| hierarchy.is_managed() && !hierarchy.is_version_1());
     let group = unified.and_then(|hierarchy| hierarchy.group(path));

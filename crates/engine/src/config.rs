@@ -65,7 +65,7 @@ pub struct Defaults {
     pub bridge: DefaultBridge,
     /// Whether to leave the host's IP forwarding setting unchanged.
     pub leaves_forwarding: bool,
-    /// Whether the host may route between its own interfaces even though it was skep that enabled forwarding.
+    /// Whether the host may forward traffic between its own interfaces when skep is what enabled IP forwarding.
     pub forwards_all: bool,
     /// Whether netd proxies published ports in user space instead of using DNAT, so that the host's input firewall
     /// rules apply to them.

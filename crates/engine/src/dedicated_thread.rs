@@ -30,10 +30,10 @@ pub fn start<T: Send + 'static>(
     Ok(result)
 }
 
-/// Runs `work` on a thread of its own and waits for its result. The work continues if the future is dropped.
+/// Runs `work` on a dedicated thread and waits for its result. The work continues if the future is dropped.
 ///
 /// # Errors
-/// The error of `work`, or the thread cannot be started or panics.
+/// `work` fails or panics, or the thread cannot be spawned.
 pub async fn run<T: Send + 'static>(name: &str, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     start(name, work)?.await.map_err(|_| Error::internal(format!("the {name} operation was interrupted")))?
 }

@@ -1,4 +1,5 @@
-//! Lists and removes object directories, so that a crash never leaves a half-removed one under its original name.
+//! Lists and removes the directories of containers, volumes and other objects. A crash never leaves a half-removed
+//! directory under its original name.
 
 use skep_model::{Error, Result};
 use std::path::Path;
@@ -27,8 +28,8 @@ pub(crate) fn subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<()>) {
     (names, complete)
 }
 
-/// Whether a name has the suffix of directories being removed. Without a leading dot (as older versions left them), it
-/// could also be an object's real name.
+/// Whether a directory name ends in the suffix that marks a removal in progress. A match is ambiguous if the name has
+/// no leading dot: it may be a leftover of an older version, or an object's real name.
 pub(crate) fn is_being_removed(name: &str) -> bool {
     name.ends_with(REMOVING_SUFFIX)
 }

@@ -33,7 +33,7 @@ pub struct Event {
     pub scope: Scope,
 }
 
-/// The engine's one event bus.
+/// The engine's event bus, which broadcasts events to subscribers and keeps the recent ones.
 #[derive(Debug)]
 pub struct Events {
     sender: broadcast::Sender<Event>,
@@ -90,7 +90,7 @@ impl Events {
         self.emit(Event { kind, action, id, attributes, at: now(), scope: Scope::Local });
     }
 
-    /// Emits an image event. Some carry the image's id, some the name that was asked for.
+    /// Emits an image event. Depending on the action, `id` is the image's ID or the name that the client gave.
     pub(crate) fn emit_image(&self, action: &str, id: &str, name: &str) {
         self.emit_object("image", action, id, &[("name", name)]);
     }

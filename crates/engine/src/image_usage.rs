@@ -1,4 +1,4 @@
-//! Image changes that must take containers into account, and their events.
+//! Tags and removes images, taking into account the containers that use them, and emits the events for these changes.
 
 use crate::container::Registry;
 use crate::events::Events;

@@ -39,7 +39,8 @@ pub(crate) fn make(directory: &Path) -> Result<()> {
     made.map_err(|error| Error::internal(format!("make {}: {error}", directory.display())))
 }
 
-/// Restricts the entries of `root` that others can access to the mode returned by `mode_of`, if any.
+/// Tightens the permissions of each entry of `root` that other users can access. `mode_of` returns the entry's new
+/// mode, or `None` to leave it alone.
 fn restrict_entries(root: &Path, mode_of: impl Fn(&str, bool) -> Option<u32>) {
     for entry in std::fs::read_dir(root).into_iter().flatten().flatten() {
         let closed = entry.metadata().and_then(|metadata| {

@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 const MODE: u32 = 0o600;
 /// The suffix of damaged files that were renamed aside.
 const ASIDE: &str = "damaged";
-/// Maximum number of renamed-aside copies of one file. More indicate another problem.
+/// Maximum number of damaged copies that are kept of one file. Reaching it points to a problem other than occasional
+/// damage.
 const ASIDE_MAX: u32 = 1000;
 
 /// The error for a file that exists but cannot be read or parsed.
@@ -139,7 +140,7 @@ pub(crate) fn quarantine(path: &Path) -> io::Result<PathBuf> {
     Err(io::Error::other(format!("{ASIDE_MAX} damaged copies of this file have already been set aside")))
 }
 
-/// Returns the path of this file's renamed-aside copy, if one still exists.
+/// Returns the path of the damaged copy of this file that [`quarantine`] kept, if one still exists.
 pub(crate) fn find_quarantined(path: &Path) -> Option<PathBuf> {
     Some(damaged_copy_path(path, 1)).filter(|aside| aside.exists())
 }
@@ -153,8 +154,8 @@ fn damaged_copy_path(path: &Path, number: u32) -> PathBuf {
     name.into()
 }
 
-/// Replaces a JSON file atomically. On a full disk, overwrites it in place if the new text is no longer, because
-/// recording a removal must not need free space.
+/// Replaces a JSON file atomically. If the disk is full and the new text fits into the old file, overwrites that in
+/// place instead, because recording a removal must work without free space.
 pub(crate) fn replace_json(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
     match AtomicFile::new(path).durability(durability).write(bytes) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {

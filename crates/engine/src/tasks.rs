@@ -1,4 +1,4 @@
-//! Spawns the engine's tasks, and ends them at shutdown.
+//! Spawns the engine's Tokio tasks, and ends them at shutdown.
 
 use futures_util::FutureExt;
 use skep_model::{Error, Result};

@@ -15,7 +15,7 @@ const REQUEST_LENGTH_MAX: usize = 64 * 1024;
 pub(crate) const OUTPUT_BUFFER_MAX: usize = 1024 * 1024;
 const FRAME_HEADER_LENGTH: usize = 8;
 
-/// The purpose of a connection.
+/// What a client's connection to the shim is currently used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Role {
     /// The client has not sent its request yet.

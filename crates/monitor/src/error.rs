@@ -24,8 +24,8 @@ impl ShimError {
     }
 }
 
-/// Reports any error and returns the shim's own exit status. That is 0 even if the process failed, which the engine
-/// learns from the records.
+/// Logs any error and returns the shim's own exit status. The status is 0 even if the container's process failed,
+/// because the engine learns that from the records in the run directory.
 pub fn exit_status(outcome: Result<(), ShimError>) -> u8 {
     u8::from(outcome.inspect_err(|error| log_error(&error.to_string())).is_err())
 }

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 
-/// Syslog severities. Lines from stderr are errors.
+/// The syslog severity "error", which lines from stderr get.
 const ERROR: u8 = 3;
 const INFORMATION: u8 = 6;
 
@@ -55,7 +55,7 @@ impl Forwarder {
         Ok(Self { socket, config: config.clone() })
     }
 
-    /// Sends one line.
+    /// Sends one line of the process's output to the log service.
     pub(crate) fn send(&self, stream: OutputStream, line: &[u8], at: Timestamp) {
         let message = encode(&self.config, stream, line, at);
         // Datagram delivery is unreliable anyway, so ignore send errors.

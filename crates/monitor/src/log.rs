@@ -158,8 +158,8 @@ impl LogFile {
     }
 }
 
-/// Appends entries. An entry that an earlier write left incomplete gets its newline first, so that readers skip only
-/// that entry and not the next one with it.
+/// Appends log entries to `file`. If an earlier write stopped in the middle of an entry (`is_torn`), a newline is
+/// written first, so that readers skip only the broken entry and not the next one too.
 fn write_entries(file: &mut impl Write, entries: &[u8], is_torn: &mut bool, size_bytes: &mut u64) -> io::Result<()> {
     let separator: &[u8] = if *is_torn { b"\n" } else { b"" };
     for mut rest in [separator, entries] {

@@ -103,7 +103,8 @@ pub fn set_name() {
     let _ = nix::sys::prctl::set_name(c"skep-shim");
 }
 
-/// Reaps all exited children. A shim is the parent of any processes that its container left behind.
+/// Reaps all exited children. There may be several, because a shim becomes the parent of any processes that its
+/// container left behind.
 pub fn reap_all() {
     while waitpid(None, Some(WaitPidFlag::WNOHANG)).is_ok_and(|status| status.pid().is_some()) {}
 }

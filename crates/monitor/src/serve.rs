@@ -35,13 +35,13 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait after the process has exited for other processes to close its output.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The state of the process.
+/// The lifecycle state of the container or exec process that the shim supervises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum ProcessState {
     NotStarted,
     Running(libc::pid_t),
-    /// The process has exited. Never serialized: only [`Server::run_to_exit`] reaps, and no handover happens after
-    /// that.
+    /// The process has exited. This state is never serialized, because only [`Server::run_to_exit`] reaps the process,
+    /// and by then the shim has already executed the monitor binary if it is going to.
     #[serde(skip)]
     Ended {
         exit_code: i32,

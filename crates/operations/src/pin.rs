@@ -1,8 +1,8 @@
 //! Resolves a service's image tag to an image built on a node, for images that are not in a registry.
 //!
-//! A worker must not be able to choose what other nodes run. Its build is used only on a user's request, whose response
-//! names the worker, or if the service explicitly follows that worker. It is never used for an image name with a
-//! registry host.
+//! A worker must not be able to choose what other nodes run. An image built on a worker is therefore used in only two
+//! cases: a user requested the change, and the response names the worker; or the service is configured to follow that
+//! worker's builds. It is never used for an image name with a registry host.
 
 mod age;
 
@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 /// Timeout for the registry lookup. On timeout, the registry is assumed not to have the image.
 const REGISTRY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
-/// An election normally ends within this time. A request without a leader is delayed by it before it fails.
+/// How long an image lookup waits for a leader to be elected before it fails. An election normally ends within this
+/// time.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -28,7 +29,7 @@ const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub enum PinTrigger {
     /// A user is creating or updating the service and will see the response.
     Request,
-    /// The leader is checking a followed tag for a new build.
+    /// The leader is checking for a new build, because the service is configured to update whenever its tag moves.
     Following,
 }
 
@@ -46,8 +47,8 @@ pub enum PinOutcome {
     Unknown { reason: String },
 }
 
-/// Looks for the image of `spec` among the images built on nodes. `present` is the existing service, if any. A build
-/// older than the one it runs is rejected.
+/// Looks for the image of `spec` among the images built on nodes. `present` is the existing service, if any. An image
+/// older than the one that this service runs is rejected.
 pub async fn pin_image(
     engine: &Engine,
     control: &Control,
@@ -116,7 +117,8 @@ async fn list_builds(control: &Control, image: &str) -> skep_model::Result<Image
     }
 }
 
-/// Finds the newest build on a manager or followed node, falling back to other workers.
+/// Finds the newest build of the image on a manager or on a node whose builds the service follows. If there is none,
+/// falls back to other workers.
 fn find_best_build<'a>(
     images_by_node: &'a ImagesByNode,
     spec: &ServiceSpec,
@@ -157,8 +159,8 @@ fn rejection_reason(node: &Node, spec: &ServiceSpec, trigger: PinTrigger) -> Opt
 }
 
 impl PinOutcome {
-    /// Returns the service's new pin, given its previous pin `before` for the same image name. An identical build keeps
-    /// the previous pin.
+    /// Returns the image that the service is pinned to after this lookup. `before` is its previous pin for the same
+    /// image name, which is kept if the lookup found the same build.
     pub fn after(self, before: Option<&ImagePin>) -> Option<ImagePin> {
         match self {
             Self::To { pin, .. } if before.is_none_or(|before| before.content != pin.content) => Some(pin),

@@ -78,8 +78,8 @@ fn parse_parameters(text: &str) -> Vec<(String, String)> {
     found
 }
 
-/// Merges our token scopes with those in the registry's challenge. The challenge may ask for less than the next request
-/// needs, whose body can be sent only once.
+/// Merges the token scopes that we need (`own`) with those in the registry's challenge (`asked`). The challenge alone
+/// may not cover the next request, which cannot be retried because its body can be sent only once.
 fn merge_scopes(own: &str, asked: Option<&str>) -> Vec<String> {
     let mut wanted: Vec<(&str, BTreeSet<&str>)> = Vec::new();
     for scope in own.split(' ').chain(asked.unwrap_or_default().split(' ')).filter(|scope| !scope.is_empty()) {

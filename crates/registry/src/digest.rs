@@ -70,7 +70,7 @@ impl From<Digest> for String {
     }
 }
 
-/// Chain ids of a stack of layers, bottom first.
+/// Computes the OCI chain ID of each layer from the layers' diff IDs, bottom layer first.
 pub fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
     let mut chain: Vec<Digest> = Vec::with_capacity(diff_ids.len());
     for diff_id in diff_ids {

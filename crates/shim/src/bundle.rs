@@ -29,8 +29,8 @@ const REVISED: &str = "bundle";
 pub(crate) struct Bundle {
     /// The directory that contains the `config.json` for libcontainer.
     pub(crate) path: PathBuf,
-    /// Set if a user-supplied `/dev` is covered by a temporary mount: the working directory to enter after
-    /// [`uncover_devices`]. It cannot be entered earlier, because it may be below `/dev`.
+    /// The working directory to enter after [`uncover_devices`]. Set only if a temporary mount hides a user-supplied
+    /// `/dev`. The directory cannot be entered earlier, because it may be below `/dev`.
     pub(crate) covered: Option<PathBuf>,
     visit: TemporaryMembership,
     groups: Option<PathBuf>,

@@ -100,7 +100,8 @@ fn compile_rules(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<Vec<Inst
     Ok((!nothing_said).then_some(program))
 }
 
-/// Returns the instructions for one rule: return its verdict, unless a failed condition jumps past it.
+/// Returns the BPF instructions for one device rule. They return the rule's verdict (`allow`) if all `conditions` hold,
+/// and otherwise jump to the next rule.
 fn rule_instructions(conditions: Vec<Condition>, allow: bool) -> Vec<Instruction> {
     let return_verdict = return_verdict(allow);
     let mut rest: usize = conditions.iter().map(Condition::length).sum::<usize>() + return_verdict.len();

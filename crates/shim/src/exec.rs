@@ -37,7 +37,7 @@ const NAMESPACES: [(&str, CloneFlags); 6] = [
     ("mnt", CloneFlags::CLONE_NEWNS),
 ];
 
-/// Everything the child needs, opened before the fork.
+/// Everything that an exec's child process needs to enter the container, opened before the fork.
 struct ExecPlan<'a> {
     namespaces: Vec<(File, CloneFlags)>,
     /// The files that the child writes to in order to join the init's v1 cgroups.
@@ -51,8 +51,8 @@ struct ExecPlan<'a> {
     console_size: (u16, u16),
 }
 
-/// The init's v2 cgroup. The child is cloned directly into it, because migrating the child would take the kernel lock
-/// described at [`Entry`].
+/// The v2 cgroup of the container's init process. An exec is cloned directly into it, because migrating a process takes
+/// a slow kernel lock (see [`Entry`]).
 struct UnifiedCgroup {
     directory: File,
     /// The file for joining the cgroup after the fork, on kernels before 5.7.
@@ -133,7 +133,8 @@ pub(crate) fn start(
     }
 }
 
-/// Whether the container's init still runs. A process that has begun to exit has already left its namespaces.
+/// Whether the container's init process still runs. One that has begun to exit does not count, because it has already
+/// left its namespaces.
 fn is_running(started: &Started) -> bool {
     // `read_link` needs no file descriptor, so it also works when they have run out.
     std::fs::read_link(format!("/proc/{}/ns/mnt", started.pid)).is_ok()

@@ -16,11 +16,12 @@ use std::path::{Path, PathBuf};
 
 /// Length of a compiled file's header, which holds the flags for loading the filter.
 const FLAGS_LENGTH: usize = size_of::<u32>();
-/// `struct sock_filter` of linux/filter.h: code, two jump offsets, operand.
+/// The size in bytes of one BPF instruction (`struct sock_filter` of linux/filter.h): code, two jump offsets and
+/// operand.
 const INSTRUCTION_LENGTH: usize = 8;
-/// BPF_MAXINSNS of linux/bpf_common.h.
+/// Maximum number of instructions in a seccomp filter (`BPF_MAXINSNS` of linux/bpf_common.h).
 const INSTRUCTIONS_MAX: usize = 4096;
-/// `SCMP_FLTATR_CTL_OPTIMIZE` of libseccomp.
+/// The value of libseccomp's `SCMP_FLTATR_CTL_OPTIMIZE` attribute that arranges the rules as a binary tree.
 const OPTIMIZE_AS_TREE: u32 = 2;
 /// From this number on, new system calls have the same number on all architectures.
 const FIRST_COMMON_CALL: i32 = 424;
@@ -216,7 +217,7 @@ fn to_scmp_comparison(operator: LinuxSeccompOperator, first: u64, second: u64) -
     (operator, first)
 }
 
-/// SECCOMP_FILTER_FLAG_* of linux/seccomp.h.
+/// Converts an OCI seccomp flag to its `SECCOMP_FILTER_FLAG_*` bit from linux/seccomp.h.
 fn flag_bit(flag: LinuxSeccompFilterFlag) -> u32 {
     match flag {
         LinuxSeccompFilterFlag::SeccompFilterFlagTsync => 1,

@@ -5,7 +5,7 @@ use crate::sys;
 use nix::sys::stat::{Mode, umask};
 use std::ffi::CString;
 
-/// The umask at boot, and in Docker's containers.
+/// The umask for containers, 022. It is both the system's default at boot and Docker's.
 const UMASK: Mode = Mode::S_IWGRP.union(Mode::S_IWOTH);
 
 /// Resets the umask, CPU affinity and SIGCHLD disposition that the shim's children inherit.
@@ -16,8 +16,8 @@ pub(crate) fn reset() -> Result<(), ShimError> {
     sys::reset_sigchld().map_err(ShimError::at("reset SIGCHLD"))
 }
 
-/// Joins the container's own session keyring, which the container's process then inherits. The keys in the daemon's
-/// keyring belong to the user who started the daemon.
+/// Joins the container's own session keyring, which the container's process then inherits. It must not inherit the
+/// daemon's keyring, because those keys belong to the user who started the daemon.
 pub(crate) fn enter_keyring(container_id: &str) -> Result<(), LaunchError> {
     let name = CString::new(format!("_ses.{container_id}")).map_err(LaunchError::runtime)?;
     match sys::join_session_keyring(&name) {

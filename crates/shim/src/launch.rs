@@ -182,7 +182,8 @@ struct ContainerProcess {
     /// The seccomp filter and capabilities, applied here instead of by libcontainer. Libcontainer would recompile the
     /// filter, and would drop the capabilities needed to install it.
     confinement: Arc<Confinement>,
-    /// See [`Bundle::covered`].
+    /// The working directory to enter after unmounting the tmpfs that hides a user-supplied `/dev`; see
+    /// [`Bundle::covered`].
     covered: Option<PathBuf>,
 }
 

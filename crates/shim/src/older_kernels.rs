@@ -11,8 +11,9 @@ use std::arch::asm;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 
 static IS_USED: AtomicBool = AtomicBool::new(false);
-/// The descriptor of the mount with pending attributes, followed by the attributes to set and to clear. One slot is
-/// enough: a single thread attaches each mount before it creates the next.
+/// The descriptor of the mount whose attributes are still to be applied. The statics that follow hold the attributes to
+/// set and to clear. Storing one mount is enough, because a single thread attaches each mount before it creates the
+/// next.
 static MOUNT: AtomicI64 = AtomicI64::new(-1);
 static SET: AtomicU64 = AtomicU64::new(0);
 static CLEAR: AtomicU64 = AtomicU64::new(0);
@@ -39,8 +40,8 @@ const STATVFS_FLAGS: [(c_ulong, c_ulong); 7] = [
     (libc::ST_RELATIME, libc::MS_RELATIME),
 ];
 
-/// Enables the mount_setattr(2) fallback for this process. The engine does not request recursive attributes on kernels
-/// that lack them.
+/// Enables the mount_setattr(2) fallback for this process. The fallback need not support recursive attributes, because
+/// the engine does not request them on kernels that lack the call.
 pub(crate) fn enable_mount_setattr_fallback() {
     IS_USED.store(true, Relaxed);
 }

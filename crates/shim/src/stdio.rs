@@ -61,7 +61,7 @@ pub(crate) fn terminal_ends(master: OwnedFd, open_stdin: bool) -> Result<ShimEnd
     Ok(ShimEnds { stdin, stdout: Some(master), stderr: None })
 }
 
-/// Reopens stdin read-write if it is `/dev/null`. Libcontainer opens the container's `/dev/null` read-only.
+/// Reopens stdin read-write if it is `/dev/null`, because libcontainer opens the container's `/dev/null` read-only.
 pub(crate) fn reopen_null_read_write() {
     let is_null = nix::sys::stat::fstat(sys::STDIN)
         .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == libc::makedev(1, 3));

@@ -136,7 +136,7 @@ impl UserNamespace {
         Ok(users)
     }
 
-    /// Returns the staging directory, which the container's users can access.
+    /// Returns the directory in which the container's mounts are staged, which its remapped users can access.
     pub(crate) fn place(&self) -> &Path {
         &self.settings.place
     }
@@ -163,8 +163,9 @@ impl UserNamespace {
         Ok(ImageMount { lower, ..image.clone() })
     }
 
-    /// Exposes a bind mount's source at a path that the container's processes can reach, since they cannot enter
-    /// directories of the host's root. Returns that path. `run_dir` holds the files created for this run.
+    /// Exposes a bind mount's source at a path that the container's remapped users can reach, since they cannot enter
+    /// directories restricted to the host's root user. Returns that path. `run_dir` holds the files created for this
+    /// run.
     pub(crate) fn source(&self, source: &Path, run_dir: &Path) -> Result<PathBuf, ShimError> {
         let is_image = self.images.borrow().iter().any(|image| source.starts_with(image));
         // A volume subpath is mounted in the run directory, but is treated like its volume.

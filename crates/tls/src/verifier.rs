@@ -23,8 +23,9 @@ impl Verifier {
     }
 }
 
-/// The trusted certificates. A server certificate is accepted if one of them signed it, or if it is itself one of them:
-/// `openssl req -x509` marks its output as a CA certificate, yet it is used as a server certificate.
+/// The trusted certificates. A server's certificate is accepted if one of them signed it, or if it is itself one of
+/// them. The second rule is needed because `openssl req -x509` marks a self-signed certificate as a CA, yet people use
+/// it as a server certificate.
 #[derive(Debug)]
 pub(crate) struct TrustStore {
     signed: Arc<WebPkiServerVerifier>,

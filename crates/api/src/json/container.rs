@@ -1,4 +1,4 @@
-//! Containers: the create body and `inspect`.
+//! API types for containers: the request bodies of create and update, and the response of inspect.
 
 pub(crate) use skep_api_types::container::ContainerCreated as Created;
 

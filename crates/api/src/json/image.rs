@@ -1,4 +1,4 @@
-//! Images: list, inspect, history, removal, disk usage.
+//! API types for images: the responses of list, inspect, history, removal and disk usage.
 
 use super::config::Config;
 use super::container::{GraphDriver, STORAGE_DRIVER};

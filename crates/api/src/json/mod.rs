@@ -48,6 +48,8 @@ pub(crate) trait FromModel {
 pub(crate) trait IntoModel {
     type Model;
 
+    /// Converts the API type to its model type.
+    ///
     /// # Errors
     /// A field is malformed or unsupported.
     fn into_model(self) -> Result<Self::Model>;

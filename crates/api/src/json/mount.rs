@@ -1,4 +1,4 @@
-//! The long-form `Mount`, shared by containers and services, and `MountPoint`.
+//! Conversions for the API types `Mount` (the `--mount` form, used by both containers and services) and `MountPoint`.
 
 use super::{FromModel, IntoModel, reject_unsupported, unsupported_error};
 use skep_api_types::mount::{BindOptions, Driver, ImageOptions, Mount, MountPoint, TmpfsOptions, VolumeOptions};

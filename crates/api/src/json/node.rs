@@ -1,4 +1,4 @@
-//! Nodes of the swarm.
+//! API types and filters for swarm nodes.
 
 use super::swarm::parse_availability;
 use super::{FromModel, wrapper};

@@ -1,4 +1,4 @@
-//! API types for rebalancing moves, and for explaining why a service's tasks are not running.
+//! API types for the task moves of a rebalance, and for explaining why a service's tasks are not running.
 
 use super::wrapper;
 use skep_api_types::orchestrate::{self as shared, Move, TaskReason};

@@ -1,4 +1,4 @@
-//! Managed plugins.
+//! The JSON format and filters of managed plugins.
 
 use crate::filters::Filters;
 use serde_json::{Value, json};

@@ -30,7 +30,7 @@ pub(crate) struct Body {
     templating: Option<Driver>,
 }
 
-/// Name, labels, data and the template driver's name.
+/// The fields that secret and config specs share: name, labels, data and the template driver's name.
 type SpecFields = (String, BTreeMap<String, String>, Vec<u8>, String);
 
 impl Body {

@@ -132,7 +132,8 @@ impl FromModel for ExternalCa {
 /// Checks that a Raft tick setting is zero or unchanged.
 ///
 /// # Errors
-/// The value differs from the current one. Managers choose their election timing themselves.
+/// The value differs from the current one. It cannot be changed, because managers choose their election timing
+/// themselves.
 fn check_tick_unchanged(name: &str, present: u32, wanted: u32) -> Result<()> {
     if wanted == 0 || wanted == present {
         return Ok(());

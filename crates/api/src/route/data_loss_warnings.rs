@@ -13,7 +13,8 @@ use std::time::Duration;
 /// Timeout for image lookups. It is short because a warning should not delay the response.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the data-loss warnings for a spec whose image is already pinned. Scaling produces no warnings.
+/// Returns the data-loss warnings for a service spec whose image is already resolved. An update that only scales the
+/// service produces none.
 pub(super) async fn data_warnings(
     backend: &Backend,
     control: &Control,

@@ -1,4 +1,4 @@
-//! The node side of service backups. Only managers call these endpoints.
+//! Endpoints that back up a service's volumes on the node that holds them. Only managers call them.
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
@@ -46,13 +46,15 @@ async fn check_directory(query: Query) -> Reply {
     no_content()
 }
 
-/// Returns the series of a backup as they must be rotated; see [`since_last_restore`].
+/// Responds with the backup series (one volume's successive backups) that rotation may delete from. Each starts no
+/// earlier than the volume's last restore; see [`since_last_restore`].
 async fn current_series(State(backend): State<Backend>, body: Body) -> Reply {
     ok(&since_last_restore(&backend.engine, &read_request(body).await?))
 }
 
-/// Starts each series no earlier than its volume's last restore. The leader learns of a restore only from this node's
-/// next report, and a backup right after the restore must not rotate out those from before it.
+/// Limits each volume's series of backups to those made since its last restore, so that rotation spares the earlier
+/// ones. The node does this itself, because the leader learns of a restore only from the node's next report, and a
+/// backup may run before then.
 fn since_last_restore(engine: &Engine, backup: &NodeBackup) -> Vec<Series> {
     let adjust = |series: &Series| {
         let restored_at = engine.volume_find(&series.volume).map_or(Timestamp::NEVER, |volume| volume.restored_at);

@@ -34,7 +34,8 @@ pub(crate) async fn explain_task(State(backend): State<Backend>, Name(name): Nam
     ok(&Why::of(&with_no_leader_cause(&control, control.why_task(&name)?)))
 }
 
-/// Prepends "no leader" to the causes if the swarm has none, since the other causes may then be stale.
+/// If the swarm has no leader, puts that first among the reasons why tasks are not running, since the other reasons may
+/// then be out of date.
 fn with_no_leader_cause(control: &Control, mut why: ModelWhy) -> ModelWhy {
     if control.check_leader().is_err() {
         why.causes.insert(0, no_leader_message(&control.nodes()));

@@ -5,7 +5,8 @@ use skep_model::service::ServiceSpec;
 
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 const SETTING_PREFIX: &str = "skep.";
-/// Set by `service stop` and removed by `service start`: it is state, not a setting.
+/// The label that `service stop` sets and `service start` removes. It holds state rather than a setting, so losing it
+/// causes no warning.
 const STOPPED_REPLICAS: &str = "stopped-replicas";
 
 /// Returns a warning that names the settings of `before` which `spec` lacks.

@@ -10,7 +10,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use http::StatusCode;
 
-/// The kind of object that a request is about.
+/// Whether a request is about secrets or configs.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Secret,

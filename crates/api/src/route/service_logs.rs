@@ -262,7 +262,8 @@ impl LogSource {
     }
 }
 
-/// Returns the log details that the client turns into `web.1.id@node | `.
+/// Returns the attributes that identify a task on each of its log lines. The client turns them into the prefix
+/// `web.1.id@node | `.
 fn task_log_details(task: &Task) -> String {
     format!(
         "com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",

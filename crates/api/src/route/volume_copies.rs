@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Response header that names the volume holding the data replaced by a restore.
 const REPLACED_HEADER: &str = "skep-replaced-volume";
 
-/// Returns the routes for users.
+/// Returns the volume backup and restore routes, which ordinary API clients call.
 pub(crate) fn paths() -> Router<Backend> {
     Router::new().route("/skep/volumes/{name}/backup", get(backup).put(restore))
 }

@@ -1,4 +1,5 @@
-//! Manager endpoints for the swarm's volume records: listing all copies, moving volumes and choosing the current copy.
+//! Manager endpoints for the swarm's named volumes: listing each node's copy of a volume, moving a volume to another
+//! node, and choosing which copy services use.
 
 use super::swarm_wide::hostname;
 use crate::backend::Backend;
@@ -21,8 +22,8 @@ pub(crate) fn paths() -> Router<Backend> {
         .route("/skep/volumes/{name}/backed-up", post(record_backup))
 }
 
-/// Lists the named volumes on all nodes, including nodes that are down. With `all`, also lists volumes whose current
-/// copy is missing or not yet created.
+/// Lists the named volumes on all nodes, including nodes that are down. With `all`, also lists volumes for which the
+/// copy that services should use is missing or not yet created.
 async fn list(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
     let mut copies = control.volume_copies();

@@ -50,7 +50,8 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, que
     no_content()
 }
 
-/// Marks a volume as a stale copy, or clears that mark. Only the leader calls this.
+/// Marks this node's copy of a volume as stale, meaning that services use another node's copy, or clears that mark.
+/// Only the leader calls this.
 pub(crate) async fn mark_stale(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let time = |key: &str| {
         query

@@ -22,7 +22,8 @@ pub(crate) struct BuildArgs {
 }
 
 impl BuildArgs {
-    /// Creates the arguments from the API's map, in which null means unset in the client's environment.
+    /// Creates the build arguments from `given`, the `--build-arg` values of the API request. A `None` value means that
+    /// the variable is unset in the client's environment.
     pub(crate) fn new(given: &BTreeMap<String, Option<String>>, platform: &str) -> Self {
         let given = given.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect();
         let global = platform_args(platform).into_iter().map(|(name, value)| (name.to_owned(), Some(value))).collect();
@@ -60,7 +61,8 @@ impl BuildArgs {
         PREDEFINED.contains(&name)
     }
 
-    /// Returns the arguments visible in the current stage, except those overridden by `env`.
+    /// Returns the build arguments visible in the current stage, except those that an environment variable in `env`
+    /// overrides.
     pub(crate) fn visible(&self, env: &[String]) -> BTreeMap<String, String> {
         let names = self.stage.keys().map(String::as_str).chain(PREDEFINED);
         names

@@ -1,4 +1,4 @@
-//! The builder's state, and pruning of its caches.
+//! The image builder's state that all builds share, and pruning of the build caches.
 
 use super::cache;
 use super::cache_mounts::{CacheMounts, CacheRecord};
@@ -36,7 +36,7 @@ pub struct PruneOptions {
     pub id: Option<String>,
 }
 
-/// The ids and bytes that a prune removed.
+/// The IDs that a build cache prune removed, and the bytes that it freed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PruneReport {
     pub ids: Vec<String>,

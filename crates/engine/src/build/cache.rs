@@ -42,7 +42,7 @@ pub(crate) struct Step<'a> {
     pub(crate) parent: &'a str,
     pub(crate) created_by: &'a str,
     pub(crate) config: &'a ContainerConfig,
-    /// Further inputs, for example the source of a copy.
+    /// Further inputs to the cache key, for example the source of a `COPY`.
     pub(crate) extra: &'a [&'a str],
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct CacheMountSpec {
     pub(crate) gid: u32,
 }
 
-/// A cache's initial content: layers, topmost first, and a path in them.
+/// The directory that a new cache mount is filled from, given as image layers (topmost first) and a path inside them.
 pub(crate) type InitialContent = (Vec<PathBuf>, String);
 
 /// Metadata and size of a cache mount on disk.

@@ -1,4 +1,4 @@
-//! Requests of a build to its client: secrets, an SSH agent, credentials.
+//! The interface through which a build asks its client for secrets, SSH agents and registry credentials.
 
 use crate::image::RegistryAuth;
 use async_trait::async_trait;
@@ -20,7 +20,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> AgentStream for T {}
 pub trait BuildClient: Send + Sync + 'static {
     /// Returns a secret's content, or `None` if the client has no secret with this ID.
     async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>>;
-    /// Whether there is an SSH agent of that id.
+    /// Whether the client forwards an SSH agent with this ID.
     async fn has_agent(&self, id: &str) -> Result<bool>;
     /// Opens a new connection to the SSH agent with this ID.
     async fn connect_agent(&self, id: &str) -> Result<Box<dyn AgentStream>>;

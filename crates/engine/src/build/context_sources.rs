@@ -23,10 +23,11 @@ pub enum Context {
     Address(String),
 }
 
-/// A source for `FROM` and `--from` that overrides stages and images of its name.
+/// An additional build context (`--build-context NAME=...`). In `FROM` and `--from`, it takes precedence over a stage
+/// or image with the same name.
 pub enum NamedContext {
     Image(String),
-    /// A directory of the main context, which is then removed from that context.
+    /// A subdirectory of the main build context. It is moved out of the main context to become the named context.
     Folder(String),
     Files(Context),
 }

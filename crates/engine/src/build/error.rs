@@ -37,7 +37,8 @@ pub(crate) enum BuildError {
 }
 
 impl BuildError {
-    /// Adds the Dockerfile line number to an `Unsupported` error, for which Docker has no message to match.
+    /// Adds the Dockerfile line number to an `Unsupported` error. Other errors are left unchanged, because their text
+    /// must match Docker's.
     pub(crate) fn at_line(self, line: usize) -> Self {
         match self {
             Self::Unsupported(message) if line > 0 => ParseError::Unsupported { line, message }.into(),

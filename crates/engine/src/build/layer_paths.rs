@@ -1,4 +1,5 @@
-//! Resolves a path in overlayfs layers without mounting them, so that it can be mounted on its own.
+//! Finds a path in an image's overlayfs layers without mounting them, so that a build step can mount just that file or
+//! directory.
 
 use super::error::{BuildError, BuildResult};
 use crate::image::is_opaque;

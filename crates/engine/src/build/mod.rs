@@ -54,7 +54,7 @@ use std::sync::Arc;
 pub(crate) use step_containers::StepContainers;
 use tokio::io::AsyncRead;
 
-/// The sources of a build, and its client.
+/// The inputs of a build: its contexts, its Dockerfile, and the client that supplies secrets and credentials.
 pub struct BuildInput {
     pub context: Context,
     /// The Dockerfile's text, if it is not in the context. In that case the sender has already applied `.dockerignore`.

@@ -21,12 +21,12 @@ const ROOT_MODE: u32 = 0o755;
 #[derive(Debug, Default)]
 pub(crate) struct MountNamespace {
     is_private: bool,
-    /// The root before [`MountNamespace::enter`].
+    /// The thread's original root directory, saved by [`MountNamespace::enter`].
     outside: Option<OwnedFd>,
     mounts: Vec<PathBuf>,
 }
 
-/// Runs the work on its own thread and undoes its mounts.
+/// Runs `work` on a new thread with a private mount namespace, then unmounts whatever `work` mounted.
 pub(crate) async fn run<T: Send + 'static>(
     work: impl FnOnce(&mut MountNamespace) -> BuildResult<T> + Send + 'static,
 ) -> BuildResult<T> {

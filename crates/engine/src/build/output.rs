@@ -30,7 +30,7 @@ const PULL_REPORTS_MAX: usize = 16;
 /// The output format of a build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Style {
-    /// The classic builder's lines.
+    /// Plain text lines, as Docker's classic builder prints them.
     #[default]
     Text,
     /// Only the image ID, or the full output if the build fails.

@@ -36,13 +36,13 @@ pub(crate) fn required_stages(stages: &[Stage], images: &[String], target: &str)
     Ok((0..stages.len()).filter(|index| wanted[*index]).collect())
 }
 
-/// Finds a stage before `end` by name, as `FROM` does.
+/// Finds a stage by name among the first `end` stages, as `FROM` does.
 pub(crate) fn find_by_name(stages: &[Stage], end: usize, name: &str) -> Option<usize> {
     let name = name.to_lowercase();
     stages[..end].iter().position(|stage| stage.name.as_deref() == Some(name.as_str()))
 }
 
-/// Finds a stage before `end` by name or index, as `COPY --from` and `--target` do.
+/// Finds a stage by name or index among the first `end` stages, as `COPY --from` and `--target` do.
 pub(crate) fn find(stages: &[Stage], end: usize, name: &str) -> Option<usize> {
     find_by_name(stages, end, name).or_else(|| name.parse().ok().filter(|index| *index < end))
 }

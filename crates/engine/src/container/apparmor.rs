@@ -1,6 +1,8 @@
-//! AppArmor profiles of containers. An unconfined process takes on any profile of the host that matches the path of
-//! a program it executes, so even the host's profiles for `tcpdump` or `sudo` would apply inside a container. A
-//! container's own profile is inherited by all its processes instead.
+//! Loads and selects the AppArmor profiles of containers.
+//!
+//! A container needs a profile because an unconfined process takes on any host profile that matches the path of a
+//! program it executes. The host's profiles for `tcpdump` or `sudo` would then apply inside the container. With a
+//! profile of its own, all the container's processes inherit that one instead.
 
 use super::spec::{capabilities, confinement};
 use crate::sys::kernel::Kernel;
@@ -41,7 +43,7 @@ pub(crate) struct AppArmor {
 }
 
 impl AppArmor {
-    /// Loads the default profiles where the kernel uses AppArmor. Blocks while the parser runs.
+    /// Loads the default profiles if the kernel uses AppArmor. Blocks while `apparmor_parser` runs.
     pub(crate) fn open() -> Self {
         let apparmor = Self { status: Mutex::new(AppArmorStatus::Disabled) };
         if std::fs::read(ENABLED).is_ok_and(|value| value.starts_with(b"Y")) {
@@ -54,8 +56,8 @@ impl AppArmor {
         crate::mutex::lock(&self.status).clone()
     }
 
-    /// Returns the profile to apply to a container configured with `profile`, or `None` to run unconfined. Blocks while
-    /// the parser runs.
+    /// Returns the profile to apply to a container configured with `profile`, or `None` to run unconfined. Blocks if
+    /// `apparmor_parser` has to load the profile.
     ///
     /// # Errors
     /// The user named a profile that is not loaded.

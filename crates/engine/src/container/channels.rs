@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 /// Capacity of the channels between a shim and a client. A chunk is at most 32 KiB.
 const CHUNKS_MAX: usize = 16;
 
-/// The process side of an attachment, which may still be waiting for the process to start.
+/// The process's end of an attached client's channels. The process may not have started yet.
 #[derive(Debug)]
 pub(crate) struct PendingAttach {
     pub(super) options: AttachOptions,
@@ -22,7 +22,7 @@ impl PendingAttach {
     }
 }
 
-/// Creates the client side and the process side of an attachment.
+/// Creates the channels between an attached client and a process. Returns the client's end and the process's end.
 pub(crate) fn channels(tty: bool, options: AttachOptions) -> (Attached, PendingAttach) {
     let (output_sender, output) = mpsc::channel(CHUNKS_MAX);
     let (input, input_receiver) = match options.stdin {

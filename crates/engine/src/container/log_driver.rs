@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 /// Names of all log drivers.
 pub const LOG_DRIVERS: [&str; 7] = ["fluentd", "gelf", "journald", "json-file", "local", "none", "syslog"];
 const FILES_DEFAULT: u32 = 1;
-/// The default size limit of `local`, and of the cache file beside a log service.
+/// The default size at which a log file is rotated, for the `local` driver and for the local copy that drivers of
+/// external log services keep.
 const ROTATED_BYTES: u64 = 20 * 1024 * 1024;
 const ROTATED_FILES: u32 = 5;
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
@@ -72,8 +73,8 @@ pub(crate) fn rotation_limits(config: &LogConfig) -> Result<(u64, u32)> {
     Ok((size, files))
 }
 
-/// Returns the options that a log service driver accepts. Retry options never block the container: a service receives
-/// missed lines when it is back.
+/// Returns the `--log-opt` keys that the driver of an external log service accepts. The retry options among them never
+/// block the container, because the service receives missed lines when it is reachable again.
 fn service_options(driver: &str) -> &'static [&'static str] {
     match driver {
         "syslog" => &[

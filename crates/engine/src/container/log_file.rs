@@ -35,8 +35,8 @@ pub(super) struct LogPosition {
     rest: Vec<u8>,
 }
 
-/// Sends the existing log lines and returns the position reached. Returns `None` if the client disconnected or `until`
-/// was passed.
+/// Sends the existing log lines to the client and returns the position reached. Returns `None` if the client
+/// disconnected or a line is newer than the `until` option.
 pub(super) async fn read_existing(
     path: &Path,
     options: LogOptions,
@@ -232,14 +232,14 @@ impl<'a> LineSender<'a> {
     }
 }
 
-/// Why sending stopped.
+/// Why sending log lines to a client stopped.
 #[derive(PartialEq, Eq)]
 enum SendOutcome {
     /// All available lines were sent.
     All,
     /// The client's channel is full.
     Full,
-    /// The client disconnected or `until` was passed.
+    /// The client disconnected, or a line is newer than the `until` option.
     Enough,
 }
 

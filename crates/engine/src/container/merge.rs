@@ -61,8 +61,8 @@ fn key(entry: &str) -> &str {
     entry.split_once('=').map_or(entry, |(key, _)| key)
 }
 
-/// Returns the user's variables followed by the image's other ones. A name without a value is kept, because it also
-/// unsets the default variables.
+/// Returns the user's environment variables, followed by those of the image that the user did not set. An entry without
+/// a value is kept, because it must later unset any default variable of that name too.
 fn merge_env(user: &[String], image: &[String]) -> Vec<String> {
     let inherited = image.iter().filter(|entry| !user.iter().any(|own| key(own) == key(entry)));
     user.iter().chain(inherited).cloned().collect()

@@ -45,7 +45,7 @@ impl Overlays {
         Ok(Tree::of_overlay(&overlay.lower, &overlay.upper, &overlay.work)?)
     }
 
-    /// Opens the root of a container's main process; `None` while it has none.
+    /// Opens the root directory of a container's main process. Returns `None` if the container is not running.
     pub(super) fn running_tree(&self, info: &ContainerInfo) -> Result<Option<Tree>> {
         let runs = info.state.status.is_running() && info.state.pid != 0;
         runs.then(|| shim::open_root(&self.paths.run_dir(&info.id), info)).transpose()
@@ -70,7 +70,7 @@ impl Overlays {
         user::resolve(&info.config.user, &info.host.group_add, &passwd, &group)
     }
 
-    /// Returns the modes of the image directories covered by a tmpfs that has no explicit mode.
+    /// Returns, for each tmpfs without an explicit mode, the mode of the image directory that it is mounted over.
     pub(super) fn covered_modes(&self, info: &ContainerInfo) -> Result<BTreeMap<String, u32>> {
         let mut wanted = spec::tmpfs_without_mode(info).peekable();
         if wanted.peek().is_none() {

@@ -1,4 +1,4 @@
-//! A container's record on disk.
+//! Saves and loads a container's record, the JSON file with its configuration and state.
 
 use crate::state_file::{self, Unreadable};
 use skep_model::container::{ContainerInfo, ContainerStatus};

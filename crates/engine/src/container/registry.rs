@@ -74,10 +74,10 @@ impl Container {
         })
     }
 
-    /// Returns the injected files.
+    /// Returns the files, such as secrets, to inject into the container.
     ///
     /// # Errors
-    /// They were dropped after the run they were provided for.
+    /// The files are no longer in memory, because the run that they were provided for has ended.
     pub(crate) fn files(&self) -> Result<Vec<InjectedFile>> {
         match &*lock(&self.files) {
             InjectedFiles::Here(files) => Ok(files.clone()),

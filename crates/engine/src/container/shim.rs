@@ -29,7 +29,7 @@ pub(crate) struct ReadyShim {
     channel: BufReader<UnixStream>,
 }
 
-/// The result of a start.
+/// Whether a shim managed to start its process.
 pub(crate) enum StartOutcome {
     Started(Started),
     Failed(ExitRecord),
@@ -182,10 +182,11 @@ pub(crate) async fn wait_for_pid_exit(pid: u32, ticks: u64) {
     }
 }
 
-/// Returns the identity of a container's main process: a pid alone may belong to another process by now.
+/// Returns the shim's start record for a container's main process. The record identifies the process reliably, whereas
+/// its PID alone may have been reused.
 ///
 /// # Errors
-/// The process that `info` names has ended.
+/// The container's process has exited.
 pub(crate) fn running_process(run_dir: &Path, info: &ContainerInfo) -> Result<Started> {
     let started = read_started(run_dir).ok().flatten().filter(|started| started.pid == info.state.pid);
     let alive = started.filter(|started| process::is_alive(started.pid, started.pid_start_ticks));

@@ -111,7 +111,7 @@ impl Subpaths {
         Ok(self.0.iter().map(|(_, mount)| mount.clone()).collect())
     }
 
-    /// Whether the mount at this index in the record is a subpath.
+    /// Whether the mount at `index` in the container's list of mounts is a volume subpath.
     pub(super) fn contains(&self, index: usize) -> bool {
         self.0.iter().any(|(known, _)| *known == index)
     }

@@ -177,7 +177,8 @@ fn terminal_name(device: u64) -> String {
     }
 }
 
-/// Returns the boot time in Unix seconds. `procfs::boot_time_secs` caches it, and so misses changes of the clock.
+/// Returns the boot time in Unix seconds. Used instead of `procfs::boot_time_secs`, which caches the value and so
+/// misses changes of the clock.
 fn boot_time_s() -> i64 {
     let stats = KernelStats::current().inspect_err(|error| tracing::debug!(%error, "cannot read the boot time"));
     stats.map_or(0, |stats| i64::try_from(stats.btime).unwrap_or(0))

@@ -100,7 +100,7 @@ impl Engine {
         self.shared.tasks.run(async move { containers.update(&name, resources, restart).await }).await
     }
 
-    /// Mounts the daemon's new API sockets in the running containers that have those of a previous daemon.
+    /// Mounts this daemon's API sockets into the running containers that still bind-mount a previous daemon's sockets.
     pub async fn remount_sockets(&self, sockets: &[std::path::PathBuf]) {
         self.containers.remount_sockets(sockets).await;
     }
@@ -110,7 +110,7 @@ impl Engine {
         Ok(self.registry.find_any(name)?.info())
     }
 
-    /// All containers, newest first, without those of plugins.
+    /// Lists all containers except those that run plugins, newest first.
     pub fn list(&self) -> Vec<Arc<ContainerInfo>> {
         self.registry.visible()
     }

@@ -12,13 +12,14 @@ use skep_model::image::ImageInfo;
 use std::collections::BTreeSet;
 use std::sync::Weak;
 
-/// Protects images that are needed for reasons other than this host's containers.
+/// Protects images from pruning when they are needed although no container on this host uses them.
 #[async_trait]
 pub trait ImageGuard: Send + Sync {
     /// Returns the IDs of the `images` that a prune must keep.
     async fn needed(&self, images: &[ImageInfo]) -> BTreeSet<String>;
 
-    /// Whether another node is known to keep this image with its tags. If so, the local copy stops counting as a copy.
+    /// Whether another node is known to keep this image with its tags. After returning `true`, the guard no longer
+    /// counts this node as a holder of the image.
     async fn is_kept_elsewhere(&self, id: &str) -> bool;
 }
 
@@ -44,14 +45,15 @@ impl Engine {
     /// Removes the build caches that are not in use.
     ///
     /// # Errors
-    /// A cache cannot be removed. Those before it are already gone.
+    /// A cache cannot be removed. The caches removed before the failure stay removed.
     pub async fn build_prune(&self, options: PruneOptions) -> Result<PruneReport> {
         let mut unnamed = self.images().list();
         unnamed.retain(|image| options.all && image.repo_tags.is_empty());
         build::prune(self.builds().clone(), options, self.images_needed(&unnamed).await).await
     }
 
-    /// Returns the IDs of the `images` that a prune must keep. The guard assumes that the rest are removed.
+    /// Returns the IDs of the `images` that a prune must keep. The [`ImageGuard`] assumes that the caller then removes
+    /// the others.
     async fn images_needed(&self, images: &[ImageInfo]) -> BTreeSet<String> {
         let guard = lock(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {

@@ -92,7 +92,7 @@ impl Engine {
         self.images.store()
     }
 
-    /// Returns the builder, for its caches.
+    /// Returns the image builder, which gives access to the build caches.
     pub fn builds(&self) -> &Builds {
         &self.builds
     }

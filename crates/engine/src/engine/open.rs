@@ -80,7 +80,8 @@ impl Engine {
         })
     }
 
-    /// Adopts containers, removes leftovers, and starts plugins before the containers that may need their volumes.
+    /// Recovers the previous daemon's state: resumes monitoring its containers and removes its leftovers. Plugins are
+    /// started before containers, which may need their volumes.
     pub(super) async fn recover(&self) -> Result<()> {
         match self.containers.load().await {
             Ok(()) => {

@@ -34,8 +34,9 @@ const SPOOL_ROOM_FACTOR: u64 = 2;
 #[derive(Debug, Clone, Default)]
 pub struct BackupRequest {
     pub volumes: Vec<String>,
-    /// A command to run first with `sh -c` in one container that uses the volumes; no container is then paused. If it
-    /// is empty or no such container is running, the volumes are read while nothing can write to them.
+    /// A command, such as a database dump, that makes the volumes consistent. It runs with `sh -c` before the backup,
+    /// in one container that uses the volumes, and no container is paused. If the command is empty or no such container
+    /// is running, writes to the volumes are blocked during the backup instead.
     pub command: String,
     /// The name prefix that a container must have to run the command.
     pub container_prefix: String,
@@ -73,8 +74,8 @@ impl Engine {
         dedicated_thread::run("volume", move || backup.write_files(&files)).await
     }
 
-    /// Streams the archives of the volumes for [`crate::volume::backup_frames::read_frame`]. Also returns the size of
-    /// the volumes on the disk.
+    /// Backs up several volumes into one stream of frames, which [`crate::volume::backup_frames::read_frame`] decodes.
+    /// Also returns the volumes' size on disk.
     pub async fn volumes_backup_as_frames(&self, request: BackupRequest) -> Result<(u64, ArchiveStream)> {
         // Measure before pausing to keep the pause short, and again after a command to include its dump.
         let names = request.volumes.clone();
@@ -127,7 +128,8 @@ impl Engine {
         paused.map(|()| backup)
     }
 
-    /// Runs the request's command. Returns `None` if it has none, or if no container can run it.
+    /// Runs the request's pre-backup command, such as a database dump. Returns `None` if the request has no command or
+    /// no container can run it.
     async fn run_dump_command(&self, request: &BackupRequest, names: &BTreeSet<String>) -> Result<Option<VolumeLock>> {
         if request.command.is_empty() {
             return Ok(None);
@@ -213,7 +215,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Ends the pauses and releases the lock when the backup is dropped, or when it stalls while blocking others.
+    /// Resumes the paused containers and unlocks the volumes once the backup is dropped, or once it stalls while
+    /// blocking others.
     async fn supervise_backup(
         self,
         lock: VolumeLock,

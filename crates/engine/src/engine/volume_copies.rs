@@ -1,4 +1,5 @@
-//! The engine's operations that copy a volume's content to or from this node: restores and both ends of a move.
+//! The engine's operations that copy a volume's content to or from this node: restoring a backup, and sending or
+//! receiving a volume that moves between nodes.
 
 use super::Engine;
 use crate::dedicated_thread;
@@ -27,7 +28,7 @@ const REPLACED_LABEL: &str = "skep.replaced";
 enum ReplacePolicy<'a> {
     EmptyVolume,
     Anything,
-    /// Only the result of an earlier attempt of the move with this ID.
+    /// Only a volume that an earlier attempt of the same move created may be replaced. Holds the move's ID.
     SameMove(&'a str),
 }
 
@@ -124,7 +125,8 @@ impl Engine {
         dedicated_thread::run("volume", move || Ok(volumes.copies.space_for(&names)?)).await
     }
 
-    /// Streams one pass of a volume move. The last pass requires that no running container uses the volume.
+    /// Streams one copy pass of a volume that is moving to another node. The last pass requires that no running
+    /// container uses the volume.
     pub async fn volume_send(&self, name: &str, pass: MovePass) -> Result<ArchiveStream> {
         let VolumeInfo { name, mountpoint, labels, .. } = self.require_local_volume(name).await?;
         if pass.is_last {

@@ -8,8 +8,8 @@ use skep_model::{Result, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
-/// Is notified of a change to a named volume before the client gets its response, so that the swarm knows of the change
-/// by the client's next request to a manager.
+/// A listener for changes to named volumes. It is notified before the client gets its response, so that the swarm knows
+/// of the change by the time the client next asks a manager.
 #[async_trait]
 pub trait VolumeWatcher: Send + Sync {
     async fn volumes_changed(&self);
@@ -81,14 +81,16 @@ impl Engine {
         self.volumes.find_created(name)
     }
 
-    /// Sets a volume's [`VolumeInfo::stale_since`], provided that its creation time still equals `created`.
+    /// Records in [`VolumeInfo::stale_since`] that services now use another node's copy of this volume. Applies only if
+    /// the volume's creation time still equals `created`.
     pub async fn volume_mark_stale(&self, name: &str, created: Timestamp, since: Timestamp) -> Result<()> {
         let volume = self.volumes.edit(name, created, |volume| volume.stale_since = since)?;
         self.announce_volume(&volume).await;
         Ok(())
     }
 
-    /// Sets [`VolumeInfo::used_by`] on a volume in the data root. Other volumes are left unchanged.
+    /// Records in [`VolumeInfo::used_by`] which service slot uses a volume. Volumes stored outside the data root are
+    /// left unchanged.
     pub fn volume_set_used_by(&self, name: &str, slot: &str) -> Result<()> {
         if let Some(volume) = self.volume_find(name).filter(VolumeInfo::is_on_this_disk) {
             self.volumes.edit(name, volume.created, |volume| slot.clone_into(&mut volume.used_by))?;

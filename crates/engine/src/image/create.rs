@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 pub(super) const ROOTFS_KIND: &str = "layers";
 
-/// Prefixes of digests, which cannot be image names.
+/// The digest algorithms. An image cannot be named after one, because `name:tag` would then look like a digest.
 const DIGEST_ALGORITHMS: [&str; 3] = ["sha256", "sha384", "sha512"];
 
-/// Parses the name for tagging an image. It gets a tag and must not have a digest.
+/// Parses a name to tag an image with, adding the default tag if it has none. A name with a digest is rejected.
 pub(crate) fn parse_tag(text: &str) -> Result<Reference, Error> {
     let reference = Reference::parse(text)?;
     if reference.digest.is_some() {
@@ -76,7 +76,8 @@ pub(crate) fn commit(store: &Arc<Store>, change: &NewImage) -> ImageResult<Strin
     Ok(id.to_string())
 }
 
-/// Pins an existing layer on top of `parent` until [`commit`] uses it.
+/// Finds the stored layer with `diff_id` on top of the image `parent`, and protects it from garbage collection until
+/// [`commit`] uses it.
 pub(crate) fn reuse_layer(store: &Arc<Store>, parent: Option<&str>, diff_id: &str) -> Result<NewLayer, Error> {
     let below = match parent {
         Some(name) => store.index().find(name)?.chain.last().cloned(),

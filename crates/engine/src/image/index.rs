@@ -44,10 +44,11 @@ pub(crate) struct ImageRecord {
     /// The image a build step or commit started from.
     pub(crate) parent: Option<Digest>,
     pub(crate) last_tag_time: Timestamp,
-    /// When each older tag (in familiar form) was added, if before `last_tag_time`.
+    /// When each of the image's tags was added, keyed by its short form such as `nginx:latest`. Holds only the tags
+    /// added before `last_tag_time`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tagged_at: BTreeMap<String, Timestamp>,
-    /// Time of its last pull, load, import or commit, with or without a tag.
+    /// When the image was last pulled, loaded, imported or committed, with or without a tag.
     pub(crate) added_at: Timestamp,
     /// Digests of the manifest blobs that prove to another node that a registry digest refers to this image.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -60,7 +61,7 @@ pub(crate) struct Image {
     pub(crate) id: Digest,
     pub(crate) record: ImageRecord,
     pub(crate) config: Arc<ImageConfig>,
-    /// Chain ids of its layers, bottom first.
+    /// The chain IDs of the image's layers, bottom first.
     pub(crate) chain: Arc<Vec<Digest>>,
     /// The references to this image, tags before digests.
     pub(crate) names: Vec<Reference>,

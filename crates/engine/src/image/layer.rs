@@ -23,7 +23,8 @@ pub(crate) enum TarRetention {
     Directory,
     /// The compressed tar is already in the blob store.
     Blob(BlobRecord),
-    /// Compress the tar while reading it, because a foreign tar cannot be rebuilt from the directory.
+    /// Compress and store the tar while reading it, because a tar that another tool wrote cannot be rebuilt from the
+    /// directory alone.
     Compress,
     /// Store tar-split data, which rebuilds the tar from the directory.
     Split,
@@ -49,8 +50,8 @@ enum RetainedTar {
 }
 
 impl Store {
-    /// Unpacks an uncompressed tar as a layer on top of `parent`. `expected` is its diff ID, if known. The pin keeps
-    /// the layer until an image uses it. Blocking.
+    /// Unpacks an uncompressed tar as a layer on top of `parent`. `expected` is its diff ID, if known. The returned pin
+    /// protects the layer from garbage collection until an image uses it. Blocking.
     pub(crate) fn add_tar(
         self: &Arc<Self>,
         tar: impl Read,
@@ -159,7 +160,8 @@ impl Store {
         )
     }
 
-    /// Finds a layer with this diff ID on any parent, and pins it and its blob.
+    /// Finds a layer with this diff ID, whatever its parent layer. The returned pins protect it and its blob from
+    /// garbage collection.
     pub(crate) fn find_by_diff_id(self: &Arc<Self>, diff_id: &Digest) -> Option<(Arc<LayerRecord>, Vec<Pin>)> {
         self.index().layers_of(diff_id).find_map(|layer| {
             let mut pins = vec![self.pin(&layer.chain_id)];

@@ -388,7 +388,8 @@ impl Loader<'_> {
         self.store.copy_layer(&layer, parent)
     }
 
-    /// Hard-links the file into the blob store, because another image of the archive may still need it.
+    /// Adds a compressed layer file to the blob store. It is hard-linked rather than moved, because another image of
+    /// the archive may still need it.
     fn keep_compressed(&self, path: &Path, digest: &Digest) -> ImageResult<()> {
         if self.store.has_blob(digest) {
             return Ok(());

@@ -16,7 +16,7 @@ const BLOCK: usize = 512;
 pub(crate) struct MetadataLimiter {
     /// Bytes read so far.
     position: Cell<u64>,
-    /// Where the recorded metadata starts.
+    /// The offset in the tar stream at which the recorded metadata starts.
     start: Cell<u64>,
     /// The metadata recorded so far; `None` while file content is being read.
     metadata: RefCell<Option<Vec<u8>>>,

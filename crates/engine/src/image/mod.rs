@@ -207,7 +207,8 @@ impl ImageStore {
         self.pull_with_options(reference, platform, true, None, auth, progress).await
     }
 
-    /// Pulls an image, downloading only the layers that `nearer` does not provide.
+    /// Pulls an image, first fetching what layers it can from `nearer`, a source such as another node. Only the rest
+    /// are downloaded from the registry.
     pub async fn pull_missing_layers(
         &self,
         reference: &str,
@@ -218,7 +219,8 @@ impl ImageStore {
         self.pull_with_options(reference, None, true, nearer, auth, progress).await
     }
 
-    /// Pulls an image with all options. Unless `is_named`, the reference keeps pointing to its current local image.
+    /// Pulls an image; the other pull methods are shorthands for this one. If `is_named` is false, `reference` is not
+    /// moved to the pulled image and keeps pointing to its current local image.
     pub(crate) async fn pull_with_options(
         &self,
         reference: &str,
@@ -416,7 +418,8 @@ impl ImageStore {
         .await
     }
 
-    /// Reuses another image's layer, which has the same parent layers, for [`ImageStore::commit_image`].
+    /// Returns an already stored layer for use in [`ImageStore::commit_image`]. It must have this `diff_id` and sit on
+    /// the same layers as those of `parent_image`.
     pub(crate) fn reuse_layer(&self, parent_image: Option<&str>, diff_id: &str) -> Result<NewLayer> {
         create::reuse_layer(&self.store, parent_image, diff_id)
     }
@@ -451,7 +454,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Sen
     }
 }
 
-/// A registry's description of a reference.
+/// The manifest digest and platforms that a registry reports for an image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteDescriptor {
     pub media_type: String,

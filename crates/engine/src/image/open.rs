@@ -1,7 +1,7 @@
 //! Opens the image store at startup and repairs damaged files.
 //!
-//! A damaged index is rebuilt from the stored configs, and a damaged layer record from the layer's content and its
-//! image. While any doubt remains, nothing is treated as unused.
+//! A damaged index is rebuilt from the stored configs. A damaged layer record is rebuilt from the layer's content and
+//! the image that uses it. If it remains uncertain which content is in use, nothing is garbage-collected.
 
 use super::compress::{self, Compression};
 use super::config::ImageConfig;
@@ -148,7 +148,8 @@ impl Store {
         images.map(|id| (id.clone(), take(&mut known, &id.to_string()))).collect()
     }
 
-    /// Rebuilds the damaged records of layers that images use. Unused ones were never finished and are removed.
+    /// Rebuilds the damaged records of layers that images use. A layer with a damaged record that no image uses is
+    /// removed instead, because it was never finished.
     fn repair_layers(&self, index: &mut Index, directories: Vec<PathBuf>, is_certain: bool) {
         for path in directories {
             let used = digest_of(&path).and_then(|chain_id| Some((index.diff_id_of(&chain_id)?, chain_id)));

@@ -53,7 +53,8 @@ type SkipFilter = Box<dyn FnMut(&Path, &Stat) -> bool>;
 pub(crate) struct VolumeOptions {
     /// Called for each regular file with a single link before it is read. Returning `true` skips the file.
     pub(crate) skip: SkipFilter,
-    /// Total size of the files that may be written as sparse entries. The holes of further ones are written as zeros.
+    /// The limit on the total size of the files written as sparse tar entries. Once it is reached, the holes of further
+    /// files are written as zeros.
     pub(crate) sparse_bytes_max: u64,
 }
 
@@ -225,7 +226,7 @@ impl<W: Write> Packer<W> {
         self.write_entry(&self.name_of(node), header, None, &self.mtime_records(node), std::io::empty())
     }
 
-    /// Returns a node's name in the archive.
+    /// Returns the name that a directory entry gets in the archive.
     fn name_of(&self, node: &Node<'_>) -> PathBuf {
         match &self.content {
             Content::Layer { .. } | Content::Volume(_) => node.path.to_owned(),
@@ -347,9 +348,11 @@ impl<W: Write> Packer<W> {
         matches!(self.content, Content::Container(_))
     }
 
-    /// Opens a node for reading. Returns `None` if it has disappeared or, in a container, is unreadable (a user's file
-    /// system may refuse even root). With `OFlags::PATH`, only a regular file is reopened for reading, because a device
-    /// or pipe may have replaced it.
+    /// Opens a directory entry for reading. Returns `None` if it has disappeared, or if it is in a container and
+    /// unreadable (a user's file system may refuse even root).
+    ///
+    /// With `OFlags::PATH`, the entry is reopened for reading only if it is still a regular file, because a device or
+    /// pipe may have replaced it.
     fn open(&self, node: &Node<'_>, flags: OFlags) -> ImageResult<Option<OwnedFd>> {
         let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let opened = rustix::fs::openat(node.parent, node.name, flags, Mode::empty());
@@ -366,7 +369,8 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    /// Returns a node's pax records: its time if needed, then its portable xattrs sorted by name.
+    /// Returns a file's pax records: its modification time if the header cannot hold it, then its portable xattrs
+    /// sorted by name. For a container's files, the only xattr kept is the file capabilities.
     fn xattrs(&self, node: &Node<'_>, fd: &OwnedFd) -> ImageResult<Vec<(String, Vec<u8>)>> {
         let mut buffer = vec![0_u8; XATTR_BYTES_MAX];
         if self.is_container() {

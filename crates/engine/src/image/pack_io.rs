@@ -1,4 +1,5 @@
-//! The reader and the writer that keep a tar well-formed while files change, or after a failure.
+//! I/O adapters for packing a tar: a reader that yields exactly the size in an entry's header even if the file changes,
+//! and a writer that can be cut off after a failure.
 
 use std::fs::File;
 use std::io::{Read, Write};

@@ -18,7 +18,7 @@ const HOLE_BYTES_MIN: u64 = 1 << 20;
 const RANGES_MAX: usize = 1 << 20;
 const BLOCK_BYTES: usize = 512;
 
-/// The content of a sparse entry: the map, then the data.
+/// The content of a sparse tar entry: the map of the file's data ranges, followed by the data of those ranges.
 pub(super) struct SparseContent {
     file: File,
     size: u64,

@@ -29,7 +29,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// The zstd level for transfers: faster than most networks between nodes, and it halves a typical layer.
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 256 * 1024;
-/// Maximum number of manifests per image. A pull uses one list and one manifest for each of a few names.
+/// Maximum number of manifests sent with one image. This is ample, because each name that an image was pulled by adds
+/// only a manifest list and a manifest.
 const MANIFESTS_MAX: usize = 16;
 /// The receiver's idle timeout. A sender only reads its own disk, so it has no reason to pause longer.
 const SENDER_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,7 +44,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 #[derive(Debug, Clone)]
 pub struct OfferedImage {
     pub id: String,
-    /// The name under which the image is requested. A digest in it must be proven unless the sender `is_trusted`.
+    /// The name under which the image is requested. If the name has a digest, the sender's manifests must link that
+    /// digest to the image, unless `is_trusted` is set.
     pub name: String,
     pub is_trusted: bool,
 }
@@ -102,7 +104,8 @@ impl ImageStore {
         inventory_entries(&index, index.find_reference(name).into_iter())
     }
 
-    /// Serves the granted image or layers, and nothing else, until the receiver closes the stream.
+    /// Serves another node's requests on `stream` until that node closes it. Only the image or layers that `granted`
+    /// names are served.
     pub async fn send(&self, granted: ImageGrant<'_>, stream: Box<dyn Duplex>) -> Result<()> {
         let (ImageGrant::Image(digest) | ImageGrant::LayersOf(digest)) = granted;
         let store = Arc::clone(&self.store);
@@ -256,7 +259,8 @@ fn receive(store: &Arc<Store>, offered: &OfferedImage, mut stream: impl Read + W
     store.store_manifests(&id, &manifests, |index| tag_copied_image(index, &id, name))
 }
 
-/// Receives an image's missing layers up to `top`. The calling pull has already pinned them.
+/// Receives an image's missing layers, from the bottom up to the layer `top`. The calling pull already protects them
+/// from garbage collection.
 fn receive_layers(
     store: &Arc<Store>,
     image: &ImageDescription,
@@ -301,8 +305,8 @@ fn resolves_to(manifests: &[Vec<u8>], top: &Digest, id: &Digest) -> bool {
     matches!(document, Some(ManifestDocument::Image(manifest)) if manifest.config.digest == *id)
 }
 
-/// Names an image copied from another node. It never takes a tag from an image built, loaded or pulled here, and gets
-/// no tag time, which is how the swarm distinguishes copies from builds.
+/// Tags an image copied from another node, unless the tag belongs to an image that was built, loaded or pulled here. No
+/// tag time is recorded, because the swarm recognizes a copy by its lack of one.
 fn tag_copied_image(index: &mut Index, id: &Digest, name: Reference) {
     let name = normalize_reference(name);
     let holder = index.reference(&name).and_then(|holder| index.image(holder));

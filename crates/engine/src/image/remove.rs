@@ -12,7 +12,7 @@ use skep_registry::Digest;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// Returns the containers, as (ID, is running), that use an image ID.
+/// A callback that takes an image ID and returns the containers that use it, each as (container ID, is running).
 pub type ImageUsersLookup<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
 
 /// A removal, planned on a copy of the index and applied as one change.

@@ -66,7 +66,7 @@ pub(crate) fn plan(store: &Arc<Store>, names: &[String]) -> Result<SavePlan> {
 }
 
 impl SavePlan {
-    /// Replaces the names of the plan's only image.
+    /// Replaces the names under which the image is saved. For use when exactly one image is being saved.
     pub(crate) fn with_names(mut self, names: BTreeSet<Reference>) -> Self {
         if let [(_, own)] = self.images.as_mut_slice() {
             *own = names;

@@ -212,7 +212,8 @@ impl Store {
         Ok(ids)
     }
 
-    /// Stores the manifests that an image was pulled with, and applies `name` in the same index change. Blocking.
+    /// Stores the manifests that an image was pulled with. The callback `name` sets the image's references, as part of
+    /// the same index update. Blocking.
     pub(crate) fn store_manifests(
         self: &Arc<Self>,
         id: &Digest,
@@ -311,7 +312,7 @@ impl Store {
         Pin { store: Arc::clone(self), digest: digest.clone() }
     }
 
-    /// Pins without a guard, until [`Store::unpin`].
+    /// Protects a layer or blob from garbage collection until [`Store::unpin`] is called, without returning a guard.
     pub(crate) fn hold(&self, digest: &Digest) {
         *lock(&self.pins).entry(digest.clone()).or_default() += 1;
     }
@@ -373,7 +374,8 @@ impl Store {
 
     // --- durability ---
 
-    /// Flushes all layers and blobs stored so far to disk. One `syncfs` is far cheaper than an fsync per unpacked file.
+    /// Flushes all layers and blobs stored so far to disk. Uses one `syncfs`, because that is far cheaper than an fsync
+    /// per unpacked file.
     pub(crate) fn sync(&self) -> ImageResult<()> {
         let mut synced = lock(&self.synced);
         let written = self.written.load(Ordering::Acquire);

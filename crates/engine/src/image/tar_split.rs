@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 /// The tar-split file, in the layer's directory.
 const FILE_NAME: &str = "tar-split.zst";
-/// The compressed tar, in the layer's directory until it moves to the blobs.
+/// The file name of the compressed tar, which stays in the layer's directory until it is moved to the blob store.
 pub(crate) const WHOLE_FILE_NAME: &str = "tar.gz";
 const ZSTD_LEVEL: i32 = 1;
 /// Maximum length of a recorded name, equal to the limit on one entry's metadata.
@@ -33,8 +33,8 @@ pub(crate) struct TarRecorder {
     whole: RefCell<Option<Gzip>>,
 }
 
-/// Writes tar-split records: name length, data length and name. Without a name, that many raw tar bytes follow; with
-/// one, the data is in that file.
+/// Writes tar-split records. Each starts with a name length, a data length and a name. If the name is empty, the data
+/// follows as raw tar bytes. Otherwise the data is the content of the unpacked file with that name.
 struct Split {
     out: zstd::stream::write::Encoder<'static, BufWriter<File>>,
     /// Remaining bytes of the current file's content, which are not recorded.
@@ -42,7 +42,8 @@ struct Split {
 }
 
 impl TarRecorder {
-    /// Creates a recorder that stores only what the unpacked files lack.
+    /// Creates a recorder that stores the tar's headers and padding, but not the contents that the unpacked files
+    /// already hold.
     pub(crate) fn split(directory: &Path) -> ImageResult<Self> {
         let path = directory.join(FILE_NAME);
         let open = || zstd::stream::write::Encoder::new(BufWriter::new(File::create(&path)?), ZSTD_LEVEL);
@@ -86,7 +87,7 @@ impl TarRecorder {
         Ok(())
     }
 
-    /// Finishes recording. Returns the compressed tar, or `None` if it was split.
+    /// Finishes recording. Returns the compressed tar, or `None` if only tar-split data was stored.
     pub(crate) fn finish(self) -> io::Result<Option<Gzip>> {
         self.split.into_inner().map_or(Ok(()), Split::finish)?;
         Ok(self.whole.into_inner())

@@ -25,7 +25,8 @@ use tar::EntryType;
 
 /// Maximum unpacked size of one layer, including holes.
 const LAYER_BYTES_MAX: u64 = 512 * 1024 * 1024 * 1024;
-/// Maximum total size of one layer's sparse files. Holes cost nothing in the tar but are read as zeros.
+/// Maximum total size of one layer's sparse files. The limit is needed because holes take no space in the tar, yet must
+/// be read as zeros.
 const SPARSE_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
 const COPY_BUFFER_BYTES: usize = 128 * 1024;
 /// Mode of parent directories that have no entry of their own.

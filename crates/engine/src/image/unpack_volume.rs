@@ -10,13 +10,14 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 const TAR_BLOCK_BYTES: usize = 512;
 /// The smallest hole on common file systems.
 pub(super) const DISK_BLOCK_BYTES: usize = 4096;
-/// How many bytes of a file are written between starts of its writeback.
+/// While a file is written, its writeback to disk is started after every this many bytes.
 pub(super) const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
 /// Maximum number of bytes after a tar's end marker.
 pub(super) const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Checks that the archive has a complete end marker and nothing else after it. The tar reader has stopped at the first
-/// of the two zero blocks or at EOF. Reading to the end also makes a decompressor verify its checksum.
+/// Checks that the archive ends with a complete end marker (two zero blocks) and nothing else. `rest` is what the tar
+/// reader left unread after it stopped at the first zero block or at EOF. Reading `rest` to the end also makes a
+/// decompressor verify its checksum.
 pub(super) fn check_end_marker(rest: impl Read) -> ImageResult<()> {
     let mut rest = rest.take(TRAILER_BYTES_MAX);
     let mut buffer = [0; DISK_BLOCK_BYTES];

@@ -14,7 +14,7 @@ const METADATA_PREFIX: &[u8] = b".wh..wh.";
 /// The tar entry name that makes its directory opaque.
 pub(crate) const OPAQUE_NAME: &str = ".wh..wh..opq";
 
-/// The whiteout meaning of a name in a tar.
+/// The kind of whiteout that a `.wh.` file name in a layer's tar stands for.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Mark<'a> {
     /// The containing directory is opaque.

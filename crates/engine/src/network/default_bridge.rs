@@ -21,7 +21,7 @@ const DEFAULT_ADDRESS: &str = "172.17.0.1/16";
 /// refer to it.
 ///
 /// # Errors
-/// Only internal ones; no configuration causes an error.
+/// Fails only on an internal error, never because of the configuration.
 pub(super) fn reconcile(state: &mut State, config: &EngineConfig) -> Result<()> {
     let known = state.records.values().find(|record| record.spec.name == NAME).cloned();
     if let Some(known) = &known {

@@ -116,7 +116,7 @@ impl Networks {
         )
     }
 
-    /// Returns the addresses of `host-gateway`.
+    /// Returns the addresses that the special value `host-gateway` in `--add-host` stands for.
     fn host_gateways(&self) -> Vec<IpAddr> {
         if !self.config.defaults.host_gateways.is_empty() {
             return self.config.defaults.host_gateways.clone();

@@ -140,8 +140,8 @@ impl Networks {
         state.records.keys().filter_map(|id| state.info(id)).collect()
     }
 
-    /// Waits until the swarm networks that a container is attached to are known. After startup, they arrive from the
-    /// managers.
+    /// Waits until this node knows the swarm networks that a container is connected to. This is needed after startup,
+    /// because the managers have to send them again.
     pub(crate) async fn wait_for_swarm_networks(&self, info: &ContainerInfo) {
         let endpoints = || info.endpoints.values().filter(|endpoint| !endpoint.config.attachment.is_empty());
         let mut adopted = self.adopted.subscribe();

@@ -34,8 +34,8 @@ pub(crate) struct PortTable {
 pub(crate) struct PortInUseError(pub(crate) String);
 
 impl PortTable {
-    /// Reserves all of a container's host ports, or none. Bindings without an address get `usual`. `is_free` checks
-    /// whether another host process uses a port.
+    /// Reserves all of a container's host ports, or none. `usual` is the host address for bindings that specify none.
+    /// `is_free` checks that no other host process uses a port.
     pub(crate) fn reserve(
         &mut self,
         info: &ContainerInfo,

@@ -28,7 +28,7 @@ pub(crate) enum Address {
 pub(crate) struct Plugin {
     pub(crate) name: String,
     pub(crate) address: Address,
-    /// A path inside the plugin and the host path at which its mounts there appear. `None` if the plugin shares the
+    /// The plugin's propagated mount, as (path inside the plugin, path on the host). `None` if the plugin shares the
     /// host's file system.
     pub(crate) mounts: Option<(PathBuf, PathBuf)>,
 }

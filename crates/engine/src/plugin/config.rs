@@ -200,7 +200,8 @@ impl PluginConfig {
         }
     }
 
-    /// Returns the default settings, plus those variables of another version's settings that are settable in this one.
+    /// Returns the settings for an upgraded plugin: this version's defaults, plus the environment variables from
+    /// `other`, the previous version's settings, that are still settable.
     pub(crate) fn settings_migrated_from(&self, other: &Settings) -> Settings {
         let known =
             |settings: Settings, line: &String| self.set(&settings, std::slice::from_ref(line)).unwrap_or(settings);

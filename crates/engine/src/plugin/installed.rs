@@ -100,7 +100,7 @@ impl InstalledPlugins {
     /// Finds a plugin by ID, name (with or without `:latest`) or unique ID prefix.
     ///
     /// # Errors
-    /// `plugin "x" not found`
+    /// No installed plugin matches (`plugin "x" not found`).
     pub(crate) fn get(&self, name: &str) -> Result<PluginInfo> {
         let table = lock(&self.table);
         let full = Reference::parse(name).map(|reference| reference.with_default_tag().familiar());

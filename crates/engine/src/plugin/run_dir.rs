@@ -1,4 +1,5 @@
-//! A managed plugin's run directory: `s` holds its socket, `m` its propagated mounts.
+//! A managed plugin's run directory. The subdirectory `s` holds the plugin's socket, and `m` holds its propagated
+//! mounts.
 
 use crate::directories::remove_leftovers;
 use crate::paths::Paths;

@@ -1,4 +1,5 @@
-//! A file system's free space, and the reserve that volume copies must leave for everything else.
+//! Measures a file system's free space. Part of that space is a reserve, which backups, restores and moves of volumes
+//! must leave free.
 
 use skep_units::size::format_binary;
 use std::io;

@@ -1,5 +1,6 @@
-//! Overlay mounts on kernels before 6.5, which take all options in one page and need a mount point. A thread mounts in
-//! a private mount namespace, and the returned descriptor outlives both.
+//! Overlay mounts on kernels before 6.5, which take all options in one page and need a mount point. A temporary thread
+//! makes the mount in a private mount namespace and returns a descriptor, which stays valid after the thread and its
+//! namespace are gone.
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount_change};

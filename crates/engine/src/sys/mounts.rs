@@ -112,8 +112,9 @@ pub(crate) fn read_regular(file: std::fs::File) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Whether a name (or `parent` itself, if the name is empty) is a mount point. The kernel allows removing a name that
-/// is a mount point in another namespace, and silently detaches that mount.
+/// Whether the entry `name` of `parent` (or `parent` itself, if `name` is empty) is a mount point. Check this before
+/// removing an entry, because the kernel allows removing another namespace's mount point and silently detaches the
+/// mount.
 pub(crate) fn is_mount(parent: BorrowedFd<'_>, name: &Path) -> std::io::Result<bool> {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::EMPTY_PATH;
     let found = rustix::fs::statx(parent, name, flags, StatxFlags::TYPE)?;

@@ -22,7 +22,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// The staging directory next to the volumes. No volume name starts with a dot.
+/// The name of the staging directory, which lies next to the volumes. It cannot collide with a volume, because no
+/// volume name starts with a dot.
 const INCOMING: &str = ".incoming";
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 128 * 1024;
@@ -37,7 +38,8 @@ const OLD_RECEIVER_SPARSE_BYTES_MAX: u64 = 64 << 30;
 type FileVersion = (u64, i64, u64);
 type FileVersions = BTreeMap<PathBuf, FileVersion>;
 
-/// One of the two passes of a volume move.
+/// One of the two copy passes that move a volume to another node. The first copies everything, and the last copies what
+/// has changed since.
 #[derive(Debug, Clone)]
 pub struct MovePass {
     pub move_id: String,
@@ -46,7 +48,7 @@ pub struct MovePass {
     pub has_no_sparse_limit: bool,
 }
 
-/// The metadata at the start of a move pass.
+/// The metadata sent at the start of each copy pass when a volume moves to another node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MovePassHeader {
@@ -56,7 +58,8 @@ pub(crate) struct MovePassHeader {
 /// The state of volume restores and moves in progress.
 pub(crate) struct VolumeTransfers {
     incoming: PathBuf,
-    /// The move ID and file stamps of each volume's first pass. Without them, the second pass sends everything.
+    /// For each volume being moved, the move's ID and the inode and ctime of each file sent in the first pass. Without
+    /// this record, the second pass sends everything again.
     sent: Mutex<BTreeMap<String, (String, FileVersions)>>,
     /// Volumes whose content is being received.
     receiving: Mutex<BTreeSet<String>>,
@@ -83,7 +86,7 @@ impl VolumeTransfers {
         Self { incoming: volumes.join(INCOMING), sent: Mutex::default(), receiving: Mutex::default() }
     }
 
-    /// Writes one pass of a volume move.
+    /// Writes the stream for one copy pass of a volume that is moving to another node.
     pub(crate) fn send<W: Write>(
         &self,
         (volume, data): (&str, &Path),

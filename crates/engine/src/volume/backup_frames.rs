@@ -1,7 +1,7 @@
 //! Framing for sending several backup archives in one stream from a node to the leader.
 //!
-//! A frame is a four-byte big-endian length followed by the payload. An empty frame ends an archive. After the length
-//! [`FAILURE`], the rest of the stream is the reason why the backup failed.
+//! A frame is a four-byte big-endian length followed by the payload. An empty frame ends an archive. The special length
+//! [`FAILURE`] signals that the backup failed, and the rest of the stream is then the error message.
 
 use skep_model::{Error, Result};
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ const FRAME_BYTES_MAX: u32 = 1 << 20;
 const FAILURE: u32 = u32::MAX;
 const REASON_BYTES_MAX: u64 = 4096;
 
-/// Writes archives as frames.
+/// Writes backup archives to a stream as length-prefixed frames.
 pub(crate) struct FrameWriter<W>(pub(crate) W);
 
 impl<W: Write> FrameWriter<W> {

@@ -43,7 +43,7 @@ impl Volumes {
     /// Looks up a volume driver by name.
     ///
     /// # Errors
-    /// `plugin "x" not found`
+    /// No driver has this name (`plugin "x" not found`).
     fn driver_named(&self, name: &str) -> Result<Driver> {
         if name == "local" {
             return Ok(Driver::Local);
@@ -134,7 +134,7 @@ impl Volumes {
     /// Finds a volume, including one known only to a plugin.
     ///
     /// # Errors
-    /// `get x: no such volume`
+    /// The volume does not exist (`get x: no such volume`).
     pub(crate) async fn find_anywhere(&self, name: &str) -> Result<VolumeInfo> {
         let known = self.records.get(name);
         let Err(missing) = known else { return known };

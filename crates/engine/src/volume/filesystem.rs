@@ -16,7 +16,8 @@ pub(crate) struct FileSystem {
     pub(crate) data: Vec<String>,
 }
 
-/// The words in `o` that map to mount flags, as (word, flag, whether it sets the flag).
+/// The words in the volume option `o` (as in `-o o=ro`) that map to mount flags, as (word, flag, whether it sets the
+/// flag).
 const FLAGS: [(&str, MsFlags, bool); 22] = [
     ("defaults", MsFlags::empty(), true),
     ("ro", MsFlags::MS_RDONLY, true),

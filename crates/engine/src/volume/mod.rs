@@ -100,7 +100,8 @@ impl Volumes {
         self.records.mount_source(volume)
     }
 
-    /// Returns the directory that holds a volume's content. Without a readable record, that is the default one.
+    /// Returns the directory that holds a volume's content. If the volume's record is unreadable, returns the default
+    /// data directory.
     pub(crate) fn root_of(&self, name: &str) -> PathBuf {
         match self.records.find(name).filter(|volume| self.records.damaged_record_error(volume).is_none()) {
             Some(volume) => self.mount_source(&volume).into(),

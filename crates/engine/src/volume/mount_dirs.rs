@@ -55,7 +55,7 @@ impl MountDirs {
         entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
     }
 
-    /// Whether the volume certainly has no users. Returns `false` if they cannot be listed.
+    /// Whether it is certain that no container uses the volume. Returns `false` if its containers cannot be listed.
     pub(super) fn is_unused(&self, name: &str) -> bool {
         match self.users(name) {
             Ok(users) => users.is_empty(),
@@ -76,7 +76,7 @@ impl MountDirs {
         Ok(())
     }
 
-    /// Removes a user of a volume. Returns `true` if it was the last one.
+    /// Records that the container `user` no longer uses a volume. Returns `true` if it was the last one.
     pub(super) fn remove_user(&self, name: &str, user: &str) -> bool {
         let was_one = std::fs::remove_file(self.root.join(name).join("users").join(user)).is_ok();
         was_one && self.is_unused(name)

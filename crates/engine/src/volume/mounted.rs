@@ -74,7 +74,7 @@ impl Volumes {
         mounted.map_err(|error| error.context(format!("error while mounting volume '{name}'")))
     }
 
-    /// Removes a volume's user and unmounts the volume if that was the last one.
+    /// Records that the container `user` no longer uses a volume, and unmounts the volume if no other container does.
     pub(crate) async fn release(&self, name: &str, user: &str) {
         if !self.records.find(name).is_none_or(|volume| Records::needs_mount(&volume)) {
             return;
@@ -85,7 +85,8 @@ impl Volumes {
         }
     }
 
-    /// At engine startup, removes users that are not running and unmounts volumes without users.
+    /// At engine startup, releases the volumes held by containers that are not `running`, and unmounts those that no
+    /// container uses any more.
     pub(crate) async fn release_stray(&self, running: &BTreeSet<String>) {
         for name in self.records.mount_dirs.names() {
             let turn = self.records.mount_dirs.lock_volume(&name).await;

@@ -1,4 +1,5 @@
-//! Volume backups: what users can request of a backup plan, and what the leader requests of a node.
+//! Types for volume backups: the operations that users can run on a service's scheduled backups, and the backup
+//! requests that the leader sends to nodes.
 
 mod series;
 
@@ -13,7 +14,7 @@ use std::path::PathBuf;
 /// Operations that users can request on a service's backup plan.
 #[async_trait]
 pub trait BackupPlans: Send + Sync {
-    /// Tests the destination and the credentials, within a few seconds.
+    /// Tests that the service's backup destination and its credentials work. Takes at most a few seconds.
     async fn check(&self, service: &Service) -> Result<()>;
     /// Asks the leader to run the backup now, and waits until it finishes.
     async fn run_now(&self, service: &str) -> Result<BackupReport>;
@@ -22,7 +23,7 @@ pub trait BackupPlans: Send + Sync {
 /// The result of a backup that has succeeded.
 #[derive(Debug)]
 pub struct BackupReport {
-    /// Each file as `NODE:PATH`, or each object as a URL.
+    /// Where the backup was written: `NODE:PATH` for each file, or a URL for each object in a bucket.
     pub written: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -32,18 +33,18 @@ pub struct BackupReport {
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeBackup {
     pub series: Vec<Series>,
-    /// See [`skep_engine::BackupRequest::command`].
+    /// A command, such as a database dump, to run before the backup. See [`skep_engine::BackupRequest::command`].
     pub command: String,
     pub container_prefix: String,
     /// The timestamp used in all file names of this backup.
     pub at: Timestamp,
-    /// The directory that `store` writes the files to.
+    /// The directory on the node that receives the files, if the node stores the backup rather than streaming it.
     pub directory: PathBuf,
-    /// The number of backups per series that `store` keeps.
+    /// How many backups of each volume to keep, if the node stores the backup rather than streaming it.
     pub keep: usize,
 }
 
-/// The response to a backup that has been written to a directory.
+/// A node's response after it has written a backup to one of its directories.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct StoredBackup {

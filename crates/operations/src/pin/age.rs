@@ -1,5 +1,5 @@
-//! Compares the age of a build with the build that a service runs, whose node may be down, removed or no longer have
-//! the image.
+//! Checks whether a newly found build of an image is older than the one that a service runs. The check must work even
+//! if the node that built the running image is down, was removed or no longer has it.
 
 use skep_manager::Control;
 use skep_model::Timestamp;
@@ -42,14 +42,14 @@ pub(super) async fn is_downgrade(
     }
 }
 
-/// Returns the pin of `service` if it has the same tag as `found` but is a different build.
+/// Returns the image that `service` is pinned to, if it has the same tag as `found` but is a different build.
 fn find_differing_pin<'a>(service: &'a Service, image: &str, found: &ImagePin) -> Option<&'a ImagePin> {
     let container = &service.spec.task.container;
     let is_same_tag = inventory_name(&container.image) == inventory_name(image);
     container.image_pin.as_ref().filter(|running| is_same_tag && running.content != found.content)
 }
 
-/// Returns the earliest time at which the service is known to have had its pin.
+/// Returns the earliest time at which the service is known to have been pinned to the image `running`.
 fn earliest_pin_time(service: &Service, running: &ImagePin, tasks: &[Arc<Task>]) -> Timestamp {
     let with_pin = tasks.iter().filter(|task| task.spec.container.image_pin.as_ref() == Some(running));
     let updated = service.update_status.as_ref().map(|status| status.started_at);

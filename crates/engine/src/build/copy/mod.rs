@@ -17,7 +17,7 @@ use super::parse::Chmod;
 use source::Item;
 use std::path::{Path, PathBuf};
 
-/// Directories of one build step: `upper` becomes the layer.
+/// The working directories of one build step. The overlayfs `upper` directory becomes the step's layer.
 #[derive(Debug, Clone)]
 pub(crate) struct StepDirs {
     pub(crate) upper: PathBuf,
@@ -56,7 +56,7 @@ pub(crate) enum Origin {
 /// One source of a `COPY` or `ADD`, after variable expansion.
 #[derive(Debug, Clone)]
 pub(crate) enum SourceSpec {
-    /// A path or pattern below the origin.
+    /// A path or glob in the build context or image that is copied from.
     Path(String),
     /// A here-document in the Dockerfile.
     Inline { name: String, content: String },

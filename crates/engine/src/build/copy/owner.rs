@@ -13,7 +13,8 @@ pub(crate) struct Owner {
 
 pub(crate) const ROOT: Owner = Owner { uid: 0, gid: 0 };
 
-/// Field indexes in a passwd line, counted after the name. A group line has its GID at index `USER_ID`.
+/// The index of the UID among the fields that follow the name in an `/etc/passwd` line. An `/etc/group` line has its
+/// GID at the same index.
 const USER_ID: usize = 1;
 const GROUP_ID: usize = 2;
 

@@ -29,7 +29,7 @@ const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 
 type Hash = [u8; 32];
 
-/// A directory whose content can be copied from. Cheap to clone; clones share the hashes.
+/// A directory that `COPY` and `ADD` read from. Cheap to clone, and clones share the cache of file hashes.
 #[derive(Debug, Clone)]
 pub(crate) struct SourceTree(Arc<OpenTree>);
 
@@ -48,7 +48,8 @@ struct OpenTree {
 pub(crate) struct Entry {
     /// Path relative to the source tree's root, with no symlinks among its parents.
     pub(crate) source: PathBuf,
-    /// Path relative to the item's destination; empty for the item itself.
+    /// The path to write, relative to the destination of the copied file or directory; empty for that file or directory
+    /// itself.
     pub(crate) target: PathBuf,
     pub(crate) kind: Kind,
     /// Permission bits.
@@ -89,18 +90,18 @@ pub(crate) enum Item {
         name: String,
         content: String,
     },
-    /// A file from a separate source tree.
+    /// A file from a source tree of its own, such as a download.
     Other {
         tree: SourceTree,
         name: OsString,
         entry: Entry,
     },
-    /// An archive from a separate source tree.
+    /// An archive from a source tree of its own, such as a download.
     OtherArchive {
         tree: SourceTree,
         entry: Entry,
     },
-    /// A directory from a separate source tree.
+    /// A directory from a source tree of its own, such as a Git clone.
     OtherDirectory {
         tree: SourceTree,
         entries: Vec<Entry>,
@@ -222,7 +223,8 @@ impl SourceTree {
     }
 }
 
-/// Returns the items to copy, in source order and sorted within each source.
+/// Resolves the sources of a `COPY` or `ADD` to the files and directories to copy. They are in the instruction's order,
+/// and the matches of each source are sorted.
 pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item>> {
     let mut items = Vec::new();
     let unpack = request.unpack.unwrap_or(request.keyword == "ADD");

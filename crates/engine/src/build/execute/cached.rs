@@ -4,7 +4,7 @@ use super::State;
 use super::stage::StageBuilder;
 use crate::build::error::BuildResult;
 
-/// The next step of a `--cache-from` image that has the same history so far.
+/// A possible cache hit: the next step of a `--cache-from` image whose history matches the steps built so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) created_by: String,
@@ -96,7 +96,8 @@ struct HistoryStep {
     is_empty: bool,
 }
 
-/// Returns the next step of `source` if its history and layers start with `so_far` and `layers`. Pure.
+/// Returns the next step of the `--cache-from` image with the history `source`, if that image starts with the history
+/// (`so_far`) and the `layers` that the stage has built. Pure.
 fn next_step(
     so_far: &[HistoryStep],
     layers: &[String],

@@ -1,4 +1,4 @@
-//! The mounts of `RUN --mount`, and their part of the cache key.
+//! Prepares the mounts of `RUN --mount` and computes their contribution to the step's cache key.
 
 use super::State;
 use super::stage::StageBuilder;
@@ -59,7 +59,7 @@ enum MountSource {
 pub(super) struct StepMounts {
     /// Mounts with their index in the instruction. Order matters, because a mount may be nested in an earlier one.
     binds: Vec<(usize, Mount)>,
-    /// Index in the instruction of the mount being prepared.
+    /// The position of the mount being prepared among the instruction's `--mount` flags.
     place: usize,
     overlays: Vec<OverlayMountPoint>,
     pub(super) files: Vec<InjectedFile>,
@@ -147,7 +147,8 @@ impl StageBuilder<'_> {
         clean(&wanted)
     }
 
-    /// Resolves the source of a bind or a cache's initial content, with its digest or id.
+    /// Resolves the source of a bind mount, or the initial content of a cache mount. Also returns the source's content
+    /// digest or image ID, for the cache key.
     async fn mount_source(&mut self, mount: &RunMount) -> BuildResult<(Option<MountSource>, String)> {
         let is_cache = mount.kind == RunMountKind::Cache;
         if !matches!(mount.kind, RunMountKind::Bind | RunMountKind::Cache) || (is_cache && mount.from.is_none()) {

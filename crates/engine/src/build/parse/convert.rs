@@ -17,7 +17,7 @@ const JSON_FORM_INSTRUCTIONS: [&str; 7] = ["RUN", "CMD", "ENTRYPOINT", "SHELL", 
 
 type Flags = [(String, Option<String>)];
 
-/// Parses the line, with Docker's message on failure.
+/// Parses one logical Dockerfile line into a build step. Error messages match Docker's.
 pub(crate) fn parse_step(line: &Line, escape: char) -> Result<Step, ParseError> {
     let instruction = parse_instruction(line, escape)?;
     Ok(Step { line: line.number, text: line.text.clone(), instruction })

@@ -36,7 +36,7 @@ pub(crate) enum Instruction {
     StopSignal(String),
     Maintainer(String),
     Healthcheck(Health),
-    /// The trigger's source, here-documents included.
+    /// An `ONBUILD` instruction, holding the source text of its trigger, including any here-documents.
     Onbuild(String),
 }
 
@@ -65,7 +65,7 @@ pub(crate) struct UnexpandedMount {
 }
 
 impl UnexpandedMount {
-    /// Validates everything that does not depend on variables.
+    /// Stores a `--mount` value for later expansion, after validating the parts that do not depend on variables.
     pub(crate) fn new(text: &str) -> Result<Self, String> {
         let mount = RunMount::parse_unexpanded(text)?;
         Ok(Self { text: text.to_owned(), from: mount.from })

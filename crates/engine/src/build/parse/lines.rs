@@ -9,11 +9,11 @@ pub(crate) const DOCKERFILE_BYTES_MAX: u64 = 1 << 20;
 /// One logical line: the unparsed text of an instruction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Line {
-    /// The number of its first source line, starting at 1.
+    /// The number of the Dockerfile line on which the instruction begins, starting at 1.
     pub(crate) number: usize,
     pub(crate) text: String,
     pub(crate) heredocs: Vec<Heredoc>,
-    /// The number of its first empty continuation line, if any.
+    /// The line number of the instruction's first empty continuation line, if it has one.
     pub(crate) blank: Option<usize>,
 }
 

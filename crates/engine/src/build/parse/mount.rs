@@ -49,7 +49,7 @@ pub(crate) enum CacheSharing {
     Locked,
 }
 
-/// Expands the variables of a value.
+/// A callback that expands the variables in the value of a mount option.
 pub(crate) type Expand<'a> = &'a dyn Fn(&str) -> Result<String, String>;
 
 impl RunMount {

@@ -114,7 +114,8 @@ impl ExtractTarget {
         Err(read_only_error(mount_id(directory.as_fd())? == mount_id(root.as_fd())?))
     }
 
-    /// Removes any existing entry at a name. Returns `true` if an existing directory is kept to be merged instead.
+    /// Removes any existing file that an archive entry would overwrite. Returns `true` if it is a directory that is
+    /// kept, so that the archive's directory merges into it.
     fn remove_existing(&self, is_dir: bool, DirEntry { parent, name }: DirEntry<'_>, relative: &Path) -> Result<bool> {
         let present = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).ok();
         let Some(present) = present else { return Ok(false) };
@@ -139,7 +140,7 @@ impl ExtractTarget {
     }
 }
 
-/// A name in an open directory.
+/// A file's location, given as an open parent directory and a name, as the `*at` system calls take it.
 #[derive(Clone, Copy)]
 struct DirEntry<'a> {
     parent: BorrowedFd<'a>,
@@ -166,7 +167,8 @@ fn mount_id(fd: BorrowedFd<'_>) -> Result<u64> {
     Ok(found.map_err(std::io::Error::from)?.stx_mnt_id)
 }
 
-/// Whether a name is or contains a mount point, whose content would be removed along with it.
+/// Whether the entry `name` of `parent` is or contains a mount point. Removing such an entry would also delete the
+/// mounted files.
 fn contains_mount_point(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::io::Result<bool> {
     if is_mount(parent, name)? || !is_directory {
         return is_mount(parent, name);

@@ -186,7 +186,7 @@ fn no_such_path_error(info: &ContainerInfo, path: &str, error: &std::io::Error) 
     }
 }
 
-/// A requested path, with the meaning of a trailing `/` or `/.`.
+/// A container path that a `cp` client requested, parsed so that a trailing `/` or `/.` keeps its meaning.
 #[derive(Debug, PartialEq, Eq)]
 struct RequestedPath {
     /// The normalized absolute path.

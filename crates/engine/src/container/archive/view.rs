@@ -24,7 +24,8 @@ pub(crate) struct FilesystemView {
     pub(crate) tree: Tree,
     /// The user namespace range, if file owners must be translated between host and container IDs.
     pub(crate) users: Option<UserRange>,
-    /// The container's lock, which delays a start: two mounts of one writable layer would not see each other's changes.
+    /// Holds the container's lock so that it cannot start meanwhile, because two mounts of one writable layer would not
+    /// see each other's changes.
     _lock: Option<OwnedMutexGuard<LockedState>>,
 }
 

@@ -246,7 +246,8 @@ impl ContainerEdits {
     }
 }
 
-/// Appends each value to the list `at`, after removing the entries that have the same `key`.
+/// Appends each value to the array at the path `at` of the OCI spec, after removing the entries for which `key` returns
+/// the same result.
 fn upsert_entries(spec: &mut Value, at: &str, values: impl IntoIterator<Item = Value>, key: impl Fn(&Value) -> Value) {
     let Some(list) = spec.pointer_mut(at).and_then(Value::as_array_mut) else { return };
     for value in values {

@@ -19,7 +19,7 @@ const OUTPUT_MAX: usize = 4096;
 /// The exit code of a probe that timed out.
 const EXIT_CODE_TIMEOUT: i32 = -1;
 
-/// A probe with its defaults filled in.
+/// The command and timing of a container's health check, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Probe {
     command: Vec<String>,

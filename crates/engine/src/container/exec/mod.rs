@@ -32,7 +32,7 @@ const FINISHED_EXECS_MAX: usize = 512;
 /// How long a resize waits for its exec to start, as in Docker.
 const RESIZE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// All execs since the engine opened.
+/// The in-memory table of the execs created since the engine started.
 #[derive(Debug, Default)]
 struct ExecTable {
     by_id: Mutex<BTreeMap<String, ExecInfo>>,

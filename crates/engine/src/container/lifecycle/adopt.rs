@@ -1,5 +1,5 @@
-//! Restores containers when the engine starts: adopts running ones, records exits that happened meanwhile, and
-//! preserves those with unreadable records.
+//! Restores containers when the engine starts: resumes monitoring running ones, records exits that happened while the
+//! daemon was down, and preserves containers whose records are unreadable.
 
 use super::{Containers, monitor, unreadable};
 use crate::container::exec::probe_of;
@@ -68,7 +68,8 @@ impl Containers {
         }
     }
 
-    /// Adopts a container whose shim is alive, or records its exit otherwise.
+    /// Resumes monitoring a container that a previous daemon started, if its shim is alive. Otherwise records the
+    /// container's exit.
     async fn adopt(self: &Arc<Self>, container: &Arc<Container>, started: Option<Started>) {
         let info = container.info();
         let run_dir = self.paths.run_dir(&info.id);
@@ -120,7 +121,8 @@ impl Containers {
         self.watch_memory(container, &owned.run_ended);
     }
 
-    /// Removes exited `--rm` containers, and applies restart policies once `plugins_ready` is cancelled.
+    /// Removes exited `--rm` containers, and applies restart policies once the plugins have started, which the caller
+    /// signals by cancelling `plugins_ready`.
     pub(crate) async fn apply_policies(self: &Arc<Self>, plugins_ready: CancellationToken) {
         let mut removals = Vec::new();
         let mut starts = Vec::new();
@@ -141,8 +143,8 @@ impl Containers {
         let _ = tokio::time::timeout(REMOVALS_TIMEOUT, join_all(removals)).await;
     }
 
-    /// Starts containers concurrently, each after those whose namespaces it joins. Those were created earlier, so there
-    /// are no cycles.
+    /// Starts containers concurrently, each after the containers whose namespaces it joins. The waits cannot form a
+    /// cycle, because a container can only join one that was created before it.
     fn start_in_order(self: &Arc<Self>, starts: Vec<Arc<ContainerInfo>>, plugins_ready: &CancellationToken) {
         let attempted: BTreeMap<&str, CancellationToken> =
             starts.iter().map(|info| (info.id.as_str(), CancellationToken::new())).collect();

@@ -115,7 +115,7 @@ impl Containers {
         true
     }
 
-    /// Fails the backups that need a container paused, because it is about to run.
+    /// Fails the backups that rely on this container being paused. Called when the container is about to resume.
     pub(super) fn interrupt_backup_pause(&self, id: &ContainerId) {
         if let Some(count) = lock(&self.backup_pauses).remove(id) {
             count.interrupted.cancel();

@@ -353,8 +353,9 @@ async fn resolve_subpath(volume: &str, root: &str, wanted: &str) -> Result<Strin
     Ok(std::fs::read_link(fd_path(&opened))?.to_string_lossy().into_owned())
 }
 
-/// Creates a container's overlay directories. The upper directory, which determines the root's mode, is always 0755,
-/// because the root in an image's archive often has the mode of a temporary directory.
+/// Creates a container's overlay directories. The upper directory determines the mode of the container's `/`. That mode
+/// is always 0755 rather than the image's, because the root of an image's archive often has the mode of a temporary
+/// directory.
 fn make_overlay_dirs(overlay: &Path) -> Result<()> {
     let upper = overlay.join("diff");
     for dir in [&upper, &overlay.join("work"), &overlay.join("merged")] {

@@ -1,4 +1,5 @@
-//! Handles the exit of a container's process: record, network, restart or removal.
+//! Handles the exit of a container's process: records the exit, releases the network, and restarts or removes the
+//! container if it is configured so.
 
 use super::Containers;
 use crate::container::launcher::clear_run_dir;

@@ -100,13 +100,15 @@ impl Containers {
         Ok(())
     }
 
-    /// Without `-v`, marks the container's anonymous volumes as kept, so that they survive a crash.
+    /// Marks a removed container's anonymous volumes as kept, so that cleanup after a crash does not delete them. Does
+    /// nothing if `remove` (`rm -v`) is set.
     fn keep_volumes(&self, info: &ContainerInfo, remove: bool) -> Result<()> {
         let mut volumes = info.mounts.iter().filter(|point| point.kind == MountKind::Volume && !remove);
         volumes.try_for_each(|point| self.volumes.keep(&point.name))
     }
 
-    /// Deletes a container's files, record first. After a crash in between, the next startup sweeps the orphaned rest.
+    /// Deletes a container's files, starting with its record. If the daemon crashes halfway, the remaining files have
+    /// no record, so the next startup removes them.
     pub(super) async fn delete_files(&self, info: &ContainerInfo) -> Result<()> {
         clear_run_dir(&self.paths.run_dir(&info.id));
         let dirs = [self.paths.container_dir(&info.id), self.paths.overlay_dir(&info.id)];

@@ -1,5 +1,5 @@
-//! Remounts the daemon's API socket in running containers. A bind mount keeps the socket file of the daemon that
-//! started the container, and nothing listens on it after that daemon exits.
+//! Remounts the daemon's API socket in running containers. This is needed after a daemon restart, because a bind mount
+//! still refers to the old daemon's socket file, on which nothing listens.
 
 use super::Containers;
 use crate::container::shim;
@@ -17,7 +17,7 @@ use std::time::Duration;
 const REMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Containers {
-    /// Mounts `sockets` again in each running container that has one of them, under any name, as a bind mount.
+    /// Remounts the daemon's API `sockets` in each running container that bind-mounts one of them, by whatever path.
     pub(crate) async fn remount_sockets(&self, sockets: &[PathBuf]) {
         let has_binds = |info: &ContainerInfo| info.mounts.iter().any(|point| point.kind == MountKind::Bind);
         let running = self.registry.infos().into_iter().filter(|info| info.state.pid != 0 && has_binds(info));

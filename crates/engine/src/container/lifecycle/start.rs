@@ -95,7 +95,8 @@ impl Containers {
         Ok(())
     }
 
-    /// Records a start that the previous daemon did not live to save, using the shim's start record.
+    /// Marks a container as started, using the shim's start record. Needed when the previous daemon died after starting
+    /// the container but before saving that fact.
     pub(super) fn recover_unrecorded_start(&self, container: &Container, started: &Started) {
         let info = container.info();
         if info.state.started_at == started.at {

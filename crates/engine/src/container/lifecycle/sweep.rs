@@ -81,8 +81,9 @@ fn sweep_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
     swept
 }
 
-/// Renames a run directory. A shim that is about to start its container then fails to write its start record and kills
-/// the container; one that already wrote it can be found through that record.
+/// Renames an orphaned run directory, so that its shim cannot start a container unnoticed. A shim that has not yet
+/// written its start record now fails to do so and kills its container. If the record is already written, the container
+/// can be found through it.
 fn rename_run_dir(run_dir: &Path) -> PathBuf {
     let aside = run_dir.with_extension("aside");
     match std::fs::rename(run_dir, &aside) {

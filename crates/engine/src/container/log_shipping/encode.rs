@@ -12,7 +12,7 @@ use skep_model::syslog::SyslogHeader;
 use std::collections::BTreeMap;
 use std::io::{Error, Result, Write};
 
-/// Syslog severities, also used by GELF. Lines from stderr are errors.
+/// The syslog severity "error", which lines from stderr get. GELF uses the same severity numbers.
 const ERROR: u8 = 3;
 const INFORMATION: u8 = 6;
 /// Maximum size of a GELF datagram. Larger messages are split into at most `CHUNKS_MAX` chunks.

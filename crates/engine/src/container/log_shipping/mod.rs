@@ -37,7 +37,7 @@ const POSITION_FILE: &str = "shipped.json";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct ShippedPosition {
     at: Timestamp,
-    /// Number of shipped lines with that timestamp.
+    /// How many of the lines that share the last shipped line's timestamp have been shipped.
     count: u64,
 }
 

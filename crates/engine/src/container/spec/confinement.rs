@@ -46,8 +46,8 @@ pub(crate) fn of_exec(host: &HostConfig, privileged: bool, kernel: &Kernel) -> R
     Ok(Confinement { capabilities, ..of_container })
 }
 
-/// Stores a seccomp profile in `directory` unless it is already there. The file name hashes the content and skep's
-/// version, whose system call table is used to compile it.
+/// Stores a seccomp profile in `directory` unless it is already there. The file name is a hash of the content and of
+/// skep's version, because the compiled filter depends on that version's system call table.
 ///
 /// # Errors
 /// The file cannot be written.

@@ -350,8 +350,8 @@ fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> V
     out
 }
 
-/// Returns an OCI overlay mount with one option per layer. The runtime passes each option to the kernel separately,
-/// with a limit of 255 bytes each.
+/// Returns an OCI overlay mount. Each layer gets its own mount option, because the runtime passes options to the kernel
+/// one at a time and each is limited to 255 bytes.
 fn overlay_mount(point: &OverlayMountPoint) -> Value {
     let mut options: Vec<String> = point.lower.iter().map(|path| format!("lowerdir+={}", path.display())).collect();
     match &point.writable {

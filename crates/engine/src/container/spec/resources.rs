@@ -150,8 +150,8 @@ fn cgroup_v2_overrides(resources: &Resources, weights: &[(&str, String)], kernel
     (kernel.cgroup_v2 && !files.is_empty()).then_some(Value::Object(files))
 }
 
-/// Returns what to write to each of the kernel's weight `files` for Docker's `weight`, which goes from 10 to 1000 and
-/// is 0 when not set. `io.weight` goes from 1 to 10000; the conversion is runc's.
+/// Converts Docker's block I/O `weight` (10 to 1000, or 0 if unset) to a value for each cgroup weight file that `files`
+/// lists. For `io.weight`, whose range is 1 to 10000, it uses runc's formula.
 pub(crate) fn io_weights(weight: u16, files: impl FnOnce() -> Vec<&'static str>) -> Vec<(&'static str, String)> {
     if weight == 0 {
         return Vec::new();
@@ -236,9 +236,11 @@ fn pids(resources: &Resources) -> Option<Value> {
 }
 
 const OPEN_FILES: &str = "nofile";
-/// The cap on the default `nofile` limit, equal to the kernel's default `fs.nr_open`. `LimitNOFILE=infinity` can mean
-/// 2^30, at which programs that size a table by the limit or close every descriptor use gigabytes or hang. It is also
-/// the soft limit, since many servers need more than 1024 and never raise theirs.
+/// The cap on the default `nofile` limit, equal to the kernel's default `fs.nr_open`.
+///
+/// The cap is needed because `LimitNOFILE=infinity` can mean 2^30. With such a limit, programs that size a table by it
+/// use gigabytes, and programs that close every descriptor hang. The soft limit gets the same value, since many servers
+/// need more than 1024 files and never raise it.
 const OPEN_FILES_DEFAULT_MAX: u64 = 1 << 20;
 
 /// Returns the OCI `process.rlimits`, clamped to what the daemon may set, with a warning for each clamped limit.

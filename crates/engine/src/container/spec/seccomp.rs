@@ -155,7 +155,7 @@ pub(crate) fn custom_profile(text: &str, capabilities: &BTreeSet<String>) -> ske
     Ok(converted)
 }
 
-/// Returns the profile's architectures; system calls of others kill the process.
+/// Returns the architectures that a seccomp profile allows. A system call for any other architecture kills the process.
 fn architectures_of(profile: &Value) -> Value {
     let given = |field: &str| profile[field].as_array().filter(|list| !list.is_empty());
     if given("architectures").is_some() {

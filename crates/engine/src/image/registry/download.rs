@@ -30,14 +30,14 @@ pub(crate) fn backoff(attempt: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << attempt.min(10)).min(BACKOFF_MAX)
 }
 
-/// A message to the writing thread.
+/// A message to the thread that writes a downloading blob to disk.
 enum WriterMessage {
     Data(Bytes),
     /// The registry restarted the blob from the beginning.
     Restart,
 }
 
-/// Downloads a blob unless the store already has it. The returned pin keeps it there.
+/// Downloads a blob unless the store already has it. The returned pin protects the blob from garbage collection.
 pub(crate) async fn download(
     store: Arc<Store>,
     client: Arc<Client>,

@@ -217,8 +217,8 @@ impl Push<'_> {
         Ok((sent, pin))
     }
 
-    /// Returns another repository of this registry known from earlier pulls and pushes to have the layer, for a
-    /// cross-repository mount.
+    /// Returns another repository of this registry that has the layer, according to earlier pulls and pushes. The
+    /// registry can then mount the blob from there, which saves the upload.
     fn mount_source(&self, chain_id: &Digest) -> Option<String> {
         let index = self.store.index();
         let images = index.images().filter(|image| image.chain.contains(chain_id));

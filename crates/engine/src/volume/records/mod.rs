@@ -21,7 +21,7 @@ use std::sync::Mutex;
 const RECORD: &str = "volume.json";
 pub(super) const DATA: &str = "_data";
 
-/// The ownership of a new volume.
+/// Who a new volume belongs to, which decides whether it is removed automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ownership<'a> {
     Named,
@@ -128,7 +128,7 @@ impl Records {
     /// Returns a volume by name.
     ///
     /// # Errors
-    /// `get x: no such volume`
+    /// The volume does not exist (`get x: no such volume`).
     pub(crate) fn get(&self, name: &str) -> Result<VolumeInfo> {
         self.find(name).ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))
     }
