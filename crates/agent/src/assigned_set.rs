@@ -32,7 +32,7 @@ pub(crate) enum AssignmentError {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct AssignedSet {
     generation: u64,
-    /// Whether a complete set has been received since startup.
+    /// Whether a message with the node's complete assignments, rather than only changes, has arrived since startup.
     complete: bool,
     pub(crate) tasks: BTreeMap<String, Arc<Task>>,
     pub(crate) dependencies: Dependencies,
@@ -43,7 +43,7 @@ pub(crate) struct AssignedSet {
 }
 
 impl AssignedSet {
-    /// Returns the generation of the last message applied.
+    /// Returns the generation (sequence number) of the last assignments message that was applied.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
@@ -52,7 +52,7 @@ impl AssignedSet {
         self.complete
     }
 
-    /// Applies a message. On error, the set is unchanged.
+    /// Applies an assignments message from the leader. On error, the assignments are unchanged.
     pub(crate) fn apply(&mut self, message: &AssignmentsMessage) -> Result<(), AssignmentError> {
         let kind = Kind::try_from(message.kind).map_err(|_| AssignmentError::Malformed("unknown kind"))?;
         if message.results_in < self.generation {

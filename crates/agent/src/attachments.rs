@@ -22,14 +22,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type AttachmentRequests = BTreeMap<AttachmentId, AttachmentRequest>;
 
-/// The attachments of this node's containers; cheap to clone.
+/// Handle for attaching this node's standalone containers to swarm networks. Cheap to clone.
 #[derive(Clone)]
 pub struct Attachments {
     executor: Arc<dyn Executor>,
     network: Arc<NetworkReconciler>,
-    /// Requests for containers that are being created.
+    /// Attachment requests for containers that are still being created.
     pending: Arc<watch::Sender<AttachmentRequests>>,
-    /// The managers' most recent response.
+    /// The managers' most recent response to this node's attachment requests.
     attached: Arc<watch::Sender<GrantedAttachments>>,
 }
 
@@ -94,7 +94,7 @@ impl Attachments {
         requests
     }
 
-    /// Records a response from the managers.
+    /// Records the managers' response to this node's attachment requests.
     pub(crate) fn note(&self, attached: GrantedAttachments) {
         for (id, error) in &attached.refused {
             tracing::debug!(attachment = %id, %error, "a container is not attached to its network");
@@ -115,7 +115,8 @@ pub(crate) struct AttachmentChanges {
 }
 
 impl AttachmentChanges {
-    /// Waits for the next change. If `ask_again` is set, waits no longer than the retry delay.
+    /// Waits until the attachments that this node needs may have changed. If `ask_again` is set because a request must
+    /// be retried, waits no longer than the retry delay.
     pub(crate) async fn next(&mut self, ask_again: bool) {
         let pause = if ask_again { RETRY_DELAY } else { Duration::MAX };
         tokio::select! {

@@ -52,9 +52,11 @@ impl ContentObject {
 #[derive(Debug, Default)]
 struct ContentCache {
     named: ContentVersions,
-    /// Fetched objects. A newer version than the referenced one is accepted, since the assignment for it is on its way.
+    /// The fetched secrets and configs. Their version may be newer than the assignments say, because the assignment of
+    /// the new version is then on its way.
     objects: BTreeMap<Key, ContentObject>,
-    /// Objects that the managers no longer had when asked. Their next assignment will drop them.
+    /// Secrets and configs that the managers no longer had when this node asked for them. They need no retry, because
+    /// the next assignments will not reference them.
     gone: BTreeSet<Key>,
 }
 
@@ -100,7 +102,7 @@ impl Default for Contents {
 }
 
 impl Contents {
-    /// Replaces the set of referenced objects, dropping cached objects that are no longer referenced.
+    /// Sets the secrets and configs that the assignments reference, and drops all others from the cache.
     pub(crate) fn want(&self, named: &ContentVersions) {
         self.known.send_if_modified(|known| {
             let is_new = known.named != *named;
@@ -135,7 +137,7 @@ impl Contents {
         let _ = self.known.subscribe().wait_for(|known| known.has_task_contents(task)).await;
     }
 
-    /// Fetches the missing objects one at a time, for as long as the session lasts.
+    /// Fetches the missing secrets and configs one at a time, for as long as the session lasts.
     pub(crate) async fn fetch(
         &self,
         mut client: DispatcherClient<Channel>,
@@ -171,7 +173,7 @@ impl Contents {
         }
     }
 
-    /// Fetches one object. Returns `None` if the managers no longer have it.
+    /// Fetches one secret or config. Returns `None` if the managers no longer have it.
     async fn fetch_one(&self, call: &mut Call, key: &Key) -> Result<Option<Vec<u8>>, Status> {
         let mut bytes = Vec::new();
         loop {
@@ -190,8 +192,9 @@ impl Contents {
         }
     }
 
-    /// Awaits `call`, and returns `None` only after no chunk has arrived for `silence_max`. On a slow connection,
-    /// responses queue behind content downloads.
+    /// Awaits the RPC `call`, and gives up with `None` once no chunk of a secret or config has arrived for
+    /// `silence_max`. A fixed timeout would not do, because on a slow connection the response queues behind these
+    /// downloads.
     pub(crate) async fn with_idle_timeout<T>(&self, silence_max: Duration, call: impl Future<Output = T>) -> Option<T> {
         tokio::pin!(call);
         let begin = Instant::now();
@@ -206,7 +209,7 @@ impl Contents {
     }
 }
 
-/// A session's bidirectional stream for fetching contents.
+/// The bidirectional gRPC stream over which a session fetches secrets and configs.
 struct Call {
     session_id: String,
     requests: mpsc::Sender<ContentRequest>,

@@ -108,7 +108,7 @@ pub trait Executor: Send + Sync + 'static {
     }
 }
 
-/// The executor of a real node.
+/// The [`Executor`] that runs tasks as containers of this node's engine.
 pub struct EngineExecutor {
     engine: Engine,
     netd: NetdClient,

@@ -5,7 +5,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-/// How long a shutdown waits for the balancers. When the whole swarm goes down at once, no manager responds.
+/// How long a host shutdown waits for the load balancers to drain this node's tasks. The limit is needed because no
+/// manager responds when the whole swarm goes down at once.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A handle to the shutdown of this node's tasks. Cheap to clone.
@@ -16,7 +17,8 @@ pub struct HostShutdown {
     stopping: TaskTracker,
 }
 
-/// Held by a task loop, which drops each token when it has finished that phase.
+/// One token for each phase of a host shutdown: draining and stopping. A task loop drops a token to signal that it has
+/// finished that phase.
 pub(crate) struct ShutdownPhaseTokens {
     pub(crate) draining: TaskTrackerToken,
     pub(crate) stopping: TaskTrackerToken,

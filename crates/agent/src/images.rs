@@ -84,8 +84,9 @@ impl Images {
         Ok(failed)
     }
 
-    /// Verifies that a local copy with this tag is a manager's image. The copy may be a worker's build that was fetched
-    /// for a pinned task, which the user accepted only for that service.
+    /// Verifies that the local image tagged `image` is also what a manager has under that tag. The check is needed
+    /// because the local image may be a worker's build that was fetched for another service, and the user accepted that
+    /// build only for that service.
     async fn verify_local_image(&self, task: &Task, image: &str) -> Result<()> {
         let local = self.engine.images().resolve(image).ok().filter(|_| !image.contains('@'));
         let is_unproven = local.is_some_and(|local| {

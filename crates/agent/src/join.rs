@@ -12,7 +12,8 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// Issuing writes to the replicated store, so it takes longer than a plain call.
+/// Timeout for a manager to issue a certificate. It is longer than for other calls, because issuing writes to the
+/// replicated store.
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Gets a certificate from one of the managers at `addresses`, saves it in `store`, and returns the resulting identity.
@@ -81,8 +82,8 @@ fn install_identity(store: &CertStore, identity: &Identity, parts: &StoredIdenti
     Ok(())
 }
 
-/// Checks the root that will be stored against the token's digest. TLS has already authenticated the manager by that
-/// digest.
+/// Verifies that the root CA certificate about to be stored matches the digest in the join token. The TLS handshake
+/// used the same digest, but only to authenticate the manager.
 fn check_root(root_pem: &str, token: &JoinToken) -> Result<()> {
     if RootDigest::of_pem(root_pem)? == *token.digest() {
         return Ok(());

@@ -71,7 +71,8 @@ use tokio_util::task::TaskTracker;
 use tunnel::Tunnels;
 use worker::Worker;
 
-/// Capacity of the channel from the session to the worker. The session waits for each message anyway.
+/// Capacity of the channel that passes assignments from the session to the worker. One is enough, because the session
+/// waits until each message is applied.
 const WORKER_QUEUE: usize = 1;
 /// Timeout for sending the final status reports when the agent stops.
 const LAST_REPORTS_MAX: Duration = Duration::from_secs(1);
@@ -89,7 +90,7 @@ pub struct AgentConfig {
     pub listen_addr: Option<SocketAddr>,
     /// The node's description, sent to the managers whenever it changes.
     pub description: watch::Receiver<NodeDescription>,
-    /// Host address at which peers reach this node's data path.
+    /// Host address to which other nodes send overlay network traffic for this node.
     pub data_path_address: String,
     pub executor: Arc<dyn Executor>,
     /// Serves managers' API requests for task containers.

@@ -12,7 +12,8 @@ use std::path::Path;
 /// Size of sled's cache. Task records are few and small, and sled would otherwise use a gigabyte.
 const CACHE_BYTES: u64 = 1024 * 1024;
 const SEGMENT_BYTES: usize = 512 * 1024;
-/// Flush after every change: tasks are scattered across the tree, and each may take a quarter of a segment.
+/// Number of changes after which the database is flushed. It is 1 because task records are scattered across sled's
+/// tree, so each change may take a quarter of a sled segment.
 const CHANGES_A_FLUSH: usize = 1;
 const TASKS: usize = 0;
 const META: usize = 1;

@@ -6,7 +6,8 @@ use rand::seq::IteratorRandom;
 use skep_proto::dispatcher::Manager;
 use std::collections::BTreeMap;
 
-/// Addresses of managers, never empty once it was filled, each with the serial number of its last failure.
+/// The known manager addresses, each with a sequence number that orders its last connection failure, if any. Once
+/// filled, the list never becomes empty.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ManagerAddresses(BTreeMap<String, Option<u64>>);
 

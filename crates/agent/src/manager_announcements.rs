@@ -12,7 +12,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// Time without a session after which the port opens; a change of leader is over sooner.
+/// How long the worker must be without a session before it listens for announcements. An ordinary leader change takes
+/// less time, so it does not open the port.
 const LISTEN_AFTER: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent connections; more wait in the kernel's backlog.
 const CALLERS_MAX: usize = 16;

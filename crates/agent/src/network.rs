@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// How long a task waits for its networks before it fails with a transient error and retries.
 const NETWORKS_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Time without a session after which this node may be missing DNS names. A leader change takes less.
+/// Time without a session after which this node assumes that it may have missed new DNS names. It is longer than an
+/// ordinary leader change takes.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The network state that was last applied to the kernel.
@@ -35,11 +36,12 @@ pub(crate) struct NetworkReconciler {
     /// This node's tasks that have ended, while the managers still list them as backends.
     ended: Mutex<BTreeSet<TaskId>>,
     applied: watch::Sender<AppliedNetworkState>,
-    /// Generation of the newest assignments.
+    /// The generation (sequence number) of the newest assignments that this node has received.
     assigned: watch::Sender<u64>,
-    /// The highest generation that a task is waiting for all nodes to apply.
+    /// The highest network state generation for which a stopping task is waiting. The wait ends when all nodes have
+    /// applied it.
     awaited: watch::Sender<u64>,
-    /// The generation that all nodes have applied, according to a manager.
+    /// The network state generation that all nodes have applied, according to a manager.
     everywhere: watch::Sender<u64>,
     resync: Notify,
 }
@@ -62,7 +64,8 @@ impl NetworkReconciler {
         self.assigned.send_replace(generation);
     }
 
-    /// Waits until the kernel has a generation other than `reported`, and returns it.
+    /// Waits until the network state applied to the kernel has a generation other than the one last `reported` to the
+    /// manager, and returns that generation.
     pub(crate) async fn next_applied_generation(&self, reported: Option<u64>) -> u64 {
         let mut applied = self.applied.subscribe();
         let next = applied.wait_for(|applied| applied.generation.is_some() && applied.generation != reported).await;
@@ -73,7 +76,8 @@ impl NetworkReconciler {
         }
     }
 
-    /// Waits until a task needs a generation that not all nodes are known to have, and returns it.
+    /// Waits until a stopping task needs confirmation that all nodes have applied a network state generation, and
+    /// returns that generation.
     pub(crate) async fn next_awaited_generation(&self) -> u64 {
         let mut awaited = self.awaited.subscribe();
         let next = awaited.wait_for(|awaited| *awaited > *self.everywhere.borrow()).await;
@@ -177,12 +181,12 @@ impl NetworkReconciler {
         }
     }
 
-    /// Waits until every overlay of the task is on this node.
+    /// Waits until all overlay networks of the task are set up on this node.
     pub(crate) async fn wait_for_networks(&self, task: &Task) -> Result<()> {
         self.wait_for_networks_within(task, NETWORKS_WAIT_MAX).await
     }
 
-    /// Waits until an overlay is on this node.
+    /// Waits until the overlay network `id` is set up on this node.
     pub(crate) async fn wait_for_network(&self, id: &NetworkId) -> Result<()> {
         self.wait_within(&[id], NETWORKS_WAIT_MAX).await
     }

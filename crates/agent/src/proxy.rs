@@ -30,7 +30,8 @@ use tokio::time::timeout;
 const START_MAX: Duration = Duration::from_secs(30);
 /// Timeout for sending a table to the proxy, after which the proxy is considered hung.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for a manager to send the table with which an older proxy is replaced, and the pause between checks after it.
+/// How long to wait for a manager's first routing table, which is needed to replace a proxy of an older version. After
+/// that time, it is also the interval between checks of that proxy.
 const FIRST_TABLE_MAX: Duration = Duration::from_secs(5);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -163,8 +164,9 @@ impl ProxySupervisor {
         }
     }
 
-    /// Waits until a 0.3 proxy holds the address of a terminated task. Such a proxy can only be updated with a full
-    /// table from a manager, and must not route to the next container that gets the address.
+    /// Waits until a proxy of version 0.3 still routes to the address of a terminated task. This must be detected
+    /// because another container may get the address, and that version can be updated only with a full table from a
+    /// manager.
     async fn wait_until_stale(&self) {
         loop {
             tokio::time::sleep(FIRST_TABLE_MAX).await;
@@ -214,7 +216,8 @@ impl ProxySupervisor {
         }
     }
 
-    /// Fills in the addresses and processes of this node's containers; one that does not run gets no address.
+    /// Returns `table` with the address and process of each local container filled in. A container that is not running
+    /// gets no address.
     fn with_container_addresses(&self, table: &ProxyTable) -> ProxyTable {
         let mut table = table.clone();
         for task in table.sites.iter_mut().flat_map(|site| &mut site.tasks) {

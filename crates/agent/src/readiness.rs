@@ -16,15 +16,16 @@ use std::time::Duration;
 /// period.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// Time after which a task counts as running even if it does not listen. It may only forward packets, or the port may
-/// be wrong.
+/// Time after which a task counts as running even if it does not listen on its published ports. Some tasks never
+/// listen, because they only forward packets or the port is wrong.
 const LISTEN_WITHIN: Duration = Duration::from_secs(10);
 /// Polling back-off. The kernel has no notification for new listeners, and most appear within milliseconds.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 /// A short wait that is enough for most processes to start listening.
 const QUICK_READY_WAIT: Duration = Duration::from_millis(50);
 
-/// Whether a container's process listens on all published TCP ports, or has run out of time since `started_at`.
+/// Whether a container's process listens on all published TCP ports, or [`LISTEN_WITHIN`] has passed since
+/// `started_at`.
 fn is_ready(process: u32, ports: &[PortConfig], started_at: Timestamp, now: Timestamp) -> bool {
     let Some(port) = first_closed_port(process, ports) else { return true };
     let is_late = now.since(started_at) >= LISTEN_WITHIN;
@@ -42,8 +43,8 @@ pub(crate) async fn wait_until_ready(process: u32, ports: &[PortConfig], started
     }
 }
 
-/// Whether the process becomes ready within [`QUICK_READY_WAIT`]. If so, starting the task takes one step, with one
-/// record and one report.
+/// Whether the process becomes ready within [`QUICK_READY_WAIT`]. If so, the task goes straight to running, which takes
+/// only one database write and one status report.
 pub(crate) async fn is_ready_soon(process: u32, ports: &[PortConfig], started_at: Timestamp) -> bool {
     tokio::time::timeout(QUICK_READY_WAIT, wait_until_ready(process, ports, started_at)).await.is_ok()
 }

@@ -89,13 +89,13 @@ fn reason(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), root_cause_message)
 }
 
-/// Everything a session needs; `run` is its loop.
+/// The state of the loop that keeps this node in a session with a manager.
 pub(crate) struct SessionLoop {
     pub(crate) dial: Arc<dyn Dial>,
-    /// The manager to ask before any other.
+    /// Address of the manager to connect to first.
     pub(crate) first: Option<String>,
     pub(crate) managers: ManagerAddresses,
-    /// New addresses that managers have sent.
+    /// Receives the new addresses that managers announce after they have moved.
     pub(crate) notices: mpsc::Receiver<String>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) data_path_address: String,
@@ -359,8 +359,8 @@ async fn serve_tunnel_requests(
     }
 }
 
-/// Reports each network generation applied to the kernel, starting with the current one since a new leader has no
-/// state.
+/// Reports to the manager each generation of the network state that is applied to the kernel. Starts with the current
+/// generation, because a new leader has not seen earlier reports.
 async fn send_network_reports(
     mut client: DispatcherClient<Channel>,
     session_id: &str,

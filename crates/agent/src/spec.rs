@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Marks a container of the swarm; its value is empty.
+/// The label that marks a container as a swarm task. Its value is empty.
 pub const TASK_LABEL: &str = "com.docker.swarm.task";
-/// Names the task a container belongs to.
+/// The label that holds the id of the task that a container belongs to.
 pub const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 
 /// Whether the task needs the gateway bridge, either for outbound traffic from an overlay or for incoming published
@@ -240,7 +240,7 @@ fn parse_name_server(text: &str) -> Result<IpAddr> {
     text.parse().map_err(|_| Error::invalid(format!("{text} is not an IP address")))
 }
 
-/// `ip name...` becomes `name:ip` for every name.
+/// Converts a hosts file line, `ip name...`, to one `name:ip` entry per name.
 fn extra_hosts(line: &str) -> Vec<String> {
     let mut words = line.split_whitespace();
     let Some(address) = words.next() else { return Vec::new() };

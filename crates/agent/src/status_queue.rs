@@ -20,7 +20,7 @@ struct PendingStatuses {
     statuses: BTreeMap<TaskId, (u64, TaskStatus)>,
 }
 
-/// The queue of statuses; bounded by the number of tasks on this node.
+/// The queue of task statuses to report to the manager. It holds at most one status per task.
 #[derive(Debug, Default)]
 pub(crate) struct Reporter {
     pending: Mutex<PendingStatuses>,
@@ -28,7 +28,8 @@ pub(crate) struct Reporter {
     emptied: Notify,
 }
 
-/// Statuses that were taken to be sent, with their serials.
+/// Task statuses that are being sent to the manager, each with a sequence number that shows whether it has been
+/// replaced since.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StatusBatch(BTreeMap<TaskId, (u64, TaskStatus)>);
 
@@ -90,7 +91,7 @@ impl Reporter {
         }
     }
 
-    /// Waits until everything is acknowledged.
+    /// Waits until the manager has acknowledged all queued statuses.
     pub(crate) async fn wait_empty(&self) {
         loop {
             let emptied = self.emptied.notified();

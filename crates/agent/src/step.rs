@@ -20,7 +20,7 @@ const UNHEALTHY: &str = "dockerexec: unhealthy container";
 /// The executor's next operation, or a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Decide again: only the status changed.
+    /// Run the state machine again at once, because this step only changed the status.
     Again,
     /// Wait until the desired state changes.
     Hold,
@@ -47,7 +47,7 @@ pub(crate) enum ActionOutcome {
     Unhealthy,
     Exited {
         container: TaskContainerStatus,
-        /// The runtime's explanation, empty for an ordinary exit.
+        /// The container runtime's explanation of the exit; empty for an ordinary exit.
         cause: String,
     },
     /// The container was stopped. `None` if there was no container.
@@ -125,7 +125,8 @@ pub(crate) fn step(situation: &StepInput<'_>) -> Step {
     }
 }
 
-/// Returns the status that an outcome leads to, or `Err` with the step that the outcome requires.
+/// Returns the task's status after an action's `outcome`. If the outcome also dictates the next action, returns the
+/// whole transition as `Err`.
 fn status_after_outcome(situation: &StepInput<'_>, outcome: &ActionOutcome) -> Result<TaskStatus, Step> {
     let status = situation.status;
     let now = situation.now;

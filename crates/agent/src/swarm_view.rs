@@ -3,7 +3,7 @@
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
 
-/// The swarm as the agent's session last showed it.
+/// What the agent knows about the swarm from its current or most recent session with a manager.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SwarmView {
     /// Whether a session is established.

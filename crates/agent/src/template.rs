@@ -17,7 +17,8 @@ const OUTPUT_BYTES_MAX: usize = 2 << 20;
 const STEPS_MAX: usize = 2_000_000;
 /// Go's output for a missing field.
 const NO_VALUE: &str = "<no value>";
-/// Prefixes of the error reasons that never quote a value or the template, except for the name of a secret or config.
+/// Prefixes of the template error messages that are safe to show. These messages quote no value and no template text,
+/// at most the name of a secret or config.
 const PUBLIC_REASONS: [&str; 9] = [
     "error calling env: ",
     "error calling secret: ",

@@ -92,7 +92,7 @@ impl Measured {
     }
 }
 
-/// Plans `tasks` tasks of a few services from nothing to ASSIGNED.
+/// Measures how long the planners take to create `tasks` tasks for a few services and assign them to nodes.
 fn measure(tasks: usize) -> Measured {
     let mut ids = ScatteredIds(7);
     let nodes = tasks / TASKS_PER_NODE;

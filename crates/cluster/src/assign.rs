@@ -33,11 +33,11 @@ const LABEL_LENGTH_MAX: usize = 63;
 /// The complete desired state of one node.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Assignments {
-    /// Tasks assigned to the node and not reaped yet. Ended tasks stay in the set while they are history, so that
-    /// their containers can still be inspected; they are never to be started. A task that is not in the set is to be
-    /// stopped and removed.
+    /// The tasks assigned to the node. Terminated tasks stay here until they are pruned from the task history, so that
+    /// their containers can still be inspected; the node must never start them. The node must stop and remove any task
+    /// that is not listed.
     pub tasks: BTreeMap<String, Arc<Task>>,
-    /// The secrets of those tasks that are meant to run.
+    /// The secrets used by the node's tasks that are meant to run.
     pub secrets: BTreeMap<String, Arc<Secret>>,
     pub configs: BTreeMap<String, Arc<Config>>,
     /// The node's network state. The dispatcher sets its `generation`.
@@ -221,7 +221,7 @@ fn balancers_on_network<'a>(
     nodes.map(|node| (node, balancer_addresses(node, network))).collect()
 }
 
-/// Returns all load balancers, tasks and containers that have addresses on a network, each with its node.
+/// Returns the addresses of every load balancer, task and standalone container on a network, each paired with its node.
 fn address_owners<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<NodeAddresses<'a>> {
     let used = store.addresses(network.id.as_str()).into_iter().flatten();
     let holders = used.filter_map(|(address, holder)| {
@@ -262,7 +262,7 @@ fn balancer_addresses(node: &Node, network: &ClusterNetwork) -> Vec<IpAddr> {
     held.iter().filter_map(|held| held.get(&network.id)).map(IpNet::addr).collect()
 }
 
-/// Addresses of the other nodes of the mesh that this one may exchange packets with.
+/// Returns the addresses of the other nodes with which the node `own` may exchange routing mesh traffic.
 fn node_addresses(store: &Store, own: &Node, serving: &BTreeSet<&NodeId>) -> BTreeSet<IpAddr> {
     let known: Vec<&Arc<Node>> = match serving.contains(&own.id) {
         true => store.nodes().collect(),
@@ -419,7 +419,8 @@ fn is_on_live_node(store: &Store, task: &Task) -> bool {
     store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
 }
 
-/// Whether a task without a health check has a process, and only balancers still wait for it to listen.
+/// Whether a task without a health check has started its process, but is not yet used by load balancers because it does
+/// not listen yet.
 pub(crate) fn is_starting(task: &Task) -> bool {
     task.status.state == TaskState::Starting
         && task.status.container.as_ref().is_some_and(|container| container.awaits_ports)

@@ -23,7 +23,8 @@ pub struct AffectedNodes {
     /// Networks that changed. Affects the assignments of nodes for which they are, or were, in
     /// [`crate::assign::networks_of_interest`].
     pub networks: BTreeSet<NetworkId>,
-    /// Whether all sessions are affected, because the cluster object or the current or future managers changed.
+    /// Whether the sessions of all nodes need an update, because the cluster object changed, or a node that is a
+    /// manager or is being promoted did.
     pub all_sessions: bool,
     /// Nodes whose sessions are affected because their own node object changed.
     pub sessions: BTreeSet<NodeId>,
@@ -42,7 +43,7 @@ enum PreviousObject {
     /// A secret or config, and whether it existed.
     File(bool),
     Cluster,
-    /// Nodes learn of volumes only through their tasks.
+    /// A volume. Its previous state is not needed, because nodes learn of volumes only through their tasks.
     Volume,
 }
 
@@ -96,7 +97,7 @@ impl PreviousObjects {
 }
 
 impl AffectedNodes {
-    /// Returns an audience of all nodes, for when it is unknown what changed.
+    /// Returns a value that marks all nodes as affected, for when it is unknown what changed.
     pub fn all() -> Self {
         Self { everyone: true, all_sessions: true, ..Self::default() }
     }
@@ -181,7 +182,8 @@ impl AffectedNodes {
     }
 }
 
-/// Returns the fields that make a node a manager, or are about to; `None` for a worker.
+/// Returns the role-related fields of a node that is a manager or is being promoted, for detecting changes. Returns
+/// `None` for a worker.
 fn manager_fields(node: &Node) -> Option<impl PartialEq + use<'_>> {
     let is_manager = node.manager_status.is_some() || node.role == Role::Manager || node.spec.role == Role::Manager;
     is_manager.then_some((&node.manager_status, node.role, node.spec.role))

@@ -1,4 +1,4 @@
-//! Rules for a service's backup plan.
+//! Validates a service's volume backup settings, and keeps its backup status consistent with them.
 
 use crate::labels::{self, BackupPlan};
 use crate::plan::meets_constraints;
@@ -57,8 +57,8 @@ fn backup_plan_of(spec: &ServiceSpec) -> Option<BackupPlan> {
     labels::backup(&spec.labels).ok().flatten()
 }
 
-/// Rejects a backup plan that can never work. A destination that `before` already has is accepted, so that such a
-/// service can still be updated.
+/// Rejects a backup plan that can never work. A destination that the previous spec, `before`, already has is accepted,
+/// so that such a service can still be updated.
 pub(crate) fn check_new_backup_plan(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<()> {
     let Some(plan) = backup_plan_of(spec) else { return Ok(()) };
     let before = before.and_then(backup_plan_of);

@@ -1,4 +1,4 @@
-//! Commands: each is one Raft entry and one atomic change.
+//! The commands that change the replicated store. Each command is one Raft log entry and is applied atomically.
 
 pub use crate::object::{Key, Kind, Object};
 use serde::{Deserialize, Serialize};
@@ -8,9 +8,10 @@ use skep_model::stored::{Stored, Unknown};
 /// Maximum number of writes in one command, as in Docker Swarm.
 pub const WRITES_PER_COMMAND_MAX: usize = 200;
 
-/// A write to one object. `apply` sets the version and `updated_at` of a stored object.
+/// A write to one object in the store. The store sets the object's version and `updated_at` when it applies the write.
 ///
-/// There will be no third variant: with whole objects, a manager can apply a change that it does not understand.
+/// Do not add a third variant: because writes only put or remove whole objects, an older manager can apply changes that
+/// it does not understand.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Write {

@@ -1,4 +1,4 @@
-//! Derives the table of a node's proxy from the services that have routes.
+//! Derives the routing table of a node's HTTPS proxy from the services that have HTTPS routes.
 
 use crate::labels;
 use crate::store::Store;
@@ -23,7 +23,8 @@ pub fn routes(service: &Service) -> Vec<Route> {
     if has_routes(service) { Route::of_labels(&service.spec.labels).unwrap_or_default() } else { Vec::new() }
 }
 
-/// Builds the table for `node` out of the tasks for which `takes_requests` holds.
+/// Builds the routing table of the HTTPS proxy on `node`. Its backends are the tasks for which `takes_requests` returns
+/// true.
 pub(crate) fn table(store: &Store, node: &Node, takes_requests: impl Fn(&Task) -> bool) -> ProxyTable {
     let mut table = ProxyTable::default();
     // The managers create this secret as soon as any service has routes.

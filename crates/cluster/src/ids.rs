@@ -1,6 +1,7 @@
 //! The source of new ids: random on a manager, seeded in the simulation.
 
-/// A source of random bits. Used only when building a command, never by `apply`.
+/// A source of random bits for ids. Used only when building a command, because applying a command must be
+/// deterministic.
 pub trait IdSource {
     /// 128 fresh random bits.
     fn next(&mut self) -> u128;

@@ -1,4 +1,4 @@
-//! Changes to the runs of a scheduled job, whether the clock or a user asks for one.
+//! Starts and records the runs of a scheduled job, whether triggered by its schedule or by a user.
 
 use skep_model::Timestamp;
 use skep_model::schedule::{Overlap, Run, RunResult, Schedule};

@@ -1,5 +1,5 @@
-//! Reads the `skep.*` labels of services. They are labels because stock clients have no fields for them, and keep
-//! labels through `service update`. An empty value is the same as no label.
+//! Parses the `skep.*` labels of services. These settings are labels because Docker's clients have no fields for them,
+//! but do preserve labels in `service update`. An empty value is the same as no label.
 
 use crate::timetable::Timetable;
 use skep_model::container::DeviceMapping;
@@ -41,7 +41,8 @@ const BACKUP_SECRET: &str = "skep.backup-secret";
 /// Prefix of swarm-cronjob's labels.
 pub(crate) const CRONJOB: &str = "swarm.cronjob.";
 
-/// Labels that need level 0.3, each with the labels that only modify it.
+/// The labels that need skep 0.3 or later on all nodes. Each is listed with its option labels, which have no effect
+/// without it.
 const GROUPS: [(&str, &[&str]); 11] = [
     (SCHEDULE, &[MISSED, OVERLAP]),
     (ROUTES_LABEL, &[SECRET_LABEL, BODY_MAX, TIMEOUT]),
@@ -90,7 +91,7 @@ fn split_list_label<'a>(labels: &'a Labels, key: &str) -> impl Iterator<Item = &
     get(labels, key).into_iter().flat_map(|value| value.split(',')).map(str::trim).filter(|part| !part.is_empty())
 }
 
-/// Returns the first label that needs level 0.3.
+/// Returns the first label that needs skep 0.3 or later on all nodes.
 pub(crate) fn first_extension_label(labels: &Labels) -> Option<&'static str> {
     GROUPS.into_iter().map(|(key, _)| key).find(|key| get(labels, key).is_some())
 }
@@ -164,7 +165,7 @@ fn parse_security_option(text: &str) -> Result<String, String> {
     }
 }
 
-/// Returns the settings of a job's schedule, without times and runs.
+/// Parses a job's schedule settings from its labels. The result has no run times or run history yet.
 pub(crate) fn parse_schedule(labels: &Labels) -> Result<Option<Schedule>, String> {
     let Some(pattern) = get(labels, SCHEDULE) else { return Ok(None) };
     let overlaps = [("skip", Overlap::Skip), ("queue", Overlap::Queue), ("replace", Overlap::Replace)];
@@ -202,7 +203,7 @@ pub(crate) fn https_limits(labels: &Labels) -> Result<(u64, Duration), String> {
     ))
 }
 
-/// Returns how often the image's tag is looked up.
+/// Returns how often the managers check whether the service's image tag points to a new image.
 ///
 /// # Errors
 /// The label is malformed.
@@ -211,7 +212,8 @@ pub fn follow_period(labels: &Labels) -> Result<Option<Duration>, String> {
     parse_label(labels, FOLLOW_TAG, "a time such as 5m", span)
 }
 
-/// Resolves [`ServiceSpec::followed_nodes`] from the labels. Names already in `before` keep their node.
+/// Resolves the node names in the labels to node ids, for [`ServiceSpec::followed_nodes`]. A name that the previous
+/// spec, `before`, already resolved keeps its node.
 ///
 /// # Errors
 /// A new name is not the id or host name of exactly one node.

@@ -32,7 +32,7 @@ fn newest_feature(service: &Service) -> Option<(String, Level)> {
     mounts.any(|mount| mount.kind == MountKind::Image).then(|| ("an image mount".into(), Level(0, 2)))
 }
 
-/// Returns the swarm's level: that of its oldest node, up or down.
+/// Returns the swarm's feature level, which is the lowest `major.minor` version among its nodes, whether up or down.
 pub fn of_swarm(store: &Store) -> Level {
     store.nodes().filter_map(|node| node.level()).min().unwrap_or(Level::OWN)
 }
@@ -41,8 +41,8 @@ fn in_use(store: &Store) -> Level {
     store.cluster().map_or(Level::FIRST, |cluster| cluster.level_in_use)
 }
 
-/// Sets the level that a service's spec needs. Returns the write that records the level's first use in the swarm, if
-/// any.
+/// Records in the service the feature level (`major.minor` version) that its spec needs. If the swarm has not used that
+/// level before, returns the write that records its use.
 ///
 /// # Errors
 /// Some nodes do not have that level.

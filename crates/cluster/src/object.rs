@@ -25,7 +25,7 @@ macro_rules! with_kinds {
 }
 pub(crate) use with_kinds;
 
-/// An object of a kind that a newer version added. It is stored, versioned and passed on.
+/// An object of a kind that only a newer version of skep knows. This manager still stores, versions and replicates it.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct UnknownObject {
     #[stored(skip)]
@@ -86,7 +86,8 @@ macro_rules! objects {
                 }
             }
 
-            /// Names a field that holds a newer version's variant; see [`Stored::unknown_variant`].
+            /// Returns the name of a field whose enum variant only a newer version knows; see
+            /// [`Stored::unknown_variant`].
             pub fn unknown_variant(&self) -> Option<&'static str> {
                 match self {
                     $(Self::$kind(object) => object.unknown_variant(),)*

@@ -36,7 +36,7 @@ impl FileKind {
             .any(|found| found == id || self.original_id(store, found).as_deref() == Some(id))
     }
 
-    /// Rewrites the ids that a container refers to.
+    /// Replaces each secret or config id in a container spec for which the closure `id` returns a new id.
     fn rewrite_ids(self, container: &mut TaskContainer, id: impl Fn(&str) -> Option<String>) {
         match self {
             Self::Secret => container.secrets.iter_mut().for_each(|reference| {
@@ -67,7 +67,7 @@ impl FileKind {
     }
 }
 
-/// Returns the id under which `version` of `id` is kept.
+/// Returns the id under which an old `version` of the secret or config `id` is stored.
 fn previous_version_id(id: &str, version: u64) -> String {
     format!("{id}-{version}")
 }
@@ -111,8 +111,8 @@ pub(crate) fn removed_config(present: &Config) -> Config {
     removed
 }
 
-/// Forces a rolling update of the services that use `id`, and points their previous specs at the previous version
-/// `previous_version`. Jobs are not rerun; their next run gets the new content.
+/// Forces a rolling update of the services that use the secret or config `id`. Their rollback specs are changed to
+/// refer to `previous_version`, the id of the old content. Jobs are not rerun; their next run gets the new content.
 pub(crate) fn update_dependent_services(store: &Store, file: FileKind, id: &str, previous_version: &str) -> Vec<Write> {
     let is_it = |found: &str| found == id || file.original_id(store, found).as_deref() == Some(id);
     let use_previous_version = |spec: &mut ServiceSpec| {
@@ -137,16 +137,16 @@ pub(crate) fn update_dependent_services(store: &Store, file: FileKind, id: &str,
     store.services().filter(|service| !service.pending_delete).filter_map(renewed).collect()
 }
 
-/// Whether a service refers to `id`, or may be rolled back to a spec that does.
+/// Whether any service refers to the secret or config `id`, or may be rolled back to a spec that does.
 pub(crate) fn is_needed_for_rollback(store: &Store, file: FileKind, id: &str) -> bool {
     let refers = |spec: &ServiceSpec| file.ids(&spec.task.container).contains(&id);
     let services = store.services().filter(|service| !service.pending_delete);
     services.into_iter().any(|service| refers(&service.spec) || service.previous_spec.as_deref().is_some_and(refers))
 }
 
-/// Returns the spec that a rollback of the next update restores. Normally that is `before`. If an update for new secret
-/// or config content is still in progress, it is the spec from before that update: stack deploys change the content and
-/// then the service, and a rollback should undo both.
+/// Returns the spec to store as the rollback target of a service update. Normally that is `before`, the spec being
+/// replaced. If an update for new secret or config content is still in progress, it is the spec from before that
+/// update, because a stack deploy changes the content and then the service, and a rollback should undo both.
 pub(crate) fn previous_spec(store: &Store, service: &Service, before: ServiceSpec) -> ServiceSpec {
     let is_through = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Completed);
     match service.previous_spec.as_deref() {
@@ -171,8 +171,8 @@ fn differs_in_content_only(store: &Store, previous: &ServiceSpec, present: &Serv
     FILES.into_iter().any(has_previous_version) && with_originals(previous) == with_originals(present)
 }
 
-/// Whether a task already has the previous content that `wanted` refers to, although its own spec names the
-/// since-updated secret or config. A task that started before the change need not be replaced on rollback.
+/// Whether a task already runs with the old secret and config contents that the container spec `wanted` refers to. This
+/// is the case if it started before they were updated, and then a rollback need not replace it.
 pub(crate) fn has_content(store: &Store, wanted: &TaskContainer, task: &Task) -> bool {
     let mut own = task.spec.container.clone();
     for file in FILES {

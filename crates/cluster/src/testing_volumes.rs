@@ -74,7 +74,8 @@ impl TestCluster {
         self.change_disk(node, |disk| disk.copies.retain(|name, _| !names.contains(&name.as_str())));
     }
 
-    /// As [`TestCluster::work`], with tasks that create their volumes and nodes that mark stale copies.
+    /// Like [`TestCluster::work`], but tasks also create their volumes, and nodes mark the copies that services no
+    /// longer use as stale.
     pub(crate) fn work_with_volumes(&mut self) {
         for _ in 0..100 {
             self.settle();

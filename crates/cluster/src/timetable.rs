@@ -12,15 +12,17 @@ use std::time::Duration;
 /// Maximum pattern length, enough to list every minute of the hour.
 const PATTERN_LENGTH_MAX: usize = 1024;
 
-/// The first level that accepts the spellings that [`cron_syntax::rewrite_to_plain_cron`] normalises.
+/// The first feature level that accepts the extended cron syntax, which [`cron_syntax::rewrite_to_plain_cron`]
+/// rewrites.
 const EXTENDED_SYNTAX_LEVEL: Level = Level(0, 4);
 
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
 /// A parsed cron pattern.
 ///
-/// When daylight saving skips a fixed time, its run comes right after the gap; when it repeats one, the run comes once.
-/// Patterns with `*` for the hour follow elapsed time through both.
+/// If a daylight saving change skips a scheduled time, the job runs right after the gap. If the change repeats a
+/// scheduled time, the job runs only once. Patterns with `*` for the hour keep their regular interval through both
+/// changes.
 #[derive(Debug, Clone)]
 pub struct Timetable(TimetableKind);
 
@@ -47,10 +49,11 @@ impl Timetable {
             .or_else(|_| Self::parse_plain(&cron_syntax::rewrite_to_plain_cron(pattern), zone))
     }
 
-    /// Validates a new pattern. Stored patterns may violate these rules and keep running.
+    /// Validates a cron pattern that a user submits. This is stricter than parsing, so that patterns that are already
+    /// stored keep running.
     ///
     /// # Errors
-    /// The pattern is malformed or would not do what it says.
+    /// The pattern is malformed, or would run at other times than it appears to.
     pub(crate) fn check(pattern: &str, zone: &str) -> Result<(), String> {
         let timetable = Self::parse(pattern, zone)?;
         cron_syntax::check_not_misleading(pattern)?;
@@ -60,13 +63,13 @@ impl Timetable {
         }
     }
 
-    /// Returns the lowest level whose managers can parse a pattern.
+    /// Returns the lowest feature level (`major.minor` version) whose managers can parse a cron pattern.
     pub(crate) fn level(pattern: &str) -> Level {
         let is_rewritten = Self::parse_plain(pattern, "").is_err() && Self::parse(pattern, "").is_ok();
         if is_rewritten { EXTENDED_SYNTAX_LEVEL } else { Level::INVENTORIES }
     }
 
-    /// Reads exactly the notation of level 0.3.
+    /// Parses a cron pattern, accepting only the syntax that skep 0.3 accepts.
     fn parse_plain(pattern: &str, zone: &str) -> Result<Self, String> {
         let pattern = pattern.trim().trim_matches(['"', '\'']);
         let prefixed = ["CRON_TZ=", "TZ="].iter().find_map(|prefix| pattern.strip_prefix(prefix)?.split_once(' '));

@@ -21,7 +21,7 @@ struct Field {
     sparse: bool,
 }
 
-/// Lists the fields that are written under their own name.
+/// Lists the struct's fields that are serialized under their own name.
 fn fields(all: &Fields) -> syn::Result<Vec<Field>> {
     let mut found = Vec::new();
     for field in all {

@@ -176,7 +176,7 @@ impl fmt::Debug for CertificateAuthority {
     }
 }
 
-/// Checks that a user-supplied root can become the swarm's root.
+/// Checks that a user-supplied certificate can become the swarm's root CA.
 ///
 /// # Errors
 /// The PEM is malformed, is not a single CA certificate, or expires within a year.

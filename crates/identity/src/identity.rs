@@ -27,7 +27,7 @@ struct Shared {
     changed: watch::Sender<u64>,
 }
 
-/// The state that a renewal replaces atomically.
+/// The certificate data and TLS configurations in use, which a renewal replaces atomically.
 #[derive(Clone)]
 struct LiveState {
     role: Role,
@@ -119,7 +119,7 @@ impl Identity {
         self.live_state().validity
     }
 
-    /// The roots this node trusts.
+    /// Returns the root CA certificates that this node trusts, in PEM.
     pub fn root_pem(&self) -> Arc<str> {
         self.live_state().root_pem
     }

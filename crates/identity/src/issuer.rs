@@ -26,10 +26,10 @@ impl Issuer {
         Self::of_der(signer)
     }
 
-    /// Reads the first certificate of a root bundle.
+    /// Returns the subject and public key of the first certificate in a bundle of root CAs.
     ///
     /// # Errors
-    /// When there is none or it is malformed.
+    /// The bundle is empty or the certificate is malformed.
     pub fn of_root(root_pem: &str) -> Result<Self> {
         Self::of_der(&crate::pem::first_certificate(root_pem)?)
     }

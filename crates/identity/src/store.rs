@@ -41,13 +41,13 @@ pub struct CertStore {
 }
 
 impl CertStore {
-    /// Creates the store of a node whose key is never locked.
+    /// Creates a certificate store whose private key is never encrypted by autolock.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into(), vault: None }
     }
 
-    /// Creates the store of a node that may be a manager. While the vault is locked, a manager's private key is written
-    /// encrypted with the vault's data key.
+    /// Creates the certificate store of a node that may be a manager. While autolock is on, a manager's private key is
+    /// written encrypted with the data key from `vault`.
     pub fn with_vault(dir: impl Into<PathBuf>, vault: Vault) -> Self {
         Self { dir: dir.into(), vault: Some(vault) }
     }
@@ -79,8 +79,8 @@ impl CertStore {
         Ok(Some(StoredIdentity { root_pem, chain_pem, key_pem }))
     }
 
-    /// Rewrites the private key, encrypted or plain according to the vault's state. Call this after the vault's lock
-    /// was enabled or removed.
+    /// Rewrites the private key file, encrypted or not as autolock now requires. Call this after autolock was turned on
+    /// or off.
     ///
     /// # Errors
     /// As for `load` and `save`.
@@ -112,7 +112,7 @@ impl CertStore {
         }
     }
 
-    /// Replaces all three files and syncs them to disk.
+    /// Replaces the root CA, certificate and private key files, and syncs them to disk.
     ///
     /// # Errors
     /// The certificate and key do not match, or a file cannot be written.

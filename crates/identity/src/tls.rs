@@ -1,7 +1,7 @@
-//! TLS 1.3 with the ring provider, both sides, and gRPC channels over it.
+//! TLS 1.3 client and server configurations with the ring provider, and gRPC channels over them.
 //!
-//! Sessions are never resumed: a resumed session would keep the identity of an older
-//! certificate, and connections here live for days.
+//! Sessions are never resumed, because a resumed session would keep the identity of an older certificate. Resumption
+//! would gain little anyway, since connections last for days.
 
 use crate::error::{IdentityError, Result};
 use crate::net::TcpStream;
@@ -36,7 +36,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate and its key, in the forms used by the TLS server and client.
 pub(crate) struct TlsKeys {
-    /// The server's chain also includes the root, so that a joining node can check it against its token.
+    /// The server's certificate chain and key. The chain includes the root CA, so that a joining node can check it
+    /// against its token.
     server: Arc<CertifiedKey>,
     client: Arc<CertifiedKey>,
 }

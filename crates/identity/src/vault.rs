@@ -18,9 +18,11 @@ use zeroize::Zeroizing;
 
 const NONCE_BYTES: usize = 24;
 const KEY_MODE: u32 = 0o600;
-/// Magic bytes of a wrapped data key file; `PLAIN` marks one that was unwrapped again. The digit is the format version.
-/// The lock version follows as 8 big-endian bytes. A file with only the bare key belongs to a manager that was never
-/// locked.
+/// Magic bytes of a key file whose data key is encrypted with the unlock key. The digit is the format version, and the
+/// version of the swarm's autolock setting follows as 8 big-endian bytes.
+///
+/// After autolock is turned off, the file starts with `PLAIN` instead. If autolock was never on, the file holds only
+/// the key.
 const WRAPPED: &[u8; 8] = b"SKEPLCK1";
 const PLAIN: &[u8; 8] = b"SKEPPLN1";
 const SEALED_BEGIN: &str = "-----BEGIN SKEP SEALED PRIVATE KEY-----";
@@ -32,7 +34,7 @@ const BASE64_LINE: usize = 64;
 /// A 32-byte key that is wiped when dropped.
 type Key = Zeroizing<[u8; KEY_BYTES]>;
 
-/// Handle to this manager's data key; cheap to clone.
+/// Handle to the data key, with which this manager encrypts its Raft log and private key on disk. Cheap to clone.
 #[derive(Clone)]
 pub struct Vault {
     shared: Arc<Shared>,
@@ -40,7 +42,7 @@ pub struct Vault {
 
 struct Shared {
     path: PathBuf,
-    /// The unlock key this process knows, if the file is wrapped.
+    /// The unlock key, if the data key on disk is encrypted and this process has been given the key to it.
     unlock_key: Mutex<Option<UnlockKey>>,
     /// Mutex held while files that depend on the vault are changed.
     changing: Mutex<()>,
@@ -118,9 +120,11 @@ impl Vault {
         Ok(key)
     }
 
-    /// Wraps the data key with `wanted`, or stores it unwrapped if `None`. `version` is the swarm's lock version; it is
-    /// ignored unless newer than the file's, since a manager that was offline replays old changes first. Returns
+    /// Encrypts the stored data key with the unlock key `wanted`, or stores it in plain form if that is `None`. Returns
     /// whether the file changed.
+    ///
+    /// `version` counts the changes of the swarm's unlock key. The call does nothing unless it is newer than the
+    /// file's, because a manager that was offline replays old changes first.
     ///
     /// # Errors
     /// There is no data key, the vault is locked, or the file cannot be written.
@@ -205,7 +209,7 @@ pub(crate) fn is_sealed(text: &str) -> bool {
     text.trim_start().starts_with(SEALED_BEGIN)
 }
 
-/// The vault's file, parsed.
+/// The parsed file that holds a manager's data encryption key.
 struct KeyFile {
     version: u64,
     content: KeyFileContent,

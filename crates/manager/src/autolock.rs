@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Retry interval after a failure to write the keys.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a lock change waits for this manager's own keys to be rewritten.
+/// How long a request that changes autolock or the unlock key waits for this manager's key files to be rewritten.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 
-/// The lock version that this manager's key files have, or the error from updating them.
+/// The version of the autolock setting that this manager's key files reflect, or the error from rewriting them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LockStatus {
     version: Option<u64>,
@@ -51,7 +51,8 @@ pub(crate) fn unlock_key_of(cluster: &Cluster) -> Result<Option<UnlockKey>> {
     if bytes.is_empty() { Ok(None) } else { Ok(Some(UnlockKey::from_bytes(bytes)?)) }
 }
 
-/// Applies lock changes from the store to the key files until `stop` is cancelled.
+/// Rewrites this manager's key files whenever the swarm's autolock setting or unlock key changes. Runs until `stop` is
+/// cancelled.
 pub(crate) async fn run(
     replicator: Replicator,
     vault: Vault,
@@ -110,7 +111,7 @@ fn apply(vault: &Vault, certificates: &CertStore, cluster: &Cluster) -> Result<(
     Ok(certificates.reseal()?)
 }
 
-/// Waits until this manager's key files have the lock `version`.
+/// Waits until this manager's key files reflect this `version` of the swarm's autolock setting.
 ///
 /// # Errors
 /// The wait times out; the message gives the reason.

@@ -16,7 +16,8 @@ pub struct ManagerConfig {
     pub state_dir: PathBuf,
     /// Where to listen for nodes; port 0 takes a free one.
     pub listen_addr: SocketAddr,
-    /// `host:port` other nodes reach this manager at. Empty, or with port 0: the address listened on.
+    /// The `host:port` at which other nodes reach this manager. If it is empty or has port 0, the listening address is
+    /// used.
     pub advertise_addr: String,
     /// Holds the data key that encrypts the contents of `state_dir`; see [`ManagerConfig::vault_of`].
     pub vault: Vault,
@@ -58,7 +59,7 @@ pub struct SwarmInit {
     pub subnet_size: u8,
     /// UDP port of VXLAN; 0 is the default, 4789.
     pub data_path_port: u16,
-    /// Host address at which peers reach this node's data path. Empty means the advertised host.
+    /// Host address to which other nodes send overlay network traffic for this node. Empty means the advertised host.
     pub data_path_address: String,
     pub availability: Availability,
     /// This node's description, as its agent will report it.

@@ -153,7 +153,8 @@ impl ReachabilityLog {
 /// The last seen states of nodes and updates. All managers track them, but only the leader logs changes.
 #[derive(Default)]
 struct LastSeenStates {
-    /// Whether the initial scan is done. That scan logs nothing, since it sees no changes.
+    /// Whether the first scan of the store is done. That scan logs nothing, because there are no earlier states to
+    /// compare with.
     has_looked: bool,
     nodes: BTreeMap<NodeId, NodeState>,
     updates: BTreeMap<ServiceId, UpdateState>,
@@ -191,7 +192,7 @@ impl LastSeenStates {
         }
     }
 
-    /// Checks the `changed` keys, or all objects if `None`.
+    /// Looks for state changes to log in the objects with the `changed` keys, or in all objects if that is `None`.
     fn look(&mut self, replicator: &Replicator, changed: Option<&[Key]>) {
         let concerns = |key: &Key| matches!(key.kind, Kind::Node | Kind::Service);
         if changed.is_some_and(|keys| !keys.iter().any(concerns)) {

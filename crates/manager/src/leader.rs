@@ -110,7 +110,8 @@ impl Leader {
         self.dirty = if leads { DirtyKeys::All } else { DirtyKeys::Keys(BTreeSet::new()) };
     }
 
-    /// Plans once and proposes the writes. Their effects come back as changes.
+    /// Runs the planners once and proposes their writes. Once committed, the writes arrive as store changes and trigger
+    /// the next plan.
     async fn plan_and_propose(&mut self) -> Result<(), Error> {
         let dirty = self.dirty.take();
         let store = self.replicator.store().snapshot();

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// manager reaches all others.
 const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Recurring failures of this loop, by step.
+/// Rate limiters for logging the repeated failures of each step of the membership reconciler.
 #[derive(Default)]
 struct FailureLogs {
     announce: LogLimiter,
@@ -29,7 +29,8 @@ struct FailureLogs {
     dismiss: LogLimiter,
 }
 
-/// Runs until `stop` is cancelled or Raft fails. `own` is this manager's node id and address.
+/// Reconciles Raft membership with the store until `stop` is cancelled or Raft fails. `own` is this manager's node id
+/// and address.
 pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationToken) -> Result<(), Error> {
     let mut changes = replicator.store().changes();
     let mut followed = Members::default();
@@ -70,7 +71,7 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
     }
 }
 
-/// Waits until a current, future or former manager's node is changed or removed.
+/// Waits until the store changes or removes a node that is a manager, is being promoted, or was just demoted.
 async fn wait_for_role_change(changes: &mut broadcast::Receiver<Changes>) {
     loop {
         match changes.recv().await {
@@ -141,7 +142,8 @@ async fn remove_demoted_members(replicator: &Replicator, troubles: &FailureLogs)
     }
 }
 
-/// Returns the voter that hears the most members which this leader cannot reach, if it hears any.
+/// Returns the voter that is in contact with the most members that this leader cannot reach, or `None` if no voter
+/// reaches any of them.
 fn find_better_leader(members: &Members, reachable: &BTreeSet<u64>, heard_by: &BTreeMap<u64, Vec<u64>>) -> Option<u64> {
     let is_lost = |id: &&u64| members.voters.contains_key(id) && !reachable.contains(id);
     let others = heard_by.iter().filter(|(id, _)| members.voters.contains_key(id) && reachable.contains(id));

@@ -28,7 +28,8 @@ struct Inner {
     current: RwLock<Arc<Store>>,
     version: watch::Sender<u64>,
     changes: broadcast::Sender<Changes>,
-    /// The store as of the last empty command, until it is taken.
+    /// The store as of the last empty command, which is where managers compare their stores. `None` once the comparison
+    /// has taken it.
     checkpoint: watch::Sender<Option<Arc<Store>>>,
 }
 
@@ -59,8 +60,8 @@ impl StoreHandle {
         self.inner.checkpoint.subscribe()
     }
 
-    /// Takes the store as of the last checkpoint. It is not kept, since holding a snapshot makes changes more
-    /// expensive.
+    /// Removes and returns the store as of the last checkpoint, where managers compare their stores. The handle does
+    /// not keep it, because holding a snapshot makes later changes more expensive.
     pub(crate) fn take_checkpoint(&self) -> Option<Arc<Store>> {
         let mut taken = None;
         self.inner.checkpoint.send_if_modified(|store| {

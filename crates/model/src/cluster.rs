@@ -22,7 +22,7 @@ pub struct Meta {
 /// Settings of the swarm, changed by `swarm update`.
 #[derive(Debug, Clone, PartialEq, Stored)]
 pub struct ClusterSpec {
-    /// Always `default`.
+    /// The swarm's name, which is always `default`.
     pub name: String,
     pub labels: BTreeMap<String, String>,
     /// Dead tasks kept per slot; negative keeps all.
@@ -199,7 +199,8 @@ pub struct Cluster {
     pub overlay_keys: Vec<OverlayKey>,
     /// Removed nodes, kept until all their certificates have expired.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
-    /// Highest feature level ever used in this swarm. An older manager could not read the Raft log.
+    /// The highest feature level (`major.minor` version) ever used in this swarm. Managers must be at least this new,
+    /// or they could not read the Raft log.
     #[stored(sparse)]
     pub level_in_use: Level,
     pub unknown: Unknown,

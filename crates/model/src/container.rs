@@ -37,7 +37,7 @@ pub struct ContainerConfig {
     pub env: Vec<String>,
     pub cmd: Option<Vec<String>>,
     pub entrypoint: Option<Vec<String>>,
-    /// The reference as the user typed it.
+    /// The image reference as the user typed it.
     pub image: String,
     /// Mount points that get an anonymous volume.
     pub volumes: BTreeSet<String>,
@@ -140,7 +140,7 @@ pub struct Resources {
     /// Memory plus swap; -1 is unlimited swap, 0 is twice the memory.
     pub memory_swap_bytes: i64,
     pub memory_reservation_bytes: i64,
-    /// Billionths of a CPU.
+    /// CPU limit in billionths of a CPU.
     pub nano_cpus: i64,
     pub cpu_shares: i64,
     pub cpu_period_us: i64,
@@ -347,7 +347,7 @@ pub struct ContainerInfo {
     /// Container name without the leading slash.
     pub name: String,
     pub created: Timestamp,
-    /// Resolved executable and arguments.
+    /// The resolved executable of the container's process. Its arguments are in `args`.
     pub path: String,
     pub args: Vec<String>,
     pub state: ContainerState,

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 /// The generic resource kind under which nodes advertise GPUs, by their CDI names.
 pub const GPU_RESOURCE: &str = "cdi_gpu";
 pub const GPUS_GRANT: &str = "gpus";
-/// The host access grants other than device names.
+/// The kinds of host access, other than single devices, that a node's operator can allow for services.
 pub const GRANT_KEYWORDS: [&str; 5] = ["privileged", "ipc", "pid", "security-opt", GPUS_GRANT];
 
-/// A service's access to its nodes. Managers derive it from the service's labels.
+/// The host access, such as privileged mode or devices, that a service's tasks get. Managers derive it from the
+/// service's labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct HostAccess {
     pub privileged: bool,

@@ -130,9 +130,9 @@ pub struct ProxyTable {
     pub sites: Vec<Site>,
     /// Chain and key in PEM, by host.
     pub certificates: BTreeMap<String, SecretBytes>,
-    /// Content of [`PEER_SECRET`].
+    /// The certificate and key with which the swarm's proxies authenticate each other, from [`PEER_SECRET`].
     pub peer: SecretBytes,
-    /// See [`THUMBPRINT_LABEL`].
+    /// The thumbprint of the ACME account key, for answering HTTP-01 challenges; see [`THUMBPRINT_LABEL`].
     pub thumbprint: String,
 }
 

@@ -133,7 +133,7 @@ impl Reference {
         short.unwrap_or(&self.repository).to_owned()
     }
 
-    /// Familiar name with tag and digest.
+    /// Formats the reference in Docker's short form, without the default registry but with its tag and digest.
     pub fn familiar(&self) -> String {
         let mut text = self.familiar_name();
         if let Some(tag) = &self.tag {

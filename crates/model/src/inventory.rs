@@ -18,7 +18,7 @@ pub struct Inventory {
     pub images: Vec<InventoryImage>,
     /// Named volumes whose content is on the node's own disk.
     pub volumes: BTreeSet<String>,
-    /// Details of each of `volumes`. A node before level 0.4 sends none.
+    /// Details of each volume in `volumes`. Nodes older than version 0.4 send none.
     pub copies: BTreeMap<String, VolumeCopy>,
     /// Free space on the file system of the volumes.
     pub volume_space_bytes: Option<u64>,
@@ -34,17 +34,17 @@ pub type LayerKey = u64;
 #[serde(default)]
 pub struct InventoryImage {
     pub id: String,
-    /// See [`ImagePin::content`].
+    /// Digest of the image's layers and settings; see [`ImagePin::content`].
     pub content: String,
-    /// `name:tag` and `name@digest`, in familiar form.
+    /// The image's references, as `name:tag` or `name@digest` in Docker's short form.
     pub names: Vec<String>,
     /// Time of the image's last build, load, pull or tag. Unset for a copy received from another node.
     pub named_at: Timestamp,
-    /// Times of the tags that were applied at a time other than `named_at`. Nodes before level 0.4 send none.
+    /// When each tag was applied, if that differs from `named_at`. Nodes older than version 0.4 send none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tagged_at: BTreeMap<String, Timestamp>,
     pub size: u64,
-    /// The paths of its `VOLUME` instructions. A node before level 0.4 sends `None`.
+    /// The paths of the image's `VOLUME` instructions. Nodes older than version 0.4 send `None`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<BTreeSet<String>>,
 }
@@ -59,7 +59,7 @@ pub struct ImagePin {
     /// Digest of the image's layers and settings. Identical builds on two nodes have different ids but the same content
     /// digest.
     pub content: String,
-    /// When the image got the service's tag. A pin from before level 0.4 has no time.
+    /// When the image got the service's tag. Unset if the image was pinned before version 0.4.
     #[stored(sparse)]
     pub named_at: Timestamp,
     pub unknown: Unknown,
@@ -106,8 +106,8 @@ pub fn has_registry_host(image: &str) -> bool {
     reference.registry != hostless.registry || first.contains('.')
 }
 
-/// Finds the image most recently tagged `image`, preferring nodes with the highest `rank`. Copies from other nodes are
-/// ignored.
+/// Finds the image that was most recently given the tag `image`, preferring nodes with the highest `rank`. Ignores
+/// images that a node merely received from another node.
 pub fn most_recently_tagged<'a, R: Ord>(
     images_by_node: &'a ImagesByNode,
     image: &str,

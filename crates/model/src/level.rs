@@ -9,15 +9,16 @@ use std::fmt;
 pub struct Level(pub u16, pub u16);
 
 impl Level {
-    /// Level of the first release, which does not report a level.
+    /// The feature level of skep's first release, whose nodes do not report a level.
     pub const FIRST: Self = Self(0, 1);
-    /// Level of this binary.
+    /// The feature level (major and minor version) of this binary.
     pub const OWN: Self = Self(0, 4);
     /// First level at which nodes report their images and volumes, and managers read the `skep.*` service labels.
     pub const INVENTORIES: Self = Self(0, 3);
-    /// First level at which nodes distinguish the copies of a volume and check them before starting a task.
+    /// The first feature level at which nodes tell same-named volumes apart, and verify before starting a task that
+    /// they have the right one.
     pub const VOLUME_COPIES: Self = Self(0, 4);
-    /// Oldest level that can be in the same swarm as this binary.
+    /// The oldest feature level whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 
     /// Parses `0.2`, `0.2.1`, or an engine version such as `28.2.2+skep-0.2.1`.

@@ -10,10 +10,10 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServiceTrace {
-    /// Empty when the node knows no such service.
+    /// The service's id, or empty if the node knows no such service.
     pub id: ServiceId,
     pub name: String,
-    /// `ipvs` or `nftables`.
+    /// The load balancer implementation: `ipvs` or `nftables`.
     pub balancer: String,
     pub networks: Vec<NetworkTrace>,
     pub ports: Vec<PortTrace>,
@@ -39,7 +39,7 @@ pub struct NetworkTrace {
     pub problems: Vec<String>,
 }
 
-/// One task behind a name or a published port.
+/// The packet path to one task behind a service name or published port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendTrace {
     pub task: TaskId,
@@ -67,7 +67,7 @@ pub enum Way {
     Nowhere,
 }
 
-/// A port of the routing mesh.
+/// The packet path from a port published on the routing mesh to the service's tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortTrace {
     pub published_port: u16,

@@ -117,7 +117,7 @@ pub struct DesiredNetwork {
 /// A host port that is forwarded to an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DesiredPort {
-    /// `None` is every address of the host, IPv4 and IPv6.
+    /// The host address to publish on. `None` means all of the host's addresses, IPv4 and IPv6.
     pub host_ip: Option<IpAddr>,
     pub host_port: u16,
     pub container_port: u16,
@@ -215,8 +215,9 @@ pub enum IngressBackend {
     Local {
         task: TaskId,
         container: ContainerId,
-        /// Whether the task is stopping. It keeps its open connections, and accepts new ones only from other nodes
-        /// (which may not know yet) when there is no other local backend.
+        /// Whether the task is stopping. It then keeps its open connections but normally gets no new ones. As an
+        /// exception, if this node has no other backend, the task still gets connections forwarded by other nodes,
+        /// which may not know of the stop yet.
         #[serde(default)]
         draining: bool,
         /// The task's target port, if it differs from the service's because the task predates an update.
@@ -276,7 +277,8 @@ pub struct ClusterNetState {
     pub load_balancer_addresses: BTreeMap<NetworkId, IpNet>,
     /// This node's IPv6 load balancer address on each overlay that has IPv6.
     pub load_balancer_addresses_ipv6: BTreeMap<NetworkId, IpNet>,
-    /// Addresses of the other nodes in the routing mesh, whose own connections may be balanced back to them.
+    /// Addresses of the other nodes in the routing mesh. They are listed because a connection that such a node opens
+    /// itself may be load-balanced back to it.
     pub node_addresses: BTreeSet<IpAddr>,
     pub services: Vec<DesiredService>,
     #[serde(deserialize_with = "known_items")]
@@ -307,7 +309,7 @@ pub struct LocalNetState {
 #[serde(default)]
 pub struct NetdStatus {
     pub pid: u32,
-    /// `ipvs` or `nftables`.
+    /// The load balancer implementation: `ipvs` or `nftables`.
     pub balancer: String,
     pub cluster_generation: u64,
     /// Kernel objects found different from the desired state and repaired since start.
@@ -335,7 +337,7 @@ pub struct HostFinding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Probably as intended.
+    /// Informational: the host is probably set up this way on purpose.
     Note,
     #[default]
     Warning,

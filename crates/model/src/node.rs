@@ -91,7 +91,7 @@ pub struct NodeDescription {
     /// Named generic resources, such as GPU ids, by kind. A kind is either counted or named.
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
     pub engine_version: String,
-    /// The node's [`Level::OLDEST_PEER`].
+    /// The oldest feature level that can share a swarm with this node; see [`Level::OLDEST_PEER`].
     #[stored(sparse)]
     pub oldest_peer: Level,
     /// IPv4 and IPv6 addresses of the node's interfaces at which other nodes may reach it.
@@ -205,7 +205,7 @@ pub struct Node {
     /// Named volumes on the node's local disk, as last reported.
     #[stored(sparse)]
     pub volumes: BTreeSet<String>,
-    /// Details of each of `volumes`. A node before level 0.4 reports none.
+    /// Details of each volume in `volumes`. Nodes older than version 0.4 report none.
     #[stored(sparse)]
     pub copies: BTreeMap<String, VolumeCopy>,
     /// Approximate free space on the node's volume file system, if reported.

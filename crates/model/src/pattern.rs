@@ -1,5 +1,5 @@
-//! File name patterns as Go matches them: `*` and `?` stay within one name, `[a-z]`,
-//! `\` escapes; in `.dockerignore`, `**` spans directories. Pure.
+//! Glob patterns with Go's syntax: `*` and `?` match within one path component, `[a-z]` is a character class, and `\`
+//! escapes. In `.dockerignore`, `**` also spans directories. Does no IO.
 
 /// A compiled pattern for slash-separated relative paths.
 #[derive(Debug, Clone)]

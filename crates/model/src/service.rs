@@ -28,8 +28,8 @@ pub struct ServiceSpec {
     /// API fields that the client omitted. The fields above hold their effective values.
     #[stored(sparse)]
     pub left_out: BTreeSet<String>,
-    /// Nodes whose builds `--follow-tag` rolls out, by the name given in the label. Each name is resolved to an id only
-    /// once, because a node can change its own host name.
+    /// The nodes whose local image builds `--follow-tag` deploys, keyed by the node name given in the service's label.
+    /// Each name is resolved to an id only once, because a node can change its own host name.
     #[stored(sparse)]
     pub followed_nodes: BTreeMap<String, NodeId>,
     pub unknown: Unknown,
@@ -225,20 +225,22 @@ pub struct Service {
     /// Set for scheduled jobs.
     #[stored(sparse)]
     pub schedule: Option<Schedule>,
-    /// Volume affinity: the node that has each slot's volumes, by slot number. Managers before level 0.4 use it for
-    /// placement.
+    /// The node that has each slot's volumes, by slot number. Managers older than version 0.4 use this to schedule
+    /// tasks next to their volumes.
     #[stored(sparse)]
     pub homes: BTreeMap<String, NodeId>,
     /// Whether updates stop a task that writes to a volume before starting its replacement, unless a label overrides
-    /// this. False for services from before level 0.4, which keep their update order.
+    /// this. False for services from before version 0.4, which keep their update order.
     #[stored(sparse)]
     pub has_single_writer: bool,
     #[stored(sparse)]
     pub backup: Option<BackupStatus>,
-    /// The last image rolled out because its tag moved. An image that failed is not retried.
+    /// The last image that was rolled out automatically because its tag moved. It is recorded so that an image whose
+    /// rollout failed is not tried again.
     #[stored(sparse)]
     pub followed: String,
-    /// When the running build was tagged, if that is later than its pin says. Older builds are not rolled out.
+    /// When the image build that the service runs was last tagged, if that is later than the time in its image pin.
+    /// Builds tagged earlier are not rolled out automatically.
     #[stored(sparse)]
     pub followed_build_at: Timestamp,
     /// Current failures of the leader's maintenance jobs, by topic, such as `backup` or `certificate of HOST`.

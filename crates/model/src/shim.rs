@@ -203,7 +203,7 @@ pub fn supports_lowerdir_append(release: &str) -> bool {
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (6, 5)
 }
 
-/// The shim's messages during a start.
+/// A message that the shim sends to the engine while starting a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum StartReport {
@@ -212,7 +212,7 @@ pub enum StartReport {
     Failed(ExitRecord),
 }
 
-/// The engine's message during a start.
+/// A message that the engine sends to the shim while starting a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum StartCommand {

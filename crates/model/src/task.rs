@@ -120,7 +120,7 @@ pub struct TaskAttachment {
     pub unknown: Unknown,
 }
 
-/// A part of a node's generic resources.
+/// The share of a node's generic resource, such as GPUs, that is assigned to a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "snake_case")]
 pub enum AssignedResource {
@@ -158,8 +158,9 @@ pub struct Task {
     /// A task of the same slot that keeps running until this one is running, and is then stopped. Used to move a slot
     /// between nodes without downtime.
     pub beside: Option<TaskId>,
-    /// The volume copies that the scheduler chose, by name, each identified by its time of creation. An unset time
-    /// stands for a volume that is new, or on a node that reports no times.
+    /// The creation time of each volume that the scheduler chose for the task, by volume name. It lets the node tell
+    /// that volume from another of the same name. The time is unset for a new volume, or if the node reports no
+    /// creation times.
     #[stored(sparse)]
     pub volumes: BTreeMap<String, Timestamp>,
     /// Whether this task may start while a stopping task still writes to one of its volumes.

@@ -27,10 +27,10 @@ pub struct VolumeInfo {
     /// data.
     #[stored(sparse)]
     pub used_by: String,
-    /// See [`VolumeCopy::restored_at`].
+    /// When a restore last replaced the volume's content; see [`VolumeCopy::restored_at`].
     #[stored(sparse)]
     pub restored_at: Timestamp,
-    /// See [`VolumeCopy::stale_since`].
+    /// When the swarm switched services to another copy of this volume; see [`VolumeCopy::stale_since`].
     #[stored(sparse)]
     pub stale_since: Timestamp,
     pub unknown: Unknown,
@@ -54,8 +54,8 @@ pub struct VolumeCopy {
     pub has_content: bool,
     /// When a restore last replaced the content. Earlier backups hold different data.
     pub restored_at: Timestamp,
-    /// When the swarm chose another copy in its place. The node stores this mark with the volume, so that it also
-    /// holds in a swarm that is restored from an older backup.
+    /// When the swarm switched services from this copy of the volume to another. The node stores this time with the
+    /// volume, so that the copy is known to be outdated even after the swarm is restored from an older backup.
     pub stale_since: Timestamp,
     pub unknown: Unknown,
 }
@@ -69,19 +69,21 @@ pub struct Volume {
     pub meta: Meta,
     pub name: String,
     pub state: VolumeState,
-    /// The node that has the current copy. It may have left the swarm.
+    /// The node that has the copy of the volume that services use. That node may have left the swarm.
     pub node: NodeId,
     /// Host name of `node`, kept for when that node is gone.
     pub hostname: String,
-    /// [`VolumeCopy::created`] of the current copy; unset until its node has reported that.
+    /// The creation time ([`VolumeCopy::created`]) that identifies the copy that services use. Unset until its node has
+    /// reported it.
     pub copy: Timestamp,
-    /// When the current copy was chosen.
+    /// When the swarm chose the copy of the volume that services now use.
     pub chosen_at: Timestamp,
-    /// [`VolumeCopy::created`] of the copies that were current before, oldest first.
+    /// The creation times ([`VolumeCopy::created`]) that identify the copies that services used before, oldest first.
     pub superseded: Vec<Timestamp>,
     /// Slots that use or have used the volume, by service name. Global services have slot 0.
     pub users: BTreeMap<String, BTreeSet<u64>>,
-    /// Whether a service with volume affinity has used this volume. Tasks only wait for such volumes.
+    /// Whether the volume has been used by a service whose tasks must run on the node of their volumes. Only then do
+    /// tasks wait for the volume while it is unavailable.
     pub is_binding: bool,
     /// Name of the slot that last used the volume, such as `db.1`.
     pub last_user: String,
@@ -105,7 +107,7 @@ pub enum VolumeState {
     Created,
 }
 
-/// A move to another node of volumes that tasks use together.
+/// The transfer of a group of volumes, which tasks use together, to another node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct VolumeMove {
     pub id: String,

@@ -11,7 +11,7 @@ pub struct SlotMounts<'a> {
     pub spec: &'a TaskSpec,
     pub service_id: &'a str,
     pub service_name: &'a str,
-    /// See [`Task::public_slot`].
+    /// The slot number shown to clients; see [`Task::public_slot`].
     pub public_slot: u64,
 }
 
@@ -35,8 +35,8 @@ impl<'a> SlotMounts<'a> {
         }
     }
 
-    /// Lists all named volumes. Templates for the slot and the service are expanded; others stay in the name,
-    /// because they give each task or node a volume of its own.
+    /// Lists the names of all named volumes. Templates that refer to the slot or the service are expanded. Other
+    /// templates stay unexpanded, because they give each task or node a volume of its own.
     pub fn names(self) -> BTreeSet<String> {
         self.volume_names_where(|_| true)
     }

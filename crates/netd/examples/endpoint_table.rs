@@ -35,7 +35,7 @@ const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 255, 1);
 /// First address of tasks and of services on the overlay, 10.0.0.0/15.
 const TASKS: u32 = 0x0a00_0100;
 const SERVICES: u32 = 0x0a01_0100;
-/// Upper bound on the numbers of tasks that never moved.
+/// Tasks are initially numbered below this value; a task that has moved gets a number above it.
 const FREE: u32 = 0x8000;
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const START_DEADLINE: Duration = Duration::from_secs(10);
@@ -136,7 +136,7 @@ async fn change(client: &mut NetdClient<Channel>, state: &mut ClusterNetState, t
     (times[times.len() / 2], bytes)
 }
 
-/// One overlay with all services on it; every task is on another node.
+/// Builds a network state with one overlay and `services` services on it, whose tasks all run on other nodes.
 fn table(services: u32) -> ClusterNetState {
     let network = NetworkId("overlaynetworkidoflength25".into());
     let tasks = services * TASKS_PER_SERVICE;

@@ -1,21 +1,23 @@
-//! Containers whose networks are all internal, apart from the gateway bridge. Pure.
+//! Isolates containers whose networks are all internal, apart from the gateway bridge. Does no IO.
 //!
-//! Such a container keeps its endpoint on the gateway bridge, because the routing mesh and the HTTPS proxy reach
-//! tasks through it. The endpoint is *confined*: it may reply, but cannot open a connection to the host or beyond.
+//! Such a container keeps its endpoint on the gateway bridge, because the routing mesh and the HTTPS proxy reach tasks
+//! through it. The endpoint is *confined*: it may reply, but cannot open a connection to the host or beyond.
 
 use crate::desired::DesiredState;
 use skep_model::id::{ContainerId, EndpointId};
 use skep_model::netstate::{DesiredEndpoint, GATEWAY_NETWORK, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A confined endpoint and its bridge.
+/// A gateway bridge endpoint that may reply but not open connections, because its container's other networks are all
+/// internal.
 #[derive(Debug, Clone, Copy)]
 pub struct ConfinedEndpoint<'a> {
     pub endpoint: &'a DesiredEndpoint,
     pub bridge: &'a str,
 }
 
-/// Returns all confined endpoints.
+/// Returns the gateway bridge endpoints of containers whose other networks are all internal. They may reply, but not
+/// open connections.
 pub fn confined_endpoints(desired: &DesiredState) -> Vec<ConfinedEndpoint<'_>> {
     let gateway = desired.local.networks.iter().find_map(|network| match &network.kind {
         NetworkKind::Bridge { bridge, .. } if network.name == GATEWAY_NETWORK => Some((&network.id, bridge.as_str())),
@@ -34,8 +36,8 @@ pub fn confined_endpoints(desired: &DesiredState) -> Vec<ConfinedEndpoint<'_>> {
     confined.map(|endpoint| ConfinedEndpoint { endpoint, bridge }).collect()
 }
 
-/// Returns the confined endpoints that get no default route. The others belong to services with a port in the routing
-/// mesh, and need the route to reply to its clients.
+/// Returns the gateway bridge endpoints that get no default route, because their container's other networks are all
+/// internal. Tasks of services with a routing mesh port are exempt, since they need the route to reply to clients.
 pub fn without_default_route(desired: &DesiredState) -> BTreeSet<EndpointId> {
     let is_published = |endpoint: &DesiredEndpoint| {
         desired.cluster.ingress.iter().any(|port| Some(&port.service) == endpoint.service.as_ref())

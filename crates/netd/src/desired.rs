@@ -27,12 +27,12 @@ const ENDPOINTS_MAX: usize = 10_000;
 #[serde(default)]
 pub struct DesiredState {
     pub local: LocalNetState,
-    /// The cluster section, which is stored in a separate file.
+    /// The swarm's network state, as sent by the agent. It is stored in a separate file.
     #[serde(skip_serializing)]
     pub cluster: ClusterNetState,
     /// Whether the managers have been unreachable for a while, so that the cluster section may be outdated.
     pub managers_are_silent: bool,
-    /// Encryption keys of the cluster section, never written to disk. A restarted netd leaves the kernel's keys
+    /// The keys of encrypted overlays. They are never written to disk, so a restarted netd leaves the kernel's keys
     /// untouched until the daemon sends them again.
     #[serde(skip)]
     pub keys: Option<PeerKeys>,
@@ -44,10 +44,10 @@ pub struct DesiredState {
     pub resolver_ports: BTreeMap<PathBuf, u16>,
     /// The inode of the namespace that each path referred to when it was connected.
     pub namespaces: BTreeMap<PathBuf, u64>,
-    /// Host sysctls that netd changed, each with all values that changed as a result.
+    /// The host sysctls that netd has set, each with all sysctl values that the kernel changed as a result.
     pub changed_sysctls: BTreeMap<String, Changes>,
-    /// Internal networks that had endpoints when the cluster section last changed. The swarm may withdraw a network
-    /// before its tasks have stopped, and they must stay confined.
+    /// Internal networks that had endpoints when the swarm's network state last changed. They are remembered because
+    /// the swarm may withdraw a network before its tasks have stopped, and those tasks must not gain external access.
     pub internal_networks: BTreeSet<NetworkId>,
 }
 
@@ -186,7 +186,7 @@ impl DesiredState {
         self.namespaces.retain(|path, _| in_use(path));
     }
 
-    /// Replaces the cluster section.
+    /// Replaces the swarm's network state, which comes from the agent.
     ///
     /// # Errors
     /// The generation is older than the current one, or a network is malformed.
@@ -205,7 +205,7 @@ impl DesiredState {
         Ok(())
     }
 
-    /// Applies a delta to the cluster section.
+    /// Applies a delta to the swarm's network state.
     ///
     /// # Errors
     /// The delta is for another generation, or a network is malformed.
@@ -234,7 +234,7 @@ impl DesiredState {
         Ok(())
     }
 
-    /// Clears the cluster section.
+    /// Removes all of the swarm's network state.
     pub fn clear_cluster(&mut self) {
         self.record_internal_networks();
         self.cluster = ClusterNetState::default();
@@ -243,7 +243,7 @@ impl DesiredState {
         self.tunnels.clear();
     }
 
-    /// Replaces the local section.
+    /// Replaces the local networks and endpoints, which come from the engine.
     ///
     /// # Errors
     /// A network or endpoint is malformed.

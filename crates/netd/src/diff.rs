@@ -190,8 +190,8 @@ pub fn change(before: &WantedState, after: &WantedState) -> Vec<Op> {
     difference(after, &ObservedState { namespaces: namespaces.collect(), unreadable: Vec::new() })
 }
 
-/// Returns the operations that connect containers: veth ports for missing interfaces, and everything inside the
-/// containers. The namespaces on the ports' side need not have been observed.
+/// Returns the operations that connect containers: creating a veth pair for each missing interface, and configuring the
+/// containers' namespaces. Only those namespaces need to be in `seen`, not the ones that hold the bridges.
 pub fn container_connect_ops(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     let mut ops = Vec::new();
     for (netns, want) in &wanted.namespaces {
@@ -344,7 +344,7 @@ fn diff_ipsec(want: &WantedNamespace, have: &ObservedNamespace, ops: &mut Vec<Op
     }
 }
 
-/// Returns the ops for IPVS alone.
+/// Returns the operations that bring a namespace's IPVS table to the desired state, and no others.
 pub fn ipvs_ops(netns: &NamespaceId, want: &WantedNamespace, have: &ObservedNamespace) -> Vec<Op> {
     let mut ops = Vec::new();
     diff_ipvs(netns, want, have, &mut ops, |_| true);
@@ -370,8 +370,8 @@ fn diff_ipvs(
     }
 }
 
-/// Adds the operations for static forwarding entries. All static entries on a tunnel are netd's, and a new link has
-/// none.
+/// Adds the operations that reconcile static forwarding entries. Assumes that netd owns all static entries on a tunnel,
+/// and that a link about to be created has none.
 fn diff_forwarding(
     netns: &NamespaceId,
     want: &WantedNamespace,

@@ -38,7 +38,7 @@ pub struct SecurityAssociation {
     pub spi: u32,
 }
 
-/// An XFRM policy for marked packets.
+/// An XFRM policy for packets with the firewall mark that requires encryption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Policy {
     /// Encrypts tunnel packets to a peer with this association.
@@ -48,7 +48,7 @@ pub enum Policy {
 }
 
 impl Policy {
-    /// Returns the selector, for which there can be only one policy.
+    /// Returns the policy's XFRM selector. The kernel holds only one policy per selector.
     fn selector(&self) -> (Option<(IpAddr, IpAddr, u16)>, bool) {
         match self {
             Self::Encrypt { by, port } => (Some((by.source, by.destination, *port)), false),

@@ -3,7 +3,7 @@
 use crate::ports::HostPort;
 use std::collections::BTreeMap;
 
-/// Failures by their source.
+/// The current reconciliation failures, grouped by their source.
 #[derive(Debug, Default)]
 pub(crate) struct ReconcileFailures {
     /// Failed operations, each with its error.

@@ -1,6 +1,8 @@
-//! Integration with the host's own packet filters. A packet that one of them drops cannot be accepted by skep's table,
-//! so accept rules must be added to that filter's table. They are few, in separate chains that the host's chains jump
-//! to, and everything else stays untouched. skep's own table still decides whether a packet may pass.
+//! Integration with the host's own packet filters.
+//!
+//! skep's nftables table cannot accept a packet that another table drops, so skep adds a few accept rules to that other
+//! table. They are in separate chains that the host's chains jump to, and nothing else is changed. skep's own table
+//! still decides whether a packet may pass.
 
 mod iptables_matches;
 pub mod packet;
@@ -29,7 +31,7 @@ const GATES: [HookChains; 2] = [
 /// The kernel's maximum jump depth.
 const JUMPS_MAX: usize = 16;
 
-/// Our chains for one hook.
+/// The chains that skep adds to a host's table for one netfilter hook.
 struct HookChains {
     hook: u32,
     /// Name of the chain that sends skep's packets to [`USER_RULES`].
@@ -93,7 +95,7 @@ pub struct ObservedChain {
 
 pub type ObservedTable = BTreeMap<String, ObservedChain>;
 
-/// One step of a transaction in one table.
+/// One change in an nftables transaction on one of the host's own tables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     AddChain(String),
@@ -125,7 +127,8 @@ fn is_skep_chain(chain: &str) -> bool {
     GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
 }
 
-/// Returns the changes that let skep's packets through a table. With `None`, removes all of skep's rules from it.
+/// Returns the changes that let the traffic `passage` through one of the host's tables. If `passage` is `None`, the
+/// changes remove all of skep's rules from the table.
 pub fn difference(passage: Option<&RequiredTraffic>, table: &ObservedTable) -> Vec<Change> {
     let mut wanted: BTreeMap<&str, Vec<Rule>> = BTreeMap::new();
     let mut jumps = Vec::new();
@@ -240,9 +243,9 @@ fn replace_jumps(name: &str, chain: &ObservedChain, wanted: &[Jump]) -> Vec<Chan
 struct FilterTable<'a>(&'a ObservedTable);
 
 impl FilterTable<'_> {
-    /// Returns the position in a chain at which skep's packets must be accepted, because everything after it is
-    /// rejected. `None` if the chain does not reject them. The operator's specific rules stay before that position, and
-    /// logging of rejected packets after it.
+    /// Returns the position in a host's chain at which skep must insert its accept rule, because the rest of the chain
+    /// rejects all packets. Returns `None` if the chain does not reject them. The position is after the operator's
+    /// specific rules, and before rules that log rejected packets.
     fn refusal(&self, rules: &[&Rule], drops: bool) -> Option<usize> {
         let refuses = |rule: &&Rule| {
             let (scope, act) = rule_classifier::classify_rule(rule);
@@ -275,7 +278,7 @@ impl FilterTable<'_> {
         false
     }
 
-    /// Whether a rule gives a verdict on specific packets, other than rejecting a whole protocol.
+    /// Whether a rule accepts or rejects only specific packets. Rejecting a whole protocol does not count as specific.
     fn has_specific_verdict(&self, rule: &Rule, depth: usize) -> bool {
         match rule_classifier::classify_rule(rule) {
             (_, FilterVerdict::Nothing) | (MatchScope::Protocol, FilterVerdict::Refuse) => false,

@@ -20,7 +20,8 @@ pub struct IngressPort {
     pub by_source: bool,
     /// Whether another program on this host serves the port. skep then handles only traffic from other nodes.
     pub is_foreign: bool,
-    /// Targets for external clients: local tasks, and other nodes once per task. Empty if `is_foreign`.
+    /// The targets for connections from external clients: each local task, and each other node once for every task that
+    /// it runs. Empty if `is_foreign`.
     pub everywhere: Vec<Target>,
     /// Targets for traffic relayed by other nodes, which must not be relayed again.
     pub here: Vec<Target>,

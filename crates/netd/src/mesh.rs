@@ -1,4 +1,5 @@
-//! This node's view of the routing mesh: its peers, their hop addresses and their marks.
+//! This node's view of the routing mesh: the other nodes, their addresses on the mesh tunnel ("hop addresses"), and the
+//! packet marks that route replies back to them.
 
 use crate::desired::DesiredState;
 use crate::nft::expression::Family;
@@ -7,11 +8,13 @@ use skep_model::netstate::{DesiredNetwork, NetworkKind};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Hop addresses come from the benchmarking range (RFC 2544), which no network uses.
+/// Base of the nodes' IPv4 addresses on the routing mesh tunnel. It is the benchmarking range (RFC 2544), so that it
+/// overlaps no real network.
 const HOPS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 const HOPS_PREFIX: u8 = 16;
 
-/// IPv6 hop addresses come from a unique local range (RFC 4193) that spells `skep-mesh`.
+/// Base of the nodes' IPv6 addresses on the routing mesh tunnel: a unique local range (RFC 4193) that spells
+/// `skep-mesh`.
 const HOPS_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x6b65, 0x702d, 0x6d65, 0x7368, 0, 0, 0);
 const HOPS_PREFIX_IPV6: u8 = 112;
 
@@ -27,7 +30,7 @@ pub const MARK_PREFIX_MASK: u32 = 0xf000_0000;
 pub struct Peer {
     pub number: u16,
     pub mac: [u8; 6],
-    /// The address of its tunnel endpoint.
+    /// The address of the peer's VXLAN tunnel endpoint.
     pub node: IpAddr,
 }
 
@@ -70,12 +73,13 @@ impl<'a> Mesh<'a> {
         Some(Self { network, vni, port, own, number: node_number(network, own)?, peers, node_addresses })
     }
 
-    /// The hop addresses of all other nodes.
+    /// Returns the addresses that all other nodes have on the routing mesh tunnel.
     pub fn hops(&self) -> Vec<IpAddr> {
         self.peers.iter().flat_map(|peer| FAMILIES.map(|family| hop(family, peer.number))).collect()
     }
 
-    /// Returns the hop address of the peer with this ingress network address, or `None` if the peer is unknown.
+    /// Returns the address on the routing mesh tunnel of the peer whose ingress network address is `node_address`, or
+    /// `None` if the peer is unknown.
     pub fn hop_of(&self, node_address: IpAddr, family: Family) -> Option<IpAddr> {
         let number = node_number(self.network, node_address)?;
         self.peers.iter().any(|peer| peer.number == number).then(|| hop(family, number))
@@ -107,7 +111,7 @@ pub(crate) fn is_hop_address(address: IpAddr) -> bool {
     own_hop_addresses(0, &FAMILIES).any(|hops| hops.contains(&address))
 }
 
-/// Returns this node's hop addresses, which are assigned to the tunnel interface.
+/// Returns the addresses to assign to this node's routing mesh tunnel interface, given the node's `number`.
 pub(crate) fn own_hop_addresses(number: u16, families: &[Family]) -> impl Iterator<Item = IpNet> {
     let net = move |family: &Family| match hop(*family, number) {
         IpAddr::V4(hop) => Ipv4Net::new(hop, HOPS_PREFIX).ok().map(IpNet::V4),

@@ -204,7 +204,7 @@ pub struct WantedNamespace {
     /// Optional sysctls that are set only when their link is created. The container may change them afterwards.
     pub initial_sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
-    /// The table that filters the bridge's frames.
+    /// The nftables table that filters bridged frames.
     pub guard: Option<Table>,
     /// The IPVS services, where IPVS is used.
     pub balanced: Option<Services>,

@@ -36,8 +36,9 @@ pub enum PortOwner {
     Endpoint(EndpointId),
     /// An endpoint's port whose traffic netd proxies in user space to the given target.
     Relay(EndpointId, SocketAddr),
-    /// A best-effort proxied port for an address family that the container lacks and that was not requested explicitly.
-    /// It lets programs that try `::1` first for `localhost` reach the container, and is skipped if the port is in use.
+    /// A port that netd proxies from an address family that the container lacks, although the user did not ask for that
+    /// family. This lets programs that try `::1` first for `localhost` reach the container. It is skipped if the port
+    /// is in use.
     BestEffortRelay(EndpointId, SocketAddr),
     Ingress(ServiceId),
 }

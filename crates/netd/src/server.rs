@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 /// Capacity of the worker's request queue. Callers wait while it is full.
 const QUEUE_LENGTH: usize = 64;
 
-/// See [`crate::serve`].
+/// Runs netd's worker and gRPC server until SIGTERM or SIGINT; see [`crate::serve`].
 pub(crate) async fn serve(config: NetdConfig) -> Result<()> {
     raise_descriptor_limit();
     kernel::sysctl::raise_neighbour_limits();

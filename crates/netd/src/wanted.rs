@@ -291,7 +291,8 @@ pub fn wanted_for_containers(
     wanted
 }
 
-/// Removes the default route of confined containers, so that their connections fail immediately instead of timing out.
+/// Removes the default route of containers whose networks are all internal, so that their outgoing connections fail
+/// immediately instead of timing out.
 fn remove_confined_routes(desired: &DesiredState, wanted: &mut WantedState) {
     let ids = confinement::without_default_route(desired);
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| ids.contains(&endpoint.id)) {

@@ -78,13 +78,13 @@ pub struct Worker {
     balancer: Box<dyn Balancer>,
     /// The link that carries the tunnels, as of the last reconciliation.
     underlay: Option<Underlay>,
-    /// See [`HostProperties::source`].
+    /// The local source address of tunnel packets; see [`HostProperties::source`].
     source: Option<IpAddr>,
     /// VXLAN links on the host that skep did not create, as of the last reconciliation.
     foreign_tunnels: BTreeMap<String, TunnelId>,
-    /// See [`HostProperties::prepares_downgrade`].
+    /// Whether a downgrade to a version before 0.4 is being prepared.
     prepares_downgrade: bool,
-    /// Endpoints that [`confinement::without_default_route`] returned last.
+    /// The endpoints that currently get no default route, as last returned by [`confinement::without_default_route`].
     routeless: BTreeSet<EndpointId>,
     /// Host configuration conflicts found by the last verification.
     host_findings: Vec<HostFinding>,
@@ -191,8 +191,8 @@ impl Worker {
         self.check_deadline = self.check_deadline.or_else(|| Some(Instant::now() + CHECK_PAUSE_MAX));
     }
 
-    /// Postpones a pending check until a burst of commands ends, up to a deadline. Most kernel changes during a burst
-    /// are netd's own.
+    /// Postpones a pending check for external changes until a burst of commands ends, up to a deadline, because most
+    /// kernel events during a burst are caused by netd itself.
     fn postpone_check(&mut self) {
         if let (Some(check), Some(deadline)) = (self.next_check, self.check_deadline) {
             self.next_check = Some(check.max(Instant::now() + BURST_END_DELAY).min(deadline.max(check)));
@@ -348,7 +348,8 @@ impl Worker {
         new_failures
     }
 
-    /// Returns whether a confined endpoint that had no default route needs one now.
+    /// Recomputes which endpoints get no default route because their container's networks are all internal. Returns
+    /// whether one that had no default route needs one now.
     fn update_confined_routes(&mut self) -> bool {
         let now = self.read(confinement::without_default_route);
         let before = std::mem::replace(&mut self.routeless, now);

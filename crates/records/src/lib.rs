@@ -29,8 +29,9 @@ const WRITES_MAX: usize = 1024;
 /// The layout and tuning of a database.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The table names. If the last table holds only a few short records, it never rolls back to an older state: a
-    /// database that lost them is reported as damaged. Pages of the other tables may roll back.
+    /// The table names. Only the last table is protected against silently reverting to an older state, provided that it
+    /// holds just a few short records: a database that lost them is reported as damaged. Pages of the other tables may
+    /// revert unnoticed.
     pub tables: &'static [&'static str],
     /// Size of the in-memory page cache.
     pub cache_bytes: u64,

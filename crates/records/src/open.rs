@@ -90,8 +90,8 @@ fn open_tables(path: &Path, settings: &Settings) -> sled::Result<(sled::Db, Vec<
     Ok((sled, tables))
 }
 
-/// Creates the directory, accessible only to root, and removes unfinished sled snapshots. sled would treat the newest
-/// one as complete, and the log it summarizes is still there.
+/// Creates the database directory, accessible only to root, and removes unfinished sled snapshots. sled would otherwise
+/// treat the newest as complete. Removing them is safe, because the log that they summarize is still there.
 fn prepare_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
     std::fs::set_permissions(path, Permissions::from_mode(DIRECTORY_MODE))?;

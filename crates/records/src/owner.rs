@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct DatabaseOwner {
     path: PathBuf,
     settings: Settings,
-    /// `None` after an error.
+    /// The open database, or `None` after an error.
     database: Option<Database>,
 }
 

@@ -17,7 +17,7 @@ const KEYS_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub struct LogLimiter(Mutex<LogState>);
 
-/// A separate [`LogLimiter`] log rate limiter for each key.
+/// A separate [`LogLimiter`] for each key.
 #[derive(Debug)]
 pub struct KeyedLogLimiter<K>(Mutex<BTreeMap<K, LogState>>);
 
@@ -60,7 +60,7 @@ impl<K> Default for KeyedLogLimiter<K> {
 }
 
 impl<K: Ord + Clone> KeyedLogLimiter<K> {
-    /// See [`LogLimiter::failed`].
+    /// Records a failure for the key `thing`, and returns `Some` if it should be logged; see [`LogLimiter::failed`].
     pub fn failed(&self, thing: &K, reason: impl ToString, now: Instant) -> Option<u64> {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !things.contains_key(thing) && things.len() >= KEYS_MAX {
@@ -71,7 +71,8 @@ impl<K: Ord + Clone> KeyedLogLimiter<K> {
         things.entry(thing.clone()).or_default().failed(reason.to_string(), now)
     }
 
-    /// See [`LogLimiter::worked`].
+    /// Records a success for the key `thing`, and returns whether the recovery should be logged; see
+    /// [`LogLimiter::worked`].
     pub fn worked(&self, thing: &K) -> bool {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         things.get_mut(thing).is_some_and(LogState::worked)

@@ -18,7 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-/// Timeout for a direct connection and its handshake. A firewall that drops packets delays each transfer by this much.
+/// Timeout for a direct connection and its handshake. Behind a firewall that drops packets, each transfer therefore
+/// waits this long before it uses the tunnel.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// Timeout for sending the token through the tunnel and receiving the response.
 const OFFER_MAX: Duration = Duration::from_secs(15);

@@ -137,7 +137,8 @@ impl ImageSharing {
         Ok((decode(&first.data)?, FetchCall { incoming, outgoing }))
     }
 
-    /// Receives the image `name`, or only layers of it if `pulled` is given.
+    /// Receives the image `name` from another node. If `pulled` describes an image that is being pulled from a
+    /// registry, receives only layers for that image.
     pub(super) async fn receive(
         &self,
         source: &ImageSource,

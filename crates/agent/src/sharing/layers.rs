@@ -12,7 +12,8 @@ use tokio::sync::Mutex;
 pub(crate) struct SwarmLayers<'a> {
     sharing: &'a ImageSharing,
     image_request: ImageRequest,
-    /// This node's turn to download the remaining layers. Other nodes that need them wait while it is held.
+    /// The open RPC in which the leader chose this node to download the remaining layers. Other nodes that need those
+    /// layers wait until it is dropped.
     turn: Mutex<Option<FetchCall>>,
 }
 

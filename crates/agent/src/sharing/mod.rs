@@ -1,5 +1,5 @@
-//! Shares this node's images with the swarm: reports them and the volumes to the leader, asks it before a prune,
-//! sends images to other nodes and fetches theirs.
+//! Image sharing between nodes. Reports this node's images and volumes to the leader, consults the leader before
+//! pruning images, sends images to other nodes and fetches images from them.
 
 mod direct;
 mod fetch;
@@ -37,11 +37,12 @@ pub(crate) use volumes::check_volume_copies;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the response to a user's volume change waits for the change to be reported to the leader.
 const CHANGE_REPORT_MAX: Duration = Duration::from_secs(3);
-/// Interval for polling the inventory, since not every change emits an event.
+/// Interval for polling this node's images and volumes, since not every change emits an event.
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// Pause after a report that failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// Maximum number of images in a report, named ones first. A message is limited to 4 MiB.
+/// Maximum number of images in a report to the leader, because a message is limited to 4 MiB. Named images take
+/// priority.
 const IMAGES_MAX: usize = 5_000;
 const LAYERS_MAX: usize = 50_000;
 
@@ -62,7 +63,8 @@ pub(crate) struct ImageSharing {
 }
 
 impl ImageSharing {
-    /// Starts image sharing, and registers as the engine's image guard for as long as the result lives.
+    /// Starts image sharing. Until the result is dropped, it is also the engine's image guard, which the engine
+    /// consults before pruning images.
     pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
         let direct_listener = DirectListener::new(identity.clone(), address);
         let sharing = Arc::new(Self {
@@ -124,7 +126,7 @@ impl ImageSharing {
         }
     }
 
-    /// Reports the inventory immediately. On failure, the reporting loop retries.
+    /// Reports this node's images and volumes to the leader immediately. On failure, the reporting loop retries.
     pub(crate) async fn report_now(&self) {
         if let Err(error) = self.report().await {
             tracing::debug!(%error, "cannot report the inventory now");

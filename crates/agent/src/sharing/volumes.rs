@@ -16,7 +16,7 @@ const MEASURE_COST_SHARE: u32 = 200;
 /// A new size is reported only if it differs from the last by 1/N, since each report is a write to the swarm's store.
 const CHANGE_SHARE: u64 = 10;
 
-/// The most recent reportable volume sizes and free space.
+/// The volume sizes and free disk space to report to the leader, as last measured.
 #[derive(Default)]
 struct VolumeDiskUsage {
     /// Volume sizes by name and creation time.
@@ -115,8 +115,8 @@ fn ignore_small_change(before: Option<u64>, measured: u64) -> u64 {
     before.filter(|before| before.abs_diff(measured) <= before / CHANGE_SHARE).unwrap_or(measured)
 }
 
-/// Refuses a task whose volume is not the copy that the leader chose. The leader goes by this node's last report, and
-/// the volume may have been removed or replaced since.
+/// Rejects a task if a local volume is not the one that the leader chose for the task. This can happen because the
+/// leader relies on this node's last report, and the volume may have been removed or recreated since.
 pub(crate) fn check_volume_copies(task: &Task, find: impl Fn(&str) -> Option<VolumeInfo>) -> Result<()> {
     for (name, chosen) in &task.volumes {
         let problem = match find(name) {

@@ -39,7 +39,7 @@ pub(super) fn for_file(template: &str, values: &TemplateValues) -> Functions {
     functions
 }
 
-/// The function `secret` or `config`.
+/// Implements the template function `secret` or `config`, which returns a file's content by its target name.
 struct FileLookup {
     kind: &'static str,
     /// The contents by target name; `None` for a content that is not UTF-8.

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 /// Prefix of the DNS name that lists a service's tasks.
 const TASKS_PREFIX: &str = "tasks.";
 
-/// Returns entries that answer `tasks.NAME` while a service of that name has starting tasks. netd would list only the
-/// backends that its balancer uses. An entry without a VIP is only a name, and nodes of every version understand it.
+/// Returns a DNS entry `tasks.NAME` for each service that has starting tasks. Without it, netd would answer with only
+/// the backends that its load balancer uses. The entries are services without a VIP, because nodes of every version
+/// treat those as plain DNS names.
 pub(super) fn task_lists(store: &Store, services: &[DesiredService]) -> Vec<DesiredService> {
     let is_early = |backend: &Backend| {
         backend.weight == 0 && store.task(backend.task.as_str()).is_some_and(|task| is_starting(task))

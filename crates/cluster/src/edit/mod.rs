@@ -32,7 +32,8 @@ pub use volumes::{abandon_volume, advance_move, move_volume, node_volumes, note_
 use crate::store::Store;
 use skep_model::{Error, Result};
 
-/// Builds an `InvalidArgument` error. Swarm's errors include their gRPC code in the text, and scripts match on it.
+/// Builds an `InvalidArgument` error whose text includes the gRPC code, because Docker Swarm's errors do and scripts
+/// match on it.
 fn invalid(text: impl std::fmt::Display) -> Error {
     Error::invalid(format!("rpc error: code = InvalidArgument desc = {text}"))
 }
@@ -54,8 +55,8 @@ fn check_version(present: u64, given: u64) -> Result<()> {
     if present == given { Ok(()) } else { out_of_sequence() }
 }
 
-/// Like [`check_version`], for nodes and services, whose status managers also write. Only user changes since `given`
-/// cause a conflict.
+/// Checks that no user has changed a node or service since version `given`. Unlike [`check_version`], it ignores the
+/// status updates that managers write to these objects.
 fn check_spec_version(store: &Store, id: &str, present: u64, given: u64) -> Result<()> {
     let missed_nothing = given < present && store.is_spec_unchanged_since(id, given);
     if missed_nothing { Ok(()) } else { check_version(present, given) }

@@ -38,8 +38,8 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
 /// removed from Raft.
 ///
 /// # Errors
-/// The node is a Raft member, unless it is down, `force` is set and the others have a quorum; or it is up and `force`
-/// is not set.
+/// Fails if the node is up and `force` is not set. A Raft member can be removed only if it is down, `force` is set and
+/// the other managers have a quorum.
 pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>> {
     let Some(node) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
     let is_lost = |status: &ManagerStatus| force && !status.reachable && node.status.state != NodeState::Ready;

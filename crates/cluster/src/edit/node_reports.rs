@@ -66,8 +66,8 @@ fn change_node(store: &Store, id: &NodeId, change: impl FnOnce(&mut Node)) -> Re
 /// Records the task statuses that a node reports. Reports that are outdated, unchanged or about deleted tasks are
 /// skipped.
 ///
-/// Propose the writes as an independent command, and rebuild dropped writes (a planner wrote in between) from the same
-/// reports.
+/// The caller must propose the writes in a command with `independent` set. If a write is dropped because a planner
+/// changed the task in the meantime, the caller must call this again with the same reports.
 ///
 /// # Errors
 /// A task belongs to another node.

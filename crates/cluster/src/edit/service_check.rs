@@ -1,4 +1,4 @@
-//! Validates a service spec by itself, without the store.
+//! Validates the fields of a service spec. Conflicts with other services are checked elsewhere.
 
 use super::invalid;
 use crate::plan::parse_constraints;
@@ -18,7 +18,8 @@ const MEMORY_BYTES_MIN: i64 = 4 << 20;
 const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
 /// Maximum number of replicas. More is assumed to be a typo, and each replica costs a stored object.
 const REPLICAS_MAX: u64 = 1_000_000;
-/// Clients send signed counts, so any value above this was negative.
+/// Maximum value of a count in a service spec. Clients send counts as signed integers, so any larger value was
+/// negative.
 const COUNT_MAX: u64 = i64::MAX as u64;
 
 /// Validates a service spec.

@@ -70,7 +70,8 @@ pub(super) fn set_schedule(service: &mut Service, now: Timestamp) -> Result<()> 
     Ok(())
 }
 
-/// Checks that the secrets of a service's labels exist, and that its routes and the proxy's ports are free.
+/// Checks that the secrets named in a service's labels exist, and that no other service uses its HTTPS routes or
+/// conflicts with it over the HTTPS proxy's ports.
 pub(super) fn check(store: &Store, service: &Service) -> Result<()> {
     let given = &service.spec.labels;
     if let Some(name) = labels::secret_names(given).find(|name| labels::secret(store, given, name).is_none()) {

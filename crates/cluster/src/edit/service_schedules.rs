@@ -37,8 +37,9 @@ fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
     !labels::cronjob(&spec.labels).0.pattern.is_empty()
 }
 
-/// Whether skep runs the service according to its swarm-cronjob labels. This is decided once, at creation. An older
-/// service is left to swarm-cronjob, which may still be running and whose updates start nothing in a newer service.
+/// Whether skep itself runs the service according to its swarm-cronjob labels. This is decided once, when the service
+/// is created, because the swarm-cronjob tool may still be running. That tool keeps running the services that skep did
+/// not take over, and its updates start no run in those that skep did.
 pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),

@@ -11,7 +11,7 @@ use skep_model::secret::{Secret, SecretSpec};
 use skep_model::service::{PullAuth, Service};
 use std::sync::Arc;
 
-/// Changes a service's status fields through `note`. Does nothing if the service no longer exists.
+/// Changes a service's status fields by calling the closure `note`. Does nothing if the service no longer exists.
 pub fn note_service(store: &Store, id: &ServiceId, note: impl FnOnce(&mut Service)) -> Vec<Write> {
     let Some(present) = store.service(id.as_str()) else { return Vec::new() };
     let mut service = Service::clone(present);

@@ -1,4 +1,5 @@
-//! Volume edits: node reports, the phases of a move between nodes, and a user's choice of the current copy.
+//! Store writes for volumes: recording what nodes report, moving a volume between nodes, and letting a user choose
+//! which node's copy of a volume services use.
 
 use super::{invalid, not_found, precondition_error};
 use crate::command::{Key, Kind, Object, Write};
@@ -39,11 +40,11 @@ fn remove_record(record: &Volume) -> Write {
     Write::Remove { key: Key::new(Kind::Volume, record.id.as_str()), expected: record.meta.version }
 }
 
-/// Stores a node's report of its volumes. A move is complete once its volumes are gone from the source node.
+/// Stores a node's report of its volumes, and completes any move whose volumes are gone from this node.
 ///
-/// Volume records are updated in the same command where a later one would be too late: a volume that a task has just
-/// created must be known before the task starts, and one that a user has removed must be forgotten before the next
-/// service is created.
+/// Two changes to the swarm's volume records cannot wait for a planner, so they are made in the same command. A volume
+/// that a task has just created must be known before the task starts, and a volume that a user has removed must be
+/// forgotten before the next service is created.
 ///
 /// # Errors
 /// The node is not in the swarm.
@@ -73,8 +74,8 @@ pub fn node_volumes(store: &Store, id: &NodeId, report: &Inventory) -> Result<Ve
     Ok(writes)
 }
 
-/// Whether a service uses the record. Includes services that have not run yet, which have no slot in the record but
-/// would adopt it.
+/// Whether any service uses the volume that `record` describes. Includes services that have not run yet, which the
+/// record does not list but which would use the volume.
 fn is_named_by_a_service(store: &Store, record: &Volume) -> bool {
     let is_only_one = store.volumes_named(&record.name).count() == 1;
     let mut services = store.services().filter(|service| !service.pending_delete && has_volume_affinity(service));
@@ -125,8 +126,9 @@ fn no_volume_copy_error(node: &Node, volume: &str) -> Error {
     Error::not_found(format!("node {} has no volume {volume} on its disk", node.description.hostname))
 }
 
-/// Advances a move from the phase in `seen` to `next`; `None` deletes the move. Entering [`MovePhase::Removing`] makes
-/// the new copies current in the same command.
+/// Advances a volume move to the phase `next`, or deletes the move if `next` is `None`. `seen` is the move as the
+/// caller last read it. Entering [`MovePhase::Removing`] also switches services to the copies on the target node, in
+/// the same command.
 ///
 /// # Errors
 /// The move is gone or in another phase by now.
@@ -159,7 +161,8 @@ pub fn advance_move(
     Ok(writes)
 }
 
-/// Returns the writes that make a move's new copies current, or the reason why the old copies must stay current.
+/// Returns the writes that switch services to the volume copies on a move's target node, or the reason why they must
+/// keep using the old copies.
 fn switch_to_target(
     store: &Store,
     from: &Node,
@@ -276,7 +279,8 @@ pub fn abandon_volume(
     Ok([remove_record(record)].into_iter().chain(replacement.map(put_record)).collect())
 }
 
-/// Resolves a volume name to its record: the one on `from`, the only one of that name, or the only one that is lost.
+/// Finds the swarm's record of the volume with this name. If several records have the name, picks the one on the node
+/// `from`, or else the only one whose data is lost.
 fn find_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) -> Result<Option<&'a Arc<Volume>>> {
     let mut records: Vec<&Arc<Volume>> = store.volumes_named(volume).filter(|record| record.is_binding).collect();
     let hosts: Vec<&str> =

@@ -1,5 +1,5 @@
-//! A planner's working copy: the snapshot plus the writes so far, so that each planner
-//! sees what those before it decided.
+//! The working copy of the store in which a plan is built. It includes the writes so far, so that each planner sees the
+//! decisions of the planners before it.
 
 use super::Plan;
 use crate::command::{Key, Kind, Object, Write};
@@ -17,12 +17,13 @@ use std::sync::Arc;
 
 /// Maximum number of lines in the human-readable plan report.
 const REPORT_LINES_MAX: usize = 200;
-/// Maximum number of ids generated in advance. Further ids are not sorted.
+/// Maximum number of task ids that are generated in advance and sorted. Ids beyond this are generated on demand, in
+/// random order.
 const PREGENERATED_IDS_MAX: u64 = 1 << 20;
 
 pub(crate) struct Draft<'a> {
     base: &'a Store,
-    /// The snapshot with all decisions so far.
+    /// A copy of the store with all of this plan's writes so far applied.
     pub(crate) store: Store,
     pub(crate) now: Timestamp,
     ids: &'a mut dyn IdSource,
@@ -31,9 +32,9 @@ pub(crate) struct Draft<'a> {
     /// Keys of the changed objects, in the order they were first changed.
     touched: Vec<Key>,
     known: BTreeSet<Key>,
-    /// Tasks that are written even if they stay the same.
+    /// Tasks that the plan writes even if unchanged, so that the write's version check detects a concurrent change.
     relied_on: BTreeSet<TaskId>,
-    /// Nodes whose tasks changed, so their balancer addresses may have to.
+    /// Nodes whose tasks changed, and whose load balancer addresses may therefore need allocating or releasing.
     pub(crate) touched_nodes: BTreeSet<String>,
     changes: usize,
     pub(crate) shared: TaskSpecCache,
@@ -142,7 +143,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// As [`Self::change_task`], for callers that touch the task's node themselves.
+    /// Like [`Self::change_task`], but does not mark the task's node as changed. The caller must do that with
+    /// [`Self::touch_node`].
     pub(crate) fn change_task_of_known_node(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
         let Some(task) = self.store.change_task_unchecked(id, change) else { return };
         if task.created_index == 0 {
@@ -153,8 +155,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Makes the plan conditional on this task's version. The task is written unchanged, so that a concurrent write to
-    /// it prevents new tasks for its service.
+    /// Makes the plan depend on the task not having changed. The plan rewrites the task as it is, so a concurrent
+    /// change fails that write's version check, and the store then drops the plan's new tasks for the same service.
     pub(crate) fn require_task_unchanged(&mut self, id: &TaskId) {
         let key = Key::new(Kind::Task, id.as_str());
         if self.known.insert(key.clone()) {
@@ -163,7 +165,7 @@ impl<'a> Draft<'a> {
         self.relied_on.insert(id.clone());
     }
 
-    /// Raises a task's desired state. Never lowers it.
+    /// Advances a task's desired state to `state`, unless it is already at that state or a later one.
     pub(crate) fn raise_desired_state(&mut self, id: &str, state: TaskState) {
         if self.store.task(id).is_some_and(|task| task.desired_state < state) {
             self.change_task(id, |task| task.desired_state = state);

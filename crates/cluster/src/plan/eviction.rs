@@ -182,8 +182,8 @@ impl<'a> RemainingResources<'a> {
     }
 }
 
-/// Evicts a service's tasks that were assigned while a user chose another copy of their volume. Also creates new
-/// replacements for start-first tasks on drained nodes that lost theirs.
+/// Evicts a service's tasks that were assigned to a node just as a user chose another node's copy of their volume. Also
+/// creates a new replacement for each start-first task on a drained node whose previous replacement is gone.
 pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
     if volumes::has_volume_affinity(service) {
         let is_misplaced =

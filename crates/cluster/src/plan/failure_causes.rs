@@ -1,5 +1,5 @@
-//! Explains why a service does not run: how the last attempts of its slots ended, which image nodes cannot get, what
-//! nodes lack.
+//! Explains why a service is not running: how its most recent tasks ended, which image the nodes cannot get, and which
+//! requirements the nodes do not meet.
 
 use super::constraint;
 use super::fit::{FAILURES_WINDOW, explain_unschedulable, name, names};
@@ -19,7 +19,7 @@ const EXIT_CODE: &str = "task: non-zero exit (";
 /// Maximum number of slots described. A service may have thousands, which mostly fail alike.
 const SLOTS_MAX: usize = 10;
 
-/// Returns one line per cause, the most general first.
+/// Explains why a service is not running, in one line per cause, the most general first.
 pub(super) fn failure_causes(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let all = tasks_by_slot(store, service.id.as_str());
     let attempts: Vec<Vec<&Arc<Task>>> =

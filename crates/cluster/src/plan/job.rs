@@ -149,8 +149,8 @@ fn slot_state(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Sl
     }
 }
 
-/// Returns the task that a slot's next task succeeds: one that is still stopping, from any iteration, or else the last
-/// of this iteration.
+/// Returns the task that the slot's next task will replace. That is a task that is still stopping, from any iteration
+/// of the job, or else the last task of the current iteration.
 fn predecessor(service: &Service, slot: &Slot) -> Option<Arc<Task>> {
     let leaving = slot.iter().rev().find(|task| is_leaving(task));
     let present = |task: &&Arc<Task>| {

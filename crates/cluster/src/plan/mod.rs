@@ -1,5 +1,6 @@
-//! The planners, which compute the next writes from one snapshot. Their only hint of what changed is the set of dirty
-//! keys. They are idempotent and reach a fixed point: after their writes are applied, planning again writes nothing.
+//! The planners, which compute the leader's next store writes from a snapshot of the store. They receive no events,
+//! only the keys of the objects that changed. They are idempotent and reach a fixed point: after their writes are
+//! applied, planning again writes nothing.
 
 mod allocate;
 mod constraint;
@@ -56,7 +57,8 @@ const ROUNDS_MAX: usize = 8;
 /// The result of one planning round.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// Writes to propose as independent commands of at most `WRITES_PER_COMMAND_MAX` writes.
+    /// The writes to propose to Raft. They must be split into commands of at most `WRITES_PER_COMMAND_MAX` writes, with
+    /// `independent` set.
     pub writes: Vec<Write>,
     /// When to plan again even if nothing changes (restart delays, update windows). Covers only the objects this call
     /// looked at, so the caller must keep the earliest time of all calls, and then plan with an empty dirty set.

@@ -10,10 +10,11 @@ use skep_model::node::{ENCRYPTION_PLUGIN, Node};
 use skep_model::stored::Unknown;
 use std::time::Duration;
 
-/// Key rotation period. The kernel stops sending after 2^32 packets per key, which in this period is a sustained 6
-/// Gbit/s of full-size packets between two nodes.
+/// Key rotation period. A key must be replaced before it has encrypted 2^32 packets, when the kernel stops sending.
+/// This period allows a sustained 6 Gbit/s of full-size packets between two nodes.
 const PERIOD: Duration = Duration::from_secs(2 * 3600);
-/// Number of keys kept. A node cut off from the managers can still reach its peers for this many periods minus two.
+/// Number of overlay encryption keys kept. A node that is cut off from the managers can thus reach its peers for
+/// `KEYS_MAX - 2` rotation periods.
 const KEYS_MAX: usize = 6;
 
 /// Whether a node reports that its kernel can encrypt overlays.

@@ -62,7 +62,7 @@ fn is_stopped(task: &Task) -> bool {
     task.desired_state > TaskState::Complete && (state < TaskState::Assigned || state.is_terminal())
 }
 
-/// Whether the task is a job's result, which does not count as history yet.
+/// Whether the task records a job's successful completion, and so must not be pruned with the task history yet.
 fn is_job_result(service: Option<&Service>, task: &Task) -> bool {
     task.desired_state != TaskState::Remove && service.is_some_and(|service| is_current_job_result(service, task))
 }
@@ -83,7 +83,7 @@ fn history_limit(draft: &Draft<'_>, service: &Service) -> Option<usize> {
     Some(if updating { limit.max(HISTORY_DURING_UPDATE_MIN) } else { limit })
 }
 
-/// Removes networks that are being removed and that nothing uses any more.
+/// Deletes the networks that are marked for removal and are no longer in use.
 pub(super) fn networks(draft: &mut Draft<'_>) {
     let leaving: Vec<String> = draft.store.networks().filter(|n| n.pending_delete).map(|n| n.id.0.clone()).collect();
     for id in leaving {

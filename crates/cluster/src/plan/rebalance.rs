@@ -15,7 +15,7 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of moves per request. They form one command, with two writes each.
+/// Maximum number of task moves per rebalance request, so that they fit in one command at two writes per move.
 const MOVES_MAX: usize = WRITES_PER_COMMAND_MAX / 2;
 /// Minimum load difference between two nodes that counts as imbalance.
 const DIFFERENCE_MIN: u32 = 2;
@@ -92,7 +92,8 @@ fn start_replacement_on(draft: &mut Draft<'_>, service: &Service, old: &Task, to
     draft.put_task(task);
 }
 
-/// The nodes in each child branch of one spread tree node. Below the last label, each node is its own branch.
+/// Swarm nodes grouped by their value of one spread label, given equal values of the preceding labels. After the last
+/// label, each node forms its own group.
 type SiblingBranches<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
 /// The current distribution of a replicated service's tasks across nodes.
@@ -102,7 +103,7 @@ struct TaskDistribution {
     /// Task count per node, indexed like [`NodeLoads`].
     counts: Vec<u32>,
     suits: Vec<bool>,
-    /// Each node's values of the spread labels.
+    /// For each node, its values of the labels in the service's spread preferences.
     paths: Vec<Vec<String>>,
     /// Movable tasks by node index, newest last.
     movable: BTreeMap<usize, Vec<Arc<Task>>>,

@@ -44,7 +44,8 @@ fn occupied_slot_number(draft: &mut Draft<'_>, service: &Service, key: &SlotKey,
     }
 }
 
-/// Fills the slots that have volumes from before, then the lowest free numbers.
+/// Adds `missing` replicas. Reuses the slots that still have volumes from earlier tasks first, and then the lowest free
+/// slot numbers.
 fn scale_up(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -65,7 +66,8 @@ fn scale_up(
     }
 }
 
-/// Returns the task that a slot's next task succeeds: one that is still stopping, or else the last.
+/// Returns the task that the slot's next task will replace: a task that is still stopping, or else the slot's newest
+/// task.
 fn predecessor(slot: &Slot) -> Option<Arc<Task>> {
     let leaving = slot.iter().rev().find(|task| is_leaving(task));
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);

@@ -1,4 +1,5 @@
-//! Replaces tasks that exited, according to the restart policy, and releases held tasks.
+//! Replaces tasks that exited, according to the restart policy. Replacements are held in the READY state until they may
+//! start.
 
 use super::draft::Draft;
 use super::slots::{
@@ -14,7 +15,8 @@ use std::time::Duration;
 /// How long a new task waits for the one it replaces to stop.
 const OLD_TASK_WAIT: Duration = Duration::from_secs(60);
 
-/// Turns every terminated task into history, and refills its slot if the restart policy allows.
+/// Moves each terminated task of a service to the task history, and creates a new task in its slot if the restart
+/// policy allows.
 pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
     let unhandled = |task: &Task| has_unhandled_exit(task) && !is_current_job_result(service, task);
     if !draft.store.tasks_of_service(service.id.as_str()).any(|task| unhandled(task)) {
@@ -79,7 +81,8 @@ fn restart(draft: &mut Draft<'_>, service: &Arc<Service>, key: &SlotKey, ended: 
     }
 }
 
-/// Releases held tasks once their restart delay has passed and the tasks they replace have stopped.
+/// Lets the tasks that are held in the READY state start, once their restart delay has passed and the tasks they
+/// replace have stopped.
 pub(super) fn release_held_tasks(draft: &mut Draft<'_>, service: &Service) {
     let held = |task: &&Arc<Task>| task.desired_state < TaskState::Running && task.is_wanted();
     if !draft.store.tasks_of_service(service.id.as_str()).any(|task| held(&task)) {
@@ -121,7 +124,7 @@ fn is_only_active_task(draft: &Draft<'_>, slot: &Slot, task: &Task) -> bool {
         })
 }
 
-/// Returns until when a task must be held, or `None` if it may start.
+/// Returns the time until which a task must stay in the READY state, or `None` if it may start.
 fn held_until(draft: &Draft<'_>, slot: &Slot, task: &Task) -> Option<skep_model::Timestamp> {
     let now = draft.now;
     let delay = Some(task.start_not_before).filter(|at| *at > now);

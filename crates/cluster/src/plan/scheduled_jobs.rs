@@ -12,9 +12,10 @@ use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A run that is overdue by more than this counts as missed. A leader change takes less.
+/// A scheduled run that is overdue by more than this counts as missed. The limit is longer than a leader change, so
+/// that a leader change causes no missed runs.
 const LATE_MAX: Duration = Duration::from_secs(60);
-/// A run dated this far in the future was started by a leader with a wrong clock.
+/// If a run's time is further in the future than this, it is assumed to come from a leader with a wrong clock.
 const AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Plans the tasks of the current run, if there is one.

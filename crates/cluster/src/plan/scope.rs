@@ -20,7 +20,8 @@ pub(super) struct PlanScope {
     pub(super) balancers: BTreeSet<String>,
     /// Services that are converged and need no work in this round.
     pub(super) calm: BTreeSet<String>,
-    /// Services that this plan has rolled back or started a run of. They wait for the next plan.
+    /// Services that this plan has rolled back, and jobs for which it has started a run. Their tasks are left to the
+    /// next plan.
     pub(super) postponed: BTreeSet<String>,
 }
 

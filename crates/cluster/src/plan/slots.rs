@@ -11,7 +11,7 @@ use skep_model::task::{Task, TaskState, TaskStatus};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A replica number, or the node of a global service's task.
+/// Identifies a slot of a service: by replica number, or by node for a global service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SlotKey {
     Number(u64),
@@ -82,11 +82,12 @@ pub(crate) fn ended_by_itself(task: &Task) -> bool {
     matches!(task.status.state, TaskState::Complete | TaskState::Failed | TaskState::Rejected)
 }
 
-/// Whether a slot without an active task should be filled.
+/// Whether a slot without an active task should get a new task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RefillDecision {
     Fill,
-    /// The last task failed during its own restart delay. The next attempt is made when that delay is over.
+    /// The last task failed while it was being prepared, before its restart delay was over. The next attempt is made
+    /// when that delay ends.
     Held {
         until: Timestamp,
     },
@@ -97,7 +98,7 @@ pub(crate) enum RefillDecision {
     },
 }
 
-/// Decides from a slot's last task whether the slot should be filled.
+/// Decides from a slot's last task whether the slot should get a new task.
 pub(crate) fn refill_decision(service: &Service, key: &SlotKey, slot: &[Arc<Task>], now: Timestamp) -> RefillDecision {
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);
     last.map_or(RefillDecision::Fill, |last| refill_decision_after(service, key, last, now))
@@ -224,8 +225,8 @@ pub(crate) fn start_replacement(
     draft.put_task(task);
 }
 
-/// Holds a task at READY for the restart delay after a failure. The delay starts no earlier than the end of the failed
-/// task's own delay.
+/// Holds `task` in the READY state for the restart delay, because its predecessor `failed`. If the predecessor's own
+/// restart delay is not over yet, the new delay starts when it ends.
 pub(crate) fn apply_restart_delay(draft: &Draft<'_>, service: &Service, task: &mut Task, failed: &Task) {
     let begin = failed.ended_at.max(failed.meta.created_at).max(failed.start_not_before);
     task.start_not_before = begin.plus(service.spec.task.restart.delay);

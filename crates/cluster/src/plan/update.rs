@@ -25,13 +25,13 @@ struct UpdateProgress<'a> {
     outdated: Vec<(&'a SlotKey, &'a Slot)>,
     /// Number of slots that are being replaced or are still within the update delay.
     busy: usize,
-    /// When the update delay of a busy slot ends first.
+    /// The earliest time at which a slot's update delay ends.
     free_at: Option<Timestamp>,
     /// Number of slots whose new task has started running or has exited.
     done: usize,
-    /// When the most recent slot became done.
+    /// The most recent time at which a slot's new task started running or exited.
     last_done: Timestamp,
-    /// The first failed task of every slot with one.
+    /// For each slot in which a new task failed, the first such task.
     failed: Vec<&'a Task>,
     /// Number of slots whose new task has neither started running nor failed yet.
     unsettled: usize,
@@ -100,7 +100,7 @@ fn finish_replacements(draft: &mut Draft<'_>, service: &Service, slots: &BTreeMa
     }
 }
 
-/// Stops the tasks that are being replaced, in case the original write was lost.
+/// Stops a slot's tasks that are being replaced, in case the earlier write that should have stopped them was dropped.
 fn stop_replaced_tasks(draft: &mut Draft<'_>, slot: &Slot) {
     let replaced = wanted(slot).filter_map(|task| task.replaces.clone());
     // Stop a task once its replacement runs, regardless of their specs.

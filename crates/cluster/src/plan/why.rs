@@ -1,4 +1,5 @@
-//! Explains what a service is waiting for: the planners' reports, its tasks' status, and the slots that are given up.
+//! Implements `service why`, which explains what a service is waiting for. It draws on the planners' reports, the
+//! tasks' statuses, and the slots that are no longer restarted.
 
 use super::failure_causes::failure_causes;
 use super::slots::{RefillDecision, Slot, SlotKey, current_job_iteration, refill_decision, tasks_by_slot, wanted};
@@ -33,7 +34,7 @@ pub struct Why {
     pub service: String,
     /// One line stating how many tasks are running.
     pub summary: String,
-    /// Likely causes: how the last attempts ended, what nodes lack.
+    /// The likely causes, such as how the most recent tasks ended and which requirements the nodes do not meet.
     pub causes: Vec<String>,
     /// The conditions that the planners wait for.
     pub waiting: Vec<String>,
@@ -134,7 +135,8 @@ fn describe_abandoned_slot(service: &Service, key: &SlotKey, slot: &Slot, now: T
     Some(format!("{}: {}{error} and not started again: {cause}", last.slot_name(), last.status.state.as_str()))
 }
 
-/// Explains why a task is not in its desired state; `None` when it is there, or is history.
+/// Explains why a task is not in its desired state. Returns `None` if it is in that state, or is only kept as task
+/// history.
 fn task_reason(store: &Store, service: &Service, task: &Task, now: Timestamp) -> Option<TaskReason> {
     let stopping = task.desired_state > TaskState::Complete;
     let over = task.status.state.is_terminal() || (stopping && task.status.state < TaskState::Assigned);

@@ -11,9 +11,9 @@ pub(super) struct Id {
     /// The first bytes as a zero-padded big-endian number, which decides nearly all comparisons.
     start: u64,
     middle: [u8; MIDDLE_BYTES],
-    /// The rest of an id that is longer than the head.
+    /// The remaining bytes of an id that is too long to store inline.
     tail: Option<Box<[u8]>>,
-    /// Number of bytes in the head, needed because an id may end in zero bytes.
+    /// Number of bytes stored inline. It cannot be inferred from the padding, because an id may end in zero bytes.
     len: u8,
 }
 

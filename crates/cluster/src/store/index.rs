@@ -50,7 +50,7 @@ pub(super) struct Indices {
     pub(super) tasks_of_node: IdSetTable,
     /// Volume record ids by volume name.
     pub(super) volumes_named: IdSetTable,
-    /// Volume record ids by the node that has the current copy.
+    /// Volume record ids by the node that holds the copy of the volume that services use.
     pub(super) volumes_of_node: IdSetTable,
     /// Ids of the nodes that are Raft members.
     pub(super) managers: Arc<BTreeSet<Arc<str>>>,

@@ -32,7 +32,8 @@ use std::sync::Arc;
 use tables::Tables;
 use user_changes::UserChangeVersions;
 
-/// Why a command was rejected. This is stored in snapshots, so new reasons must use `Invariant`.
+/// Why a command was rejected. Add no variants, because this is stored in snapshots that older versions read; use
+/// `Invariant` for new reasons.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("update out of sequence")]
@@ -49,7 +50,8 @@ pub enum Rejection {
 pub struct Applied {
     /// Keys that changed, in order; removed ones included.
     pub changed: Vec<Key>,
-    /// Keys of an independent command's dropped writes, which must be planned again.
+    /// Keys of the writes that were rejected individually, in a command with `independent` set. These objects must be
+    /// planned again.
     pub dropped: Vec<Key>,
     /// Whether the command had already been applied, so that nothing was done.
     pub duplicate: bool,
@@ -155,13 +157,13 @@ impl Store {
         self.apply_write(write, at).is_ok()
     }
 
-    /// Puts without any check, for a planner's working copy.
+    /// Stores an object without checking versions or invariants. Only for a planner's working copy of the store.
     pub(crate) fn put_unchecked(&mut self, object: Object) {
         let old = self.get(&object.key());
         self.replace(old.as_ref(), object);
     }
 
-    /// Removes without any check, for a planner's working copy.
+    /// Removes an object without checking versions or invariants. Only for a planner's working copy of the store.
     pub(crate) fn remove_unchecked(&mut self, key: &Key) {
         if let Some(old) = self.get(key) {
             self.forget(&old);
@@ -176,7 +178,8 @@ impl Store {
         self.tables.insert(new);
     }
 
-    /// Shares a decoded task's spec and labels with its previous version or a sibling task, if they are equal.
+    /// Saves memory by making a deserialized task share its spec and labels with its previous version or another task
+    /// of its service, if they are equal.
     fn share_spec_and_labels(&self, task: &mut Task) {
         let before = self.task(task.id.as_str());
         let Some(known) = before.or_else(|| self.tasks_of_service(task.service_id.as_str()).next()) else { return };
@@ -210,7 +213,7 @@ impl Store {
         self.user_changes.unchanged_since(id, seen)
     }
 
-    /// A copy of any object.
+    /// Returns a clone of the object with this key, of any kind.
     pub fn get(&self, key: &Key) -> Option<Object> {
         self.tables.get(key)
     }
@@ -346,7 +349,7 @@ impl Store {
         self.volumes_in(self.indices.volumes_named.get(name))
     }
 
-    /// Lists the records whose current copy is on a node, or is expected there.
+    /// Lists the records of the volumes that services use on a node, including those that the node has yet to create.
     pub fn volumes_of_node(&self, node: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
         self.volumes_in(self.indices.volumes_of_node.get(node))
     }
@@ -398,8 +401,9 @@ impl Store {
     }
 }
 
-/// Converts a check's result. A failure is ignored if the object has a variant from a newer version: the check saw only
-/// a default, and managers that know the variant accept the write.
+/// Converts a failed invariant check to a rejection. The failure is ignored if the object has an enum variant from a
+/// newer version, because the check saw only a default in its place, and managers that know the variant accept the
+/// write.
 fn check_to_rejection(check: Result<(), String>, object: &Object) -> Result<(), Rejection> {
     check.or_else(|reason| object.unknown_variant().map(drop).ok_or(Rejection::Invariant(reason)))
 }

@@ -5,7 +5,8 @@ use super::Rejection;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Number of commands remembered. A proposer gives up long before this many others are applied.
+/// Number of command outcomes remembered. This is enough because a proposer stops retrying long before this many other
+/// commands are applied.
 const RECENT_COMMANDS_MAX: usize = 1024;
 
 /// The outcomes of recent commands, shared between clones of the store.

@@ -6,11 +6,11 @@ const SECOND_NS: i64 = 1_000_000_000;
 
 struct CronField {
     name: &'static str,
-    /// The field's largest value, at which a step from a single value ends.
+    /// The field's largest value, which is the implied end of a step expression such as `5/10`.
     last: u32,
-    /// Number of values in one cycle. A larger step never takes effect.
+    /// Number of distinct values of the field, such as 60 for minutes. A step larger than this never takes effect.
     count: u32,
-    /// The field's unit in `@every`, if it has a fixed length.
+    /// The suffix for this field's unit in an `@every` duration, or `None` if the unit has no fixed length.
     unit: Option<char>,
 }
 
@@ -80,7 +80,7 @@ fn every_duration(words: &[String]) -> Option<String> {
     (first.eq_ignore_ascii_case("@every") && !rest.is_empty()).then(|| rest.join(separator))
 }
 
-/// Returns the fields that the words stand for; a seventh word is the year.
+/// Returns the cron field that each word of a pattern sets. A seventh word is the year.
 fn cron_fields(words: &[String]) -> &'static [CronField] {
     match words.len() {
         5 => &FIELDS[1..],

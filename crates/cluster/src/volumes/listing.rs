@@ -18,15 +18,15 @@ use std::sync::Arc;
 pub enum CopyStatus {
     /// Services use this copy.
     Current,
-    /// Services use another copy of that name, or none.
+    /// This copy is outdated: services use another node's copy of the volume, or its data was abandoned.
     Stale,
-    /// The current copy is missing, and the swarm does not know whether this one is older or newer.
+    /// The copy that services used is missing, and the swarm does not know whether this copy is older or newer.
     Unknown,
     /// No service has used a volume of that name.
     Unused,
-    /// A move is creating this copy.
+    /// A volume move is still transferring this copy to the node.
     Arriving,
-    /// The current copy is gone from its node, or that node has left the swarm.
+    /// The copy that services use is gone from its node, or that node has left the swarm.
     Missing,
     /// The next task will create this copy.
     New,
@@ -55,7 +55,7 @@ pub struct ListedCopy {
     pub hostname: String,
     /// The node's state, or `None` if it is not in the swarm.
     pub node_state: Option<NodeState>,
-    /// The record that refers to this copy.
+    /// The swarm's volume record that refers to this copy, if any.
     pub record: Option<Arc<Volume>>,
     /// Names of the existing services that use this copy.
     pub services: BTreeSet<String>,
@@ -63,7 +63,8 @@ pub struct ListedCopy {
     pub moving: Option<VolumeMove>,
 }
 
-/// Lists the copies on all nodes, including nodes that are down, and the records whose copy is absent.
+/// Lists the volumes on all nodes, including nodes that are down, and also the volumes that the swarm has a record of
+/// but that are absent from their node.
 pub fn list(store: &Store) -> Vec<ListedCopy> {
     let mut listed = Vec::new();
     for node in store.nodes() {
@@ -147,11 +148,11 @@ pub struct BackupUnit {
     pub slot_name: String,
     pub node: NodeId,
     pub volumes: Vec<Arc<Volume>>,
-    /// Why the current copies cannot be read now.
+    /// Why the volumes cannot be backed up now, if there is a reason.
     pub problem: Option<String>,
 }
 
-/// Lists the current copies of a service's volumes by slot, whether the slot has a task or not.
+/// Lists the volumes that a service uses, grouped by slot for backing up. Includes slots that have no task now.
 pub fn backup_units(store: &Store, service: &Service) -> Vec<BackupUnit> {
     let mut by_slot = BTreeMap::<(u64, Option<&NodeId>), Vec<Arc<Volume>>>::new();
     for record in store.volumes().filter(|record| record.users.contains_key(&service.spec.name)) {
@@ -189,18 +190,20 @@ fn backup_unit(store: &Store, service: &Service, slot: u64, mut volumes: Vec<Arc
     Some(BackupUnit { slot_name, node, volumes, problem })
 }
 
-/// A stale mark that a node must set on or remove from one of its copies.
+/// A request that a node mark one of its volumes as stale, because services now use another copy, or that it remove
+/// this mark.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StaleMark {
     pub node: NodeId,
     pub volume: String,
-    /// Creation time, which identifies the copy.
+    /// The volume's creation time, which distinguishes it from other volumes of the same name.
     pub created: Timestamp,
-    /// The new value of the mark. An unset timestamp removes it.
+    /// The time since which the volume is stale. An unset timestamp means that it is no longer stale.
     pub stale_since: Timestamp,
 }
 
-/// Lists the copies on reachable nodes whose mark does not agree with the records.
+/// Lists the volumes that reachable nodes must mark or unmark as stale (replaced by another copy) to agree with the
+/// swarm's volume records.
 pub fn stale_marks(store: &Store) -> Vec<StaleMark> {
     let mut marks = Vec::new();
     for node in store.nodes().filter(|node| node.status.state == NodeState::Ready) {

@@ -10,11 +10,11 @@ use skep_model::volume_mounts::SlotMounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of superseded copies that a record remembers. A copy is also marked on its own node as soon as that
-/// node is up.
+/// Maximum number of outdated copies that a volume record remembers. A small limit is enough, because each such copy is
+/// also marked as stale on its own node as soon as that node is up.
 const SUPERSEDED_MAX: usize = 16;
 
-/// The state of a volume's current copy.
+/// Whether the copy of a volume that services use is available on its node, and if not, why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CopyPresence {
     /// The copy does not exist yet; the next task creates it empty.
@@ -25,9 +25,10 @@ pub(crate) enum CopyPresence {
     NodeRemoved,
     /// The node no longer has the copy, or has a different volume of that name.
     Missing,
-    /// The copy was stale and has been made current again, but its node has not removed the stale mark yet.
+    /// The copy was outdated and has been chosen for use again, but its node still has it marked as stale.
     Unmarking,
-    /// The node marked the copy stale later than the record chose it, which means the swarm was restored from a backup.
+    /// The node marked the copy as outdated after the time at which the swarm's record chose it. This happens when the
+    /// swarm was restored from an older backup.
     Superseded,
 }
 
@@ -47,7 +48,8 @@ pub(crate) fn copy_presence(store: &Store, record: &Volume) -> CopyPresence {
     }
 }
 
-/// Whether `node` has a record's current copy. For nodes before level 0.4, only the name is compared.
+/// Whether `node` has the very copy of the volume that `record` tells services to use. For nodes older than version
+/// 0.4, only the volume's name is compared.
 pub(crate) fn is_current(record: &Volume, node: &Node) -> bool {
     let reported = node.copies.get(&record.name);
     record.node == node.id
@@ -55,7 +57,7 @@ pub(crate) fn is_current(record: &Volume, node: &Node) -> bool {
         && (!record.copy.is_set() || reported.is_none_or(|copy| copy.created == record.copy))
 }
 
-/// Whether the copy on `node` is known to have been replaced by another.
+/// Whether the volume `name` on `node` is known to have been replaced by another copy.
 pub(crate) fn is_stale(store: &Store, node: &Node, name: &str) -> bool {
     if !node.volumes.contains(name) || find_record_on(store, node, name).is_some_and(|record| is_current(record, node))
     {
@@ -69,7 +71,7 @@ fn stale_since(node: &Node, name: &str) -> Timestamp {
     node.copies.get(name).map_or(Timestamp::NEVER, |copy| copy.stale_since)
 }
 
-/// Finds the record that has its current copy on `node`, or expects it there.
+/// Finds the record of the volume `name` that services use on `node`, or that is about to be created there.
 pub(crate) fn find_record_on<'a>(store: &'a Store, node: &Node, name: &str) -> Option<&'a Arc<Volume>> {
     store.volumes_at(node.id.as_str(), name).min_by_key(|record| !is_current(record, node))
 }
@@ -117,7 +119,7 @@ fn volume_sets_on(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
     by_slot.into_values().chain(tasks.map(|task| task_volumes_on(task, node))).collect()
 }
 
-/// Makes the copy on `node` the current one, and remembers the previous one as superseded.
+/// Changes a volume record so that services use the copy on `node`, and remembers the previous copy as superseded.
 pub(crate) fn choose_copy(record: &mut Volume, node: &Node, now: Timestamp) {
     let created = node.copies.get(&record.name).map_or(Timestamp::NEVER, |copy| copy.created);
     if record.state == VolumeState::Created && record.copy.is_set() {
@@ -135,7 +137,7 @@ pub(crate) fn choose_copy(record: &mut Volume, node: &Node, now: Timestamp) {
     apply_node_report(record, node);
 }
 
-/// Updates a record from its node's report of the current copy.
+/// Updates a volume record from what its node last reported about the volume.
 pub(crate) fn apply_node_report(record: &mut Volume, node: &Node) {
     record.hostname.clone_from(&node.description.hostname);
     if !is_current(record, node) {

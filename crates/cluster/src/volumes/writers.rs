@@ -40,8 +40,9 @@ fn is_exclusive(spec: &ServiceSpec, has_single_writer: bool) -> bool {
     is_shared.map_or(has_single_writer, |is_shared| !is_shared)
 }
 
-/// Computes [`Service::has_single_writer`] for an update from `before` to `spec`. Of the services that write to a
-/// volume, only those from before level 0.4 whose tasks already overlap go without it.
+/// Computes [`Service::has_single_writer`] for an update from `before` to `spec`. It is set for a service that writes
+/// to a volume, unless the service predates version 0.4 and its old and new tasks already overlap during updates, or a
+/// node is too old to keep the field.
 pub(crate) fn has_single_writer(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> bool {
     match before {
         Some(before) if before.has_single_writer => true,
@@ -111,7 +112,8 @@ fn order_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -
     )]
 }
 
-/// Describes the risk of a service from before level 0.4 whose updates let two tasks write to one volume.
+/// Returns a warning if the service was created before version 0.4 and its updates let two tasks write to one volume at
+/// once.
 pub fn overlap_risk(service: &Service) -> Option<String> {
     let volume = overlapped_volume(&service.spec).filter(|_| !service.has_single_writer)?;
     describe_overlap_risk(&service.spec, &volume)

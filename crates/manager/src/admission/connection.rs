@@ -16,8 +16,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-/// Maximum lifetime of a guest connection. A joining node fetches the root and requests a certificate, which takes a
-/// Raft write.
+/// Maximum lifetime of a connection from a peer that is not in the swarm. It must be long enough for a joining node to
+/// fetch the root CA and get a certificate, which takes a Raft write.
 const GUEST_LIFETIME_MAX: Duration = Duration::from_secs(30);
 
 /// Resolves when the connection must end.
@@ -51,7 +51,8 @@ impl ConnectionLimits {
     }
 }
 
-/// A TLS connection that fails once its node is removed or its guest time is up.
+/// A TLS connection that fails once its node is removed from the swarm or, for a peer outside the swarm, after
+/// [`GUEST_LIFETIME_MAX`].
 pub(crate) struct Connection {
     stream: TlsStream<TcpStream>,
     limits: ConnectionLimits,

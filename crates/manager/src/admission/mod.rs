@@ -33,12 +33,13 @@ use tokio_util::task::TaskTracker;
 const CONNECTIONS_MAX: usize = 12_000;
 /// Maximum number of concurrent TLS handshakes. Each costs a socket, a task and a signature.
 const HANDSHAKES_MAX: usize = 512;
-/// Maximum number of concurrent handshakes per address, so that one idle client cannot use up the quota. Nodes that
-/// reconnect together from behind one NAT address retry.
+/// Maximum number of concurrent handshakes per IP address, so that one idle client cannot use up the total. If more
+/// nodes than this reconnect at once from behind one NAT address, the excess ones retry.
 const HANDSHAKES_PER_ADDRESS_MAX: usize = 256;
 /// Maximum number of established connections from non-members: joining and removed nodes.
 const GUESTS_MAX: usize = 256;
-/// Maximum number of guests per address, enough for a rack of hosts that join together from behind one router.
+/// Maximum number of connections per IP address from peers that are not in the swarm. It is enough for a rack of hosts
+/// that join together from behind one router.
 const GUESTS_PER_ADDRESS_MAX: usize = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept (no file descriptors left), so as not to spin.
@@ -111,7 +112,8 @@ impl Acceptor {
         }
     }
 
-    /// Performs the TLS handshake and admits the peer as a member or guest. Returns the reason on rejection.
+    /// Performs the TLS handshake, and applies the connection limits for either a swarm node or an outside peer.
+    /// Returns the reason if the peer is rejected.
     async fn admit_peer(
         &self,
         stream: TcpStream,

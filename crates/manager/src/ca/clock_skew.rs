@@ -51,7 +51,8 @@ pub(crate) enum ClockSkewVerdict {
     OthersWrong(Vec<ClockReading>),
 }
 
-/// Decides whose clock is wrong, given the readings received from the `others` other managers.
+/// Decides whose clock is wrong. `others` is the number of other managers, and `clocks` holds the times of those that
+/// responded.
 pub(crate) fn find_skewed_clock(others: usize, mut clocks: Vec<ClockReading>) -> ClockSkewVerdict {
     if clocks.is_empty() {
         return if others == 0 { ClockSkewVerdict::Right } else { ClockSkewVerdict::Unknown };

@@ -46,8 +46,8 @@ impl ExternalSigner {
         .await
     }
 
-    /// Has the external CAs that hold the current root's key cross-sign the next root. Returns `None` if no rotation is
-    /// requested, or if the managers have the current key.
+    /// Asks the external CAs that hold the current root CA's key to cross-sign the new root CA of a rotation. Returns
+    /// `None` if no rotation is requested, or if the managers have that key and can cross-sign by themselves.
     pub(crate) async fn cross_sign_next_root(
         &self,
         cluster: &Cluster,
@@ -125,7 +125,7 @@ impl ExternalSigner {
     }
 }
 
-/// Docker's error message for a root that nothing can sign for.
+/// Docker's error message for a root CA that has neither a private key nor an external CA.
 const NO_SIGNER_MESSAGE: &str =
     "there must be at least one valid, reachable external CA corresponding to the current CA certificate";
 

@@ -39,7 +39,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tonic::{Code, Request, Response, Status};
 
-/// Serves `Ca` and `NodeCa`.
+/// Implements the gRPC services `Ca` and `NodeCa`.
 #[derive(Clone)]
 pub(crate) struct CaService {
     replicator: Replicator,
@@ -226,7 +226,7 @@ pub(crate) async fn issue_certificate(
     Ok(IssuedCertificate { node_id: node_id.clone(), chain_pem: leaf_pem + cross_signed_pem, certificate })
 }
 
-/// Extracts the facts that the managers keep of a certificate.
+/// Extracts the metadata of a node's certificate that the managers keep in the store.
 fn certificate_facts(chain_pem: &str, issuer: &str) -> Result<NodeCertificate, Error> {
     Ok(NodeCertificate {
         issuer: issuer.to_owned(),

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the certificate's validity is checked, in case the clock was changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Check interval while a certificate is invalid because of the time.
+/// How often to check again while a certificate is expired or not yet valid.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Monitors the certificate until `stop` is cancelled.

@@ -15,10 +15,10 @@ impl Root {
         Ok(Self::Here(Box::new(CertificateAuthority::create(now)?)))
     }
 
-    /// Loads a user-supplied root, which needs either its key or an external CA (`signed_outside`).
+    /// Loads a user-supplied root CA certificate. `signed_outside` says whether an external CA signs for it.
     ///
     /// # Errors
-    /// The root is unusable, or nothing could sign for it.
+    /// The certificate is not a usable root CA, or has neither a private key nor an external CA.
     pub(crate) fn given(cert_pem: &str, key_pem: &str, signed_outside: bool, now: Timestamp) -> Result<Self> {
         if !key_pem.is_empty() {
             return Ok(Self::Here(Box::new(CertificateAuthority::adopt(cert_pem, key_pem, now)?)));

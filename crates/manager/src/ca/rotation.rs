@@ -98,7 +98,7 @@ fn rotation_to(root_ca: &RootCa, wanted: &Root, digest: String, now: Timestamp) 
     Ok(RootRotation { cert_pem, key_pem, digest, cross_signed_pem, unknown: Unknown::NONE })
 }
 
-/// Drives rotations while this manager leads. Runs until `stop`.
+/// Advances root CA rotations while this manager is the leader. Runs until `stop` is cancelled.
 pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Result<()> {
     let mut changes = replicator.store().changes();
     let mut leads = false;
@@ -172,7 +172,7 @@ fn is_certified_by(node: &Node, issuer: &Issuer) -> bool {
         && reported.cert_issuer_subject_der == issuer.subject_der
 }
 
-/// Asks more ready nodes to renew, up to the limit. Nodes that were asked but have not renewed count towards it.
+/// Asks more ready nodes to renew their certificates, so that at most [`RENEWALS_AT_ONCE`] renewals are outstanding.
 fn request_renewals(behind: &[&Node], signing_digest: &str) -> Vec<Write> {
     let awaited = |node: &&&Node| {
         let is_old = !node.certificate.issuer.is_empty() && node.certificate.issuer != signing_digest;

@@ -225,8 +225,8 @@ impl Control {
         self.replicator.store().snapshot()
     }
 
-    /// Executes a user's request. A rejected request is retried once after an empty command has been committed, since
-    /// this store may lack a write that another manager has acknowledged.
+    /// Calls `decide` to turn a user's request into writes, and commits them. If the request is rejected, this
+    /// manager's store may merely be lagging, so it commits an empty command to catch up and retries once.
     async fn edit<T>(
         &self,
         mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,

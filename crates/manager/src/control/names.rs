@@ -3,8 +3,8 @@
 use skep_model::id::SWARM_ID_LENGTH;
 use skep_model::{Error, Result};
 
-/// Resolves `text` from the result of an index lookup, which avoids a full scan for complete ids and names. Returns
-/// `None` if `text` may be an id prefix.
+/// Resolves the id or name `text`, given the object that an index lookup `found` for it. This avoids a full scan for
+/// complete ids and names. Returns `None` if a scan is needed because `text` may be an id prefix.
 pub(crate) fn resolve_exact<'a, T>(what: &str, text: &str, found: Option<&'a T>) -> Option<Result<&'a T>> {
     match found {
         Some(object) => Some(Ok(object)),

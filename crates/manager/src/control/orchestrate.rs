@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 pub use skep_cluster::plan::{Move, TaskReason, Why};
 
-/// The moves of a rebalance, and the reasons for skipping others.
+/// The result of a rebalance: which tasks move to another node, and which services were skipped.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Moves {
     pub moves: Vec<Move>,

@@ -1,4 +1,5 @@
-//! This manager's live view of the other managers. Their stored status was written by a leader that may be gone.
+//! This manager's live view of the other managers. It is needed because their status in the store may be outdated: the
+//! leader that wrote it may be gone.
 
 use super::Control;
 use crate::raft::{Leadership, NO_LEADER, RaftState};

@@ -16,7 +16,7 @@ use skep_os::now;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// `rotate*` flags of `swarm update`.
+/// Which of the join tokens and the unlock key a swarm update replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RotateFlags {
     pub worker_token: bool,
@@ -66,8 +66,8 @@ impl Control {
         written.map_err(|e| Error::internal(format!("writing the backup panicked: {e}")))?
     }
 
-    /// Returns the description of a node whose trust and certificate are up to date: only the fields about
-    /// certificates are filled in.
+    /// Returns the trusted roots and certificate issuer that an up-to-date node would report. The other fields of the
+    /// description are empty.
     pub fn trust(&self) -> Result<NodeDescription> {
         let root_ca = &self.full_cluster()?.root_ca;
         let issuer = Issuer::of_root(root_ca.signing_pem())?;
@@ -79,8 +79,9 @@ impl Control {
         })
     }
 
-    /// Updates the swarm's settings. Fails with `update out of sequence` if `version` is stale. A change of the lock is
-    /// on this manager's disk when this returns; the other managers follow.
+    /// Updates the swarm's settings. Fails with `update out of sequence` if `version` is stale. If autolock or the
+    /// unlock key changes, this manager's key files have been rewritten when this returns; other managers rewrite
+    /// theirs later.
     pub async fn update_cluster(&self, version: u64, mut spec: ClusterSpec, rotate: RotateFlags) -> Result<()> {
         let signing_key = std::mem::take(&mut spec.signing_ca_key);
         let signing_key = Zeroizing::new(String::from_utf8(signing_key.0).map_err(|_| IdentityError::Key)?);

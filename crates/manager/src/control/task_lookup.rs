@@ -80,7 +80,8 @@ pub(super) fn rank_current(task: &Task) -> TaskRank {
     (task.status.state == TaskState::Running, task.is_wanted(), task.created_index)
 }
 
-/// Ranks running tasks first, then those that have run, whose output and files remain while the next task has none yet.
+/// Ranks running tasks first, then tasks that have run. Those beat a newer task that has not started, because they have
+/// output and files to read.
 pub(super) fn rank_started(task: &Task) -> TaskRank {
     (task.status.state == TaskState::Running, task.status.container.is_some(), task.created_index)
 }

@@ -70,7 +70,8 @@ impl Control {
         self.edit(|store, _, _| Ok(decide::renew_login(store, registry, login))).await
     }
 
-    /// Changes a service's status through `note`, which may be called again on a newer store.
+    /// Changes a service's status by calling the closure `note`. After a version conflict, the closure is called again
+    /// with the newer service.
     pub async fn note_service(&self, id: &ServiceId, note: &(dyn Fn(&mut Service) + Sync)) -> Result<()> {
         if decide::note_service(&self.store(), id, note).is_empty() {
             return Ok(());
@@ -78,7 +79,8 @@ impl Control {
         self.edit(|store, _, _| Ok(((), decide::note_service(store, id, note)))).await
     }
 
-    /// Updates the image of the service `seen`, and records in the same write that `tried` was rolled out.
+    /// Updates a service's image after its tag has moved. `seen` is the service as the caller read it. The same write
+    /// records `tried` as the image that was last rolled out.
     pub async fn follow_tag(&self, seen: &Service, (image, pin): (&str, Option<&ImagePin>), tried: &str) -> Result<()> {
         self.edit(|store, now, _| {
             let mut spec = seen.spec.clone();

@@ -9,7 +9,7 @@ use skep_model::volume::{MovePhase, Volume, VolumeMove};
 use skep_model::{Result, Timestamp};
 
 impl Control {
-    /// Lists all copies of volumes, with their records.
+    /// Lists the volumes on all nodes, each with the swarm's record of it, if any.
     pub fn volume_copies(&self) -> Vec<ListedCopy> {
         volumes::list(&self.store())
     }
@@ -50,7 +50,7 @@ impl Control {
         self.edit(|store, now, _| Ok(((), decide::advance_move(store, from, seen, (next, error), now)?))).await
     }
 
-    /// Makes the copy on `node` the volume's current one; see [`decide::use_copy`].
+    /// Makes services use the copy of a volume that is on `node`; see [`decide::use_copy`].
     pub async fn use_copy(&self, volume: &str, from: Option<&str>, node: &NodeId) -> Result<()> {
         self.edit(|store, now, ids| Ok(((), decide::use_copy(store, (volume, from), node, now, ids)?))).await
     }

@@ -21,12 +21,12 @@ use tonic::Status;
 
 /// Maximum size of a secret or config that is sent inline with its assignment.
 const INLINE_BYTES_MAX: usize = 16 * 1024;
-/// Maximum total size of inline secrets and configs per message. Otherwise an agent on a slow connection would wait for
-/// its tasks, and no message could hold all that a node may use.
+/// Maximum total size of the secrets and configs sent inline in one message. Without a limit, they would delay the
+/// tasks of an agent on a slow connection, and could exceed the maximum message size.
 const MESSAGE_CONTENT_BYTES_MAX: usize = 128 * 1024;
 
-/// Feeds the stream until the agent disconnects or the session ends. `names` means that the agent can fetch large
-/// contents separately.
+/// Sends assignments to an agent until it disconnects or the session ends. If `names` is set, large secrets and configs
+/// are sent by id only, because the agent can fetch them separately.
 pub(crate) async fn stream(
     inner: &Inner,
     node: &NodeId,
@@ -229,8 +229,9 @@ fn push_removals<T>(
     }
 }
 
-/// Whether two tasks are equal apart from the status, which the agent reported itself. The `draining` flag does count:
-/// it tells the agent that the accompanying or earlier network state reflects the drain.
+/// Whether two versions of a task are equal apart from the status, which the agent reported itself and need not get
+/// back. The status's `draining` flag is compared nevertheless, because it tells the agent that the network state it
+/// has received reflects the drain.
 fn is_same_assignment(known: &Task, wanted: &Task) -> bool {
     let status = |task: &Task| TaskStatus { draining: task.status.draining, ..TaskStatus::default() };
     let blank = |task: &Task| Task { meta: Default::default(), status: status(task), ..task.clone() };

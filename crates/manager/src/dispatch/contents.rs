@@ -16,7 +16,7 @@ use tonic::{Request, Streaming};
 
 pub(crate) type ContentChunks = Pin<Box<dyn Stream<Item = Result<ContentPiece, Status>> + Send>>;
 
-/// The state of one agent's content stream.
+/// The state of the stream over which one agent fetches secrets and configs.
 struct ContentStream {
     inner: Arc<Inner>,
     node: NodeId,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Used until the store has the cluster object.
+/// The heartbeat period to use until the swarm's settings are in the store.
 const PERIOD_DEFAULT: Duration = Duration::from_secs(5);
 
 enum Event {
@@ -25,7 +25,7 @@ pub(super) fn period(replicator: &Replicator) -> Duration {
     replicator.store().snapshot().cluster().map_or(PERIOD_DEFAULT, |cluster| cluster.spec.heartbeat_period)
 }
 
-/// Runs until `stop`, or until Raft fails.
+/// Tracks node heartbeats and records the resulting node states, until `stop` is cancelled or Raft fails.
 pub(crate) async fn run(replicator: &Replicator, sessions: &Sessions, stop: &CancellationToken) -> Result<(), Error> {
     let mut leads = false;
     loop {
@@ -65,8 +65,8 @@ async fn mark_nodes_unknown(replicator: &Replicator, sessions: &Sessions) {
     record_absent_nodes(replicator, sessions, &missing, NodeState::Unknown, "").await;
 }
 
-/// Records an absent state for nodes that have no session. Rechecks afterwards, since a node that reconnects during the
-/// write still sees its old READY state and writes nothing.
+/// Sets those of `nodes` that have no session to `state`, such as DOWN. Checks for sessions again afterwards, because a
+/// node that reconnects during the write still sees its old READY state and so does not correct it.
 pub(super) async fn record_absent_nodes(
     replicator: &Replicator,
     sessions: &Sessions,
@@ -78,8 +78,8 @@ pub(super) async fn record_absent_nodes(
     mark_connected_ready(replicator, sessions, nodes).await;
 }
 
-/// Marks nodes that have a session as READY. Repeated at every heartbeat, because a write of an absence may be applied
-/// after the node is back, even if that write returned an error.
+/// Marks nodes that have a session as READY. This is repeated at every heartbeat, because an earlier write that marks a
+/// node as absent may be applied after the node is back, even if that write returned an error.
 pub(super) async fn mark_connected_ready(replicator: &Replicator, sessions: &Sessions, nodes: &[NodeId]) {
     let is_wrong = |node: &NodeId, present| present != NodeState::Ready && sessions.is_open(node);
     write_node_states(replicator, sessions, nodes, NodeState::Ready, "", is_wrong).await;

@@ -20,9 +20,10 @@ use tokio::time::Instant;
 /// Maximum number of concurrent sends per node. More would only share its bandwidth; waiting nodes are served by nodes
 /// that have just received the image, so the number of senders triples each round.
 const SENDS_MAX: usize = 2;
-/// How long a copy that a node was allowed to prune is not counted, even if its reports still list it.
+/// How long after a node was allowed to prune an image the leader assumes that the node no longer has it, even if its
+/// reports still list it.
 const RELEASED_FOR: Duration = Duration::from_secs(600);
-/// The first level whose nodes do not prune the last copy of a tagged image by themselves.
+/// The first feature level at which nodes do not prune the swarm's last copy of a tagged image by themselves.
 const KEEPS_LAST_COPY: Level = Level(0, 4);
 
 #[derive(Debug, Default)]
@@ -50,7 +51,7 @@ pub(super) enum FetchDecision {
     Undefined,
 }
 
-/// Lists the images of a task, each with its pin.
+/// Lists the images of a task, each with the exact build that it is pinned to, if any.
 fn task_images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<&ImagePin>)> {
     let mounted = container.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
     [(container.image.as_str(), container.image_pin.as_ref())]
@@ -58,7 +59,8 @@ fn task_images(container: &TaskContainer) -> impl Iterator<Item = (&str, Option<
         .chain(mounted.map(|mount| (mount.source.as_str(), None)))
 }
 
-/// Checks that a node requests an image of one of its own tasks, and returns that image's pin.
+/// Checks that the image that a node requests belongs to one of its own tasks. Returns the exact build that the task is
+/// pinned to, if any.
 pub(super) fn authorise_image_request(
     store: &Store,
     node: &NodeId,
@@ -179,8 +181,8 @@ impl ImageInventory {
         }
     }
 
-    /// Decides where a pulling node gets its lowest missing layers, preferring the node that has most of them. A node
-    /// only waits for one that is downloading, which itself never waits.
+    /// Decides where a node that is pulling an image gets its lowest missing layers, preferring the node that has most
+    /// of them. This cannot deadlock: a node waits only for a node that is downloading, and such a node never waits.
     fn choose_layer_source(
         &mut self,
         store: &Store,
@@ -235,8 +237,9 @@ impl ImageInventory {
         self.sending.retain(|_, count| *count > 0);
     }
 
-    /// Returns those of `ids` that `node` must keep: the images of its tasks, and the last copy of an image used by a
-    /// service or its previous spec. The others stop counting as copies, so that two nodes cannot prune the last two.
+    /// Given the `ids` of the images that `node` wants to prune, returns those that it must keep: the images of its
+    /// tasks, and the swarm's last copy of an image used by a service or its previous spec. The other images are
+    /// treated as already pruned, so that two nodes cannot prune the last two copies at once.
     pub(super) fn release(
         &mut self,
         store: &Store,
@@ -273,8 +276,9 @@ impl ImageInventory {
         needed
     }
 
-    /// Returns whether another node that is up keeps the image `id` with all the tags that it has on `node`. If so,
-    /// the copy on `node` stops counting, so that two nodes cannot prune the last two.
+    /// Returns whether `node` may prune the image `id`, because another node that is up keeps it with all the same
+    /// tags. If so, the image is treated as already pruned from `node`, so that two nodes cannot prune the last two
+    /// copies at once.
     pub(super) fn release_copy(&mut self, store: &Store, node: &NodeId, id: &str, now: Instant) -> bool {
         let copy_on = |node: &NodeId| self.images_by_node.get(node)?.iter().find(|held| held.id == id);
         let Some(own) = copy_on(node) else { return false };

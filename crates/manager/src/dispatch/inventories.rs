@@ -38,7 +38,7 @@ const LIST_BYTES_MAX: usize = 256 << 20;
 
 type ChunkSender = mpsc::Sender<Result<TunnelPiece, Status>>;
 
-/// The `Inventories` gRPC service. Cheap to clone.
+/// The gRPC service to which nodes report their images and volumes, and from which they request images. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Inventories {
     replicator: Replicator,
@@ -71,9 +71,9 @@ impl Inventories {
         &self.tunnels
     }
 
-    /// Returns the leader's image inventories of the nodes that are up, filtered by the name `image` unless it is
-    /// empty. A filtered result includes managers that are down, so that a worker's build cannot take the place of
-    /// theirs.
+    /// Returns the images on each node that is up, filtered by the name `image` unless it is empty. A filtered result
+    /// also includes managers that are down, so that a worker's image of that name is not chosen just because the
+    /// manager that has it is down.
     pub(crate) async fn images_by_node(&self, image: &str) -> Result<ImagesByNode> {
         if self.replicator.is_leader() {
             return Ok(self.local_inventory(image).await);

@@ -1,5 +1,5 @@
-//! The managers' side of the agents' protocol: sessions, heartbeats, assignments out,
-//! statuses in. Only the leader serves it.
+//! The dispatcher, which is the managers' side of the agent protocol. It handles sessions and heartbeats, sends
+//! assignments and receives task statuses. Only the leader serves it.
 
 mod assignments;
 mod contents;

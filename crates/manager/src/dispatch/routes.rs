@@ -1,5 +1,6 @@
-//! Routes store changes to the affected agents' streams, and tracks which network generation each node has applied. In
-//! memory only: a new leader rebuilds it from reports, and waiters time out meanwhile.
+//! Notifies the streams of the agents that a store change affects, and tracks which network state each node has
+//! applied. This is kept in memory only, so a new leader rebuilds it from the nodes' reports; until then, calls that
+//! wait for a network state time out.
 
 use super::sessions::{Session, StreamWakers};
 use crate::store_handle::{Changes, StoreHandle};
@@ -11,7 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
-/// The routing table, with at most one entry per node.
+/// Notifies each node's streams of the store changes that affect it, and tracks what the node has been sent and has
+/// applied.
 #[derive(Default)]
 pub(crate) struct ChangeRouter {
     table: Mutex<RouteTable>,
@@ -44,7 +46,7 @@ struct NodeRoute {
     applied: u64,
 }
 
-/// Routes the store's changes for as long as the store exists.
+/// Passes each store change to `routes`, which wakes the affected nodes' streams. Runs for as long as the store exists.
 pub(crate) async fn run(store: &StoreHandle, routes: &ChangeRouter) -> Result<(), Error> {
     let mut changes = store.changes();
     // Cover the changes from before the subscription.

@@ -15,7 +15,7 @@ const LEADER_WEIGHT: u32 = 100;
 const FOLLOWER_WEIGHT: u32 = 10;
 const UNREACHABLE_WEIGHT: u32 = 1;
 
-/// Feeds the stream until the agent goes away or the session ends.
+/// Sends session messages to an agent until it disconnects or the session ends.
 pub(crate) async fn stream(
     inner: &Inner,
     node: &NodeId,

@@ -17,7 +17,7 @@ const MISSED_HEARTBEATS_MAX: u32 = 3;
 /// Number of heartbeat periods that nodes get to reconnect after a leader change.
 const PERIODS_OF_GRACE: u32 = 6;
 
-/// The table of sessions.
+/// The sessions of all agents, with their heartbeat deadlines.
 #[derive(Default)]
 pub(crate) struct Sessions {
     table: Mutex<SessionTable>,

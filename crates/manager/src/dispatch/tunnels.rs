@@ -37,7 +37,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 type ChunkSender = mpsc::Sender<Result<TunnelPiece, Status>>;
 type TunnelRequestSender = mpsc::Sender<Result<TunnelRequest, Status>>;
 
-/// All tunnels of this manager; cheap to clone.
+/// Handle for opening tunnels from this manager to nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Tunnels {
     shared: Arc<Shared>,

@@ -24,8 +24,8 @@ pub(crate) enum AllowedCallers {
     Anyone,
     /// Any node of the swarm.
     Node,
-    /// Any node with a manager certificate. The Raft protocol does not consult the store, since a lagging store must be
-    /// able to catch up.
+    /// Any node with a manager certificate, whatever the store says about it. Used for the Raft protocol, because a
+    /// lagging store could otherwise reject the messages that it needs to catch up.
     Manager,
     /// Any node with a manager certificate, unless the store says it has been demoted.
     PresentManager,

@@ -46,7 +46,7 @@ pub(crate) struct Services {
     pub(crate) refusals: Arc<RejectionLog>,
 }
 
-/// Serves until `stop`, then drains.
+/// Serves the gRPC services until `stop` is cancelled, then gives open calls time to finish.
 pub(crate) async fn run(
     listener: TcpListener,
     identity: Identity,

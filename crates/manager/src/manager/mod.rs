@@ -357,8 +357,8 @@ impl Manager {
     }
 }
 
-/// Moves the files of a retired Raft member aside and returns its Raft id. They stay in place while no other manager is
-/// reachable, since they may be all that is left of the swarm.
+/// If this node's Raft member must never restart, moves its files aside and returns its Raft id. The files stay in
+/// place while no other manager is reachable, since they may be all that is left of the swarm.
 async fn set_aside_retired_member(
     config: &ManagerConfig,
     identity: &Identity,
@@ -400,7 +400,8 @@ fn run_until_stopped(
     })
 }
 
-/// Waits for the first loop to exit. Before `stop` that is a failure, which stops the other loops.
+/// Waits for the first of the manager's background loops to exit. Unless `stop` was cancelled, this is reported as a
+/// failure and the other loops are stopped.
 async fn supervise(
     mut loops: JoinSet<Result<()>>,
     raft_failed: impl Future<Output = Error>,

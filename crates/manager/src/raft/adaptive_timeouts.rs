@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Heartbeat gaps and round trips up to this long do not scale the timeouts. An election starts no earlier than 450 ms
-/// after the last heartbeat, which tolerates four missed heartbeats or one TCP retransmission.
+/// The longest heartbeat gap or round trip for which the base timeouts are used unscaled. They suffice because an
+/// election starts no earlier than 450 ms after the last heartbeat, which tolerates four missed heartbeats or one TCP
+/// retransmission.
 const EXCHANGE_MAX: Duration = Duration::from_millis(130);
-/// Maximum scale factor. A round trip of more than a second is a fault, not distance.
+/// Maximum factor by which timeouts are scaled. It need not be higher, because a round trip of more than a second
+/// indicates a fault rather than a distant manager.
 pub(super) const STRETCH_MAX: u32 = 10;
 /// A heartbeat gap is capped at this multiple of the mean, so that a pause or a lost packet has limited effect.
 const OUTLIER: f64 = 3.0;

@@ -1,5 +1,5 @@
-//! The current addresses of the other Raft members. openraft keeps a client for a whole leadership term, during which a
-//! member's address may change.
+//! The current addresses of the other Raft members. They are tracked here because openraft keeps a client for a whole
+//! leadership term, during which a member's address may change.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ impl MemberAddresses {
         self.0.get(&member).map(|address| address.announced.as_ref().unwrap_or(&address.recorded).clone())
     }
 
-    /// Records a member's address from the membership. Only a changed address replaces an announced one.
+    /// Records a member's address from the Raft membership. An address that the member announced itself is kept, unless
+    /// the address in the membership has changed.
     pub(super) fn record(&mut self, member: u64, address: &str) {
         if self.0.get(&member).is_none_or(|known| known.recorded != address) {
             self.0.insert(member, MemberAddress { recorded: address.to_owned(), announced: None });
@@ -33,8 +34,8 @@ impl MemberAddresses {
         }
     }
 
-    /// Drops an announced address after a call to it failed. A member that is back at its recorded address announces
-    /// nothing; any other announces its address again.
+    /// Forgets an address that a member announced, after a call to it failed. The member may be back at its address in
+    /// the Raft membership, which it would not announce. If it is elsewhere, it announces that address again.
     pub(super) fn drop_failed_address(&mut self, member: u64, address: &str) {
         if let Some(known) = self.0.get_mut(&member) {
             known.announced.take_if(|announced| announced == address);

@@ -102,7 +102,8 @@ async fn with_timeout<T>(limit: Duration, call: impl Future<Output = Result<T, S
     response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
 }
 
-/// Sends `data` in chunks in place of the message's body. A snapshot keeps its body as the header.
+/// Sends `message` with `data` as its payload, in chunks. For a snapshot, the message's own body is also sent, as the
+/// snapshot's header.
 async fn send_chunked(
     mut client: RaftClient<Channel>,
     purpose: Purpose,

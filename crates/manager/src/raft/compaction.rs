@@ -15,7 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// How long to wait for a snapshot. The next round checks again.
+/// How long compaction waits for a snapshot to be built. After a timeout, its next round checks again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The log compaction settings of the swarm.

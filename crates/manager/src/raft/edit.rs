@@ -1,5 +1,5 @@
-//! Optimistic concurrency for writes: decides on the current store, proposes the result, and retries on a version
-//! conflict.
+//! Optimistic concurrency for writes: computes the writes from the current store, proposes them, and retries on a
+//! version conflict.
 
 use super::{ProposeError, Replicator};
 use crate::ids::RandomIds;

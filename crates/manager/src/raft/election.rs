@@ -50,7 +50,8 @@ fn leader_lease(timeouts: &AdaptiveTimeouts) -> Duration {
 /// A round of Raft pre-votes. They are not binding, so a candidate that cannot win does not disrupt the leader.
 #[derive(Default)]
 struct PreVoteRound {
-    /// The local vote, and with `heard` the last leader contact, for which this round is valid.
+    /// This manager's vote when the round began. The round is valid only while the vote and `heard`, the last contact
+    /// with a leader, stay the same.
     vote: Option<Vote>,
     heard: Option<Instant>,
     /// Highest term seen in any response.
@@ -112,8 +113,8 @@ impl Replicator {
         Ok(VoteResponse::new(vote, last_log_id, grants))
     }
 
-    /// Marks a vote request as a leadership transfer if our own lease has ended. That makes openraft skip its longer
-    /// lease check.
+    /// Marks a vote request as a leadership transfer if the leader's lease has expired by this manager's adaptive
+    /// timeout. The mark makes openraft skip its own lease check, which uses a longer, fixed timeout.
     pub(super) fn with_own_lease(&self, candidate: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
         VoteRequest { leadership_transfer: candidate.leadership_transfer || !self.has_leader(), ..candidate }
     }

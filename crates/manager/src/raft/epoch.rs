@@ -14,7 +14,8 @@ pub(crate) const FIRST: u64 = 1;
 /// The epoch of a manager that does not belong to one yet.
 pub(crate) const NONE: u64 = 0;
 
-/// This manager's persistent Raft epoch. Cheap to clone.
+/// The persistent number that identifies the incarnation of the Raft cluster to which this manager belongs.
+/// `--force-new-cluster` changes it. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Epoch {
     path: PathBuf,

@@ -1,5 +1,5 @@
-//! Tracks the current leader: the one that Raft reports, unless it has been silent for too long. Everything except
-//! proposing itself relies on this view.
+//! Tracks the current leader: the one that Raft reports, unless it has been silent for too long. All of the manager
+//! uses this view, except the code that proposes writes.
 
 use super::Replicator;
 use super::types::Member;
@@ -19,7 +19,8 @@ use tokio_util::sync::CancellationToken;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often the leader's silence is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for a new leader to apply all earlier committed entries, after which the check is retried.
+/// Timeout for a new leader to apply all earlier committed entries. After a timeout, it checks its leadership and waits
+/// again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leader, as this manager sees it.
@@ -90,8 +91,8 @@ impl Replicator {
         *self.leadership.borrow() == Leadership::Us
     }
 
-    /// Waits until whether this manager is the leader differs from `was_leader`, and returns the new value. Fails if
-    /// Raft has stopped.
+    /// Waits until this manager gains or loses leadership, compared with `was_leader`, and returns whether it is now
+    /// the leader. Fails if Raft has stopped.
     pub(crate) async fn leadership_change(&self, was_leader: bool) -> Result<bool, Error> {
         let mut leadership = self.leadership();
         let changed = leadership.wait_for(|now| (*now == Leadership::Us) != was_leader).await;
@@ -209,8 +210,9 @@ impl Replicator {
         }
     }
 
-    /// Returns the reachable members, including this one: on the leader from heartbeats, and without a leader from vote
-    /// requests. Returns `None` on a follower, since the leader knows better.
+    /// Returns the reachable Raft members, including this manager. The leader knows them from heartbeats; while there
+    /// is no leader, they are known from vote requests. Returns `None` on a follower, which should use what the leader
+    /// has recorded.
     pub(crate) fn reachable_members(&self) -> Option<BTreeSet<u64>> {
         let leadership = self.leadership.borrow().clone();
         match leadership {

@@ -24,21 +24,23 @@ use tokio::sync::watch;
 
 /// Maximum chunk size. A sled leaf holds at most 17 items, so pages stay below 48 KiB of the 64 KiB allowed.
 const CHUNK_BYTES_MAX: usize = 2048;
-/// Changes per flush. This many adjacent chunks, with the pages they split or merge, fill at most half a segment.
+/// Number of changes after which sled is flushed. It is chosen so that this many adjacent chunks, with the pages that
+/// they split or merge, fill at most half a sled segment.
 const CHANGES_A_FLUSH: usize = 16;
 const SEGMENT_BYTES: usize = 256 * 1024;
 /// Size of sled's page cache. The log is read from disk only at startup and for slow followers.
 const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
 /// Size of the cache of newest decoded entries, which are applied and sent right after being written.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;
-/// Typical size of a write, without the contents of secrets and configs.
+/// Typical encoded size of one store write, without the contents of secrets and configs. Used to estimate the size of
+/// log entries.
 const WRITE_BYTES: usize = 1024;
 /// Maximum size of the entries in one message to a follower, unless a single entry is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of entries decoded directly on an async worker thread. More would delay the heartbeats queued on it.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
-/// Number of purged chunks deleted with each write, in addition to twice as many as it adds. This purges a log of any
-/// length without blocking.
+/// Each log write also deletes chunks of purged entries: this many, plus twice the number of chunks that it adds.
+/// Spreading the deletions like this purges a log of any length without blocking.
 const PURGED_CHUNKS_A_WRITE: usize = 32;
 
 const ENTRIES: usize = 0;
@@ -195,7 +197,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.inner.records.write(move |_| Ok(vec![change])).await
     }
 
-    /// Does not wait for the disk. Losing this value only delays applying entries after a restart.
+    /// Saves the id of the last committed entry without waiting for the disk, because losing it only delays applying
+    /// entries after a restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let change = self.inner.meta(COMMITTED, &committed)?;
         self.inner.records.submit(move |_| Ok(vec![change]), None).await;

@@ -1,5 +1,5 @@
-//! Persistent connections to the other members. An election that first had to connect and handshake would time out
-//! before its votes arrived.
+//! Persistent connections to the other Raft members. They are kept open because an election that first had to connect
+//! and handshake would time out before its votes arrived.
 
 use super::adaptive_timeouts::AdaptiveTimeouts;
 use super::types::Member;
@@ -18,7 +18,8 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// host would otherwise never complete.
 const FIRST_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// The kind of traffic on a connection: heartbeats and votes do not wait behind a large batch of entries.
+/// The kind of traffic on a connection. Each kind has its own connection, so that heartbeats and votes do not wait
+/// behind a large batch of entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TrafficClass {
     Control,

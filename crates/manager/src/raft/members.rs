@@ -30,14 +30,14 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a join request, measured from the last contact with the leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Body of the `Join`, `Leave` and `BeginAnew` calls.
+/// A request to join, leave or rejoin Raft: the body of the RPCs `Join`, `Leave` and `BeginAnew`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Join {
     pub(crate) raft_id: u64,
     pub(crate) member: Member,
     /// Whether a follower has forwarded the request, which happens at most once.
     pub(crate) forwarded: bool,
-    /// The Raft id of the retired member that this node was before.
+    /// The Raft id that this node had before, if it is rejoining as a new member.
     #[serde(default)]
     pub(crate) replaces: Option<u64>,
     /// Whether this is a request to leave. Set from the RPC method, not from the body.
@@ -105,7 +105,7 @@ impl Replicator {
         reachable
     }
 
-    /// Returns, for each member, the peers that it hears but that do not hear this leader.
+    /// Returns, for each member, the peers that are in contact with it but are cut off from this leader.
     pub(crate) fn heard_by(&self) -> BTreeMap<u64, Vec<u64>> {
         self.network.heard_by()
     }
@@ -118,8 +118,9 @@ impl Replicator {
         lately.map(|(id, _)| *id).chain([self.raft_id()]).collect()
     }
 
-    /// Asks the manager `target` at `address` (any manager if `ANY_MEMBER`) to add this one to Raft as `own`, replacing
-    /// the member `retired`.
+    /// Asks the manager at `address` to add this manager, described by `own`, to Raft. `target` is the Raft id of the
+    /// manager asked, or `ANY_MEMBER`. `retired` is this node's previous Raft id, if the new member replaces an old
+    /// one.
     pub(crate) async fn join(
         &self,
         target: u64,

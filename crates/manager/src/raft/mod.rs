@@ -1,4 +1,4 @@
-//! Replication: opens the log, runs openraft, and is the only place that proposes.
+//! Raft replication. This module opens the log, runs openraft, and is the only one that proposes entries.
 
 mod adaptive_timeouts;
 mod addresses;

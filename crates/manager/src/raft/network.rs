@@ -78,7 +78,8 @@ pub(crate) struct Network {
     moved: Arc<Mutex<BTreeMap<u64, Instant>>>,
     /// The error of the last failed call to each member.
     failures: Arc<Mutex<BTreeMap<u64, String>>>,
-    /// When each member last requested a vote while this manager could hear the leader.
+    /// When each member last showed that it is cut off from the leader, by requesting a vote while this manager was in
+    /// contact with the leader.
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
     epoch: Epoch,
     /// Store digests, this manager's included.
@@ -91,7 +92,7 @@ pub(crate) struct Network {
     round_trip: Arc<Mutex<Duration>>,
 }
 
-/// When a member last responded, and the peers it hears that do not hear the leader.
+/// When a member last responded, and which peers it reported as being cut off from the leader.
 struct LastResponse {
     at: Instant,
     cut_off: Vec<u64>,
@@ -249,7 +250,8 @@ impl Network {
         last_responses.iter().filter(|(_, response)| response.at.elapsed() < within).map(|(id, _)| *id).collect()
     }
 
-    /// Returns for each member the peers that it hears and that do not hear the leader, according to its last response.
+    /// Returns, for each member, the peers that are in contact with it but are cut off from the leader, according to
+    /// its last response.
     pub(crate) fn heard_by(&self) -> BTreeMap<u64, Vec<u64>> {
         let last_responses = self.last_responses.lock().unwrap_or_else(PoisonError::into_inner);
         last_responses.iter().map(|(id, response)| (*id, response.cut_off.clone())).collect()
@@ -286,7 +288,7 @@ impl Network {
         self.last_responses.lock().unwrap_or_else(PoisonError::into_inner).insert(member, response);
     }
 
-    /// Records that `member` cannot hear the leader that this manager hears.
+    /// Records that `member` has lost contact with the leader, although this manager has not.
     pub(crate) fn record_cut_off(&self, member: u64) {
         self.cut_off.lock().unwrap_or_else(PoisonError::into_inner).insert(member, Instant::now());
     }

@@ -21,8 +21,9 @@ const GIVEN_UP_FILE: &str = "given-up";
 const ASIDE_DIR: &str = "former";
 /// File whose modification time records when this node last rejoined on its own.
 const REJOINED_FILE: &str = "began-anew";
-/// Prefix of the data key file, which stays in place: it belongs to the node rather than the member, and also decrypts
-/// its certificate's key. Its temporary file has the same prefix after a dot.
+/// File name prefix of the data key, which is not moved aside with a retired member's files. The key belongs to the
+/// node rather than the Raft member, and also decrypts the node's private key. The key's temporary file starts with a
+/// dot and then this prefix.
 const DATA_KEY_PREFIX: &str = "data.";
 /// Minimum interval between automatic rejoins. A store that diverges repeatedly has a fault that rejoining does not
 /// fix.

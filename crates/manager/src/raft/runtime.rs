@@ -5,7 +5,8 @@ use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 use std::time::Duration;
 
-/// Replacement RPC timeout, longer than any call of [`super::network::MemberClient`], which has its own timeouts.
+/// The timeout that replaces openraft's RPC timeouts. It is longer than any call of [`super::network::MemberClient`]
+/// takes, so that only that client's own timeouts apply.
 const CALL_MAX: Duration = Duration::from_secs(15);
 
 type Base<T> = <TokioRuntime as AsyncRuntime>::Mutex<T>;

@@ -33,9 +33,9 @@ impl Replicator {
     }
 }
 
-/// Returns the log index at which a recovered swarm continues after `last`. Nodes reject generations older than they
-/// have seen, so it must exceed every index of any earlier epoch. The Unix time in milliseconds does, since no log
-/// sustains a thousand entries per second.
+/// Returns the log index at which a recovered swarm continues, given that its log ended at `last`. The index must
+/// exceed every index that the swarm used before, because nodes reject assignments with a lower index than they have
+/// seen. The Unix time in milliseconds is high enough, since no log sustains a thousand entries per second.
 pub(super) fn first_index_of_new_epoch(last: u64, now: Timestamp) -> u64 {
     let millis = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
     millis.max(last.saturating_add(1))

@@ -8,7 +8,8 @@ use skep_model::cluster::Cluster;
 use skep_model::node::{Node, Role};
 use std::sync::Arc;
 
-/// Returns the writes that add this node, and remove and block the backup's managers, which have their own Raft log.
+/// Returns the writes that add this node as a manager, and remove and blocklist the managers in the backup. Those must
+/// not return, because their Raft logs differ from the restored one.
 pub(crate) fn replace_managers(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
     let is_manager = |node: &Node| node.role == Role::Manager || node.spec.role == Role::Manager;
     let previous_managers: Vec<&Node> = store.nodes().map(AsRef::as_ref).filter(|node| is_manager(node)).collect();

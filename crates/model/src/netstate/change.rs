@@ -13,7 +13,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The difference between the state of one generation and a later one.
+/// The difference between two generations of a node's swarm network state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterNetChange {
@@ -38,7 +38,8 @@ pub struct ListChange<T> {
     pub new: Vec<T>,
 }
 
-/// Removed services or ports, and added or changed ones with their backend changes.
+/// The changes to a list of services or published ports: which were removed, and which were added or changed, each with
+/// the changes to its backends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "T: DeserializeOwned, B: DeserializeOwned"))]
 pub struct BalancedChange<T, B> {

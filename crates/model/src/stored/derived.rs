@@ -1,4 +1,5 @@
-//! The code that `#[derive(Stored)]` calls. It is compiled once for each type of field, not once for each field.
+//! Helpers for the code that `#[derive(Stored)]` generates. Keeping them here means that they are compiled once per
+//! field type, not once per field.
 
 use super::{Raw, Stored, Unknown};
 use serde::de::{DeserializeOwned, DeserializeSeed, MapAccess, Visitor};

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 pub use unknown::Unknown;
 
-/// A value inside a stored struct.
+/// A type that can be a field of a `#[derive(Stored)]` struct, which preserves data written by newer versions of skep.
 pub trait Stored {
     /// Whether this is an enum, or a collection of them.
     const HAS_VARIANTS: bool = false;
@@ -53,7 +53,7 @@ plain!(bool, u8, u16, u32, u64, i32, i64, f32, String, std::path::PathBuf, std::
 plain!(std::net::IpAddr, ipnet::IpNet, (u16, u16), (String, String), (String, BTreeMap<String, String>));
 plain!((std::path::PathBuf, std::path::PathBuf));
 
-/// Sets hold plain values only, as members cannot be changed in place.
+/// A set may hold only values without unknown data, because its members cannot be changed in place to drop that data.
 impl<T: Stored> Stored for BTreeSet<T> {
     const HAS_VARIANTS: bool = T::HAS_VARIANTS;
 }

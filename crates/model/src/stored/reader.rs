@@ -172,7 +172,7 @@ impl<'de> Reader<'de> {
         }
     }
 
-    /// A variant is its name, or a map from its name to its content.
+    /// Starts reading an enum variant, which is encoded either as its name or as a map from its name to its content.
     #[inline(never)]
     fn enter_variant(&mut self) -> Result<Items<'_, 'de>> {
         let has_content = self.peek() == Some(Marker::FixMap(1));

@@ -18,17 +18,19 @@ impl Unknown {
     /// No unknown data: the value for structs created by this version.
     pub const NONE: Self = Self(None);
 
-    /// Names a field that has an unknown variant.
+    /// Returns the name of a field whose stored enum variant this version does not know, if there is one.
     pub fn variant(&self) -> Option<&'static str> {
         self.0.as_ref()?.variants.keys().next().copied()
     }
 
-    /// Decides whether a sparse field is written.
+    /// Whether a `#[stored(sparse)]` field must be serialized. Such a field is normally omitted while it has its
+    /// default value.
     pub fn is_worth_writing<T: Stored + Default + PartialEq>(&self, name: &str, value: &T) -> bool {
         *value != T::default() || self.hidden_variant(name, value).is_some()
     }
 
-    /// Returns the unknown variant that the default `value` is a placeholder for, unless the field has been set since.
+    /// Returns the unknown enum variant that was read for the field `name`. The field holds its default as a
+    /// placeholder, so this returns `None` if `value` has since been set to something else.
     pub(super) fn hidden_variant<T: Stored + Default + PartialEq>(&self, name: &str, value: &T) -> Option<&Raw> {
         if T::HAS_VARIANTS { self.0.as_ref()?.variants.get(name).filter(|_| *value == T::default()) } else { None }
     }

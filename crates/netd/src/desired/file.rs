@@ -15,8 +15,8 @@ const CHANGES_BYTES_MIN: u64 = 64 * 1024;
 /// Size of the length prefix of each journal entry.
 const LENGTH_BYTES: usize = 4;
 
-/// Sections whose files could not be decoded and that have not been resent since. Such a file is left untouched, so
-/// that a restarted netd does not treat the section as empty either.
+/// Which parts of the desired state, local or cluster, could not be decoded from their files and have not been resent
+/// by the daemon. Such a file is left untouched, so that a restarted netd does not mistake that part for empty either.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LostSections {
     pub local: bool,
@@ -70,12 +70,14 @@ impl StateFiles {
         self.lost
     }
 
-    /// Records that the engine has resent the whole local section.
+    /// Records that the engine has resent its whole network state, so that an unreadable file for it may be
+    /// overwritten.
     pub fn recover_local(&mut self) {
         self.lost.local = false;
     }
 
-    /// Writes everything except the cluster section. Does nothing while the local section is lost.
+    /// Writes all desired state except the swarm's. Does nothing if the existing file was unreadable and the engine has
+    /// not resent its state yet.
     ///
     /// # Errors
     /// The write failed.
@@ -86,7 +88,7 @@ impl StateFiles {
         replace_file(&self.local, &codec::encode(desired))
     }
 
-    /// Writes the cluster section, which then no longer counts as lost.
+    /// Writes the swarm's network state, replacing its file even if that was unreadable.
     ///
     /// # Errors
     /// The write failed.

@@ -32,8 +32,8 @@ impl<K: Ord + Clone + Send + 'static> InFlightQueries<K> {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// Returns the answer of `ask`, shared among identical queries. A waiter takes over if the first asker is
-    /// dropped.
+    /// Runs the upstream query `ask`, or shares the response of an identical query that is in flight. If the caller
+    /// that runs the query is cancelled, a waiting caller runs its own instead.
     pub(super) async fn ask(&'static self, key: K, ask: impl Future<Output = Option<Vec<u8>>>) -> Option<Vec<u8>> {
         let asker = self.join(key);
         let begin = Instant::now();

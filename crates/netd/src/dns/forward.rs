@@ -57,7 +57,8 @@ pub async fn forward(query: &[u8], upstream: &Upstream, transport: Transport) ->
     }
 }
 
-/// Queries the upstream servers. Returns the first successful response, or else a refusal.
+/// Queries the upstream servers. Returns the first response that is not SERVFAIL or REFUSED, or else one of those
+/// failures.
 async fn query_upstreams(query: &[u8], upstream: &Upstream, transport: Transport) -> Option<Vec<u8>> {
     let under_way = if *upstream == Upstream::Host { &TO_HOST_SERVERS } else { &TO_OTHERS };
     let _permit = under_way.try_acquire().ok()?;

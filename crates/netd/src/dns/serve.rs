@@ -147,14 +147,15 @@ impl TokenBucket {
     }
 }
 
-/// Waits for the end of any task.
+/// Waits until one of the tokio tasks in the set finishes.
 async fn wait_for_any_task(tasks: &mut JoinSet<()>) {
     if tasks.join_next().await.is_none() {
         pending::<()>().await;
     }
 }
 
-/// A reply that cannot be sent, usually because the send buffer is full, is lost like any datagram: the client retries.
+/// Logs a failure to send a UDP reply, which usually means that the send buffer is full. The reply is not resent,
+/// because the client retries as after any lost datagram.
 fn log_unsent_reply(sent: io::Result<usize>) {
     if let Err(error) = sent {
         tracing::debug!(%error, "cannot send a DNS reply");

@@ -23,7 +23,8 @@ pub(super) fn matches(name: &str, revision: u32, info: &[u8], packet: &Packet<'_
     }
 }
 
-/// Reads `struct xt_udp` or `xt_tcp`: two ranges of ports, then `rest`, which ends with the inversion flags.
+/// Evaluates a `struct xt_udp` or `xt_tcp` against `packet`. `info` starts with the two port ranges, and `rest` is the
+/// remainder of the struct, which ends with the inversion flags.
 fn match_ports(info: &[u8], rest: &[u8], packet: &Packet<'_>) -> Option<bool> {
     const INVERT_DESTINATION: u8 = 2;
     let (inverted, tcp_flags) = rest.split_last()?;
@@ -35,7 +36,8 @@ fn match_ports(info: &[u8], rest: &[u8], packet: &Packet<'_>) -> Option<bool> {
     (is_any_source && tcp_flags.iter().all(|byte| *byte == 0)).then_some(true)
 }
 
-/// Reads `struct xt_multiport_v1`: direction, count, 15 ports, 15 flags that start a range, inversion.
+/// Evaluates a `struct xt_multiport_v1` against `port`. Its layout is: direction, count, 15 ports, 15 flags that start
+/// a range, inversion.
 fn match_multiport(info: &[u8], port: u16) -> Option<bool> {
     const DESTINATION: u8 = 1;
     if *info.first()? != DESTINATION {
@@ -49,7 +51,8 @@ fn match_multiport(info: &[u8], port: u16) -> Option<bool> {
     Some(is_listed != (*info.get(47)? != 0))
 }
 
-/// Reads `struct xt_conntrack_mtinfo2`, if it matches on state alone.
+/// Evaluates a `struct xt_conntrack_mtinfo2` against `packet`. Returns `None` unless it matches on the connection state
+/// alone.
 fn match_conntrack(info: &[u8], packet: &Packet<'_>) -> Option<bool> {
     const BY_STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;
@@ -63,7 +66,8 @@ fn match_conntrack(info: &[u8], packet: &Packet<'_>) -> Option<bool> {
     (flags & !STATE_ALIAS == BY_STATE).then_some((u32::from(states) & state != 0) != (inverted & BY_STATE != 0))
 }
 
-/// Reads `struct xt_addrtype_info_v1`: types of the source, types of the destination, inversion flags.
+/// Evaluates a `struct xt_addrtype_info_v1` against `packet`. Its layout is: source types, destination types, inversion
+/// flags.
 fn address_type(info: &[u8], packet: &Packet<'_>) -> Option<bool> {
     let inverted = u32::from_ne_bytes(*info.get(4..)?.first_chunk()?);
     let fits = |types: u16, is_of_destination: bool, flag: u32| {

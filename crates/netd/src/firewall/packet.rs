@@ -1,4 +1,5 @@
-//! A description of packets that skep needs, and the values that nftables expressions load from them.
+//! Describes the packets that skep needs the host's firewall to allow, and provides the values that nftables
+//! expressions would load from them.
 
 use super::rule_classifier::META_PROTOCOL;
 use crate::nft::bridge_expressions::{PROTOCOL_IPV4, PROTOCOL_IPV6};

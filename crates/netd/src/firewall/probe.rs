@@ -17,7 +17,7 @@ const REGISTER_BYTES: usize = 64;
 /// Maximum number of rules evaluated for one packet, since jumps can multiply them.
 const RULES_MAX: usize = 200_000;
 
-/// The host's own tables.
+/// The nftables tables on the host that are not skep's.
 pub type Ruleset = BTreeMap<TableId, HostTable>;
 
 #[derive(Debug, Clone, Default)]
@@ -233,7 +233,7 @@ impl TableEvaluator<'_> {
     }
 }
 
-/// The attributes of an expression or an element.
+/// The netlink attributes of an nftables expression or set element.
 struct ExpressionAttrs<'a>(BTreeMap<u16, &'a [u8]>);
 
 impl<'a> ExpressionAttrs<'a> {
@@ -255,7 +255,8 @@ impl<'a> ExpressionAttrs<'a> {
 struct Registers([Option<u8>; REGISTER_BYTES]);
 
 impl Registers {
-    /// Registers 1 to 4 have 16 bytes each; those from 8 on name the same memory in steps of 4 bytes.
+    /// Returns a register's byte offset. Registers 1 to 4 have 16 bytes each, and registers from 8 on address the same
+    /// memory in steps of 4 bytes.
     fn offset(register: u32) -> usize {
         let register = register as usize;
         if register < 8 { register.saturating_sub(1) * 16 } else { (register - 8).saturating_mul(4) }
@@ -291,7 +292,8 @@ impl Registers {
         Some((first..=last).contains(&value.as_slice()) == (fields.number(2)? == 0))
     }
 
-    /// Evaluates `value & mask ^ flip`; shifts are unknown.
+    /// Evaluates a bitwise expression of the form `value & mask ^ flip`. Returns `None` for shifts, which are not
+    /// supported.
     fn bitwise(&self, fields: &ExpressionAttrs<'_>) -> Option<Vec<u8>> {
         let mask = fields.data(4)?;
         let flip = fields.data(5)?;

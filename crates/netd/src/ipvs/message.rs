@@ -39,7 +39,7 @@ const DESTINATION_FAMILY: u16 = 11;
 
 /// IPVS forwarding by NAT, as opposed to tunnelling or direct routing.
 const FORWARD_MASQUERADE: u32 = 0;
-/// The weighted round robin scheduler. Plain round robin ignores the weights.
+/// The weighted round robin scheduler, used because plain round robin ignores the weights.
 const SCHEDULER_ROUND_ROBIN: &str = "wrr";
 /// The Maglev hashing scheduler, by client address. Few clients move when a destination is added or removed.
 const SCHEDULER_SOURCE_HASH: &str = "mh";

@@ -75,7 +75,7 @@ impl Default for ObservedIpvs {
     }
 }
 
-/// One change of the kernel's table.
+/// One change to the kernel's IPVS table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     SetTimeouts(Timeouts),

@@ -16,10 +16,11 @@ const JOBS_MAX: usize = 64;
 const PAUSE_FACTOR: u32 = 4;
 
 enum Job {
-    /// Closes a namespace's sockets. After a ruleset change, closing blocks until no CPU uses the old rules, and blocks
-    /// other ruleset changes meanwhile.
+    /// Closes a namespace's netlink sockets. This is slow after a ruleset change: closing blocks until no CPU uses the
+    /// old rules, and blocks other ruleset changes meanwhile.
     Close(NamespaceHandle),
-    /// Deletes conntrack entries. To find the entries of one namespace, the kernel scans the table of all namespaces.
+    /// Deletes conntrack entries. This is slow because the kernel scans the entries of all namespaces to find those of
+    /// one.
     Forget { flows: ConntrackSocket, stale: BTreeSet<StaleFlows> },
 }
 

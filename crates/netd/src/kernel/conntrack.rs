@@ -108,7 +108,7 @@ fn parse_flow(response: &Response) -> Option<Flow> {
 }
 
 impl Flow {
-    /// Whether a packet has come back.
+    /// Whether conntrack has seen a packet in the reply direction.
     pub fn is_answered(&self) -> bool {
         self.status & STATUS_SEEN_REPLY != 0
     }

@@ -99,8 +99,9 @@ fn drain(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bool {
     }
 }
 
-/// Whether a routing message is relevant. Neighbours that the kernel learns by itself are ignored. A deleted static
-/// entry is reported as failed like any other, but carries the requester's port id.
+/// Whether an rtnetlink notification may need a reconciliation. Changes to neighbour entries that the kernel makes by
+/// itself are ignored. Deleting a static entry is also reported as a failed neighbour, so it is recognised by the
+/// netlink port id of the process that requested it.
 fn is_of_interest(message: &[u8]) -> bool {
     let kind = message.get(4..6).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     let was_asked_for = message.get(12..MESSAGE_HEADER).is_some_and(|port| port != [0; 4]);

@@ -32,7 +32,7 @@ fn link_of(op: &Op) -> Option<(&NamespaceId, &str)> {
     }
 }
 
-/// Applies entry changes for one link in batches and returns the result of each operation.
+/// Applies changes to the FDB and neighbour entries of one link in batches, and returns the result of each operation.
 ///
 /// # Errors
 /// The link is gone or the socket fails.

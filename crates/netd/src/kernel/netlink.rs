@@ -26,7 +26,8 @@ const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
 /// Assumed initial size of the send buffer; below the kernel's usual limit.
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
 const DUMP_INTERRUPTED: u16 = 0x10;
-/// The kernel responds while it handles the request, so a response that takes longer than this was lost.
+/// Timeout for a netlink response. The kernel responds while it handles the request, so a response that takes longer
+/// was lost.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One netlink request: type, flags, and the family's own header with attributes.

@@ -21,14 +21,15 @@ const HOST_PREFIX_LENGTH: u8 = 128;
 /// The parts of a route in the kernel that netd compares.
 pub struct ObservedRoute {
     header: RouteHeader,
-    /// The ID of the routing table. The header has room only for IDs below 256.
+    /// The ID of the routing table. It may come from an attribute, since the message header has room only for IDs below
+    /// 256.
     table: u32,
     destination: Option<IpAddr>,
     interface: String,
     gateway: Option<IpAddr>,
 }
 
-/// Adds or replaces the default route.
+/// Builds the request that adds or replaces the default route.
 pub fn set_default(index: u32, gateway: IpAddr) -> Request {
     let mut message = default_route_via(gateway);
     message.attributes.push(RouteAttribute::Oif(index));

@@ -26,8 +26,8 @@ pub struct InterfaceDirection<'a> {
     pub link: &'a str,
 }
 
-/// Returns which of `ways` a default-deny chain of the legacy `filter` table blocks, or `None` if the chain does not
-/// deny by default. Reads the calling thread's namespace.
+/// Checks the legacy `filter` table's chain at `hook`, in the calling thread's namespace. Returns which of the
+/// interfaces and directions in `ways` it blocks, or `None` if the chain does not deny by default.
 ///
 /// # Errors
 /// A system call failed.

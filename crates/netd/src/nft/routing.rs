@@ -47,8 +47,8 @@ impl Rule {
         self.meta(META_OIF, 0).compare(true, &[0; 4])
     }
 
-    /// Matches packets from an Ethernet link. In an `inet` table, nft lists MAC addresses in a form that it
-    /// loads again only after this match.
+    /// Matches packets from an Ethernet link. Put this before a MAC address match in an `inet` table; otherwise `nft
+    /// list` prints the rule in a form that `nft -f` cannot load.
     pub fn iif_is_ethernet(self) -> Self {
         self.meta(META_IIFTYPE, 0).compare(true, &LINK_ETHERNET.to_ne_bytes())
     }

@@ -20,18 +20,20 @@ const EXPRESSION_CT: u32 = 12;
 const EXPRESSION_CONCATENATION: u32 = 13;
 const EXPRESSION_NUMGEN: u32 = 23;
 
-/// Payload expressions, as nft's numbers for a header and a field within it.
+/// The payload expression `ether saddr`, as nft's numbers for the header and the field within it.
 const ETHER_SADDR: [u32; 2] = [17, 2];
 const IP_DADDR: [u32; 2] = [12, 12];
 const IP6_DADDR: [u32; 2] = [13, 9];
 const TH_DPORT: [u32; 2] = [11, 2];
 /// The destination port expression for each protocol, with the word that identifies the protocol in set names.
 const DPORTS: [(&str, [u32; 2]); 3] = [("tcp", [8, 2]), ("udp", [6, 2]), ("sctp", [10, 2])];
-/// `@th,96,24`: no header, no field, then base, offset and length.
+/// The raw payload expression `@th,96,24`, which is the VNI. The numbers are: header (none), field (none), base, offset
+/// and length.
 const RAW_VNI: [u32; 5] = [0, 0, 3, 96, 24];
 /// The `ct zone` expression: the conntrack key, with no direction.
 const CT_ZONE: [u32; 2] = [17, u32::MAX];
-/// `numgen inc mod 2`: kind, modulus and offset. Only its type matters.
+/// The expression `numgen inc mod 2`, as kind, modulus and offset. The modulus is arbitrary, since only the
+/// expression's type matters.
 const NUMGEN: [u32; 3] = [0, 2, 0];
 
 /// Returns the user data of a set; empty when nft needs none.

@@ -6,19 +6,18 @@ use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, Hash};
 
-/// Number of buckets that client addresses are hashed into. More buckets would spread load more evenly over few
-/// backends.
+/// Number of buckets that client addresses are hashed into. A larger number would spread the load more evenly.
 const SOURCE_BUCKETS: u32 = 512;
 
-/// The backend for each slot number, and whether slots are chosen by source hash or round robin.
+/// The contents of a load-balancing map from numbers to backends, and whether a connection's number is chosen by source
+/// hash or round robin.
 pub(super) struct BackendSlots<T> {
     slots: Vec<T>,
     by_source: bool,
 }
 
 impl<T: Copy + Hash> BackendSlots<T> {
-    /// Distributes slots over `backends`, weighting each by how often it is listed. Returns `None` if the list is
-    /// empty.
+    /// Builds the map for `backends`, weighting each by how often it is listed. Returns `None` if the list is empty.
     pub(super) fn over(backends: Vec<T>, by_source: bool) -> Option<Self> {
         let slots = match by_source {
             true => (0..SOURCE_BUCKETS).filter_map(|number| rendezvous_hash(number, &backends)).collect(),

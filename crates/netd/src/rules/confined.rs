@@ -20,7 +20,8 @@ const ADDRESSES: [(Family, &str); 2] = [(Family::V4, "addresses4"), (Family::V6,
 /// ICMPv6 types of neighbour solicitation and advertisement (RFC 4861).
 const NEIGHBOUR_DISCOVERY: [u8; 2] = [135, 136];
 
-/// Adds the set and the chain to the host's table, and returns the rule for its input and forward chains.
+/// Adds to the host's table the set and chain that keep the `confined` endpoints from opening connections. Returns the
+/// rule to put in the table's input and forward chains.
 pub(super) fn add(confined: &[ConfinedEndpoint<'_>], table: &mut Table) -> Option<Rule> {
     if confined.is_empty() {
         return None;
@@ -41,7 +42,8 @@ pub(super) fn add(confined: &[ConfinedEndpoint<'_>], table: &mut Table) -> Optio
     Some(from_confined.verdict(&Verdict::Goto(REPLIES_ONLY.into())))
 }
 
-/// Returns the host's bridge table, which drops frames that a confined container sends from another address.
+/// Builds the host's bridge table, which drops frames that the `confined` containers send from another MAC address to
+/// evade their isolation.
 pub fn guard(confined: &[ConfinedEndpoint<'_>]) -> Option<Table> {
     if confined.is_empty() {
         return None;

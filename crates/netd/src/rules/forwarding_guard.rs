@@ -13,7 +13,8 @@ const BLOCKED: &str = "blocked_links";
 /// The interfaces that the host was already forwarding for before skep, for IPv4 and IPv6. `None` means all interfaces.
 pub type ForwardingInterfaces<'a> = [Option<BTreeSet<&'a str>>; 2];
 
-/// Adds the guard and returns its rules for the forward chain. `ours` are the links that skep routes for.
+/// Adds to `table` what keeps the host from routing between unrelated interfaces, and returns the rules for the forward
+/// chain. `routed` are the links that forwarded before skep, and `ours` are the links that skep routes for.
 pub(super) fn add(routed: &ForwardingInterfaces<'_>, ours: &[&str], table: &mut Table) -> Vec<Rule> {
     let mut rules = Vec::new();
     for ((family, name), links) in [(Family::V4, "routed4"), (Family::V6, "routed6")].into_iter().zip(routed) {

@@ -84,8 +84,8 @@ pub fn table<'a>(
     Some(table)
 }
 
-/// Returns the number of tunnel packets dropped because they did not come from a swarm node. Only those rules have
-/// counters.
+/// Returns the number of tunnel packets dropped because they did not come from a swarm node. It sums all of the table's
+/// counters, since only those drop rules have any.
 pub fn dropped(table: &Table) -> u64 {
     let rules = table.chains.values().flat_map(|chain| &chain.rules);
     rules.filter_map(Rule::counted).map(|counted| counted.packets).sum()

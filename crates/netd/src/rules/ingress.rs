@@ -12,7 +12,8 @@ use crate::plan::MESH_TUNNEL;
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
 const INGRESS_PORTS: &str = "ingress_ports";
-/// Not `mesh_zones`: versions before 0.4 leave a map of that name, which `nft` lists in a form that does not load.
+/// Name of the map that gives each mesh node its conntrack zone. It is not `mesh_zones`, because versions before 0.4
+/// leave behind a map of that name, which `nft` lists in a form that it cannot load.
 const ZONES: &str = "mesh_node_zones";
 const REPLIES: &str = "mesh_replies";
 /// The connection mark by which versions before 0.4 route replies; the lower half is the node's number.

@@ -10,10 +10,11 @@ use crate::nft::expression::{Family, Rule, Verdict};
 use crate::nft::table::{Chain, DataType, HOOK_INPUT, Set, SetKind, Table, Value};
 use crate::plan::MESH_TUNNEL;
 
-/// Before the host's filter rules, which accept by the mark, and after its mangle rules, which could overwrite it.
+/// Chain priority for marking packets. It is before the host's filter rules, which accept packets by their mark, and
+/// after its mangle rules, which could overwrite the mark.
 const PRIORITY_BEFORE_FILTERS: i32 = PRIORITY_MANGLE + 10;
-/// Just before IPVS (priorities 98 and 99), which compares all 32 bits of the mark after a host filter may have changed
-/// some.
+/// Chain priority just before IPVS (98 and 99). The mark is set again there, because IPVS compares all 32 bits and a
+/// host filter may have changed some.
 const PRIORITY_BEFORE_IPVS: i32 = 90;
 
 /// Adds the marking rules. Packets for a port with no target in their address family stay unmarked and are rejected as

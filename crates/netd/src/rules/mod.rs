@@ -27,9 +27,9 @@ const PRIORITY_MANGLE: i32 = -150;
 const PRIORITY_DESTINATION_NAT: i32 = -100;
 const PRIORITY_FILTER: i32 = 0;
 const PRIORITY_SOURCE_NAT: i32 = 100;
-/// After the host's own rules, which may overwrite a packet's mark.
+/// A chain priority after the host's own rules, which may overwrite a packet's mark.
 const PRIORITY_LAST: i32 = 300;
-/// Filters frames before the bridge learns from them.
+/// The chain priority at which frames are filtered before the bridge learns MAC addresses from them.
 const PRIORITY_BRIDGE_FILTER: i32 = -200;
 
 /// The protocol's number in an IP header.

@@ -11,12 +11,12 @@ use ipnet::IpNet;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Pairs of a subnet that a container routes through another interface, and the container address that published ports
-/// lead to.
+/// Pairs of a client subnet and a container address behind a published port, where the container would send its replies
+/// to that subnet through a different interface.
 pub type AsymmetricRoutes = BTreeSet<(IpNet, IpAddr)>;
 
-/// Adds the sets for `astray` to the table and returns the masquerade rules: one per prefix length, regardless of the
-/// number of containers.
+/// Adds the sets for `asymmetric_routes` to the table and returns the masquerade rules: one per prefix length,
+/// regardless of the number of containers.
 pub(super) fn add(
     asymmetric_routes: &AsymmetricRoutes,
     bridges: &str,

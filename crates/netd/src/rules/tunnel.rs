@@ -55,7 +55,8 @@ impl Tunnels {
         forged.chain(self.match_own_vxlan(|| Rule::new().destination_in(self.address.into())).map(Rule::untracked))
     }
 
-    /// Returns the rules for input. The kernel's socket listens on every address, broadcast and multicast too.
+    /// Returns the input chain's rules for VXLAN packets. They are needed because the kernel's VXLAN socket listens on
+    /// every address, including broadcast and multicast.
     pub(super) fn input_rules(&self) -> impl Iterator<Item = Rule> {
         self.match_own_vxlan(Rule::new).map(|rule| rule.verdict(&Verdict::Goto(SENDERS.into())))
     }

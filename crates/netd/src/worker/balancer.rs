@@ -13,7 +13,8 @@ pub(super) fn choose(choice: BalancerChoice) -> Result<Box<dyn Balancer>> {
     choose_with(choice, kernel::ipvs::is_usable)
 }
 
-/// `probe_ipvs` is called only if the result matters, because probing loads a kernel module.
+/// Returns the load balancer for `choice`. Calls `probe_ipvs` only if its result matters, because probing loads a
+/// kernel module.
 fn choose_with(choice: BalancerChoice, probe_ipvs: impl FnOnce() -> io::Result<bool>) -> Result<Box<dyn Balancer>> {
     if choice == BalancerChoice::Nftables {
         return Ok(Box::new(nftables::Nftables));

@@ -30,7 +30,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Applies a change to the swarm section, reconciling only the affected part where possible.
+    /// Applies a delta to the swarm's network state, reconciling only the affected part where possible.
     pub(super) fn change_cluster(&mut self, mut change: ClusterNetChange) -> Result<()> {
         if self.files.lost().cluster {
             // The client responds to a conflict by sending the whole section.

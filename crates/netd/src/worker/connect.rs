@@ -284,8 +284,9 @@ impl Worker {
     }
 }
 
-/// Returns the connected endpoint with the default route and ports of `new`, if only those differ. The interface
-/// keeps its name: the engine numbers interfaces by their order, which changes when one is disconnected.
+/// If `new` differs from the connected endpoint only in its default route and published ports, returns that endpoint
+/// with both updated. A different interface name in `new` is ignored, because the engine numbers interfaces by their
+/// order, which changes when one is disconnected.
 fn with_new_route_and_ports(desired: &DesiredState, new: &DesiredEndpoint) -> Option<DesiredEndpoint> {
     let old = desired.local.endpoints.iter().find(|old| old.id == new.id)?;
     let changed = DesiredEndpoint { default_route: new.default_route, ports: new.ports.clone(), ..old.clone() };

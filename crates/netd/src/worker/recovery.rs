@@ -1,7 +1,8 @@
-//! Recovers the stored state.
+//! Recovers the desired state from its files after a restart.
 //!
-//! A section that cannot be decoded is treated as unknown, not empty, because reconciling to an empty state would
-//! disconnect running containers. The kernel is left unchanged until the section's owner sends it again.
+//! If the engine's or the agent's part of the state cannot be decoded, it is treated as unknown rather than empty,
+//! because reconciling to an empty state would disconnect running containers. The kernel is left unchanged until that
+//! part is sent again.
 
 use super::Worker;
 use crate::desired::DesiredState;

@@ -1,5 +1,5 @@
-//! Runs the owner as a task in the simulation, so that the seed determines its timing. Syncs take simulated time, so
-//! that a power cut can hit writes that are not yet durable.
+//! Runs the [`DatabaseOwner`] as an async task in the simulation, so that the seed determines its timing. Syncs take
+//! simulated time, so that a power cut can hit writes that are not yet durable.
 
 use super::{DatabaseOwner, WRITES_MAX, notify_waiters};
 use crate::{OpenError, Request};

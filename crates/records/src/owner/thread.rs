@@ -1,4 +1,4 @@
-//! Runs the owner on a dedicated thread, because it blocks on disk I/O.
+//! Runs the [`DatabaseOwner`] on a dedicated thread, because it blocks on disk I/O.
 
 use super::{DatabaseOwner, WRITES_MAX, notify_waiters};
 use crate::{OpenError, Request};

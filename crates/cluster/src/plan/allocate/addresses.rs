@@ -128,7 +128,7 @@ fn no_free_address_message(spec: &NetworkSpec, family: Family, hosts: u128) -> S
     }
 }
 
-/// Whether at least `room` addresses of a family are in use.
+/// Whether the network's addresses of this family are all in use, given that it has `room` allocatable addresses.
 fn is_pool_exhausted(store: &Store, network: &ClusterNetwork, family: Family, room: u128) -> bool {
     let Some(used) = store.addresses(network.id.as_str()) else { return room == 0 };
     if (used.len() as u128) < room {

@@ -55,7 +55,7 @@ pub(super) fn unallocated_reason(store: &Store, service: &Service) -> Option<Str
     Some(self::endpoint(store, service).err().unwrap_or_else(|| "addresses and ports are being allocated".into()))
 }
 
-/// Completes the service's endpoint, keeping the VIPs and ports that it has.
+/// Returns the service's endpoint with all missing VIPs and published ports allocated. Existing allocations are kept.
 fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String> {
     let mut endpoint = ServiceEndpoint { spec: service.spec.endpoint.clone(), ..ServiceEndpoint::default() };
     for network in networks_with_vip(store, service) {

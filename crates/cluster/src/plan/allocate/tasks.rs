@@ -1,4 +1,4 @@
-//! Addresses of tasks, and of every node's balancer on the networks its tasks use.
+//! Allocates IP addresses for tasks, and for each node's load balancer on the networks that its tasks use.
 
 use super::addresses::{next_free_address, record_last_address};
 use super::networks::is_allocated;

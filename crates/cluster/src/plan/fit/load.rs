@@ -125,7 +125,7 @@ impl NodeLoad {
         self.host_ports.extend(host_ports(task));
     }
 
-    /// Subtracts with saturation, since nodes may report arbitrary values.
+    /// Subtracts CPU and memory from the node's free resources. Saturates, since nodes may report arbitrary values.
     fn subtract_resources(&mut self, nano_cpus: i64, memory_bytes: i64) {
         self.nano_cpus_left = self.nano_cpus_left.saturating_sub(nano_cpus);
         self.memory_bytes_left = self.memory_bytes_left.saturating_sub(memory_bytes);
@@ -168,7 +168,7 @@ impl NodeLoad {
         reservation.generic.iter().map(take).collect()
     }
 
-    /// Returns the value of a spread label. A missing label counts as empty.
+    /// Returns the node's value for the label of a spread placement preference. A missing label counts as empty.
     pub(crate) fn label(&self, key: &str) -> &str {
         let lower = key.to_ascii_lowercase();
         let (labels, prefix) = if lower.starts_with("engine.labels.") {

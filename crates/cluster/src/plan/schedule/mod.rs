@@ -48,8 +48,9 @@ pub(super) fn run(draft: &mut Draft<'_>, waiters: WaitingTasks) {
     }
 }
 
-/// Explains why a task that would start immediately must not be assigned to `node` yet. A held task may be assigned and
-/// fetch its image, since it is not released until the previous writer has stopped.
+/// Explains why a task must not be assigned to `node` yet, if another task there still writes to its volume. A task
+/// that is held in the READY state may be assigned anyway and fetch its image, since it does not start until the other
+/// task has stopped.
 fn writer_wait_reason(store: &Store, task: &Task, node: &str) -> Option<String> {
     if task.desired_state < TaskState::Running {
         return None;
@@ -58,7 +59,8 @@ fn writer_wait_reason(store: &Store, task: &Task, node: &str) -> Option<String> 
     Some(format!("task {} has not stopped writing to volume {volume} yet", old.container_name()))
 }
 
-/// Confirms a task that has a preassigned node, because it is global or being moved. It cannot run anywhere else.
+/// Assigns a task to the node that was chosen at its creation, if that node is suitable. Such a task belongs to a
+/// global service or is being moved, so it cannot run anywhere else.
 fn confirm_preassigned(draft: &mut Draft<'_>, loads: &mut NodeLoads, task: &Task) {
     let filters = Filters::of(&draft.store, task);
     let Some(at) = loads.position(task.node_id.as_str()) else { return };
@@ -85,7 +87,8 @@ fn confirm_preassigned(draft: &mut Draft<'_>, loads: &mut NodeLoads, task: &Task
     }
 }
 
-/// Spreads tasks of one spec over the nodes. `stale` are nodes with a copy of their volumes that they must not use.
+/// Spreads tasks of the same spec over the nodes. The nodes in `stale` are excluded, because they have a copy of the
+/// tasks' volumes that must not be used.
 fn spread_tasks(draft: &mut Draft<'_>, loads: &mut NodeLoads, service: &str, tasks: &[&str], stale: &BTreeSet<NodeId>) {
     let Some(first) = tasks.first().and_then(|id| draft.store.task(id)).cloned() else { return };
     let filters = Filters::of(&draft.store, &first);

@@ -26,8 +26,8 @@ pub(super) struct SpreadTree {
 }
 
 impl SpreadTree {
-    /// Builds the tree from per-node `counts` and `failures`. Only nodes for which `suit` holds can be picked, but
-    /// tasks on the others count towards their branch.
+    /// Builds the tree from the service's task `counts` and recent `failures` on each node. Only nodes for which the
+    /// predicate `suit` returns true can be picked, but tasks on other nodes still count towards their branch.
     pub(super) fn of(
         loads: &NodeLoads,
         counts: &[u32],

@@ -1,4 +1,4 @@
-//! Schedules tasks that have volume affinity.
+//! Schedules tasks that must run on the node that has their volumes.
 
 use super::{assign, mark_unschedulable, spread_tasks, writer_wait_reason};
 use crate::plan::constraint;
@@ -90,8 +90,8 @@ fn assign_to_volume_node(
     Some(format!("volume {volume} is on node {}, {state}", name(node)))
 }
 
-/// Explains why a task must wait for an old task, which a returning node may still be running. A held task may be
-/// assigned anyway, to fetch its image.
+/// Explains why a task must wait for an old task, which a node that was down may still be running. A task that is held
+/// in the READY state may be assigned anyway, so that it can fetch its image.
 fn old_task_wait_reason(store: &Store, task: &Task, node: &Node) -> Option<String> {
     let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
     let is_predecessor =

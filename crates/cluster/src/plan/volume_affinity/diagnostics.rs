@@ -73,7 +73,7 @@ fn suggested_commands(store: &Store, record: &Volume) -> Vec<String> {
     lines
 }
 
-/// Whether `node` has a copy that could replace the record's current copy.
+/// Whether `node` has a copy of the volume that could replace the copy that services use now.
 fn has_alternative_copy(store: &Store, record: &Volume, node: &Node) -> bool {
     let is_of_another = |other: &Arc<Volume>| other.id != record.id && is_current(other, node);
     node.status.state != NodeState::Down

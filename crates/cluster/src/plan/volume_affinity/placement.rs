@@ -22,7 +22,8 @@ use std::sync::Arc;
 /// Where a task's volumes allow it to run.
 #[derive(Debug)]
 pub(crate) enum VolumePlacement {
-    /// The task's volumes are new. It may run anywhere except on nodes that have a copy it must not use.
+    /// The task's volumes do not exist yet, so it may run on any node but those in `except`, which have a volume of the
+    /// same name that it must not use.
     Anywhere { except: BTreeSet<NodeId> },
     /// The task must run on this node, which has the volume `name` or is about to create it.
     At { node: Arc<Node>, name: String },
@@ -110,8 +111,9 @@ fn unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
     }
 }
 
-/// Chooses the node on which to gather a task's volumes, and returns it with one of its volumes. Prefers a node allowed
-/// by the constraints, then one with volumes that must not be moved, then the one with the most data.
+/// For a task whose volumes are on several nodes, chooses the node to move them all to, and returns it with the name of
+/// a volume that is there. Prefers a node that the constraints allow, then a node with volumes that must not be moved,
+/// then the node with the most data.
 fn choose_gather_node(
     store: &Store,
     service: &Service,
@@ -156,15 +158,15 @@ pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> 
     records
 }
 
-/// Finds the record of the volume `name` that a slot has used. A non-binding record counts only while its copy is
-/// present.
+/// Finds the record of the volume `name` that a slot has used. A record without `is_binding` counts only while the
+/// volume still exists on its node.
 pub(super) fn claimed_record<'a>(store: &'a Store, name: &str, service: &str, slot: u64) -> Option<&'a Arc<Volume>> {
     let counts = |record: &Volume| record.is_binding || copy_presence(store, record) == CopyPresence::Present;
     store.volumes_named(name).find(|record| is_used_by(record, service, slot) && counts(record))
 }
 
-/// Finds the volume of another service, existing or removed, that a slot adopts when it first uses that name. A slot
-/// that has its own volumes (`has_own`) is not moved away from them to share another service's.
+/// Finds the volume `name` of another service, existing or removed, for a slot that uses this name for the first time.
+/// If the slot already has other volumes (`has_own`), it is not moved away from them to share another service's volume.
 fn find_adoptable_volume<'a>(
     store: &'a Store,
     service: &Service,
@@ -212,7 +214,8 @@ pub(super) fn last_use(record: &Volume) -> Timestamp {
     if record.idle_since.is_set() { record.idle_since } else { Timestamp(i64::MAX) }
 }
 
-/// Whether a volume of the same stack can be moved to a node that both its users and `service` allow.
+/// Whether a volume used within `service`'s stack can be moved to a node that suits both `service` and the services
+/// that already use the volume.
 fn can_move_with_service(store: &Store, record: &Volume, service: &Service) -> bool {
     let allows = |user: &Service, node: &Node| constraint::matches(&user.spec.task.placement, node);
     let suits_all =

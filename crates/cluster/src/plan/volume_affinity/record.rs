@@ -22,16 +22,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Returns the writes that create records for the volumes of all services. A swarm restored from the backup of a
-/// version without records needs them before the volumes' nodes are removed.
+/// Returns the writes that create records for the volumes of all services. This is needed after restoring a backup from
+/// a version without volume records, and must happen before the volumes' nodes are removed.
 pub fn adopt_volumes(store: &Store, now: Timestamp, ids: &mut dyn IdSource) -> Vec<Write> {
     let mut draft = Draft::new(store, now, ids);
     store.services().for_each(|service| of_service(&mut draft, service));
     draft.finish().writes
 }
 
-/// Records the volumes that a service's tasks use without the scheduler having chosen them: those of global services
-/// and of services that run anywhere, and those of tasks that an earlier version placed.
+/// Records the volumes of a service's tasks that the scheduler has not recorded. This concerns global services,
+/// services with volume affinity disabled, and tasks that an earlier version of skep scheduled.
 pub(crate) fn of_service(draft: &mut Draft<'_>, service: &Service) {
     if !has_named_volume(&service.spec.task) {
         return;
@@ -98,7 +98,8 @@ fn record_earlier_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node:
     }
 }
 
-/// Records that a slot uses the copy of `name` on `node`, and no other. The node need not have created it yet.
+/// Records that a slot uses the volume `name` on `node`, and no other volume of that name. The node need not have
+/// created the volume yet.
 fn record_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &Node, name: &str) {
     let user = &service.spec.name;
     let now = draft.now;
@@ -147,7 +148,7 @@ fn forget_user(record: &mut Volume, service: &str, slot: u64) {
     record.users.retain(|_, slots| !slots.is_empty());
 }
 
-/// Creates a record, unless the swarm has a node of version 0.1, which cannot read one.
+/// Creates a volume record. Returns `None` if the swarm has a node of version 0.1, which cannot read volume records.
 fn new_record(draft: &mut Draft<'_>, service: &Service, node: &Node, name: &str) -> Option<Volume> {
     if draft.store.cluster()?.level_in_use < Level::INVENTORIES {
         if levels::of_swarm(&draft.store) < Level::INVENTORIES {
@@ -162,7 +163,7 @@ fn new_record(draft: &mut Draft<'_>, service: &Service, node: &Node, name: &str)
     Some(Volume { id, name: name.to_owned(), state: VolumeState::Reserved, backups_since, ..Volume::default() })
 }
 
-/// Records the volumes of a newly assigned task, and stores the chosen copies in the task.
+/// Records the volumes of a newly assigned task, and stores in the task which copy of each volume it must use.
 pub(crate) fn claim(draft: &mut Draft<'_>, service: &Service, task: &str) {
     let Some(task) = draft.store.task(task).cloned() else { return };
     let Some(node) = draft.store.node(task.node_id.as_str()).cloned() else { return };
@@ -184,7 +185,8 @@ pub(crate) fn claim(draft: &mut Draft<'_>, service: &Service, task: &str) {
     }
 }
 
-/// Whether a user has chosen another copy, or none, since the task was assigned.
+/// Whether, since the task was assigned, a user has switched one of its volumes to another node's copy or abandoned the
+/// volume's data.
 pub(crate) fn uses_superseded_copy(store: &Store, task: &Task) -> bool {
     task.volumes.iter().filter(|(_, copy)| copy.is_set()).any(|(name, copy)| {
         !store.volumes_at(task.node_id.as_str(), name).any(|record| record.copy == *copy)
@@ -193,7 +195,8 @@ pub(crate) fn uses_superseded_copy(store: &Store, task: &Task) -> bool {
     })
 }
 
-/// Updates [`Service::homes`] for the slots that the service has, or had when it was stopped.
+/// Updates [`Service::homes`], which maps each slot to the node that has its volumes. Covers the slots that the service
+/// has now, or had when it was stopped.
 fn update_slot_nodes(draft: &mut Draft<'_>, service: &Service, tasks: &[Arc<Task>]) {
     let occupied = tasks.iter().filter(|task| task.desired_state != TaskState::Remove).map(|task| task.slot);
     let mut slots: BTreeSet<u64> = occupied.collect();
@@ -236,7 +239,7 @@ pub(crate) fn preferred_slots(store: &Store, service: &Service) -> Vec<u64> {
     slots
 }
 
-/// Updates the records on nodes whose report or tasks have changed.
+/// Updates the records of the volumes on `nodes`, whose volume reports or tasks have changed.
 pub(crate) fn update_node_records(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
     for id in nodes.iter().filter(|id| !id.is_empty()) {
         let records: Vec<Arc<Volume>> = draft.store.volumes_of_node(id).cloned().collect();

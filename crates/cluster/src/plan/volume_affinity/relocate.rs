@@ -102,7 +102,7 @@ fn target_host_name(store: &Store, moving: &VolumeMove) -> String {
     store.node(moving.to.as_str()).map_or(moving.to.as_str(), |to| name(to)).to_owned()
 }
 
-/// The reason why no node can take some volumes now.
+/// The reason why a set of volumes cannot be moved to any node at the moment.
 struct MoveObstacle {
     reason: String,
     /// When a move to a node that failed before may be retried.
@@ -151,16 +151,18 @@ fn next_retry_at(failed: &VolumeMove, now: Timestamp) -> Timestamp {
     if failed.failed_at.is_set() { failed.failed_at.plus(delay) } else { now.plus(delay) }
 }
 
-/// Returns why a user cannot move volumes between two nodes now, if there is a reason. Free space is not checked,
-/// because the move measures it again and the user may just have freed some. Services without tasks are ignored: their
-/// constraints may change before the next start, which otherwise moves the volumes back.
+/// Returns the reason, if any, to reject a user's request to move `volumes` between two nodes.
+///
+/// Free space is not checked, because the move measures it again and the user may just have freed some. The constraints
+/// of services without tasks are ignored, because they may change before the next start; if they do not, that start
+/// moves the volumes back.
 pub(crate) fn refusal(store: &Store, from: &Node, to: &Node, volumes: &BTreeSet<String>) -> Option<String> {
     let mut needs = TargetRequirements { size_bytes: 0, ..TargetRequirements::of(store, from, volumes, None) };
     needs.users.retain(|(_, is_active)| *is_active);
     needs.refusal(store, &NodeLoads::of(store), to)
 }
 
-/// The conditions that a node must meet to take some volumes.
+/// The conditions that a node must meet to be the target of a volume move.
 struct TargetRequirements<'a> {
     from: &'a Node,
     volumes: &'a BTreeSet<String>,
@@ -237,8 +239,8 @@ impl<'a> TargetRequirements<'a> {
     }
 }
 
-/// Names a volume's user for messages. A job's first slot is named after its node, which a future task does not have
-/// yet.
+/// Returns the name by which messages refer to a task that uses a volume. The first slot of a job is a special case:
+/// its tasks are named after their node, which a task that does not exist yet lacks.
 fn volume_user_name(task: &Task) -> String {
     match task.public_slot() {
         0 => format!("job {}", task.service_name),

@@ -20,7 +20,7 @@ pub(crate) type ChunkResponses = Pin<Box<dyn Stream<Item = Result<CarriedAnswer,
 struct PartialMessage {
     service: RaftService,
     parts: Streaming<CarriedPart>,
-    /// The purposes that this call is authorised for.
+    /// The kinds of message that this RPC is authorised to carry.
     purposes: &'static [Purpose],
     purpose: Purpose,
     head: Option<RaftMessage>,

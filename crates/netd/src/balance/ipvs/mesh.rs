@@ -7,8 +7,8 @@ use skep_model::network::Protocol;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Builds an IPVS service for each port in each of the host's `families`. A target listed several times gets that
-/// weight. `hops` are the addresses of the other mesh nodes.
+/// Builds an IPVS service for each published port in each of the host's address `families`. A target that is listed N
+/// times gets weight N. `hops` are the routing mesh addresses of the other nodes.
 pub fn services(ports: &[IngressPort], hops: &[IpAddr], families: &[Family]) -> Services {
     let of_port = |port: &'_ IngressPort| {
         let service = |family: &Family| {

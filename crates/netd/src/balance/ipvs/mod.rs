@@ -101,8 +101,8 @@ fn ipvs_service_for_vip(vip: IpAddr) -> Service {
     Service { mark: u32::from_be_bytes(last), family: Family::of(vip) }
 }
 
-/// Returns a service's VIP and IPVS service if it has a backend for new connections. Otherwise the VIP itself rejects
-/// them.
+/// Returns a service's VIP and IPVS service, or `None` if it has no backend for new connections. Without an IPVS
+/// service, connections to the VIP are rejected.
 fn active_ipvs_service(service: &DesiredService, family: Family) -> Option<(IpAddr, Service)> {
     let vip = service.vips().find(|vip| Family::of(*vip) == family)?;
     let is_open = service.backends.iter().any(|backend| backend.weight > 0 && Family::of(backend.address) == family);
