@@ -75,7 +75,7 @@ wire! {
     pub BuiltImage {
         #[serde(rename = "ImageID")]
         image_id: Option<String>,
-        /// The worker node that built the image, if it was built on a worker.
+        /// The worker node that built the image, or `None` if no worker built it.
         worker: Option<String>,
     }
 }

@@ -85,7 +85,8 @@ impl std::fmt::Debug for Redacted {
     }
 }
 
-/// Serializes a value with the keys of all its objects in alphabetical order, as every released version sends it.
+/// Serializes a value with the keys of all its JSON objects in alphabetical order, so that the response stays identical
+/// to that of earlier skep releases.
 fn with_sorted_keys<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
     serde_json::to_value(value).map_err(serde::ser::Error::custom)?.serialize(serializer)
 }

@@ -19,15 +19,16 @@ wire! {
 }
 
 wire! {
-    /// The response to creating a swarm object, which holds only its ID. The JSON of a whole object also deserializes
-    /// into this type.
+    /// A swarm object's ID, as returned by the create endpoints. It can also be used to read just the ID from the JSON
+    /// of a full object.
     pub ObjectId {
         #[serde(rename = "ID")]
         id: String,
     }
 }
 
-/// Like `wire!`, for a swarm object. Its JSON starts with `ID` and the fields of [`Meta`].
+/// Declares the API struct of a swarm object. Works like `wire!`, and adds `ID` and the version and timestamps of
+/// [`Meta`] as the first fields.
 macro_rules! swarm_object {
     ($(#[$meta:meta])* pub $name:ident { $( $(#[$field_meta:meta])* $field:ident : $ty:ty ),* $(,)? }) => {
         $(#[$meta])*

@@ -83,7 +83,8 @@ wire! {
 }
 
 wire! {
-    /// Response of `GET /skep/networks/verify`: the result for one node, or a list of `nodes`.
+    /// Response of `GET /skep/networks/verify`, which compares the kernel's network state with the desired state. It
+    /// holds one node's result, or one result per node in `nodes` if all nodes were queried.
     pub Verification {
         nodes: Option<Vec<Verification>>,
         hostname: String,

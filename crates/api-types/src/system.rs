@@ -183,7 +183,8 @@ wire! {
 }
 
 wire! {
-    /// Response of the prune endpoints, each of which fills one list.
+    /// Response of the prune endpoints. Each endpoint fills in only the list of deleted objects for its own object
+    /// type.
     pub PruneReport {
         containers_deleted: Vec<String>,
         networks_deleted: Vec<String>,

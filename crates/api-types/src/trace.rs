@@ -4,8 +4,8 @@ use crate::wire;
 use std::collections::BTreeMap;
 
 wire! {
-    /// The paths that a service's packets take on one node, or one nested trace per node in `nodes`. Only the outermost
-    /// object has the service's `id` and `name`.
+    /// The paths that a service's packets take on one node. If all nodes were queried, `nodes` holds one trace per node
+    /// instead, and those nested traces omit the service's `id` and `name`.
     pub Trace {
         #[serde(rename = "ID")]
         id: String,

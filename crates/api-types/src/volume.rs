@@ -23,10 +23,11 @@ wire! {
 wire! {
     /// What skep reports in a volume's `Status`.
     pub VolumeStatus {
-        /// The time since which this copy is outdated, because services use another node's copy of the volume.
+        /// The time at which this node's copy of the volume became outdated because services switched to a copy on
+        /// another node.
         #[serde(skip_serializing_if = "is_default")]
         stale_since: Option<String>,
-        /// The service slot that last used the volume.
+        /// The service replica that last used the volume, such as `db.1`.
         #[serde(skip_serializing_if = "is_default")]
         used_by: Option<String>,
     }
@@ -52,7 +53,7 @@ wire! {
     /// An entry of `GET /skep/volumes`: one node's copy of a volume.
     pub VolumeCopy {
         name: String,
-        /// The ID under which the managers track this copy of the volume, if they do.
+        /// The ID of the managers' record of this volume copy, or `None` if they have no record of it.
         #[serde(rename = "ID")]
         record_id: Option<String>,
         /// The state of this copy, such as `current` (services use it), `stale` (they use another node's copy) or
@@ -71,7 +72,7 @@ wire! {
         backed_up_at: Option<String>,
         #[serde(rename = "Move")]
         moving: Option<VolumeMove>,
-        /// Why the volume cannot leave its drained node.
+        /// The reason why the volume cannot be moved to another node, if its own node is being drained.
         drain_obstacle: Option<String>,
     }
 }

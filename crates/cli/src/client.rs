@@ -31,7 +31,8 @@ const CHUNK_BYTES: usize = 128 * 1024;
 /// Prefix of the error message for a user without permission on the socket.
 pub(crate) const FORBIDDEN: &str = "permission denied at the socket";
 const API_VERSION: u32 = 50;
-/// The oldest API minor version used, which all Docker releases since 2018 support.
+/// The oldest Engine API version that this client speaks, as the `N` of `1.N`. All Docker releases since 2018 support
+/// it.
 const API_VERSION_OLDEST: u32 = 39;
 const DEFAULT_HOST: &str = "unix:///run/skep/skep.sock";
 

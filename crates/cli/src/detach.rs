@@ -6,7 +6,8 @@ use anyhow::{Result, bail};
 /// Detects the detach sequence in terminal input.
 pub(crate) struct DetachKeys {
     keys: Vec<u8>,
-    /// How many keys of the sequence have matched so far and are held back.
+    /// How many keys of the detach sequence have been typed so far. They are not sent to the container unless the rest
+    /// of the sequence fails to match.
     seen: usize,
 }
 
@@ -25,7 +26,8 @@ impl DetachKeys {
         Ok(Self { keys, seen: 0 })
     }
 
-    /// Returns the input to forward to the container. Input after a complete sequence is dropped.
+    /// Scans terminal input for the detach sequence, and returns the bytes to forward to the container. Anything typed
+    /// after the complete sequence is dropped.
     pub(crate) fn filter(&mut self, input: &[u8]) -> FilteredInput {
         let mut passed = Vec::with_capacity(input.len());
         for &byte in input {

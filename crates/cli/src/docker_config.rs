@@ -33,8 +33,8 @@ pub(crate) enum LoginStorage {
     InFile(PathBuf),
 }
 
-/// Normalizes a registry address, as typed or as written by older clients, to the key for its credentials: the host and
-/// port.
+/// Normalizes a registry address to the `host[:port]` key under which its credentials are stored. Accepts the spellings
+/// that users type and that older Docker clients wrote to `config.json`.
 pub(crate) fn registry_key(address: &str) -> String {
     let address = address.trim();
     let bare = address.strip_prefix("https://").or_else(|| address.strip_prefix("http://")).unwrap_or(address);
@@ -190,7 +190,7 @@ impl DockerConfig {
         Some(format!("docker-credential-{name}"))
     }
 
-    /// Writes the config atomically and readable only by the user, following a symlink.
+    /// Atomically writes `config.json`, readable only by the user. If the path is a symlink, its target is replaced.
     fn write(&self) -> anyhow::Result<()> {
         let named = config_path()?;
         let path = std::fs::canonicalize(&named).unwrap_or(named);

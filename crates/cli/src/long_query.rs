@@ -1,5 +1,5 @@
-//! Sends URLs that exceed the HTTP library's 64 kB limit, as long build arguments do. The library writes a placeholder
-//! for the query string, and the connection wrapper substitutes the real one.
+//! Sends requests whose URL exceeds the HTTP library's 64 kB limit, which long build arguments can cause. The library
+//! is given a short placeholder as the query string, and a wrapper around the connection replaces it with the real one.
 
 use std::borrow::Cow;
 use std::io;
@@ -25,8 +25,8 @@ pub(crate) fn split_long_query(address: &str) -> (Cow<'_, str>, Option<String>) 
 pub(crate) struct LongQueryWriter<T> {
     inner: T,
     query: Option<String>,
-    /// The state of the first write: its bytes with the real query string inserted, how many of them have been sent,
-    /// and its length before the insertion.
+    /// The rewritten start of the request while it is being sent. Holds the bytes with the real query string inserted,
+    /// the number of them sent so far, and the length of the caller's original buffer.
     first: Option<(Vec<u8>, usize, usize)>,
 }
 

@@ -36,7 +36,7 @@ const STANDARD_OUTPUT: u8 = 0;
 const STANDARD_ERROR: u8 = 1;
 const NOWHERE: u8 = 2;
 
-/// The destination of printed output.
+/// Where the CLI's `print!` and `println!` currently write: to stdout, to stderr or nowhere.
 static DESTINATION: AtomicU8 = AtomicU8::new(STANDARD_OUTPUT);
 
 /// Guard that redirects printed output away from stdout until dropped. Used when a command runs another subcommand as a

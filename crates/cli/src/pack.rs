@@ -19,7 +19,7 @@ use std::task::{Poll, ready};
 use tokio::io::{AsyncRead, DuplexStream, ReadBuf};
 use tokio_util::io::SyncIoBridge;
 
-/// Size of one write of the packing thread.
+/// Size of the chunks in which the tar archive is written.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Size of the buffer between the packing thread and the connection.
 const PIPE_BYTES: usize = 8 * CHUNK_BYTES;
@@ -43,7 +43,7 @@ pub(crate) struct Pack {
     pub(crate) also: Vec<Self>,
 }
 
-/// A handle to the progress and error of the packing thread.
+/// A handle for reading how many bytes of a tar archive have been written, and the error if writing it failed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PackProgress(Arc<Progress>);
 
@@ -92,7 +92,8 @@ impl PackProgress {
         self.0.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces a request's error with the packing error, if there is one, since that is the root cause.
+    /// Returns the `outcome` of uploading the archive. If the upload failed and creating the archive did too, returns
+    /// the archive's error instead, because that is the root cause.
     pub(crate) fn explain<T>(&self, outcome: Outcome<T>) -> Outcome<T> {
         outcome.map_err(|failure| self.failure().map_or(failure, |text| Failure::Other(anyhow!(text))))
     }

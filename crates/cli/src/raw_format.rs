@@ -1,6 +1,7 @@
 //! The `--format raw` template of each list, and the `config.json` setting for the user's default format.
 
-/// The non-table formats of one list command.
+/// A list command's templates for `--format raw`, and the name of the `config.json` setting that holds its default
+/// format.
 pub(crate) struct Formats {
     /// The template for `--format raw`.
     raw: &'static str,

@@ -15,7 +15,8 @@ pub(crate) fn decode<T: DeserializeOwned + Default>(json: &Value) -> Outcome<T> 
     Ok(decoded.unwrap_or_default())
 }
 
-/// Checks that the response to creating an object of type `kind` has its ID.
+/// Returns `id`, taken from the daemon's response to a create request, or an error if it is empty. `kind` names the
+/// object type in the error.
 pub(crate) fn require_id(id: String, kind: &str) -> anyhow::Result<String> {
     anyhow::ensure!(!id.is_empty(), "the daemon returned no {kind} ID");
     Ok(id)

@@ -22,7 +22,8 @@ const INPUT_QUEUE: usize = 16;
 const CHUNK_BYTES: usize = 32 * 1024;
 /// Size of the buffer between a connection and the thread that reads its body.
 const PIPE_BYTES: usize = 512 * 1024;
-/// Maximum frame size. A larger length means that the stream is not multiplexed output.
+/// Maximum size of a frame in Docker's multiplexed output. A header with a larger length indicates that the stream is
+/// not in that format.
 const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -303,10 +304,11 @@ pub(crate) async fn save(response: Response<Incoming>, path: &str) -> Outcome {
     Ok(output.finish(false).await?)
 }
 
-/// Passes a response body to a blocking reader function on another thread, and returns the body's size.
+/// Runs the blocking function `read` on another thread, with the response body as its input. Returns the body's size in
+/// bytes.
 ///
 /// # Errors
-/// `read` fails, or the body is cut off, even after the part that `read` consumed.
+/// `read` fails, or the body is truncated. Truncation is an error even if `read` stopped before reaching it.
 pub(crate) async fn read_blocking(
     response: Response<Incoming>,
     read: impl FnOnce(&mut dyn Read) -> anyhow::Result<()> + Send + 'static,

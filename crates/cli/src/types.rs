@@ -11,7 +11,8 @@ pub(crate) fn to_typed_value(name: &str, json: &Json) -> Value {
     SHAPES.fill(name, json)
 }
 
-/// Converts a list row to a template value. Its `Label` map becomes a method, as in `{{.Label "a"}}`.
+/// Converts a table row to a value for `--format` templates. The row's `Label` map becomes a method, so that `{{.Label
+/// "a"}}` returns the value of the label `a`.
 pub(crate) fn row(json: &Json) -> Value {
     let field = |(name, value): (&String, &Json)| {
         let value = match (name.as_str(), value) {
@@ -28,7 +29,8 @@ fn label_method(labels: serde_json::Map<String, Json>) -> Value {
     template_method(move |name| labels.get(name).map(crate::cell::text).unwrap_or_default())
 }
 
-/// Returns the `Label` method for header rows, which titles a column with the last part of the label's name.
+/// Returns the implementation of `{{.Label "NAME"}}` for a table's header row. It yields the last part of the name as
+/// the column title, such as `owner` for `com.example.owner`.
 pub(crate) fn label_title() -> Value {
     template_method(|name| name.rsplit('.').next().unwrap_or(name).replace(['-', '_'], " "))
 }

@@ -6,7 +6,8 @@ use crate::shape::{Shape, Type};
 use crate::tree::{Node, Value};
 use crate::units;
 
-/// Converts every value of a canonical tree to its schema type. Invalid values stay as written.
+/// Converts every value in a long-syntax compose tree to the type that the schema `shape` specifies, such as `"true"`
+/// to `true`. Values that cannot be converted stay as written.
 pub(crate) fn coerce_to_schema(node: &mut Node, shape: &Shape) {
     match shape {
         Shape::Any => {}

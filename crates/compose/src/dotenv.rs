@@ -19,19 +19,20 @@ const ESCAPES: [(char, char); 9] = [
 /// The result of parsing an env file. The error is a line number and a message.
 type Result<T> = std::result::Result<T, (usize, String)>;
 
-/// Parses a `.env` file. Supports quoted and multi-line values, comments, `export`, and references to earlier variables
-/// or to `outside`.
+/// Parses a `.env` file, supporting quoted and multi-line values, comments and `export`. Values may refer to variables
+/// defined earlier in the file or in `outside`, the caller's environment.
 ///
 /// # Errors
-/// Returns the line number and a message.
+/// The file is malformed. The error holds the line number and a message.
 pub fn variables(text: &str, outside: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
     parse_with_fallback(text, outside, &BTreeMap::new())
 }
 
-/// Like [`variables`], but references also fall back to `below`, the variables of earlier files.
+/// Parses a `.env` file like [`variables`]. A referenced variable that is set neither in this file nor in the
+/// environment (`outside`) is looked up in `below`, the variables of earlier env files.
 ///
 /// # Errors
-/// Returns the line number and a message.
+/// The file is malformed. The error holds the line number and a message.
 pub(crate) fn parse_with_fallback(
     text: &str,
     outside: &BTreeMap<String, String>,
@@ -75,7 +76,8 @@ fn next_line(text: &str) -> &str {
     text.split_once('\n').map_or("", |(_, below)| below.trim_start())
 }
 
-/// Validates a variable name. The error omits the name, which could be a line of an unquoted key or password.
+/// Validates a variable name in an env file. The error does not quote the name, because an invalid one may really be
+/// part of an unquoted multi-line private key or password.
 fn check_name(name: &str) -> std::result::Result<(), String> {
     let known = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
     match name.chars().find(|c| !known(c)) {
@@ -135,10 +137,11 @@ fn parse_octal_escape(letters: &mut std::str::Chars<'_>, value: &mut String) {
     }
 }
 
-/// Parses an `env_file` literally, like `docker stack`. A bare name maps to `None`.
+/// Parses an `env_file` without processing quotes or variable references, as `docker stack` does. A name without `=`
+/// maps to `None`.
 ///
 /// # Errors
-/// Returns the line number and a message.
+/// The file is malformed. The error holds the line number and a message.
 pub(crate) fn parse_literal(text: &str) -> Result<BTreeMap<String, Option<String>>> {
     let mut found = BTreeMap::new();
     for (number, line) in content_lines(text) {

@@ -22,7 +22,7 @@ pub struct Variable {
     /// Whether the variable is required, as in `${V?error}`.
     pub required: bool,
     pub default: String,
-    /// The replacement to use when the variable is set.
+    /// The text that `${V+text}` or `${V:+text}` expands to if the variable is set.
     pub alternate: String,
 }
 
@@ -88,10 +88,10 @@ pub(crate) fn interpolate_tree(
     Ok(())
 }
 
-/// Interpolates one string. A `$` that does not start a reference is kept literally.
+/// Substitutes the variable references in one string. A `$` that does not start a reference is kept literally.
 ///
 /// # Errors
-/// Returns a human-readable message.
+/// A reference is malformed or cannot be expanded, for example because a required variable is not set.
 pub(crate) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> std::result::Result<String, String> {
     Interpolator::new(variables, false).expand_all(text)
 }
@@ -100,8 +100,8 @@ struct Interpolator<'a> {
     variables: &'a BTreeMap<String, String>,
     /// Whether a `$` that does not start a reference is an error.
     strict: bool,
-    /// The nesting depth inside default or alternative values that are being skipped, such as `$B` in `${A:-$B}` when
-    /// `A` is set. Missing variables are not reported while this is above zero.
+    /// How many unused default or alternative values enclose the current position. For example, `$B` in `${A:-$B}` is
+    /// unused if `A` is set. While this is above zero, unset variables are not reported.
     unused: usize,
     unset: BTreeSet<String>,
     used: BTreeSet<Variable>,

@@ -35,7 +35,7 @@ pub struct Request {
     pub local: Option<LocalRequest>,
 }
 
-/// Options that only a local project has.
+/// Load options that apply only to `skep compose` on a single host, and not to swarm stacks.
 #[derive(Debug, Clone, Default)]
 pub struct LocalRequest {
     /// The project name. Takes precedence over the environment, the files and the directory name.
@@ -48,7 +48,7 @@ pub struct LocalRequest {
     pub keep_paths: bool,
     /// Leaves `env_file` entries unresolved.
     pub keep_env_files: bool,
-    /// Accepts references to undefined objects.
+    /// Whether services may refer to networks, volumes and other objects that the compose files do not define.
     pub unchecked: bool,
 }
 
@@ -158,7 +158,7 @@ pub(crate) struct Loader<'a> {
     ports: usize,
     /// Number of values that `extends` has copied so far.
     pub(crate) copied: usize,
-    /// Cache of the files that `extends` refers to, in canonical form.
+    /// Cache of the compose files that `extends` refers to, parsed and rewritten to the long syntax.
     documents: BTreeMap<PathBuf, Node>,
 }
 
@@ -192,7 +192,7 @@ impl Loader<'_> {
         }
     }
 
-    /// Parses a file, substitutes its variables, validates it and converts it to canonical form.
+    /// Parses a compose file, substitutes its variables, validates it and rewrites it to the long syntax.
     fn document(&mut self, path: &Path, text: &str, scope: &LoadScope<'_>) -> Result<Node> {
         let shown = path.to_string_lossy();
         let home = self.home.clone();

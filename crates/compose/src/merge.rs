@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::tree::{Map, Merge, Node, Value};
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
-/// Merges `over` onto `base`. Both must be in canonical form.
+/// Merges the compose file `over` onto the earlier file `base`. Both must already be rewritten to the long syntax.
 ///
 /// # Errors
 /// A value overrides one of a different kind (scalar, list or mapping).
@@ -85,7 +85,8 @@ fn merge_maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map>
     Ok(below)
 }
 
-/// Merges two lists; a later entry replaces an earlier one with the same identity.
+/// Merges the list `above`, from an overriding compose file, into the list `below`. An entry replaces an earlier entry
+/// for the same thing, such as a mount with the same target.
 fn merge_lists(below: Vec<Node>, above: Vec<Node>, path: &[String]) -> Vec<Node> {
     let within =
         if path.first().is_some_and(|first| first == "services") { path.get(2..).unwrap_or(&[]) } else { path };
@@ -108,20 +109,22 @@ fn merge_lists(below: Vec<Node>, above: Vec<Node>, path: &[String]) -> Vec<Node>
     merged
 }
 
-/// Removes duplicates from the service list `key`. The last entry with a given identity wins.
+/// Removes duplicate entries from one of a service's lists, keeping the last of each. `key` names the list, such as
+/// `ports`, and determines which entries count as duplicates.
 pub(crate) fn deduplicate(key: &str, items: Vec<Node>) -> Vec<Node> {
     merge_lists(Vec::new(), items, &[key.to_owned()])
 }
 
-/// Returns the first entry of the service list `key` that has the same identity as an earlier entry.
+/// Returns the first entry of `items` that duplicates an earlier one. `key` names the service's list, such as `ports`,
+/// and determines which entries count as duplicates.
 pub(crate) fn first_duplicate<'n>(key: &str, items: &'n [Node]) -> Option<&'n Node> {
     let identity = identity(key);
     let mut seen = BTreeSet::new();
     items.iter().find(|item| !seen.insert(identity(item)))
 }
 
-/// Returns the function that computes the identity of an entry in the service's list `key`, such as `ports`. Entries
-/// with the same identity are duplicates when lists are merged.
+/// Returns a function that maps a list entry to the string by which duplicates are detected, such as a mount's target
+/// path. `key` names the service's list, such as `volumes`.
 fn identity(key: &str) -> fn(&Node) -> String {
     match key {
         "ports" => |node| identity_or_value(node, port_identity),
@@ -177,8 +180,8 @@ fn is_subnets_path(path: &[String]) -> bool {
     path.len() == 4 && path[0] == "networks" && path[2] == "ipam" && path[3] == "config"
 }
 
-/// Merges IPAM subnet lists. The later file determines the set of subnets, and each subnet inherits its settings from
-/// the earlier file.
+/// Merges the IPAM subnets of an earlier compose file (`below`) and an overriding one (`above`). Only the subnets in
+/// `above` are kept, and each inherits unset options from the same subnet in `below`.
 fn merge_subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Result<Vec<Node>> {
     let mut known: BTreeMap<String, &Node> = below.iter().map(|node| (node.text_of("subnet"), node)).collect();
     let one = |node: Node| match known.remove(&node.text_of("subnet")) {
@@ -188,7 +191,8 @@ fn merge_subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Re
     above.into_iter().map(one).collect()
 }
 
-/// Returns whether `path` is a `logging` section. Its options are not merged across different log drivers.
+/// Returns whether `path` is a `logging` section. That section is a special case when merging files, because its
+/// options are not merged if the log drivers differ.
 fn is_logging_path(path: &[String]) -> bool {
     path.len() == 3 && path[2] == "logging"
 }

@@ -1,4 +1,4 @@
-//! A loaded compose project: merged, interpolated and in canonical form.
+//! A loaded compose project, with its files merged, variables substituted and short syntax expanded.
 
 use crate::error::{Error, Result};
 use crate::interpolate::{Variable, VariableUsage};
@@ -41,7 +41,8 @@ pub struct Project {
     local: Option<LocalContext>,
     /// Services that are disabled because none of their profiles is enabled.
     left_out: BTreeSet<String>,
-    /// Error messages of local services that can be neither created nor built, by service key.
+    /// The error message for each invalid or unsupported service of a single-host project, by service name. These
+    /// services can be neither created nor built.
     refused: BTreeMap<String, String>,
 }
 
@@ -49,7 +50,7 @@ pub struct Project {
 pub(crate) struct LocalContext {
     pub(crate) name: String,
     pub(crate) directory: PathBuf,
-    /// Whether references to undefined objects are accepted.
+    /// Whether services may refer to networks, volumes and other objects that the compose files do not define.
     pub(crate) unchecked: bool,
     /// Whether variables have been substituted.
     pub(crate) interpolated: bool,
@@ -76,7 +77,7 @@ impl Project {
         self.local.is_some()
     }
 
-    /// Returns whether references to undefined objects are accepted.
+    /// Returns whether services may refer to networks, volumes and other objects that the compose files do not define.
     pub(crate) fn is_unchecked(&self) -> bool {
         self.local.as_ref().is_some_and(|local| local.unchecked)
     }
@@ -139,7 +140,7 @@ impl Project {
         self.environment.get(name)
     }
 
-    /// Returns the keys in the files that this kind of deployment ignores.
+    /// Returns the compose file keys that have no effect in this project, such as `build` in a swarm stack.
     pub fn ignored(&self) -> impl Iterator<Item = &str> {
         self.ignored.iter().map(String::as_str)
     }
@@ -190,7 +191,8 @@ impl Project {
         Ok(found)
     }
 
-    /// Returns the `asked` profiles plus the profiles of the explicitly `enabled` services.
+    /// Returns the profiles to activate: those that the user requested (`asked`), plus those of the services that the
+    /// user named (`enabled`).
     pub(crate) fn profiles_with(&self, asked: &[String], enabled: &[String]) -> Vec<String> {
         let named = self.section("services").filter(|(name, _)| enabled.contains(name));
         let theirs = named.flat_map(|(_, service)| service.get("profiles").map_or(&[][..], Node::items));
@@ -219,8 +221,8 @@ impl Project {
         self.left_out = left_out;
     }
 
-    /// Adds required `depends_on` entries that name undefined services to the list of ignored keys. In a stack, the
-    /// dependent service then starts without waiting for them.
+    /// Records each required dependency on an undefined service as an ignored key, so that the user gets a warning
+    /// instead of an error. In a stack, the dependent service then starts without waiting for it.
     pub(crate) fn ignore_undefined_dependencies(&mut self) {
         let is_absent = |name: &String, node: &Node| {
             self.object("services", name).is_none()

@@ -25,7 +25,7 @@ pub(crate) fn check(root: &Node, purpose: DeploymentKind, ignored: &mut BTreeSet
     check_node(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
 }
 
-/// Collects the ignored keys.
+/// Collects the compose file keys that are valid but have no effect, so that the user can be warned about them.
 struct IgnoredKeys<'a> {
     purpose: DeploymentKind,
     ignored: &'a mut BTreeSet<String>,

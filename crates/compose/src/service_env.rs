@@ -39,8 +39,11 @@ pub(crate) fn merge_label_files(service: &mut Node, files: &dyn Files) -> Result
 /// Environment variables, each with the position that defined it.
 type Variables = BTreeMap<String, (Position, Option<String>)>;
 
-/// Merges a service's env files into its environment. A variable without a value takes it from `outside`, the caller's
-/// environment. For a single-host project, `taken` says whether to read the env files; for a stack it is `None`.
+/// Merges a service's `env_file` files into its `environment`. A variable listed without a value gets its value from
+/// `outside`, the caller's environment.
+///
+/// `taken` is `None` for a swarm stack. For a single-host project, it is `Some(true)` to read the env files and
+/// `Some(false)` to leave them unread.
 ///
 /// # Errors
 /// A file cannot be read or parsed.

@@ -16,7 +16,8 @@ pub(crate) enum Shape {
     Table(&'static [Key]),
     /// A mapping with user-defined keys.
     Names(&'static Shape),
-    /// One of several shapes. The first that matches the value's kind applies.
+    /// The value may have any of these shapes. It is validated against the first one that matches its YAML type
+    /// (scalar, list or mapping).
     Either(&'static [Shape]),
 }
 
@@ -34,7 +35,7 @@ pub(crate) enum Type {
     Mode,
 }
 
-/// The kinds of deployment that support a key.
+/// Whether a compose file key is supported in swarm stacks, in single-host projects, or not at all.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeySupport {
     Both,
@@ -46,7 +47,7 @@ pub(crate) enum KeySupport {
     Unsupported,
 }
 
-/// The kind of deployment that a file is read for.
+/// Whether a compose file is loaded for a swarm stack or for containers on a single host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DeploymentKind {
     Stack,

@@ -7,7 +7,8 @@ enum Quoting {
     Nothing,
     SingleQuotes,
     DoubleQuotes,
-    /// Inside a command substitution, which is kept verbatim, including spaces, up to this closing character.
+    /// Inside a command substitution, whose text is kept verbatim and not split at spaces. Holds the character that
+    /// ends the substitution.
     Substitution(char),
 }
 

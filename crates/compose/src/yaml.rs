@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 /// Maximum size of one compose file in bytes.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
-/// Maximum total number of bytes that may be reparsed. A file is parsed again each time tabs are replaced in one of its
-/// flow collections.
+/// Maximum total number of bytes that may be parsed again for one file. The limit is needed because parsing restarts
+/// each time that tab indentation inside a `[...]` or `{...}` is replaced with spaces.
 const READ_BYTES_MAX: usize = FILE_BYTES_MAX;
 /// An unknown tag at least this similar to `!reset` or `!override` is rejected as a typo.
 const TAG_SIMILARITY_MIN: f64 = 0.85;
@@ -45,8 +45,9 @@ pub(crate) fn parse(file: &str, text: &str) -> Result<Vec<Node>> {
     }
 }
 
-/// Replaces leading tabs with spaces in the flow collection (`[...]` or `{...}`) at `line`, because other parsers
-/// accept tabs there. Column numbers are preserved. Returns `None` if the line is not in a flow collection.
+/// Replaces tab indentation with spaces in the flow collection (`[...]` or `{...}`) that contains `line`, keeping
+/// column numbers unchanged. The YAML library rejects such tabs, although other parsers accept them. Returns `None` if
+/// the line is not in a flow collection.
 fn without_tabs(text: &str, line: usize) -> Option<String> {
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
     let (before, rest) = lines.split_at_checked(line.checked_sub(1)?)?;
@@ -107,7 +108,8 @@ enum Content {
 }
 
 impl TreeBuilder {
-    /// Parses a whole text. If a tab in the indentation caused the error, its position is returned too.
+    /// Parses YAML text into trees. If parsing fails because of a tab in the indentation, the error includes the tab's
+    /// position, so that the caller can replace it and retry.
     fn read(&mut self, text: &str) -> std::result::Result<(), (Error, Option<Marker>)> {
         for event in Parser::new_from_str(text) {
             let (event, span) = event.map_err(|error| {
@@ -188,7 +190,8 @@ impl TreeBuilder {
         self.finish(Node { at: open.at, value, merge: open.merge }, open.size, open.anchor, false)
     }
 
-    /// Adds a finished value to the enclosing list or mapping, or to the documents if there is none.
+    /// Adds a fully parsed value to the list or mapping that contains it. A top-level value is stored as a complete
+    /// YAML document.
     fn finish(&mut self, node: Node, size: Size, anchor: usize, count: bool) -> Result<()> {
         if count {
             self.count(size, &node.at)?;

@@ -21,8 +21,11 @@ pub struct Program {
     pub flags: Vec<OsString>,
 }
 
-/// Returns the CLI arguments for a verb and the role that it requires. `diff` is not treated as read-only, because a
-/// compose file can read files on the host.
+/// Returns the CLI arguments for the console action `verb` with the parameters `given`, and the user role needed to run
+/// it. Returns `None` for an unknown action.
+///
+/// The `diff` action changes nothing but is still denied to read-only users, because a compose file can read files on
+/// the host.
 fn cli_args(verb: &str, given: &Value) -> Option<(Vec<String>, Role)> {
     let text = |key: &str| given[key].as_str().unwrap_or_default();
     let image = format!("--image={}", text("image"));

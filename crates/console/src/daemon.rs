@@ -31,8 +31,8 @@ impl Daemon {
         Self { dial, kept: Mutex::default() }
     }
 
-    /// Sends a request to the daemon without any of the browser's headers. With `upgrades`, requests a bidirectional
-    /// stream.
+    /// Sends a request to the daemon without any of the browser's headers. If `upgrades` is set, asks the daemon to
+    /// upgrade the connection to a bidirectional stream.
     pub(crate) async fn send(
         &self,
         method: Method,

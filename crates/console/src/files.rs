@@ -24,8 +24,8 @@ pub(crate) fn find(path: &str) -> Option<HttpResponse> {
     Some(reply)
 }
 
-/// Returns the index page with its content security policy. The nonce allows the style sheets that the terminal
-/// generates, and Trusted Types prevent text from being used as markup.
+/// Returns the index page with a `Content-Security-Policy` header. The policy has a fresh nonce, so that the terminal
+/// emulator can add its style sheets, and requires Trusted Types, so that scripts cannot insert strings as HTML.
 fn index_page() -> Option<HttpResponse> {
     let nonce = random_token();
     let policy = format!(

@@ -22,7 +22,8 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 const CONNECTIONS_MAX: usize = 512;
-/// Time within which a connection must present a session token, or it is closed. A browser reconnects when it needs to.
+/// Time within which a connection must present a session token, or it is closed. Closing is harmless, because browsers
+/// reconnect for their next request.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_PERIOD: Duration = Duration::from_secs(30);
 /// Interval between reloads of the users file and the certificate.
@@ -31,9 +32,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub enum Access {
-    /// Loopback access through a one-time link. Port 0 picks a free port.
+    /// The console listens on loopback, and the user logs in by opening a URL that works only once. Port 0 picks a free
+    /// port.
     Link { port: u16 },
-    /// TLS access for named users. A self-signed certificate is generated if the file is missing.
+    /// The console serves HTTPS on `address`, and the accounts in the `users` file log in with passwords. If the
+    /// `certificate` file is missing, a self-signed certificate is generated.
     Users { address: String, certificate: PathBuf, users: PathBuf },
 }
 

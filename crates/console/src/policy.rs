@@ -49,8 +49,8 @@ pub(crate) fn is_read_only(method: &Method, path: &str) -> bool {
     method == Method::GET && READ_ONLY_PATHS.iter().any(matches)
 }
 
-/// Returns whether the API endpoint `path` streams its response. Streams need no redaction, because they contain no
-/// settings.
+/// Returns whether the API endpoint `path` streams its response, as events, logs and stats do. Such responses are
+/// forwarded without redacting secrets, because they contain no container or service configuration.
 pub(crate) fn is_stream(path: &str) -> bool {
     match path.split('/').collect::<Vec<_>>()[..] {
         ["events"] | ["skep", "changes"] => true,
@@ -89,7 +89,8 @@ fn redact_values(map: &mut Value) {
     map.as_object_mut().into_iter().flatten().for_each(|(_, value)| *value = HIDDEN.into());
 }
 
-/// Returns whether the browser's headers mark a request as cross-site. Following a link to the index page is allowed.
+/// Returns whether a request must be rejected because the browser's headers show that it comes from another site.
+/// Following a link to the console's index page does not count.
 pub(crate) fn is_cross_site(headers: &HeaderMap, host: &str, path: &str) -> bool {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let is_link = path == "/" && text("sec-fetch-mode") == Some("navigate");

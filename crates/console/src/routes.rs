@@ -35,7 +35,8 @@ const HEADERS: [(&str, &str); 6] = [
 pub(crate) struct ConsoleServer {
     pub(crate) daemon: Daemon,
     pub(crate) program: Program,
-    /// The path of the users file. `None` in loopback mode.
+    /// The path of the users file. `None` if the console listens only on loopback and uses a one-time login link
+    /// instead of accounts.
     pub(crate) users: Option<PathBuf>,
     /// The SHA-256 digest of the secret key in the one-time login link. `None` once the link has been used.
     pub(crate) key: Mutex<Option<[u8; 32]>>,

@@ -79,8 +79,8 @@ impl Sessions {
         self.open.get(&digest(token)).filter(|session| !session.ended.is_cancelled()).cloned()
     }
 
-    /// Ends expired sessions and those of users who were removed or changed. A session from a one-time link lasts as
-    /// long as the console command runs.
+    /// Ends sessions that have expired, or whose user has been removed from `users` or changed. Sessions started with
+    /// the one-time login link are kept until the console exits.
     pub(crate) fn sweep(&mut self, users: &[User], now: Instant) {
         self.failures.retain(|_, (_, first)| now < *first + FAILURE_WINDOW);
         self.keep(|session| {

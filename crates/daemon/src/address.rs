@@ -63,7 +63,8 @@ pub(crate) fn interfaces() -> Vec<Interface> {
     found
 }
 
-/// Returns the IPv4 address of an existing bridge that is to be the default bridge for containers.
+/// Returns the IPv4 address and prefix length of the existing bridge `link`, which the user chose as the default bridge
+/// for containers.
 ///
 /// # Errors
 /// The link does not exist or has no IPv4 address.
@@ -136,8 +137,9 @@ pub(crate) fn is_default_listen(text: &str) -> bool {
     text.is_empty() || text == format!("0.0.0.0:{DEFAULT_PORT}")
 }
 
-/// Chooses the address to advertise to peers. `ours` lists the subnets that this engine created, which peers cannot
-/// reach.
+/// Chooses the address that this node advertises to other nodes. `text` is the user's `--advertise-addr`, and `default`
+/// is the daemon's configured fallback. `ours` lists the subnets of local container networks, which automatic detection
+/// skips because other nodes cannot reach them.
 pub(crate) fn advertise(
     text: &str,
     default: &str,
@@ -159,8 +161,8 @@ pub(crate) fn advertise(
     Ok(Endpoint { ip: only_system_address(interfaces, ours)?, port: listen.port })
 }
 
-/// Checks that the node has a local address to listen on. If the advertised address is not local, the listen address
-/// must be explicit or the host must have exactly one usable address.
+/// Checks that this node's own IP address can be determined. That is the case if `listen` names a specific IP, if the
+/// advertised IP belongs to a local interface, or if the host has exactly one usable address.
 pub(crate) fn check_local_address(
     listen: Endpoint,
     advertise: Endpoint,
@@ -174,7 +176,8 @@ pub(crate) fn check_local_address(
     only_system_address(interfaces, ours).map(|_| ()).map_err(|_| Error::invalid(MUST_SPECIFY_LISTEN_ADDR))
 }
 
-/// Parses the data path address. An empty string returns `None`, which means the advertised address.
+/// Parses `--data-path-addr`. Returns `None` for an empty string, in which case container traffic uses the advertised
+/// address.
 pub(crate) fn parse_data_path_address(text: &str, interfaces: &[Interface]) -> Result<Option<IpAddr>> {
     if text.is_empty() {
         return Ok(None);
@@ -292,7 +295,8 @@ pub(crate) fn local_manager_address(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listen.port())
 }
 
-/// Returns the local source address of the route to the first routable manager (`host:port`) in `managers`.
+/// Returns the local IP address from which this host would connect to the swarm. Uses the first `host:port` in
+/// `managers` to which there is a route.
 pub(crate) async fn source_address_towards(managers: &[String]) -> Option<IpAddr> {
     for manager in managers {
         let found = tokio::net::lookup_host(manager).await.ok().and_then(|mut found| found.find_map(source_towards));

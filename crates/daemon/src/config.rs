@@ -52,13 +52,14 @@ pub(crate) struct Config {
     /// Environment variables that configure the proxy for HTTP clients.
     pub(crate) proxies: Vec<(String, String)>,
     pub(crate) oom_score_adj: Option<i32>,
-    /// The account whose subordinate ID range container users are mapped to (`--userns-remap`).
+    /// The `--userns-remap` account. User IDs in containers are mapped to this account's subordinate ID range.
     pub(crate) users: Option<String>,
     pub(crate) labels: BTreeMap<String, String>,
     /// Generic resources that tasks may reserve besides CPU and memory, by kind.
     pub(crate) counted_resources: BTreeMap<String, i64>,
     pub(crate) named_resources: BTreeMap<String, BTreeSet<String>>,
-    /// The kinds of host access that services may be granted (`--allow-service`).
+    /// The host privileges that swarm services may use on this node, such as devices or privileged mode
+    /// (`--allow-service`).
     pub(crate) allowed: BTreeSet<String>,
     /// Disk usage in percent at which images are pruned.
     pub(crate) prune_images_at: Option<u8>,
@@ -81,11 +82,11 @@ pub(crate) struct Config {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Parses the command line (without the binary and role names) and the configuration file that it names, or the default
-/// file.
+/// Loads the daemon's configuration from the flags and the configuration file. `args` are the arguments after `skep
+/// daemon`; if they name no file, the default one is read.
 ///
 /// # Errors
-/// An option or the file is invalid. Also wraps clap's errors, including requests for help.
+/// An option or the file is invalid. A request for `--help` is also returned as a clap error.
 pub(crate) fn load(args: Vec<OsString>) -> Result<Config> {
     let matches = options::command().try_get_matches_from(args)?;
     let flags = options::from_matches(&matches);

@@ -22,7 +22,8 @@ pub(crate) fn check_version(data_root: &Path) -> Result<()> {
     }
 }
 
-/// Writes the format version if it is missing or unreadable, as in a new data root or one from the first release.
+/// Writes the data root's format version file if it is missing or unreadable. It is missing in a new data root, and in
+/// one created by skep's first release.
 pub(crate) fn write_version(data_root: &Path) -> Result<()> {
     if read(data_root)?.is_none() {
         AtomicFile::new(&data_root.join(FILE)).write(format!("{FORMAT}\n").as_bytes())?;

@@ -32,7 +32,7 @@ const PLUGINS: [(&str, &str); 10] = [
     ("Volume", "vieux/sshfs:latest"),
 ];
 
-/// Collects this daemon's part of `info`.
+/// Collects the host and configuration details that the daemon reports in `GET /info`.
 ///
 /// # Errors
 /// The engine ID can be neither read nor created.
@@ -54,7 +54,8 @@ pub(crate) fn system_info(config: &Config) -> Result<SystemInfo> {
     })
 }
 
-/// Applies the settings that can change without a restart.
+/// Updates `system`, the information that the daemon reports about itself, with those settings of a reloaded
+/// configuration that take effect without a restart.
 pub(crate) fn reload(system: &mut SystemInfo, config: &Config) {
     system.labels.clone_from(&config.labels);
     system.insecure_registries.clone_from(&config.insecure_registries);
@@ -119,8 +120,9 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
     }
 }
 
-/// Returns the kinds of host access that `--allow-service` permits, minus devices that this host lacks. The second
-/// result lists the GPUs that the host offers to services.
+/// Filters `allowed`, the host privileges that `--allow-service` grants to services, by removing devices that this host
+/// does not have. Returns the remaining privileges and the GPUs that services may use. `cdi` holds the paths to search
+/// for CDI device specs.
 fn available_grants(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
     let (described, gpus) =
         if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices(cdi) };

@@ -77,12 +77,13 @@ async fn extend_stop_timeout() {
     }
 }
 
-/// The file that records how the daemon was started. It exists while containers may be running.
+/// The file that stores the daemon's arguments, so that `skep host-shutdown` can start an identical daemon to stop the
+/// containers. It exists as long as containers may be running.
 pub(crate) struct SavedArguments(PathBuf);
 
 impl SavedArguments {
-    /// Locates the file in the systemd unit's runtime directory, where `skep-shutdown.service` finds it regardless of
-    /// the exec root. Falls back to `exec_root`.
+    /// Chooses where the daemon's arguments are saved. Prefers the systemd unit's runtime directory, because
+    /// `skep-shutdown.service` can find that without knowing the daemon's configuration. Otherwise uses `exec_root`.
     pub(crate) fn for_daemon(exec_root: &Path) -> Self {
         Self::in_directory(std::env::var_os("RUNTIME_DIRECTORY").as_ref().map_or(exec_root, Path::new))
     }

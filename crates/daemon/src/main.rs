@@ -58,8 +58,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// Makes a panic in any thread abort the process, so that its parent notices. Only the helper processes use this. In
-/// the daemon, a panic fails just the current operation, and the manager is restarted.
+/// Makes a panic in any thread abort the process, so that its parent notices the failure.
+///
+/// Only helper processes such as the network daemon call this. The main daemon survives a panic: only the affected
+/// operation fails, and a swarm manager that panicked is restarted.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -157,8 +159,8 @@ fn run_daemon(args: Vec<OsString>, purpose: StartReason) -> Result<()> {
     outcome
 }
 
-/// Re-executes the process with the configured proxy environment variables, unless they are already set. Every HTTP
-/// library reads them, and a process cannot safely change its own environment.
+/// Re-executes the process with the configured HTTP proxy environment variables, unless they are already set. This is
+/// needed because HTTP libraries take their proxy from the environment, which a running process cannot safely change.
 fn reexec_with_proxies(proxies: &[(String, String)]) -> Result<()> {
     if proxies.iter().all(|(name, value)| std::env::var(name).as_ref() == Ok(value)) {
         return Ok(());

@@ -36,7 +36,8 @@ pub(crate) struct ManagerState {
 pub(crate) struct ManagerParams {
     pub(crate) config: ManagerConfig,
     pub(crate) identity: Identity,
-    /// The agent's view of the swarm, which names the managers to join through.
+    /// What this node's agent knows about the swarm, including the existing managers through which a new manager can
+    /// join Raft.
     pub(crate) view: watch::Receiver<SwarmView>,
     /// The addresses of managers to contact until the agent has connected to the swarm and learned the current ones.
     pub(crate) managers: Vec<String>,
@@ -56,8 +57,8 @@ enum StopReason {
 }
 
 impl ManagerSupervisor {
-    /// Starts supervising on `runtime`. Takes over `manager` if it is given; otherwise opens or joins a manager once
-    /// the node has the manager role.
+    /// Spawns the task that supervises this node's swarm manager on `runtime`. `manager` is an already running manager,
+    /// if there is one. Otherwise the task starts one as soon as the node has the manager role.
     pub(crate) fn start(params: ManagerParams, manager: Option<Manager>, runtime: &Handle) -> Self {
         let stop = CancellationToken::new();
         let control = manager.as_ref().map(Manager::control);
@@ -203,8 +204,8 @@ async fn open(params: &ManagerParams, stop: &CancellationToken) -> Result<Manage
     Manager::join_until(stop, config, params.identity.clone(), &managers).await
 }
 
-/// Returns the manager's advertise address. A node that joined as a worker may have none, and then uses its source
-/// address towards the managers.
+/// Returns the address that this node's manager advertises. A node that joined as a worker may have none configured,
+/// and then uses the local address from which it reaches `managers`.
 async fn advertise_address(config: &ManagerConfig, managers: &[String]) -> String {
     let known = &config.advertise_addr;
     if !known.is_empty() || !config.listen_addr.ip().is_unspecified() {

@@ -1,4 +1,4 @@
-//! Gives the engine and the API access to the network through netd's socket.
+//! Forwards the networking calls of the engine and the API to netd, skep's network daemon, over its Unix socket.
 
 use async_trait::async_trait;
 use skep_agent::ProxyCommand;

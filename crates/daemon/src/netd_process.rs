@@ -1,5 +1,5 @@
-//! Supervises the network daemon: starts it or adopts the one that a previous daemon left running, and restarts it when
-//! it dies. netd persists its desired state, so nothing has to be sent again.
+//! Supervises netd, the network daemon. Starts it, or takes over the process that a previous daemon left running, and
+//! restarts it when it dies. A restarted netd reloads its desired network state from disk.
 
 use crate::config::{Config, LogFormat};
 use anyhow::{Context, Result, anyhow};
@@ -26,7 +26,8 @@ use tokio_util::sync::CancellationToken;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between health checks of netd.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of consecutive failed health checks after which netd is replaced. Each check uses the normal call timeout.
+/// Number of consecutive failed health checks after which the network daemon is replaced. A check times out after the
+/// same time as any other request to it.
 const FAILED_CHECKS_MAX: u32 = 3;
 const READY_POLL: Duration = Duration::from_millis(3);
 /// Time between SIGTERM and SIGKILL when stopping netd.
@@ -51,7 +52,8 @@ pub(crate) struct NetdCommand {
 /// The running netd process and the task that supervises it.
 pub(crate) struct NetdProcess {
     client: NetdClient,
-    /// Whether this daemon started netd rather than adopting it.
+    /// `true` if this daemon spawned the network daemon, and `false` if it took over one left running by a previous
+    /// daemon.
     started_here: bool,
     stop: CancellationToken,
     /// Notified each time netd has been restarted.
@@ -84,10 +86,11 @@ impl NetdCommand {
         self.directory.join("netd.log")
     }
 
-    /// Tries to lock netd's lock file. Returns `None` while a netd exists, even one that does not respond yet.
+    /// Tries to take the file lock that allows only one network daemon (netd) to run. Returns `None` if a netd holds
+    /// it, even one that does not respond yet.
     ///
-    /// netd inherits the locked file as its standard input, so it holds the lock from before its first instruction
-    /// until it exits.
+    /// The locked file is passed to a new netd as its standard input, so that netd holds the lock for its entire
+    /// lifetime.
     fn lock(&self) -> Result<Option<File>> {
         let path = self.directory.join("netd.lock");
         let mut options = OpenOptions::new();
@@ -100,7 +103,8 @@ impl NetdCommand {
         }
     }
 
-    /// Returns whether a netd is listening, waiting for one that a previous daemon has only just started.
+    /// Returns whether the network daemon accepts connections on its socket. If its process exists but is still
+    /// starting, waits up to `READY_TIMEOUT` for it.
     async fn is_listening(&self) -> bool {
         let becomes_ready = async {
             // A killed netd leaves a socket file without a listener, which the client would retry until its deadline.
@@ -191,7 +195,8 @@ impl NetdProcess {
         self.started_here
     }
 
-    /// Stops supervising netd but leaves it running. Containers need its DNS server, and the next daemon adopts it.
+    /// Stops supervising the network daemon but leaves it running, because containers still need its DNS server. The
+    /// next skep daemon takes it over.
     pub(crate) async fn release(self) {
         self.stop.cancel();
         if let Ok(NetdHandle::Child(child)) = self.supervisor.await {
@@ -210,8 +215,9 @@ impl NetdProcess {
     }
 }
 
-/// Adopts a running netd if it uses the same binary as this daemon. An outdated netd is stopped, and its replacement
-/// takes over the existing kernel state.
+/// Takes over a network daemon that a previous daemon left running, if it runs the same binary as this process. If the
+/// binary differs, stops it and returns `None`, so that the caller starts a new one, which reuses the existing kernel
+/// state.
 async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle> {
     if !command.is_listening().await {
         return None;

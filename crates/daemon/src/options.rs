@@ -19,7 +19,8 @@ pub(crate) enum ValueType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SupportLevel {
     Full,
-    /// skep's behavior is fixed, and corresponds to the listed values of the option. Any other value has no effect.
+    /// The option is not configurable: skep always behaves as if it had one of the listed values, and ignores any other
+    /// value.
     Given(&'static [&'static str]),
     /// A dockerd option that is accepted with a warning that it has no effect.
     None,

@@ -33,13 +33,13 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
-/// Timeout for the other managers to remove this manager.
+/// How long a manager that is leaving the swarm waits for the other managers to remove it from Raft.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay before another attempt to restart the agent and manager from the saved settings. The cause of the failure,
-/// such as a full disk, may be gone by then.
+/// Delay between attempts to start this node's agent and manager from its saved swarm settings. Retrying helps because
+/// the cause of a failure, such as a full disk, may be temporary.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
-/// Maximum time that a host shutdown waits for the agent and manager to finish starting. The shutdown then waits up to
-/// `ANNOUNCE_TIMEOUT` more for a manager to acknowledge it.
+/// How long the daemon waits, when the host shuts down, for a swarm agent and manager that are still starting. Telling
+/// the managers about the shutdown can then take up to `ANNOUNCE_TIMEOUT` more.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(20);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -58,8 +58,8 @@ pub(crate) struct RoleContext {
     pub(crate) acme: skep_upkeep::AcmeSettings,
     /// The manager's dedicated runtime, so that no other work in the daemon delays it.
     pub(crate) manager_runtime: Handle,
-    /// The runtime for the agent. An agent started by an API request must not run on the API's threads or pass their
-    /// priority on to the proxy.
+    /// The tokio runtime for the agent. Without it, an agent started by an API request would run on the API's
+    /// high-priority threads, and the HTTPS proxy that it spawns would inherit that priority.
     pub(crate) agent_runtime: Handle,
 }
 
@@ -154,8 +154,9 @@ impl Roles {
         }
     }
 
-    /// Waits until the managers know that this node accepts no new tasks, then returns the handle that stops its tasks.
-    /// Returns `None` if no agent is running.
+    /// Prepares this swarm node for a host shutdown. Waits, with a timeout, until a manager confirms that the node is
+    /// shutting down and so gets no new tasks. Returns a handle for stopping the node's tasks, or `None` if no agent is
+    /// running.
     pub(crate) async fn host_shutdown(&self) -> Option<HostShutdown> {
         let mut state = self.shared.state.subscribe();
         // A daemon that has just started may still be starting its agent.
@@ -275,7 +276,8 @@ impl RolesInner {
         self.start_roles(settings, identity, None).await.map(State::Participant)
     }
 
-    /// Records the outcome of `swarm init` or `swarm join`. A failure clears the swarm directory.
+    /// Updates this node's membership state with the result of `swarm init` or `swarm join`. After a failure, the swarm
+    /// state on disk is deleted.
     fn record_outcome(&self, outcome: &Result<Arc<Participant>>) -> Result<()> {
         match outcome {
             Ok(participant) => self.set(State::Participant(participant.clone())),
@@ -403,7 +405,8 @@ impl RolesInner {
         }))
     }
 
-    /// Builds the API that this node serves to managers.
+    /// Builds the restricted HTTP API through which managers access this node, for example to exec into its task
+    /// containers.
     fn task_service(&self) -> skep_api::TaskService {
         skep_api::TaskService::new(
             self.deps.engine.clone(),
@@ -445,8 +448,8 @@ impl RolesInner {
     }
 }
 
-/// Waits until a demotion of this node, if one is in progress, has finished. The managers list the node as a worker
-/// shortly before that, but it may leave the swarm only afterwards.
+/// If this node is being demoted from manager to worker, waits until that has finished. The swarm already lists the
+/// node as a worker shortly before then, but the node may not leave until the demotion is complete.
 async fn wait_for_demotion(participant: &Participant) {
     let stored = participant.control().and_then(|control| control.node(participant.node_id.as_str()).ok());
     // Raft may have removed this manager before it learned of the demotion, so check the agent's session too.
@@ -458,8 +461,8 @@ async fn wait_for_demotion(participant: &Participant) {
     }
 }
 
-/// Asks the other managers to remove this one from Raft before it leaves for good. If that fails, they see it as
-/// unreachable.
+/// Asks the other managers to remove this manager from the Raft group before the node leaves the swarm. If the request
+/// fails, it remains a member that they list as unreachable.
 async fn leave_raft(participant: &Participant) {
     let Some(control) = participant.control() else { return };
     let retired = tokio::time::timeout(RETIRE_TIMEOUT, control.retire()).await;
@@ -469,7 +472,8 @@ async fn leave_raft(participant: &Participant) {
     }
 }
 
-/// Serves managers' requests about this node's tasks with the API's own handlers.
+/// Serves the HTTP requests that managers tunnel to this node to access its task containers, using the ordinary Engine
+/// API handlers.
 struct TunnelHandler(skep_api::TaskService);
 
 #[async_trait::async_trait]

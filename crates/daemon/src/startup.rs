@@ -43,7 +43,8 @@ const REGISTRY_CERTIFICATES: &str = "/etc/docker/certs.d";
 /// Mode of the exec root, which clients must traverse to reach the API socket.
 const EXEC_ROOT_MODE: u32 = 0o711;
 
-/// Runtimes for the components that must not wait for container work.
+/// Handles to the dedicated tokio runtimes of the API and the swarm manager, which keep container operations from
+/// delaying those two.
 pub(crate) struct Runtimes {
     pub(crate) api: Handle,
     pub(crate) manager: Handle,
@@ -53,7 +54,8 @@ pub(crate) struct Runtimes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartReason {
     Serve,
-    /// The host is shutting down and no daemon is running. This daemon serves no API, stops the containers and exits.
+    /// The daemon was started only to stop the containers, because the host is shutting down and no other daemon was
+    /// running. It serves no API and exits afterwards.
     StopContainers,
 }
 
@@ -114,7 +116,8 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
     served.map(|_| ())
 }
 
-/// Serves until a shutdown signal arrives. Returns whether netd must keep running.
+/// Serves the API until a shutdown signal arrives. Returns whether the network daemon must be left running for
+/// containers or the swarm.
 async fn serve(
     config: &Config,
     program: PathBuf,
@@ -192,7 +195,8 @@ async fn resync_after_restarts(netd: &NetdProcess, roles: &Roles) {
     }
 }
 
-/// Stops the agent, the manager and the engine. Returns whether netd must keep running.
+/// Stops the agent, the manager and the engine. Returns whether the network daemon must be left running, which is the
+/// case if containers still run or the node is in a swarm.
 async fn shut_down(
     engine: &Engine,
     roles: &Roles,
@@ -264,8 +268,8 @@ fn engine_config(config: &Config, program: PathBuf) -> Result<EngineConfig> {
     })
 }
 
-/// Creates a directory with `mode`, and resets the mode of an existing one that an older version or its owner left too
-/// permissive.
+/// Creates a directory with the permissions `mode`. An existing directory is set to `mode` too, because an older skep
+/// version or the user may have left it too permissive.
 fn make_directory(path: &Path, mode: u32) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(mode).create(path);
     let closed = made.and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(mode)));

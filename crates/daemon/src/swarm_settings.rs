@@ -1,5 +1,5 @@
 //! This node's swarm settings, stored in `<data root>/swarm/node.json`. The file is written before a swarm is created
-//! or joined, and has no meaning until a certificate exists next to it.
+//! or joined, so the node counts as a member only once it also has a certificate.
 
 use serde::{Deserialize, Serialize};
 use skep_model::{Error, Result};
@@ -48,8 +48,8 @@ impl SwarmSettings {
     }
 }
 
-/// The values of `--advertise-addr` and `--data-path-addr`. `None` means unknown: the node joined before these were
-/// stored.
+/// The `--advertise-addr` and `--data-path-addr` values as the user gave them. A field is `None` if the node joined
+/// with an older skep version that did not store them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct AddressFlags {
     #[serde(default)]

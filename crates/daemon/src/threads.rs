@@ -6,11 +6,13 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::runtime::{Builder, Runtime};
 
-/// Number of worker threads of the container runtime. Some of them may be blocked on disk I/O.
+/// Number of worker threads of the tokio runtime that runs the engine and the agent. There are several because some may
+/// be blocked on disk I/O.
 const WORKERS: usize = 4;
-/// Bounds on the worker threads of a high-priority runtime, which has one per CPU core.
+/// The minimum and maximum number of worker threads of a high-priority tokio runtime. Within this range, it gets one
+/// thread per CPU core.
 const PREFERRED_WORKERS: RangeInclusive<usize> = 2..=4;
-/// Maximum number of threads for blocking file operations. Each costs a stack.
+/// Maximum number of threads for blocking file operations. The limit bounds the memory used by their stacks.
 const BLOCKING_MAX: usize = 64;
 /// Niceness of latency-sensitive threads; see setpriority(2). They get a higher priority so that a container that logs
 /// or computes at full speed cannot cause a Raft election or stall the API.
@@ -49,8 +51,9 @@ impl Runtimes {
     }
 }
 
-/// Builds a runtime whose first `preferred` threads have high priority. This selects worker threads, because tokio
-/// starts them first and keeps them, and starts threads for blocking work later.
+/// Builds a tokio runtime with `workers` worker threads, and raises the scheduling priority of the first `preferred`
+/// threads that start. Those are always workers, because tokio starts its permanent workers before any threads for
+/// blocking calls.
 fn build_runtime(name: &'static str, workers: usize, preferred: usize) -> Result<Runtime> {
     let given = getpriority_process(None).unwrap_or(0);
     let started = AtomicUsize::new(0);

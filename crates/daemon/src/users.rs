@@ -7,13 +7,14 @@ use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
-/// The account name that `default` stands for, as in dockerd.
+/// The account that `--userns-remap=default` uses, as in dockerd.
 const DEFAULT_NAME: &str = "dockremap";
 /// The files that assign subordinate UID and GID ranges.
 const SUBID_FILES: [&str; 2] = ["/etc/subuid", "/etc/subgid"];
-/// Size of a newly reserved range: the number of IDs that programs expect.
+/// The number of IDs in a newly reserved subordinate ID range. It covers the IDs 0 to 65535, which programs in
+/// containers expect to exist.
 const RANGE_SIZE: u32 = 65_536;
-/// Lowest start of a newly reserved range. Lower IDs belong to regular and system users.
+/// The lowest ID at which a new subordinate ID range may start, because lower IDs belong to regular and system users.
 const RANGE_START_MIN: u32 = 100_000;
 
 /// Returns the subordinate ID range for `NAME[:GROUP]`, `UID[:GROUP]` or `default`. For `default`, a range is reserved

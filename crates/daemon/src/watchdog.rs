@@ -33,8 +33,9 @@ pub(crate) struct Component {
 }
 
 impl Component {
-    /// Creates a watched component. `ask` sends it a liveness probe: it must not block, and must make the component's
-    /// own threads set the flag that it receives.
+    /// Creates a component for the watchdog to monitor. The watchdog calls `ask` with a flag to probe it. `ask` must
+    /// return without blocking, and have one of the component's own threads set the flag to prove that it is
+    /// responsive.
     pub(crate) fn new(name: &'static str, ask: impl Fn(ProbeFlag) + Send + 'static) -> Self {
         Self { name, ask: Box::new(ask), responded: Arc::new(AtomicBool::new(true)), looks: TICKS_BETWEEN_PROBES }
     }
@@ -74,8 +75,8 @@ impl ShutdownRequest {
         Ok(Self { asked, postponed: Arc::default() })
     }
 
-    /// Marks the daemon as shutting down, with or without a signal, and suspends the shutdown timeout for work that has
-    /// its own timeouts.
+    /// Marks the daemon as shutting down, even if no signal was received, and pauses the shutdown timeout until the
+    /// returned guard is dropped. Use this for shutdown work that has its own timeouts.
     pub(crate) fn postpone(&self) -> PostponeGuard {
         self.postponed.store(true, Ordering::Relaxed);
         self.asked.store(true, Ordering::Relaxed);

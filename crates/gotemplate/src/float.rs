@@ -5,7 +5,8 @@ pub(crate) fn format_json_number(number: f64) -> String {
     format_shortest(number, 21)
 }
 
-/// Formats a number with the fewest digits that round-trip. Uses an exponent below 0.0001 and from 10^`limit` on.
+/// Formats a number with the fewest digits that parse back to the same value. Uses scientific notation if the decimal
+/// exponent is below -4 or at least `limit`.
 pub(crate) fn format_shortest(number: f64, limit: i32) -> String {
     let scientific = format!("{number:e}");
     let power: i32 = scientific.split_once('e').and_then(|(_, power)| power.parse().ok()).unwrap_or(0);

@@ -49,7 +49,8 @@ impl Functions {
 
 type BuiltinFunction = fn(&[Value]) -> CallResult;
 
-/// Go's built-in functions. `and` and `or` are placeholders; the evaluator short-circuits them itself.
+/// Go's built-in template functions by name. The entries for `and` and `or` are only placeholders, because the
+/// evaluator implements these two itself in order to short-circuit them.
 const GO: [(&str, BuiltinFunction); 18] = [
     ("and", |_| Ok(Value::Nil)),
     ("or", |_| Ok(Value::Nil)),
@@ -329,7 +330,8 @@ fn truncate_text(text: &str, length: i128) -> String {
     text[..text.floor_char_boundary(length)].to_owned()
 }
 
-/// Returns the functions for a table's header row, in which each field holds its column title.
+/// Returns the template functions for rendering a table's header row. They are Docker's usual functions, except that
+/// `json` and `truncate` leave the column titles unchanged.
 pub(crate) fn header_functions() -> Functions {
     let mut functions = Functions::of_docker();
     let same = |arguments: &[Value]| Ok(arguments.first().cloned().unwrap_or(Value::Nil));

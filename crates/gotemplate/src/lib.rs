@@ -25,8 +25,8 @@ use std::collections::BTreeSet;
 pub struct Limits {
     /// Maximum size of the result and of each intermediate string, in bytes.
     pub output_bytes: usize,
-    /// Maximum number of nodes, commands and loop iterations evaluated. Long arguments and results of functions count
-    /// as further steps.
+    /// Maximum number of evaluation steps. Each syntax node, command and loop iteration is one step, and function calls
+    /// cost extra steps in proportion to the text that they read and return.
     pub steps: usize,
 }
 

@@ -19,7 +19,8 @@ pub(crate) enum Node {
     If(Branch),
     With(Branch),
     Range(Branch),
-    /// A template call. `span` holds the offsets of its name, its start and its end.
+    /// A `{{template "name"}}` action. `span` holds three byte offsets in the source: of the name, of the call's start
+    /// and of its end.
     Template {
         span: (usize, usize, usize),
         name: String,
@@ -440,7 +441,7 @@ impl Parser<'_> {
         Ok(Some(term))
     }
 
-    /// Parses the fields that directly follow a term.
+    /// Parses the field accesses that follow the operand `term`, such as `.A.B` in `$x.A.B`.
     fn parse_field_chain(&mut self, term: TermKind) -> ParseResult<TermKind> {
         let mut more = Vec::new();
         while let Some(TokenKind::Field(name)) = self.peek() {

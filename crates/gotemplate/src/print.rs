@@ -7,7 +7,8 @@ use std::fmt::Write as _;
 /// Maximum width or precision, as in Go.
 const WIDTH_MAX: usize = 1_000_000;
 
-/// Maximum size of a padded string, which is more than any template may print.
+/// Maximum size in bytes of a string after padding it to a `printf` width. This is larger than the output limit of any
+/// template.
 const TEXT_BYTES_MAX: usize = 64 << 20;
 
 /// The flags, width and precision between `%` and the verb.
@@ -287,7 +288,8 @@ fn parse_argument_index(letters: &mut CharIter<'_>, next: &mut usize, chosen: &m
     *next = digits.parse::<usize>().ok().and_then(|number| number.checked_sub(1)).unwrap_or(usize::MAX);
 }
 
-/// Parses a width or precision: digits, or `*` to take it from an argument. A negative one aligns left.
+/// Parses a `printf` width or precision, given as digits or as `*`, which takes the number from `arguments[next]`. A
+/// negative number sets `minus`, the flag for left alignment.
 fn parse_width(letters: &mut CharIter<'_>, arguments: &[Value], next: &mut usize, minus: &mut bool) -> Option<usize> {
     if letters.next_if_eq(&'*').is_some() {
         let given = match arguments.get(*next).map(Value::plain) {

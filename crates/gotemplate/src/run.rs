@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// Maximum depth of nested templates and blocks. Deeper than any real template, and safe for the stack.
 const DEPTH_MAX: usize = 150;
-/// The amount of text in a function's arguments or result that counts as one step.
+/// How many bytes of a function's arguments or result count as one step towards the template's evaluation limit.
 const BYTES_PER_STEP: usize = 64;
 
 /// An execution error, with its position in the template.
@@ -94,7 +94,8 @@ impl<'a> Evaluator<'a> {
         self.count_steps(1, begin, end)
     }
 
-    /// Counts the text that a function reads or produces as steps, because its time and memory grow with that text.
+    /// Charges the size of a function's arguments or result (`values`) against the template's step limit, because the
+    /// function's time and memory grow with that size.
     fn count_text(&mut self, values: &[Value], term: &Term) -> EvalResult {
         let length = |value: &Value| if let Value::Text(text) = value { text.len() } else { 0 };
         let bytes: usize = values.iter().map(length).sum();
@@ -240,7 +241,7 @@ impl<'a> Evaluator<'a> {
         terms.iter().map(|term| self.eval_term(term, dot, &[])).collect()
     }
 
-    /// Evaluates a term. `arguments` are passed to its last field if that is a method.
+    /// Evaluates an operand. If it ends in a method, as in `.Label "a"`, the method is called with `arguments`.
     fn eval_term(&mut self, term: &Term, dot: &Value, arguments: &[Value]) -> EvalResult<Value> {
         let (start, fields) = match &term.kind {
             TermKind::Dot => (dot.clone(), &[][..]),

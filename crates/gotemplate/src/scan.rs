@@ -75,13 +75,15 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<Token>, SyntaxError> {
     }
 }
 
-/// Skips a comment. Returns the offset after it and whether the following text is trimmed.
+/// Skips a template comment. Returns the offset after it, and whether it ends with ` -}}`, which trims the whitespace
+/// that follows.
 fn skip_comment(text: &str, at: usize) -> Result<(usize, bool), SyntaxError> {
     let end = text[at..].find("*/").ok_or_else(|| (at, "unclosed comment".to_owned()))? + at + 2;
     end_of_action(text, end).ok_or_else(|| (at, "comment ends before closing delimiter".into()))
 }
 
-/// If `}}` or ` -}}` is at this offset, returns the offset after it and whether the following text is trimmed.
+/// Matches the closing `}}` or ` -}}` of an action at offset `at`. Returns the offset after it, and whether it has the
+/// `-` that trims the whitespace that follows.
 fn end_of_action(text: &str, at: usize) -> Option<(usize, bool)> {
     let rest = &text[at..];
     if rest.starts_with("}}") {

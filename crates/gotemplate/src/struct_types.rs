@@ -11,10 +11,10 @@ use std::sync::Arc;
 /// Go struct declarations by name, used to give JSON values their types.
 pub struct StructTypes(BTreeMap<Arc<str>, Vec<FieldDeclaration>>);
 
-/// The empty field name that a `=` marker in a struct declaration parses to. The marker makes the struct print as the
-/// field that follows it.
+/// The name of the pseudo-field that represents a lone `=` in a struct declaration (see [`StructTypes::read`]). A
+/// struct with this marker is printed as the value of the field declared after the marker.
 const PRINTED_AS: &str = "";
-/// The marker of a struct whose JSON omits zero values and undeclared fields.
+/// The marker in a struct declaration that makes the struct's JSON output omit fields that are zero or not declared.
 const SPARSE: &str = "!";
 
 /// A field of a struct, as declared.
@@ -59,8 +59,8 @@ impl StructTypes {
         Self(structs)
     }
 
-    /// Converts JSON to a value of the named struct type. Undeclared fields are appended at the end; an unknown type
-    /// name leaves the value untyped.
+    /// Converts JSON to a template value of the Go struct type `name`. JSON fields that the struct does not declare are
+    /// kept after the declared ones. If no such struct is declared, the JSON is converted without type information.
     pub fn fill(&self, name: &str, json: &Json) -> Value {
         match json {
             Json::Object(given) if self.0.contains_key(name) => self.struct_from_json(name, given),
@@ -180,7 +180,8 @@ impl StructTypes {
     }
 }
 
-/// Returns the Go type name to record in a nil pointer to `kind`. Types that need no exact name are reported as `int`.
+/// Returns the Go name of a field type, for labelling nil pointers to it. Only structs, booleans, strings, times and
+/// durations need their exact name, so all other types are reported as `int`.
 fn type_name(kind: &FieldType) -> &str {
     match kind {
         FieldType::Struct(name) => name,

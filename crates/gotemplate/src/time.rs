@@ -55,7 +55,7 @@ fn time_method(at: DateTime<FixedOffset>, name: &str) -> Option<Value> {
     })
 }
 
-/// Formats a time with a Go layout, which is written as an example of the reference time.
+/// Formats a time with a Go layout string, such as `2006-01-02 15:04:05`.
 fn format_with_layout(at: &DateTime<FixedOffset>, layout: &str) -> String {
     const PARTS: [(&str, &str); 23] = [
         ("January", "%B"),

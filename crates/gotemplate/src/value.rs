@@ -50,7 +50,8 @@ pub struct Field {
     /// The field's name in JSON.
     pub json: Arc<str>,
     pub value: Value,
-    /// Whether the field was present in the JSON. The `json` function prints only such fields.
+    /// Whether the field was present in the JSON that the struct was built from. If not, the `json` template function
+    /// omits it.
     pub sent: bool,
     /// Whether this is an embedded struct, whose fields are promoted to the outer struct.
     pub embedded: bool,
@@ -60,7 +61,8 @@ pub struct Field {
 pub struct Shown {
     /// The printed form.
     pub text: String,
-    /// The value for comparisons, arithmetic and JSON.
+    /// The underlying value, such as a duration's nanoseconds, which is used for comparisons, arithmetic and JSON
+    /// output.
     pub plain: Value,
     /// The Go type's name.
     pub kind: &'static str,
@@ -72,7 +74,7 @@ impl Value {
         Self::Text(text.as_ref().into())
     }
 
-    /// Creates a map whose missing keys are nil, like an untyped JSON object.
+    /// Creates a map value in which looking up a missing key yields nil, as in Go's `map[string]any`.
     pub fn map(entries: impl IntoIterator<Item = (String, Self)>) -> Self {
         Self::Map(Arc::new(Map { entries: entries.into_iter().collect(), is_nil: false, zero: Self::Nil }))
     }

@@ -35,7 +35,8 @@ const PROBES: u32 = 3;
 /// `TCP_USER_TIMEOUT`: a connection to a node is closed if data stays unacknowledged for this long.
 const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
 
-/// Number of live [`Backend`]s for each task. A backend lives while a routing table or a request holds it.
+/// The number of existing [`Backend`] values for each task, which shows whether the proxy still uses the task. A
+/// backend exists as long as a routing table or an in-flight request refers to it.
 pub(crate) type BackendUseCounts = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +65,7 @@ struct Pool {
 
 /// Describes a request that got no response.
 pub(crate) struct SendFailure {
-    /// The request, if none of it was sent.
+    /// The original request, handed back for a retry if no part of it was sent.
     pub(crate) unsent: Option<Request<RequestBody>>,
     /// Whether the connection was reused, in which case the backend may just have closed it as idle.
     pub(crate) was_reused: bool,

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// Time for which the rest of a request body is drained, so that a client that is still sending can notice the
-/// response.
+/// How long the proxy keeps reading and discarding a request body after responding early. This gives a client that is
+/// still uploading time to notice the response.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
 type FramePoll<E> = Poll<Option<Result<Frame<Bytes>, E>>>;
@@ -82,7 +82,8 @@ impl Body for RequestBody {
     }
 }
 
-/// A response body, together with a value that must live as long as the body.
+/// A response body that keeps a guard of type `T`, such as the lease on the backend connection, alive until the body is
+/// dropped.
 pub(crate) struct ResponseBody<T> {
     pub(crate) body: Incoming,
     pub(crate) _held: T,

@@ -1,6 +1,7 @@
-//! The control protocol on the proxy's Unix socket. The agent sends a `ProxyTable` on every change; a table without
-//! sites shuts the proxy down. The proxy sends a `ProxyStatus` on every change. Messages are MessagePack with a
-//! four-byte length prefix.
+//! The control protocol on the proxy's Unix socket, in MessagePack with a four-byte length prefix.
+//!
+//! The node's agent sends a `ProxyTable` whenever the routes change, and a table without routes shuts the proxy down.
+//! The proxy sends a `ProxyStatus` whenever its status changes.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

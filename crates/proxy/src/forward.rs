@@ -1,4 +1,5 @@
-//! Handles one request. Port 80 is answered directly, and port 443 is forwarded to a backend.
+//! Handles the proxy's incoming requests. The proxy answers plain HTTP requests itself, and forwards HTTPS requests to
+//! a backend.
 
 use crate::backend::{Backend, BackendLease, Upstream};
 use crate::body::{ByteCounter, RequestBody, ResponseBody};
@@ -19,7 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Time that a request waits for a task if its service has none, as during an update of a single replica.
+/// How long a request is held while its service has no running task, for example while the only replica is being
+/// updated.
 const TASK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of backends to try for one request.
 const ATTEMPTS_MAX: usize = 4;
@@ -94,7 +96,10 @@ pub(crate) async fn handle_https(state: &State, caller: RemotePeer, request: Req
     answer
 }
 
-/// Forwards a request to a backend. Sets `counts` to the service's counters once the route is known.
+/// Forwards an HTTPS request to a backend of the service that matches its host and path, and returns the response.
+///
+/// `counts` is an output parameter that receives the matched service's request counters, so that the caller can record
+/// the result in the metrics even if forwarding fails.
 async fn forward(
     state: &State,
     caller: RemotePeer,
@@ -149,7 +154,8 @@ async fn forward(
     Ok(response.map(|_| Either::Right(Full::default())))
 }
 
-/// Waits for a response, and times out after `silence_max` passes without progress on the request body.
+/// Waits up to `silence_max` for the backend's response, `answer`. The wait is extended as long as `meter` shows that
+/// more of the request body was forwarded, so that a long upload does not time out.
 async fn with_idle_timeout<T>(
     silence_max: Duration,
     meter: Option<&ByteCounter>,

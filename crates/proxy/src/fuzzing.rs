@@ -4,10 +4,12 @@ use crate::headers::{RemotePeer, authority, rewrite};
 use http::{HeaderName, HeaderValue, Request, Version};
 use std::net::Ipv4Addr;
 
-/// Rewrites a request head given as a target line followed by `name:value` lines.
+/// Fuzzes the rewriting of request headers. `text` holds the request target on its first line, followed by `name:value`
+/// header lines.
 ///
 /// # Panics
-/// A task would receive forwarding headers set by the client, or a body with two conflicting lengths.
+/// Panics if the rewritten request still has a forwarding header that the client set, or declares two conflicting body
+/// lengths.
 pub fn request_head(is_http2: bool, text: &str) {
     let mut lines = text.lines();
     let request = Request::get(lines.next().unwrap_or("/"));

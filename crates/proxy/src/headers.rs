@@ -30,7 +30,7 @@ pub(crate) struct RequestInfo {
     pub(crate) is_upgrade: bool,
 }
 
-/// Returns the host and port of a request, or `None` unless it names exactly one.
+/// Returns the host and port that a request is addressed to, or `None` if the request names no host or more than one.
 pub(crate) fn authority(head: &Parts) -> Option<Authority> {
     let mut given = head.headers.get_all(header::HOST).iter();
     let of_header =
@@ -92,8 +92,8 @@ pub(crate) fn with_path(uri: &Uri, mut path: String) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Returns whether `name` is a forwarding header that only a proxy may set. `_` matches `-`, because CGI-style servers
-/// treat them alike.
+/// Returns whether `name` is a header that only a proxy may set, such as `X-Forwarded-For`. Underscores are treated as
+/// hyphens, because CGI-style servers do not distinguish them.
 fn is_forwarding_header(name: &str) -> bool {
     let begins = |start: &str| {
         name.len() >= start.len()

@@ -33,7 +33,8 @@ pub const READY: &str = "ready";
 const NOBODY: u32 = 65_534;
 /// Time that in-flight requests get to finish when the proxy shuts down.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for the first routing table. A proxy that gets none was orphaned by a daemon that died while starting it.
+/// How long a new proxy waits for its first routing table before it exits. If none arrives, the daemon that started the
+/// proxy has died.
 const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the proxy until the agent shuts it down. With `replaces`, it shares the ports with the old proxy that it is

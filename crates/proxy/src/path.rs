@@ -1,9 +1,11 @@
-//! Pure functions that choose a request's route by its path, so that no encoding of a path can escape its route.
+//! Pure functions that match a request path to a route. They ensure that percent-encoding or `..` segments cannot be
+//! used to reach a path outside the matched route's prefix.
 
 use skep_model::https::{Route, escaped_byte, is_dot_segment, normalise_escapes};
 use std::borrow::Cow;
 
-/// Maximum layers of percent-encoding in a path. Each server or framework behind the proxy may decode one.
+/// Maximum number of times that a request path may be percent-encoded. Nested encodings matter because each server or
+/// framework behind the proxy may decode the path once more.
 const DECODINGS_MAX: usize = 4;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -13,11 +15,11 @@ pub(crate) enum RouteError {
     Ambiguous,
 }
 
-/// Returns the index of the route that matches `path`, and the path to send to the task. `routes` are the host's
+/// Returns the index of the route that matches `path`, and the path to send to the backend. `routes` are the host's
 /// routes, sorted by longest path first.
 ///
-/// The path is sent unchanged unless it has dot segments or encodes the route's prefix differently: a task that does
-/// not normalize paths must still see a path within its route.
+/// The path is normally sent unchanged. It is normalized if it has `.` or `..` segments or percent-encodes the route's
+/// prefix differently, so that even a backend that does no normalization sees a path under that prefix.
 pub(crate) fn resolve_route<'a, 'p>(
     routes: &(impl Iterator<Item = &'a Route> + Clone),
     path: &'p str,

@@ -11,8 +11,8 @@ use tokio_util::task::TaskTracker;
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// The current routing table. Do not hold it across an await, because a task counts as in use while any table
-    /// contains it.
+    /// The current routing table. Do not keep a clone of it across an `await`, because the proxy reports a swarm task
+    /// as in use for as long as any table that lists it exists.
     pub(crate) table: watch::Sender<Option<Arc<RoutingTable>>>,
     pub(crate) in_use: BackendUseCounts,
     pub(crate) retired: CancellationToken,

@@ -23,8 +23,8 @@ const ALPN_HTTP1: &[u8] = b"http/1.1";
 pub(crate) struct RoutingTable {
     /// The routes of each host, longest path first.
     routes: HashMap<String, Vec<RouteEntry>>,
-    /// The TLS configuration of each host, with the PEM that it was built from. It holds the cache for TLS session
-    /// resumption.
+    /// The TLS configuration of each host name, with the PEM that it was built from. A configuration is reused while
+    /// its PEM is unchanged, because it holds the cache for TLS session resumption.
     servers: HashMap<String, (SecretBytes, Arc<ServerConfig>)>,
     backends: BTreeMap<Upstream, Arc<Backend>>,
     peers: Arc<PeerTlsConfigs>,
@@ -46,7 +46,8 @@ struct PeerTlsConfigs {
 pub(crate) struct RouteEntry {
     pub(crate) site: Site,
     pub(crate) counts: Arc<RequestCounters>,
-    /// One entry per task, so a remote node's proxy appears once for each of its tasks.
+    /// The backends to balance requests across, one per task of the service. A task on another node is represented by
+    /// that node's proxy, which can therefore appear several times.
     backends: Vec<Arc<Backend>>,
     turn: AtomicUsize,
 }
@@ -145,10 +146,11 @@ impl RoutingTable {
 }
 
 impl RouteEntry {
-    /// Chooses a backend that is not in `tried` for a request that has passed through `hops` proxies.
+    /// Chooses a backend for a request, skipping those in `tried`. `hops` is the number of other nodes' proxies that
+    /// the request has already passed through.
     ///
-    /// The first proxy balances across all tasks. The second picks a local task, and forwards the request once more
-    /// only if it has none left. The third never forwards.
+    /// With 0 hops, any task of the service may be chosen. With 1 hop, a task on another node is chosen only if no
+    /// local task is left. With more hops, only local tasks are chosen.
     pub(crate) fn choose(&self, client: IpAddr, hops: u8, tried: &[Upstream]) -> Option<Arc<Backend>> {
         let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place) && !backend.process.has_exited();
         let is_own = |backend: &&Arc<Backend>| matches!(backend.place, Upstream::Task(..));

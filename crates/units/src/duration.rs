@@ -58,7 +58,8 @@ fn sum_components(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
     }
 }
 
-/// Multiplies a decimal number by a unit in integer arithmetic. In floating point, `4.35s` would be a nanosecond short.
+/// Converts a decimal such as `4.35` to nanoseconds, where `unit` is the number of nanoseconds per unit. Uses integer
+/// arithmetic, because in floating point `4.35s` would come out one nanosecond short.
 fn multiply(number: &str, unit: u64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];

@@ -87,7 +87,8 @@ async fn load_or_create_account(context: &Context) -> Result<Account> {
     Ok(account)
 }
 
-/// Waits until all ready nodes answer challenges for `host`, because failed validations count against a rate limit.
+/// Waits until the HTTPS proxy on every ready node answers ACME challenges for `host`. Ordering earlier could fail
+/// validation, and certificate authorities rate-limit failed validations.
 async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
     let probe = async |address: IpAddr| {
         let mut stream = tokio::net::TcpStream::connect(SocketAddr::new(address, HTTP_PORT)).await.ok()?;

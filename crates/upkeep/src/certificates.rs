@@ -18,7 +18,8 @@ use std::time::Duration;
 pub(crate) const USER_CERTIFICATE_TOPIC: &str = "own certificate";
 /// The label on a certificate's secret that holds its expiry time.
 const EXPIRY_LABEL: &str = "skep.expires";
-/// Back-off between failed orders. Public certificate authorities allow only a few failed validations per hour.
+/// Back-off between failed ACME certificate orders. It is long because public certificate authorities allow only a few
+/// failed validations per hour.
 const ORDER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(1800));
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A user-provided certificate is reported as a problem once it expires within this time.
@@ -60,8 +61,8 @@ pub(crate) async fn ensure_peer_certificate(context: &Context) {
     }
 }
 
-/// Orders a certificate for `host` whenever it has none from the configured authority, or two thirds of its lifetime
-/// have passed.
+/// Keeps the HTTPS certificate for `host` valid. Orders a new one whenever there is none from the configured ACME
+/// authority, or the current one is two thirds through its lifetime.
 pub(crate) async fn keep(context: &Context, host: &str) {
     let name = certificate_secret(host);
     let mut backoff = ORDER_BACKOFF;

@@ -1,4 +1,4 @@
-//! Handles and helpers shared by all upkeep jobs.
+//! Handles and helpers shared by the leader's background jobs.
 
 use skep_engine::Engine;
 use skep_manager::Control;
@@ -13,7 +13,8 @@ pub(crate) const TICK: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Default timeout for a request, including its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// Maximum number of characters stored for a failure reason. Most reasons quote another server's message.
+/// Maximum number of characters stored for a background job's error message. The limit is needed because most messages
+/// quote another server's response.
 const TROUBLE_LENGTH_MAX: usize = 600;
 
 /// Settings for the ACME certificate authority from which the leader orders certificates.
@@ -40,7 +41,8 @@ impl Context {
         Self { engine, control, acme, account: Default::default() }
     }
 
-    /// Records a job's failure for `service why` and logs it, or clears the record on success.
+    /// Logs a background job's error and stores it on the service under the key `topic`, where `skep service why` shows
+    /// it. If the job succeeded, removes the stored error instead.
     pub(crate) async fn record_outcome(&self, service: &ServiceId, topic: &str, outcome: &Result<()>) {
         let reason =
             outcome.as_ref().err().map(|error| error.message.chars().take(TROUBLE_LENGTH_MAX).collect::<String>());

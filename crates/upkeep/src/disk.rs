@@ -9,7 +9,8 @@ use std::path::Path;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Delay after a pass that removed nothing. It is long because each pass asks the leader about every unused image.
+/// Delay before trying to prune images again after an attempt that removed none. It is long because each attempt asks
+/// the swarm leader whether the unused images also exist elsewhere.
 const IDLE_DELAY: Duration = Duration::from_secs(60);
 /// Minimum age of an image before it is pruned, because an image that was just built, loaded or pulled is probably
 /// about to be used.
@@ -43,7 +44,8 @@ pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, ma
 struct PruneResult {
     has_tried: bool,
     has_removed: bool,
-    /// Tags of the images that were kept because no other copy exists.
+    /// Tags of the unused images that were not pruned because neither a registry nor another node is known to have
+    /// them.
     spared: Vec<String>,
 }
 

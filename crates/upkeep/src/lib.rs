@@ -1,8 +1,9 @@
-//! Background jobs that run separately from the planners because they talk to registries, certificate authorities,
-//! buckets and nodes' disks.
+//! Background jobs that talk to registries, certificate authorities, S3 buckets and nodes' disks, and therefore cannot
+//! be part of the I/O-free orchestration logic.
 //!
-//! The leader runs one job for each host name, followed tag, backup plan and volume move. A job keeps its essential
-//! state in the store, so the next leader resumes it. Any node may also run [`auto_prune_images`].
+//! The leader runs one job for each HTTPS host name, each image tag that a service follows, each backup schedule and
+//! each volume move. A job keeps its essential state in the Raft store, so the next leader resumes it. Any node may
+//! also run [`auto_prune_images`].
 
 mod acme;
 mod backups;
@@ -46,7 +47,7 @@ enum UpkeepJob {
     UserCertificate(ServiceId),
     Tag(ServiceId),
     Backups(ServiceId),
-    /// One phase of a volume move: the source node, the move's ID, and the phase as a number.
+    /// Runs one phase of moving volumes to another node. Holds the source node, the move's ID and the phase's number.
     Move(NodeId, String, u8),
     Mark(StaleMark),
 }
@@ -137,7 +138,8 @@ async fn run_logged_job(context: Arc<Context>, job: UpkeepJob) {
     tracing::debug!("job finished");
 }
 
-/// Returns the future that runs a job. It is restarted if it returns while the job is still needed.
+/// Returns the future that runs a background job. If the future finishes while the job is still needed, the caller
+/// starts the job again.
 fn run_job(context: Arc<Context>, job: UpkeepJob) -> BoxFuture<'static, ()> {
     match job {
         UpkeepJob::PeerCertificate => async move { certificates::ensure_peer_certificate(&context).await }.boxed(),

@@ -17,14 +17,16 @@ use skep_units::size::format_binary;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Number of attempts for a copy pass. The delays between them grow, and together outlast a daemon restart.
+/// Maximum number of attempts to copy a volume to the target node. The growing delays between them add up to more than
+/// a daemon restart takes, so that a move survives one.
 const ATTEMPTS: u32 = 4;
-/// Time to wait for a node to report that a removed volume is gone. If the volume is still listed after that, it was
-/// recreated or the node is gone.
+/// How long a volume move waits for the source node to report that it has removed its copies. The wait is limited
+/// because no such report comes if a volume was recreated or the node is gone.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Executes the current phase of the move `id` and stores the next phase.
+/// Executes the current phase of the volume move `id` from the node `from`, then records in the cluster state that the
+/// move has reached its next phase.
 pub(crate) async fn advance_move(context: &Context, from: &NodeId, id: &str) {
     let control = &context.control;
     let Some(moving) =
@@ -79,7 +81,8 @@ struct Space {
     reserve_bytes: u64,
 }
 
-/// Fails if the volumes do not fit on the target node's disk without using its reserved space.
+/// Checks that the volumes being moved fit on the target node's disk, while leaving the reserve of free space
+/// untouched.
 async fn check_space(control: &Control, from: &NodeId, moving: &VolumeMove) -> Result<()> {
     let Some(first) = moving.volumes.first() else { return Ok(()) };
     let mut bytes = 0;
@@ -167,7 +170,7 @@ async fn run_copy_pass(control: &Control, from: &NodeId, to: &NodeId, path: &str
     nodes::send_and_discard(control, to, Method::PUT, path, content).await
 }
 
-/// Retries a failing step, unless a node rejects it with a conflict.
+/// Runs `step`, and retries it if it fails. A conflict error from a node is returned without retrying.
 async fn with_retries<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<()> {
     let mut attempt = 1;
     loop {
@@ -186,8 +189,8 @@ fn is_current(control: &Control, node: &NodeId, volume: &str) -> bool {
     copies.any(|copy| copy.status == CopyStatus::Current && copy.node_id == *node && copy.name == volume)
 }
 
-/// Tells a node to remove its copy of each volume, retrying until the node is reachable. Returns the volumes that were
-/// removed.
+/// Tells `node` to remove the volume copies that a move left behind on it, retrying while the node is unreachable.
+/// `method` and `verb` select the node's API endpoint. Returns the volumes for which the removal did not fail.
 async fn remove_copies(
     control: &Control,
     node: &NodeId,

@@ -36,8 +36,8 @@ pub(crate) async fn follow_image_tag(context: &Context, id: &ServiceId) {
     }
 }
 
-/// Returns the digest that identifies a container spec's image: that of the node-built image it is pinned to, or else
-/// the registry digest in its image reference.
+/// Returns the digest of the image that a container spec uses. If the spec is pinned to an image built on a swarm node,
+/// this is that image's digest. Otherwise it is the `@sha256:` part of the image reference, if any.
 fn image_version(container: &TaskContainer) -> Option<String> {
     let pinned = container.image_pin.as_ref().map(|pin| pin.content.clone());
     pinned.or_else(|| Reference::parse(&container.image).ok()?.digest)

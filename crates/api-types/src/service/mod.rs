@@ -34,7 +34,8 @@ impl Service {
         self.extensions.as_ref()?.schedule.as_ref()
     }
 
-    /// Returns the ID of the node-built image that the service is pinned to.
+    /// Returns the ID of the image that the service is pinned to, if it runs an image that was built on a swarm node
+    /// instead of pulled from a registry.
     pub fn image_id(&self) -> Option<&str> {
         self.extensions.as_ref()?.image_id.as_deref()
     }
@@ -96,7 +97,8 @@ wire! {
 }
 
 wire! {
-    /// The state of the features that `skep.*` labels configure.
+    /// The status of a service's skep-specific features, such as job schedules, which are configured through `skep.*`
+    /// labels.
     pub ServiceExtensions {
         #[serde(rename = "ImageID", skip_serializing_if = "is_default")]
         image_id: Option<String>,
@@ -108,7 +110,8 @@ wire! {
         volume_risk: Option<String>,
         #[serde(skip_serializing_if = "is_default")]
         backup: Option<BackupStatus>,
-        /// The current error of each background job that fails for this service.
+        /// The error messages of this service's failing background jobs, such as backups or certificate renewals, keyed
+        /// by job.
         #[serde(skip_serializing_if = "is_default")]
         troubles: BTreeMap<String, String>,
     }
@@ -134,7 +137,7 @@ wire! {
 wire! {
     /// One run of a scheduled job.
     pub Run {
-        /// The job iteration, or 0 if the run did not start.
+        /// The run's sequence number (Docker's `JobIteration`), or 0 if the run did not start.
         number: u64,
         due: Option<String>,
         started_at: Option<String>,

@@ -56,8 +56,8 @@ pub(super) fn format_with_hint(message: &str) -> String {
     }
 }
 
-/// Finds swarm object IDs in an error message and maps each to its API path. IDs that occur in `typed`, the user's own
-/// request, are skipped.
+/// Finds swarm object IDs in an error message and maps each to the API path for looking up its name. `typed` is the
+/// text of the user's request; IDs that occur in it are skipped.
 pub(super) fn find_object_ids(message: &str, typed: &str) -> BTreeMap<String, String> {
     let words: Vec<&str> =
         message.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 /// The daemon's error for an update with a stale version.
 pub(crate) const OUT_OF_SEQUENCE: &str = "update out of sequence";
-/// How long to keep retrying after version conflicts. Users and managers cause only brief conflicts, so a longer one
-/// means that some program keeps updating the object.
+/// How long to keep retrying an update after version conflicts. Ordinary conflicts end quickly, so one that lasts
+/// longer means that some program keeps updating the object.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay between retries, which lets this manager catch up with writes made through another.
+/// Delay between retries. It gives the connected manager time to replicate the conflicting write, which may have been
+/// made on another manager.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs a read-modify-write `attempt`, retrying it on version conflicts.

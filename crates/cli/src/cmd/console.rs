@@ -11,8 +11,8 @@ use skep_console::{Access, Dial, Program, Stream};
 use std::ffi::OsString;
 use std::path::Path;
 
-/// Returns a command for running this executable with the current connection flags. The path stays valid even after an
-/// upgrade replaces the binary.
+/// Returns the command with which the console runs this CLI, including the flags that select the daemon. It uses
+/// `/proc/self/exe`, so it keeps working after an upgrade replaces the binary.
 pub(super) fn self_with_connection_flags(parsed: &Skep) -> Program {
     let tls = &parsed.tls;
     let mut flags = Vec::<OsString>::new();

@@ -137,7 +137,8 @@ fn update(flags: &Update) -> Result<()> {
     Ok(())
 }
 
-/// Applies the settings flags to a context. `--docker` replaces the whole endpoint.
+/// Applies `--description` and `--docker` to a context. `--docker` replaces all of the context's endpoint settings
+/// instead of being merged with them.
 fn apply_settings(
     said: &ConnectionSettings,
     store: &Store,
@@ -180,7 +181,8 @@ fn apply_settings(
     Ok(context)
 }
 
-/// Checks that Docker clients support the address's scheme, even if this client cannot connect to it.
+/// Checks that a context's daemon address has a scheme that Docker clients support. Such an address is accepted even if
+/// skep itself cannot connect to it.
 fn validate_host(host: &str) -> Result<String> {
     match host.split_once("://") {
         Some(("unix" | "tcp" | "http" | "https" | "ssh" | "npipe" | "fd", rest)) if !rest.is_empty() => {

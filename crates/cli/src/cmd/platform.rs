@@ -14,7 +14,8 @@ pub(crate) fn platform(typed: &str) -> String {
     Value::Object(parts.collect()).to_string()
 }
 
-/// Checks that the images match the requested platform. In skep, each image has a single platform.
+/// Checks that each image was built for the platform `typed`, the value of `--platform`. There is no variant to select,
+/// because skep stores a single platform per image.
 ///
 /// # Errors
 /// An image has another platform or does not exist.

@@ -94,7 +94,8 @@ fn repository(name: &str) -> &str {
     name.rsplit_once(':').map_or(name, |(repository, _)| repository)
 }
 
-/// Asks the user to grant a plugin's privileges, then pulls or upgrades it through the API path `verb`.
+/// Downloads the plugin `remote` after the user has granted its privileges; `grant_all` skips the prompt. `verb` is the
+/// API path of the pull or upgrade endpoint, and `doing` names the operation in the error if the user declines.
 async fn pull_with_privileges(client: &Client, remote: &str, verb: &str, grant_all: bool, doing: &str) -> Outcome {
     let auth = auth_header(remote);
     let privileges = format!("/plugins/privileges{}", query(&[("remote", remote)]));

@@ -56,8 +56,8 @@ pub(crate) async fn push(client: &Client, flags: &Push) -> Outcome {
     Ok(())
 }
 
-/// Pushes `image`, or all tags of the repository if it has no tag. If `images` is not empty, the tag is pushed as a
-/// multi-platform image of them.
+/// Pushes the reference `image`, or all tags of its repository if it has no tag. If `images` lists per-platform images,
+/// they are pushed together as one multi-platform image under that tag.
 pub(super) async fn push_images(client: &Client, image: &str, images: &[String], quiet: bool) -> Outcome {
     let (name, tag) = split_tag(image);
     let name = name.split('/').map(encode_segment).collect::<Vec<_>>().join("/");

@@ -22,8 +22,10 @@ pub(crate) fn read_passphrase(path: &Path) -> anyhow::Result<String> {
     parse_passphrase(&read(path)?).with_context(|| path.display().to_string())
 }
 
-/// Reads the passphrases to try when restoring a backup: the file's first line as it is normally parsed, and the same
-/// line with its byte order mark and whitespace intact, because version 0.1.0 encrypted backups with the raw line.
+/// Reads a passphrase file and returns the passphrases to try when restoring a backup.
+///
+/// These are the file's first line in its normal form, and the same line with any byte order mark and whitespace kept.
+/// The second is needed because skep 0.1.0 encrypted backups with the raw line.
 ///
 /// # Errors
 /// The file cannot be read or holds no passphrase.

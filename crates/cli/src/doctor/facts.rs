@@ -25,7 +25,7 @@ const LISTENING: &str = "0A";
 pub(super) enum Cgroups {
     None,
     V1,
-    /// cgroup v1 has the controllers, and v2 is mounted alongside without any.
+    /// Both cgroup versions are mounted, but all controllers belong to v1.
     Hybrid,
     V2,
 }
@@ -58,7 +58,8 @@ pub(super) struct HostFacts {
     /// The size of the data root's filesystem in bytes.
     pub(super) disk_bytes: u64,
     pub(super) disk_free_bytes: u64,
-    /// The total inodes of the data root's filesystem. This and `inodes_free` are 0 if it has no inode limit.
+    /// The total number of inodes on the data root's filesystem, or 0 if it has no inode limit. In that case
+    /// `inodes_free` is 0 too.
     pub(super) inodes: u64,
     pub(super) inodes_free: u64,
     pub(super) memory_bytes: u64,
@@ -68,7 +69,8 @@ pub(super) struct HostFacts {
     pub(super) docker_socket: bool,
 }
 
-/// Collects the facts. `root` is `/` except in tests.
+/// Collects the host information that `skep doctor` checks. `root` is the directory that contains `proc`, `sys` and
+/// `run`, which is `/` except in tests.
 ///
 /// # Errors
 /// `statvfs` fails for the data root.

@@ -1,4 +1,4 @@
-//! Evaluates the collected facts into findings. Does no I/O.
+//! The host checks of `skep doctor`, which turn the collected host information into results to report. Does no I/O.
 
 use super::facts::{Cgroups, HostFacts};
 use super::kernel::{FEATURES, FeatureAvailability};

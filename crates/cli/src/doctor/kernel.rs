@@ -22,7 +22,7 @@ pub(super) struct Feature {
     pub(super) module: &'static str,
     /// Whether skep cannot work at all without the feature.
     pub(super) required: bool,
-    /// The consequence if the feature is missing.
+    /// The text that tells the user what does not work without this feature.
     pub(super) cost: &'static str,
 }
 

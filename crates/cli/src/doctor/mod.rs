@@ -51,7 +51,8 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
     if found.iter().any(|finding| finding.level == Severity::Problem) { Err(Failure::Code(1)) } else { Ok(()) }
 }
 
-/// Queries a manager for the swarm's state. Endpoints that an older manager lacks yield null.
+/// Fetches from a manager the API responses that the swarm checks need. A response is JSON `null` if the manager is too
+/// old to have that endpoint.
 async fn swarm_facts(client: &Client) -> SwarmFacts {
     let ask = async |path: &str| client.get(path).await.unwrap_or_default();
     let health = ask("/skep/nodes/health").await;

@@ -1,20 +1,20 @@
-//! Network checks: failures and conflicts with the host's setup that the daemon reports, and network cards known to
-//! break VXLAN. Does no I/O.
+//! The network checks of `skep doctor`. They report the daemon's network failures, conflicts with the host's network
+//! setup, and network cards that are known to break VXLAN. Does no I/O.
 
 use super::facts::HostFacts;
 use super::verdict::{Finding, Severity};
 use crate::cell::text;
 use serde_json::Value;
 
-/// The prefix of netd's warnings in `/info`.
+/// The prefix of those warnings in the `/info` response that come from skep's network daemon.
 const NETD_WARNING_PREFIX: &str = "WARNING: network: ";
 /// The text in a network warning that separates the description of the failure from the commands that fix it.
 const REMEDY_SEPARATOR: &str = ": type ";
 /// Substrings that identify warnings about a host firewall which blocks container traffic and which skep cannot
 /// reconfigure.
 const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses what comes for ports"];
-/// The text in a firewall warning that precedes the suggested fix, when another program owns the firewall's nftables
-/// table.
+/// The phrase at which the daemon's warning about an nftables table owned by another program is split. The text after
+/// it is the suggested fix.
 const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
 pub(super) fn evaluate(facts: &HostFacts) -> Vec<Finding> {

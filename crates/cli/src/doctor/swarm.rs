@@ -29,7 +29,10 @@ pub(super) struct SwarmFacts {
     pub(super) volumes: Value,
 }
 
-/// Runs the swarm checks. A node outside a swarm has no findings, and a worker only reports its membership.
+/// Runs the swarm checks of `skep doctor`. `section` is the `Swarm` object of `/info`, and `facts` is available only on
+/// a manager.
+///
+/// Returns nothing for a node outside a swarm, and only the membership state for a worker.
 pub(super) fn evaluate(section: &Value, facts: Option<&SwarmFacts>, now: DateTime<Utc>) -> Vec<Finding> {
     let state = text(&section["LocalNodeState"]);
     let error = text(&section["Error"]);
@@ -135,7 +138,8 @@ fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
     found
 }
 
-/// Checks the other nodes' clocks against this manager's. A difference does not show which of the two clocks is wrong.
+/// Reports nodes whose clock differs too much from this manager's. The check cannot tell which of the two clocks is
+/// wrong.
 fn check_clocks(facts: &SwarmFacts) -> Vec<Finding> {
     let apart = array_items(&facts.health["Nodes"]).filter_map(|node| {
         let ahead = node["ClockAheadSeconds"].as_i64().filter(|ahead| ahead.abs() > CLOCK_SKEW_SECONDS_MAX)?;

@@ -24,7 +24,7 @@ pub(super) struct Finding {
     pub(super) level: Severity,
     pub(super) subject: String,
     pub(super) found: String,
-    /// The consequence for the user. Empty if the check passed.
+    /// The text that tells the user what the problem breaks. Empty if the check passed.
     pub(super) cost: String,
     /// The fix, if there is one.
     pub(super) remedy: String,

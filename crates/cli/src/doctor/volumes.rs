@@ -1,4 +1,4 @@
-//! Checks of the services' volumes, from a manager's view. Does no I/O.
+//! The checks of `skep doctor` for the volumes of swarm services, based on a manager's API responses. Does no I/O.
 
 use super::verdict::{Finding, Severity};
 use crate::cell::text;

@@ -11,7 +11,7 @@ pub(crate) struct Console {
     /// Port to listen on at localhost (default: any free port)
     #[arg(short, long, default_value = "0", conflicts_with = "listen")]
     pub(crate) port: u16,
-    /// Serve HTTPS with user logins on this address and port, instead of a one-time link on localhost
+    /// Address and port on which to serve HTTPS with user logins (default: localhost only, with a one-time login link)
     #[arg(long, value_name = "ADDRESS", requires = "cert")]
     pub(crate) listen: Option<String>,
     /// PEM file with the certificate chain and key; a self-signed one is created if it does not exist

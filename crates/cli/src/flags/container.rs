@@ -494,7 +494,7 @@ pub(crate) struct Rename {
 pub(crate) struct Top {
     /// Container by name or id
     pub(crate) container: String,
-    /// Options for ps
+    /// Options for the ps command that lists the processes
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) options: Vec<String>,
 }

@@ -90,7 +90,7 @@ pub(crate) struct Build {
     /// CPU shares of RUN steps (relative weight)
     #[arg(short, long, default_value_t = 0)]
     pub(crate) cpu_shares: i64,
-    /// Remove intermediate containers, which are never kept anyway (default: true)
+    /// Remove intermediate containers; has no effect, because they are never kept (default: true)
     #[arg(long, default_value_t = true)]
     pub(crate) rm: bool,
     /// Remove intermediate containers even after a failed step

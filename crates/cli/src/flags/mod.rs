@@ -263,7 +263,7 @@ pub(crate) enum Verb {
     Stop(container::Stop),
     /// Add a tag to an image
     Tag(image::Tag),
-    /// Show the processes of a container, or without one a live dashboard of nodes, services and tasks
+    /// Show a container's processes, or a live dashboard of nodes, services and tasks if none is given
     Top(system::TopArgs),
     /// Unpause all processes of containers
     Unpause(Names),

@@ -194,10 +194,10 @@ pub(crate) struct VolumeList {
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeBackup {
-    /// Command to run before the backup in a container that uses the volume; without it, such containers are paused
+    /// Command to run before the backup in a container that uses the volume (default: pause such containers instead)
     #[arg(long, default_value = "")]
     pub(crate) command: String,
-    /// Node to back up from (default: the node whose copy of the volume services use)
+    /// Node to back up from (default: the node on which services use the volume)
     #[arg(long)]
     pub(crate) node: Option<String>,
     /// Name of the volume
@@ -211,10 +211,10 @@ pub(crate) struct VolumeRestore {
     /// Replace the content of a volume that is not empty; the old content is kept as another volume
     #[arg(short, long)]
     pub(crate) force: bool,
-    /// Node to restore to (default: the node whose copy of the volume services use, else this node)
+    /// Node to restore to (default: the node on which services use the volume, or else this node)
     #[arg(long)]
     pub(crate) node: Option<String>,
-    /// Node of the lost volume to replace, if each replica has a volume of that name
+    /// Node that held the lost volume; needed if replicas on several nodes use volumes of this name
     #[arg(long)]
     pub(crate) from: Option<String>,
     /// Name of the volume
@@ -228,7 +228,7 @@ pub(crate) struct VolumeMove {
     /// Do not wait for the move to finish
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Node to move the volume from, if several have one of that name
+    /// Node to move the volume from; needed if several nodes have a volume of this name
     #[arg(long)]
     pub(crate) from: Option<String>,
     /// Name of the volume
@@ -239,7 +239,7 @@ pub(crate) struct VolumeMove {
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeUse {
-    /// Node of the copy to replace, if each replica has a volume of that name
+    /// Node whose copy services should stop using; needed if replicas on several nodes use volumes of this name
     #[arg(long)]
     pub(crate) from: Option<String>,
     /// Name of the volume
@@ -250,7 +250,7 @@ pub(crate) struct VolumeUse {
 
 #[derive(Args, Debug)]
 pub(crate) struct VolumeAbandon {
-    /// Node of the volume, if each replica has a volume of that name
+    /// Node whose volume to abandon; needed if replicas on several nodes use volumes of this name
     #[arg(long)]
     pub(crate) from: Option<String>,
     /// Names of the volumes

@@ -99,7 +99,7 @@ pub(crate) struct Upgrade {
     /// Grant all requested privileges without prompting
     #[arg(long)]
     pub(crate) grant_all_permissions: bool,
-    /// Allow a new version with a different name
+    /// Allow upgrading from a different repository than the plugin was installed from
     #[arg(long)]
     pub(crate) skip_remote_check: bool,
     /// Plugin by name or id

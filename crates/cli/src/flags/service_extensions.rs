@@ -10,7 +10,7 @@ pub(crate) struct ExtensionFlags {
     /// Time zone for job and backup schedules (default UTC)
     #[arg(long)]
     schedule_zone: Option<String>,
-    /// What to do about a run missed while there was no leader: run once (default), or skip
+    /// What to do if a scheduled run was missed while the swarm had no leader: run once (default), or skip
     #[arg(long)]
     schedule_missed: Option<String>,
     /// What to do if a run is due while another is active: skip (default), queue or replace
@@ -40,11 +40,11 @@ pub(crate) struct ExtensionFlags {
     /// Check the image's tag at this interval, and roll out a new image if it changed
     #[arg(long)]
     follow_tag: Option<String>,
-    /// Workers whose builds --follow-tag may also roll out (comma-separated hostnames or IDs)
+    /// Worker nodes whose locally built images --follow-tag may deploy (comma-separated hostnames or IDs)
     #[arg(long)]
     follow_tag_nodes: Option<String>,
-    /// Whether tasks run on the node of their named volumes: stay (default) or anywhere; and whether old and new tasks
-    /// may use a volume at once in start-first updates: exclusive (default) or shared
+    /// Policy for named volumes. Placement: stay on the volumes' node (default) or run anywhere. Access by old and new
+    /// tasks in start-first updates: exclusive (default) or shared
     #[arg(long)]
     volumes: Option<String>,
     /// Back up the service's volumes on this schedule
@@ -74,7 +74,7 @@ pub(crate) struct ExtensionFlags {
 }
 
 impl ExtensionFlags {
-    /// Lists the flags that were given, each as its label and value.
+    /// Converts the flags that were given to service labels, as `(skep.FLAG, value)` pairs.
     pub(crate) fn labels(&self) -> impl Iterator<Item = (String, String)> {
         let list = |given: &[String]| (!given.is_empty()).then(|| given.join(","));
         let all = [

@@ -111,7 +111,7 @@ pub(crate) struct CommonFlags {
     /// Failure ratio tolerated during a rollback
     #[arg(long)]
     pub(crate) rollback_max_failure_ratio: Option<f32>,
-    /// Whether the newer task stops before the older one starts
+    /// Whether a rollback stops each task before or after starting its replacement
     #[arg(long, value_parser = one_of(&["stop-first", "start-first"]))]
     pub(crate) rollback_order: Option<String>,
     /// Logging driver for the service

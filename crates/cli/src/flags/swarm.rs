@@ -50,7 +50,7 @@ pub(crate) struct Address {
     /// Address or interface for traffic between containers
     #[arg(long)]
     pub(crate) data_path_addr: Option<String>,
-    /// Address of a manager, if none is reachable at its known address (format: HOST[:PORT])
+    /// New address of a manager, for when this node can no longer reach any manager (format: HOST[:PORT])
     #[arg(long)]
     pub(crate) manager: Option<String>,
 }
@@ -63,7 +63,7 @@ pub(crate) struct Import {
     /// Only print what would be created and what cannot be imported
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Image with 'sleep' and 'cat' for the task that reads secrets in Docker's swarm
+    /// Image for the temporary task that reads Docker's secrets; must contain 'sleep' and 'cat'
     #[arg(long, default_value = "busybox", value_name = "IMAGE")]
     pub(crate) reader_image: String,
     /// Send registry credentials to the nodes
@@ -99,7 +99,7 @@ pub(crate) struct Ca {
     /// File with the root certificate to use from now on (PEM)
     #[arg(long)]
     pub(crate) ca_cert: Option<PathBuf>,
-    /// File with the key of that certificate (PEM)
+    /// File with the private key of the new root certificate (PEM)
     #[arg(long)]
     pub(crate) ca_key: Option<PathBuf>,
     /// Validity period of node certificates

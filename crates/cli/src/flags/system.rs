@@ -120,7 +120,7 @@ pub(crate) struct Completion {
 pub(crate) struct TopArgs {
     /// Container by name or id
     pub(crate) container: Option<String>,
-    /// Options for ps
+    /// Options for the ps command that lists the processes
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) options: Vec<String>,
 }

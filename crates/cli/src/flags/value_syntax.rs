@@ -4,7 +4,8 @@
 use clap::{Arg, ArgAction, Command};
 use std::any::TypeId;
 
-/// Adapts the command definition for parsing. If a flag is repeated, the last value wins.
+/// Configures a clap command to parse flags as Docker does. For example, if a single-value flag is repeated, the last
+/// value wins.
 pub(super) fn read(command: Command) -> Command {
     map_args(command.args_override_self(true), |arg| match arg {
         arg if is_boolean(&arg) => boolean(arg),
@@ -27,7 +28,8 @@ fn boolean(arg: Arg) -> Arg {
         .default_missing_value("true")
 }
 
-/// Adapts the command definition for help and completion, showing boolean flags without their rarely used value.
+/// Configures a clap command for help and completion output, so that boolean flags appear as `--flag` without the
+/// rarely used `=true` or `=false`.
 pub(super) fn shown(command: Command) -> Command {
     let plain = |arg: Arg| arg.action(ArgAction::SetTrue).num_args(0).require_equals(false);
     map_args(command, |arg| if is_boolean(&arg) { plain(arg) } else { arg })

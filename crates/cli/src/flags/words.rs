@@ -5,7 +5,8 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command, Error};
 use std::ffi::OsStr;
 
-/// A value parser that accepts one of the given words. An empty value, as scripts often pass, means unset.
+/// A clap value parser that accepts one of a fixed list of words. It also accepts an empty string, which scripts often
+/// pass, and which means that the flag is not set.
 #[derive(Clone)]
 pub(crate) struct OneOf(&'static [&'static str]);
 

@@ -17,7 +17,7 @@ pub(crate) fn options(given: &[String]) -> Value {
 /// Converts label flags to a JSON map.
 ///
 /// # Errors
-/// A name is empty or contains whitespace, which no filter could match.
+/// A label name is empty or contains whitespace. Such names are rejected because `--filter` could never match them.
 pub(crate) fn labels(given: &[String]) -> Result<Value> {
     for text in given {
         let name = text.split_once('=').map_or(text.as_str(), |(name, _)| name);

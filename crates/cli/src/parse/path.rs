@@ -10,7 +10,8 @@ pub(crate) fn mount_source(typed: &str) -> String {
     }
 }
 
-/// Returns the working directory, preferring `$PWD` if it still refers to it.
+/// Returns the working directory. Uses `$PWD`, which keeps symlinks unresolved, as long as that path still leads to the
+/// working directory.
 fn working_dir() -> Option<PathBuf> {
     let same = |a: &Path, b: &Path| {
         use std::os::unix::fs::MetadataExt as _;

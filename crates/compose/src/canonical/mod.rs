@@ -18,8 +18,8 @@ use values::{
 /// Maximum number of ports across all services.
 const PORTS_MAX: usize = 100_000;
 
-/// The context for canonicalizing one file: the base directory for relative paths, the home directory for `~`, and
-/// options.
+/// The settings for rewriting one compose file to the long syntax, including the directories against which relative
+/// paths and `~` are resolved.
 pub(crate) struct RewriteContext<'a> {
     pub(crate) directory: &'a Path,
     pub(crate) home: Option<&'a str>,
@@ -41,7 +41,8 @@ impl<'a> RewriteContext<'a> {
         Self { directory, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
     }
 
-    /// Whether a short form still contains uninterpolated variables, so that it cannot be parsed.
+    /// Whether a short-syntax value still contains variable references such as `${PORT}`, in which case it cannot be
+    /// converted to the long syntax.
     fn has_variables(&self, short: &Node) -> bool {
         !self.interpolated && short.as_text().is_some_and(|text| text.contains('$'))
     }
@@ -61,8 +62,8 @@ impl<'a> RewriteContext<'a> {
     }
 }
 
-/// Validates a service of a single-host project. This reports the invalid values that [`rewrite`] skipped in lenient
-/// mode.
+/// Validates a service's values before its containers are created on a single host. Loading tolerates invalid values in
+/// such a project (see [`rewrite`]), so they are reported here.
 ///
 /// # Errors
 /// Reports the first invalid value.
@@ -155,8 +156,8 @@ fn rewrite_service(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Handles duplicate list entries. In a local project the later entry wins. In a stack, duplicate ports and volumes are
-/// an error, because the swarm would reject them midway through the deployment.
+/// Handles duplicate entries in the service's list `key`. For `skep compose`, the later entry wins. For a stack,
+/// duplicate ports and volumes are an error, because the swarm would reject them midway through the deployment.
 fn handle_duplicates(key: &str, value: &Node, base: &RewriteContext<'_>) -> Result<Value> {
     match first_duplicate(key, value.items()) {
         Some(double) if base.purpose == DeploymentKind::Stack && matches!(key, "ports" | "volumes") => {
@@ -197,8 +198,8 @@ fn rewrite_hook(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
     rewrite_key(node, "environment", |value| Ok(to_string_map(value)))
 }
 
-/// Canonicalizes a network, volume, secret or config: labels become a mapping, and `external: {name: x}` becomes two
-/// keys.
+/// Rewrites the definition of a network, volume, secret or config to the long syntax. Labels become a mapping, and
+/// `external: {name: x}` becomes `external: true` and `name: x`.
 fn rewrite_top_level_object(node: &mut Node, kind: &str, name: &str, base: &RewriteContext<'_>) -> Result<()> {
     rewrite_key(node, "labels", |value| Ok(to_label_map(value)))?;
     if let Some(file) = node.get("file").and_then(Node::as_text) {
@@ -237,7 +238,8 @@ fn rewrite_top_level_object(node: &mut Node, kind: &str, name: &str, base: &Rewr
     Ok(())
 }
 
-/// Resolves the `device` path of a bind volume. Other devices, such as `:/exported`, are not local paths.
+/// Makes the `device` driver option of a bind-mounted volume an absolute path. Other volumes are left unchanged,
+/// because their device, such as the NFS export `:/exported`, is not a local path.
 fn resolve_volume_device(options: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
     if !options.text_of("o").split(',').any(|option| matches!(option, "bind" | "rbind")) {
         return Ok(());

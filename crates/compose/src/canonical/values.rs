@@ -1,4 +1,4 @@
-//! Converts individual values to their canonical form.
+//! Converts compose values that have several notations, such as a list or a mapping, to a single notation.
 
 use super::child_mut;
 use crate::error::Result;

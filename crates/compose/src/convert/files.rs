@@ -109,7 +109,8 @@ pub(super) fn inline_content(project: &Project, section: &str, key: &str, node: 
     read_content(project, kind, key, node, &nothing)
 }
 
-/// Converts a service's secret or config references, sorted by name. The caller fills in the IDs.
+/// Converts a service's secret or config references to the API's format, sorted by name. They contain only names, so
+/// the caller must look up and fill in the IDs.
 ///
 /// # Errors
 /// A reference is undefined, or two have the same target.

@@ -159,8 +159,8 @@ pub(super) fn ulimits(node: &Node) -> Result<Vec<Json>> {
     node.get("ulimits").into_iter().flat_map(Node::entries).map(one).collect()
 }
 
-/// Normalizes capability lists to upper case with a `CAP_` prefix. A capability in both lists is added, and `ALL`
-/// replaces the rest of its list.
+/// Normalizes `cap_add` and `cap_drop` to upper-case names with a `CAP_` prefix. A capability that is in both lists
+/// stays only in `add`. A list that contains `ALL` is reduced to that one entry.
 fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, Vec<String>) {
     let normal = |list: Vec<String>| {
         let one = |name: String| {

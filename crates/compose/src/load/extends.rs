@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 64;
 /// Maximum total number of values that `extends` may copy.
 const COPIED_VALUES_MAX: usize = 200_000;
 
-/// Callback that loads another file in canonical form.
+/// A callback that loads the compose file named by an `extends` entry and rewrites it to the long syntax.
 pub(crate) type FileOpener<'o, 'l> = &'o mut dyn FnMut(&mut Loader<'l>, &Path) -> Result<Node>;
 
 /// Replaces every service that uses `extends` with the merged result.

@@ -31,7 +31,7 @@ const LIMITS: [&str; 15] = [
     "sigpending",
     "stack",
 ];
-/// The default bridge's name. Passing it to `--bridge` selects the default behavior.
+/// The name of the default bridge. Passing this name to `--bridge` is the same as omitting the option.
 const BRIDGE: &str = "docker0";
 
 /// Reads the container and network defaults, and adds a warning for each unsupported setting.

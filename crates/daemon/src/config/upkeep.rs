@@ -1,4 +1,5 @@
-//! Parses the options for services' host access, image pruning and ACME certificates.
+//! Parses the skep-specific daemon options: the host privileges that services may use, automatic image pruning, and
+//! ACME certificates.
 
 use anyhow::{Context, Result, ensure};
 use skep_model::host_access::GRANT_KEYWORDS;

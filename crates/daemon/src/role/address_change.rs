@@ -36,8 +36,8 @@ impl RolesInner {
         if settings == participant.settings { Ok(()) } else { self.restart_roles(&participant, settings).await }
     }
 
-    /// Changes the node's addresses at the user's request. They have the same forms as for `swarm join`, and an empty
-    /// one stays unchanged.
+    /// Implements `swarm address`, which changes this node's swarm addresses. `request` gives them in the same formats
+    /// as for `swarm join`, and an empty field leaves that address unchanged.
     pub(crate) async fn readdress(&self, request: &AddressRequest) -> Result<()> {
         let AddressRequest { advertise_addr: advertise, data_path_addr: data_path, manager_addr } = request;
         let participant = match self.state() {
@@ -98,8 +98,8 @@ impl RolesInner {
         Ok(moved)
     }
 
-    /// Detects the address that a joining node would advertise. Returns `None` if there is no route to the swarm or
-    /// there are several candidates.
+    /// Detects which address this node should now advertise, by the same rules as when it created or joined the swarm.
+    /// Returns `None` if there is no route to the managers or there are several candidates.
     async fn detect_address(
         &self,
         present: &SwarmSettings,
@@ -144,7 +144,8 @@ fn is_address_gone(settings: &SwarmSettings, interfaces: &[Interface]) -> bool {
         || gone(&settings.named.data_path, &settings.data_path_addr)
 }
 
-/// Returns whether an address is detected automatically, which is the case if the flag was empty or named an interface.
+/// Returns whether the value `named` of a flag such as `--advertise-addr` leaves the IP address to be detected. That is
+/// the case if it is empty or an interface name rather than an IP address.
 fn is_auto_detected(named: &str) -> bool {
     let host = named.rsplit_once(':').map_or(named, |(host, _)| host);
     named.parse::<IpAddr>().is_err() && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()

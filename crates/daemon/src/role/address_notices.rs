@@ -16,8 +16,8 @@ use tokio::sync::watch;
 /// tasks are rescheduled.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// The delay between attempts to notify workers grows with the time since the first attempt: it is that time divided by
-/// this number.
+/// Controls the back-off when notifying workers of the leader's new address. The next delay is the time since the first
+/// attempt divided by this number.
 const PAUSE_DIVISOR: u32 = 30;
 const CONCURRENT_CALLS_MAX: usize = 128;
 

@@ -29,9 +29,10 @@ impl RolesInner {
         if wait_until_up(&*joined?).await { Ok(()) } else { Err(Error::unavailable(JOIN_TIMEOUT)) }
     }
 
-    /// Obtains a certificate and starts the agent and manager. From then on the node belongs to the swarm, even if
-    /// connecting takes too long. A manager that Raft has admitted must not back out after a timeout, because the
-    /// others may lose quorum without it.
+    /// Obtains a node certificate from a manager, then starts the agent and, for a manager node, the manager.
+    ///
+    /// The join is not undone if connecting then times out. Raft may already count this node as a voter, so withdrawing
+    /// it could cost the other managers their quorum.
     async fn try_join(&self, request: JoinRequest, settings: SwarmSettings) -> Result<Arc<Participant>> {
         self.deps.store.save(&settings)?;
         let certificates = self.certificates();
@@ -63,7 +64,8 @@ impl RolesInner {
         })
     }
 
-    /// Resolves the address to advertise: the one that the user gave, or else the source address towards the managers.
+    /// Resolves the address that this node advertises. Uses `wanted`, the user's `--advertise-addr`, if it is given,
+    /// and otherwise the local address from which the host reaches `managers`.
     pub(super) async fn advertise_to(
         &self,
         wanted: &str,
@@ -80,7 +82,8 @@ impl RolesInner {
     }
 }
 
-/// Waits until the node has a session and, on a manager node, its manager is running. Returns `false` on timeout.
+/// Waits until this node's agent is connected to a manager and, on a manager node, its own manager is running. Returns
+/// `false` on timeout.
 async fn wait_until_up(participant: &Participant) -> bool {
     let mut view = participant.view.clone();
     let mut manager = participant.manager.clone();

@@ -1,4 +1,4 @@
-//! Tests a backup plan's destination without writing a backup.
+//! Tests whether a service's backup directory or bucket is usable, without writing a backup.
 
 use super::run::open_bucket;
 use super::units::list_units;
@@ -32,8 +32,8 @@ pub(super) async fn check_destination(context: &Context, service: &Service, plan
     if reasons.is_empty() { Ok(()) } else { Err(Error::unavailable(reasons.join("; "))) }
 }
 
-/// Lists the nodes on which to test the backup directory: those that are expected to write backups to it and are new
-/// enough to support the test.
+/// Lists the nodes on which to test a service's backup directory. These are the nodes that hold or are likely to hold
+/// its volumes, except those whose skep version is too old for the test.
 pub(super) fn nodes_to_check(context: &Context, service: &Service, plan: &BackupPlan) -> BTreeSet<NodeId> {
     if !plan.is_to_directory() {
         return BTreeSet::new();

@@ -18,11 +18,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use units::{list_units, record_backup_time};
 
-/// The key under which a failure of the last backup is recorded among a service's background job errors.
+/// The key for the last backup's error in the service's map of background job errors.
 const FAILURE_TOPIC: &str = "backup";
-/// The key under which an unusable backup destination is recorded among a service's background job errors.
+/// The key for an error about an unusable backup destination in the service's map of background job errors.
 const DESTINATION_TOPIC: &str = "backup destination";
-/// The key under which a warning from a successful backup is recorded among a service's background job errors.
+/// The key for the warnings of a successful backup in the service's map of background job errors.
 const NOTE_TOPIC: &str = "backup note";
 pub(crate) const TOPICS: [&str; 3] = [FAILURE_TOPIC, DESTINATION_TOPIC, NOTE_TOPIC];
 
@@ -37,19 +37,21 @@ enum BackupTrigger {
     Retry,
 }
 
-/// The leader's in-memory state for one backup plan.
+/// The state that the leader keeps in memory while it runs one service's scheduled backups.
 #[derive(Default)]
 struct PlanState {
-    /// The service slots already backed up in this run, which a retry skips. Otherwise each retry for a failing slot
-    /// would back up the others again and push their older backups out of retention.
+    /// The replicas, such as `db.1`, whose volumes the current run has already backed up. A retry skips them, because
+    /// only a fixed number of backups is kept and duplicates would displace older ones.
     backed_up: BTreeSet<String>,
-    /// The nodes for which the destination was last checked.
+    /// The nodes on which the backup directory was last tested, kept so that the test is repeated when the set of nodes
+    /// changes.
     checked_nodes: Option<BTreeSet<NodeId>>,
     failed_checks: u32,
     recheck_at: Option<Instant>,
 }
 
-/// Runs a service's backup plan. A run is recorded only when it finishes, so a new leader repeats an interrupted one.
+/// Backs up a service's volumes whenever a backup is due, until the service or its backup settings are removed. A
+/// backup is recorded only when it finishes, so a new leader repeats an interrupted one.
 pub(crate) async fn keep(context: &Context, id: &ServiceId) {
     let mut memory = PlanState::default();
     let mut last_plan: Option<BackupPlan> = None;
@@ -98,8 +100,8 @@ fn due_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Opti
     (status.tried_at.plus(delay) <= now).then_some(BackupTrigger::Retry)
 }
 
-/// Backs up the volumes of each service slot that is not yet in `backed_up`, continuing after failures. Returns
-/// warnings for the user.
+/// Backs up the volumes of each replica of a service, continuing after failures, and returns warnings for the user.
+/// `backed_up` names the replicas that are already done, which are skipped.
 async fn back_up(
     context: &Context,
     service: &Service,
@@ -129,9 +131,10 @@ async fn back_up(
     if failures.is_empty() { Ok(notes) } else { Err(Error::unavailable(failures.join("; "))) }
 }
 
-/// Records the result of the backup that started at `at`. `requested` is the sequence number of the latest user request
-/// at that time. Any error is stored before the status, because a waiting user reads the error as soon as the status
-/// changes.
+/// Stores the result of the backup that started at `at` in the service's backup status. Users' backup requests are
+/// numbered, and those up to `requested` are marked as served.
+///
+/// Any error is stored before the status, because a waiting client reads the error as soon as the status changes.
 async fn record_result(
     context: &Context,
     id: &ServiceId,
@@ -163,7 +166,8 @@ async fn record_result(
     }
 }
 
-/// Checks the destination whenever the plan or the volumes' nodes change, and rechecks it for as long as it fails.
+/// Tests a service's backup destination if its backup settings or the nodes that hold its volumes have changed since
+/// the last test. A failed test is repeated until it passes.
 async fn watch_destination(context: &Context, service: &Service, plan: &BackupPlan, memory: &mut PlanState) {
     let nodes = check::nodes_to_check(context, service, plan);
     if memory.checked_nodes.as_ref() == Some(&nodes) && memory.recheck_at.is_none_or(|at| at > Instant::now()) {

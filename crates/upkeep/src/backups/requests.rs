@@ -1,4 +1,5 @@
-//! Handles users' requests about backup plans. Runs on any manager.
+//! Handles API requests to back up a service now or to test its backup destination. This runs on any manager, not only
+//! on the leader.
 
 use super::units::{Unit, list_units};
 use super::{FAILURE_TOPIC, NOTE_TOPIC, check};
@@ -17,7 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Time without a store change after which a waiting request confirms that there is still a leader.
+/// While a request waits for its backup to finish, it checks that the swarm still has a leader whenever the cluster
+/// state has not changed for this long.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Implements the API's operations on the backup plans of a swarm's services.
@@ -53,7 +55,8 @@ impl Backups {
         Self(Context::new(engine, control, acme))
     }
 
-    /// Checks that the service has a backup plan and that the leader's version can run it on request.
+    /// Checks that backups are configured for the service, and that this manager and the leader run a skep version that
+    /// can back it up on demand.
     fn check_can_run(&self, service: &Service) -> Result<()> {
         plan_of(service)?;
         if service.level > Level::OWN {

@@ -1,4 +1,4 @@
-//! Backs up one unit, which is the set of volumes of one service slot.
+//! Backs up all volumes of one service replica together.
 
 use super::units::Unit;
 use crate::bucket::{Bucket, RetryBudget, Upload};
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
 use tokio_util::io::StreamReader;
 
-/// Time that a node gets to connect to a new leader.
+/// How long a backup waits for the volumes' node to reconnect after a change of leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Backs up all volumes of one service slot, then removes their oldest backups. Returns warnings for the user.
@@ -75,7 +75,8 @@ pub(super) async fn open_bucket(
     Bucket::open(plan, &secret.spec, &service.spec.name, retry_budget).await
 }
 
-/// Waits for a node that is up to connect to a newly elected leader.
+/// Waits until this leader can reach `node`, which may still be reconnecting after an election. Fails if the node is
+/// down or `CONNECT_TIMEOUT` passes.
 async fn wait_for_connection(control: &Control, node: &NodeId) -> Result<()> {
     let deadline = Instant::now() + CONNECT_TIMEOUT;
     while let Err(error) = control.reach(node).await {
@@ -92,8 +93,8 @@ async fn post(control: &Control, node: &NodeId, path: &str, backup: &NodeBackup)
     nodes::send_request(control, node, Method::POST, path, body.into()).await
 }
 
-/// Backs up volumes to a directory on a node that runs skep 0.3. If expired backups could not be removed afterwards,
-/// returns the reason.
+/// Backs up volumes to a directory on a node that runs skep 0.3. If the backup succeeds but expired backups cannot be
+/// removed, returns that error message as `Ok(Some(..))`.
 async fn to_directory_of_old_node(control: &Control, node: &NodeId, backup: &NodeBackup) -> Result<Option<String>> {
     // Version 0.3 would rotate out the backups of an earlier volume too.
     let must_keep_all = backup.series.iter().any(|series| series.since.is_set());
@@ -109,8 +110,8 @@ async fn to_directory_of_old_node(control: &Control, node: &NodeId, backup: &Nod
     Ok(must_keep_all.then(|| format!("node {name} cannot tell them from those of an earlier volume: upgrade it")))
 }
 
-/// Streams the volumes of one service slot from their node to a bucket. If expired backups could not be removed
-/// afterwards, returns the reason.
+/// Streams the volumes of one service replica from their node to an S3 bucket, then removes expired backups. If only
+/// that removal fails, returns its error message as `Ok(Some(..))`.
 async fn back_up_to_bucket(
     control: &Control,
     node: &NodeId,
@@ -142,8 +143,10 @@ async fn back_up_to_bucket(
     Ok(rotation_error)
 }
 
-/// Asks the node from which time on the existing backups belong to each volume, since only those may be removed as
-/// expired. The leader's own record may be outdated if the node has restored a volume since its last report.
+/// Asks `node` when each volume's series of backups began. Earlier backups belong to a previous volume of the same
+/// name, so they must not be removed as expired.
+///
+/// The node is asked because the leader's record is outdated if a volume was restored after the node's last report.
 async fn series_to_rotate(control: &Control, node: &NodeId, backup: &NodeBackup) -> Result<Vec<Series>> {
     if !nodes::is_current(control, node) {
         return Ok(backup.series.clone());

@@ -24,12 +24,14 @@ pub(super) struct Unit {
 pub(super) struct UnitVolume {
     pub(super) name: String,
     pub(super) id: VolumeId,
-    /// Backups up to this time belong to a different volume of the same name; see [`Series::since`].
+    /// The time at which this volume's backup history begins. Backups made up to this time belong to an earlier volume
+    /// of the same name, and are never removed as expired; see [`Series::since`].
     pub(super) backups_since: Timestamp,
 }
 
 impl Unit {
-    /// Returns, for each volume, the name and start time that identify its backups.
+    /// Returns one [`Series`] per volume, which identifies the volume's backup files by their name prefix and the time
+    /// after which they were made.
     pub(super) fn series(&self) -> Vec<Series> {
         let series = |volume: &UnitVolume| Series {
             volume: volume.name.clone(),

@@ -100,8 +100,9 @@ impl Bucket {
         Ok(paths)
     }
 
-    /// Removes the object versions of expired backups, because in a versioned bucket a delete only hides an object. A
-    /// backup that another client has hidden is kept until it would have expired.
+    /// Permanently deletes the S3 object versions of expired backups, because in a versioned bucket an ordinary delete
+    /// only adds a delete marker. If another client has deleted a backup that has not expired yet, its versions are
+    /// kept.
     async fn remove_versions(
         &self,
         series: &Series,
@@ -153,7 +154,8 @@ impl Bucket {
         }
     }
 
-    /// Aborts one page of unfinished uploads. The next backup handles the next page.
+    /// Aborts the unfinished multipart uploads of one volume's backups. Only the first page of the S3 listing is
+    /// handled; any further uploads are left for the next backup.
     async fn try_abort_unfinished(&self, series: &Series) -> Result<(), S3Error> {
         for prefix in self.prefixes(series) {
             let page: UploadPage = self.read_page(&[("uploads", ""), ("prefix", &prefix)]).await?;

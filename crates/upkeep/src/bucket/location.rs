@@ -4,7 +4,7 @@ use percent_encoding::percent_decode_str;
 use skep_model::{Error, Result};
 use url::Url;
 
-/// Domains of S3 providers whose host names have the region as the label just before the domain.
+/// Domains of S3 providers whose host names end in `REGION.DOMAIN`, so that the region can be read from the URL.
 const REGIONAL_DOMAINS: [&str; 9] = [
     ".amazonaws.com",
     ".amazonaws.com.cn",
@@ -17,8 +17,8 @@ const REGIONAL_DOMAINS: [&str; 9] = [
     ".your-objectstorage.com",
 ];
 
-/// One interpretation of a bucket URL: virtual-hosted style or path style. Both give an object the same URL, but they
-/// list the bucket differently.
+/// A backup URL split into a bucket and a directory. The bucket may be named by the host (virtual-hosted style) or by
+/// the first path segment (path style). Object URLs are the same either way, but listing requests differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BucketLocation {
     /// The bucket's URL, without a trailing slash.
@@ -27,12 +27,13 @@ pub(super) struct BucketLocation {
     pub(super) name: String,
     /// The directory within the bucket. Empty, or ends with a slash.
     pub(super) directory: String,
-    /// The directory in which version 0.3 stored backups, if it differs. That version did not decode the URL's
-    /// percent-encoding.
+    /// The directory in which skep 0.3 stored backups for the same URL, or `None` if it equals `directory`. The two can
+    /// differ because 0.3 did not percent-decode the URL.
     pub(super) old_directory: Option<String>,
 }
 
-/// Returns the possible interpretations of a bucket URL, most likely first.
+/// Returns the ways to split an S3 URL into a bucket and a directory, most likely first. Virtual-hosted style comes
+/// first if `host_names_bucket` is set, and path style otherwise.
 pub(super) fn candidate_locations(url: &Url, host_names_bucket: bool) -> Result<Vec<BucketLocation>> {
     let origin = url.origin().ascii_serialization();
     let path = url.path().trim_matches('/');

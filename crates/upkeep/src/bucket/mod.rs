@@ -39,9 +39,9 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// How long to retry requests while the S3 server is busy or unreachable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RetryBudget {
-    /// Retries each request for about a second.
+    /// For testing a backup destination: retries each request for about a second.
     Check,
-    /// Retries each request for about half a minute.
+    /// For writing a backup: retries each request for about half a minute.
     Backup,
 }
 
@@ -57,7 +57,8 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Connects to a plan's bucket. Accepts credentials that lack permission to list it.
+    /// Connects to the S3 bucket named in a service's backup settings, with the credentials in `secret`. Succeeds even
+    /// if the credentials lack permission to list the bucket.
     pub(crate) async fn open(
         plan: &BackupPlan,
         secret: &SecretSpec,

@@ -27,10 +27,11 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Base timeout of an S3 request. Each request also gets the time needed to send its body at the slowest allowed rate.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND_MIN: usize = 32 << 10;
-/// Timeout for completing a multipart upload. A store may take minutes to assemble the parts.
+/// Timeout for completing a multipart upload. It is long because the S3 server may take minutes to assemble the parts.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(600);
 const MESSAGE_LENGTH_MAX: usize = 300;
-/// S3 error codes for throttling and timeouts, which stores send with various HTTP statuses.
+/// The S3 error codes for throttling and timeouts, after which a request can be retried. They are matched by code
+/// because servers send them with various HTTP statuses.
 const TRANSIENT_CODES: [&str; 10] = [
     "BadDigest",
     "InternalError",
@@ -48,11 +49,11 @@ const TRANSIENT_CODES: [&str; 10] = [
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{text}")]
 pub(super) struct S3Error {
-    /// The HTTP status, or `None` if the store did not respond.
+    /// The HTTP status, or `None` if the S3 server did not respond.
     pub(super) status: Option<StatusCode>,
     pub(super) code: String,
     text: String,
-    /// The bucket's region, if the store's response named it.
+    /// The bucket's region, if the S3 server's response named it.
     region: Option<String>,
 }
 
@@ -96,7 +97,7 @@ struct TransportState {
     client: reqwest::Client,
     credential: AwsCredential,
     assumed_region: String,
-    /// The region that the store reported, which overrides the assumed one.
+    /// The bucket's region as reported by the S3 server. Once set, it is used instead of the initially assumed region.
     named_region: OnceLock<String>,
     has_seen_version: AtomicBool,
 }

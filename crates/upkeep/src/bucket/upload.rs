@@ -7,10 +7,12 @@ use object_store::{MultipartId, ObjectStoreExt};
 use skep_model::{Error, Result};
 
 const PART_BYTES_MIN: u64 = 8 << 20;
-/// Part size when the content size is unknown, which is enough for 625 GiB.
+/// The part size of a multipart upload whose total size is unknown. With S3's limit of 10,000 parts, this allows
+/// objects of up to 625 GiB.
 const PART_BYTES_DEFAULT: usize = 64 << 20;
 const PARTS_MAX: u64 = 10_000;
-/// Safety factor on the expected size. An archive can be larger than its volume, which may also grow while it is read.
+/// The factor by which a volume's size is multiplied when choosing the upload's part size. The margin is needed because
+/// the archive can be larger than the volume, and the volume may grow while it is read.
 const SIZE_MARGIN_FACTOR: u64 = 2;
 
 /// A multipart upload in progress. Dropping it aborts the upload.
@@ -19,7 +21,7 @@ pub(crate) struct Upload {
     path: Path,
     id: MultipartId,
     is_open: bool,
-    /// The size of every part but the last. Some stores require equal parts.
+    /// The size in bytes of every part but the last. It is fixed because some S3 servers require parts of equal size.
     part_bytes: usize,
     parts: Vec<PartId>,
     buffer: Vec<u8>,
@@ -40,8 +42,9 @@ impl Bucket {
         })
     }
 
-    /// Completes flushed uploads. If one fails, those already completed are deleted again, provided the credentials
-    /// allow it.
+    /// Completes multipart uploads whose parts have all been sent, so that their objects appear in the bucket. If one
+    /// fails, the objects already completed are deleted to avoid a partial backup, provided that the credentials allow
+    /// deletion.
     pub(crate) async fn publish(&self, uploads: Vec<Upload>) -> Result<()> {
         let mut published = Vec::new();
         for mut upload in uploads {

@@ -12,7 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 const DOCKERFILE: &str = "Dockerfile";
 const IGNORE_FILE: &str = ".dockerignore";
-/// Size of a tar block. The first block is enough to tell an archive from text.
+/// Size of a tar block in bytes. Reading one block from stdin is enough to tell whether it holds an archive or a
+/// Dockerfile.
 const BLOCK_BYTES: usize = 512;
 /// Magic numbers of gzip, bzip2, xz and zstd.
 const COMPRESSION_MAGIC: [&[u8]; 4] =
@@ -27,7 +28,7 @@ const URL_PREFIXES: [&str; 6] = ["http://", "https://", "git://", "ssh://", "git
 pub(super) struct BuildContext {
     /// The URL from which the daemon fetches the context, or empty if it is uploaded.
     pub(super) address: String,
-    /// The named contexts, in the format of the daemon's `contexts` parameter.
+    /// The `--build-context` sources by name, in the format of the build request's `contexts` parameter.
     pub(super) named: Map<String, Value>,
     pub(super) reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     /// The Dockerfile's path in the archive, or empty for the default.
@@ -90,7 +91,8 @@ fn is_remote_context(context: &str) -> bool {
     URL_PREFIXES.iter().any(|start| context.starts_with(start)) && !Path::new(context).exists()
 }
 
-/// Parses `--build-context` flags into the daemon's parameter and the directories to send.
+/// Parses `--build-context NAME=SOURCE` flags. Returns the value of the build request's `contexts` parameter, and the
+/// local directories to upload.
 fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
     let mut named = Map::new();
     let mut directories = Vec::new();
@@ -149,8 +151,10 @@ fn tar_header_checksum(block: &[u8]) -> u32 {
     block.iter().enumerate().map(byte).sum()
 }
 
-/// Prepares the archive of a context directory, and returns it with the Dockerfile's path in it. A Dockerfile from
-/// outside the directory is added under a name that is hidden from `COPY`.
+/// Prepares the archive of a build context directory. Returns the archive and the Dockerfile's path inside it.
+///
+/// A Dockerfile from outside the directory is added under a random name, with an ignore rule so that `COPY` does not
+/// see it.
 fn pack_directory(directory: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
     let dockerfile = Dockerfile::find(&directory, file, input)?;
     // A Dockerfile-specific ignore file takes precedence over `.dockerignore`.

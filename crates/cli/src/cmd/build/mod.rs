@@ -217,7 +217,8 @@ fn parse_cache_sources(given: &[String]) -> anyhow::Result<Vec<String>> {
         .collect()
 }
 
-/// Parses `--ssh` values into a JSON map from ID to agent socket path. The daemon connects to the sockets itself.
+/// Parses `--ssh` values into a JSON map from ID to SSH agent socket path. Only paths are sent, because the daemon
+/// connects to the sockets itself.
 fn parse_ssh_agents(client: &Client, given: &[String]) -> anyhow::Result<String> {
     if given.is_empty() {
         return Ok(String::new());

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 enum OutputFormat {
     Directory,
     Tar,
-    /// An image archive for `load`, which is also an OCI layout.
+    /// An image archive that `skep load` can read and that is also a valid OCI image layout.
     Image,
 }
 
@@ -58,7 +58,8 @@ impl Output {
         self.to == "-" && self.form != OutputFormat::Directory
     }
 
-    /// Downloads the build result to the destination. Multiple `images` are the platform variants of one image.
+    /// Downloads the build result to the `--output` destination. `images` holds one built image per platform, and
+    /// `names` holds the tags to record if the output is an image archive.
     pub(super) async fn fetch(&self, client: &Client, images: &[String], names: &[String]) -> Outcome {
         let form = match self.form {
             OutputFormat::Image if images.len() > 1 => "platforms",

@@ -82,7 +82,8 @@ impl AttachedContainers<'_> {
         }));
     }
 
-    /// Attaches to a project container that just started, whether it is restarted, a replacement or new.
+    /// Attaches to a project container that has just started. It may be a restarted container, a replacement or a new
+    /// one.
     async fn started(&mut self, id: &str, since: &str) -> Outcome {
         if self.waited.contains(id) {
             return Ok(());
@@ -105,7 +106,8 @@ impl AttachedContainers<'_> {
 /// Shows the containers' output until all have exited or Ctrl-C stops them.
 ///
 /// # Errors
-/// Exit code 130 after Ctrl-C, or the non-zero exit code selected by the flags.
+/// Fails with exit code 130 after Ctrl-C. Also fails with a container's non-zero exit code if `--exit-code-from` or
+/// `--abort-on-container-failure` asks for that.
 pub(super) async fn follow_all(
     context: &Context<'_>,
     containers: &[ProjectContainer],
@@ -164,8 +166,11 @@ pub(super) async fn follow_all(
     Ok(())
 }
 
-/// Stops the project's remaining containers after one has exited, and fails with the exit code that
-/// `--abort-on-container-failure` or `--exit-code-from` selects, unless that code is 0.
+/// Stops the project's remaining containers after one has exited with the code `first`. `asked` is the exit code of the
+/// `--exit-code-from` service, if it is already known.
+///
+/// The command then exits with `first` if `--abort-on-container-failure` was given, and otherwise with that service's
+/// code, if any.
 async fn stop_all(context: &Context<'_>, follow: &FollowOptions, first: i64, asked: Option<i64>) -> Outcome {
     shutdown::stop_all(context, &context.seen().await?, follow.timeout).await?;
     let code = match (follow.first_end, asked) {
@@ -184,7 +189,7 @@ async fn fetch_start_time(client: &Client, id: &str) -> Outcome<String> {
     Ok(parse_time_argument(&state.started_at, Utc::now())?)
 }
 
-/// Sends the id of each container of a project that starts from now on.
+/// Watches the daemon's events, and sends a container's ID to `sender` whenever a container of `project` starts.
 async fn watch_container_starts(client: &Client, project: &str, sender: mpsc::UnboundedSender<String>) -> Outcome {
     let filters =
         json!({"type": ["container"], "event": ["start"], "label": [format!("{}={project}", labels::PROJECT)]});

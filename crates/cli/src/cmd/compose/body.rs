@@ -133,8 +133,10 @@ pub(super) fn named_volumes(body: &Value) -> Vec<(String, String)> {
     binds.chain(mounts.map(|mount| (text(&mount["Source"]), normalize_path(&text(&mount["Target"]))))).collect()
 }
 
-/// Makes a create request reuse the anonymous volumes of the `old` container that it replaces. Applies to mounts that
-/// have only a target path, and to the image's volumes (`of_image`, keyed by path).
+/// Edits the create request `body` so that the new container reuses the anonymous volumes of the container that it
+/// replaces. A volume is reused if the request or the image still declares an anonymous volume at the same path.
+///
+/// `old` is the replaced container's `inspect` output, and `of_image` is the image's `Volumes` object.
 pub(super) fn inherit_anonymous_volumes(body: &mut Value, old: &Value, of_image: &Value) {
     let host = &body["HostConfig"];
     let of_bind = |bind: String| bind.split(':').nth(1).unwrap_or_default().to_owned();

@@ -149,8 +149,10 @@ fn is_image_source(source: &str) -> bool {
     !source.contains('=') || source.split(',').any(|pair| pair == "type=registry")
 }
 
-/// Converts secrets to `skep build --secret` values. A secret whose variable is only set in an env file is written to a
-/// temporary file, which must be kept until the build ends.
+/// Converts build secrets to `skep build --secret` values.
+///
+/// If a secret comes from a variable that is set only in an env file, its value is passed through a temporary file.
+/// These files are returned too, and the caller must keep them until the build ends.
 fn secret_args(
     given: &[String],
     variables: &BTreeMap<String, String>,

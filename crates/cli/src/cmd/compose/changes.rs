@@ -22,10 +22,11 @@ pub(super) struct Rule {
     context: (PathBuf, Ignore),
 }
 
-/// The pending actions for one service.
+/// The actions that `compose watch` must take for one service after files have changed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct WatchActions {
-    /// Files to copy or remove, mapped to their paths in the containers.
+    /// Maps the local path of each changed or deleted file to the container path at which it must be updated or
+    /// removed.
     pub(super) sync: BTreeMap<PathBuf, String>,
     pub(super) exec: Vec<Hook>,
     pub(super) restart: bool,

@@ -157,7 +157,8 @@ fn print_plan(context: &Context<'_>, objects: &PlannedObjects<'_>, works: &[Serv
     }
 }
 
-/// Warns about unselected services that share namespaces or volumes with a container that is being replaced.
+/// Warns if a container is being replaced while a running service outside `chosen` uses its namespaces or volumes,
+/// because that service keeps using those of the old container.
 fn warn_about_stale_sharers(
     chosen: &BTreeSet<String>,
     works: &[ServiceSteps],

@@ -32,7 +32,7 @@ pub(super) fn project_labels(context: &Context<'_>) -> anyhow::Result<ProjectLab
     })
 }
 
-/// Options for executing a service's steps.
+/// Options for creating, replacing and removing one service's containers.
 pub(super) struct StepOptions<'a> {
     pub(super) service: &'a LocalService,
     pub(super) image: Option<&'a Image>,
@@ -42,7 +42,8 @@ pub(super) struct StepOptions<'a> {
     pub(super) previous: &'a RemovedContainers,
 }
 
-/// Executes a service's steps: renames first, then the rest concurrently.
+/// Executes the planned changes to a service's containers. Renames run first, and all other steps then run
+/// concurrently.
 ///
 /// # Errors
 /// Returns the error of the first step that fails.

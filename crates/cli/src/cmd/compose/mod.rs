@@ -195,8 +195,8 @@ fn supports_dry_run(verb: &Verb) -> bool {
     )
 }
 
-/// Returns what is needed to load the project for a subcommand: the services named on its command line, and whether it
-/// needs the compose files. The named services are enabled regardless of their profiles.
+/// Returns the services named on a subcommand's command line, and whether the subcommand needs the compose files or
+/// only the project name. The loader needs the services because naming a service enables it regardless of its profiles.
 fn load_requirements(verb: &Verb) -> (Vec<String>, Requirement) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();
@@ -250,7 +250,8 @@ impl Context<'_> {
         self.loaded.files.as_ref().ok_or_else(|| anyhow!("this needs the project's files: -f FILE"))
     }
 
-    /// Returns the services in start order. Empty if only the project name is known.
+    /// Returns the services in start order. The list is empty if the project was selected by name without loading its
+    /// compose files.
     fn services(&self) -> &[LocalService] {
         self.loaded.files.as_ref().map(|files| files.local.services.as_slice()).unwrap_or_default()
     }
@@ -288,8 +289,8 @@ impl Context<'_> {
         present.chain(files.project.left_out().map(str::to_owned)).collect()
     }
 
-    /// Returns a service's container with number `index`. If `index` is 0, returns the first one, preferring a running
-    /// container.
+    /// Returns the container of `service` whose replica number is `index`. An `index` of 0 selects the first running
+    /// container, or the first container if none is running.
     async fn one(&self, service: &str, index: u64) -> Outcome<ProjectContainer> {
         let all = self.selected_containers(&[service.to_owned()]).await?;
         let found = match index {

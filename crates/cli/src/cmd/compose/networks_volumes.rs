@@ -18,7 +18,7 @@ use std::io::Write;
 pub(super) struct PlannedObjects<'a> {
     networks: Vec<Object<'a, LocalNetwork>>,
     volumes: Vec<Object<'a, LocalVolume>>,
-    /// Project networks that are obsolete because the files now give them a different name.
+    /// Existing networks that are obsolete because the compose files now give them a different name.
     outdated: Vec<RenamedNetwork>,
 }
 
@@ -33,14 +33,15 @@ struct RenamedNetwork {
 struct Object<'a, T> {
     spec: &'a T,
     fate: ObjectAction,
-    /// The config hash of the object's definition.
+    /// The hash of the network's or volume's definition in the compose files, used to detect changes.
     hash: String,
-    /// The object's ID, or empty if it does not exist.
+    /// The ID of the existing network or volume, or empty if it does not exist.
     id: String,
 }
 
 impl PlannedObjects<'_> {
-    /// Returns the planned state of the network `name`, or `None` if the project does not track it.
+    /// Returns whether the network `name` will be kept, created, recreated or renamed. Returns `None` if it is not in
+    /// this plan, or is kept but has no known ID.
     pub(super) fn net(&self, name: &str) -> Option<NetworkPlan> {
         let found = self.networks.iter().find(|one| one.spec.name == name)?;
         match found.fate {
@@ -65,8 +66,10 @@ impl PlannedObjects<'_> {
     }
 }
 
-/// Plans the actions for networks and volumes by comparing them with the files. A changed object is kept if containers
-/// outside the `chosen` services use it. A changed volume is also kept unless the user agrees to lose its data.
+/// Decides which networks and volumes to create or recreate so that they match the compose files.
+///
+/// A network or volume whose definition has changed is not recreated while containers outside the `chosen` services use
+/// it. Recreating a volume loses its data, so it also needs the user's consent, which `yes` gives in advance.
 ///
 /// # Errors
 /// An external object is missing, or the daemon returns an error.
@@ -141,7 +144,8 @@ fn warn_if_foreign(kind: &str, name: &str, found_labels: Option<&BTreeMap<String
     }
 }
 
-/// Cancels the recreation of objects that other containers use, and of volumes that the user wants to keep.
+/// Changes the plan so that a network or volume is not recreated if containers outside the `chosen` services use it, or
+/// if the user declines to lose the volume's data.
 async fn keep_protected_objects(
     context: &Context<'_>,
     objects: &mut PlannedObjects<'_>,
@@ -205,8 +209,10 @@ fn confirm_recreate_volume(name: &str) -> bool {
 /// Inspect data, by ID, of containers that had to be removed before their replacements were created.
 pub(super) type RemovedContainers = BTreeMap<String, Value>;
 
-/// Creates missing networks and volumes and recreates changed ones. First stops the affected containers and those
-/// planned for a restart.
+/// Creates missing networks and volumes, and recreates those whose definition has changed.
+///
+/// Containers that use a recreated network or volume, or that are planned to restart, are stopped first. Containers
+/// that mount a recreated volume are also removed, and their `inspect` output is returned.
 ///
 /// # Errors
 /// The daemon returns an error.
@@ -271,7 +277,7 @@ pub(super) async fn create_objects(
     Ok(previous)
 }
 
-/// Removes the networks left under previous names, unless they are still in use.
+/// Removes the old networks that remain after a network was renamed in the compose files, unless they are still in use.
 ///
 /// # Errors
 /// The daemon is unreachable.

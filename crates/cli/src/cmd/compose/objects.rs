@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 /// The planned action for a network or volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ObjectAction {
-    /// The object is up to date or external.
+    /// The network or volume is left as it is, because it is up to date or external.
     Stays,
     Made,
-    /// The object exists but differs from its definition.
+    /// The network or volume must be recreated, because it differs from its definition in the compose files.
     Changed,
 }
 

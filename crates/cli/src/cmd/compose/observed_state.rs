@@ -21,7 +21,7 @@ pub(super) struct ProjectContainer {
     pub(super) state: String,
     /// Whether the container was created by `compose run`.
     pub(super) one_off: bool,
-    /// Keys of the services in the container's `depends_on` label.
+    /// The services that this container depends on, according to its compose label.
     pub(super) needs: Vec<String>,
     /// The IDs of the connected networks, by network name.
     pub(super) networks: BTreeMap<String, String>,
@@ -30,7 +30,7 @@ pub(super) struct ProjectContainer {
     /// IDs of the containers whose namespaces or volumes this one uses. Filled in by [`inspect_sharing`].
     pub(super) shares: BTreeSet<String>,
     pub(super) shares_missing_container: bool,
-    /// The container's entry in the daemon's list.
+    /// The container's entry in the response of `GET /containers/json`.
     pub(super) row: ContainerSummary,
 }
 
@@ -48,8 +48,8 @@ pub(super) async fn containers(client: &Client, project: &str) -> Outcome<Vec<Pr
     Ok(parse_list(&rows))
 }
 
-/// Inspects the containers of `services` to find whose namespaces and volumes they share, which the container list does
-/// not show.
+/// For each container in `seen` that belongs to one of `services`, records the other containers whose namespaces or
+/// volumes it uses. Each container must be inspected, because the container list omits this information.
 ///
 /// # Errors
 /// The daemon returns an error other than "not found".

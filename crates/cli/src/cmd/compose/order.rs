@@ -51,8 +51,8 @@ pub(super) fn container_dependencies(seen: &[ProjectContainer]) -> Dependencies 
     all
 }
 
-/// Sorts services topologically into waves, each of which depends only on earlier waves. A cycle, which can only come
-/// from labels set by other tools, becomes one final wave.
+/// Sorts services into groups, so that each service depends only on services in earlier groups. Services in a
+/// dependency cycle are put into one last group; a cycle can only come from container labels that other tools set.
 pub(super) fn dependency_levels(needs: &Dependencies) -> Vec<Vec<String>> {
     let mut left: BTreeMap<&String, BTreeSet<&String>> = needs
         .iter()
@@ -88,10 +88,10 @@ pub(super) fn stop_order<'s>(needs: &Dependencies, seen: &'s [ProjectContainer])
     all
 }
 
-/// Checks that all the services are supported.
+/// Checks that none of `services` was marked as invalid or unsupported when the compose files were loaded.
 ///
 /// # Errors
-/// A service can be neither created nor built.
+/// Returns the reason recorded for the first such service.
 pub(super) fn check_supported(services: &[&LocalService]) -> Result<()> {
     match services.iter().find_map(|service| service.refused.as_ref()) {
         Some(why) => Err(anyhow!("{why}")),

@@ -22,7 +22,8 @@ pub(super) enum Recreate {
 pub(super) enum NetworkPlan {
     /// The network exists, with this ID.
     Present(String),
-    /// The network must be created, so any existing endpoint with its name is stale.
+    /// The network does not exist and must be created. A container that still lists a network of this name refers to a
+    /// deleted one.
     Missing,
     /// The network is recreated, and its containers are reconnected.
     Renewed,
@@ -39,9 +40,11 @@ pub(super) struct DesiredService {
     /// The separator between the parts of a container's name.
     pub(super) separator: char,
     pub(super) container_name: Option<String>,
-    /// The config hashes in the current and the legacy format. A container with either is up to date.
+    /// The hash of the service's definition, in the current format and in that of skep's first releases. A container
+    /// labelled with either hash is up to date.
     pub(super) hashes: [String; 2],
-    /// The ID of the service's image. Empty if unknown, in which case the image causes no replacement.
+    /// The ID of the service's image. Containers with a different image are replaced, unless the ID is unknown and this
+    /// is empty.
     pub(super) image_id: String,
     pub(super) scale: u64,
     pub(super) recreate: Recreate,
@@ -94,7 +97,8 @@ impl fmt::Display for ChangeReason {
     }
 }
 
-/// A planned action on one container. A service's steps may run concurrently, except that `Rename` runs first.
+/// A planned action on one container, such as creating or replacing it. The steps of one service may run concurrently,
+/// after its `Rename` steps have finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     Create {
@@ -141,7 +145,7 @@ impl Step {
     }
 }
 
-/// The steps for one service.
+/// The planned actions on one service's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ServiceSteps {
     pub(super) service: String,
@@ -204,7 +208,8 @@ impl DesiredService {
         other.map(|(name, _)| ChangeReason::Volume(name.clone()))
     }
 
-    /// Returns why a container that is not replaced must be restarted, if it must.
+    /// Returns the reason why the existing container `one` must be restarted, or `None` if it needs no restart.
+    /// `fallout` holds the changes already planned for other services.
     fn restart_reason(&self, one: &ProjectContainer, fallout: &PlanEffects) -> Option<ChangeReason> {
         let recreated =
             self.networks.iter().find(|(_, net)| matches!(net, NetworkPlan::Renewed | NetworkPlan::Renamed(_)));
@@ -246,7 +251,8 @@ pub(super) fn plan_project(desired_services: &[DesiredService], seen: &[ProjectC
     all
 }
 
-/// Plans the steps for one service.
+/// Plans which of a service's containers to create, replace, restart or remove. `seen` holds the existing containers,
+/// and `fallout` the changes already planned for other services.
 fn service(desired: &DesiredService, seen: &[ProjectContainer], fallout: &PlanEffects) -> Vec<Step> {
     let ours = seen.iter().filter(|one| one.service == desired.service && !one.one_off);
     let (temporary, mut present): (Vec<ProjectContainer>, Vec<ProjectContainer>) =

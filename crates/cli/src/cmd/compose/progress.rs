@@ -1,5 +1,5 @@
-//! Progress output for a project's objects, written to stderr. On a terminal each object has one line that updates in
-//! place. Otherwise each change prints a line.
+//! Reports the progress of a compose project's containers, networks, volumes and images on stderr. On a terminal each
+//! of them has one line that updates in place; otherwise each change prints a new line.
 
 use crate::flags::compose::OutputFlags;
 use anyhow::{Result, anyhow};
@@ -103,7 +103,8 @@ pub(super) fn set_quiet() {
     lock_reporter().kind = OutputMode::Quiet;
 }
 
-/// Reports an object's state, for example `Container`, `shop-web-1`, `Starting`.
+/// Shows a progress line such as `Container shop-web-1 Starting`, made of the object type (`object`), its `name` and
+/// its status (`what`).
 pub(super) fn report_status(object: &str, name: &str, what: &str) {
     let mut report = lock_reporter();
     let dry = if report.is_dry { DRY_RUN } else { "" };
@@ -121,7 +122,8 @@ pub(super) fn report_status(object: &str, name: &str, what: &str) {
     }
 }
 
-/// Ends the live display and reports an object's state, before an operation that prints its own progress.
+/// Prints an object's status after ending the display that updates in place. Call this before an operation that prints
+/// its own progress to the terminal.
 pub(super) fn report_before_output(object: &str, name: &str, what: &str) {
     pause();
     let is_terminal = lock_reporter().kind == OutputMode::Tty;
@@ -132,7 +134,7 @@ pub(super) fn report_before_output(object: &str, name: &str, what: &str) {
     }
 }
 
-/// Prints a line that belongs to no object, such as a warning.
+/// Prints a general message, such as a warning, among the progress lines.
 pub(super) fn print_message(text: &str) {
     match &lock_reporter().live {
         Some(live) => {

@@ -36,7 +36,7 @@ impl Settings {
     }
 }
 
-/// A command's options for loading the files.
+/// Options for loading the compose files that differ between subcommands.
 #[derive(Default)]
 pub(super) struct LoadOptions<'a> {
     /// Services that are enabled regardless of their profiles.

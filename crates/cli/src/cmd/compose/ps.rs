@@ -64,7 +64,7 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
     Listing { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
 }
 
-/// Returns a container's row of `skep ps`, with the project's columns added.
+/// Builds a container's row for `compose ps`: the columns of `skep ps` plus the compose-specific ones.
 fn row(project: &str, one: &ProjectContainer, whole: bool) -> Value {
     let status = &one.row.status;
     let health = ["healthy", "unhealthy", "starting"]

@@ -1,5 +1,5 @@
-//! The read-only compose commands (images, top, port, events, stats, volumes, version), plus cp, commit and export,
-//! which only resolve a container and delegate.
+//! The read-only compose subcommands: images, top, port, events, stats, volumes and version. Also holds cp, commit and
+//! export, which look up a service's container and then run the ordinary container command.
 
 use super::observed_state::ProjectContainer;
 use super::{Context, labels};
@@ -71,7 +71,8 @@ fn image_row(container: &str, image: &Value) -> Value {
     })
 }
 
-/// `compose top`: prints the processes of all containers in one table, with the union of their columns.
+/// `compose top`: prints the processes of all containers in one table. The table has every column that any of the
+/// containers reports.
 pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
     let containers = context.selected_containers(named).await?;
     let mut responses = Vec::new();

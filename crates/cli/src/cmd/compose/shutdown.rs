@@ -34,8 +34,8 @@ pub(super) async fn stop_and_remove(
     Ok(())
 }
 
-/// Removes a container's anonymous volumes explicitly. The daemon would keep those inherited from a previous container,
-/// because they are mounted by name.
+/// Removes a container's anonymous volumes one by one. Removing the container is not enough: volumes taken over from a
+/// replaced container are mounted by name, so the daemon keeps them as it does named volumes.
 async fn remove_anonymous_volumes(context: &Context<'_>, one: &ProjectContainer) -> Outcome {
     for mount in &one.row.mounts {
         let name = &mount.name;

@@ -44,7 +44,8 @@ impl SameNameStack {
     }
 }
 
-/// Whether a mount source, which may be a template, can expand to the name `volume`.
+/// Whether the mount source `source` can refer to the volume named `volume`, allowing for templates such as
+/// `data-{{.Task.Slot}}`.
 fn may_expand_to(source: &str, volume: &str) -> bool {
     source.split_once("{{").map_or(source == volume, |(fixed, _)| volume.starts_with(fixed))
 }

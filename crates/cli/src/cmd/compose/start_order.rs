@@ -13,7 +13,8 @@ pub(super) async fn containers_of(context: &Context<'_>, chosen: &BTreeSet<Strin
     Ok(seen.into_iter().filter(|one| !one.one_off && chosen.contains(&one.service)).collect())
 }
 
-/// Starts services in dependency order. With `wait`, each first waits for its `depends_on` conditions.
+/// Starts services in dependency order. If `wait` is set, each service is started only once the conditions on its
+/// dependencies are met.
 pub(super) async fn start_services(context: &Context<'_>, chosen: &BTreeSet<String>, wait: bool) -> Outcome {
     let mut needs = order::service_dependencies(context.services());
     if context.loaded.files.is_none() {

@@ -89,8 +89,9 @@ async fn wait_for_services(context: &Context<'_>, chosen: &BTreeSet<String>, sec
     try_join_all(all).await.map(drop)
 }
 
-/// Returns the state that `--wait` expects of a container: completed if another service depends on its service with
-/// `service_completed_successfully`, and otherwise ready.
+/// Returns the state that `up --wait` waits for in a container. Normally the container must be running, and healthy if
+/// it has a health check. If another service depends on it with `service_completed_successfully`, it must exit
+/// successfully instead.
 fn wait_goal(context: &Context<'_>, one: &ProjectContainer) -> wait_conditions::WaitGoal {
     let ends =
         |dependency: &Dependency| dependency.service == one.service && dependency.condition == Condition::Completed;

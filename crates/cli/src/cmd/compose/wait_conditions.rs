@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) enum WaitGoal {
     Healthy,
     Completed,
-    /// Healthy if the container has a health check, otherwise running.
+    /// The container must be healthy if it has a health check, and otherwise running.
     Ready,
 }
 

@@ -16,7 +16,7 @@ use std::io::{BufReader, BufWriter, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
-/// Buffer size of the pipe between the threads that rename and unpack entries.
+/// Size of the pipe buffer between the thread that renames tar entries and the thread that unpacks them.
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 /// The bit of Go's `os.FileMode` that marks a directory.
 const MODE_DIR: u64 = 1 << 31;
@@ -103,7 +103,8 @@ async fn archive(
     client.send(method, &format!("/containers/{}/archive{options}", encode_segment(container)), &[], payload).await
 }
 
-/// Resolves a destination path inside the container, and returns it with the kind of file there.
+/// Resolves a copy's destination path inside the container. Returns the resolved path, and whether it is a file, a
+/// directory or missing.
 async fn resolve_destination(client: &Client, container: &str, path: &str) -> Outcome<(String, Target)> {
     match follow_symlinks(client, container, path).await {
         Ok((path, true)) => Ok((path, Target::Directory)),

@@ -2,7 +2,8 @@
 
 use skep_api_types::container::Port;
 
-/// A range of consecutive ports that are either unpublished or published under the same numbers.
+/// Consecutive container ports that `ps` shows as one range. They are either all unpublished, or each published on the
+/// host port with the same number.
 struct PortRange {
     address: String,
     protocol: String,

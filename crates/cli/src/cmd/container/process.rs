@@ -132,8 +132,8 @@ impl Session {
     }
 }
 
-/// A pending `wait` request. It is sent before the container can exit, since the container may be removed right
-/// afterwards.
+/// A container `wait` request whose exit code has not been read yet. It must be sent before the container exits,
+/// because an auto-removed container cannot be queried afterwards.
 struct PendingWait(hyper::Response<hyper::body::Incoming>);
 
 impl PendingWait {
@@ -259,7 +259,7 @@ pub(crate) async fn attach(client: &Client, flags: &Attach) -> Outcome {
     }
 }
 
-/// Returns Docker's error for detaching from a running process.
+/// Returns the error `read escape sequence`, which the Docker CLI reports when the user types the detach keys.
 fn detach_error() -> Failure {
     anyhow!("read escape sequence").into()
 }

@@ -16,9 +16,10 @@ use skep_api_types::system::DiskUsage;
 use std::cell::RefCell;
 use std::io::Cursor;
 
-/// Size of the buffer between the two daemons.
+/// Size of the buffer for data that is streamed from the Docker daemon to the skep daemon.
 const PIPE_BYTES: usize = 1 << 20;
-/// An empty image for the helper containers, which never run and only give access to volumes.
+/// The name of an empty image for the import's temporary containers. These never run, and exist only so that data can
+/// be copied from and to their volumes.
 const EMPTY_IMAGE: &str = "skep-import:empty";
 /// An empty tar archive: just the two zero blocks that mark the end.
 const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
@@ -112,8 +113,8 @@ async fn execute_step(docker: &Client, client: &Client, step: &Step, copying: &P
     }
 }
 
-/// Creates a network with its original subnets, or with new ones if those are taken. They are taken when Docker runs on
-/// the same host, because Docker's bridge still uses them.
+/// Creates a network with the subnets that it has in Docker, or with new subnets if those are in use. They are in use
+/// if Docker runs on the same host, because its bridge still exists.
 async fn import_network(client: &Client, mut body: Value) -> Outcome {
     match client.post("/networks/create", body.clone()).await {
         Err(Failure::Api(error)) if !body["IPAM"].is_null() => {
@@ -193,7 +194,8 @@ async fn create_helper_images(both: [&Client; 2]) -> Outcome {
     Ok(())
 }
 
-/// Removes the helper containers and images, including leftovers of a killed import.
+/// Removes the import's temporary containers and images from both daemons, including those left by an earlier import
+/// that was killed.
 async fn remove_helpers(both: [&Client; 2]) -> Outcome {
     remove_containers(both).await?;
     for side in both {

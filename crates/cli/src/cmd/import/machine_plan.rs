@@ -45,7 +45,8 @@ fn image_tags(image: &ImageSummary) -> Vec<String> {
     image.repo_tags.iter().filter(|tag| *tag != NO_TAG && !tag.starts_with(HELPER_NAME)).cloned().collect()
 }
 
-/// Yields the standalone containers. Task containers are imported with their services instead.
+/// Yields the containers that do not belong to a swarm task. Task containers are skipped because importing their
+/// services recreates them.
 fn standalone_containers(listing: &ObjectInventory) -> impl Iterator<Item = &Value> {
     listing.containers.iter().filter(|container| container["Config"]["Labels"][TASK_LABEL].is_null())
 }

@@ -23,11 +23,11 @@ pub(super) struct Step {
 pub(super) struct Plan {
     /// The objects to create, in dependency order.
     pub(super) steps: Vec<Step>,
-    /// Objects that already exist here and are identical.
+    /// Docker's objects that already exist in skep with the same settings.
     pub(super) same: Vec<String>,
-    /// Objects that already exist here but differ. They are left unchanged.
+    /// Docker's objects that already exist in skep with different settings. The import leaves them unchanged.
     pub(super) differing: Vec<String>,
-    /// Objects that cannot be imported, each with advice.
+    /// Objects that cannot be imported, each with advice on what the user can do instead.
     pub(super) left: Vec<String>,
 }
 
@@ -36,8 +36,8 @@ impl Plan {
         self.steps.push(Step { kind, name: name.to_owned(), note: note.into(), body });
     }
 
-    /// Compares an object that exists on both sides, and records it as identical or differing. Both values must have
-    /// the same format.
+    /// Compares skep's version of an object (`here`) with Docker's (`there`), and records in the plan whether they are
+    /// identical. Both must be in the same JSON format.
     pub(super) fn compare(&mut self, kind: &str, name: &str, here: &Value, there: &Value) {
         let lines = diff_fields(here, there);
         if lines.is_empty() {

@@ -11,9 +11,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The label on the import's helper service in Docker. It also lets a later import clean up after a killed one.
+/// The label on the temporary service that reads secrets in Docker's swarm. If an import is killed, the next import
+/// finds the leftover service by this label and removes it.
 const LABEL: &str = "skep.import";
-/// Timeout for the reader task to start, which may include pulling its image.
+/// Timeout for starting the temporary task that reads the secrets, which may include pulling its image.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -64,7 +65,8 @@ pub(super) async fn read_secrets(
     .await
 }
 
-/// Removes all reader services, including leftovers of killed imports, and waits until their containers are gone.
+/// Removes the temporary services that read Docker's secrets, including those left by killed imports, and waits until
+/// their containers are gone.
 async fn remove_reader_services(docker: &Client) -> Outcome {
     let label = query(&[("filters", &encode_filters(&[format!("label={LABEL}")])?)]);
     let begin = Instant::now();
@@ -95,7 +97,7 @@ async fn remove_image(docker: &Client, image: &str) -> Outcome {
     }
 }
 
-/// Waits until the reader task is running, and returns its container ID.
+/// Waits until the temporary task that reads the secrets is running, and returns its container ID.
 async fn wait_for_container(docker: &Client, image: &str) -> Outcome<String> {
     let options = query(&[("filters", &encode_filters(&[format!("service={HELPER_NAME}")])?)]);
     let begin = Instant::now();

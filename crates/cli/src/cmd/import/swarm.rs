@@ -63,7 +63,7 @@ async fn list_objects(client: &Client) -> Outcome<ObjectInventory> {
     })
 }
 
-/// Reads the data of the secrets that the plan creates.
+/// Reads from Docker's swarm the content of each secret that the import will create.
 async fn read_planned_secrets(
     docker: &Client,
     node: &str,

@@ -127,7 +127,8 @@ fn plan_secrets(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory
     }
 }
 
-/// Plans the node labels, which placement constraints depend on. Nodes are matched between the swarms by hostname.
+/// Plans which node labels to copy from Docker's swarm, so that placement constraints keep working. Labels are copied
+/// to the node with the same hostname.
 fn plan_node_labels(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
     for node in there.nodes.iter().filter(|node| !node.spec.labels.is_empty()) {
         let labels = &node.spec.labels;

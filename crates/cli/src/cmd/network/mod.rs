@@ -42,7 +42,8 @@ pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
     }
 }
 
-/// `network verify`: prints each difference on its own line, and succeeds if there are none.
+/// `network verify`: prints each difference between the kernel's network state and the desired state, and fails if
+/// there are any.
 async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
     let options = query(&[("all", if flags.all_nodes { "1" } else { "" })]);
     let verification = client.get_with_json::<Verification>(&format!("/skep/networks/verify{options}")).await?;

@@ -28,7 +28,8 @@ fn set_label(spec: &mut Value, label: &str, value: String) {
     }
 }
 
-/// Adds and removes the HTTPS routes among the given `--publish` values. A route is identified by its host and path.
+/// Edits the HTTPS routes in a service spec. `add` and `remove` hold `--publish` values, of which only those ending in
+/// `/https` are used. Two routes are the same if their host and path match.
 pub(super) fn change_routes(spec: &mut Value, add: &[String], remove: &[String]) -> Result<()> {
     let routes = |given: &[String]| {
         given.iter().filter_map(|text| text.strip_suffix(HTTPS)).map(Route::parse).collect::<Result<Vec<_>, _>>()

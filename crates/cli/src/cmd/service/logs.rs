@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 
 /// Length of a truncated task ID.
 const SHORT_ID_LENGTH: usize = 12;
-/// The stream number on which the daemon reports its own errors.
+/// The stream number in a multiplexed log frame that marks an error message from the daemon rather than container
+/// output.
 const ERROR_STREAM: u8 = 3;
 const TASK: &str = "com.docker.swarm.task.id";
 const NODE: &str = "com.docker.swarm.node.id";

@@ -127,9 +127,10 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outco
     Ok(())
 }
 
-/// Asks the daemon whether the tag `image` refers to an image that was built on a swarm node. If `service` exists, the
-/// tag is resolved as it would be for an update of that service. The response has the `ImageID` and the `Worker` that
-/// built the image; a Docker daemon returns neither.
+/// Asks the daemon whether the tag `image` refers to an image that was built on a swarm node, and returns that image's
+/// ID and the worker that built it. The result is empty if the daemon lacks this endpoint, as Docker does.
+///
+/// If `service` names an existing service, the daemon chooses the image that an update of that service would use.
 pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Outcome<BuiltImage> {
     match client.get_as(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await {
         // Docker and older versions lack this endpoint, and a proxy in front of the daemon may refuse it.
@@ -138,8 +139,8 @@ pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str
     }
 }
 
-/// Returns an image's platforms for the scheduler. As in Docker, `arm` matches any architecture, because nodes name ARM
-/// variants inconsistently.
+/// Returns the platforms that an image supports, which restrict the nodes that its tasks can run on. As in Docker, the
+/// architecture `arm` is left empty so that it matches any node, because nodes name ARM variants inconsistently.
 fn image_platforms(distribution: &Distribution) -> Vec<Value> {
     let to_json = |platform: &ImagePlatform| {
         let architecture = if platform.architecture == "arm" { "" } else { &platform.architecture };
@@ -243,8 +244,8 @@ fn ports(list: &[PortConfig]) -> String {
         target: (u64, u64),
     }
     impl Run {
-        /// Whether a port extends this range. The target port must either increase with the published port or stay
-        /// constant.
+        /// Whether a port mapping can be appended to this range. It must have the same protocol and the next published
+        /// port. The target ports must either be consecutive too, or all be the same port.
         fn is_extended_by(&self, protocol: &str, published: u64, target: u64) -> bool {
             let moves_along = target == self.target.1 + 1 && target - self.target.0 == published - self.published.0;
             let stays = self.target == (target, target);

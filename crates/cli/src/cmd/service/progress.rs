@@ -18,22 +18,24 @@ const MONITOR_DEFAULT: Duration = Duration::from_secs(5);
 /// The task filter for tasks that match their service's current spec.
 pub(crate) const UP_TO_DATE: &str = "_up-to-date=true";
 
-/// A service's progress at one poll.
+/// A snapshot of how far a service's tasks are from their desired state.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ServiceProgress {
-    /// The desired number of slots: replicas, job completions, or nodes that have a task.
+    /// The number of tasks to wait for: the replica count, a job's total completions, or for a global service the
+    /// number of nodes that have a task.
     pub(crate) wanted: usize,
     pub(crate) running: usize,
     /// The number of slots whose task completed successfully and will not be restarted.
     pub(crate) over: usize,
     /// The number of slots in which a task completed successfully, even if it is restarted.
     pub(crate) completed: usize,
-    /// The bar position and the state or error text of each slot.
+    /// For each task slot, the position of its progress bar and the text next to the bar, which is the task's error or
+    /// state.
     slots: BTreeMap<String, (u64, String)>,
     pub(crate) is_job: bool,
     /// Whether an update or rollback is in progress.
     pub(crate) updating: bool,
-    /// Whether the desired count is still incomplete, because it is not yet known which nodes get a task.
+    /// Whether the number of tasks to wait for may still grow, because it is not yet known which nodes get a task.
     pub(crate) partial: bool,
     /// The newest error of any task.
     pub(crate) error: Option<String>,
@@ -151,7 +153,7 @@ impl ServiceProgress {
     }
 }
 
-/// Computes a service's progress. `tasks` must be its up-to-date tasks (see `UP_TO_DATE`).
+/// Computes how far a service has converged. `tasks` must contain only the tasks that match the service's current spec.
 pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> ServiceProgress {
     let mode = &service.spec.mode;
     let per_node = mode.global.is_some() || mode.global_job.is_some();
@@ -231,7 +233,8 @@ fn is_desired(task: &Task) -> bool {
     matches!(task.desired_state.as_str(), "running" | "ready" | "accepted" | "complete")
 }
 
-/// Whether a task exited on its own and, if it is the last in its slot, will not be restarted.
+/// Whether a task's exit may be final: it completed successfully, or it failed under a restart policy that limits
+/// restarts. The caller must still check that no newer task has replaced it.
 fn has_exited_for_good(service: &Service, task: &Task) -> bool {
     let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(limits_restarts);
     match task.status.state.as_str() {

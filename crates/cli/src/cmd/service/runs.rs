@@ -17,7 +17,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The stream in which the daemon reports its own errors.
+/// The stream number in a multiplexed log frame that marks an error message from the daemon rather than container
+/// output.
 const ERROR_STREAM: u8 = 3;
 /// The start of the daemon's message about missing logs.
 const INCOMPLETE_LOGS_PREFIX: &[u8] = b"warning: incomplete log stream";
@@ -131,7 +132,7 @@ async fn print_run_logs(client: &Client, service: &Service, number: u64) -> Outc
     .into())
 }
 
-/// Prints a task's output. Returns the daemon's reason if some of it is missing.
+/// Prints a task's logs. If the daemon reports that they are incomplete, returns its explanation.
 async fn print_output(client: &Client, task: &Task) -> Outcome<Option<String>> {
     let path = format!("/tasks/{}/logs?stdout=1&stderr=1", task.id);
     let mut reader = stream::body_reader(stream::get_stream(client, &path).await?);

@@ -57,9 +57,11 @@ pub(crate) async fn start(client: &Client, flags: &Services) -> Outcome {
     .await
 }
 
-/// Edits the spec of each service, then waits for the changed ones to converge. Continues after errors, and fails at
-/// the end if any occurred. `edit` receives the argument (`NAME` or `NAME=VALUE`) and the spec, and returns the line to
-/// print.
+/// Edits the spec of each service in `given`, then waits for the changed services to converge. Continues after errors,
+/// and fails at the end if any occurred.
+///
+/// `edit` is called with each entry of `given` (`NAME` or `NAME=VALUE`) and that service's spec. It changes the spec
+/// and returns the line to print.
 async fn update_services(
     client: &Client,
     given: &[String],

@@ -213,8 +213,8 @@ pub(crate) fn apply(spec: &mut Value, flags: &CommonFlags) -> Result<()> {
     Ok(())
 }
 
-/// Applies `--log-driver` and `--log-opt`. Setting a driver resets the options. Otherwise the options are merged into
-/// the existing ones.
+/// Applies `--log-driver` and `--log-opt` to a task spec. If a driver is given, the existing log options are discarded;
+/// otherwise the new options are merged into them.
 fn apply_log_flags(task: &mut Value, flags: &CommonFlags) {
     match &flags.log_driver {
         Some(driver) => task["LogDriver"] = json!({"Name": driver, "Options": {}}),

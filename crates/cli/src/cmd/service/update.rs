@@ -106,7 +106,8 @@ fn update_container_spec(spec: &mut Value, flags: &Update) -> anyhow::Result<()>
     update_hosts(&mut spec["Hosts"], flags)
 }
 
-/// Applies `--cap-add` and `--cap-drop`. Each removes the capability from the other list, and adding takes precedence.
+/// Applies `--cap-add` and `--cap-drop` to a container spec. An added capability is removed from the spec's drop list,
+/// and vice versa. A capability given to both flags is added.
 fn update_capabilities(spec: &mut Value, flags: &Update) {
     let name = |given: &str| {
         let name = given.to_ascii_uppercase();
@@ -156,7 +157,8 @@ fn change_string_list(list: &mut Value, add: &[String], remove: &[String]) {
     change_list(list, add.iter().cloned().map(Value::from).collect(), remove, text);
 }
 
-/// Edits a JSON list: drops the entries whose key is removed or re-added, then appends `add`.
+/// Edits a JSON list whose entries are identified by the function `key`. Deletes the entries whose key is in `remove`,
+/// then appends the entries in `add`, which replace any with the same key.
 fn change_list(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl Fn(&Value) -> String) {
     if add.is_empty() && remove.is_empty() {
         return;

@@ -53,8 +53,8 @@ pub(crate) fn without_empty_fields(value: &Value) -> Value {
     }
 }
 
-/// Whether a key is user-defined (a label, option or sysctl) and may therefore have an empty value. API field names
-/// start with a capital letter.
+/// Whether a JSON key is a user-defined name, such as a label, option or sysctl, for which an empty value is
+/// meaningful. A key counts as user-defined unless it starts with a capital letter, as all API fields do.
 fn is_user_defined_key(name: &str) -> bool {
     !name.starts_with(|c: char| c.is_ascii_uppercase())
 }

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until each of the `deployed` services has kept all its tasks running for its monitor period.
+/// Waits until all tasks of the `deployed` services are running, and have stayed up for each service's update monitor
+/// period.
 ///
 /// # Errors
 /// An update was paused or rolled back, a task failed permanently, or the daemon returns an error.

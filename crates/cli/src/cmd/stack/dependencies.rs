@@ -58,7 +58,8 @@ async fn wait_for_dependency(
 #[derive(Debug, PartialEq, Eq)]
 enum DependencyStatus {
     Reached,
-    /// Keep waiting. Holds the progress, such as `(1/2)`, and the newest error.
+    /// The dependency does not meet its condition yet. Holds the text to show: its task count, such as `(1/2)`, and its
+    /// newest error.
     Wait(String),
     Failed(String),
 }

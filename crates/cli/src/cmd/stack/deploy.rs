@@ -151,8 +151,9 @@ async fn deploy_services(client: &Client, flags: &Deploy, name: &str, stack: &St
     Ok(())
 }
 
-/// Whether to update a service even though its spec is unchanged: to resume a paused or rolled-back update, or to
-/// refresh the registry credentials. Jobs are not updated for credentials, because they would run again.
+/// Whether a service must be updated even though its spec is unchanged. This is needed to resume a paused or
+/// rolled-back update, or to send fresh registry credentials. Credentials alone never cause a job to be updated,
+/// because that would run it again.
 fn needs_forced_update(stored: &ApiService, has_credentials: bool) -> bool {
     stopped_update_message(stored).is_some() || (has_credentials && stored.job_status.is_none())
 }

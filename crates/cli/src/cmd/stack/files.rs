@@ -64,7 +64,7 @@ pub(crate) fn read_stdin() -> Result<String> {
     String::from_utf8(bytes).map_err(|_| anyhow!("-: not a text in UTF-8"))
 }
 
-/// Canonicalizes a directory path, so that the same stack always gets the same paths.
+/// Canonicalizes the compose file's directory, so that relative paths resolve to the same strings on every deployment.
 fn canonical_dir(directory: &Path) -> PathBuf {
     directory.canonicalize().unwrap_or_else(|_| directory.to_path_buf())
 }

@@ -56,7 +56,8 @@ fn wrap_list(items: &[Value]) -> Vec<Value> {
     vec![items.to_vec().into()]
 }
 
-/// Returns the `items` that `others` lack; duplicates count separately.
+/// Returns the values of `items` that are not in `others`. Each value in `others` cancels only one equal value in
+/// `items`.
 fn multiset_difference(items: &[Value], others: &[Value]) -> Vec<Value> {
     let mut others: Vec<&Value> = others.iter().collect();
     let is_new = |item: &&Value| match others.iter().position(|other| other == item) {

@@ -96,7 +96,8 @@ fn pluralize(count: usize, word: &str) -> String {
     format!("{count} {word}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Counts the tasks on each down node, by hostname. These tasks cannot report that they have stopped.
+/// Counts the tasks on each node that is down, keyed by hostname. The removal of these tasks cannot be confirmed,
+/// because their nodes cannot report it.
 fn tasks_on_down_nodes(tasks: &[Task], nodes: &[Node]) -> BTreeMap<String, usize> {
     let down = nodes.iter().filter(|node| node.status.state == "down");
     let count = |node: &Node| tasks.iter().filter(|task| task.node_id == node.id).count();

@@ -13,8 +13,8 @@ use skep_api_types::secret::SecretOrConfig;
 use skep_compose::{FileObject, IMAGE_LABEL, Service};
 use std::collections::BTreeMap;
 
-/// Returns a service's spec with object IDs and the image digest filled in. The secrets and configs in `to_come` need
-/// not exist yet.
+/// Returns a service's spec with the IDs of its secrets and configs and the image digest filled in. `to_come` lists
+/// secrets and configs that the deployment has yet to create, so their absence is not an error.
 pub(super) async fn resolve_spec(
     client: &Client,
     flags: &Deploy,
@@ -59,8 +59,11 @@ async fn resolve_image(
     }
 }
 
-/// Returns the ID of the service's new image if its tag has been rebuilt on a node. If the service is not pinned to an
-/// image, the ID is returned only for an image built on a worker, because tasks cannot fetch such an image by name.
+/// Checks whether a service's image tag has been rebuilt on a swarm node since the last deployment, and returns the new
+/// image's ID if so.
+///
+/// If the stored service `old` is not yet pinned to an image ID, only an image built on a worker counts. Such an image
+/// needs pinning because tasks cannot fetch it by name.
 pub(super) async fn find_rebuilt_image(
     client: &Client,
     flags: &Deploy,

@@ -1,4 +1,4 @@
-//! Rejects a deployment that would accidentally start a second writer on a volume.
+//! Rejects a stack deployment that would accidentally make two containers write to the same volume.
 
 use super::objects;
 use crate::client::{encode_filters, query};
@@ -61,7 +61,9 @@ fn decode_spec(service: &Service) -> Option<ServiceSpec> {
     decode(&service.spec).ok()
 }
 
-/// Finds a named volume that two specs with the same program both mount read-write at the same path.
+/// Returns a named volume that both services mount read-write at the same path, provided that they run the same image
+/// repository and command. Returns `None` if the old service is scaled to zero, or if either service allows sharing its
+/// volumes.
 fn find_contested_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let before = old.task_template.container_spec.as_ref()?;
     let after = new.task_template.container_spec.as_ref()?;
@@ -81,7 +83,8 @@ fn find_contested_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String>
     written_volumes(after).find(is_common).map(|mount| mount.source.clone())
 }
 
-/// Lists a container's read-write volume mounts, except those of a device such as an NFS export.
+/// Lists a container's read-write volume mounts. Volumes with a `device` driver option, such as NFS exports, are
+/// skipped.
 fn written_volumes(container: &ContainerSpec) -> impl Iterator<Item = &Mount> {
     container.mounts.iter().filter(|mount| {
         let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());

@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// Delay between the first two samples, which give the initial rates.
+/// Delay between the dashboard's first two samples. Two are needed before rates such as CPU usage can be shown.
 const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval for polling the keyboard. The dashboard polls because a thread that blocked on stdin would steal input from
 /// a shell opened from the dashboard.
@@ -125,7 +125,8 @@ async fn fetch_sample(client: &Client) -> Outcome<Sample> {
     Ok(Sample { load, is_manager: true, nodes, services, tasks })
 }
 
-/// Returns pending keyboard input without blocking. Returns `q` if the terminal has closed.
+/// Returns pending keyboard input without blocking. If the terminal has closed, returns `q` so that the dashboard
+/// quits.
 fn read_keys() -> std::io::Result<String> {
     let input = stdin();
     let mut typed = [0; 64];
@@ -146,7 +147,8 @@ impl View {
         self.tables[self.tab].rows.iter().position(|row| row.id == self.chosen).unwrap_or(0)
     }
 
-    /// Handles a key press. Returns the command to run, which is usually empty, or `None` to quit.
+    /// Handles a key press in the dashboard. Returns `None` to quit. Otherwise returns the CLI arguments that open the
+    /// selected row's logs or shell, or an empty list if the key runs no command.
     fn handle_key(&mut self, key: char) -> Option<Vec<String>> {
         let at = self.position();
         let rows = &self.tables[self.tab].rows;

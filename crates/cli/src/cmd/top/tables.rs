@@ -1,4 +1,5 @@
-//! Builds the tables of `skep top` from two samples, with problem rows first. Does no I/O.
+//! Builds the tables of `skep top`, computing usage rates from two consecutive samples. Rows that show a problem are
+//! sorted first. Does no I/O.
 
 use skep_api_types::load::{Load, NodeLoad};
 use skep_api_types::node::Node;
@@ -10,7 +11,8 @@ use std::collections::BTreeMap;
 /// The fraction of a memory or disk limit above which usage is flagged as a problem.
 const NEARLY_FULL: f64 = 0.9;
 
-/// The API responses for one refresh of the dashboard. On a node that is not a manager, only `load` is set.
+/// The API responses for one refresh of the dashboard. Only managers can list swarm objects, so on other nodes this
+/// holds just the resource usage.
 #[derive(Default)]
 pub(super) struct Sample {
     pub(super) load: Load,
@@ -25,7 +27,7 @@ impl Sample {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// Returns a node's load, or zeros if the sample lacks the node.
+    /// Returns a node's resource usage, or zeros if this sample has no data for the node.
     fn load_of(&self, node_id: &str) -> NodeLoad {
         self.load.nodes.iter().find(|load| load.id == node_id).cloned().unwrap_or_default()
     }
@@ -99,7 +101,8 @@ pub(super) fn build_tables(before: &Sample, now: &Sample) -> [Table; 3] {
     tables
 }
 
-/// Computes resource usage keyed by task ID, or by container ID if the node is not a manager.
+/// Computes each container's CPU and memory usage from two consecutive samples. The result is keyed by task ID when
+/// connected to a manager, and otherwise by container ID.
 fn compute_usage(before: &Sample, now: &Sample) -> BTreeMap<String, ResourceUsage> {
     let mut loads = BTreeMap::new();
     for node in &now.load.nodes {
@@ -125,7 +128,8 @@ fn node_rows(before: &Sample, now: &Sample) -> Vec<Row> {
     now.load.nodes.iter().map(|load| node_row(load, &before.load_of(&load.id), now.node(&load.id))).collect()
 }
 
-/// Builds a node's row. `node` is `None` unless the sample is from a manager.
+/// Builds a node's dashboard row from its current and earlier resource usage. `node` is its swarm object, which is
+/// available only when connected to a manager.
 fn node_row(load: &NodeLoad, earlier: &NodeLoad, node: Option<&Node>) -> Row {
     let has_failed = load.error.is_some();
     let cpu = percentage(load.busy_ticks - earlier.busy_ticks, load.ticks - earlier.ticks);
@@ -179,8 +183,8 @@ fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, R
     }
 }
 
-/// Returns the problem to show for a service. In order of preference, this is the message of a paused update, of a
-/// failing background job, or of one of its tasks.
+/// Returns the error message to show in a service's dashboard row. This is the first that exists of: the reason why its
+/// update is paused, the error of a background job such as a backup, and the error of one of its tasks.
 fn service_problem<'a>(service: &'a Service, tasks: &[&'a Task]) -> Option<&'a str> {
     if service.update_state().ends_with("paused") {
         return Some(service.update_message());

@@ -16,7 +16,7 @@ use skep_api_types::meta::ObjectId;
 use skep_api_types::volume::Volume;
 use tokio::io::AsyncRead;
 
-/// Response header that names the volume holding the data replaced by a restore.
+/// The response header of a restore that names the volume in which the previous content was saved.
 const REPLACED_HEADER: &str = "Skep-Replaced-Volume";
 
 /// Identifies which node's copy of a volume a backup reads or a restore writes.
@@ -24,9 +24,9 @@ struct VolumeLocation {
     /// The API path for the volume's content.
     path: String,
     node_id: String,
-    /// All volume copies in the swarm, or `None` if this node is not a manager.
+    /// The named volumes on all nodes of the swarm, or `None` if this node is not a manager.
     swarm: Option<Vec<Copy>>,
-    /// Whether this node is a worker, which has no access to the swarm's volume records.
+    /// Whether this node is a worker, and therefore cannot look up which nodes hold the volume.
     is_worker: bool,
 }
 
@@ -197,8 +197,8 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
     Ok(())
 }
 
-/// Switches services to the restored copy of a volume if the copy that they used is lost. Warns if they keep using
-/// another node's copy.
+/// After a restore, tells the swarm to use the restored volume if the volume that services used before is lost. If
+/// services still use a volume of that name on another node, only prints a warning.
 async fn promote_restored_copy(client: &Client, place: &VolumeLocation, flags: &VolumeRestore) -> Outcome {
     let volume = &flags.volume;
     let all = list_copies(client).await?;

@@ -1,4 +1,5 @@
-//! `volume ls --swarm`, `move`, `use` and `abandon`: the subcommands for the swarm's volume records.
+//! `volume ls --swarm`, `move`, `use` and `abandon`. A named volume can have a separate copy on each node; these
+//! subcommands show the copies and control which one services use.
 
 use crate::client::{encode_segment, query};
 use crate::cmd::for_each;
@@ -32,7 +33,7 @@ impl Copy {
         self.0.node_id.clone()
     }
 
-    /// Returns the ID under which the managers track this copy of the volume, if they do.
+    /// Returns the ID of the managers' record of this volume copy, or `None` if they have no record of it.
     pub(super) fn record_id(&self) -> Option<&str> {
         self.0.record_id.as_deref()
     }
@@ -46,7 +47,8 @@ impl Copy {
         self.0.state == "stale"
     }
 
-    /// Whether removing this copy may lose a service's newest data.
+    /// Whether this node's copy of the volume may hold a service's newest data, because services use it or its state is
+    /// unknown.
     pub(super) fn may_be_newest(&self) -> bool {
         self.is_current() || self.0.state == "unknown"
     }
@@ -61,7 +63,8 @@ impl Copy {
         self.0.state == "new" && self.node_id().is_empty()
     }
 
-    /// Whether the copy is complete on its node.
+    /// Whether the volume's data is fully present on this copy's node: it is not missing, yet to be created, still
+    /// being transferred or being removed.
     pub(super) fn exists(&self) -> bool {
         !matches!(self.0.state.as_str(), "missing" | "new" | "arriving")
             && self.0.moving.as_ref().is_none_or(|moving| moving.phase != "removing")
@@ -75,7 +78,8 @@ impl Copy {
         self.0.services.clone()
     }
 
-    /// Returns the services that use the volume, or else the slot that last used it.
+    /// Formats the names of the services that use the volume. If there are none, names the replica that used it last,
+    /// as in `(was db.1)`.
     pub(super) fn owner(&self) -> String {
         let last_user = &self.0.last_user;
         match self.services().join(", ") {
@@ -145,7 +149,8 @@ pub(super) async fn list(client: &Client, flags: &ListFlags) -> Outcome {
     Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
 }
 
-/// Warns about volumes that cannot leave a node that was just drained, since their tasks keep running there.
+/// After a node is set to drain, warns about each volume that cannot be moved to another node, because the tasks that
+/// use it keep running on the drained node.
 pub(crate) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Outcome {
     let all = copies_if_manager(client).await?.unwrap_or_default();
     let mut blocked = all.iter().filter_map(|copy| Some((copy, copy.0.drain_obstacle.as_ref()?))).peekable();
@@ -215,8 +220,8 @@ pub(super) async fn abandon(client: &Client, flags: &VolumeAbandon) -> Outcome {
     .await
 }
 
-/// Lists the copies of `volume` that the managers consider up to date, including those that no longer exist. If
-/// services use some of these copies, only those are returned.
+/// Lists the copies of `volume` that the managers have recorded as holding its latest data, even if they have since
+/// disappeared from their nodes. If any of them is in use by a service, the unused ones are left out.
 pub(super) fn current_copies<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy> {
     let mut found: Vec<&Copy> =
         all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
@@ -226,8 +231,8 @@ pub(super) fn current_copies<'a>(all: &'a [Copy], volume: &str) -> Vec<&'a Copy>
     found
 }
 
-/// Finds the up-to-date copy of `volume`, or else its only copy. If several nodes have a match, the error tells the
-/// user to choose a node with the option named by `flag`.
+/// Finds the copy of `volume` that holds its latest data, or else its only copy in the swarm. Fails if several nodes
+/// qualify. `flag` is the command-line option that the error suggests for choosing a node.
 pub(super) fn resolve_copy<'a>(all: &'a [Copy], volume: &str, flag: &str) -> Outcome<Option<&'a Copy>> {
     let mut found = current_copies(all, volume);
     if found.is_empty() {
@@ -290,8 +295,10 @@ async fn follow_move(client: &Client, volume: &str, started: &MoveStarted) -> Ou
     }
 }
 
-/// Checks that a moved volume has arrived on its target node. It is not enough that the move is no longer listed,
-/// because that also happens if its node is removed, or if it failed and a drain started another move.
+/// Checks that a volume exists on the target node after its move has ended.
+///
+/// The end of a move does not prove success: a move also disappears from the volume list if its node is removed, or if
+/// it failed and a node drain replaced it with another move.
 fn check_move_completed(all: &[Copy], volume: &str, started: &MoveStarted) -> Outcome {
     // A manager of version 0.3 does not name the target.
     let Some(target) = started.to_node_id.as_deref() else { return Ok(()) };

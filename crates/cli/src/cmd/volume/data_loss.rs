@@ -50,7 +50,8 @@ fn describe_removal(lost: &[(String, String)]) -> String {
     )
 }
 
-/// Lists this node's unused volumes that hold a service's current data, each with a description.
+/// Lists the volumes on this node that no container uses but that may hold a service's latest data. Returns each
+/// volume's name and a description for the warning.
 async fn removable_service_data(client: &Client, labels: &[String]) -> Outcome<Vec<(String, String)>> {
     let given = [labels, &["dangling=true".to_owned()]].concat();
     let unused: VolumeList =
@@ -79,7 +80,8 @@ fn describe_copy(copy: &Copy) -> String {
     facts.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
 }
 
-/// Asks for confirmation if the nodes hold the current copy of a volume. Only warns if there is no terminal.
+/// Asks for confirmation before removing nodes that hold the latest data of a service's volume. Without a terminal,
+/// prints a warning instead of asking.
 pub(crate) async fn confirm_node_removal(client: &Client, nodes: &[String], force: bool) -> Outcome {
     let mut current = copies_if_manager(client).await?.unwrap_or_default();
     current.retain(Copy::may_be_newest);

@@ -28,7 +28,7 @@ pub(crate) struct Build {
     /// Keep intermediate containers (no effect: they are never kept)
     #[arg(long, hide = true)]
     pub(crate) no_rm: bool,
-    /// Build images in parallel (no effect: the daemon decides)
+    /// Build images in parallel (accepted for compatibility; has no effect)
     #[arg(long, hide = true, default_value_t = true)]
     pub(crate) parallel: bool,
     /// Print the equivalent "docker buildx bake" file instead of building
@@ -223,10 +223,10 @@ pub(crate) struct Pull {
     /// Also pull the images of dependencies
     #[arg(long)]
     pub(crate) include_deps: bool,
-    /// Pull images one at a time (no effect: they always are)
+    /// Pull images one at a time (no effect, because this is the only mode)
     #[arg(long, hide = true)]
     pub(crate) no_parallel: bool,
-    /// Pull images in parallel (no effect: the daemon decides)
+    /// Pull images in parallel (accepted for compatibility; has no effect)
     #[arg(long, hide = true, default_value_t = true)]
     pub(crate) parallel: bool,
     /// Image pull policy: missing or always

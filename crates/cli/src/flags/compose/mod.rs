@@ -56,7 +56,7 @@ pub(crate) struct OutputFlags {
     /// Progress output: auto, tty, plain, json or quiet (also COMPOSE_PROGRESS)
     #[arg(long, default_value = "", value_name = "TYPE")]
     pub(crate) progress: String,
-    /// Maximum parallelism (no effect: the daemon decides)
+    /// Maximum number of parallel operations (accepted for compatibility; has no effect)
     #[arg(long, default_value_t = -1, value_name = "NUMBER")]
     pub(crate) parallel: i64,
     /// Use underscores in container names, like docker-compose 1 (also COMPOSE_COMPATIBILITY)

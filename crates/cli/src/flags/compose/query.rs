@@ -60,7 +60,7 @@ pub(crate) struct Config {
     /// Print an override file that pins the images to their digests
     #[arg(long)]
     pub(crate) lock_image_digests: bool,
-    /// Print only the model names
+    /// Print only the names in the top-level "models" section
     #[arg(long)]
     pub(crate) models: bool,
     /// Print only the network names

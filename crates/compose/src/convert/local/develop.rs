@@ -49,7 +49,7 @@ pub struct Watch {
     pub initial_sync: bool,
 }
 
-/// Converts the hooks listed under `key`, in order.
+/// Converts a service's lifecycle hooks, keeping their order. `key` is `post_start` or `pre_stop`.
 ///
 /// # Errors
 /// A hook has no command.

@@ -72,8 +72,8 @@ pub struct LocalService {
     pub scale: u64,
     /// The fixed name of the service's single container, if the file sets one.
     pub container_name: Option<String>,
-    /// The body of `/containers/create`, without the project labels. Shared namespaces (`service:KEY`) and
-    /// `VolumesFrom` still refer to service keys, which must be replaced by container IDs.
+    /// The body of `/containers/create`, without the compose project labels. Its namespace modes (`service:NAME`) and
+    /// `VolumesFrom` still name other services, so the caller must replace those names with container IDs.
     pub body: Json,
     pub depends_on: Vec<Dependency>,
     pub has_health_check: bool,
@@ -82,12 +82,13 @@ pub struct LocalService {
     pub files: Vec<PlacedFile>,
     /// Whether `up` shows the service's output.
     pub attach: bool,
-    /// The service's definition in canonical form. If this text changes, the service has changed.
+    /// The service's definition as normalized JSON. It is hashed to detect whether existing containers are out of date.
     pub definition: String,
-    /// The definition with values as written rather than normalized, used to recognize containers from skep's first
-    /// releases.
+    /// The service's definition as JSON, with its values spelled as in the compose file. skep's first releases hashed
+    /// this form, so it is needed to recognize their containers as up to date.
     pub written_definition: String,
-    /// The reason why the service can be neither created nor built, in which case `body` is null. Its project can still
+    /// The error message if the service's definition is invalid or unsupported, in which case `body` is null and the
+    /// service can be neither created nor built. The error is stored instead of returned, so that the project can still
     /// be listed, stopped and removed.
     pub refused: Option<String>,
     /// Hooks that run in order in each container after it starts.
@@ -104,7 +105,8 @@ impl std::fmt::Debug for LocalService {
     }
 }
 
-/// Service keys that affect how containers are managed but not their configuration.
+/// Service keys, such as `scale` and `profiles`, that are left out when deciding whether a container must be recreated,
+/// because they do not change the container's own configuration.
 const NON_DEFINING_KEYS: [&str; 9] =
     ["attach", "build", "depends_on", "deploy", "develop", "profiles", "pull_policy", "pull_refresh_after", "scale"];
 
@@ -202,7 +204,8 @@ fn populate_service(project: &Project, node: &Node, files: &dyn Files, service: 
     Ok(())
 }
 
-/// Converts a health check. A disabled check may still specify a test.
+/// Converts a service's `healthcheck` to the API's format. If the check is disabled, its `test` is ignored rather than
+/// rejected.
 ///
 /// # Errors
 /// A value is invalid.
@@ -241,7 +244,8 @@ fn replica_count(node: &Node) -> Result<u64> {
     replicas.map_or(Ok(1), Node::as_count)
 }
 
-/// Returns the part of a service that defines its containers.
+/// Returns a service's definition as JSON, without the keys that do not affect an individual container, such as `scale`
+/// and `profiles`.
 fn container_definition(node: &Node) -> Json {
     let mut json = node.to_json();
     if let Some(object) = json.as_object_mut() {
@@ -256,9 +260,11 @@ fn container_definition(node: &Node) -> Json {
     json
 }
 
-/// Serializes a service's definition so that equivalent spellings of its values give the same text. The text does not
-/// show which actual networks and volumes the service uses, so those are compared separately with the existing
-/// containers.
+/// Serializes a service's definition for detecting changes. Values are normalized first, so that `64m` and `67108864`
+/// give the same text.
+///
+/// The text does not identify the actual networks and volumes that the service uses, so callers must compare those
+/// separately.
 fn serialize_definition(node: &Node) -> String {
     let mut node = node.clone();
     coerce::coerce_to_schema(&mut node, &Shape::Table(SERVICE));

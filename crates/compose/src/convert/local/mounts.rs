@@ -17,7 +17,8 @@ pub(super) fn volume_keys(service: &Node) -> impl Iterator<Item = String> {
     mounts.filter(|node| is_volume(node)).map(|node| node.text_of("source")).filter(|key| !key.is_empty())
 }
 
-/// Converts the volume `key`. `user` is the node that refers to it, for error positions.
+/// Converts the top-level volume named `key`. `user` is the YAML node that refers to the volume, whose position is
+/// shown in errors.
 ///
 /// # Errors
 /// The volume is undefined, or a value has the wrong type.
@@ -38,7 +39,7 @@ fn is_volume(node: &Node) -> bool {
     matches!(node.text_of("type").as_str(), "" | "volume")
 }
 
-/// A container's mounts, grouped by the three fields of the create request that can hold them.
+/// A container's mounts, split into the `Binds`, `Mounts` and `Tmpfs` fields of its `HostConfig`.
 #[derive(Debug, Default)]
 pub(super) struct Mounts {
     /// Short-form mounts as `source:target:options`.
@@ -167,7 +168,8 @@ fn mount_json(kind: &str, source: &str, target: &str, read_only: bool, field: &s
     wire
 }
 
-/// Returns the bind mount for a file-based secret or config. Returns `None` for the others, which are copied in later.
+/// Returns the bind mount for a secret or config that comes from a file. Returns `None` if its content is inline or
+/// comes from the environment, because such content is copied into the container instead.
 fn file_bind_mount(project: &Project, section: &str, directory: &str, node: &Node) -> Result<Option<Json>> {
     let (source, Some(defined)) = find_definition(project, section, node)? else { return Ok(None) };
     if defined.flag("external")? {
